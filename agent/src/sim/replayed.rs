@@ -7,7 +7,7 @@ use crate::codec;
 use crate::machine::consumers::Consumers;
 use crate::machine::keep::Keep;
 use crate::machine::log::LogMachine;
-use crate::machine::once::Once;
+use crate::machine::once::{LEVEL_ONCE, Once};
 use crate::machine::registry::{Command, Registration, Registry};
 use crate::machine::{At, Machine};
 use crate::node::Founding;
@@ -50,6 +50,7 @@ impl Replayed {
             self.configuration = Some((header.index, next));
         }
         let at = At { level: self.registry.level() };
+        let time = (at.level >= LEVEL_ONCE).then_some(header.time);
         let applied = self.keep.apply(&at, entry).and_then(|()| self.once.apply(&at, entry));
         if let Err(why) = applied.and_then(|()| self.consumers.apply(&at, entry)) {
             self.broken.get_or_insert(format!("entry {}: {why}", header.index));
@@ -57,7 +58,7 @@ impl Replayed {
         match header.kind {
             EntryKind::Normal if header.count > 0 => {
                 self.lamport = self.lamport.max(header.lamport);
-                if let Err(why) = self.log.append(header.base_offset, header.count, &entry.payload(), None) {
+                if let Err(why) = self.log.append(header.base_offset, header.count, &entry.payload(), time) {
                     self.broken.get_or_insert(format!("entry {}: {why}", header.index));
                 }
             }
