@@ -33,7 +33,7 @@
 //! entry alone does not prove its place in the log; only [`Entry::follows`] against its predecessor does.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use crc32c::{crc32c, crc32c_combine};
+use crc32c::crc32c;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{LogIndex, Position, Term, Wall, mutant};
@@ -47,8 +47,8 @@ pub const ENTRY_BYTES_MAX: usize = ENTRY_HEADER_BYTES + ENTRY_PAYLOAD_BYTES_MAX;
 /// The chain value before the first entry of a log.
 pub const CHAIN_GENESIS: u64 = 0;
 
-/// From here on combining two checksums (about 20 µs) is cheaper than reading the payload again (20 GB/s).
-const COMBINE_FROM_BYTES: usize = 256 << 10;
+/// From here on combining two checksums is cheaper than reading the payload again.
+const COMBINE_FROM_BYTES: usize = 4 << 10;
 const MAGIC: [u8; 2] = *b"QE";
 const VERSION: u8 = 1;
 /// Chain covers the bytes before it; the header CRC all bytes before itself.
@@ -366,7 +366,7 @@ impl Entry {
         if payload.len() < COMBINE_FROM_BYTES {
             return crc32c(&self.bytes);
         }
-        crc32c_combine(crc32c(head), self.header.payload_crc, payload.len())
+        super::crc::combine(crc32c(head), self.header.payload_crc, self.header.payload_len)
     }
 }
 

@@ -40,6 +40,7 @@ mod active;
 mod ballast;
 mod batch;
 mod begin;
+mod crc;
 mod damaged;
 mod disk;
 mod entry;

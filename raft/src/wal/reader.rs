@@ -123,45 +123,65 @@ impl Reader {
     /// # Errors
     /// [`Error::Trimmed`] before the first entry, [`Error::Corrupt`] with file and offset for damage, or IO.
     pub fn read(&self, from: LogIndex, to: LogIndex, max_bytes: usize) -> Result<Vec<Entry>, Error> {
+        let (mut entries, mut bytes) = (Vec::new(), 0_usize);
+        self.each(from, to, max_bytes, |entry| {
+            bytes = bytes.saturating_add(entry.bytes().len());
+            let fits = bytes <= max_bytes || entries.is_empty();
+            if fits {
+                entries.push(entry);
+            }
+            fits
+        })?;
+        Ok(cut_at_a_splice(entries))
+    }
+
+    /// Hands the entries from `from` up to and including `to` to `visit`, as far as they exist and until that says `false`. Damage
+    /// behind the first one ends it early. `expected_bytes`: about how much will be taken.
+    ///
+    /// Use it for committed entries: unlike [`read`](Self::read) it may join two histories if the log is truncated meanwhile.
+    ///
+    /// # Errors
+    /// As [`read`](Self::read).
+    pub fn each(
+        &self,
+        from: LogIndex,
+        to: LogIndex,
+        mut expected_bytes: usize,
+        mut visit: impl FnMut(Entry) -> bool,
+    ) -> Result<(), Error> {
         let first = self.first_index();
         if from < first {
             return Err(Error::Trimmed { asked: from, first });
         }
-        let mut entries = Vec::new();
-        let mut bytes = 0_usize;
         let mut next = from.0;
         let mut retries = 0;
         while next <= to.0 {
             if let Some(range) = self.shared.view().range_at(next) {
-                return if entries.is_empty() { Err(Error::of_range(&range)) } else { Ok(cut_at_a_splice(entries)) };
+                return if next == from.0 { Err(Error::of_range(&range)) } else { Ok(()) };
             }
             // One view per segment: the tail may be truncated meanwhile, and then the chain of entries tells.
             let Some(route) = self.shared.view().route(next) else { break };
             let before = next;
-            let walked = self.walk(&route, max_bytes.saturating_sub(bytes), |entry| {
-                let head = entry.header();
-                if head.index.0 < next {
+            let walked = self.walk(&route, expected_bytes, |entry| {
+                let index = entry.header().index.0;
+                if index < next {
                     return true;
                 }
-                bytes = bytes.saturating_add(entry.bytes().len());
-                if bytes > max_bytes && !entries.is_empty() {
-                    return false;
-                }
-                next = head.index.0 + 1;
-                entries.push(entry);
-                next <= to.0
+                expected_bytes = expected_bytes.saturating_sub(entry.bytes().len());
+                next = index + 1;
+                visit(entry) && next <= to.0
             });
             match walked {
                 Ok(full) if full || next == before => break,
                 Ok(_) => {}
                 // What is good is handed out; a read that begins at the damage says so.
-                Err(_) if !entries.is_empty() => break,
+                Err(_) if next > from.0 => break,
                 // It was met on the way from the last point of the index: there is a nearer one now.
                 Err(Error::Corrupt { .. }) if retries < RETRIES_MAX => retries += 1,
                 Err(error) => return Err(error),
             }
         }
-        Ok(cut_at_a_splice(entries))
+        Ok(())
     }
 
     /// The header of one entry; `None` if there is none at `index`.

@@ -1,0 +1,50 @@
+//! The CRC32C of two pieces together, from that of each: so a payload is summed once, although entry and frame both cover it.
+//!
+//! The crate `crc32c` can do this too, but takes 20 µs for it.
+
+/// The polynomial. As everywhere here, the highest bit stands for x^0.
+const POLYNOMIAL: u32 = 0x82f6_3b78;
+/// x to the power of the bits in 2^n bytes.
+const POWERS: [u32; 32] = {
+    let mut powers = [1 << (31 - 8); 32];
+    let mut n = 1;
+    while n < powers.len() {
+        powers[n] = multiply(powers[n - 1], powers[n - 1]);
+        n += 1;
+    }
+    powers
+};
+
+/// Modulo the polynomial.
+const fn multiply(mut a: u32, mut b: u32) -> u32 {
+    let mut product = 0;
+    while a != 0 {
+        product ^= b & (a >> 31).wrapping_neg();
+        b = (b >> 1) ^ (POLYNOMIAL & (b & 1).wrapping_neg());
+        a <<= 1;
+    }
+    product
+}
+
+/// The checksum of a piece with the checksum `first`, followed by one of `len` bytes with the checksum `second`.
+pub(super) fn combine(first: u32, second: u32, len: u32) -> u32 {
+    let powers = POWERS.iter().enumerate().filter(|(n, _)| len >> n & 1 == 1);
+    powers.fold(first, |crc, (_, power)| multiply(*power, crc)) ^ second
+}
+
+#[cfg(test)]
+mod tests {
+    use crc32c::{crc32c, crc32c_combine};
+
+    #[test]
+    fn it_is_the_checksum_of_both_pieces() {
+        let bytes: Vec<u8> = (0..70_000_u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
+        for cut in (0..bytes.len()).step_by(997).chain([bytes.len()]) {
+            let (first, second) = bytes.split_at(cut);
+            assert_eq!(super::combine(crc32c(first), crc32c(second), second.len() as u32), crc32c(&bytes), "{cut}");
+        }
+        for len in (0..32).map(|bits| u32::MAX >> bits) {
+            assert_eq!(super::combine(7, 9, len), crc32c_combine(7, 9, len as usize), "{len}");
+        }
+    }
+}
