@@ -121,8 +121,9 @@ fn table(wanted: &Wanted) -> ExitCode {
                 while let Some(&mutant) = wanted.mutants.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let row = match harness(mutant) {
                         Harness::Worlds | Harness::Churn => in_worlds(mutant, wanted),
-                        Harness::Stories(filter) => in_stories(mutant, &["-p", "quorate-raft"], filter),
-                        Harness::Tales(filter) => in_stories(mutant, &["-p", "quorate", "--lib"], filter),
+                        Harness::Stories(filter) => in_stories(mutant, &["--lib", "--test", "main"], filter),
+                        Harness::Processes(filter) => in_stories(mutant, &["--test", "process"], filter),
+                        Harness::Tales(filter) => in_stories(mutant, &["--lib"], filter),
                         Harness::Beside(filter) => beside(mutant, filter),
                         Harness::Explored => in_states(mutant),
                     };
@@ -195,7 +196,7 @@ fn in_worlds(mutant: Mutant, wanted: &Wanted) -> Row {
 fn beside(mutant: Mutant, filter: &str) -> Row {
     let began = Instant::now();
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let tested = Command::new(cargo).args(["test", "-q", "-p", "quorate-membership", "--lib", filter]).output();
+    let tested = Command::new(cargo).args(["test", "-q", "--workspace", "--lib", filter]).output();
     let has_run = |output: &std::process::Output| String::from_utf8_lossy(&output.stdout).contains(" 1 passed");
     let caught = tested.is_ok_and(|output| output.status.success() && has_run(&output));
     Row {
@@ -226,13 +227,13 @@ fn in_states(mutant: Mutant) -> Row {
     }
 }
 
-/// Tests of one package, run with the bug: they must fail.
-fn in_stories(mutant: Mutant, package: &[&str], filter: &str) -> Row {
+/// Tests in these targets, run with the bug: they must fail. They share the build of `cargo test --workspace`.
+fn in_stories(mutant: Mutant, targets: &[&str], filter: &str) -> Row {
     let began = Instant::now();
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let tests = |chosen: &str| {
         let mut tests = Command::new(&cargo);
-        tests.args(["test", "-q"]).args(package).args(["--features", "sim,mutants", filter]);
+        tests.args(["test", "-q", "--workspace"]).args(targets).arg(filter);
         tests.env("QUORATE_MUTANT", chosen).stdout(Stdio::null()).stderr(Stdio::null());
         tests.status().is_ok_and(|status| status.success())
     };

@@ -4,11 +4,11 @@
 
 use bytes::Bytes;
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use quorate::api::Append;
+use quorate::api::{Append, Ask, KeepAsk, Once, Opened, Opening, Policy, Terms};
 use quorate::membership;
 use quorate::node::{
     Boot, Formation, GROWTH_PATIENCE_DEFAULT, Input, LOOK_FOR_DEFAULT, NAME_HOLD_DEFAULT, Node, Options, Output,
-    REPLICAS_MAX_DEFAULT, Request, What,
+    REPLICAS_MAX_DEFAULT, Reply, Request, What,
 };
 use quorate::raft::wal::{Meta, Recovered};
 use quorate::raft::{BootId, Mono, NodeId, Now, Wall};
@@ -31,6 +31,8 @@ struct Alone {
     written: VecDeque<Input>,
     next: u64,
     answered: u64,
+    /// Appends go through it, if there is one.
+    producer: Option<Opened>,
 }
 
 impl Alone {
@@ -74,7 +76,7 @@ impl Alone {
         let now = Now { mono: Mono(0), wall: Wall(1_700_000_000_000_000) };
         let node = Node::restore(options, boot, now).expect("legal options");
         let who = "client bench (append)".into();
-        let mut alone = Self { node, now, who, written: VecDeque::new(), next: 0, answered: 0 };
+        let mut alone = Self { node, now, who, written: VecDeque::new(), next: 0, answered: 0, producer: None };
         while let Some(due) = alone.node.poll_timeout().filter(|due| due.0 < FOUNDED_US) {
             alone.now.mono = alone.now.mono.max(due);
             alone.tell(Input::Timeout);
@@ -94,6 +96,9 @@ impl Alone {
                     Output::Write { ticket, .. } => self.written.push_back(Input::Written { ticket }),
                     Output::Answer { result, .. } => {
                         assert!(result.is_ok(), "{result:?}");
+                        if let Ok(Reply::Opened(opened)) = result {
+                            self.producer = Some(opened);
+                        }
                         self.answered += 1;
                     }
                     _ => {}
@@ -104,20 +109,54 @@ impl Alone {
         }
     }
 
+    /// The same agent after it has answered this.
+    fn after(mut self, ask: Ask) -> Self {
+        let request = self.asking(What::Ask(ask));
+        self.tell(request);
+        while self.answered < self.next {
+            self.time_passes();
+            self.tell(Input::Timeout);
+        }
+        self
+    }
+
+    /// Old records go all the time.
+    fn with_policy() -> Self {
+        Self::new().after(Ask::Keep { ask: KeepAsk::Keep(Policy::new(None, Some(1 << 20), None)), timeout_ms: 10_000 })
+    }
+
+    fn with_producer() -> Self {
+        let alone = Self::new();
+        let opening = Opening { who: alone.who.to_string(), name: "bench".into(), claim: 1 };
+        alone.after(Ask::Open { opening, timeout_ms: 10_000 })
+    }
+
     /// What clients encode; not the node's work.
     fn batches(&self, n: u64) -> Vec<Bytes> {
         let record = |i: u64| Record::of(vec![(self.next + i) as u8; VALUE_BYTES]);
+        if self.producer.is_some() {
+            // It sends all appends that wait as one request.
+            return vec![encode_batch((0..n).map(record).collect::<Vec<_>>().iter()).expect("legal records")];
+        }
         (0..n).map(|i| encode_batch([record(i)].iter()).expect("a legal record")).collect()
     }
 
-    /// The next request. As much time has passed as the disk of a good machine would take.
+    /// The next append.
     fn request(&mut self, batch: Bytes) -> Input {
-        self.next += 1;
         let append = Append { timeout_ms: 10_000, hops: 0, on_behalf_of: self.who.clone(), batch };
-        let deadline = self.now.mono.after(Duration::from_secs(10));
-        Input::Request(Request { id: self.next, who: self.who.clone(), deadline, what: What::Append(append) })
+        let Some(producer) = &mut self.producer else { return self.asking(What::Append(append)) };
+        let once = Once::Producer { name: "bench".into(), token: producer.token, at: producer.appended };
+        producer.appended += u64::from(quorate::record::count(&append.batch).expect("a batch"));
+        self.asking(What::AppendOnTerms(append, Box::new(Terms::new(Some(once), Vec::new()))))
     }
 
+    fn asking(&mut self, what: What) -> Input {
+        self.next += 1;
+        let deadline = self.now.mono.after(Duration::from_secs(10));
+        Input::Request(Request { id: self.next, who: self.who.clone(), deadline, what })
+    }
+
+    /// As much as the disk of a good machine would take.
     fn time_passes(&mut self) {
         self.now.mono.0 += 100;
         self.now.wall.0 += 100;
@@ -144,10 +183,16 @@ impl Alone {
 }
 
 fn appends(criterion: &mut Criterion) {
-    let mut benches = criterion.benchmark_group("node, appends of 256 bytes");
+    appends_to(criterion, "node, appends of 256 bytes", Alone::new);
+    appends_to(criterion, "with a policy", Alone::with_policy);
+    appends_to(criterion, "with a producer", Alone::with_producer);
+}
+
+fn appends_to(criterion: &mut Criterion, name: &str, new: fn() -> Alone) {
+    let mut benches = criterion.benchmark_group(name);
     benches.throughput(Throughput::Elements(1));
     benches.bench_function("one at a time", |bencher| {
-        let alone = std::cell::RefCell::new(Alone::new());
+        let alone = std::cell::RefCell::new(new());
         bencher.iter_batched(
             || alone.borrow().batches(1),
             |batches| alone.borrow_mut().append(batches),
@@ -159,7 +204,7 @@ fn appends(criterion: &mut Criterion) {
     for together in [64, 1024] {
         benches.throughput(Throughput::Elements(together));
         benches.bench_function(BenchmarkId::new("together", together), |bencher| {
-            let alone = std::cell::RefCell::new(Alone::new());
+            let alone = std::cell::RefCell::new(new());
             bencher.iter_batched(
                 || alone.borrow().batches(together),
                 |batches| alone.borrow_mut().append_together(batches),

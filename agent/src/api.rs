@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub use crate::consumers::{Commit, ConsumeAsk, ConsumerInfo};
-pub use crate::retention::{KeepAsk, Kept, Policy};
+pub use crate::consumers::{CONSUMERS_TOLD_MAX, Commit, ConsumeAsk, ConsumerInfo};
+pub use crate::retention::{Holder, HolderKind, KeepAsk, Kept, Memory, Policy};
 pub use crate::streams::{StreamInfo, StreamsAsk};
 pub use crate::terms::{Expect, Once, Opened, Opening, Terms};
 pub use only::Only;
@@ -143,7 +143,7 @@ pub enum Ask {
     },
     /// All that this agent counts, measures and sees. Answered with an [`Overview`].
     Overview,
-    /// Give the newest saved state, on a stream of its own, for a backup.
+    /// Give the state as it is applied, on a stream of its own, for a backup.
     SavedState,
     /// Something about old records. Answered with a [`Kept`].
     Keep {

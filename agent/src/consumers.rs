@@ -4,6 +4,9 @@
 
 use serde::{Deserialize, Serialize};
 
+/// Most consumers that one answer tells of.
+pub const CONSUMERS_TOLD_MAX: usize = 500;
+
 /// How far a consumer is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Commit {
@@ -21,8 +24,11 @@ pub struct Commit {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ConsumeAsk {
-    /// Tell how all of them are.
-    List,
+    /// Tell of consumers in the order of their names, of [`CONSUMERS_TOLD_MAX`] at most.
+    List {
+        /// From this name on.
+        from: String,
+    },
     /// Own one.
     Open {
         /// Its name.
@@ -38,6 +44,12 @@ pub enum ConsumeAsk {
         /// The policy of the log waits for it, until twice as much is there as the policy keeps.
         #[serde(default)]
         holds_back: bool,
+        /// The number in its stream of the first record from `begin` on; zero if that is not known.
+        #[serde(default)]
+        number: u64,
+        /// The name in the certificate of the client. The agent fills it in.
+        #[serde(default)]
+        who: String,
     },
     /// Its owner is so far, and goes on.
     Commit {
@@ -52,6 +64,9 @@ pub enum ConsumeAsk {
         name: String,
         /// The next offset to read.
         position: u64,
+        /// The number in its stream of the first record from there on; zero if that is not known.
+        #[serde(default)]
+        number: u64,
     },
     /// Its owner goes to another place, back as well, and gets another token.
     Move {
@@ -63,12 +78,29 @@ pub enum ConsumeAsk {
         claim: u64,
         /// The next offset to read.
         position: u64,
+        /// The number in its stream of the first record from there on; zero if that is not known.
+        #[serde(default)]
+        number: u64,
     },
     /// Forget it. Nobody may own it.
     Drop {
         /// Its name.
         name: String,
     },
+}
+
+impl ConsumeAsk {
+    /// The consumer that this is about; none for a list.
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        match self {
+            Self::List { .. } => None,
+            Self::Commit { commit, .. } => Some(&commit.consumer),
+            Self::Open { name, .. } | Self::Seek { name, .. } | Self::Move { name, .. } | Self::Drop { name } => {
+                Some(name)
+            }
+        }
+    }
 }
 
 /// One consumer, as the leader sees it.
@@ -90,4 +122,13 @@ pub struct ConsumerInfo {
     /// The policy of the log waits for it.
     #[serde(default)]
     pub holds_back: bool,
+    /// About how many bytes the log keeps for it beyond the policy.
+    #[serde(default)]
+    pub holds_bytes: u64,
+    /// The name in the certificate of its owner, while it has one.
+    #[serde(default)]
+    pub owner: Option<String>,
+    /// The number in its stream of the next record to read, if it reads one stream and that is known.
+    #[serde(default)]
+    pub number: Option<u64>,
 }

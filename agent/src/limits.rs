@@ -144,7 +144,7 @@ fn check_text(what: &'static str, text: &str, max: usize) -> Result<(), Illegal>
         return Err(illegal(what, text, format!("at most {max} bytes, this has {}", text.len())));
     }
     // Letters have to be put together only where there may be other control characters than those of ASCII.
-    let is_suspect = |byte: u8| byte < b' ' || byte >= 0x7f;
+    let is_suspect = |byte: u8| !(b' '..0x7f).contains(&byte);
     if text.bytes().any(is_suspect) && text.chars().any(char::is_control) {
         return Err(illegal(what, text, "control characters are not allowed"));
     }

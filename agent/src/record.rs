@@ -397,12 +397,12 @@ pub fn check_batch(batch: &Bytes, value_max: usize) -> Result<u32, Malformed> {
     let mut n = 0;
     let outlines = outlines(batch)?;
     // What leaders note there, no client writes.
-    if is_marked(batch) {
+    if is_marked(batch) && !quorate_raft::mutant!(ForgedMarkTaken) {
         return Err(Malformed::Limit);
     }
     for outline in outlines {
         let outline = outline?;
-        if outline.is_marked {
+        if outline.is_marked && !quorate_raft::mutant!(ForgedMarkTaken) {
             return Err(Malformed::Limit);
         }
         outline.parts()?.check(value_max).map_err(|_| Malformed::Limit)?;

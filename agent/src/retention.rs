@@ -35,6 +35,30 @@ impl Policy {
     }
 }
 
+/// How long the log recognises a repeated append. Only time in which somebody leads counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Memory {
+    /// An id is remembered for at least so many seconds. The log has room for 1,048,576, so a shorter time allows more ids a second.
+    pub id_s: u32,
+    /// A producer is remembered for at least so many seconds after its last append.
+    pub producer_s: u32,
+    /// Producers that the log has room for, from 1 to [`PRODUCERS_MAX`](Self::PRODUCERS_MAX).
+    pub producers: u32,
+}
+
+impl Memory {
+    /// Most producers that a log can remember: some 10 MiB on each member.
+    pub const PRODUCERS_MAX: u32 = 65_536;
+}
+
+impl Default for Memory {
+    fn default() -> Self {
+        Self { id_s: 24 * 3600, producer_s: 24 * 3600, producers: Self::PRODUCERS_MAX }
+    }
+}
+
 /// What can be asked of the leader about old records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -71,6 +95,56 @@ pub enum KeepAsk {
         /// Which.
         name: String,
     },
+    /// Recognise repeated appends for so long from now on.
+    Remember(Memory),
+}
+
+impl KeepAsk {
+    /// The feature level that agents need for it.
+    #[must_use]
+    pub fn level(&self) -> u32 {
+        match self {
+            Self::Show | Self::Keep(_) | Self::Trim { .. } | Self::Hold { .. } | Self::Release { .. } => 3,
+            Self::Stream { .. } | Self::Remember(_) => 4,
+        }
+    }
+}
+
+/// Somebody for whom old records stay.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Holder {
+    /// What it is.
+    pub kind: HolderKind,
+    /// Its name.
+    pub name: String,
+    /// The first offset that it needs; not known of a member.
+    pub from: Option<u64>,
+}
+
+/// Who holds old records back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum HolderKind {
+    /// A consumer that was opened to hold records back.
+    Consumer,
+    /// A backup that is being made.
+    Backup,
+    /// A member that is catching up.
+    Member,
+}
+
+impl std::fmt::Display for Holder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let kind = match self.kind {
+            HolderKind::Consumer => "consumer",
+            HolderKind::Backup => "backup",
+            HolderKind::Member => "member",
+        };
+        write!(f, "the {kind} {}", crate::limits::printable(&self.name))?;
+        self.from.map_or(Ok(()), |from| write!(f, " (from offset {from})"))
+    }
 }
 
 /// The records of a log, as its leader sees them.
@@ -83,4 +157,10 @@ pub struct Kept {
     pub first: u64,
     /// The offset of the next one.
     pub next: u64,
+    /// For whom old records stay. Of many consumers the slowest ones are named.
+    #[serde(default)]
+    pub held_by: Vec<Holder>,
+    /// How long repeated appends are recognised.
+    #[serde(default)]
+    pub memory: Memory,
 }

@@ -126,10 +126,30 @@ mutants! {
     OldTokenAccepted,
     /// A condition is refused for an entry that may be lost.
     RefusedFromFlight,
+    /// A new leader judges appends before it has applied an entry of its own term.
+    JudgedBeforeOwnEntry,
+    /// A producer that the log has forgotten is taken for a new one.
+    UnknownProducerTaken,
+    /// An append of a producer is written without the one before it.
+    ProducerSkipsAhead,
+    /// A mark that a client wrote is let into the log.
+    ForgedMarkTaken,
+    /// The leader writes results for a former owner of a consumer.
+    FencedOwnerAppends,
+    /// A consumer whose next record is gone goes on with the first one that is left.
+    ConsumerSkipsGap,
+    /// The index by stream is believed although the log holds other entries.
+    IndexBelieved,
+    /// A stream whose records are all gone begins with number 1 again.
+    StreamNumbersBeginAnew,
 
     // Logs that begin later.
     /// Entries are given up before a state is saved that stands for them.
     TrimAheadOfCheckpoint,
+    /// Old segments are removed before the meta says that the log begins later.
+    FilesBeforeStart,
+    /// A restored log has the id of the log in its backup.
+    LogIdKeptByRestore,
     /// One member's word is enough for another one to give up its log.
     BegunOnOneWord,
     /// A log that begins anew forgets for whom its node voted.

@@ -81,7 +81,7 @@ impl Fleet {
         let log = self.dir.path().join(format!("{name}.log"));
         let log = fs::File::options().create(true).append(true).open(log).unwrap();
         let bind = self.agents.get(name).map_or_else(|| "127.0.0.1:0".into(), |agent| agent.addr.clone());
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        let mut command = program();
         command.arg("agent").arg("--config").arg(config).args(["--bind", &bind]).arg("--certs").arg(certs);
         command.arg("--data").arg(self.data(name)).env("QUORATE_RUNTIME_DIR", self.run());
         match self.agents.iter().find(|(other, _)| *other != name) {
@@ -134,17 +134,22 @@ impl Fleet {
         self.runtime.block_on(client.keep(KeepAsk::Trim { before })).unwrap();
     }
 
-    /// `quorate backup` through this agent. The length of the file.
-    pub(crate) fn backup(&self, name: &str) -> u64 {
-        let certs = self.dir.path().join("pki").join("backup");
+    /// The command line of an operator who asks this agent.
+    pub(crate) fn command(&self, name: &str) -> Command {
+        let certs = self.dir.path().join("pki").join("operator");
         if !certs.exists() {
-            let subject = Subject::client(self.id, Role::Admin, AgentName::new("backup").unwrap());
+            let subject = Subject::client(self.id, Role::Admin, AgentName::new("operator").unwrap());
             self.authority.issue_to(&subject, Validity::default(), &self.dir.path().join("pki")).unwrap();
         }
+        let mut command = program();
+        command.args(["--addr", &self.agents[name].addr, "--certs"]).arg(certs);
+        command
+    }
+
+    /// `quorate backup` through this agent. The length of the file.
+    pub(crate) fn backup(&self, name: &str) -> u64 {
         let file = self.dir.path().join("log.backup");
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-        command.args(["--addr", &self.agents[name].addr, "--certs"]).arg(certs).arg("backup").arg(&file);
-        assert!(command.stdout(Stdio::null()).status().unwrap().success());
+        assert!(self.command(name).arg("backup").arg(&file).stdout(Stdio::null()).status().unwrap().success());
         let bytes = fs::metadata(&file).unwrap().len();
         fs::remove_file(file).unwrap();
         bytes
@@ -244,6 +249,11 @@ impl Drop for Fleet {
             let _ = child.wait();
         }
     }
+}
+
+/// The program of this build, or the one that `QUORATE_BENCH_PROGRAM` names.
+fn program() -> Command {
+    Command::new(std::env::var_os("QUORATE_BENCH_PROGRAM").unwrap_or_else(|| env!("CARGO_BIN_EXE_quorate").into()))
 }
 
 fn descriptor(run: &Path, pid: u32) -> Option<Descriptor> {

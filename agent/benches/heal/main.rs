@@ -188,7 +188,7 @@ fn catch_up(fleet: &mut Fleet, number: usize) -> Round {
 
 /// How long a new replica takes for the whole log, and for the tenth of it that is kept.
 fn newcomer(fleet: &mut Fleet, rounds: usize) {
-    let mut seconds = |fleet: &mut Fleet, number: usize| {
+    let seconds = |fleet: &mut Fleet, number: usize| {
         let name = format!("n{number}");
         let begun = Instant::now();
         fleet.start(&name, false);

@@ -119,12 +119,12 @@ async fn write(
     held: &mut Held,
 ) -> Result<(NewFile, Summary), CliError> {
     let told = |error| find::error(error, false);
-    // The records alone tell nothing of those that are gone.
-    let state = if first > 0 { client.saved_state().await.map_err(told)? } else { Vec::new() };
+    // The records alone tell nothing of those that are gone, of consumers and of policies.
+    let state = client.saved_state().await.map_err(told)?;
     // It is needed and checked now, not when the backup is.
     let is_fit = |(state, _): (Box<Checkpoint>, _)| state.log_id == log_id && state.state.log.next_offset() >= first;
-    if first > 0 && !checkpoint::check(&state).is_ok_and(is_fit) {
-        let what = "the agent has not yet saved the state that belongs to its trimmed log";
+    if (first > 0 || !state.is_empty()) && !checkpoint::check(&state).is_ok_and(is_fit) {
+        let what = "the agent has given no state that belongs to its log";
         return Err(CliError::new(Exit::NoQuorum, what, "try again in a minute, or ask another agent"));
     }
     let end = client.barrier().await.map_err(told)?;

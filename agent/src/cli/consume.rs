@@ -1,5 +1,4 @@
-//! `quorate consume`: records from where the last run of the same name stopped, printed or given to a command. And what there is of
-//! such readers.
+//! `quorate consume`: records from where the last run of the same name stopped, printed or given to a command.
 //!
 //! A record counts as done when it was printed, or when its command has succeeded.
 
@@ -7,16 +6,24 @@ use super::find::{self, Whom};
 use super::output::{CliError, Exit, Ui, now};
 use super::record::{RecordObject, line};
 use super::{Global, switch};
-use crate::client::{Client, ClientError, Code, Consumer, Item};
-use crate::limits::{Illegal, check_id, check_stream, printable};
+use crate::client::{ClientError, Code, Consumer, Item};
+use crate::limits::{Illegal, check_id, check_stream};
 use crate::offsets::{self, Place};
 use crate::server::commands;
+use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use clap::{Args, Subcommand};
-use serde::Serialize;
-use std::process::Stdio;
+use std::io;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
+use tokio::time::{Instant, timeout, timeout_at};
+
+/// A batch waits so long for more records, and takes none beyond so many bytes.
+const LINGER: Duration = Duration::from_millis(10);
+const BATCH_BYTES_MAX: usize = 16 << 20;
+/// A command that fails is repeated so often. The pause before that doubles each time.
+const REPEATS: u32 = 5;
+const PAUSE: Duration = Duration::from_millis(200);
 
 /// Arguments of `consume`.
 #[derive(Debug, Args)]
@@ -30,9 +37,12 @@ pub(crate) struct ConsumeArgs {
     /// Where a new consumer begins, as in `quorate tail`; one that is there goes on where it was
     #[arg(short = 'o', long, env = "QUORATE_OFFSET", hide_env = true, value_name = "SPEC", allow_hyphen_values = true, value_parser = place)]
     offset: Option<Place>,
-    /// Run this for each record: its value is on stdin, and QUORATE_RECORD_OFFSET, _STREAM, _KEY and _TYPE tell the rest
+    /// Run this for each batch, with one line of JSON for each record on stdin; exit code 0 means done, and a failure is repeated five times
     #[arg(long, env = "QUORATE_EXEC", hide_env = true, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
     exec: Option<String>,
+    /// Most records in one batch
+    #[arg(long, env = "QUORATE_BATCH", hide_env = true, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
+    batch: u64,
     /// Stop after this many records
     #[arg(short = 'n', long, env = "QUORATE_NUMBER", hide_env = true, value_name = "N")]
     number: Option<u64>,
@@ -47,47 +57,9 @@ pub(crate) struct ConsumeArgs {
     take_over: bool,
 }
 
-/// What can be done with consumers.
-#[derive(Debug, Subcommand)]
-pub(crate) enum ConsumerCommand {
-    /// List all consumers, and how far each is
-    List,
-    /// Move a consumer that nobody runs to another place
-    Seek {
-        /// Its name
-        #[arg(value_name = "NAME")]
-        name: String,
-        /// The next record to read, as in `quorate tail`
-        #[arg(short = 'o', long, env = "QUORATE_OFFSET", hide_env = true, value_name = "SPEC", allow_hyphen_values = true, value_parser = place)]
-        offset: Place,
-    },
-    /// Forget a consumer that nobody runs
-    Drop {
-        /// Its name
-        #[arg(value_name = "NAME")]
-        name: String,
-    },
-}
-
-fn place(text: &str) -> Result<Place, String> {
+pub(super) fn place(text: &str) -> Result<Place, String> {
     let place = offsets::parse(text, now()).map_err(|error| error.to_string())?;
     if place.until.is_some() { Err("give the first record, not a range".into()) } else { Ok(place) }
-}
-
-#[derive(Serialize)]
-struct ConsumersObject {
-    v: u32,
-    consumers: Vec<ConsumerObject>,
-}
-
-#[derive(Serialize)]
-struct ConsumerObject {
-    name: String,
-    stream: Option<String>,
-    position: u64,
-    lag: Option<u64>,
-    owned: bool,
-    holds_back: bool,
 }
 
 /// Reads until it is stopped, or so many records are done.
@@ -105,10 +77,11 @@ pub(crate) async fn run(global: &Global, args: &ConsumeArgs, ui: &Ui) -> Result<
     if args.hold_back {
         wanted = wanted.hold_back();
     }
+    let mut stopped = std::pin::pin!(super::cluster::interrupted());
     let opening = async { if args.take_over { wanted.take_over().await } else { wanted.open().await } };
     let opened = tokio::select! {
         opened = with_remark(opening, ui) => opened,
-        _ = tokio::signal::ctrl_c() => return Err(interrupted()),
+        _ = &mut stopped => return Err(interrupted()),
     };
     let mut consumer = opened.map_err(|error| failed(error, args.offset.is_none()))?;
     if args.until_end {
@@ -118,7 +91,7 @@ pub(crate) async fn run(global: &Global, args: &ConsumeArgs, ui: &Ui) -> Result<
     let ended = tokio::select! {
         ended = consume(&mut consumer, args, ui) => ended,
         () = gone => Ok(()),
-        _ = tokio::signal::ctrl_c() => Err(interrupted()),
+        _ = &mut stopped => Err(interrupted()),
     };
     // What was done is kept, whatever ended it.
     let closed = consumer.close().await.map_err(|error| failed(error, false));
@@ -126,7 +99,7 @@ pub(crate) async fn run(global: &Global, args: &ConsumeArgs, ui: &Ui) -> Result<
     ended.and(closed)
 }
 
-fn illegal(error: Illegal) -> CliError {
+pub(super) fn illegal(error: Illegal) -> CliError {
     CliError::new(Exit::Usage, error.to_string(), "correct it")
 }
 
@@ -162,86 +135,91 @@ fn failed(error: ClientError, lacks_place: bool) -> CliError {
 async fn consume(consumer: &mut Consumer, args: &ConsumeArgs, ui: &Ui) -> Result<(), CliError> {
     let mut left = args.number.unwrap_or(u64::MAX);
     while left > 0 {
-        let Some(item) = consumer.next_if_any().await.map_err(|error| failed(error, false))? else { break };
-        match &args.exec {
-            Some(command) => execute(command, &item).await?,
-            None if ui.is_json() => ui.json(&RecordObject::of(&item)).and_then(|()| ui.flush())?,
-            None => ui.line(&line(&item)).and_then(|()| ui.flush())?,
+        let (batch, trouble) = gather(consumer, left.min(args.batch)).await;
+        if let Some(last) = batch.last() {
+            match &args.exec {
+                Some(command) => execute(command, consumer, &batch, ui).await?,
+                None => print(&batch, ui)?,
+            }
+            consumer.done(last);
         }
-        consumer.done(&item);
-        left -= 1;
+        match trouble {
+            Some(error) => return Err(failed(error, false)),
+            None if batch.is_empty() => break,
+            None => left -= batch.len() as u64,
+        }
     }
     Ok(())
 }
 
-async fn execute(command: &str, item: &Item) -> Result<(), CliError> {
-    let record = &item.stored.record;
-    let stopped = |why: String| {
-        let what = format!("the command failed for the record at offset {} ({why})", item.offset);
-        CliError::new(Exit::Error, what, "correct it and run this again: it goes on with that record")
-    };
-    let mut shell = commands::plain(command);
-    shell.env("QUORATE_RECORD_OFFSET", item.offset.to_string()).env("QUORATE_RECORD_STREAM", &record.stream);
-    shell.env("QUORATE_RECORD_KEY", &record.key).env("QUORATE_RECORD_TYPE", &record.kind);
-    // Whoever interrupts this stops the command too: the next run starts it again.
-    let mut child =
-        shell.stdin(Stdio::piped()).kill_on_drop(true).spawn().map_err(|error| stopped(error.to_string()))?;
-    if let Some(mut stdin) = child.stdin.take() {
-        // A command need not read the value.
-        let _ = stdin.write_all(&record.value).await;
+/// Waits for one record, and takes those that follow it at once. Also gives the error that came behind them.
+async fn gather(consumer: &mut Consumer, most: u64) -> (Vec<Item>, Option<ClientError>) {
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut next = consumer.next_if_any().await;
+    let until = Instant::now() + LINGER;
+    while let Ok(Some(item)) = next {
+        bytes += item.stored.record.encoded_len();
+        batch.push(item);
+        let is_full = batch.len() as u64 >= most || bytes >= BATCH_BYTES_MAX;
+        next = if is_full { Ok(None) } else { timeout_at(until, consumer.next_if_any()).await.unwrap_or(Ok(None)) };
     }
-    match child.wait().await {
-        Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(stopped(status.to_string())),
-        Err(error) => Err(stopped(error.to_string())),
+    match next {
+        // They belong to the next owner.
+        Err(lost @ ClientError::Fenced { .. }) => (Vec::new(), Some(lost)),
+        next => (batch, next.err()),
     }
 }
 
-/// Lists consumers, or changes one.
-pub(crate) async fn manage(global: &Global, command: &ConsumerCommand, ui: &Ui) -> Result<(), CliError> {
-    if let ConsumerCommand::Seek { name, .. } | ConsumerCommand::Drop { name } = command {
-        check_id("consumer name", name).map_err(illegal)?;
+fn print(batch: &[Item], ui: &Ui) -> Result<(), CliError> {
+    batch
+        .iter()
+        .try_for_each(|item| if ui.is_json() { ui.json(&RecordObject::of(item)) } else { ui.line(&line(item)) })?;
+    ui.flush()
+}
+
+/// Gives the batch to the command until that succeeds, or has failed too often.
+async fn execute(command: &str, consumer: &Consumer, batch: &[Item], ui: &Ui) -> Result<(), CliError> {
+    let not_run =
+        |error: io::Error| CliError::system("cannot run the command", &error, "check the limits of this process");
+    let mut input = Vec::new();
+    for item in batch {
+        serde_json::to_writer(&mut input, &RecordObject::of(item)).map_err(|error| not_run(error.into()))?;
+        input.push(b'\n');
     }
-    let client = find::client(global, Whom::Any)?;
-    let done = match command {
-        ConsumerCommand::List => list(&client, ui).await,
-        ConsumerCommand::Seek { name, offset } => {
-            client.seek_consumer(name, offset.start).await.map_err(find::error_of_wish)
+    let first = batch.first().map_or(0, |item| item.offset);
+    let mut pauses = (0..REPEATS).map(|n| PAUSE * (1 << n));
+    loop {
+        let status = run_once(command, consumer.token(), &input).await.map_err(not_run)?;
+        if status.success() {
+            return Ok(());
         }
-        ConsumerCommand::Drop { name } => forget(&client, name).await,
-    };
-    client.close().await;
-    done
-}
-
-async fn forget(client: &Client, name: &str) -> Result<(), CliError> {
-    let consumers = client.consumers().await.map_err(|error| find::error(error, false))?;
-    if consumers.iter().all(|consumer| consumer.name != name) {
-        let what = format!("there is no consumer {}", printable(name));
-        return Err(CliError::new(Exit::NotFound, what, "see `quorate consumer list`"));
-    }
-    client.drop_consumer(name).await.map_err(find::error_of_wish)
-}
-
-async fn list(client: &Client, ui: &Ui) -> Result<(), CliError> {
-    let mut consumers = client.consumers().await.map_err(|error| find::error(error, false))?;
-    consumers.sort_by(|a, b| a.name.cmp(&b.name));
-    if ui.is_json() {
-        let object = |c: crate::client::ConsumerInfo| ConsumerObject {
-            name: c.name,
-            stream: c.stream,
-            position: c.position,
-            lag: c.lag,
-            owned: c.is_owned,
-            holds_back: c.holds_back,
+        let what = format!("the command failed for the batch that begins at offset {first} ({status})");
+        let Some(pause) = pauses.next() else {
+            let error = CliError::new(Exit::Error, what, "correct it and run this again: it goes on with that batch");
+            return Err(CliError { status: code_of(status), ..error });
         };
-        return ui.json(&ConsumersObject { v: 1, consumers: consumers.into_iter().map(object).collect() });
+        ui.note(&format!("{what}; repeating it in {}", crate::duration::written(pause)));
+        if let Ok(lost) = timeout(pause, consumer.lost()).await {
+            return Err(failed(lost, false));
+        }
     }
-    for consumer in consumers {
-        let lag = consumer.lag.map_or_else(String::new, |lag| format!(", {lag} records behind"));
-        let owner = if consumer.is_owned { ", running" } else { "" };
-        let holds = if consumer.holds_back { ", holds records back" } else { "" };
-        ui.line(&format!("{}  at offset {}{lag}{owner}{holds}", printable(&consumer.name), consumer.position))?;
+}
+
+async fn run_once(command: &str, token: u64, input: &[u8]) -> io::Result<ExitStatus> {
+    let mut shell = commands::plain(command);
+    // Whoever interrupts this stops the command too: the next run starts it again.
+    let mut child = shell.env("QUORATE_FENCE", token.to_string()).stdin(Stdio::piped()).kill_on_drop(true).spawn()?;
+    if let Some(mut stdin) = child.stdin.take() {
+        // A command need not read all of it.
+        let _ = stdin.write_all(input).await;
     }
-    Ok(())
+    child.wait().await
+}
+
+/// As a shell tells it.
+fn code_of(status: ExitStatus) -> Option<u8> {
+    let code = status.code();
+    #[cfg(unix)]
+    let code = code.or_else(|| std::os::unix::process::ExitStatusExt::signal(&status).map(|signal| 128 + signal));
+    u8::try_from(code?).ok()
 }

@@ -225,6 +225,9 @@ pub(crate) fn error(error: ClientError, writes: bool) -> CliError {
         ClientError::Corrupt { .. } => plain(Exit::Corrupt, "ask another agent with --addr, and report this as a bug"),
         ClientError::Conflict { .. } => plain(Exit::Conflict, "read what was written since, and decide again"),
         ClientError::Fenced { .. } => plain(Exit::Conflict, "only one program at a time may append under this name"),
+        ClientError::Trimmed { .. } => {
+            plain(Exit::NotFound, "to go on without the records that are gone, use `quorate consumer seek NAME start`")
+        }
         ClientError::Expired { .. } => plain(Exit::NotFound, "run the command again"),
         ClientError::Protocol { .. } => plain(Exit::Error, "compare the versions with `quorate members`"),
     };

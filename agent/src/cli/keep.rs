@@ -103,7 +103,7 @@ pub(super) async fn keep(global: &Global, args: &KeepArgs, ui: &Ui) -> Result<()
 }
 
 /// The limits of a policy.
-fn words(policy: Policy) -> Vec<String> {
+pub(super) fn words(policy: Policy) -> Vec<String> {
     let age = policy.age_us.map(|us| format!("an age of {}", crate::duration::written(Duration::from_micros(us))));
     let size = policy.bytes.map(bytes);
     let records = policy.records.map(|n| format!("{} records", thousands(n)));
@@ -117,7 +117,10 @@ pub(super) async fn trim(global: &Global, args: &TrimArgs, ui: &Ui) -> Result<()
     let now = client.keep(KeepAsk::Show).await.map_err(find::error_of_wish)?;
     if before > now.first {
         let count = thousands(before.min(now.next) - now.first);
-        let what = format!("this deletes {count} records, before offset {before}, on every agent and for good");
+        let mut what = format!("this deletes {count} records, before offset {before}, on every agent and for good");
+        for holder in now.held_by.iter().filter(|holder| holder.from.is_some_and(|from| from < before)) {
+            what += &format!("; {holder} still needs some");
+        }
         confirm::go_on(&what, args.yes, ui)?;
     }
     let kept = client.keep(KeepAsk::Trim { before }).await.map_err(find::error_of_wish)?;

@@ -22,6 +22,8 @@ pub(crate) enum LogCommand {
     Keep(keep::KeepArgs),
     /// Delete old records once, on all agents and for good
     Trim(keep::TrimArgs),
+    /// Show how long the log recognises a repeated append, or change that
+    Remember(super::remember::RememberArgs),
     /// List the segment files of a stopped agent; with --entries, list every entry too
     Dump(DumpArgs),
 }
@@ -115,6 +117,7 @@ pub(crate) fn run(global: &Global, command: LogCommand, ui: &Ui) -> Result<(), C
     match command {
         LogCommand::Dump(args) => dump(&args, ui),
         LogCommand::Keep(args) => online::run(global, keep::keep(global, &args, ui)),
+        LogCommand::Remember(args) => online::run(global, super::remember::run(global, &args, ui)),
         LogCommand::Trim(args) => online::run(global, keep::trim(global, &args, ui)),
     }
 }

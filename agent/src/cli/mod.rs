@@ -13,6 +13,7 @@ mod certs;
 mod cluster;
 mod confirm;
 mod consume;
+mod consumer;
 mod demo;
 mod dev;
 mod doctor;
@@ -45,6 +46,7 @@ mod query;
 mod reachability;
 mod record;
 mod recover;
+mod remember;
 mod remove;
 mod replica;
 mod restore;
@@ -55,6 +57,7 @@ mod starting;
 mod status;
 mod story;
 mod stream;
+mod table;
 mod tags;
 mod tail;
 mod top;
@@ -120,7 +123,7 @@ enum Command {
     Consume(consume::ConsumeArgs),
     /// List, move or drop consumers
     #[command(subcommand)]
-    Consumer(consume::ConsumerCommand),
+    Consumer(consumer::ConsumerCommand),
     /// List streams, and set which old records of one readers get
     #[command(subcommand)]
     Stream(stream::StreamCommand),
@@ -253,7 +256,7 @@ fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
                 Command::Append(args) => append::run(&global, args, ui).await,
                 Command::Tail(args) => tail::run(&global, &args, ui).await,
                 Command::Consume(args) => consume::run(&global, &args, ui).await,
-                Command::Consumer(command) => consume::manage(&global, &command, ui).await,
+                Command::Consumer(command) => consumer::run(&global, &command, ui).await,
                 Command::Stream(command) => stream::run(&global, &command, ui).await,
                 Command::Event(args) => event::run(&global, args, ui).await,
                 Command::Query(args) => query::run(&global, args, ui).await,

@@ -122,13 +122,15 @@ pub(crate) struct CliError {
     pub(crate) line: Option<u64>,
     /// The command has said it itself.
     pub(crate) is_told: bool,
+    /// The exit code of a command of the user, which is handed on in place of `exit`.
+    pub(crate) status: Option<u8>,
 }
 
 impl CliError {
     /// An error of a command that changed nothing.
     pub(crate) fn new(exit: Exit, message: impl Into<String>, hint: impl Into<String>) -> Self {
         let (message, hint) = (message.into(), hint.into());
-        Self { exit, message, hint, outcome: Outcome::None, word: None, line: None, is_told: false }
+        Self { exit, message, hint, outcome: Outcome::None, word: None, line: None, is_told: false, status: None }
     }
 
     /// The system refused something.
@@ -297,7 +299,7 @@ impl Ui {
         if error.exit != Exit::Ok && !error.is_told {
             let _ = writeln!(anstream::stderr(), "{}", self.error_text(error));
         }
-        error.exit.into()
+        error.status.map_or(error.exit.into(), ExitCode::from)
     }
 
     /// The line that says it.

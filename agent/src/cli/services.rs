@@ -7,7 +7,6 @@ use crate::events::ServiceObject;
 use crate::limits::{printable, shown};
 use crate::services::{Service, ServiceState, check_name};
 use clap::Args;
-use comfy_table::Table;
 use serde::Serialize;
 
 /// Its arguments.
@@ -58,19 +57,13 @@ pub(crate) async fn run(global: &Global, args: &ServicesArgs, ui: &Ui) -> Result
 }
 
 fn table(services: &[&Service]) -> String {
-    let mut table = Table::new();
-    table.load_style(comfy_table::presets::NOTHING);
-    table.set_header(vec!["SERVICE", "ADDRESS", "AGENT", "STATE", "SINCE", "REASON"]);
-    for service in services {
+    let row = |service: &&Service| {
         let Service { name, address, agent, state, since, reason, .. } = service;
         let reason = if reason.is_empty() { "-".to_owned() } else { printable(reason) };
         let (address, agent) = (printable(address), printable(agent));
-        table.add_row(vec![printable(name), address, agent, state.word().into(), output::time(*since, 0), reason]);
-    }
-    table.column_iter_mut().for_each(|column| {
-        column.set_padding((0, 2));
-    });
-    table.trim_fmt()
+        [printable(name), address, agent, state.word().into(), output::time(*since, 0), reason]
+    };
+    super::table::table(["SERVICE", "ADDRESS", "AGENT", "STATE", "SINCE", "REASON"], services.iter().map(row))
 }
 
 #[cfg(test)]

@@ -9,12 +9,16 @@ use super::Global;
 use super::find::{self, Whom};
 use super::output::{CliError, Exit, Ui};
 use super::switch;
-use crate::api::QueueLoad;
-use crate::client::Status;
+use crate::api::{Holder, KeepAsk, QueueLoad};
+use crate::client::{Client, Status};
 use crate::diagnosis::Cause;
 use clap::Args;
-use object::object;
+use object::{WithHolders, object};
 use screen::screen;
+use std::time::Duration;
+
+/// How long the leader may take to say who holds records back.
+const LEADER_PATIENCE: Duration = Duration::from_millis(500);
 
 /// Its arguments.
 #[derive(Debug, Args)]
@@ -72,10 +76,12 @@ impl State {
 pub(crate) async fn run(global: &Global, args: &StatusArgs, ui: &Ui) -> Result<(), CliError> {
     let client = find::client(global, Whom::Any)?;
     let status = client.status().await.map_err(|e| find::error(e, false))?;
+    let held_by = held_by(&client, &status).await;
     if ui.is_json() {
-        ui.json(&object(&status))?;
+        ui.json(&WithHolders { status: object(&status), held_by })?;
     } else {
-        for line in screen(&status) {
+        let held = held_by.iter().flatten().map(|holder| format!("held by   {holder}"));
+        for line in screen(&status).into_iter().chain(held) {
             ui.line(&line)?;
         }
     }
@@ -90,6 +96,13 @@ pub(crate) async fn run(global: &Global, args: &StatusArgs, ui: &Ui) -> Result<(
         return Err(CliError::new(Exit::Unhealthy, format!("the cluster is not healthy ({why})"), next));
     }
     Ok(())
+}
+
+/// For whom old records stay. Only the leader knows, and the status is shown without it if that does not answer soon.
+async fn held_by(client: &Client, status: &Status) -> Option<Vec<Holder>> {
+    status.leader.as_ref()?;
+    let kept = tokio::time::timeout(LEADER_PATIENCE, client.keep(KeepAsk::Show)).await;
+    Some(kept.ok()?.ok()?.held_by)
 }
 
 /// Records on the disk of this agent of which nobody can say whether they are committed.

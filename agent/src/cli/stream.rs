@@ -3,14 +3,19 @@
 use super::find::{self, Whom};
 use super::keep::age;
 use super::output::{self, CliError, Exit, Ui, bytes, thousands};
+use super::table::{cell, table};
 use super::{Global, confirm, switch};
-use crate::api::{KeepAsk, Policy, StreamInfo, StreamsAsk};
+use crate::api::{KeepAsk, Policy, Start, StreamInfo, StreamsAsk};
 use crate::client::{Client, ClientError};
-use crate::limits::{Illegal, check_stream};
+use crate::limits::{Illegal, check_stream, printable};
 use crate::streams::STREAMS_TOLD_MAX;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// Where old records are gone, only a read tells the first one of a stream. A list makes so many reads.
+const READS_MAX: usize = 100;
 
 /// What can be done with streams.
 #[derive(Debug, Subcommand)]
@@ -51,14 +56,22 @@ fn stream(text: &str) -> Result<String, Illegal> {
 }
 
 #[derive(Serialize)]
-struct StreamObject {
+struct StreamsObject {
     v: u32,
-    stream: String,
-    records: u64,
-    first: u64,
+    streams: Vec<StreamObject>,
+}
+
+#[derive(Serialize)]
+struct StreamObject {
+    name: String,
+    /// The numbers of the first record that can be read and of the last one, and how many can be read.
+    first: Option<u64>,
+    last: u64,
+    records: Option<u64>,
+    /// Of all records that it ever had.
+    bytes: u64,
     last_offset: Option<u64>,
     last_time: Option<String>,
-    bytes: u64,
     keep: KeepObject,
 }
 
@@ -68,18 +81,32 @@ struct KeepObject {
     records: Option<u64>,
 }
 
+#[derive(Serialize)]
+struct PolicyObject<'a> {
+    v: u32,
+    stream: &'a str,
+    #[serde(flatten)]
+    keep: KeepObject,
+}
+
+impl KeepObject {
+    fn of(policy: Policy) -> Self {
+        Self { age_s: policy.age_us.map(|us| us / 1_000_000), records: policy.records }
+    }
+}
+
 impl StreamObject {
-    fn of(info: StreamInfo) -> Self {
-        let Policy { age_us, records, .. } = info.policy;
+    /// `first`: the number from which on records can be read, if that is known.
+    fn of(info: StreamInfo, first: Option<u64>) -> Self {
         Self {
-            v: 1,
-            stream: info.name,
-            records: info.records,
-            first: info.first,
+            name: info.name,
+            first: first.filter(|first| *first <= info.records),
+            last: info.records,
+            records: first.map(|first| (info.records + 1).saturating_sub(first)),
+            bytes: info.bytes,
             last_offset: info.last_offset,
             last_time: info.last_time.map(|time| output::time(time, 6)),
-            bytes: info.bytes,
-            keep: KeepObject { age_s: age_us.map(|us| us / 1_000_000), records },
+            keep: KeepObject::of(info.policy),
         }
     }
 }
@@ -96,35 +123,49 @@ pub(crate) async fn run(global: &Global, command: &StreamCommand, ui: &Ui) -> Re
 }
 
 async fn list(client: &Client, prefix: &str, ui: &Ui) -> Result<(), CliError> {
-    let mut ask = StreamsAsk { prefix: prefix.to_owned(), after: String::new(), limit: STREAMS_TOLD_MAX };
-    loop {
-        let page = client.streams(&ask).await.map_err(|error| find::error(error, false))?;
-        let is_last = page.len() < STREAMS_TOLD_MAX as usize;
-        if let Some(last) = page.last() {
-            ask.after.clone_from(&last.name);
-        }
-        for info in page {
-            show(info, ui)?;
-        }
-        if is_last {
-            return Ok(());
-        }
+    let streams = all(client, prefix).await.map_err(|error| find::error(error, false))?;
+    if ui.is_json() {
+        return ui.json(&StreamsObject { v: 1, streams });
     }
+    let row = |one: StreamObject| {
+        [
+            printable(&one.name),
+            cell(one.first),
+            one.last.to_string(),
+            cell(one.records),
+            bytes(one.bytes),
+            cell(one.last_time),
+        ]
+    };
+    ui.line(&table(["NAME", "FIRST", "LAST", "RECORDS", "BYTES", "LAST-TIME"], streams.into_iter().map(row)))
 }
 
-fn show(info: StreamInfo, ui: &Ui) -> Result<(), CliError> {
-    if ui.is_json() {
-        return ui.json(&StreamObject::of(info));
-    }
-    let last = match (info.last_offset, info.last_time) {
-        (Some(offset), Some(time)) => {
-            format!(", {}, the last one at offset {offset} ({})", bytes(info.bytes), output::time(time, 0))
+async fn all(client: &Client, prefix: &str) -> Result<Vec<StreamObject>, ClientError> {
+    client.barrier().await?;
+    let log_first = client.keep(KeepAsk::Show).await?.first;
+    let (mut reads, deadline) = (0..READS_MAX, Instant::now() + client.timeout() / 2);
+    let mut all: Vec<StreamObject> = Vec::new();
+    loop {
+        let after = all.last().map_or_else(String::new, |last| last.name.clone());
+        let page = client.streams(&StreamsAsk { prefix: prefix.into(), after, limit: STREAMS_TOLD_MAX }).await?;
+        let is_last = page.len() < STREAMS_TOLD_MAX as usize;
+        for info in page {
+            let first = if log_first == 0 && info.policy.age_us.is_none() {
+                Some(info.first)
+            } else if info.last_offset.is_some_and(|last| last < log_first) {
+                Some(info.records + 1)
+            } else if reads.next().is_some() {
+                let read = timeout_at(deadline, client.first_from(Start::First, Some(&info.name))).await;
+                read.ok().and_then(Result::ok).map(|item| item.map_or(info.records + 1, |item| item.stored.seq))
+            } else {
+                None
+            };
+            all.push(StreamObject::of(info, first));
         }
-        _ => String::new(),
-    };
-    let limits = words(info.policy);
-    let keeps = if limits.is_empty() { String::new() } else { format!("; readers get {}", limits.join(" and ")) };
-    ui.line(&format!("{}  {} records{last}{keeps}", info.name, thousands(info.records)))
+        if is_last {
+            return Ok(all);
+        }
+    }
 }
 
 fn words(policy: Policy) -> Vec<String> {
@@ -136,25 +177,34 @@ fn words(policy: Policy) -> Vec<String> {
 async fn keep(client: &Client, args: &StreamKeepArgs, ui: &Ui) -> Result<(), CliError> {
     let age_us = args.age.map(|age| u64::try_from(age.as_micros()).unwrap_or(u64::MAX));
     let policy = Policy::new(age_us, None, args.records);
-    if !policy.is_off() || args.off {
-        if !policy.is_off() {
-            let what = format!("from now on readers of {} get {} only", args.stream, words(policy).join(" and "));
-            confirm::go_on(&what, args.yes, ui)?;
-        }
-        client.keep(KeepAsk::Stream { stream: args.stream.clone(), policy }).await.map_err(find::error_of_wish)?;
+    if !policy.is_off() {
+        let what = format!("from now on readers of {} get {} only", args.stream, words(policy).join(" and "));
+        confirm::go_on(&what, args.yes, ui)?;
     }
-    match one(client, &args.stream).await.map_err(|error| find::error(error, false))? {
-        Some(info) => show(StreamInfo { policy: if policy.is_off() { info.policy } else { policy }, ..info }, ui),
-        // It may be set before the first record.
-        None if !policy.is_off() || args.off => Ok(()),
-        None => {
-            let what = format!("there is no stream {}", args.stream);
-            Err(CliError::new(Exit::NotFound, what, "see `quorate stream list`"))
-        }
+    // It may be set before the first record.
+    let (ask, policy) = if !policy.is_off() || args.off {
+        (KeepAsk::Stream { stream: args.stream.clone(), policy }, policy)
+    } else {
+        let none = || {
+            CliError::new(Exit::NotFound, format!("there is no stream {}", args.stream), "see `quorate stream list`")
+        };
+        let info = client.stream_info(&args.stream).await.map_err(|error| find::error(error, false))?;
+        (KeepAsk::Show, info.ok_or_else(none)?.policy)
+    };
+    let of_log = client.keep(ask).await.map_err(find::error_of_wish)?.policy;
+    if ui.is_json() {
+        return ui.json(&PolicyObject { v: 1, stream: &args.stream, keep: KeepObject::of(policy) });
     }
-}
-
-async fn one(client: &Client, stream: &str) -> Result<Option<StreamInfo>, ClientError> {
-    let ask = StreamsAsk { prefix: stream.to_owned(), after: String::new(), limit: 1 };
-    Ok(client.streams(&ask).await?.into_iter().find(|info| info.name == stream))
+    if policy.is_off() {
+        return ui.line("readers get all records that the log keeps");
+    }
+    ui.line(&format!("readers get {}", words(policy).join(" and ")))?;
+    ui.line(&if of_log.is_off() {
+        "older records are hidden and stay on disk, since the log keeps all records; see `quorate log keep`".into()
+    } else {
+        format!(
+            "older records are hidden, and are removed from disk with those of the log, beyond {}",
+            super::keep::words(of_log).join(" or ")
+        )
+    })
 }

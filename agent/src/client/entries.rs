@@ -301,11 +301,12 @@ impl EntryTail {
     /// Asks an agent to go on from here. A failure that may pass is a value, not an error.
     async fn open(&mut self, deadline: Instant) -> Result<Option<ClientError>, ClientError> {
         self.settle_start().await?;
-        let mut session = self.client.shared.session(deadline).await?;
-        if std::mem::take(&mut self.avoids) {
+        if self.avoids {
+            let session = self.client.shared.session(deadline).await?;
+            self.avoids = false;
             self.client.shared.leave(&session).await;
-            session = self.client.shared.session(deadline).await?;
         }
+        let session = self.client.session(deadline).await?;
         let opened = timeout_at(deadline, session.connection().open()).await;
         let stream = match opened {
             Err(_) => return Ok(Some(lost("the agent accepts no more streams"))),

@@ -64,6 +64,14 @@ pub enum ClientError {
         /// May the append stand in the log?
         effect: Effect,
     },
+    /// The next record of a consumer is gone. It goes on only after a seek.
+    #[error("offset {position} is trimmed; the first record has {first}")]
+    Trimmed {
+        /// Where the consumer is.
+        position: u64,
+        /// The first offset from which it can read.
+        first: u64,
+    },
     /// Bytes that are not what was written.
     #[error("damaged data ({why})")]
     Corrupt {
@@ -97,7 +105,7 @@ impl ClientError {
             // What came too late now may be there next time.
             Self::Failed(failure) => may_pass(failure.code) || failure.code == Code::Late,
             Self::NotAuthorised { .. } | Self::Invalid { .. } | Self::Corrupt { .. } | Self::Protocol { .. } => false,
-            Self::Conflict { .. } | Self::Fenced { .. } | Self::Expired { .. } => false,
+            Self::Conflict { .. } | Self::Fenced { .. } | Self::Expired { .. } | Self::Trimmed { .. } => false,
         }
     }
 
@@ -107,7 +115,7 @@ impl ClientError {
         match self {
             Self::Failed(failure) => failure.effect,
             Self::Unknown { .. } => Effect::Unknown,
-            Self::Conflict { .. } => Effect::NotApplied,
+            Self::Conflict { .. } | Self::Trimmed { .. } => Effect::NotApplied,
             Self::Fenced { effect, .. } | Self::Expired { effect, .. } => *effect,
             Self::Corrupt { .. } | Self::Protocol { .. } => Effect::Unknown,
             Self::Unreachable { .. } | Self::NotAuthorised { .. } | Self::Invalid { .. } | Self::TimedOut { .. } => {

@@ -67,6 +67,7 @@ mod error;
 mod item;
 mod level;
 mod news;
+mod one_log;
 mod operating;
 mod retention;
 #[cfg(feature = "cli")]
@@ -165,6 +166,8 @@ impl ConnectOptions {
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<Shared>,
+    /// It speaks only with agents of the log that has this id.
+    log_id: Option<Arc<str>>,
 }
 
 struct Shared {
@@ -220,7 +223,7 @@ impl Client {
             addrs: Mutex::new(options.addrs),
             session: tokio::sync::Mutex::new(None),
         };
-        Ok(Self { shared: Arc::new(shared) })
+        Ok(Self { shared: Arc::new(shared), log_id: None })
     }
 
     /// Takes this identity for new connections, for all clones of the client. Certificates end, and a program that runs for
@@ -329,7 +332,7 @@ impl Client {
         // What an agent said last: more than that nobody was reached again, or that there was no time left to ask.
         let mut said = None;
         loop {
-            let session = match self.shared.session(deadline).await {
+            let session = match self.session(deadline).await {
                 Err(ClientError::Unreachable { why }) => {
                     return Err(said.unwrap_or(ClientError::Unreachable { why }));
                 }

@@ -8,11 +8,6 @@ use crate::wire::rpc::{Request, Response};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What agents need for it.
-const NEEDED: Needed = Needed { level: 3, what: "give up records" };
-
-const NEEDED_BY_STREAM: Needed = Needed { level: 4, what: "have a policy for one stream" };
-
 impl Client {
     /// Asks the leader something about old records. To ask the same again is safe.
     ///
@@ -22,7 +17,7 @@ impl Client {
     /// [`Code::NotFound`](crate::api::Code::NotFound): there is no such offset (any more). [`Code::Conflict`](crate::api::Code::Conflict): somebody still needs the records.
     pub async fn keep(&self, ask: KeepAsk) -> Result<Kept, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
-        let needed = if matches!(ask, KeepAsk::Stream { .. }) { NEEDED_BY_STREAM } else { NEEDED };
+        let needed = Needed { level: ask.level().into(), what: "give up records in this way" };
         let frame = |id: u64, left: Duration| {
             Request::Ask(Ask::Keep { ask: ask.clone(), timeout_ms: answer_within(left) }).encode(id)
         };

@@ -55,6 +55,8 @@ pub(super) struct Session {
     connection: RpcConnection,
     state: Arc<Mutex<State>>,
     queue: mpsc::Sender<Outgoing>,
+    /// Of the agent's log, once somebody has asked. It stays the same while the agent runs.
+    pub(super) log_id: tokio::sync::OnceCell<Arc<str>>,
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
@@ -76,7 +78,7 @@ impl Session {
         let (queue, outgoing) = mpsc::channel(QUEUE_MAX);
         tokio::spawn(write(send, outgoing, state.clone()));
         tokio::spawn(read(recv, state.clone()));
-        Ok(Self { connection, state, queue })
+        Ok(Self { connection, state, queue, log_id: Default::default() })
     }
 
     /// The connection, for streams of their own.

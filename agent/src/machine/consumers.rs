@@ -1,7 +1,8 @@
 //! Where consumers are, and who owns them.
 
+use super::log::LogMachine;
 use super::once::hash_of;
-use super::service::Service;
+use super::service::{Committed, Service};
 use super::shared::Shared;
 use super::told::{self, Told};
 use super::{At, Machine};
@@ -18,7 +19,7 @@ pub(crate) const CONSUMERS_MAX: usize = 16_384;
 pub(crate) const LEASE_US: u64 = 10_000_000;
 
 /// One of them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Consumer {
     /// The hash of its name.
     id: u128,
@@ -28,6 +29,7 @@ pub(crate) struct Consumer {
     /// The next offset to read, and the number of that record in the stream if it is known.
     pub(crate) position: u64,
     pub(crate) number: u64,
+    /// Zero in a restored log, until somebody opens it.
     pub(crate) token: u64,
     /// Of the question by which its owner got it.
     pub(crate) claim: u64,
@@ -36,6 +38,16 @@ pub(crate) struct Consumer {
     /// The policy of the log waits for it.
     #[serde(default)]
     pub(crate) holds_back: bool,
+    /// The name in the certificate of its newest owner.
+    #[serde(default)]
+    pub(crate) owner: Box<str>,
+}
+
+impl Consumer {
+    /// Has it done every record that there is for it?
+    pub(crate) fn is_idle(&self, log: &LogMachine) -> bool {
+        self.stream.as_ref().map_or(self.position >= log.next_offset(), |stream| log.ends_before(stream, self.position))
+    }
 }
 
 /// See the module.
@@ -81,9 +93,22 @@ impl Consumers {
         self.all.iter().map(|(_, consumer)| consumer).filter(|consumer| !consumer.name.is_empty())
     }
 
+    /// Those that the policy of the log waits for. One whose stream has nothing new holds nothing back, however old its position is.
+    pub(crate) fn holding<'a>(&'a self, log: &'a LogMachine) -> impl Iterator<Item = &'a Consumer> {
+        self.iter().filter(|consumer| consumer.holds_back && !consumer.is_idle(log))
+    }
+
     /// The first record that the policy of the log waits for.
-    pub(crate) fn held_back(&self) -> Option<u64> {
-        self.all.iter().filter(|(_, consumer)| consumer.holds_back).map(|(_, consumer)| consumer.position).min()
+    pub(crate) fn held_back(&self, log: &LogMachine) -> Option<u64> {
+        self.holding(log).map(|consumer| consumer.position).min()
+    }
+
+    /// No token is valid any more; positions stay. For a restored log, whose offsets mean other records than owners have read.
+    #[cfg(feature = "cli")]
+    pub(crate) fn disown(&mut self) {
+        for (id, consumer) in self.all.clone().iter() {
+            self.all.set::<u128>(*id, Consumer { token: 0, claim: 0, until_us: 0, ..consumer.clone() });
+        }
     }
 
     /// The time of the log grows from entry to entry, in a restored log as well.
@@ -95,7 +120,7 @@ impl Consumers {
     /// The leader has judged each order by the state before this entry. What an earlier one in it has made wrong does nothing.
     fn order(&mut self, order: ConsumeAsk, time: i64, running_us: u64) {
         match order {
-            ConsumeAsk::Open { name, stream, begin, claim, holds_back, .. } => {
+            ConsumeAsk::Open { name, stream, begin, claim, holds_back, number, who, .. } => {
                 let id = id_of(&name);
                 let before = self.get(id).cloned();
                 // The leader may write a question again before it has applied the first entry.
@@ -104,48 +129,53 @@ impl Consumers {
                     return;
                 }
                 let (token, until_us) = (self.new_token(time), running_us + LEASE_US);
-                let (name, stream) = (name.into(), stream.map(Into::into));
+                let (name, stream, owner) = (name.into(), stream.map(Into::into), who.into());
                 let owned = match before {
                     Some(before) if !before.name.is_empty() => {
                         let holds_back = holds_back || before.holds_back;
-                        Consumer { token, claim, until_us, holds_back, ..before }
+                        Consumer { token, claim, until_us, holds_back, owner, ..before }
                     }
                     before => {
                         let (position, number) =
-                            before.map_or((begin.unwrap_or(0), 0), |told| (told.position, told.number));
-                        Consumer { id, name, stream, position, number, token, claim, until_us, holds_back }
+                            before.map_or((begin.unwrap_or(0), number), |told| (told.position, told.number));
+                        Consumer { id, name, stream, position, number, token, claim, until_us, holds_back, owner }
                     }
                 };
                 self.all.set::<u128>(id, owned);
             }
             ConsumeAsk::Commit { commit: Commit { consumer, token, position, number }, releases } => {
                 let place = Place { id: id_of(&consumer), token, position, number };
-                if self.commit(place)
-                    && let Some(consumer) = self.all.get_mut(&place.id)
-                {
-                    consumer.until_us = if releases { 0 } else { running_us + LEASE_US };
-                }
+                self.renew(Committed { place, releases }, running_us);
             }
-            ConsumeAsk::Seek { name, position } => {
+            ConsumeAsk::Seek { name, position, number } => {
                 let token = self.new_token(time);
                 if let Some(consumer) = self.all.get_mut(&id_of(&name)) {
                     // An owner that was silent and lives does not undo it.
                     (consumer.token, consumer.claim) = (token, 0);
-                    (consumer.position, consumer.number) = (position, 0);
+                    (consumer.position, consumer.number) = (position, number);
                 }
             }
-            ConsumeAsk::Move { name, token, claim, position } => {
+            ConsumeAsk::Move { name, token, claim, position, number } => {
                 let id = id_of(&name);
                 if self.get(id).is_some_and(|consumer| consumer.token == token) {
                     let token = self.new_token(time);
                     if let Some(consumer) = self.all.get_mut(&id) {
                         (consumer.token, consumer.claim, consumer.until_us) = (token, claim, running_us + LEASE_US);
-                        (consumer.position, consumer.number) = (position, 0);
+                        (consumer.position, consumer.number) = (position, number);
                     }
                 }
             }
             ConsumeAsk::Drop { name } => drop(self.all.remove(&id_of(&name))),
-            ConsumeAsk::List => {}
+            ConsumeAsk::List { .. } => {}
+        }
+    }
+
+    /// A commit of its owner renews the lease, or ends it.
+    fn renew(&mut self, Committed { place, releases }: Committed, running_us: u64) {
+        if self.commit(place)
+            && let Some(consumer) = self.all.get_mut(&place.id)
+        {
+            consumer.until_us = if releases { 0 } else { running_us + LEASE_US };
         }
     }
 
@@ -166,8 +196,7 @@ impl Consumers {
             self.commit(place);
             return;
         }
-        let (name, stream, holds_back) = ("".into(), None, false);
-        let told = Consumer { id, name, stream, position, number, token, claim: 0, until_us: 0, holds_back };
+        let told = Consumer { id, position, number, token, ..Consumer::default() };
         let told = match self.get(id) {
             Some(known) => Consumer {
                 name: known.name.clone(),
@@ -190,8 +219,10 @@ impl Machine for Consumers {
         match told::of(at, entry, record::has_places)? {
             Told::Requests(running_us, requests) => {
                 for request in requests {
-                    if let Service::Consume(order) = request {
-                        self.order(order, entry.header().time.0, running_us);
+                    match request {
+                        Service::Consume(order) => self.order(order, entry.header().time.0, running_us),
+                        Service::Commits(all) => all.into_iter().for_each(|one| self.renew(one, running_us)),
+                        _ => {}
                     }
                 }
             }
@@ -234,7 +265,16 @@ mod tests {
 
     fn open(name: &str, claim: u64) -> ConsumeAsk {
         let (begin, takes_over, holds_back) = (Some(5), false, name == "slow");
-        ConsumeAsk::Open { name: name.into(), stream: None, begin, claim, takes_over, holds_back }
+        ConsumeAsk::Open {
+            name: name.into(),
+            stream: None,
+            begin,
+            claim,
+            takes_over,
+            holds_back,
+            number: 0,
+            who: "app".into(),
+        }
     }
 
     fn commit(token: u64, position: u64, releases: bool) -> ConsumeAsk {
@@ -256,7 +296,7 @@ mod tests {
         assert_eq!(at(&all), Some((9, 101, LEASE_US)), "it goes on where the one before was");
         all.order(commit(101, 20, true), 104, 0);
         assert_eq!(at(&all), Some((20, 101, 0)));
-        all.order(ConsumeAsk::Seek { name: "a".into(), position: 3 }, 105, 0);
+        all.order(ConsumeAsk::Seek { name: "a".into(), position: 3, number: 0 }, 105, 0);
         assert_eq!(at(&all), Some((3, 105, 0)));
         all.order(commit(101, 30, false), 106, 0);
         assert_eq!(at(&all), Some((3, 105, 0)), "whoever was silent meanwhile does not undo a seek");
@@ -276,7 +316,7 @@ mod tests {
         let mut all = Consumers::default();
         all.order(open("a", 1), 100, 0);
         all.order(commit(100, 9, false), 101, 0);
-        let back = |token, claim| ConsumeAsk::Move { name: "a".into(), token, claim, position: 2 };
+        let back = |token, claim| ConsumeAsk::Move { name: "a".into(), token, claim, position: 2, number: 0 };
         all.order(back(99, 7), 102, 0);
         let at = |all: &Consumers| all.named("a").map(|c| (c.position, c.token, c.until_us));
         assert_eq!(at(&all), Some((9, 100, LEASE_US)), "a former owner moves nothing");
@@ -289,13 +329,13 @@ mod tests {
     fn the_slowest_of_those_that_hold_records_back_counts() {
         let mut all = Consumers::default();
         all.order(open("a", 1), 100, 0);
-        assert_eq!(all.held_back(), None);
+        assert_eq!(all.held_back(&LogMachine::at(9)), None);
         all.order(open("slow", 1), 101, 0);
-        assert_eq!(all.held_back(), Some(5));
+        assert_eq!(all.held_back(&LogMachine::at(9)), Some(5));
         all.order(open("slow", 2), 102, 0);
         let mut loaded = Consumers::default();
         all.save(&mut |item| loaded.load(item).ok_or("an item that it wrote itself")).unwrap();
-        assert_eq!(loaded.held_back(), Some(5), "also after it was opened again");
+        assert_eq!(loaded.held_back(&LogMachine::at(9)), Some(5), "also after it was opened again");
     }
 
     #[test]

@@ -196,6 +196,16 @@ impl Keep {
         (first > self.first).then_some(first)
     }
 
+    /// About how many bytes of log hold these records: it is counted from milestone to milestone.
+    #[must_use]
+    pub fn bytes_between(&self, from: u64, to: u64) -> u64 {
+        let bytes_at = |offset: u64| {
+            let at = self.places.partition_point(|place| place.next_offset <= offset);
+            self.places.get(at.saturating_sub(1)).map_or(0, |place| place.bytes)
+        };
+        bytes_at(to).saturating_sub(bytes_at(from.max(self.first)))
+    }
+
     /// The first record that is within so many tenths of what the policy keeps.
     #[must_use]
     pub fn passed(&self, now: Wall, running_us: u64, tenths: u64) -> Option<u64> {
@@ -284,7 +294,7 @@ impl Keep {
                         streams.insert(stream, policy);
                     }
                 }
-                Service::Open(_) | Service::Consume(_) => {}
+                Service::Open(_) | Service::Consume(_) | Service::Commits(_) | Service::Remember(_) => {}
             }
         }
         Ok(())

@@ -2,14 +2,15 @@
 //!
 //! It never holds a record: those stay in the write-ahead log.
 
+use super::milestone::Milestone;
 use super::shared::Shared;
 use super::told::LEVEL_ONCE;
 use super::{At, Machine};
 use crate::limits::{STREAM_BYTES_MAX, STREAMS_MAX};
 use crate::record::{self, Malformed};
 use bytes::{Buf, BufMut, BytesMut};
-use quorate_raft::Wall;
 use quorate_raft::wal::{Entry, EntryKind};
+use quorate_raft::{Wall, mutant};
 use std::collections::BTreeMap;
 
 /// What the log machine knows after the entries applied so far. A copy costs microseconds, however many streams there are.
@@ -89,6 +90,12 @@ impl LogMachine {
         self.streams.get(stream).map_or(1, |stream| stream.next)
     }
 
+    /// Is it certain that no record of this stream stands at this offset or behind it?
+    #[must_use]
+    pub fn ends_before(&self, stream: &str, offset: u64) -> bool {
+        offset >= self.next || self.streams.get(stream).is_none_or(|stream| stream.time != 0 && stream.last < offset)
+    }
+
     /// How many streams there are.
     #[must_use]
     pub fn streams(&self) -> usize {
@@ -146,6 +153,12 @@ impl Machine for LogMachine {
         if header.kind == EntryKind::Normal && header.count > 0 {
             let time = (at.level >= LEVEL_ONCE).then_some(header.time);
             self.append(header.base_offset, header.count, &entry.payload(), time).map_err(|e| e.to_string())?;
+        }
+        if mutant!(StreamNumbersBeginAnew) && header.kind == EntryKind::Configuration {
+            let first = Milestone::of(&entry.payload()).ok().flatten().and_then(|milestone| milestone.first);
+            if first == Some(self.next) {
+                self.streams = Shared::default();
+            }
         }
         if header.next_offset() != self.next {
             return Err(format!("the next offset is {}, but {} in the entry", self.next, header.next_offset()));

@@ -9,10 +9,19 @@
 //! 8  u64  for how long somebody has led this log, in microseconds
 //! 16 requests: u16 kind, u16 zero, u32 length, then MessagePack
 //! ```
+//!
+//! A request of kind 6 holds the commits of thousands of consumers, so it is no MessagePack. For each of them:
+//!
+//! ```text
+//! 0  u128 the hash of its name
+//! 16 u64  token, 24 u64 position, 32 u64 number in its stream
+//! 40 u8   1 if its owner gives it up
+//! ```
 
 use crate::codec;
 use crate::consumers::ConsumeAsk;
-use crate::retention::Policy;
+use crate::record::mark::Place;
+use crate::retention::{Memory, Policy};
 use crate::terms::Opening;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -29,6 +38,9 @@ const RELEASE: u16 = 2;
 const OPEN: u16 = 3;
 const CONSUME: u16 = 4;
 const STREAM: u16 = 5;
+const COMMITS: u16 = 6;
+const REMEMBER: u16 = 7;
+const COMMIT_BYTES: usize = 41;
 
 /// One thing that is decided.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +55,37 @@ pub enum Service {
     Consume(ConsumeAsk),
     /// The records of a stream are read by this policy.
     Stream(StreamKeep),
+    /// Consumers are so far.
+    Commits(Vec<Committed>),
+    /// Repeated appends are recognised for so long.
+    Remember(Memory),
+}
+
+/// How far one consumer is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Committed {
+    pub(crate) place: Place,
+    /// Its owner gives it up.
+    pub(crate) releases: bool,
+}
+
+fn encode_commits(commits: &[Committed]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(commits.len() * COMMIT_BYTES);
+    for &Committed { place: Place { id, token, position, number }, releases } in commits {
+        out.put_u128_le(id);
+        [token, position, number].into_iter().for_each(|field| out.put_u64_le(field));
+        out.put_u8(releases.into());
+    }
+    out
+}
+
+fn decode_commits(body: &[u8]) -> Option<Vec<Committed>> {
+    let one = |mut bytes: &[u8]| {
+        let (id, token) = (bytes.get_u128_le(), bytes.get_u64_le());
+        let place = Place { id, token, position: bytes.get_u64_le(), number: bytes.get_u64_le() };
+        Committed { place, releases: bytes.get_u8() != 0 }
+    };
+    body.len().is_multiple_of(COMMIT_BYTES).then(|| body.chunks_exact(COMMIT_BYTES).map(one).collect())
 }
 
 /// The policy of one stream.
@@ -84,6 +127,8 @@ pub fn encode(running_us: u64, requests: &[Service]) -> Bytes {
             Service::Open(opening) => (OPEN, codec::encode_named(opening)),
             Service::Consume(order) => (CONSUME, codec::encode_named(order)),
             Service::Stream(keep) => (STREAM, codec::encode_named(keep)),
+            Service::Commits(commits) => (COMMITS, encode_commits(commits)),
+            Service::Remember(memory) => (REMEMBER, codec::encode_named(memory)),
         };
         out.put_u16_le(kind);
         out.put_u16_le(0);
@@ -125,6 +170,8 @@ pub fn decode(mut payload: &[u8]) -> Result<(u64, Vec<Service>), String> {
             OPEN => Service::Open(codec::decode(body, "opening").map_err(|e| e.to_string())?),
             CONSUME => Service::Consume(codec::decode(body, "order of a consumer").map_err(|e| e.to_string())?),
             STREAM => Service::Stream(codec::decode(body, "policy of a stream").map_err(|e| e.to_string())?),
+            COMMITS => Service::Commits(decode_commits(body).ok_or_else(broken)?),
+            REMEMBER => Service::Remember(codec::decode(body, "setting").map_err(|e| e.to_string())?),
             _ => return Err(format!("a service entry has a request of kind {kind}; upgrade this agent")),
         });
     }
@@ -139,7 +186,15 @@ mod tests {
     fn requests_come_back_and_unknown_ones_ask_for_an_upgrade() {
         let hold = Hold { name: "backup".into(), from: 7, until_us: 9 };
         let opening = Opening { who: "app".into(), name: "orders".into(), claim: 9 };
-        let requests = vec![Service::Hold(hold), Service::Release("other".into()), Service::Open(opening)];
+        let commit =
+            |releases| Committed { place: Place { id: u128::MAX, token: 1, position: 2, number: 3 }, releases };
+        let requests = vec![
+            Service::Hold(hold),
+            Service::Release("other".into()),
+            Service::Open(opening),
+            Service::Commits(vec![commit(true), commit(false)]),
+            Service::Remember(Memory::default()),
+        ];
         let payload = encode(5, &requests);
         assert_eq!(decode(&payload).unwrap(), (5, requests));
         assert_eq!(decode(&encode(0, &[])).unwrap(), (0, vec![]));

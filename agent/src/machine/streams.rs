@@ -43,3 +43,25 @@ impl StreamsOf {
         found.into_iter().map(info).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::Machine;
+
+    /// E4: the node hands out a copy and goes on. Another thread makes a page of the streams as they were.
+    #[test]
+    fn a_page_is_made_from_a_copy_on_another_thread() {
+        let add =
+            |state: &mut State, name: &str| state.log.load(&[&2_u64.to_le_bytes(), name.as_bytes()].concat()).unwrap();
+        let mut state = State::default();
+        (0..100_000).for_each(|n| add(&mut state, &format!("s{n:05}")));
+        let ask = StreamsAsk { prefix: "s4".into(), after: "s41234".into(), limit: u32::MAX };
+        let copy = StreamsOf { ask, state: state.clone(), now: Wall(0) };
+        let is_shared = copy.state.log.all().zip(state.log.all()).all(|(a, b)| std::ptr::eq(a.1, b.1));
+        assert!(is_shared, "the copy has walked the streams");
+        add(&mut state, "s41235x");
+        let page = std::thread::spawn(move || copy.page()).join().unwrap();
+        assert!(page.into_iter().map(|info| info.name).eq((41_235..42_235).map(|n| format!("s{n}"))));
+    }
+}

@@ -1,15 +1,17 @@
 //! Consumers at their leader: what they want is judged, gathered, and written ten times a second.
 //!
-//! Of many words of one consumer only the newest is written. Whoever asked is answered once that is applied.
+//! Of many commits of one consumer only the newest is written, and those of all consumers share one entry.
+//! Whoever asked is answered once that is applied.
 
 use super::context::{Asker, Context, Timer};
 use super::failures::{not_applied, not_leading};
 use super::level::LEVEL_ONCE;
 use super::message::LeaderAnswer;
-use crate::api::{Code, Commit, ConsumeAsk, ConsumerInfo, Failure};
+use crate::api::{CONSUMERS_TOLD_MAX, Code, Commit, ConsumeAsk, ConsumerInfo, Failure};
 use crate::limits::{check_id, check_stream, printable};
-use crate::machine::consumers::{CONSUMERS_MAX, Consumer, LEASE_US};
-use crate::machine::service::{REQUESTS_MAX, Service};
+use crate::machine::consumers::{CONSUMERS_MAX, Consumer, LEASE_US, id_of};
+use crate::machine::service::{Committed, REQUESTS_MAX, Service};
+use crate::record::mark::Place;
 use quorate_raft::{LogIndex, Mono, Now};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -56,6 +58,10 @@ impl Consuming {
         if let Err(failure) = checked {
             return cx.end(asker, Err(failure));
         }
+        if let ConsumeAsk::List { from } = &ask {
+            let page = page(cx, now, from);
+            return cx.end(asker, Ok(LeaderAnswer::Consumers(page)));
+        }
         if self.waiting.len() >= WAITING_MAX {
             return cx.end(asker, Err(not_applied(Code::Busy, "too many consumers wait at the leader", "retry later")));
         }
@@ -91,7 +97,7 @@ impl Consuming {
             return Vec::new();
         }
         let is_time = self.under_way.is_none() && now.mono >= self.not_before;
-        let (mut orders, mut commits) = (Vec::new(), BTreeMap::new());
+        let mut gathered = Gathered::default();
         for mut waiting in std::mem::take(&mut self.waiting) {
             match judge(cx, &waiting.ask) {
                 Judged::Done(infos) => {
@@ -103,10 +109,16 @@ impl Consuming {
                     cx.end(waiting.asker, Err(failure));
                     continue;
                 }
-                Judged::Write if is_time && orders.len() + commits.len() < REQUESTS_MAX => {
-                    waiting.is_written = true;
-                    gather(&waiting.ask, &mut orders, &mut commits);
+                // Renewals would use up the reserve that a trim needs.
+                Judged::Write if cx.leading.no_room.is_some() && !waiting.is_written => {
+                    let what = "the cluster writes nothing for consumers while its disks are nearly full";
+                    cx.end(
+                        waiting.asker,
+                        Err(not_applied(Code::NoSpace, what, "free space, or see `quorate log trim`")),
+                    );
+                    continue;
                 }
+                Judged::Write if is_time => waiting.is_written |= gathered.add(cx, &waiting.ask),
                 Judged::Refused(_) | Judged::Write | Judged::Wait => {}
             }
             if waiting.deadline <= now.mono {
@@ -115,7 +127,7 @@ impl Consuming {
                 self.waiting.push(waiting);
             }
         }
-        orders.extend(commits.into_values().map(Service::Consume));
+        let orders = gathered.into_requests();
         if !orders.is_empty() {
             self.not_before = now.mono.after(PAUSE);
         }
@@ -131,43 +143,100 @@ impl Consuming {
     }
 }
 
-/// Of several words of one consumer the newest counts.
-fn gather(ask: &ConsumeAsk, orders: &mut Vec<Service>, commits: &mut BTreeMap<String, ConsumeAsk>) {
-    let ConsumeAsk::Commit { commit, releases } = ask else {
-        return orders.push(Service::Consume(ask.clone()));
-    };
-    let newest = commits.entry(commit.consumer.clone()).or_insert_with(|| ask.clone());
-    if let ConsumeAsk::Commit { commit: known, releases: released } = newest {
-        if known.position < commit.position {
-            *known = commit.clone();
+/// What goes into the next entry.
+#[derive(Default)]
+struct Gathered {
+    /// One for each consumer at most: all were judged by the same state.
+    orders: BTreeMap<u128, ConsumeAsk>,
+    commits: BTreeMap<u128, Committed>,
+}
+
+impl Gathered {
+    /// Says whether it has found room.
+    fn add(&mut self, cx: &Context, ask: &ConsumeAsk) -> bool {
+        let id = id_of(ask.name().unwrap_or_default());
+        if let ConsumeAsk::Commit { commit: Commit { token, position, number, .. }, releases } = *ask {
+            let place = Place { id, token, position, number };
+            let newest = self.commits.entry(id).or_insert(Committed { place, releases });
+            if newest.place.position < position {
+                newest.place = place;
+            }
+            newest.releases |= releases;
+            return true;
         }
-        *released |= releases;
+        // One request is left for the commits.
+        let has_room = self.orders.len() + 1 < REQUESTS_MAX && !self.orders.contains_key(&id);
+        if has_room {
+            self.orders.insert(id, numbered(cx, id, ask.clone()));
+        }
+        has_room
+    }
+
+    /// Commits come first, so that a new owner begins behind them.
+    fn into_requests(self) -> Vec<Service> {
+        let commits = (!self.commits.is_empty()).then(|| Service::Commits(self.commits.into_values().collect()));
+        commits.into_iter().chain(self.orders.into_values().map(Service::Consume)).collect()
     }
 }
 
-fn check(ask: &ConsumeAsk) -> Result<(), Failure> {
-    let (name, stream) = match ask {
-        ConsumeAsk::List => return Ok(()),
-        ConsumeAsk::Open { name, stream, .. } => (name, stream.as_deref()),
-        ConsumeAsk::Commit { commit, .. } => (&commit.consumer, None),
-        ConsumeAsk::Seek { name, .. } | ConsumeAsk::Move { name, .. } | ConsumeAsk::Drop { name } => (name, None),
+/// Fills in the number of the next record where a consumer goes behind the last record of its stream: no client can read that.
+fn numbered(cx: &Context, id: u128, mut ask: ConsumeAsk) -> ConsumeAsk {
+    let (stream, position, number) = match &mut ask {
+        ConsumeAsk::Open { stream, begin: Some(position), number, .. } => (stream.as_deref(), *position, number),
+        ConsumeAsk::Seek { position, number, .. } | ConsumeAsk::Move { position, number, .. } => {
+            (cx.state.consumers.get(id).and_then(|consumer| consumer.stream.as_deref()), *position, number)
+        }
+        _ => return ask,
     };
+    if let Some(stream) = stream.filter(|stream| cx.state.log.ends_before(stream, position)) {
+        *number = cx.state.log.next_in(stream);
+    }
+    ask
+}
+
+fn check(ask: &ConsumeAsk) -> Result<(), Failure> {
+    let Some(name) = ask.name() else { return Ok(()) };
+    let stream = if let ConsumeAsk::Open { stream, .. } = ask { stream.as_deref() } else { None };
     let checked = check_id("consumer name", name).and_then(|()| stream.map_or(Ok(()), check_stream));
     checked.map_err(|illegal| not_applied(Code::Invalid, illegal.to_string(), "correct it"))
 }
 
-fn info(cx: &Context, consumer: &Consumer) -> ConsumerInfo {
-    let log = &cx.state.log;
-    let mut info = ConsumerInfo::default();
-    (info.name, info.position, info.token) = (consumer.name.to_string(), consumer.position, consumer.token);
-    info.lag = match &consumer.stream {
-        None => Some(log.next_offset().saturating_sub(consumer.position)),
-        Some(stream) if consumer.number > 0 => Some(log.next_in(stream).saturating_sub(consumer.number)),
-        Some(_) => None,
+/// Consumers from this name on.
+fn page(cx: &Context, now: Now, from: &str) -> Vec<ConsumerInfo> {
+    let mut found: Vec<&Consumer> = cx.state.consumers.iter().filter(|consumer| *consumer.name >= *from).collect();
+    if found.len() > CONSUMERS_TOLD_MAX {
+        found.select_nth_unstable_by_key(CONSUMERS_TOLD_MAX, |consumer| &consumer.name);
+        found.truncate(CONSUMERS_TOLD_MAX);
+    }
+    found.sort_unstable_by_key(|consumer| &consumer.name);
+    let keep = &cx.state.keep;
+    let by_policy = keep.passed(now.wall, cx.running.us(), 10).unwrap_or(0);
+    let told = |consumer: &Consumer| {
+        let holds = consumer.holds_back && !consumer.is_idle(&cx.state.log);
+        let holds_bytes = if holds { keep.bytes_between(consumer.position, by_policy) } else { 0 };
+        ConsumerInfo { holds_bytes, ..info(cx, consumer) }
     };
-    info.stream = consumer.stream.as_ref().map(ToString::to_string);
-    (info.is_owned, info.holds_back) = (is_owned(cx, consumer), consumer.holds_back);
-    info
+    found.into_iter().map(told).collect()
+}
+
+fn info(cx: &Context, consumer: &Consumer) -> ConsumerInfo {
+    let (log, is_owned) = (&cx.state.log, is_owned(cx, consumer));
+    let number = Some(consumer.number).filter(|number| *number > 0 && consumer.stream.is_some());
+    ConsumerInfo {
+        name: consumer.name.to_string(),
+        stream: consumer.stream.as_deref().map(str::to_owned),
+        position: consumer.position,
+        lag: match &consumer.stream {
+            None => Some(log.next_offset().saturating_sub(consumer.position)),
+            Some(stream) => number.map(|number| log.next_in(stream).saturating_sub(number)),
+        },
+        token: consumer.token,
+        is_owned,
+        holds_back: consumer.holds_back,
+        holds_bytes: 0,
+        owner: is_owned.then(|| consumer.owner.to_string()),
+        number,
+    }
 }
 
 fn is_owned(cx: &Context, consumer: &Consumer) -> bool {
@@ -189,8 +258,13 @@ fn judge(cx: &Context, ask: &ConsumeAsk) -> Judged {
         let what = format!("somebody else has taken the consumer {}", printable(name));
         Judged::Refused(not_applied(Code::Conflict, what, "only one program at a time may own it"))
     };
+    let restored = |name: &str| {
+        let what = format!("the log was restored from a backup since the consumer {} was opened", printable(name));
+        Judged::Refused(not_applied(Code::NotFound, what, "open it again"))
+    };
     match ask {
-        ConsumeAsk::List => Judged::Done(all.iter().map(|consumer| info(cx, consumer)).collect()),
+        // It was answered when it came.
+        ConsumeAsk::List { .. } => Judged::Done(Vec::new()),
         ConsumeAsk::Open { name, stream, begin, claim, takes_over, .. } => match all.named(name) {
             Some(consumer) if consumer.claim == *claim => Judged::Done(vec![info(cx, consumer)]),
             Some(consumer) if stream.is_some() && stream.as_deref() != consumer.stream.as_deref() => {
@@ -210,21 +284,24 @@ fn judge(cx: &Context, ask: &ConsumeAsk) -> Judged {
         ConsumeAsk::Commit { commit: Commit { consumer: name, token, position, .. }, releases } => {
             match all.named(name) {
                 None => unknown(name),
+                Some(consumer) if consumer.token == 0 => restored(name),
                 Some(consumer) if consumer.token > *token => taken(name),
-                // A leader that does not know the token yet is none.
+                // This leader was deposed and does not know it yet.
                 Some(consumer) if consumer.token < *token => Judged::Wait,
                 Some(consumer) => {
                     // Renewed often enough it is not written again for that alone.
                     let is_renewed = consumer.until_us >= cx.running.us() + LEASE_US * 4 / 5;
                     let is_done =
                         consumer.position >= *position && if *releases { !is_owned(cx, consumer) } else { is_renewed };
-                    if is_done { Judged::Done(vec![info(cx, consumer)]) } else { Judged::Write }
+                    if is_done { Judged::Done(Vec::new()) } else { Judged::Write }
                 }
             }
         }
-        ConsumeAsk::Seek { name, position } => match all.named(name) {
+        ConsumeAsk::Seek { name, position, number } => match all.named(name) {
             None => unknown(name),
-            Some(consumer) if consumer.position == *position => Judged::Done(vec![info(cx, consumer)]),
+            Some(consumer) if consumer.position == *position && (*number == 0 || consumer.number == *number) => {
+                Judged::Done(vec![info(cx, consumer)])
+            }
             Some(consumer) if is_owned(cx, consumer) => owned(name),
             Some(_) => Judged::Write,
         },
@@ -232,6 +309,7 @@ fn judge(cx: &Context, ask: &ConsumeAsk) -> Judged {
             None => unknown(name),
             Some(consumer) if consumer.claim == *claim => Judged::Done(vec![info(cx, consumer)]),
             Some(consumer) if consumer.token > *token => taken(name),
+            Some(consumer) if consumer.token == 0 => restored(name),
             Some(consumer) if consumer.token < *token => Judged::Wait,
             Some(_) => Judged::Write,
         },

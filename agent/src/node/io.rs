@@ -318,6 +318,8 @@ pub enum Reply {
     Consumers(Vec<ConsumerInfo>),
     /// Of [`Ask::Streams`].
     Streams(Box<StreamsOf>),
+    /// Of [`Ask::SavedState`].
+    State(Box<Checkpoint>),
 }
 
 impl From<LeaderAnswer> for Reply {
@@ -613,6 +615,8 @@ pub struct Published {
     pub record_bytes_max: usize,
     /// What readers get no more by the policies of streams, as it was at the full second before.
     pub hidden: Arc<(i64, Hidden)>,
+    /// The disk of this agent is at its reserve.
+    pub is_short: bool,
 }
 
 impl From<Peer> for Input {

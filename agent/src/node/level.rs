@@ -6,8 +6,8 @@
 //! |---:|---|
 //! | 1 | the log, the registry of names, departures |
 //! | 2 | in the registry: what operators want of single agents, settings of the autopilot; a member tells its leader whom it misses |
-//! | 4 | marks in records, by which a repetition of an append is known; producers |
 //! | 3 | milestones and service entries in the log, retention, logs that begin later, states that members give each other |
+//! | 4 | marks in records, by which a repeated append is known; producers, consumers, facts and policies of streams |
 //!
 //! Every released program understands level 2. A new log begins at level 1 all the same, so that every cluster goes the way by
 //! which later levels come.

@@ -263,6 +263,12 @@ impl Node {
         self.cx.raft.is_leader()
     }
 
+    /// For how long somebody has led the log, in microseconds: leases end by it.
+    #[cfg(test)]
+    pub(crate) fn running_us(&self) -> u64 {
+        self.cx.running.us()
+    }
+
     /// Has it the state that belongs to its log?
     #[must_use]
     pub fn has_state(&self) -> bool {
@@ -395,7 +401,10 @@ impl Node {
         let payload = service::encode(self.cx.running.us(), requests);
         let ticket = self.cx.token();
         let header = self.log.propose(&mut self.cx, now, ticket, (EntryKind::Normal, payload, 0))?;
-        self.appends.service_written(header.index);
+        // Commits change no owner, so appends of producers need not wait for them.
+        if !matches!(requests, [service::Service::Commits(_)]) {
+            self.appends.service_written(header.index);
+        }
         Some(header.index)
     }
 

@@ -4,15 +4,16 @@ use super::appends::AGENT_PATIENCE_MAX;
 use super::context::{Asker, Signal};
 use super::failures::{not_applied, not_leading};
 use super::io::{Output, Peer, Reply, Request, What};
-use super::level::{LEVEL_MILESTONES, LEVEL_ONCE};
+use super::level::LEVEL_ONCE;
 use super::message::{LeaderAnswer, LeaderAsk, PeerMessage};
 use super::news::Question;
 use super::state_message::StateMessage;
 use super::{Node, report};
-use crate::api::{Answer, Ask, AutopilotAsk, Code, Effect, Failure, KeepAsk};
+use crate::api::{Answer, Ask, AutopilotAsk, Code, Effect, Failure};
+use crate::checkpoint::Checkpoint;
 use crate::events::UserEvent;
 use crate::machine::streams::StreamsOf;
-use quorate_raft::{LogIndex, Mono, NodeId, Now, Outcome};
+use quorate_raft::{Mono, NodeId, Now, Outcome};
 use std::time::Duration;
 
 impl Node {
@@ -246,7 +247,7 @@ impl Node {
                 self.cx.emit(Output::Answer { request: id, result: Ok(Reply::Overview(Box::new(overview))) });
             }
             // It has a stream of its own, which never comes here.
-            Ask::Watch { .. } | Ask::Monitor { .. } | Ask::Services { .. } | Ask::SavedState => {
+            Ask::Watch { .. } | Ask::Monitor { .. } | Ask::Services { .. } => {
                 let what = "watching needs a stream of its own";
                 self.cx.answer(id, Err(not_applied(Code::Invalid, what, "")));
             }
@@ -262,16 +263,16 @@ impl Node {
             Ask::Operate { name, verb, .. } => {
                 self.operations.errand(&mut self.cx, now, (id, deadline), name, verb);
             }
+            // The state is copied in microseconds. The shell sorts or encodes it on another thread.
             Ask::Streams(ask) => {
-                let cx = &mut self.cx;
-                let has_state = cx.applied.index > LogIndex::ZERO && !cx.applied.lacks_state;
-                let result = if has_state {
-                    // Copied in microseconds. They are sorted by whoever has the time.
-                    Ok(Reply::Streams(Box::new(StreamsOf { ask, state: cx.state.clone(), now: now.wall })))
-                } else {
-                    Err(not_applied(Code::Unavailable, "this agent has no copy of the log", "ask another agent"))
-                };
-                cx.emit(Output::Answer { request: id, result });
+                let streams =
+                    |taken: Checkpoint| Reply::Streams(Box::new(StreamsOf { ask, state: taken.state, now: now.wall }));
+                let result = self.log.checkpoints.present(&self.cx).map(streams);
+                self.cx.emit(Output::Answer { request: id, result });
+            }
+            Ask::SavedState => {
+                let result = self.log.checkpoints.present(&self.cx).map(|taken| Reply::State(Box::new(taken)));
+                self.cx.emit(Output::Answer { request: id, result });
             }
             Ask::Keep { ask, .. } => self.ask_leader(now, operator, deadline, LeaderAsk::Keep(ask)),
             Ask::Consume { ask, .. } => self.ask_leader(now, operator, deadline, LeaderAsk::Consume(ask)),
@@ -323,8 +324,7 @@ impl Node {
 /// The feature level that a leader must support to understand this, if not every one does.
 fn needed_by(ask: &LeaderAsk) -> Option<u32> {
     match ask {
-        LeaderAsk::Keep(KeepAsk::Stream { .. }) => Some(LEVEL_ONCE),
-        LeaderAsk::Keep(_) => Some(LEVEL_MILESTONES),
+        LeaderAsk::Keep(ask) => Some(ask.level()),
         LeaderAsk::Open(_) | LeaderAsk::Consume(_) => Some(LEVEL_ONCE),
         _ => None,
     }

@@ -16,6 +16,8 @@ pub(super) const LOCK: &str = "LOCK";
 pub(super) const LOG: &str = "log";
 /// What a start need not read from the log.
 pub(super) const CHECKPOINTS: &str = "checkpoints";
+/// The index by stream.
+pub(super) const STREAMS: &str = "streams";
 /// What this node has promised about founding a log.
 pub(crate) const FORMATION: &str = "formation";
 /// Written when a node has left.
@@ -37,7 +39,7 @@ pub(super) const BEGUN: &str = "BEGUN";
 pub(super) fn finish_beginning(path: &Path) -> Result<(), Error> {
     let (log, beginning, marker) = (path.join(LOG), path.join(BEGINNING), path.join(BEGUN));
     if beginning.exists() {
-        for old in [path.join(CHECKPOINTS), log.clone()] {
+        for old in [path.join(STREAMS), path.join(CHECKPOINTS), log.clone()] {
             remove_dir(&old)?;
         }
         fs::rename(&beginning, &log).and_then(|()| sync_dir(path)).map_err(at("move", &beginning))?;
@@ -87,7 +89,7 @@ pub(super) fn finish_leaving(path: &Path, time: &str) -> Result<PathBuf, Error> 
     let is_plain = !time.is_empty() && time.bytes().all(|b| b.is_ascii_alphanumeric());
     let target = path.join(format!("left-{}", if is_plain { time } else { "unknown" }));
     create_dir(&target).map_err(at("create", &target))?;
-    for name in [LOG, CHECKPOINTS, FORMATION, PEERS, TAGS, QUIC_KEY, NODE_KEY_COPY, NODE_KEY] {
+    for name in [LOG, CHECKPOINTS, STREAMS, FORMATION, PEERS, TAGS, QUIC_KEY, NODE_KEY_COPY, NODE_KEY] {
         let from = path.join(name);
         match fs::rename(&from, target.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(at("move", &from)(error)),

@@ -19,11 +19,12 @@
 //! ```
 
 use super::aside::{
-    BEGINNING, BEGUN, CHECKPOINTS, FORMATION, LEFT, LOCK, LOG, RECOVERED, finish_beginning, finish_leaving,
+    BEGINNING, BEGUN, CHECKPOINTS, FORMATION, LEFT, LOCK, LOG, RECOVERED, STREAMS, finish_beginning, finish_leaving,
     finish_recovery, remove_dir,
 };
 use super::error::Error;
 use super::files::{at, create_dir, private, read, write};
+use super::index::{BLOCK_BYTES, Index};
 use super::keys::{self, NODE_KEY};
 use super::remembered;
 use crate::checkpoint::{PassedOver, Store};
@@ -141,6 +142,11 @@ impl Data {
             name: path.display().to_string(),
             why: format!("cannot open the directory of checkpoints {}: {error}", path.display()),
         })
+    }
+
+    /// The index by stream.
+    pub(super) fn index(&self) -> Index {
+        Index::open(self.path.join(STREAMS), BLOCK_BYTES)
     }
 
     /// What a start reads back.

@@ -1,4 +1,4 @@
-//! The disk threads: one writes and syncs in groups, two read what is no longer in memory (for this agent and its clients, and
+//! The disk threads: one writes and syncs in groups, two read what is no longer in memory (for this agent, and
 //! for members that need much), one writes damaged segments anew, one looks for damage, one removes old segments, one handles states.
 //!
 //! They decide nothing. A failed write or sync of a file in use ends the process: after it nobody knows what the disk
@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
-use tokio::sync::{Semaphore, mpsc as async_mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc as async_mpsc};
 
 /// Writes that are synced together at most.
 const GROUP_MAX: usize = 1024;
@@ -35,8 +35,8 @@ const FULL_PAUSE: Duration = Duration::from_millis(200);
 /// A write that cannot go on behind an entry that cannot be read waits so long for its repair; then the agent aborts, and its
 /// next start, which reads all that a truncation can reach, knows of the damage before it follows anybody.
 const REPAIR_PATIENCE: Duration = Duration::from_secs(60);
-/// Searches of clients that run at once.
-const SEARCHES_MAX: usize = 4;
+/// Reads of clients that run at once.
+const SEARCHES_MAX: usize = 8;
 /// Between two old segments that are removed.
 const REMOVE_PAUSE: Duration = Duration::from_millis(50);
 /// An idle disk is asked for its room this often: somebody else may fill it.
@@ -106,6 +106,7 @@ impl Disk {
         reader: Reader,
         scrub_rate: u64,
         store: Result<Store, String>,
+        streams: Index,
         done: async_mpsc::UnboundedSender<Done>,
     ) -> std::io::Result<(Self, Vec<thread::JoinHandle<()>>)> {
         let (jobs, job_queue) = mpsc::channel();
@@ -176,16 +177,16 @@ impl Disk {
             });
         };
         threads.push(thread::Builder::new().name("repair".into()).spawn(body)?);
-        let alive = Arc::downgrade(&stopping);
+        let streams = Arc::new(streams);
+        let (alive, index, log) = (Arc::downgrade(&stopping), Arc::clone(&streams), reader.clone());
         let body = move || {
             priority::give_way();
-            remove_loop(&old_files, &alive);
+            remove_loop(&old_files, &alive, || index.trim(log.first_index()));
         };
         threads.push(thread::Builder::new().name("trim".into()).spawn(body)?);
         let body = move || states::serve(&store, &state_orders, &states_pace, &saved, scrub_rate > 0);
         threads.push(thread::Builder::new().name("checkpoint".into()).spawn(body)?);
         let searches = Arc::new(Semaphore::new(SEARCHES_MAX));
-        let streams = Arc::default();
         let damage = searching;
         let disk = Self { jobs, states, reads, bulk_reads, pieces, stopping, scrub, reader, searches, streams, damage };
         Ok((disk, threads))
@@ -238,25 +239,16 @@ impl Disk {
         let _ = if is_bulk { &self.bulk_reads } else { &self.reads }.send(read);
     }
 
-    /// Asks the reader something and waits for the answer.
+    /// Reads for a client, on a thread of its own, so that the node never waits behind readers.
     pub(super) async fn query<T: Send + 'static>(
         &self,
         question: impl FnOnce(&Reader) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let (answer, waiting) = oneshot::channel();
-        self.read(Read::Query(Box::new(move |reader| drop(answer.send(question(reader))))));
-        waiting.await.unwrap_or(Err(Error::Missing))
-    }
-
-    /// The same for a search through much of the log: on a thread of its own, so that it holds up neither the node nor other clients.
-    pub(super) async fn search<T: Send + 'static>(
-        &self,
-        question: impl FnOnce(&Reader) -> Result<T, Error> + Send + 'static,
-    ) -> Result<T, Error> {
-        let Ok(_turn) = self.searches.acquire().await else { return Err(Error::Missing) };
+        let Ok(turn) = Arc::clone(&self.searches).acquire_owned().await else { return Err(Error::Missing) };
         let (reader, damage) = (self.reader.clone(), self.damage.clone());
         let searched = tokio::task::spawn_blocking(move || {
             let answer = question(&reader);
+            drop(turn);
             // Before the answer, so that nobody takes what is damaged for what never was.
             if let Some(damage) = damage.upgrade() {
                 damage.look();
@@ -517,8 +509,9 @@ impl mend::Writing for Mending {
 }
 
 /// Removes old segments one at a time: freeing much space at once can hold up a sync of the log.
-fn remove_loop(outdated: &mpsc::Receiver<Outdated>, alive: &Weak<AtomicBool>) {
+fn remove_loop(outdated: &mpsc::Receiver<Outdated>, alive: &Weak<AtomicBool>, trim_index: impl Fn()) {
     while let Ok(mut files) = outdated.recv() {
+        trim_index();
         loop {
             match files.remove_next() {
                 Ok(true) if alive.strong_count() > 0 => thread::sleep(REMOVE_PAUSE),

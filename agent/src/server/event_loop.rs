@@ -402,6 +402,10 @@ impl EventLoop {
                 let page = move || replies.send(id, cost, Response::Streams(streams.page()));
                 return drop(tokio::task::spawn_blocking(page));
             }
+            Ok(Reply::State(state)) => {
+                let encode = move || replies.send(id, cost, super::saved_state::encoded(&state));
+                return drop(tokio::task::spawn_blocking(encode));
+            }
             Ok(Reply::Told(told)) => Response::Told(told),
             Ok(Reply::Kept(kept)) => Response::Kept(kept),
             Ok(Reply::Opened(opened)) => Response::Opened(opened),

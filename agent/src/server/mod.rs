@@ -49,6 +49,7 @@ mod rpc;
 mod running;
 mod saved_state;
 mod scrub;
+mod search;
 mod services;
 #[cfg(unix)]
 mod sharing;

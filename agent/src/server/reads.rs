@@ -1,4 +1,4 @@
-//! The reading threads: one for this agent and its clients, one for members that need much of the log.
+//! The reading threads: one for this agent, one for members that need much of the log.
 //!
 //! They decide nothing. What members need gives way to writes, see `pace`: it goes through the one thread that commits pass
 //! through, too.
@@ -29,7 +29,7 @@ pub(super) struct Fetch {
 pub(super) enum Read {
     /// For the node.
     Fetch(Fetch),
-    /// For a tail: any question to the reader.
+    /// Other work on the disk that must keep its order and never hold up a write of the log.
     Query(Box<dyn FnOnce(&Reader) + Send>),
 }
 

@@ -15,14 +15,15 @@ use crate::checkpoint::{self, Checkpoint};
 use crate::codec;
 use crate::log_id;
 use crate::machine::keep::Keep;
-use crate::machine::log::LogMachine;
 use crate::machine::milestone::Milestone;
 use crate::machine::registry::Command;
+use crate::machine::service::{self, Service, StreamKeep};
 use crate::machine::{At, Machine, State};
 use crate::node::level::FEATURE_LEVEL;
+use crate::retention::Policy;
 use quorate_certs::ClusterId;
 use quorate_raft::wal::{Entry, EntryFields, EntryHeader, EntryKind, Meta, Start};
-use quorate_raft::{Configuration, HardState, LogIndex, NodeId, Run, Term, Wall};
+use quorate_raft::{Configuration, HardState, LogIndex, NodeId, Run, Term, Wall, mutant};
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -155,7 +156,7 @@ struct New {
     seed: u64,
     cluster: Option<ClusterId>,
     header: Option<Header>,
-    /// The state in the backup.
+    /// The newest state in the backups.
     saved: Option<Box<Checkpoint>>,
     log: Option<Rebuilt>,
     state: State,
@@ -185,12 +186,16 @@ impl New {
     fn take(&mut self, part: Part<'_>) -> Result<(), Refused> {
         match part {
             Part::Header(header) => self.header(header),
-            Part::State(bytes) if self.saved.is_none() && self.log.is_none() => {
+            Part::State(bytes) => {
                 let (saved, _) = checkpoint::check(&bytes).map_err(Refused::Backup)?;
-                self.saved = Some(saved);
+                // That of a continuation is newer than all records so far.
+                if saved.state.log.next_offset() >= self.state.log.next_offset() {
+                    let State { log, once, consumers, .. } = saved.state.clone();
+                    (self.state.log, self.state.once, self.state.consumers) = (log, once, consumers);
+                    self.saved = Some(saved);
+                }
                 Ok(())
             }
-            Part::State(_) => Ok(()),
             Part::Entry(entry) => {
                 if self.log.is_none() {
                     self.begin(same(entry.header()))?;
@@ -209,7 +214,8 @@ impl New {
                 refused(format!("it continues another backup, from offset {}; give that one first", header.from))
             }
             None => {
-                self.log_id = log_id::restored(self.log_id, &header.log_id);
+                let new = log_id::restored(self.log_id, &header.log_id);
+                self.log_id = if mutant!(LogIdKeptByRestore) { header.log_id } else { new };
                 self.header = Some(header.clone());
                 Ok(())
             }
@@ -243,23 +249,26 @@ impl New {
         self.log = Some(Rebuilt::create(&self.path.join(RECOVERING), meta, self.seed)?);
         self.runs = vec![Run { first: before.index, term: before.term }];
         self.state.keep = Keep::after(&before);
-        let saved = self.saved.as_ref().map(|saved| &saved.state);
-        self.state.log = saved.map_or_else(|| LogMachine::at(first.base_offset), |saved| saved.log.clone());
-        self.state.once = saved.map(|saved| saved.once.clone()).unwrap_or_default();
-        self.state.consumers = saved.map(|saved| saved.consumers.clone()).unwrap_or_default();
-        let policy = saved.map(|saved| saved.keep.policy()).filter(|policy| !policy.is_off());
-        let settings = saved.and_then(|saved| saved.registry.settings().cloned());
-        let milestone = Milestone {
-            first: Some(first.base_offset).filter(|first| *first > 0),
-            keep: policy,
-            ..self.milestone(header.record_bytes_max)
-        };
+        let first = Some(first.base_offset).filter(|first| *first > 0);
+        let milestone = Milestone { first, ..self.milestone(header.record_bytes_max) };
         self.control(&before, EntryKind::Configuration, milestone.encode(&Configuration::sole(self.node)))?;
-        let raised = Command::RaiseLevel { level: FEATURE_LEVEL };
-        for command in [Some(raised), settings.map(Command::Configure)].into_iter().flatten() {
-            self.control_next(EntryKind::Registry, codec::encode(&command))?;
+        self.control_next(EntryKind::Registry, codec::encode(&Command::RaiseLevel { level: FEATURE_LEVEL }))
+    }
+
+    /// Writes what operators had set, as the newest state tells it. Gives the policy of the log, which needs a milestone.
+    fn settings(&mut self) -> Result<Option<Policy>, Refused> {
+        let Some(saved) = self.saved.as_ref().map(|saved| saved.state.clone()) else { return Ok(None) };
+        if let Some(settings) = saved.registry.settings() {
+            self.control_next(EntryKind::Registry, codec::encode(&Command::Configure(settings.clone())))?;
         }
-        Ok(())
+        let request = |(stream, policy): (&String, &Policy)| {
+            Service::Stream(StreamKeep { stream: stream.clone(), policy: *policy })
+        };
+        let streams: Vec<Service> = saved.keep.streams().iter().map(request).collect();
+        for requests in streams.chunks(service::REQUESTS_MAX) {
+            self.control_next(EntryKind::Normal, service::encode(saved.keep.running_us(), requests).into())?;
+        }
+        Ok(Some(saved.keep.policy()).filter(|policy| !policy.is_off()))
     }
 
     fn milestone(&self, record_bytes_max: u64) -> Milestone {
@@ -348,8 +357,12 @@ impl New {
                 seq: 0,
             })?;
         }
-        let payload = self.milestone(header.record_bytes_max).encode(&Configuration::sole(self.node));
-        self.control_next(EntryKind::Configuration, payload)?;
+        self.state.once.producers.disown();
+        self.state.consumers.disown();
+        // The first entry may hold records that were trimmed.
+        let first = Some(header.first).filter(|first| *first > 0);
+        let milestone = Milestone { first, keep: self.settings()?, ..self.milestone(header.record_bytes_max) };
+        self.control_next(EntryKind::Configuration, milestone.encode(&Configuration::sole(self.node)))?;
         let last = self.last().copied();
         let (Some(last), Some(log)) = (last, &mut self.log) else {
             return Err(Refused::Backup("it is empty".into()));

@@ -9,7 +9,7 @@ use super::saved_state;
 use super::services;
 use super::tail;
 use super::watching;
-use crate::api::{Append, Ask, Code, ConsumeAsk, Effect, Failure, KeepAsk};
+use crate::api::{Append, Ask, Code, ConsumeAsk, Effect, Failure, KeepAsk, Opening};
 use crate::events::EVENTS_STREAM;
 use crate::node::What;
 use crate::record::{Outline, outlines};
@@ -189,7 +189,7 @@ fn answer_bytes(what: &Request) -> usize {
         Request::Ask(Ask::Autopilot { .. }) => AUTOPILOT_BYTES,
         Request::Ask(Ask::Tags { .. }) => TAGS_BYTES,
         Request::Ask(Ask::Facts { .. } | Ask::SharedFacts { .. } | Ask::Streams(_)) => FACTS_BYTES,
-        Request::Ask(Ask::Consume { ask: ConsumeAsk::List, .. }) => FACTS_BYTES,
+        Request::Ask(Ask::Consume { ask: ConsumeAsk::List { .. }, .. }) => FACTS_BYTES,
         _ => REQUEST_BYTES,
     }
 }
@@ -255,8 +255,10 @@ fn admit(who: &Subject, name: &Arc<str>, request: Request) -> Result<(What, Dura
             (needs, What::AppendOnTerms(append, terms), patience)
         }
         Request::Ask(mut ask) => {
-            if let Ask::Open { opening, .. } = &mut ask {
-                opening.who = name.to_string();
+            if let Ask::Open { opening: Opening { who, .. }, .. }
+            | Ask::Consume { ask: ConsumeAsk::Open { who, .. }, .. } = &mut ask
+            {
+                *who = name.to_string();
             }
             let (needs, patience) = match ask {
                 Ask::Members
@@ -268,7 +270,8 @@ fn admit(who: &Subject, name: &Arc<str>, request: Request) -> Result<(What, Dura
                 | Ask::Overview
                 | Ask::Streams(_)
                 | Ask::Watch { .. } => (Role::Read, ASK_PATIENCE),
-                Ask::Event { .. } | Ask::Monitor { .. } | Ask::SavedState => (Role::Admin, ASK_PATIENCE),
+                Ask::Event { .. } | Ask::Monitor { .. } => (Role::Admin, ASK_PATIENCE),
+                Ask::SavedState => return Err(needs_a_stream("a state")),
                 Ask::SharedFacts { ref change } => {
                     (if change.is_some() { Role::Append } else { Role::Read }, ASK_PATIENCE)
                 }
@@ -281,7 +284,7 @@ fn admit(who: &Subject, name: &Arc<str>, request: Request) -> Result<(What, Dura
                 Ask::Tags { ref change, timeout_ms, .. } if change.is_empty() => {
                     (Role::Read, Duration::from_millis(timeout_ms.into()))
                 }
-                Ask::Consume { ask: ConsumeAsk::List, timeout_ms } => {
+                Ask::Consume { ask: ConsumeAsk::List { .. }, timeout_ms } => {
                     (Role::Read, Duration::from_millis(timeout_ms.into()))
                 }
                 Ask::Consume { timeout_ms, .. } | Ask::Open { timeout_ms, .. } => {
@@ -296,16 +299,14 @@ fn admit(who: &Subject, name: &Arc<str>, request: Request) -> Result<(What, Dura
             };
             (needs, What::Ask(ask), patience)
         }
-        Request::Tail(_) | Request::Records(..) => {
-            return Err(Failure {
-                code: Code::Invalid,
-                effect: Effect::None,
-                what: "a tail needs a stream of its own".into(),
-                hint: String::new(),
-            });
-        }
+        Request::Tail(_) | Request::Records(..) => return Err(needs_a_stream("a tail")),
     };
     if who.role() < needs { Err(forbidden(who, needs)) } else { Ok((what, patience)) }
+}
+
+fn needs_a_stream(what: &str) -> Failure {
+    let what = format!("{what} needs a stream of its own");
+    Failure { code: Code::Invalid, effect: Effect::None, what, hint: String::new() }
 }
 
 /// An append as this agent vouches for it: for the name that the certificate proves. Also which role it needs, and how long its

@@ -150,7 +150,7 @@ impl Running {
         let reader = log_reader.clone();
         let store = store.map_err(|passed_over| passed_over.why);
         let (disk, mut threads) =
-            disk::Disk::start(writer, log_reader, options.scrub_bytes_per_second, store, done_sender)
+            disk::Disk::start(writer, log_reader, options.scrub_bytes_per_second, store, data.index(), done_sender)
                 .map_err(|source| Error::System { what: "a thread", source })?;
         let context = Context {
             requests,

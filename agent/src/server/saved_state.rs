@@ -1,45 +1,42 @@
-//! The newest saved state of this agent, for a backup.
+//! The state of this agent as it is applied at this moment, in the format of a checkpoint, for a backup.
 
 use super::context::{Context, end};
-use super::states::StateOrder;
-use crate::api::{Code, Effect, Failure};
-use crate::checkpoint::piece;
+use crate::api::Ask;
+use crate::checkpoint::{self, Checkpoint};
 use crate::wire::rpc::Response;
-use quorate_raft::wal::File;
 use quorate_transport::rpc::RpcSend;
-use std::sync::Arc;
-use tokio::sync::oneshot;
+use std::convert::Infallible;
+use std::time::Duration;
 
 /// Bytes of one frame.
 const PIECE_BYTES: usize = 256 << 10;
+/// The largest state is encoded within some seconds.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The whole state in one answer. It takes too long for a thread that others wait for.
+pub(super) fn encoded(state: &Checkpoint) -> Response {
+    let mut bytes = Vec::new();
+    let Ok(written) = checkpoint::encode::<Infallible>(state, |piece| {
+        bytes.extend_from_slice(piece);
+        Ok(())
+    });
+    Response::State { len: written.bytes, bytes: bytes.into() }
+}
 
 /// Gives it to one client, in pieces.
 pub(super) async fn serve(id: u64, mut send: RpcSend, context: Context) {
     send.in_background();
-    let (reply, file) = oneshot::channel();
-    context.disk.state(StateOrder::Open { reply });
-    if let Err(why) = give(id, file.await.ok().flatten(), &mut send).await {
-        let failure = Failure {
-            code: Code::Unavailable,
-            effect: Effect::None,
-            what: format!("this agent cannot read its saved state: {why}"),
-            hint: "ask another agent".into(),
-        };
-        let _ = send.send(Response::Failed(failure).encode(id)).await;
+    match context.ask(Ask::SavedState, PATIENCE).await {
+        Some(Response::State { len, bytes }) => {
+            for piece in bytes.chunks(PIECE_BYTES) {
+                if send.send(Response::State { len, bytes: bytes.slice_ref(piece) }.encode(id)).await.is_err() {
+                    return;
+                }
+            }
+        }
+        Some(refusal) => drop(send.send(refusal.encode(id)).await),
+        // The agent stops.
+        None => {}
     }
     end(&mut send).await;
-}
-
-async fn give(id: u64, file: Option<Arc<dyn File>>, send: &mut RpcSend) -> std::io::Result<()> {
-    let mut at = 0;
-    loop {
-        let file = file.clone();
-        let read = move || file.map_or(Ok((0, Vec::new())), |file| piece(file.as_ref(), at, PIECE_BYTES));
-        let (len, bytes) = tokio::task::spawn_blocking(read).await.map_err(std::io::Error::other)??;
-        at += bytes.len() as u64;
-        // Whoever is gone needs no more.
-        if send.send(Response::State { len, bytes: bytes.into() }.encode(id)).await.is_err() || at >= len {
-            return Ok(());
-        }
-    }
 }

@@ -3,7 +3,7 @@
 //!
 //! It never changes anything.
 
-use super::aside::{CHECKPOINTS, FORMATION, LEFT, LOCK, LOG, RECOVERED, RECOVERING};
+use super::aside::{CHECKPOINTS, FORMATION, LEFT, LOCK, LOG, RECOVERED, RECOVERING, STREAMS};
 use super::error::Error;
 use super::keys::{NODE_KEY, NODE_KEY_COPY, QUIC_KEY};
 use super::remembered::{PEERS, TAGS};
@@ -13,7 +13,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// What an agent makes in its data directory, and what a new file system has.
-const OWN: [&str; 15] = [
+const OWN: [&str; 16] = [
     LOCK,
     NODE_KEY,
     NODE_KEY_COPY,
@@ -23,6 +23,7 @@ const OWN: [&str; 15] = [
     TAGS,
     LOG,
     CHECKPOINTS,
+    STREAMS,
     LEFT,
     RECOVERING,
     RECOVERED,

@@ -9,7 +9,7 @@ use quorate_raft::LogIndex;
 use quorate_raft::wal::File;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
-use tokio::sync::{mpsc as async_mpsc, oneshot};
+use tokio::sync::mpsc as async_mpsc;
 
 /// What it is told.
 pub(super) enum StateOrder {
@@ -19,8 +19,6 @@ pub(super) enum StateOrder {
     Read { token: u64, index: LogIndex, at: u64, bytes_max: usize },
     /// Decode the state of another member.
     Check { id: u64, bytes: Vec<u8> },
-    /// Open the newest one, for a backup.
-    Open { reply: oneshot::Sender<Option<Arc<dyn File>>> },
     /// What is saved is wrong.
     Forget,
 }
@@ -71,11 +69,6 @@ pub(super) fn serve(
                 Done::StateRead { token, found }
             }
             StateOrder::Check { id, bytes } => Done::StateChecked { id, result: check(&bytes) },
-            StateOrder::Open { reply } => {
-                let newest = store.ok().and_then(|store| store.open(*store.list().ok()?.last()?).ok().flatten());
-                let _ = reply.send(newest);
-                continue;
-            }
             StateOrder::Forget => {
                 if let Err(error) = store.and_then(|store| store.set_aside().map_err(|error| error.to_string())) {
                     tracing::error!("cannot set the checkpoints aside: {error}; remove them before the next start");

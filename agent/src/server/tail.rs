@@ -5,15 +5,12 @@
 //! is read as a whole.
 
 use super::context::{Asked, Context, One, Replies, end, stopped};
-use super::index::Seen;
+use super::search::{Search, Step};
 use crate::api::{Answer, Ask, Code, Effect, Failure, Only, ReadLevel, Start, TailFrom};
-use crate::machine::hidden::Hidden;
 use crate::node::level::supported;
 use crate::node::{Published, What};
-use crate::record;
-use crate::wire::found::{Found, Place};
 use crate::wire::rpc::{Request, Response};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use quorate_raft::wal::{self, Entry};
 use quorate_raft::{LogIndex, Wall};
 use quorate_transport::rpc::RpcSend;
@@ -24,11 +21,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-/// Bytes of one read, and about the size of one frame.
-const FRAME_BYTES: usize = 256 << 10;
-/// Bytes of log that one search goes through, and in one step.
-const SEARCH_BYTES: usize = 16 << 20;
-const STEP_BYTES: usize = 1 << 20;
+/// Bytes of one read for the handlers of this agent.
+const READ_BYTES: usize = 256 << 10;
 /// Agents from this feature level on give records instead of entries.
 const LEVEL_RECORDS: u32 = 4;
 /// How long a linearizable read may wait for the leader.
@@ -99,7 +93,7 @@ async fn run(id: u64, (from, only): Wanted, send: &mut RpcSend, context: &mut Co
         (None, false) => end,
     };
     let mut heard = Instant::now();
-    let is_search = from.stream.is_some() || from.key.is_some() || only.as_ref().is_some_and(|only| !only.is_all());
+    let mut search = Box::new(Search::new(&from, only, context.disk.streams()));
     // What was read goes out while the next piece is read.
     let mut ready = None;
     while next < until {
@@ -122,14 +116,13 @@ async fn run(id: u64, (from, only): Wanted, send: &mut RpcSend, context: &mut Co
             let _ = give(send, &mut ready).await;
             return Err(trimmed(next, published.first));
         }
-        let (given, read) = tokio::join!(
-            give(send, &mut ready),
-            look(context, (next, until), &published, (&from, only.as_deref(), is_search))
-        );
+        let (given, read) = tokio::join!(give(send, &mut ready), step(context, search, next..until, published));
         if given.is_err() {
             return Ok(());
         }
-        let Some((is_empty, response, after)) = read? else {
+        let found;
+        (search, found) = read?;
+        let Some(Step { is_empty, response, next: after, .. }) = found else {
             // Committed by others before it is on the disk of this agent: a matter of one write.
             tokio::select! {
                 () = tokio::time::sleep(DISK_PAUSE) => continue,
@@ -156,25 +149,19 @@ async fn give(send: &mut RpcSend, ready: &mut Option<Vec<Bytes>>) -> Result<(), 
     }
 }
 
-/// The next piece of the log: is there nothing in it for the reader, what it gets, and up to where that goes. `None` if the disk of this
-/// agent does not have it yet.
-async fn look(
+/// One step of a search, on a thread of the readers.
+async fn step(
     context: &Context,
-    (next, until): (u64, u64),
-    published: &Published,
-    (from, only, is_search): (&TailFrom, Option<&Only>, bool),
-) -> Result<Option<(bool, Response, u64)>, Failure> {
-    let committed = published.readable;
-    // Whole entries are cheaper, if everything in them is wanted.
-    if let Some(only) = only.filter(|_| is_search || !published.hidden.1.is_empty()) {
-        let found = search(context, next, until, published, (from, only)).await?;
-        return Ok(found
-            .map(|(records, after)| (records.is_empty(), Response::Found { committed, next: after, records }, after)));
+    mut search: Box<Search>,
+    offsets: Range<u64>,
+    published: Arc<Published>,
+) -> Result<(Box<Search>, Option<Step>), Failure> {
+    let next = offsets.start;
+    let stepped = move |reader: &wal::Reader| search.step(reader, offsets, &published).map(|step| (search, step));
+    match context.disk.query(stepped).await {
+        Ok(stepped) => Ok(stepped),
+        Err(error) => Err(not_read(context, next, &error).await),
     }
-    Ok(read(context, next, until, published).await?.map(|(entries, after)| {
-        let entries = select(&entries, next, from);
-        (entries.is_empty(), Response::Entries { committed, entries }, after)
-    }))
 }
 
 /// Waits until this agent knows all that is committed: right after a start it does not, and an empty answer would be a lie.
@@ -299,7 +286,7 @@ pub(super) async fn read(
 ) -> Result<Option<(Vec<Entry>, u64)>, Failure> {
     let last = published.readable_index;
     let entries = move |reader: &wal::Reader| match reader.seek_offset(next)? {
-        Some(index) => reader.read(index, last, FRAME_BYTES),
+        Some(index) => reader.read(index, last, READ_BYTES),
         None => Ok(Vec::new()),
     };
     let mut entries: Vec<Entry> = match context.disk.query(entries).await {
@@ -320,105 +307,6 @@ async fn not_read(context: &Context, next: u64, error: &wal::Error) -> Failure {
     let mut news = context.published.clone();
     let first = news.wait_for(|now| now.first > next).await.map_or(next + 1, |now| now.first);
     trimmed(next, first)
-}
-
-/// The wanted records from this offset on, and up to where they were looked for. `None` if the disk of this agent does not have the
-/// next one yet.
-async fn search(
-    context: &Context,
-    next: u64,
-    until: u64,
-    published: &Published,
-    (from, only): (&TailFrom, &Only),
-) -> Result<Option<(Bytes, u64)>, Failure> {
-    let (last, readable) = (published.readable_index, published.readable);
-    let (from, only, hidden) = (from.clone(), only.clone(), Arc::clone(&published.hidden));
-    let streams = context.disk.streams();
-    let searched = move |reader: &wal::Reader| {
-        let Some(mut index) = reader.seek_offset(next)? else { return Ok(None) };
-        let (mut found, mut after, mut looked) = (Found::default(), next, 0);
-        while index <= last && after < until && found.len() < FRAME_BYTES && looked < SEARCH_BYTES {
-            if let Some(stream) = &from.stream
-                && let (passed, Some(offset)) = streams.pass(index, stream)
-            {
-                (index, after) = (passed, offset.max(after));
-                continue;
-            }
-            let entries = match reader.read(index, last, STEP_BYTES) {
-                Ok(entries) => entries,
-                // What was found before it is told first.
-                Err(_) if after > next => break,
-                Err(error) => return Err(error),
-            };
-            let Some(newest) = entries.last().map(|entry| *entry.header()) else { break };
-            looked += entries.iter().map(|entry| entry.bytes().len()).sum::<usize>();
-            let mut seen = from.stream.as_ref().filter(|_| !streams.knows(index)).map(|_| Seen::default());
-            for entry in entries.iter().filter(|entry| entry.header().count > 0) {
-                pick(entry, next..until, (&from, &only, &hidden.1), (&mut found, &mut seen));
-            }
-            if let Some(seen) = seen {
-                streams.learn(&entries, seen);
-            }
-            (index, after) = (newest.index.next(), newest.next_offset());
-        }
-        let after = after.min(readable);
-        Ok((after > next).then(|| (found.freeze(), after)))
-    };
-    match context.disk.search(searched).await {
-        Ok(found) => Ok(found),
-        Err(error) => Err(not_read(context, next, &error).await),
-    }
-}
-
-/// Takes the wanted records out of an entry whose checksums are right.
-fn pick(
-    entry: &Entry,
-    offsets: Range<u64>,
-    (from, only, hidden): (&TailFrom, &Only, &Hidden),
-    (found, seen): (&mut Found, &mut Option<Seen>),
-) {
-    let (header, batch) = (entry.header(), entry.payload());
-    let last = header.next_offset() - 1;
-    for (offset, outline) in (header.base_offset..).zip(record::outlines(&batch).into_iter().flatten().flatten()) {
-        if let Some(seen) = seen {
-            seen.add(outline.stream);
-        }
-        let is_wanted = offsets.contains(&offset)
-            && from.stream.as_ref().is_none_or(|stream| stream == outline.stream)
-            && from.key.as_ref().is_none_or(|key| outline.key().is_ok_and(|its| its == key))
-            && !hidden.has(outline.stream, outline.seq(), header.time.0)
-            && (only.is_all() || outline.read(&batch).is_ok_and(|stored| only.takes(&stored.record)));
-        if is_wanted {
-            let (term, time) = (header.term.0, header.time.0);
-            // The header carries the clock of the entry's last record.
-            let lamport = header.lamport.saturating_sub(last - offset);
-            found.put(Place { offset, term, time, lamport, shard: header.shard }, outline.raw(&batch));
-        }
-    }
-}
-
-/// The entries that hold something the reader wants, as they stand on disk.
-fn select(entries: &[Entry], next: u64, from: &TailFrom) -> Bytes {
-    let wanted = |e: &&Entry| e.header().next_offset() > next && e.header().count > 0 && matches(e, from);
-    let mut out = BytesMut::new();
-    for entry in entries.iter().filter(wanted) {
-        out.extend_from_slice(entry.bytes());
-    }
-    out.freeze()
-}
-
-/// Does any record of this entry have the stream and the key asked for?
-fn matches(entry: &Entry, from: &TailFrom) -> bool {
-    if from.stream.is_none() && from.key.is_none() {
-        return true;
-    }
-    let payload = entry.payload();
-    let Ok(mut outlines) = record::outlines(&payload) else { return true };
-    outlines.any(|outline| {
-        let Ok(outline) = outline else { return true };
-        let stream = from.stream.as_ref().is_none_or(|s| s == outline.stream);
-        stream && from.key.as_ref().is_none_or(|k| outline.key().is_ok_and(|key| key == k))
-    })
 }
 
 /// An agent outside Raft passes a tail through from one that holds the log.

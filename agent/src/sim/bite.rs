@@ -19,6 +19,8 @@ pub enum Harness {
     Stories(&'static str),
     /// In stories of this crate whose name holds this: what it breaks is a refusal, of which nobody but its operator hears.
     Tales(&'static str),
+    /// In tests with real processes whose name holds this: it is in the client or in a command, which worlds do not run.
+    Processes(&'static str),
     /// In a test of the gossip crate whose name holds this: it runs sound code and the bug side by side, and wants both to show.
     Beside(&'static str),
     /// In every state of the protocol that founds logs together, within bounds.
@@ -82,6 +84,11 @@ pub fn harness(mutant: Mutant) -> Harness {
         Mutant::RefusedFromFlight => Harness::Tales("repeating::a_condition_is_refused"),
         Mutant::OldTokenAccepted => Harness::Tales("consumers::tests::only_its_owner"),
         Mutant::CheckpointWithoutIds => Harness::Tales("repeating::a_repetition_is_known"),
+        Mutant::FilesBeforeStart => Harness::Stories("begin::every_crash_while_segments_go"),
+        Mutant::IndexBelieved => Harness::Tales("search::tests::an_index_of_other_entries"),
+        Mutant::StreamNumbersBeginAnew => Harness::Processes("streams::streams_are_listed"),
+        Mutant::ConsumerSkipsGap => Harness::Processes("consuming::a_consumer_of_a_quiet_stream"),
+        Mutant::LogIdKeptByRestore => Harness::Processes("restored::what_programs_hold"),
         // Any spare is as good for safety: the stories say who should have the seat, and when.
         Mutant::ZonesIgnored => Harness::Tales("replacing::voters_are_spread"),
         Mutant::FlapperPromoted => Harness::Tales("flapping::a_spare_that_flaps"),

@@ -3,6 +3,7 @@
 //! They believe only what they are told; a client whose agent dies never learns the end of its request.
 
 use super::plan::{MS, letter};
+use super::program::Step;
 use super::script::Call;
 use crate::api::{Answer, Append, Ask, AutopilotAsk, Effect, Expect, Failure, Once, Terms, Verb};
 use crate::limits::STREAM_DEFAULT;
@@ -40,6 +41,8 @@ pub(super) enum Kind {
     Once { first: u64, count: u64 },
     /// To append this value if it gets that offset.
     If { first: u64, next: u64 },
+    /// What a program with a producer or a consumer asks.
+    Program(Step),
     /// A linearizable read.
     Read,
     /// Wait for this offset.
@@ -64,6 +67,12 @@ pub(super) enum Kind {
     Keep { policy: Policy },
     /// Give up the records before this one.
     Trim { before: u64 },
+    /// Hold all records back for an hour, as a backup does.
+    #[cfg(test)]
+    Hold,
+    /// Who holds records back?
+    #[cfg(test)]
+    Kept,
     /// Send this event to all members.
     Event { number: u64 },
     /// Ask all members.
@@ -97,6 +106,7 @@ impl Kind {
             Self::Append { .. }
             | Self::Once { .. }
             | Self::If { .. }
+            | Self::Program(_)
             | Self::Read
             | Self::Await { .. }
             | Self::Keep { .. }
@@ -109,6 +119,8 @@ impl Kind {
             | Self::Fact { .. }
             | Self::Status
             | Self::Autopilot => false,
+            #[cfg(test)]
+            Self::Hold | Self::Kept => false,
         }
     }
 
@@ -130,6 +142,8 @@ impl Kind {
                 let terms = Terms::new(None, vec![Expect::Next(next)]);
                 What::AppendOnTerms(append(first, 1, timeout_us, bytes), Box::new(terms))
             }
+            Self::Program(step) => step
+                .what(u32::try_from(timeout_us / MS).unwrap_or(u32::MAX), |value| append(value, 1, timeout_us, bytes)),
             Self::Read => What::Ask(Ask::Barrier),
             Self::Await { next } => What::Ask(Ask::Await { next }),
             Self::Leave => What::Ask(Ask::Leave { timeout_ms: u32::try_from(timeout_us / MS).unwrap_or(u32::MAX) }),
@@ -151,6 +165,10 @@ impl Kind {
             Self::Unpin { agent } => operate(agent, Verb::Unpin, timeout_us),
             Self::Keep { policy } => keep(KeepAsk::Keep(policy), timeout_us),
             Self::Trim { before } => keep(KeepAsk::Trim { before }, timeout_us),
+            #[cfg(test)]
+            Self::Hold => keep(KeepAsk::Hold { name: "monday".into(), from: 0, lasts_us: 3_600_000 * MS }, timeout_us),
+            #[cfg(test)]
+            Self::Kept => keep(KeepAsk::Show, timeout_us),
             Self::Event { number } => {
                 What::Ask(Ask::Event { name: number.to_string(), payload: Vec::new(), coalesce: false })
             }

@@ -103,7 +103,17 @@ pub const FAULTS: [&[&str]; 7] = [
         "states taken from others",
     ],
     // Clients.
-    &["retried elsewhere", "appends unknown", "bites of slow readers"],
+    &[
+        "retried elsewhere",
+        "appends unknown",
+        "bites of slow readers",
+        "repetitions recognised",
+        "producers fenced",
+        "producers forgotten",
+        "owners fenced",
+        "forgeries refused",
+        "results with a position",
+    ],
 ];
 
 /// How often each kind of thing happened.

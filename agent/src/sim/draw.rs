@@ -40,6 +40,9 @@ impl Plan {
             (knobs.loss, knobs.reorder) = (0, 0);
         }
         let think_us = storm.think_us(random.between(20, 300) * MS, n);
+        if Random::of(seed, "has programs", 0).chance(500) {
+            knobs.programs_us = 2 * think_us;
+        }
         let clients = random.between(1, 4) as usize;
         let script =
             (0..clients).map(|at| calls(Random::of(seed, "client", at), n, storm.calm_at_us, think_us)).collect();

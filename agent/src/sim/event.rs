@@ -35,6 +35,8 @@ pub(super) enum Event {
     Tell,
     /// A consumer takes another bite.
     Consume { consumer: usize },
+    /// A program with a producer and a consumer goes on.
+    Program { program: usize },
     /// There is room on a disk again.
     DiskWell { machine: usize },
     /// An agent reads from its connections again.

@@ -67,6 +67,12 @@ invariants! {
     Decodes = "decodes",
     /// No value stands twice.
     Once = "once",
+    /// The appends of a producer stand in their order, without a gap, and none behind one of the next owner.
+    ProducerOrder = "producer-order",
+    /// Tokens grow, and a former owner changes nothing.
+    Fenced = "fenced",
+    /// A consumer never goes back, nor beyond what an owner has said; each input of a pipeline has one result.
+    PositionKept = "position-kept",
     /// What surely failed never stands.
     FailedStaysOut = "failed-stays-out",
     /// What was acked stands at its offset for ever.

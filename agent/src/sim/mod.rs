@@ -17,6 +17,7 @@
 //! | `operator` | what a person does about agents that cannot help themselves |
 //! | `news` | events and queries: who has sent them, and who has heard of them |
 //! | `client`, `consumer` | what was asked, and what was heard; who reads along |
+//! | `program`, `programs` | who appends through producers and owns consumers, is fenced, forgotten, or lies |
 //! | `pledges`, `pledge_file` | what nodes promise about founding, on their disks |
 //! | `checkpoints`, `replayed` | states that are saved, and what they must equal |
 //! | `witness`, `invariant` | what must be true, checked from outside; and the names of these promises |
@@ -33,7 +34,7 @@
 //! of a sync or read, a step of a client or of the plan.
 //!
 //! # Limits
-//! No sessions of clients, so none is evicted; no hostile agents. A connection's bulk lane breaks with it. While a second
+//! No hostile agents. Ids are never forgotten here, producers are. A connection's bulk lane breaks with it. While a second
 //! process runs on a copy of a disk nobody is cut off, and it reaches nobody who has not met the first one in this life: two
 //! copies that never meet are not told apart by anything. Faults
 //! that destroy what was durable are done only while every other voter holds it (`faults/harm`), one agent at a time.
@@ -71,6 +72,8 @@ mod outputs;
 mod plan;
 mod pledge_file;
 mod pledges;
+mod program;
+mod programs;
 mod random;
 mod replayed;
 mod report;

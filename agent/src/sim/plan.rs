@@ -126,6 +126,9 @@ pub struct Knobs {
     /// From one event that somebody sends to all others to the next, in microseconds; 0 for none.
     #[serde(default)]
     pub events_us: u64,
+    /// The longest pause of the programs with producers and consumers, in microseconds; 0 for no such programs.
+    #[serde(default)]
+    pub programs_us: u64,
 }
 
 fn flap_window() -> u64 {
@@ -167,6 +170,7 @@ impl Knobs {
             stabilization_us: stabilization(),
             flap_window_us: flap_window(),
             events_us: 0,
+            programs_us: 0,
         }
     }
 

@@ -55,9 +55,11 @@ impl Replayed {
         if let Err(why) = applied.and_then(|()| self.consumers.apply(&at, entry)) {
             self.broken.get_or_insert(format!("entry {}: {why}", header.index));
         }
+        if header.kind == EntryKind::Normal {
+            self.lamport = self.lamport.max(header.lamport);
+        }
         match header.kind {
             EntryKind::Normal if header.count > 0 => {
-                self.lamport = self.lamport.max(header.lamport);
                 if let Err(why) = self.log.append(header.base_offset, header.count, &entry.payload(), time) {
                     self.broken.get_or_insert(format!("entry {}: {why}", header.index));
                 }

@@ -99,11 +99,13 @@ impl World {
                 }
             }
             (Kind::If { first, next }, End::Answered(result)) => {
-                if result.as_ref().is_err_and(|failure| failure.code == Code::Conflict) {
+                // An offset beyond the end of the log is refused although nobody has it.
+                if next <= floor && result.as_ref().is_err_and(|failure| failure.code == Code::Conflict) {
                     self.witness.is_taken(next);
                 }
                 self.append_ended(first, 1, floor, result);
             }
+            (Kind::Program(_), end) => self.program_heard(number, end),
             (Kind::Read, end) => {
                 if let Some(next) = end.readable() {
                     self.witness.read(next, floor);
@@ -122,7 +124,7 @@ impl World {
         }
     }
 
-    fn append_ended(&mut self, first: u64, count: u64, floor: u64, result: &Result<Reply, Failure>) {
+    pub(super) fn append_ended(&mut self, first: u64, count: u64, floor: u64, result: &Result<Reply, Failure>) {
         match result {
             Ok(Reply::Appended(a)) if a.deduped => self.witness.stood(first, count, a.first),
             Ok(Reply::Appended(a)) => self.witness.acked(first, count, a.first, a.last, floor),
@@ -133,6 +135,7 @@ impl World {
                 | Reply::Kept(_)
                 | Reply::Opened(_)
                 | Reply::Consumers(_)
+                | Reply::State(_)
                 | Reply::Streams(_),
             ) => {
                 self.witness.blame(Invariant::HonestFailure, "an append was answered as a question".into());

@@ -6,6 +6,7 @@ mod answers;
 mod elections;
 mod kept;
 mod orders;
+mod owners;
 mod seats;
 mod seen;
 
@@ -69,6 +70,7 @@ pub(super) struct Witness {
     newest: u64,
     elections: seen::Elections,
     orders: seen::Orders,
+    owners: seen::Owners,
     /// The feature level and the entry that raised it, what the autopilot goes by, and how long it waits for the dead before that is set.
     level: Option<(u32, u64)>,
     settings: Option<Settings>,
@@ -130,7 +132,6 @@ impl Witness {
         self.configurations.values()
     }
 
-    /// Is it recorded that this node has left?
     /// Did an operator give it the seat that it has?
     pub(super) fn is_pinned(&self, node: u64) -> bool {
         self.pinned.contains_key(&node)
@@ -141,6 +142,7 @@ impl Witness {
         self.draining.contains(&node)
     }
 
+    /// Is it recorded that this node has left?
     pub(super) fn has_departed(&self, node: u64) -> bool {
         self.departed.contains(&node)
     }
@@ -384,6 +386,7 @@ impl Witness {
             self.claim(acked.is_none_or(|a| a == value), Invariant::AckedStands, || {
                 format!("value {value} stands at {offset}, which was acked for value {}", acked.unwrap_or(0))
             });
+            self.produced(value);
             self.values.push(value);
         }
     }

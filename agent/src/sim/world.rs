@@ -11,6 +11,7 @@ use super::invariant::Invariant;
 use super::machine::Machine;
 use super::network::{Link, Network};
 use super::plan::{MS, Plan, letter};
+use super::program::Program;
 use super::random::Noise;
 use super::report::Report;
 use super::script::Consumer;
@@ -44,6 +45,7 @@ pub(super) struct World {
     pub(super) calls_made: Vec<usize>,
     pub(super) consumers: Vec<Consumer>,
     pub(super) news: News,
+    pub(super) programs: Vec<Program>,
     /// Clients go on asking.
     pub(super) clients_run: bool,
     /// When a disk was lost for the last time.
@@ -99,6 +101,7 @@ impl World {
             next_value: 0,
             calls_made: vec![0; plan.script.len()],
             news: News::default(),
+            programs: Program::all_of(&plan),
             consumers: plan.consumers.iter().map(Consumer::new).collect(),
             clients_run: true,
             wiped_at: 0,
@@ -141,6 +144,9 @@ impl World {
         }
         if self.plan.knobs.events_us > 0 {
             self.push(self.plan.knobs.events_us, Event::Tell);
+        }
+        for program in 0..self.programs.len() {
+            self.push(self.plan.knobs.programs_us, Event::Program { program });
         }
         for consumer in 0..self.consumers.len() {
             self.push(self.plan.consumers[consumer].every_us, Event::Consume { consumer });
@@ -273,6 +279,7 @@ impl World {
             Event::Act { action } if self.clients_run => self.act(&action),
             Event::Act { .. } => {}
             Event::Consume { consumer } => self.consume(consumer),
+            Event::Program { program } => self.program_goes_on(program),
             Event::Tell => self.tell(),
             Event::DiskWell { machine } => self.machines[machine].disk.set_capacity(None),
             Event::ReadsAgain { machine } => self.reads_again(machine),

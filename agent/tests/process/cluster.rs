@@ -143,6 +143,8 @@ impl Cluster {
         for (key, _) in std::env::vars_os().filter(|(key, _)| key.to_string_lossy().starts_with("QUORATE_")) {
             command.env_remove(key);
         }
+        // A deliberate bug is meant for the agents too.
+        command.envs(std::env::var_os("QUORATE_MUTANT").map(|mutant| ("QUORATE_MUTANT", mutant)));
         command.env("QUORATE_RUNTIME_DIR", self.path("run"));
         command.env("XDG_DATA_HOME", self.path("share")).env("TMPDIR", self.dir.path());
         command.args(args).stdin(Stdio::null());

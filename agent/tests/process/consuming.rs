@@ -18,7 +18,7 @@ fn append_lines(cluster: &Cluster, stream: &str, count: usize) {
     crate::said::Said::to(&mut command, lines.as_bytes()).ok();
 }
 
-/// Each run goes on where the one before stopped; one whose command fails stops with that record.
+/// Each run goes on where the one before stopped; one whose command fails six times stops with that batch.
 #[test]
 fn a_consumer_goes_on_where_its_last_run_stopped() {
     let cluster = Cluster::of(1);
@@ -29,13 +29,24 @@ fn a_consumer_goes_on_where_its_last_run_stopped() {
     let first = consume(&["-o", "start", "--stream", "s", "-n", "3"]);
     assert_eq!(values(first.ok()), ["0", "1", "2"]);
     // Where a consumer begins that is there says nothing.
-    let next = consume(&["-o", "start", "-n", "2", "--exec", "cat; echo \" $QUORATE_RECORD_OFFSET\""]);
-    assert_eq!(next.ok(), "3 3\n4 4\n");
-    let failed = consume(&["-n", "5", "--exec", "test $QUORATE_RECORD_OFFSET != 6"]);
-    assert!(failed.one_error(1).contains("for the record at offset 6"));
-    let listed = cluster.ask("n1", &["consumer", "list", "--format", "json"]).json();
-    let expected = serde_json::json!([{ "name": "work", "stream": "s", "position": 6, "lag": 4, "owned": false, "holds_back": false }]);
+    let next = consume(&["-o", "99", "-n", "3", "--batch", "2", "--exec", "grep -o '\"offset\":[0-9]*' | xargs"]);
+    assert_eq!(next.ok(), "offset:3 offset:4\noffset:5\n");
+    let failed = consume(&["--exec", "wc -l; exit 42"]);
+    assert_eq!((failed.code, failed.out.as_str()), (42, "4\n".repeat(6).as_str()));
+    assert!(failed.err.contains("error: the command failed for the batch that begins at offset 6"), "{}", failed.err);
+    let mut listed = cluster.ask("n1", &["consumer", "list", "--format", "json"]).json();
+    assert!(listed["consumers"][0]["age_s"].take().as_u64() >= Some(6), "the pauses alone took so long");
+    let expected = serde_json::json!([{
+        "name": "work", "stream": "s", "position": 6, "lag": 4, "age_s": null, "owner": null, "holds_back": false, "holds_bytes": 0
+    }]);
     assert_eq!(listed["consumers"], expected);
+    let shown = cluster.ask("n1", &["consumer", "show", "work"]);
+    let words: Vec<&str> = shown.ok().split_whitespace().take(11).collect();
+    assert_eq!(words.join(" "), "NAME STREAM POSITION LAG AGE OWNER HOLDS work s 6 4");
+    append_lines(&cluster, "other", 5);
+    cluster.ask("n1", &["consumer", "seek", "work", "-2"]).ok();
+    let fails_once = format!("mkdir {} 2>/dev/null && exit 1; wc -l", cluster.path("tried").display());
+    assert_eq!(consume(&["--until-end", "--exec", &fails_once]).ok(), "2\n");
     assert!(consume(&["-n", "1", "--stream", "other"]).one_error(5).contains("reads the stream s"));
     cluster.ask("n1", &["consumer", "seek", "work", "-o", "1"]).ok();
     assert_eq!(values(consume(&["-n", "1"]).ok()), ["1"]);
@@ -56,9 +67,10 @@ fn another_program_takes_over_from_one_that_was_killed() {
         let mut command = cluster.ask_command("n1", &certs, &args);
         Program::start(command.stdout(Stdio::piped()).stderr(Stdio::piped()))
     };
-    let first = start(&["--exec", "test $QUORATE_RECORD_OFFSET -lt 7 || sleep 1000"]);
+    let first = start(&["--batch", "1", "--exec", "grep -qv '\"offset\":7,' || sleep 1000"]);
     let position = || cluster.block_on(cluster.client("n1").consumers()).unwrap().first().map(|c| c.position);
     wait_until("seven are done", || position().filter(|position| *position == 7));
+    assert_eq!(cluster.ask("n1", &["consumer", "list", "--format", "json"]).json()["consumers"][0]["owner"], "reader");
     let second = start(&["-n", "13"]);
     first.signal(Signal::KILL);
     let said = second.wait_with_output();
@@ -79,25 +91,47 @@ async fn copy(client: Client) -> Result<(), ClientError> {
 }
 
 /// A program that turns one stream into another is stopped in the middle again and again, and leaders are killed below it. Every record
-/// has exactly one result. `QUORATE_PIPELINE=10m` goes on for so long.
+/// has exactly one result, and two consumers that are killed as often see each result.
+/// `QUORATE_PIPELINE=10m` goes on for so long.
 #[test]
 fn every_record_has_one_result_whatever_dies() {
+    const READERS: [&str; 2] = ["mailer", "billing"];
     let least =
         std::env::var("QUORATE_PIPELINE").map_or(Duration::ZERO, |span| quorate::duration::parse(&span).unwrap());
     let begun = Instant::now();
     let mut cluster = Cluster::of(3);
     append_lines(&cluster, "in", 1_000);
+    let certs = cluster.client_certs("reader", Role::Append);
+    // Two commands read the results, each into a file.
+    let reader = |cluster: &Cluster, agent: &str, name: &str, more: &[&str]| {
+        let args =
+            [&["consume", name, "-o", "start", "--stream", "out", "--take-over", "--format", "json"], more].concat();
+        let mut file = std::fs::File::options().create(true).append(true).open(cluster.path(name)).unwrap();
+        // The one before may have been killed in the middle of a line.
+        std::io::Write::write_all(&mut file, b"\n").unwrap();
+        Program::start(cluster.ask_command(agent, &certs, &args).stdout(file))
+    };
+    let mut before = cluster.spawn_task(copy(cluster.client("n1")));
     let mut round = 0;
     while round < 12 || begun.elapsed() < least {
         append_lines(&cluster, "in", 50);
         let leader = cluster.leader();
         let client = cluster.client(&cluster.other_than(&leader));
+        let readers = READERS.map(|name| reader(&cluster, &cluster.other_than(&leader), name, &[]));
         let copying = cluster.spawn_task(copy(client));
         if round % 6 == 3 {
             cluster.kill(&leader);
         }
         cluster.block_on(async { tokio::time::sleep(Duration::from_millis(37 * round % 811)).await });
-        copying.abort();
+        // Every second one goes on beside its successor, until it is fenced.
+        if round % 2 == 0 {
+            copying.abort();
+        }
+        std::mem::replace(&mut before, copying).abort();
+        for reader in readers {
+            reader.signal(Signal::KILL);
+            reader.wait();
+        }
         if round % 6 == 3 {
             cluster.restart(&leader, &[]);
             cluster.wait_group(3, 0);
@@ -105,12 +139,16 @@ fn every_record_has_one_result_whatever_dies() {
         round += 1;
     }
     let client = cluster.client("n1");
-    let copying = cluster.spawn_task(copy(cluster.client("n2")));
+    let mut copying = before;
     wait_until("all are copied", || {
+        if copying.is_finished() {
+            copying = cluster.spawn_task(copy(cluster.client("n2")));
+        }
         let consumers = cluster.block_on(client.consumers()).ok()?;
-        consumers.iter().any(|consumer| consumer.lag == Some(0)).then_some(())
+        consumers.iter().any(|consumer| consumer.name == "copy" && consumer.lag == Some(0)).then_some(())
     });
     copying.abort();
+    cluster.block_on(client.barrier()).unwrap();
     let mut tail = client.tail(TailFrom { stream: Some("out".into()), ..TailFrom::default() });
     let mut results = Vec::new();
     while let Some(item) = cluster.block_on(tail.next()) {
@@ -119,6 +157,13 @@ fn every_record_has_one_result_whatever_dies() {
     let wanted: Vec<_> = (0..1_000).chain((0..round).flat_map(|_| 0..50)).map(|n| n.to_string()).collect();
     println!("figure: {} results of {} records, stopped {round} times", results.len(), wanted.len());
     assert!(results == wanted);
+    for name in READERS {
+        assert!(reader(&cluster, "n1", name, &["--until-end"]).wait().success());
+        let lines = std::fs::read_to_string(cluster.path(name)).unwrap();
+        let offset = |line: &str| serde_json::from_str::<serde_json::Value>(line).ok()?["offset"].as_u64();
+        let seen: std::collections::BTreeSet<u64> = lines.lines().filter_map(offset).collect();
+        assert_eq!(seen.len(), wanted.len(), "{name} has left results out");
+    }
 }
 
 /// The same moment, and two programs that move one consumer, each with a producer of its own. Each append stands or is refused, and the
@@ -231,17 +276,48 @@ fn the_policy_waits_for_a_consumer_but_not_for_ever() {
     append_lines(&cluster, "default", 20);
     cluster.ask("n1", &["consume", "slow", "-o", "start", "--hold-back", "-n", "10"]).ok();
     let client = cluster.client("n1");
-    let mut is_named = false;
+    assert!(cluster.ask("n1", &["status"]).ok().contains("held by   the consumer slow (from offset 10)"));
+    let (mut is_named, mut held) = (false, 0);
     cluster.block_on(client.keep(KeepAsk::Keep(Policy::new(None, None, Some(KEEP))))).unwrap();
     let first = wait_until("the oldest records go", || {
         cluster.block_on(client.append(&[Record::of("more")])).unwrap();
         let facts = cluster.block_on(client.facts(false)).unwrap().own;
         is_named |= facts.problems.iter().any(|problem| problem.code.as_deref() == Some("E0164"));
+        held = cluster.block_on(client.consumers()).unwrap()[0].holds_bytes.max(held);
         let kept = cluster.block_on(client.keep(KeepAsk::Show)).unwrap();
         assert!(kept.first <= 10 || kept.next - kept.first >= 2 * KEEP, "from {} to {}", kept.first, kept.next);
         (kept.first > 10).then_some(kept.first)
     });
-    assert!(is_named, "nobody warned");
+    assert!(is_named && held > 0, "nobody warned");
+    cluster.wait_log("n1", &["although the consumer slow"]);
     let said = cluster.ask("n1", &["consume", "slow", "-n", "1"]);
     assert!(said.one_error(8).contains(&format!("offset 10 is trimmed; the first record has {first}")), "{}", said.err);
+}
+
+/// A trim that takes only records of other streams does not stop a consumer. One that takes its next record does, and so does the policy
+/// of its stream.
+#[test]
+fn a_consumer_of_a_quiet_stream_stops_only_for_its_own_records() {
+    let cluster = Cluster::of(1);
+    let consume =
+        || cluster.ask("n1", &["consume", "c", "-o", "start", "--stream", "quiet", "--hold-back", "--until-end"]);
+    let trim = |before| cluster.ask("n1", &["log", "trim", "--before", before]).ok().to_owned();
+    assert_eq!(consume().ok(), "");
+    append_lines(&cluster, "loud", 20);
+    assert!(!cluster.ask("n1", &["status"]).ok().contains("held by"));
+    trim("10");
+    assert_eq!(consume().ok(), "");
+    append_lines(&cluster, "quiet", 2);
+    assert_eq!(consume().ok().lines().count(), 2);
+    append_lines(&cluster, "quiet", 2);
+    trim("23");
+    assert!(consume().one_error(8).contains("offset 22 is trimmed; the first record has 23"));
+    cluster.ask("n1", &["consumer", "seek", "c", "start"]).ok();
+    assert_eq!(consume().ok().lines().count(), 1);
+    append_lines(&cluster, "quiet", 3);
+    cluster.ask("n1", &["stream", "keep", "quiet", "--records", "1"]).ok();
+    wait_until("two are hidden", || {
+        (cluster.ask("n1", &["tail", "-o", "start"]).ok().lines().count() == 1).then_some(())
+    });
+    assert!(consume().one_error(8).contains("offset 24 is trimmed; the first record has 26"));
 }

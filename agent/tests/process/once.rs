@@ -1,10 +1,11 @@
 //! Appends that are given again: by a script after a crash, by a program whose agent has died, and under conditions.
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, wait_until};
 use crate::said::Said;
 use quorate::client::{Client, ClientError, Start, TailFrom};
 use quorate::record::Record;
 use quorate_certs::Role;
+use std::time::Duration;
 
 /// The values of one stream.
 fn values(cluster: &Cluster, client: &Client, stream: &str) -> Vec<String> {
@@ -181,4 +182,51 @@ fn a_restored_log_still_knows_what_stands() {
     cluster.kill("n1");
     cluster.restart("n1", &[]);
     cluster.ask("n1", &["append", "afterwards"]).ok();
+}
+
+/// An append of a producer ends as unknown, and stands. Its next attempt is refused, since nobody leads. That says nothing of the first
+/// one: a later record must not be taken for its repetition.
+#[test]
+fn a_producer_loses_nothing_behind_an_unknown_outcome() {
+    let mut cluster = Cluster::of(3);
+    let leader = cluster.leader();
+    let client = cluster.pinned_for(&leader, Duration::from_secs(2));
+    let mut producer = wait_until("it has the name", || cluster.block_on(client.producer("p")).ok());
+    let others: Vec<String> = cluster.running().into_iter().filter(|name| *name != leader).collect();
+    others.iter().for_each(|name| cluster.pause(name));
+    let may_stand = !cluster.block_on(producer.append(&[Record::of("first")])).unwrap_err().is_safe_to_repeat();
+    cluster.wait_status(&leader, "no leader", |status| status.leader.is_none());
+    assert_eq!(cluster.block_on(producer.settle()).is_err_and(|error| !error.is_safe_to_repeat()), may_stand);
+    cluster.kill(&others[0]);
+    cluster.signal(&others[1], "CONT");
+    wait_until("it is settled", || cluster.block_on(producer.settle()).ok());
+    wait_until("the next one is taken", || {
+        let refused =
+            cluster.block_on(producer.append(&[Record::of("second")])).is_err_and(|error| error.is_safe_to_repeat());
+        (!refused).then_some(())
+    });
+    wait_until("both stand", || cluster.block_on(async { producer.settle().await.and(client.barrier().await) }).ok());
+    assert_eq!(values(&cluster, &client, "default"), ["first", "second"][usize::from(!may_stand)..]);
+}
+
+/// C1: a program hands batches over without waiting for them, and one is refused. No later one stands before the program knows that.
+#[test]
+fn a_producer_takes_nothing_behind_a_batch_that_failed() {
+    let cluster = Cluster::of(1);
+    let (client, illegal) = (cluster.client("n1"), [Record { stream: "no spaces".into(), ..Record::of("") }]);
+    cluster.block_on(async {
+        let mut producer = client.producer("p").await.unwrap();
+        // This refusal is returned, so the program knows of it.
+        producer.append(&illegal).await.unwrap_err();
+        drop(producer.send(&[Record::of("first")]).await.unwrap());
+        drop(producer.send(&illegal).await.unwrap());
+        for _ in 0..3 {
+            assert!(producer.append(&[Record::of("too early")]).await.unwrap_err().is_safe_to_repeat());
+        }
+        assert_eq!(producer.settle().await, Ok(1));
+        drop(producer.send(&[Record::of("second")]).await.unwrap());
+        drop(producer.send(&illegal).await.unwrap());
+        producer.close().await.unwrap_err();
+    });
+    assert_eq!(values(&cluster, &client, "default"), ["first", "second"]);
 }

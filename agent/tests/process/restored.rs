@@ -1,12 +1,15 @@
 //! A log that was restored from a backup, beside agents of the old log that nobody has set up anew.
 
 use crate::cluster::{Cluster, wait_until};
+use quorate::api::{Once, Terms};
+use quorate::client::{ClientError, Start, TailFrom};
+use quorate::record::Record;
 
 fn values(cluster: &Cluster, name: &str) -> String {
     cluster.ask(name, &["tail", "-o", "start", "--print", "%value "]).ok().to_owned()
 }
 
-/// One machine is restored while the others go on. They meet, gossip, and never share an entry, and everybody says which log was
+/// H2: one machine is restored while the others go on. They meet, gossip, and never share an entry, and everybody says which log was
 /// restored.
 #[test]
 fn a_restored_log_and_the_old_one_share_nothing() {
@@ -43,4 +46,54 @@ fn a_restored_log_and_the_old_one_share_nothing() {
     for name in ["n1", "n2", "n3"] {
         assert!(!cluster.log(name).contains("refused a Raft message of another log"), "{name} was sent one");
     }
+}
+
+/// H1 and D5: programs hold offsets, producers and consumers from after the backup. The restored log refuses all of them, and has the
+/// positions and policies of the newest backup.
+#[test]
+fn what_programs_hold_of_the_old_log_is_refused() {
+    let mut cluster = Cluster::of(1);
+    let client = cluster.client("n1");
+    let paths = ["full", "more", "lost"].map(|name| cluster.path(name));
+    let [full, more, lost] = [0, 1, 2].map(|n| paths[n].to_str().unwrap());
+    let old = cluster.block_on(client.log_id()).unwrap();
+    let mut producer = cluster.block_on(client.producer("p")).unwrap();
+    let mut consumer = cluster.block_on(client.consumer("c").begin(Start::First).open()).unwrap();
+    let mut work = async || {
+        producer.append(&[Record::of("old")]).await.unwrap();
+        let item = consumer.next().await.unwrap();
+        consumer.commit(&item).await.unwrap();
+    };
+    cluster.block_on(work());
+    cluster.ask("n1", &["backup", full]).ok();
+    cluster.block_on(work());
+    let settings = [
+        &["log", "keep", "--age", "9d"][..],
+        &["stream", "keep", "default", "--age", "9d"],
+        &["log", "remember", "--ids", "9d"],
+    ];
+    settings.iter().for_each(|args| drop(cluster.ask("n1", args).ok().to_owned()));
+    cluster.ask("n1", &["backup", more, "--since", full]).ok();
+    cluster.block_on(work());
+    cluster.stop("n1");
+
+    std::fs::rename(cluster.data("n1"), lost).unwrap();
+    cluster.run(&["restore", full, more, "--data", cluster.data("n1").to_str().unwrap()]).ok();
+    cluster.restart("n1", &[]);
+    (0..3).for_each(|_| drop(cluster.ask("n1", &["append", "new"]).ok().to_owned()));
+    for args in settings {
+        assert!(cluster.ask("n1", &args[..args.len() - 2]).ok().contains("9d"), "{args:?}");
+    }
+    cluster.block_on(async {
+        let read = client.of_log(&old).tail(TailFrom { start: Start::Offset(3), ..TailFrom::default() }).next().await;
+        assert!(matches!(read, Some(Err(ClientError::Conflict { .. }))), "{read:?}");
+        assert!(matches!(consumer.next().await, Err(ClientError::Expired { .. })));
+        assert!(matches!(producer.append(&[Record::of("late")]).await, Err(ClientError::Expired { .. })));
+        // Also where its count happens to fit.
+        let fitting = Terms::new(Some(Once::Producer { name: "p".into(), token: producer.token(), at: 2 }), Vec::new());
+        assert!(matches!(client.append_on(fitting, &[Record::of("late")]).await, Err(ClientError::Expired { .. })));
+        let (writer, mut reader) = (client.producer("p").await.unwrap(), client.consumer("c").open().await.unwrap());
+        assert!(writer.token() > producer.token() && reader.token() > consumer.token());
+        assert_eq!((writer.appended(), reader.next().await.unwrap().offset), (2, 2));
+    });
 }

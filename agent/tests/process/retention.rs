@@ -109,3 +109,30 @@ fn an_agent_begins_a_new_log_where_only_one_has_room() {
     cluster.wait_status("n3", "all records", |status| status.next == 2 * half + 1 && !status.space.full);
     cluster.wait_group(3, 0);
 }
+
+/// A2: the log of a sole member is trimmed, and both of its checkpoints are damaged. It does not start with empty tables.
+#[test]
+fn a_sole_member_without_a_state_says_how_to_restore() {
+    let mut cluster = Cluster::of(1);
+    cluster.ask("n1", &["append", "old"]).ok();
+    cluster.ask("n1", &["log", "trim", "--before", "end"]).ok();
+    cluster.wait_log("n1", &["the log on this disk begins"]);
+    cluster.stop("n1");
+    for file in std::fs::read_dir(cluster.data("n1").join("checkpoints")).unwrap() {
+        std::fs::write(file.unwrap().path(), "damaged").unwrap();
+    }
+    assert_eq!(cluster.spawn("n1", cluster.agent_command("n1", "127.0.0.1:0", &[])), Err(11));
+    cluster.wait_log("n1", &["no saved state", "quorate restore"]);
+}
+
+/// Records that came together share an entry. The trim goes through the very first one.
+#[test]
+fn trimmed_records_of_an_entry_that_stays_are_not_read() {
+    let cluster = Cluster::of(1);
+    let records = ["a", "b", "c"].map(quorate::record::Record::of);
+    cluster.block_on(cluster.client("n1").append(&records)).unwrap();
+    cluster.ask("n1", &["log", "trim", "--before", "2"]).ok();
+    for start in ["start", "@-1h", "-3"] {
+        assert_eq!(cluster.ask("n1", &["tail", "-o", start, "--print", "%value"]).ok(), "c", "{start}");
+    }
+}

@@ -11,7 +11,7 @@ fn append(cluster: &Cluster, stream: &str, values: std::ops::Range<usize>) {
 
 fn list(cluster: &Cluster, args: &[&str]) -> Vec<Value> {
     let said = cluster.ask("n2", &[&["--format", "json", "stream", "list"], args].concat());
-    said.ok().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    said.json()["streams"].as_array().unwrap().clone()
 }
 
 /// E1: the numbers of a stream go on, whatever became of its records.
@@ -22,7 +22,7 @@ fn streams_are_listed_and_their_numbers_go_on() {
     append(&cluster, "orders.us", 0..2);
     append(&cluster, "mail", 0..1);
     let all = wait_until("the other agent has applied all", || Some(list(&cluster, &[])).filter(|all| all.len() == 3));
-    let names: Vec<_> = all.iter().map(|one| one["stream"].as_str().unwrap()).collect();
+    let names: Vec<_> = all.iter().map(|one| one["name"].as_str().unwrap()).collect();
     assert_eq!(names, ["mail", "orders.eu", "orders.us"]);
     let eu = list(&cluster, &["orders.e"]);
     assert_eq!((eu.len(), &eu[0]["records"], &eu[0]["last_offset"]), (1, &json!(3), &json!(2)));
@@ -31,8 +31,10 @@ fn streams_are_listed_and_their_numbers_go_on() {
     append(&cluster, "orders.eu", 3..4);
     let told = cluster.ask("n1", &["tail", "--stream", "orders.eu", "-o", "start", "--print", "%seq %value\\n"]);
     assert_eq!(told.ok(), "4 3\n");
-    let listed = cluster.ask("n1", &["stream", "list", "orders.us"]);
-    assert!(listed.ok().starts_with("orders.us  2 records, "), "{}", listed.out);
+    let listed = cluster.ask("n1", &["stream", "list", "orders."]);
+    let rows: Vec<String> =
+        listed.ok().lines().map(|line| line.split_whitespace().take(4).collect::<Vec<_>>().join(" ")).collect();
+    assert_eq!(rows, ["NAME FIRST LAST RECORDS", "orders.eu 4 4 1", "orders.us - 2 0"]);
     assert!(cluster.ask("n1", &["stream", "keep", "other"]).one_error(8).contains("there is no stream other"));
 }
 
@@ -48,13 +50,15 @@ fn a_stream_has_a_policy_of_its_own() {
     };
     assert_eq!(read(&[]), "0 1 2 3 4 5 6");
     let said = cluster.ask("n1", &["stream", "keep", "a", "--records", "2", "--yes"]);
-    assert!(said.ok().contains("readers get the last 2"), "{}", said.out);
+    assert!(said.ok().contains("readers get the last 2\nolder records are hidden and stay on disk"), "{}", said.out);
     wait_until("they are hidden", || (read(&[]) == "3 4 5 6").then_some(()));
     assert_eq!(read(&["--stream", "a"]), "3 4");
     append(&cluster, "a", 7..8);
     wait_until("it goes on", || (read(&["--stream", "a"]) == "4 7").then_some(()));
     cluster.ask("n1", &["stream", "keep", "a", "--off"]).ok();
     wait_until("they are there again", || (read(&[]) == "0 1 2 3 4 5 6 7").then_some(()));
-    cluster.ask("n1", &["stream", "keep", "a", "--age", "1ms", "--yes"]).ok();
+    cluster.ask("n1", &["log", "keep", "--age", "30d"]).ok();
+    let said = cluster.ask("n1", &["stream", "keep", "a", "--age", "1ms", "--yes"]);
+    assert!(said.ok().contains("removed from disk with those of the log, beyond an age of 30d"), "{}", said.out);
     wait_until("all are too old", || (read(&[]) == "5 6").then_some(()));
 }

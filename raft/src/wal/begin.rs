@@ -14,6 +14,7 @@ use super::names::SIDECAR_SUFFIX;
 use super::reader::Shared;
 use super::segment;
 use super::writer::Writer;
+use crate::mutant;
 
 /// Files that a log does not need any more. Dropped instead of removed, they go at the next start.
 pub struct Outdated {
@@ -89,7 +90,9 @@ impl Writer {
         let kept = self.shared.view_mut().trim(start);
         self.meta.start = start;
         self.files.forbid_older();
-        self.save_meta()?;
+        if !mutant!(FilesBeforeStart) {
+            self.save_meta()?;
+        }
         let names = match self.disk.list().context("list", "the data directory") {
             Ok(names) => names,
             Err(error) => return Err(self.fail(error)),

@@ -3,9 +3,17 @@
 //! It never leaves out what an older agent did not tell: that is null, or nothing.
 
 use super::{State, codes, unconfirmed};
-use crate::api::{DiskHealth, Latency, QueueLoad, ScrubState};
+use crate::api::{DiskHealth, Holder, Latency, QueueLoad, ScrubState};
 use crate::client::Status;
 use serde::Serialize;
+
+#[derive(Serialize)]
+pub(super) struct WithHolders<'a> {
+    #[serde(flatten)]
+    pub(super) status: StatusObject<'a>,
+    /// Null if no leader has told.
+    pub(super) held_by: Option<Vec<Holder>>,
+}
 
 #[derive(Serialize)]
 pub(super) struct StatusObject<'a> {

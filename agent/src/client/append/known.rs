@@ -70,7 +70,7 @@ impl Client {
         if terms.once.is_none() {
             terms.once = Some(own_id(timeout)?);
         }
-        self.append_known(&terms, &batch, records.len(), deadline).await
+        self.append_known(&terms, &batch, records.len(), deadline, false).await
     }
 
     /// As an append without terms, but with an id where the cluster takes one: then it ends as unknown only if the cluster does not
@@ -92,7 +92,7 @@ impl Client {
         let headers = outlines(batch).ok().and_then(|mut all| all.next()?.ok()).map_or(0, |first| first.headers());
         if headers < HEADERS_MAX {
             let terms = Terms::new(Some(own_id(timeout)?), Vec::new());
-            match self.append_known(&terms, batch, records, deadline).await {
+            match self.append_known(&terms, batch, records, deadline, false).await {
                 // Not all agents can do this yet, or so many appends have ids that the log has no room for another.
                 Err(ClientError::Failed(failure)) if is_without(&failure) => {}
                 ended => return ended,
@@ -101,16 +101,16 @@ impl Client {
         self.append_encoded(batch, records, deadline).await
     }
 
-    /// Sends it until it is known what became of it, or the time is over.
+    /// Sends it until it is known what became of it, or the time is over. `may_stand`: it was sent before.
     pub(super) async fn append_known(
         &self,
         terms: &Terms,
         batch: &Bytes,
         records: usize,
         deadline: Instant,
+        mut may_stand: bool,
     ) -> Result<Appended, ClientError> {
         let mut pause = RETRY_PAUSE;
-        let mut may_stand = false;
         loop {
             let frame = |id: u64, left: Duration| {
                 let (timeout_ms, batch) = (answer_within(left), batch.clone());

@@ -2,7 +2,7 @@
 
 use super::ordered::{Ending, IN_FLIGHT_BYTES_DEFAULT, OrderedWriter, Pending};
 use super::{encode, fits};
-use crate::api::{Appended, Ask, Commit, Effect, Once, Opened, Opening, Terms};
+use crate::api::{Appended, Ask, Code, Commit, Effect, Failure, Once, Opened, Opening, Terms};
 use crate::client::error::ClientError;
 use crate::client::level::Needed;
 use crate::client::{Client, answer_within, unexpected};
@@ -39,6 +39,10 @@ pub struct Producer {
     writer: OrderedWriter,
     /// The writer before this one, until it has ended.
     former: Option<Ending>,
+    /// Records that were handed to the last writer, without those whose refusal was returned to the caller.
+    handed: u64,
+    /// Why some of those were not appended. Nothing more is taken until the caller has settled that: it would leave a gap.
+    gap: Option<ClientError>,
 }
 
 /// How far it is.
@@ -57,6 +61,8 @@ struct State {
     appended: u64,
     /// Requests that are sent next, or may stand already, in their order.
     unsettled: VecDeque<Sent>,
+    /// The first of them was sent before. Then a refusal of the next attempt does not prove that it is not in the log.
+    may_stand: bool,
 }
 
 /// One request.
@@ -90,21 +96,22 @@ impl Course {
     async fn send_all(&self, client: &Client) -> Result<Option<Appended>, ClientError> {
         let mut last = None;
         loop {
-            let (at, sent) = {
-                let state = self.lock();
-                let Some(sent) = state.unsettled.front() else { return Ok(last) };
-                (state.appended, sent.clone())
+            let (at, sent, may_stand) = {
+                let mut state = self.lock();
+                let Some(sent) = state.unsettled.front().cloned() else { return Ok(last) };
+                (state.appended, sent, std::mem::replace(&mut state.may_stand, true))
             };
             let Sent { batch, records, commit } = sent;
             let once = Once::Producer { name: self.name.clone(), token: self.token, at };
             let terms = Terms { commit, ..Terms::new(Some(once), Vec::new()) };
             let deadline = Instant::now() + client.shared.timeout;
-            let ended = client.append_known(&terms, &batch, records, deadline).await;
+            let ended = client.append_known(&terms, &batch, records, deadline, may_stand).await;
             let mut state = self.lock();
             match ended {
                 Ok(appended) if fits(&appended, records) => {
                     state.appended = at + records as u64;
                     state.unsettled.pop_front();
+                    state.may_stand = false;
                     last = Some(appended);
                 }
                 Ok(_) => return Err(unexpected("append")),
@@ -112,6 +119,7 @@ impl Course {
                     if error.effect() != Effect::Unknown {
                         // Nothing is appended behind one that was refused.
                         state.unsettled.clear();
+                        state.may_stand = false;
                     }
                     return Err(error);
                 }
@@ -139,10 +147,10 @@ impl Client {
         else {
             return Err(unexpected("producer"));
         };
-        let state = Mutex::new(State { appended, unsettled: VecDeque::new() });
+        let state = Mutex::new(State { appended, unsettled: VecDeque::new(), may_stand: false });
         let course = Arc::new(Course { name: name.into(), token, state, turn: tokio::sync::Mutex::default() });
         let writer = writer_of(self, &course);
-        Ok(Producer { client: self.clone(), token, course, writer, former: None })
+        Ok(Producer { client: self.clone(), token, course, writer, former: None, handed: 0, gap: None })
     }
 }
 
@@ -179,33 +187,56 @@ impl Producer {
     /// [`ClientError::Unknown`]: the cluster did not serve in time. Do not append the same records again: the next call first sees
     /// to it that they stand, and fails if it cannot.
     pub async fn append(&mut self, records: &[Record]) -> Result<Appended, ClientError> {
-        self.send(records).await?.await.map_err(|stopped| stopped.cause)
+        let ended = self.send(records).await?.await.map_err(|stopped| stopped.cause);
+        if ended.as_ref().is_err_and(ClientError::is_safe_to_repeat) {
+            self.handed -= records.len() as u64;
+        }
+        ended
     }
 
     /// Hands over one batch and returns when there is room for it; its outcome comes with the [`Pending`]. So many appends are under way
     /// at once, and their order is kept. After one that failed, those that were handed over behind it are not appended.
     ///
     /// # Errors
-    /// An earlier append could not be settled; nothing of this batch was appended.
+    /// An earlier batch was not appended, or that is not known yet; nothing of this one was appended. Call [`settle`](Self::settle),
+    /// and go on behind the records that it counts.
     pub async fn send(&mut self, records: &[Record]) -> Result<Pending, ClientError> {
-        if self.writer.has_stopped() || self.former.is_some() {
-            self.settle().await?;
+        if self.writer.has_stopped() || self.former.is_some() || self.gap.is_some() {
+            self.flush().await.map_err(behind)?;
         }
-        self.writer.send(records).await.map_err(|stopped| stopped.cause)
+        let pending = self.writer.send(records).await.map_err(|stopped| behind(stopped.cause))?;
+        self.handed += records.len() as u64;
+        Ok(pending)
     }
 
     /// Makes sure of what may stand or not: after this it stands, and [`appended`](Self::appended) counts it. Whatever was handed over
     /// behind it was not appended.
     pub async fn settle(&mut self) -> Result<u64, ClientError> {
+        self.drain().await?;
+        self.gap = None;
+        Ok(self.appended())
+    }
+
+    /// Everything that was handed over stands when this succeeds.
+    async fn flush(&mut self) -> Result<(), ClientError> {
+        self.drain().await?;
+        self.gap.clone().map_or(Ok(()), Err)
+    }
+
+    /// Waits until the outcome of everything that was handed over is known.
+    async fn drain(&mut self) -> Result<(), ClientError> {
         // What was handed over is not interrupted, even if this is dropped.
         let former = match self.former.take() {
             Some(former) => former,
             None => std::mem::replace(&mut self.writer, writer_of(&self.client, &self.course)).end(),
         };
-        let _stopped = self.former.insert(former).await;
-        self.former = None;
-        self.course.settle(&self.client).await?;
-        Ok(self.appended())
+        if let Ok(Err(stopped)) = self.former.insert(former).await
+            && stopped.appended + stopped.unknown < self.handed
+        {
+            self.gap = Some(behind(stopped.cause));
+        }
+        (self.former, self.handed) = (None, 0);
+        self.course.settle(&self.client).await
     }
 
     /// Appends the records, and says in the same entry how far a consumer is.
@@ -215,7 +246,7 @@ impl Producer {
         commit: Commit,
     ) -> Result<Appended, ClientError> {
         // Behind everything that was handed over before.
-        self.settle().await?;
+        self.flush().await.map_err(behind)?;
         let batch = encode(records, self.client.value_max(records).await)?;
         self.course.append(&self.client, Sent { batch, records: records.len(), commit: Some(commit) }).await
     }
@@ -228,6 +259,22 @@ impl Producer {
 
     /// Waits until everything that was handed over stands, and says how many records the name has.
     pub async fn close(mut self) -> Result<u64, ClientError> {
-        self.settle().await
+        self.flush().await.map(|()| self.appended())
+    }
+}
+
+/// What the failure of one batch means for a later one: that was surely not appended.
+fn behind(earlier: ClientError) -> ClientError {
+    let effect = Effect::NotApplied;
+    match earlier {
+        ClientError::Fenced { what, .. } => ClientError::Fenced { what, effect },
+        ClientError::Expired { what, .. } => ClientError::Expired { what, effect },
+        ClientError::Failed(failure) if failure.code == Code::Refused => ClientError::Failed(failure),
+        earlier => ClientError::Failed(Failure {
+            code: Code::Refused,
+            effect,
+            what: format!("an earlier append of this producer has not succeeded ({earlier})"),
+            hint: "call `settle`, and go on behind the records that it counts".into(),
+        }),
     }
 }

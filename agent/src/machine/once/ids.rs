@@ -10,10 +10,9 @@ use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Ids that are remembered for a day, and for how long that is of the time in which somebody leads, in seconds.
+/// Room for ids that clients gave.
 const LASTING_MAX: usize = 1 << 20;
-pub(crate) const LASTING_S: u32 = 24 * 3600;
-/// The same for ids that their clients forget with their process.
+/// Room for ids that their clients forget with their process, and how many seconds of running time those are remembered.
 const BRIEF_MAX: usize = 1 << 17;
 pub(crate) const BRIEF_S: u32 = 600;
 /// Ids that are copied together when one is added after a checkpoint.
@@ -72,9 +71,9 @@ impl Ids {
     }
 
     /// Can `more` ids of this kind, and then this one, be added without one going before its time? `now_s`: for how long somebody has
-    /// led the log.
-    pub(crate) fn has_room(&self, id: u128, is_brief: bool, more: usize, now_s: u32) -> bool {
-        let (table, lasts_s) = if is_brief { (&self.brief, BRIEF_S) } else { (&self.lasting, LASTING_S) };
+    /// led the log; `lasts_s`: how long each must be remembered.
+    pub(crate) fn has_room(&self, id: u128, is_brief: bool, more: usize, (now_s, lasts_s): (u32, u32)) -> bool {
+        let table = if is_brief { &self.brief } else { &self.lasting };
         table.has_room(client_of(id), more, now_s, lasts_s)
     }
 

@@ -13,11 +13,11 @@ use super::told::{self, Told};
 use super::{At, Machine};
 use crate::codec;
 use crate::record::{self, mark::By};
+use crate::retention::Memory;
 use crate::terms::Opening;
 use ids::Ids;
-pub(crate) use ids::{BRIEF_S, LASTING_S, hash_of};
+pub(crate) use ids::{BRIEF_S, hash_of};
 pub(crate) use place::Place;
-pub(crate) use producers::SILENT_S;
 use producers::{Producer, Producers};
 use quorate_raft::mutant;
 use quorate_raft::wal::Entry;
@@ -28,6 +28,7 @@ use serde::{Deserialize, Serialize};
 pub struct Once {
     pub(crate) ids: Ids,
     pub(crate) producers: Producers,
+    pub(crate) memory: Memory,
 }
 
 /// One item of its section in a checkpoint.
@@ -36,6 +37,7 @@ enum Item {
     Id(ids::Item),
     Newest(u64),
     Producer(Producer),
+    Memory(Memory),
 }
 
 impl Machine for Once {
@@ -46,9 +48,14 @@ impl Machine for Once {
         match told::of(at, entry, record::is_marked)? {
             Told::Requests(running_us, requests) => {
                 for request in requests {
-                    if let Service::Open(Opening { who, name, claim }) = request {
-                        let now_s = (running_us / 1_000_000) as u32;
-                        self.producers.open(hash_of(&who, &name), claim, header.time.0, now_s);
+                    match request {
+                        Service::Open(Opening { who, name, claim }) => {
+                            let (id, now_s) = (hash_of(&who, &name), (running_us / 1_000_000) as u32);
+                            self.producers.make_room(id, self.memory, now_s);
+                            self.producers.open(id, claim, header.time.0, now_s);
+                        }
+                        Service::Remember(memory) => self.memory = memory,
+                        _ => {}
                     }
                 }
             }
@@ -68,12 +75,15 @@ impl Machine for Once {
     fn items(&self) -> usize {
         let producers = self.producers.len();
         let ids = if mutant!(CheckpointWithoutIds) { 0 } else { self.ids.len() };
-        ids + producers + usize::from(producers > 0)
+        ids + producers + usize::from(producers > 0) + usize::from(self.memory != Memory::default())
     }
 
     fn save<E>(&self, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
         for item in self.ids.iter().filter(|_| !mutant!(CheckpointWithoutIds)) {
             sink(&codec::encode(&Item::Id(*item)))?;
+        }
+        if self.memory != Memory::default() {
+            sink(&codec::encode(&Item::Memory(self.memory)))?;
         }
         if self.producers.len() > 0 {
             sink(&codec::encode(&Item::Newest(self.producers.newest())))?;
@@ -84,6 +94,7 @@ impl Machine for Once {
     fn load(&mut self, item: &[u8]) -> Option<()> {
         match codec::decode(item, "append").ok()? {
             Item::Id(item) => self.ids.insert(item).ok()?,
+            Item::Memory(memory) => self.memory = memory,
             Item::Newest(token) => self.producers.set_newest(token),
             Item::Producer(producer) => self.producers.load(producer)?,
         }

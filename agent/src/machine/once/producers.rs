@@ -5,13 +5,12 @@
 
 use super::super::shared::Shared;
 use super::place::Place;
+use crate::retention::Memory;
 use crate::terms::Opened;
 use serde::{Deserialize, Serialize};
 
 /// Producers that are remembered. The one that was silent for longest goes first.
-const PRODUCERS_MAX: usize = 65_536;
-/// No producer is forgotten that has appended something in the last day in which somebody led, in seconds.
-pub(crate) const SILENT_S: u32 = 24 * 3600;
+const PRODUCERS_MAX: usize = Memory::PRODUCERS_MAX as usize;
 
 /// One producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,9 +73,33 @@ impl Producers {
     }
 
     /// Can another name be taken without a producer going before its time? `now_s`: for how long somebody has led the log.
-    pub(crate) fn has_room(&self, now_s: u32) -> bool {
-        let is_old = |oldest: &Producer| now_s.saturating_sub(oldest.used_s) >= SILENT_S;
-        self.len() < PRODUCERS_MAX || self.most_silent().is_some_and(is_old)
+    pub(crate) fn has_room(&self, memory: Memory, now_s: u32) -> bool {
+        self.len() < memory.producers as usize || self.expired(memory, now_s).is_some()
+    }
+
+    /// The one that may be forgotten first.
+    fn expired(&self, memory: Memory, now_s: u32) -> Option<u128> {
+        self.most_silent()
+            .filter(|oldest| now_s.saturating_sub(oldest.used_s) >= memory.producer_s)
+            .map(|oldest| oldest.id)
+    }
+
+    /// Forgets one whose time is over, if this one is new and needs the room.
+    pub(super) fn make_room(&mut self, id: u128, memory: Memory, now_s: u32) {
+        if self.get(id).is_none()
+            && self.len() >= memory.producers as usize
+            && let Some(expired) = self.expired(memory, now_s)
+        {
+            self.all.remove(&expired);
+        }
+    }
+
+    /// No token is valid any more; the records of each name stay counted. For a restored log, which may lack what owners were told.
+    #[cfg(feature = "cli")]
+    pub(crate) fn disown(&mut self) {
+        for producer in self.clone().iter() {
+            self.put(Producer { token: 0, claim: 0, last: None, ..*producer });
+        }
     }
 
     fn most_silent(&self) -> Option<&Producer> {
@@ -176,10 +199,10 @@ mod tests {
     fn the_most_silent_goes_when_there_is_no_room_and_none_before_a_day() {
         let mut all = Producers::default();
         for id in 0..PRODUCERS_MAX as u32 {
-            assert!(all.has_room(0));
+            assert!(all.has_room(Memory::default(), 0));
             all.open(id.into(), 1, 1, id);
         }
-        assert!(!all.has_room(SILENT_S - 1) && all.has_room(SILENT_S));
+        assert!(!all.has_room(Memory::default(), 86_399) && all.has_room(Memory::default(), 86_400));
         all.appended((0, 1, 0), PLACE, u32::MAX).unwrap();
         all.open(PRODUCERS_MAX as u128, 1, 1, 0);
         assert_eq!(all.len(), PRODUCERS_MAX);

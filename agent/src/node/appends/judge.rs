@@ -11,7 +11,7 @@ use super::touched::Touched;
 use crate::api::{Appended, Code, Expect, Failure, Opened};
 use crate::limits::printable;
 use crate::machine::log::{Given, InFlight, LogMachine, Refused};
-use crate::machine::once::{BRIEF_S, LASTING_S, Place};
+use crate::machine::once::{BRIEF_S, Place};
 use crate::node::context::Context;
 use crate::node::failures::not_applied;
 use crate::record::mark::{self, By};
@@ -98,12 +98,13 @@ impl Judge {
             return Verdict::Later;
         }
         let on_their_way = self.flight.len() + before.len();
-        if ids.has_room(id, is_brief, on_their_way, (cx.running.us() / 1_000_000) as u32) {
+        let (code, lasts_s) = if is_brief { (Code::Refused, BRIEF_S) } else { (Code::Busy, cx.state.once.memory.id_s) };
+        if ids.has_room(id, is_brief, on_their_way, ((cx.running.us() / 1_000_000) as u32, lasts_s)) {
             return Verdict::Goes;
         }
-        let (code, lasts) = if is_brief { (Code::Refused, BRIEF_S / 60) } else { (Code::Busy, LASTING_S / 60) };
-        let what = format!("the log has no room for another id: each is remembered for {lasts} minutes");
-        Verdict::Refused(not_applied(code, what, "append through a producer, or append less often with an id"))
+        let what = format!("the log has no room for another id: each is remembered for {} minutes", lasts_s / 60);
+        let next = "append through a producer, or shorten that time with `quorate log remember --ids`";
+        Verdict::Refused(not_applied(code, what, next))
     }
 
     /// May a consumer be so far once the append stands? No entry is on its way that changes its owner: the judgement of the producer
@@ -115,6 +116,7 @@ impl Judge {
         }
         let lost = |code, what: &str| Verdict::Refused(not_applied(code, what, "open the consumer again"));
         match cx.state.consumers.get(place.id) {
+            Some(_) if mutant!(FencedOwnerAppends) => Verdict::Goes,
             Some(consumer) if consumer.token > place.token => {
                 lost(Code::Conflict, "somebody else has taken the consumer that this append speaks of")
             }
@@ -133,7 +135,11 @@ impl Judge {
     fn known_by_producer(&self, cx: &Context, before: &BTreeSet<Key>, id: u128, (token, at): (u64, u64)) -> Verdict {
         let next = "take its name again, and go on behind the records that are counted then";
         let lost = |code, what: &str| not_applied(code, what, next);
-        let Some(producer) = cx.state.once.producers.get(id) else {
+        // A token that this log never gave out is from before a restore.
+        let Some(producer) = cx.state.once.producers.get(id).filter(|producer| producer.opened().token >= token) else {
+            if mutant!(UnknownProducerTaken) {
+                return Verdict::Goes;
+            }
             return Verdict::RefusedIfLeading(lost(Code::NotFound, "the log does not know this producer any more"));
         };
         let Opened { token: owner, appended, .. } = producer.opened();
@@ -145,7 +151,7 @@ impl Judge {
         if self.flight.has(key) || before.contains(&key) || self.flight.may_open() {
             return Verdict::Later;
         }
-        if at == appended && owner == token {
+        if at == appended || at > appended && mutant!(ProducerSkipsAhead) {
             return Verdict::Goes;
         }
         if let Some(place) = producer.place_of(at) {

@@ -169,7 +169,7 @@ impl Appends {
             }
             // A leader without room is about to ask an heir that has some. One that has just been elected first applies an entry
             // of its own.
-            if !cx.is_ready_leader() || cx.room.is_short() {
+            if !may_judge(cx) || cx.room.is_short() {
                 return self.wait(cx, now.mono.after(RETRY_AFTER), pending);
             }
             if pending.terms.is_some() {
@@ -228,7 +228,7 @@ impl Appends {
         if self.gathered.is_empty() {
             return None;
         }
-        if !cx.is_ready_leader() {
+        if !may_judge(cx) {
             // Nothing of this was proposed, so each append finds its own way to the new leader.
             for pending in self.gathered.take_all() {
                 self.submit(cx, now, pending);
@@ -305,7 +305,7 @@ impl Appends {
         true
     }
 
-    /// A service entry was written.
+    /// A service entry was written that may change who owns a producer or a consumer.
     pub(crate) fn service_written(&mut self, index: LogIndex) {
         self.judge.service_written(index);
     }
@@ -546,6 +546,12 @@ impl Appends {
             total: self.total.picture(),
         }
     }
+}
+
+/// The tables of a leader are complete once it has applied an entry of its own term.
+#[inline]
+fn may_judge(cx: &Context) -> bool {
+    cx.is_ready_leader() || cx.raft.is_leader() && mutant!(JudgedBeforeOwnEntry)
 }
 
 /// Agents that forward to this one must not take their appends for lost as soon as they hear of another leader: this one is

@@ -129,6 +129,8 @@ pub(crate) struct Leading {
     pub(crate) is_transferring: bool,
     /// Why it takes no appends, if neither its own disk nor a quorum of the others has room.
     pub(crate) no_room: Option<Failure>,
+    /// Since when that is so.
+    pub(crate) no_room_since: Option<Mono>,
     /// Voters that were asked to take over and did not, and when that showed.
     pub(crate) declined: BTreeMap<NodeId, Mono>,
     /// Why connected agents are not in the group.

@@ -120,5 +120,6 @@ impl Leadership {
         }
         self.stuck.turn(cx, now);
         cx.leading.no_room = if cx.raft.is_leader() { room::why_no_room(cx, now) } else { None };
+        cx.leading.no_room_since = cx.leading.no_room.as_ref().map(|_| cx.leading.no_room_since.unwrap_or(now.mono));
     }
 }

@@ -7,10 +7,12 @@
 //! is durable here. Otherwise a node that lost the end of its log would start with the effects of records that it does not
 //! have and that a leader may replace.
 
+use crate::api::{Code, Failure};
 use crate::checkpoint::{Checkpoint, Loaded, PassedOver, Written};
 use crate::machine::keep::Place;
 use crate::machine::log::LogMachine;
 use crate::node::context::Context;
+use crate::node::failures::not_applied;
 use crate::node::io::{Level, Output};
 use crate::node::level::LEVEL_MILESTONES;
 use crate::node::options::{Options, configuration_of};
@@ -100,6 +102,13 @@ impl Checkpoints {
         self.configuration = Some(checkpoint.configuration);
         self.runs = checkpoint.runs;
         cx.running.told(cx.state.keep.running_us());
+    }
+
+    /// The state as it is applied at this moment, for a client.
+    pub(crate) fn present(&self, cx: &Context) -> Result<Checkpoint, Failure> {
+        let has_state = !cx.applied.lacks_state && cx.applied.halted.is_none();
+        let none = || not_applied(Code::Unavailable, "this agent has no copy of the log", "ask another agent");
+        self.take(cx).filter(|_| has_state).ok_or_else(none)
     }
 
     /// The last entry of each state on this disk, ascending.

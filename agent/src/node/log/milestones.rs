@@ -2,10 +2,12 @@
 //!
 //! At most one a second, and one at a time.
 
+use super::holders::{holders, is_given_up};
 use crate::machine::milestone::Milestone;
 use crate::node::context::Context;
+use crate::node::io::Level;
 use crate::node::level::LEVEL_MILESTONES;
-use crate::retention::Policy;
+use crate::retention::{HolderKind, Policy};
 use quorate_raft::{Mono, Now, Outcome, Wall};
 use std::time::Duration;
 
@@ -52,11 +54,14 @@ impl Milestones {
         let (keep, running) = (&cx.state.keep, cx.running.us());
         let mut expired = keep.expired(time, running, self.consumed);
         if expired.is_some() || self.consumed.is_some() && now.mono >= self.look_at {
-            // There may be thousands, so this is not done in each round. Where disks are nearly full nobody is waited for.
-            let is_short = cx.room.is_short() || cx.leading.no_room.is_some();
-            self.consumed = if is_short { None } else { cx.state.consumers.held_back() };
+            // There may be thousands, so this is not done in each round.
+            let waits = !is_given_up(cx, now, HolderKind::Consumer);
+            self.consumed = cx.state.consumers.held_back(&cx.state.log).filter(|_| waits);
             self.look_at = now.mono.after(PAUSE);
             expired = keep.expired(time, running, self.consumed);
+        }
+        if is_given_up(cx, now, HolderKind::Backup) {
+            expired = keep.passed(time, running, 10).filter(|first| *first > keep.first());
         }
         let is_due = wanted.is_some() || expired.is_some() || is_state_due || is_part_over(cx) || is_needed(cx);
         if !is_due {
@@ -69,6 +74,15 @@ impl Milestones {
             keep: policy,
             ..Milestone::new(cx.record_bytes_max as u64, running)
         };
+        if let Some(first) = milestone.first {
+            let going = cx.state.keep.first()..first;
+            for holder in holders(cx).iter().filter(|holder| holder.from.is_some_and(|from| going.contains(&from))) {
+                cx.note(
+                    Level::Warn,
+                    format!("records before offset {first} are deleted, although {holder} needs them"),
+                );
+            }
+        }
         let ticket = cx.token();
         self.under_way = Some(ticket);
         self.not_before = now.mono.after(PAUSE);

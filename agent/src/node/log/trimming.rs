@@ -2,8 +2,10 @@
 //!
 //! Each member decides for itself. The log on disk follows the first record that can be read, which is the same everywhere.
 
+use super::holders::{holders, is_given_up};
 use crate::node::context::Context;
-use crate::node::io::Output;
+use crate::node::io::{Level, Output};
+use crate::retention::HolderKind;
 use quorate_raft::{Input, LogIndex, Mono, NodeId, Now, mutant};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -45,7 +47,8 @@ impl Trimming {
             _ if mutant!(TrimAheadOfCheckpoint) => cx.applied.index,
             _ => return,
         };
-        let needed = self.needed(cx, now);
+        let waits = !is_given_up(cx, now, HolderKind::Member);
+        let needed = if waits { self.needed(cx, now) } else { LogIndex(u64::MAX) };
         let durable = cx.raft.durable().min(cx.raft.committed());
         let may = |before: LogIndex| before < state && before <= needed && before <= durable;
         let place = cx.state.keep.places().rev().find(|place| place.next_offset <= first && may(place.before.index));
@@ -53,6 +56,14 @@ impl Trimming {
         else {
             return;
         };
+        if !waits {
+            for holder in holders(cx).iter().filter(|holder| holder.kind == HolderKind::Member) {
+                cx.note(
+                    Level::Warn,
+                    format!("the disk is nearly full, so old entries are deleted although {holder} needs them"),
+                );
+            }
+        }
         self.before = start.position.index;
         cx.raft.handle(now, Input::Begin { after: self.before });
         cx.emit(Output::Begin(start));

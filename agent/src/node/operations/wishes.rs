@@ -118,8 +118,7 @@ impl Wishes {
 
     /// Somebody wants old records to go, or to stay.
     pub(super) fn keep(&mut self, cx: &mut Context, now: Now, (asker, deadline): (Asker, Mono), ask: KeepAsk) {
-        let needs = if matches!(ask, KeepAsk::Stream { .. }) { level::LEVEL_ONCE } else { level::LEVEL_MILESTONES };
-        match cx.needs_level(needs) {
+        match cx.needs_level(ask.level()) {
             Ok(()) => self.add(cx, now, asker, deadline, Wanted::Keep { ask }),
             Err(failure) => cx.end(asker, Err(failure)),
         }

@@ -208,7 +208,7 @@ fn log_ahead(parts: Parts<'_>) -> Option<crate::facts::Problem> {
 fn consumer_behind(parts: Parts<'_>) -> Option<crate::facts::Problem> {
     let (cx, keep) = (parts.cx, &parts.cx.state.keep);
     let soon = keep.passed(parts.now.wall, cx.running.us(), HELD_TENTHS).filter(|soon| *soon > keep.first())?;
-    let held = cx.state.consumers.iter().filter(|consumer| consumer.holds_back && consumer.position < soon);
+    let held = cx.state.consumers.holding(&cx.state.log).filter(|consumer| consumer.position < soon);
     let slowest = held.min_by_key(|consumer| consumer.position)?;
     let name = crate::limits::printable(&slowest.name);
     let text = format!("the consumer {name} is at offset {}, and records before {soon} go soon", slowest.position);

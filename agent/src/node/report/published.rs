@@ -50,6 +50,7 @@ impl Publisher {
                 && !cx.applied.lacks_state;
             next.record_bytes_max = cx.record_bytes_max;
             next.stopping = cx.service.is_leaving || cx.service.is_stopping;
+            next.is_short = cx.room.is_short();
             next.drained = cx.service.is_drained;
             next.replicas = replicas(cx).into();
             let second = now.wall.0 / 1_000_000;

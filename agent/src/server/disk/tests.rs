@@ -55,7 +55,9 @@ fn a_write_behind_damage_waits_for_the_repair() {
     std::fs::write(&segment, bytes).expect("written");
     let (tell, mut done) = async_mpsc::unbounded_channel();
     let none = Err("no checkpoints here".into());
-    let (disk, threads) = Disk::start(opened.writer, opened.reader, 0, none, tell).expect("threads");
+    let (disk, threads) =
+        Disk::start(opened.writer, opened.reader, 0, none, Index::open(directory.path().join("streams"), 1), tell)
+            .expect("threads");
     let batch = Batch { truncate_from: Some(LogIndex(3)), ..Batch::default() };
     disk.write(Job { ticket: PersistTicket(1), batch });
     let damaged = heard(&mut done, |done| matches!(done, Done::Damaged { .. }));

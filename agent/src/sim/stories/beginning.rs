@@ -1,6 +1,8 @@
 //! Logs that begin anew, and what happens to the cluster meanwhile.
 
 use super::plan;
+use crate::api::HolderKind;
+use crate::sim::client::Kind;
 use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::world::World;
 
@@ -107,4 +109,52 @@ fn a_state_gives_a_wiped_disk_no_vote() {
     w.must("it is given a vote", 120 * SECOND, |w| votes(w));
     w.converges(30 * SECOND);
     w.appends(wiped);
+}
+
+/// B9: all voters that it remembers have left while it was away. It goes by those that the milestone names.
+#[test]
+fn a_member_comes_back_to_voters_that_it_never_met() {
+    let mut plan = plan(6);
+    plan.agents[2].join = vec![0, 3];
+    for late in plan.agents.iter_mut().skip(3) {
+        late.start_us = 20 * SECOND;
+    }
+    let mut w = World::new(plan);
+    w.must("three vote", 15 * SECOND, |w| w.voters() == 3);
+    w.appends(2);
+    w.act(&Action::Kill { agent: 2, down_us: 120 * SECOND });
+    w.run_to(40 * SECOND);
+    for agent in [0, 1] {
+        let node = w.machines[agent].node;
+        w.tries(3, Kind::Remove { agent, heir: Some(agent + 3) }).unwrap();
+        w.must("it is out", 20 * SECOND, |w| w.witness.configuration().is_some_and(|group| !group.is_member(node)));
+        w.act(&Action::Kill { agent, down_us: 36_000 * SECOND });
+        w.machines[agent].retired = true;
+        w.run_to(w.at + 5 * SECOND);
+    }
+    while (3..6).any(|agent| w.given_up(agent) <= w.machines[2].durable.log.len() as u64) {
+        w.fill(3, 25);
+        w.act(&Action::Trim { behind: 0 });
+        w.run_to(w.at + 3 * SECOND);
+    }
+    assert!(!w.machines[2].is_up());
+    w.must("it begins anew and has the state", 150 * SECOND, |w| w.given_up(2) > 0 && w.machines[2].has_state());
+    w.appends(2);
+    w.reads(2);
+}
+
+/// X7: a member that catches up is named among those that hold the log back, until the disk of the leader is full. It loses nothing.
+#[test]
+fn a_member_that_catches_up_does_not_keep_a_disk_full() {
+    let (mut w, member) = World::copies_slowly(3);
+    let leader = w.leader().unwrap();
+    w.act(&Action::Trim { behind: 0 });
+    w.run_to(w.at + 5 * SECOND);
+    assert_eq!(w.holders(leader), [(HolderKind::Member, w.machines[member].name.clone())]);
+    let holds = w.machines[member].durable.log.len() as u64;
+    assert!(w.given_up(leader) <= holds);
+    w.act(&Action::FullDisk { agent: leader, free: 60 << 10, for_us: 10 * SECOND });
+    w.must("its entries go", SECOND, |w| w.given_up(leader) > holds + 50);
+    w.converges(60 * SECOND);
+    w.appends(member);
 }

@@ -3,6 +3,7 @@
 mod beginning;
 mod catching;
 mod checkpoints;
+mod consuming;
 mod damage;
 mod disks;
 mod draining;
@@ -19,6 +20,7 @@ mod lying;
 mod naming;
 mod operating;
 mod pausing;
+mod producing;
 mod repeating;
 mod replacing;
 mod returning;

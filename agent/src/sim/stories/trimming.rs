@@ -36,20 +36,22 @@ impl World {
     }
 }
 
-/// It was away while all that it has went, and all who voted with it then may be gone by now (B9). It comes back by itself, with the
-/// vote that it gave and the state of the others.
+/// B2: it was away while all that it has went. It comes back by itself, with the vote that it gave and the state of the others.
 #[test]
 fn whoever_was_away_while_its_log_went_begins_anew() {
     let mut w = World::formed(3);
     w.fill(0, 20);
-    let leader = w.leader().unwrap();
+    let leader = (w.leader().unwrap() + 1) % 3;
+    w.tries(leader, crate::sim::client::Kind::Transfer { to: Some(leader) }).unwrap();
+    w.appends(leader);
     let away = (leader + 1) % 3;
     w.misses_much(away);
-    let term = w.machines[away].durable.hard_state.term;
+    let before = w.machines[away].durable.hard_state;
+    assert!(before.vote.is_some());
     w.must("it begins anew and has the state", 90 * SECOND, |w| {
         w.machines[away].has_state() && w.counters.get("logs begun anew") == 1
     });
-    assert!(w.machines[away].durable.hard_state.term >= term);
+    assert_eq!(w.machines[away].durable.hard_state, before);
     w.converges(SOON);
     w.appends(away);
     w.reads(away);

@@ -1,5 +1,6 @@
 //! What the witness has seen of elections and clocks.
 
+use crate::sim::program::{Name, Owned, Told};
 use quorate_raft::{Mono, NodeId, Term};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,4 +55,16 @@ pub(super) struct Kept {
     pub(super) least: Option<u64>,
     /// The same for bytes of log.
     pub(super) least_bytes: Option<u64>,
+}
+
+/// Of producers and consumers.
+#[derive(Debug, Default)]
+pub(super) struct Owners {
+    pub(super) told: BTreeMap<Name, Told>,
+    /// The furthest position that an owner of each consumer has asked for.
+    pub(super) furthest: BTreeMap<Name, u64>,
+    /// By value that does not stand yet: its producer, and the consumer whose result it is.
+    pub(super) produced: BTreeMap<u64, (Owned, Option<Owned>)>,
+    /// Those of the last value that stands.
+    pub(super) last: BTreeMap<Name, Owned>,
 }

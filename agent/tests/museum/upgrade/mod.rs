@@ -164,11 +164,25 @@ fn an_upgraded_cluster_gives_up_old_records() {
         old.ask(&cluster, "n1", &["append", &format!("old {n}"), "--timeout", "30s"]).ok();
     }
     cluster.stop("n4");
+    let doors = Doors::default();
+    names[..3].iter().for_each(|name| doors.open(cluster.addr(name).to_string()));
+    let load = Load::by([&old, &new], &doors);
     for name in ["n1", "n2", "n3"] {
+        // I4: the client sends nothing that this agent would not understand.
+        let refused = cluster.block_on(cluster.pinned(name).producer("p")).unwrap_err();
+        assert!(refused.is_safe_to_repeat() && refused.to_string().contains("too old"), "{refused}");
+        let refused = new.ask(&cluster, name, &["append", "x", "--id", "x", "--format", "json"]);
+        assert_eq!(refused.json_error(10)["outcome"], "not_applied");
+        let addr = cluster.addr(name).to_string();
+        doors.close(&addr);
         cluster.stop(name);
         start_again(&mut cluster, name, &new).unwrap();
         cluster.wait_status(name, "a leader", |status| status.leader.is_some());
+        doors.open(addr);
     }
+    let all = ["tail", "--read", "linear", "--format", "json", "--timeout", "60s"];
+    let figures = load.end(|| lines(new.ask(&cluster, "n1", &all).ok()));
+    assert_eq!((figures.lost, figures.doubled, figures.refused_and_appended), (0, 0, 0), "{figures}");
     let trim = ["log", "trim", "--before", "end", "--yes", "--timeout", "30s"];
     let refused = new.ask(&cluster, "n1", &trim);
     assert!(refused.code == 10 && refused.err.contains("feature level 3"), "{} {}", refused.code, refused.err);
@@ -181,7 +195,7 @@ fn an_upgraded_cluster_gives_up_old_records() {
         assert!(said.code == 8 && said.err.contains("is trimmed"), "{} {}", said.code, said.err);
         old.ask(&cluster, name, &["tail", "-o", "start", "--read", "linear", "--timeout", "30s"]).ok();
     }
-    println!("figure: a log of the released program is trimmed by this one");
+    println!("figure: a log of the released program is upgraded under load ({figures}), and trimmed");
 }
 
 /// I2: as long as one agent claims no more than the released program supports, everybody can go back.

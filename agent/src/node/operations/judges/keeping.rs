@@ -8,16 +8,15 @@ use crate::machine::service::{Hold, Service, StreamKeep};
 use crate::node::context::Context;
 use crate::node::failures::not_applied;
 use crate::node::group::Group;
-use crate::node::log::Change;
+use crate::node::log::{Change, holders};
 use crate::node::message::LeaderAnswer;
-use crate::retention::{KeepAsk, Kept};
+use crate::retention::{KeepAsk, Kept, Memory};
 
 /// How things are.
 fn answer(cx: &Context) -> LeaderAnswer {
-    let mut kept = Kept::default();
-    let keep = &cx.state.keep;
-    (kept.policy, kept.first, kept.next) = (keep.policy(), keep.first(), cx.state.log.next_offset());
-    LeaderAnswer::Kept(kept)
+    let (keep, next) = (&cx.state.keep, cx.state.log.next_offset());
+    let (held_by, memory) = (holders(cx), cx.state.once.memory);
+    LeaderAnswer::Kept(Kept { policy: keep.policy(), first: keep.first(), next, held_by, memory })
 }
 
 pub(in super::super) fn keep(group: &Group<'_>, ask: &KeepAsk) -> Judged {
@@ -45,6 +44,12 @@ pub(in super::super) fn keep(group: &Group<'_>, ask: &KeepAsk) -> Judged {
                 Judged::Order(Order::Service(Service::Stream(keep)))
             }
         }
+        KeepAsk::Remember(memory) if group.state.once.memory == *memory => done(),
+        KeepAsk::Remember(memory) if !(1..=Memory::PRODUCERS_MAX).contains(&memory.producers) => {
+            let what = format!("a log has room for 1 to {} producers, not {}", Memory::PRODUCERS_MAX, memory.producers);
+            Judged::Refused(not_applied(Code::Invalid, what, "correct it"))
+        }
+        KeepAsk::Remember(memory) => Judged::Order(Order::Service(Service::Remember(*memory))),
         KeepAsk::Trim { before } => {
             let next = group.state.log.next_offset();
             if *before > next {

@@ -1,13 +1,15 @@
 //! Consumers: reading with a place that the log keeps, by one program at a time.
 
+mod reading;
+
 use super::error::ClientError;
 use super::item::Item;
 use super::level::Needed;
-use super::tail::Tail;
 use super::{Client, Producer, answer_within, unexpected};
-use crate::api::{Appended, Ask, Code, Commit, ConsumeAsk, ConsumerInfo, Effect, Failure, ReadLevel, Start, TailFrom};
+use crate::api::{Appended, Ask, CONSUMERS_TOLD_MAX, Code, Commit, ConsumeAsk, ConsumerInfo, Effect, Failure, Start};
 use crate::record::Record;
 use crate::wire::rpc::{Request, Response};
+use reading::Reading;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -39,9 +41,7 @@ pub struct Consumer {
     client: Client,
     name: String,
     token: u64,
-    /// Where it began to read.
-    from: TailFrom,
-    tail: Tail,
+    reading: Reading,
     wanted: watch::Sender<Wanted>,
     told: watch::Receiver<Told>,
     keeper: JoinHandle<()>,
@@ -72,17 +72,31 @@ impl Client {
         Consume { client: self.clone(), name: name.into(), stream: None, begin: None, holds_back: false }
     }
 
-    /// All consumers.
+    /// All consumers, in the order of their names.
     pub async fn consumers(&self) -> Result<Vec<ConsumerInfo>, ClientError> {
-        self.consume(ConsumeAsk::List).await
+        let mut all: Vec<ConsumerInfo> = Vec::new();
+        loop {
+            let from = all.last().map_or_else(String::new, |last| format!("{}\0", last.name));
+            let page = self.consume(ConsumeAsk::List { from }).await?;
+            let is_last = page.len() < CONSUMERS_TOLD_MAX;
+            all.extend(page);
+            if is_last {
+                return Ok(all);
+            }
+        }
+    }
+
+    /// The consumer of this name, if there is one.
+    pub async fn consumer_info(&self, name: &str) -> Result<Option<ConsumerInfo>, ClientError> {
+        let page = self.consume(ConsumeAsk::List { from: name.into() }).await?;
+        Ok(page.into_iter().next().filter(|consumer| consumer.name == name))
     }
 
     /// Moves a consumer that nobody owns to another place, back as well.
     pub async fn seek_consumer(&self, name: &str, to: Start) -> Result<(), ClientError> {
-        let all = self.consumers().await?;
-        let stream = all.into_iter().find(|consumer| consumer.name == name).and_then(|consumer| consumer.stream);
-        let position = self.offset_of(to, stream.as_deref()).await?;
-        self.consume(ConsumeAsk::Seek { name: name.into(), position }).await.map(drop)
+        let stream = self.consumer_info(name).await?.and_then(|consumer| consumer.stream);
+        let (position, number) = reading::place_of(self, to, stream.as_deref()).await?;
+        self.consume(ConsumeAsk::Seek { name: name.into(), position, number }).await.map(drop)
     }
 
     /// Forgets a consumer that nobody owns.
@@ -99,36 +113,6 @@ impl Client {
             Response::Consumers(consumers) => Ok(consumers),
             _ => Err(unexpected("consumers")),
         }
-    }
-
-    /// The offset that a place stands for at this moment, for a reader of this stream.
-    async fn offset_of(&self, start: Start, stream: Option<&str>) -> Result<u64, ClientError> {
-        let first = async || self.status().await.map(|status| status.first);
-        Ok(match start {
-            Start::First => first().await?,
-            Start::End => self.barrier().await?,
-            Start::Offset(offset) => {
-                let next = self.barrier().await?;
-                if offset > next {
-                    return Err(ClientError::Failed(Failure {
-                        code: Code::NotFound,
-                        effect: Effect::NotApplied,
-                        what: format!("there is no offset {offset} yet: the next record gets {next}"),
-                        hint: format!("begin at {next} or before"),
-                    }));
-                }
-                offset
-            }
-            // Of the records that it reads, as for a tail.
-            Start::AfterFirst(_) | Start::BeforeEnd(_) | Start::Time(_) => {
-                let stream = stream.map(ToOwned::to_owned);
-                let from = TailFrom { start, stream, read: ReadLevel::Linear, ..TailFrom::default() };
-                match self.tail(from).next().await.transpose()? {
-                    Some(item) => item.offset,
-                    None => self.barrier().await?,
-                }
-            }
-        })
     }
 }
 
@@ -160,24 +144,31 @@ impl Consume {
     }
 
     async fn open_as(self, takes_over: bool) -> Result<Consumer, ClientError> {
-        let Self { client, name, stream, begin, holds_back } = self;
-        let begin = match begin {
-            Some(start) => Some(client.offset_of(start, stream.as_deref()).await?),
-            None => None,
-        };
-        let claim = random()?;
-        let ask = ConsumeAsk::Open { name: name.clone(), stream, begin, claim, takes_over, holds_back };
+        let Self { client, name, stream, mut begin, holds_back } = self;
+        let (claim, mut place) = (random()?, None::<(u64, u64)>);
         let mut opened = loop {
-            match client.consume(ask.clone()).await {
+            let ask = ConsumeAsk::Open {
+                name: name.clone(),
+                stream: stream.clone(),
+                begin: place.map(|(position, _)| position),
+                number: place.map_or(0, |(_, number)| number),
+                claim,
+                takes_over,
+                holds_back,
+                who: String::new(),
+            };
+            match (client.consume(ask).await, begin) {
                 // Somebody else owns it.
-                Err(ClientError::Failed(Failure { code: Code::Late, .. })) => {}
-                other => break other?,
+                (Err(ClientError::Failed(Failure { code: Code::Late, .. })), _) => {}
+                // The place is looked up for a new one only: it may be trimmed long since.
+                (Err(ClientError::Failed(Failure { code: Code::NotFound, .. })), Some(start)) => {
+                    (place, begin) = (Some(reading::place_of(&client, start, stream.as_deref()).await?), None);
+                }
+                (other, _) => break other?,
             }
         };
-        let Some(ConsumerInfo { stream, position, token, .. }) = opened.pop() else {
-            return Err(unexpected("consumer"));
-        };
-        Ok(Consumer::at(client, name, token, (stream, position)))
+        let client = client.of_log(&client.log_id().await?);
+        Ok(Consumer::at(client, &opened.pop().ok_or_else(|| unexpected("consumer"))?))
     }
 }
 
@@ -227,7 +218,7 @@ fn lost_by(error: ClientError) -> ClientError {
         ClientError::Failed(Failure { code: Code::Conflict, what, .. }) => {
             ClientError::Fenced { what, effect: Effect::NotApplied }
         }
-        ClientError::Failed(Failure { code: Code::NotFound, what, .. }) => {
+        ClientError::Failed(Failure { code: Code::NotFound, what, .. }) | ClientError::Conflict { what } => {
             ClientError::Expired { what, effect: Effect::NotApplied }
         }
         other => other,
@@ -235,14 +226,19 @@ fn lost_by(error: ClientError) -> ClientError {
 }
 
 impl Consumer {
-    /// Owned with this token, from this offset on.
-    fn at(client: Client, name: String, token: u64, (stream, position): (Option<String>, u64)) -> Self {
-        let from = TailFrom { start: Start::Offset(position), follow: true, stream, ..TailFrom::default() };
-        let tail = client.tail(from.clone()).persistent();
+    /// As the leader has given it to this program.
+    fn at(client: Client, info: &ConsumerInfo) -> Self {
+        let (name, token, position) = (info.name.clone(), info.token, info.position);
+        let reading = Reading::new(client.clone(), info.stream.clone(), position, info.number);
         let (wanted, wants) = watch::channel(Wanted { position, number: 0, releases: false });
         let (tells, told) = watch::channel(Told::At(position));
         let keeper = tokio::spawn(keep(client.clone(), (name.clone(), token), wants, tells));
-        Self { client, name, token, from, tail, wanted, told, keeper }
+        Self { client, name, token, reading, wanted, told, keeper }
+    }
+
+    /// Resolves when the consumer belongs to this program no more, and says why.
+    pub async fn lost(&self) -> ClientError {
+        lost(&mut self.told.clone()).await
     }
 
     /// Its name.
@@ -263,8 +259,8 @@ impl Consumer {
     /// Cancel-safe.
     ///
     /// # Errors
-    /// [`ClientError::Fenced`]: somebody else owns the consumer. `Failed` with [`Code::NotFound`]: the record at its place was
-    /// [trimmed](https://docs.rs/quorate); it never goes on behind a gap by itself, see [`Client::seek_consumer`].
+    /// [`ClientError::Fenced`]: somebody else owns the consumer. [`ClientError::Expired`]: it was dropped, or the log was restored.
+    /// [`ClientError::Trimmed`]: its next record is gone; it goes on only after a [`seek`](Self::seek).
     pub async fn next(&mut self) -> Result<Item, ClientError> {
         match self.next_if_any().await? {
             Some(item) => Ok(item),
@@ -280,19 +276,16 @@ impl Consumer {
         tokio::select! {
             biased;
             lost = lost(&mut self.told) => Err(lost),
-            item = self.tail.next() => item.transpose(),
+            item = self.reading.next() => item.map_err(lost_by),
         }
     }
 
-    /// The same consumer from its place on, up to what is the end of the log at this moment.
+    /// The same consumer, which reads up to what is the end of the log at this moment.
     ///
     /// # Errors
     /// No agent knows the end in time.
     pub async fn until_end(mut self) -> Result<Self, ClientError> {
-        let end = self.client.barrier().await?;
-        let start = Start::Offset(self.wanted.borrow().position);
-        let from = TailFrom { start, until: Some(end), follow: start != Start::Offset(end), ..self.from.clone() };
-        self.tail = self.client.tail(from).persistent();
+        self.reading.stop_at(self.client.barrier().await?);
         Ok(self)
     }
 
@@ -309,7 +302,8 @@ impl Consumer {
     /// This record and all before it are done, and the log knows it when this returns.
     ///
     /// # Errors
-    /// [`ClientError::Fenced`]: somebody else owns the consumer, and gets this record again.
+    /// [`ClientError::Fenced`]: somebody else owns the consumer, and gets this record again. [`ClientError::Unknown`]: the cluster
+    /// did not serve in time; the consumer goes on trying.
     pub async fn commit(&mut self, item: &Item) -> Result<(), ClientError> {
         self.done(item);
         self.is_told(item.offset + 1).await
@@ -339,11 +333,10 @@ impl Consumer {
     /// [`ClientError::Fenced`]: somebody else owns the consumer. If no answer came in time, or the call was given up, open the consumer
     /// again: it may have moved.
     pub async fn seek(&mut self, to: Start) -> Result<(), ClientError> {
-        let stream = self.from.stream.clone();
-        let position = self.client.offset_of(to, stream.as_deref()).await?;
-        let ask = ConsumeAsk::Move { name: self.name.clone(), token: self.token, claim: random()?, position };
+        let (position, number) = reading::place_of(&self.client, to, self.reading.stream()).await?;
+        let ask = ConsumeAsk::Move { name: self.name.clone(), token: self.token, claim: random()?, position, number };
         let moved = self.client.consume(ask).await.map_err(lost_by)?.pop().ok_or_else(|| unexpected("consumer"))?;
-        *self = Self::at(self.client.clone(), self.name.clone(), moved.token, (stream, moved.position));
+        *self = Self::at(self.client.clone(), &moved);
         Ok(())
     }
 
@@ -355,7 +348,9 @@ impl Consumer {
 
     async fn is_told(&mut self, position: u64) -> Result<(), ClientError> {
         let is_so_far = |told: &Told| !matches!(told, Told::At(at) if *at < position);
-        match self.told.wait_for(is_so_far).await.map(|told| told.clone()) {
+        let late = |_| ClientError::Unknown { why: "the cluster has not confirmed the position in time".into() };
+        let told = timeout(self.client.shared.timeout, self.told.wait_for(is_so_far)).await.map_err(late)?;
+        match told.map(|told| told.clone()) {
             Ok(Told::At(_) | Told::Released) => Ok(()),
             Ok(Told::Lost(why)) => Err(why),
             Err(_) => Err(ClientError::Unknown { why: "the runtime of the consumer has ended".into() }),

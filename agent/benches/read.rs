@@ -1,0 +1,95 @@
+//! How fast a log of a real cluster is read: all of it with the library, and one stream of it with `quorate tail --stream`.
+//!
+//! `cargo bench -p quorate --bench read`. The log has `QUORATE_READ_MIB` (2048) of records of 256 bytes, 100 in each entry, and lies in
+//! the page cache. One stream has a record in every entry, one comes in ten bursts, each 1 % of the log; 5,000 others share the rest.
+//! A first read finds no index, and writes it. `QUORATE_BENCH_PROGRAM` names another program to measure.
+
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
+
+#[expect(dead_code, reason = "the bench of healing uses the rest")]
+#[path = "heal/fleet.rs"]
+mod fleet;
+
+use fleet::Fleet;
+use quorate::client::TailFrom;
+use quorate::record::Record;
+use std::time::{Duration, Instant};
+
+const VALUE_BYTES: usize = 256;
+/// With its header and the name of its stream.
+const RECORD_BYTES: u64 = 286;
+const ENTRY_RECORDS: u64 = 100;
+const RUNS: usize = 5;
+
+fn main() {
+    let mib: u64 = std::env::var("QUORATE_READ_MIB").map_or(2048, |mib| mib.parse().unwrap());
+    let records = ((mib << 20) / RECORD_BYTES).next_multiple_of(1_000 * ENTRY_RECORDS);
+    let fleet = Fleet::new();
+    fill(&fleet, records);
+    // Each agent has an index of its own, so each stream has a first read.
+    for (agent, stream) in [("n1", "mixed"), ("n2", "bursts"), ("n3", "s0042")] {
+        let wanted = (0..records).filter(|offset| stream_of(*offset, records) == stream).count();
+        let read = || {
+            let (sent, begun) = (loopback_bytes(), Instant::now());
+            let printed = fleet.command(agent).args(["tail", "-o", "start", "--stream", stream]).output().unwrap();
+            let took = begun.elapsed();
+            assert_eq!(printed.stdout.iter().filter(|byte| **byte == b'\n').count(), wanted);
+            (took, loopback_bytes() - sent)
+        };
+        let ((first, _), (again, sent)) = (read(), median(read));
+        let wire = sent as f64 / (wanted as u64 * RECORD_BYTES) as f64;
+        println!(
+            "figure {stream}: {wanted} of {records} records; first read {first:.2?}, then {again:.2?}; {wire:.2} times their bytes on the wire"
+        );
+    }
+    let (client, count) = (fleet.client("n1"), records.min(2_000_000));
+    let took = median(|| {
+        fleet.handle().block_on(async {
+            let (begun, mut read) = (Instant::now(), 0);
+            let mut tail = client.tail(TailFrom { until: Some(count), ..TailFrom::default() });
+            while tail.next().await.transpose().unwrap().is_some() {
+                read += 1;
+            }
+            assert_eq!(read, count);
+            begun.elapsed()
+        })
+    });
+    println!("figure library: {:.0} records/s", count as f64 / took.as_secs_f64());
+}
+
+fn stream_of(offset: u64, records: u64) -> String {
+    if offset.is_multiple_of(100) {
+        "mixed".into()
+    } else if offset % (records / 10) < records / 1_000 {
+        "bursts".into()
+    } else {
+        format!("s{:04}", offset % 5_003)
+    }
+}
+
+/// One append at a time, so that each is one entry.
+fn fill(fleet: &Fleet, records: u64) {
+    let (client, plain) = (fleet.client("n1"), Record::of(vec![b'.'; VALUE_BYTES]));
+    fleet.handle().block_on(async {
+        for first in (0..records).step_by(ENTRY_RECORDS as usize) {
+            let record = |offset| Record { stream: stream_of(offset, records), ..plain.clone() };
+            let batch: Vec<Record> = (first..first + ENTRY_RECORDS).map(record).collect();
+            client.append_within(&batch, Duration::from_secs(60)).await.unwrap();
+        }
+    });
+    fleet.until("all agents have it", |fleet| {
+        ["n2", "n3"].iter().all(|name| fleet.status(name).next == records).then_some(())
+    });
+}
+
+fn median<T: Ord>(run: impl Fn() -> T) -> T {
+    let mut all: Vec<T> = (0..RUNS).map(|_| run()).collect();
+    all.sort();
+    all.swap_remove(RUNS / 2)
+}
+
+/// Of all processes of this machine; zero where the system does not tell.
+fn loopback_bytes() -> u64 {
+    let text = std::fs::read_to_string("/sys/class/net/lo/statistics/tx_bytes").unwrap_or_default();
+    text.trim().parse().unwrap_or(0)
+}

@@ -1,0 +1,167 @@
+//! `quorate consumer`: how far the consumers are; moving and forgetting one.
+
+use super::consume::{illegal, place};
+use super::find::{self, Whom};
+use super::output::{CliError, Exit, Ui, bytes, now};
+use super::table::{cell, table};
+use super::{Global, confirm};
+use crate::client::{Client, ConsumerInfo, Start};
+use crate::limits::{check_id, printable};
+use crate::offsets::Place;
+use clap::Subcommand;
+use serde::Serialize;
+use std::cmp::Reverse;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// An age costs a read, so a list tells that of so many consumers, those with the oldest positions.
+const AGES_MAX: usize = 100;
+
+/// What can be done with consumers.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ConsumerCommand {
+    /// List all consumers, and how far each is
+    List,
+    /// Show one consumer
+    Show {
+        /// Its name
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
+    /// Move a consumer that nobody runs to another place
+    Seek {
+        /// Its name
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// The next record to read, as in `quorate tail -o`
+        #[arg(value_name = "SPEC", allow_negative_numbers = true, value_parser = place, required_unless_present = "offset")]
+        to: Option<Place>,
+        /// The same as SPEC
+        #[arg(short = 'o', long, env = "QUORATE_OFFSET", hide_env = true, value_name = "SPEC", allow_hyphen_values = true, value_parser = place)]
+        offset: Option<Place>,
+        /// Do not ask
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Forget a consumer that nobody runs
+    Drop {
+        /// Its name
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// Do not ask
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+#[derive(Serialize)]
+struct ConsumersObject {
+    v: u32,
+    consumers: Vec<ConsumerObject>,
+}
+
+#[derive(Serialize)]
+struct ConsumerObject {
+    name: String,
+    stream: Option<String>,
+    position: u64,
+    lag: Option<u64>,
+    /// Of the oldest record that it has not done.
+    age_s: Option<u64>,
+    owner: Option<String>,
+    holds_back: bool,
+    holds_bytes: u64,
+}
+
+/// Lists consumers, or changes one.
+pub(crate) async fn run(global: &Global, command: &ConsumerCommand, ui: &Ui) -> Result<(), CliError> {
+    let client = find::client(global, Whom::Any)?;
+    let done = carry_out(&client, command, ui).await;
+    client.close().await;
+    done
+}
+
+async fn carry_out(client: &Client, command: &ConsumerCommand, ui: &Ui) -> Result<(), CliError> {
+    let consumers = match command {
+        ConsumerCommand::List => client.consumers().await.map_err(|error| find::error(error, false))?,
+        ConsumerCommand::Show { name } => vec![named(client, name).await?],
+        ConsumerCommand::Seek { name, to, offset, yes } => {
+            let position = named(client, name).await?.position;
+            confirm::go_on(
+                &format!("the consumer {} leaves its place at offset {position}", printable(name)),
+                *yes,
+                ui,
+            )?;
+            if let Some(place) = to.or(*offset) {
+                client.seek_consumer(name, place.start).await.map_err(find::error_of_wish)?;
+            }
+            vec![named(client, name).await?]
+        }
+        ConsumerCommand::Drop { name, yes } => {
+            let position = named(client, name).await?.position;
+            confirm::go_on(
+                &format!("the log forgets the consumer {}, which is at offset {position}", printable(name)),
+                *yes,
+                ui,
+            )?;
+            client.drop_consumer(name).await.map_err(find::error_of_wish)?;
+            return if ui.is_json() { show(Vec::new(), ui) } else { Ok(()) };
+        }
+    };
+    show(with_ages(client, consumers).await, ui)
+}
+
+async fn named(client: &Client, name: &str) -> Result<ConsumerInfo, CliError> {
+    check_id("consumer name", name).map_err(illegal)?;
+    let none = || {
+        CliError::new(
+            Exit::NotFound,
+            format!("there is no consumer {}", printable(name)),
+            "see `quorate consumer list`",
+        )
+    };
+    client.consumer_info(name).await.map_err(|error| find::error(error, false))?.ok_or_else(none)
+}
+
+/// An age that cannot be read in time stays unknown.
+async fn with_ages(client: &Client, consumers: Vec<ConsumerInfo>) -> Vec<ConsumerObject> {
+    let object = |ConsumerInfo { name, stream, position, lag, owner, holds_back, holds_bytes, .. }| ConsumerObject {
+        name,
+        stream,
+        position,
+        lag,
+        age_s: lag.filter(|lag| *lag == 0),
+        owner,
+        holds_back,
+        holds_bytes,
+    };
+    let mut all: Vec<ConsumerObject> = consumers.into_iter().map(object).collect();
+    let mut behind: Vec<&mut ConsumerObject> = all.iter_mut().filter(|one| one.age_s.is_none()).collect();
+    behind.sort_by_key(|one| (one.position, Reverse(one.lag)));
+    let deadline = Instant::now() + client.timeout() / 2;
+    for one in behind.into_iter().take(AGES_MAX) {
+        let next = client.first_from(Start::Offset(one.position), one.stream.as_deref());
+        let Ok(next) = timeout_at(deadline, next).await else { break };
+        let age_s = |time: i64| u64::try_from(now().saturating_sub(time) / 1_000_000).unwrap_or(0);
+        one.age_s = next.ok().map(|next| next.map_or(0, |item| age_s(item.time)));
+    }
+    all
+}
+
+fn show(consumers: Vec<ConsumerObject>, ui: &Ui) -> Result<(), CliError> {
+    if ui.is_json() {
+        return ui.json(&ConsumersObject { v: 1, consumers });
+    }
+    let row = |one: &ConsumerObject| {
+        [
+            printable(&one.name),
+            cell(one.stream.as_deref().map(printable)),
+            one.position.to_string(),
+            cell(one.lag),
+            cell(one.age_s.map(|age| crate::duration::written(Duration::from_secs(age)))),
+            cell(one.owner.as_deref().map(printable)),
+            cell(one.holds_back.then(|| bytes(one.holds_bytes))),
+        ]
+    };
+    ui.line(&table(["NAME", "STREAM", "POSITION", "LAG", "AGE", "OWNER", "HOLDS"], consumers.iter().map(row)))
+}

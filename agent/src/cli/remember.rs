@@ -1,0 +1,64 @@
+//! `quorate log remember`: how long the log recognises a repeated append.
+
+use super::find::{self, Whom};
+use super::output::{CliError, Ui};
+use super::{Global, confirm};
+use crate::api::{KeepAsk, Memory};
+use crate::duration;
+use clap::Args;
+use serde::Serialize;
+use std::time::Duration;
+
+/// Its arguments.
+#[derive(Debug, Args)]
+pub(crate) struct RememberArgs {
+    /// Remember each id for so long, such as 1h; the log has room for 1,048,576
+    #[arg(long, env = "QUORATE_IDS", hide_env = true, value_name = "SPAN", value_parser = seconds)]
+    ids: Option<u32>,
+    /// Remember each producer for so long after its last append; the log has room for 65,536
+    #[arg(long, env = "QUORATE_PRODUCERS", hide_env = true, value_name = "SPAN", value_parser = seconds)]
+    producers: Option<u32>,
+    /// Do not ask
+    #[arg(long)]
+    yes: bool,
+}
+
+fn seconds(text: &str) -> Result<u32, String> {
+    let span = duration::parse(text).map_err(|error| error.to_string())?;
+    // Clients repeat an append by themselves for some seconds.
+    u32::try_from(span.as_secs())
+        .ok()
+        .filter(|seconds| *seconds >= 60)
+        .ok_or_else(|| "give 1m or more, and less than 136 years".into())
+}
+
+#[derive(Serialize)]
+struct RememberObject {
+    v: u32,
+    ids_s: u32,
+    producers_s: u32,
+}
+
+/// Shows it, or sets it.
+pub(super) async fn run(global: &Global, args: &RememberArgs, ui: &Ui) -> Result<(), CliError> {
+    let client = find::client(global, Whom::Any)?;
+    let before = client.keep(KeepAsk::Show).await.map_err(find::error_of_wish)?.memory;
+    let (id_s, producer_s) = (args.ids.unwrap_or(before.id_s), args.producers.unwrap_or(before.producer_s));
+    let written = |seconds: u32| duration::written(Duration::from_secs(seconds.into()));
+    if id_s < before.id_s || producer_s < before.producer_s {
+        let what = format!(
+            "from now on the log may forget ids after {} and producers after {}",
+            written(id_s),
+            written(producer_s)
+        );
+        confirm::go_on(&what, args.yes, ui)?;
+    }
+    let memory = Memory { id_s, producer_s, ..before };
+    if memory != before {
+        client.keep(KeepAsk::Remember(memory)).await.map_err(find::error_of_wish)?;
+    }
+    if ui.is_json() {
+        return ui.json(&RememberObject { v: 1, ids_s: id_s, producers_s: producer_s });
+    }
+    ui.line(&format!("ids        {}\nproducers  {} after their last append", written(id_s), written(producer_s)))
+}

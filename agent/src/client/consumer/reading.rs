@@ -1,0 +1,138 @@
+//! The records of a consumer, without a gap.
+//!
+//! A consumer of one stream goes by the numbers in that stream. So a trim that took only records of other streams does not stop it,
+//! and records that the policy of its stream has hidden do.
+
+use crate::api::{Code, Effect, Failure, Start, TailFrom};
+use crate::client::Client;
+use crate::client::error::ClientError;
+use crate::client::item::Item;
+use crate::client::tail::Tail;
+use quorate_raft::mutant;
+use std::time::Duration;
+
+/// Between two looks behind a trim while no agent can help.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Reading {
+    client: Client,
+    stream: Option<String>,
+    /// The offset behind the last record that was given out, and the number of the next one in the stream if that is known.
+    position: u64,
+    number: Option<u64>,
+    until: Option<u64>,
+    state: State,
+}
+
+#[derive(Debug)]
+enum State {
+    /// A tail is to be opened.
+    Closed,
+    Open(Tail),
+    /// The position is trimmed. It is not known yet whether a record of this consumer went.
+    Trimmed,
+    /// Records are missing before this offset.
+    Gap(u64),
+}
+
+impl Reading {
+    pub(super) fn new(client: Client, stream: Option<String>, position: u64, number: Option<u64>) -> Self {
+        Self { client, stream, position, number, until: None, state: State::Closed }
+    }
+
+    pub(super) fn stream(&self) -> Option<&str> {
+        self.stream.as_deref()
+    }
+
+    /// It ends before this offset.
+    pub(super) fn stop_at(&mut self, end: u64) {
+        (self.until, self.state) = (Some(end), State::Closed);
+    }
+
+    /// Cancel-safe.
+    pub(super) async fn next(&mut self) -> Result<Option<Item>, ClientError> {
+        loop {
+            self.state = match &mut self.state {
+                State::Closed => {
+                    let (start, stream) = (Start::Offset(self.position), self.stream.clone());
+                    let from = TailFrom { start, stream, until: self.until, follow: true, ..TailFrom::default() };
+                    State::Open(self.client.tail(from).persistent())
+                }
+                State::Open(tail) => match tail.next().await {
+                    Some(Ok(item)) if self.number.is_some_and(|number| item.stored.seq > number) => {
+                        State::Gap(item.offset)
+                    }
+                    Some(Ok(item)) => {
+                        self.position = item.offset + 1;
+                        self.number = self.stream.as_ref().map(|_| item.stored.seq + 1);
+                        return Ok(Some(item));
+                    }
+                    Some(Err(error)) if is_trimmed(&error) => State::Trimmed,
+                    ended => return ended.transpose(),
+                },
+                State::Trimmed => match self.behind_trim().await {
+                    Ok((first, true)) => {
+                        self.position = self.position.max(first);
+                        State::Closed
+                    }
+                    Ok((first, false)) => State::Gap(first),
+                    Err(error) if error.is_temporary() || is_trimmed(&error) => {
+                        tokio::time::sleep(PAUSE).await;
+                        State::Trimmed
+                    }
+                    Err(error) => return Err(error),
+                },
+                State::Gap(first) if mutant!(ConsumerSkipsGap) => {
+                    (self.position, self.number) = (*first, None);
+                    State::Closed
+                }
+                State::Gap(first) => return Err(ClientError::Trimmed { position: self.position, first: *first }),
+            };
+        }
+    }
+
+    /// The first offset of the log, and whether all records of this consumer are still there.
+    async fn behind_trim(&self) -> Result<(u64, bool), ClientError> {
+        let end = self.client.barrier().await?;
+        let first = self.client.first_from(Start::First, None).await?.map_or(end, |item| item.offset);
+        let (Some(stream), Some(number)) = (self.stream(), self.number) else { return Ok((first, false)) };
+        let records = self.client.stream_info(stream).await?.map_or(0, |info| info.records);
+        if records < number {
+            return Ok((first, true));
+        }
+        let next = self.client.first_from(Start::Offset(first), Some(stream)).await?;
+        Ok((first, next.is_some_and(|item| item.stored.seq <= number)))
+    }
+}
+
+fn is_trimmed(error: &ClientError) -> bool {
+    matches!(error, ClientError::Failed(Failure { code: Code::NotFound, .. }))
+}
+
+/// The offset that a place stands for at this moment, and the number of the first record of the stream from there on, or zero.
+/// A place before the end counts records of the stream.
+pub(super) async fn place_of(client: &Client, start: Start, stream: Option<&str>) -> Result<(u64, u64), ClientError> {
+    let end = client.barrier().await?;
+    let found = match (start, stream) {
+        (Start::End, _) => None,
+        (Start::Offset(offset), _) if offset > end => {
+            let what = format!("there is no offset {offset} yet: the next record gets {end}");
+            let hint = format!("begin at {end} or before");
+            return Err(ClientError::Failed(Failure { code: Code::NotFound, effect: Effect::NotApplied, what, hint }));
+        }
+        (Start::BeforeEnd(back), Some(stream)) => {
+            let before = client.stream_info(stream).await?.map_or(0, |info| info.records.saturating_sub(back));
+            let mut tail = client.tail(TailFrom { stream: Some(stream.into()), ..TailFrom::default() });
+            loop {
+                match tail.next().await.transpose()? {
+                    Some(item) if item.stored.seq <= before => {}
+                    found => break found,
+                }
+            }
+        }
+        _ => client.first_from(start, stream).await?,
+    };
+    Ok(found.map_or((end, 0), |item| (item.offset, stream.map_or(0, |_| item.stored.seq))))
+}

@@ -1,0 +1,57 @@
+//! A client for one log only: after a restore the same offsets may mean other records.
+
+use super::error::ClientError;
+use super::session::Session;
+use super::{Client, RETRY_PAUSE_MAX};
+use crate::api::{Answer, Ask};
+use crate::limits::printable;
+use crate::wire::rpc::{Request, Response};
+use std::sync::Arc;
+use tokio::time::{Instant, sleep};
+
+impl Client {
+    /// The id of the log. Save it beside an offset, and give it to [`of_log`](Self::of_log) when you go on from there.
+    pub async fn log_id(&self) -> Result<String, ClientError> {
+        Ok(self.with_log_id(Instant::now() + self.shared.timeout).await?.1.to_string())
+    }
+
+    /// The same client, for the log with this id only. It asks each agent once for its log id. At an agent of another log, such as
+    /// one that was restored from a backup, appends and reads fail with [`ClientError::Conflict`].
+    #[must_use]
+    pub fn of_log(&self, log_id: &str) -> Self {
+        Self { shared: Arc::clone(&self.shared), log_id: Some(log_id.into()) }
+    }
+
+    /// A session with an agent that this client may ask.
+    pub(super) async fn session(&self, deadline: Instant) -> Result<Arc<Session>, ClientError> {
+        let Some(wanted) = &self.log_id else { return self.shared.session(deadline).await };
+        // Boxed, so that the future of each plain append stays small.
+        let (session, found) = Box::pin(self.with_log_id(deadline)).await?;
+        if found != *wanted {
+            let (found, wanted) = (printable(&found), printable(wanted));
+            let what =
+                format!("the agent has the log {found}, not {wanted}: it was restored, recovered or founded anew");
+            return Err(ClientError::Conflict { what });
+        }
+        Ok(session)
+    }
+
+    /// A session with an agent that knows its log, and the id of that.
+    async fn with_log_id(&self, deadline: Instant) -> Result<(Arc<Session>, Arc<str>), ClientError> {
+        loop {
+            let session = self.shared.session(deadline).await?;
+            let ask = async || match session.call(|id| Request::Ask(Ask::Status).encode(id), deadline).await {
+                Ok(Response::Answer(Answer::Status(status))) => status.log_id.map(Arc::from).ok_or(()),
+                _ => Err(()),
+            };
+            if let Ok(log_id) = session.log_id.get_or_try_init(ask).await.cloned() {
+                return Ok((session, log_id));
+            }
+            if Instant::now() + RETRY_PAUSE_MAX >= deadline {
+                return Err(ClientError::TimedOut { why: "no agent has told the id of its log".into() });
+            }
+            sleep(RETRY_PAUSE_MAX).await;
+            self.shared.leave(&session).await;
+        }
+    }
+}

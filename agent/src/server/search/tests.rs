@@ -1,0 +1,140 @@
+//! A search finds what a plain filter over all records finds, whatever its index says.
+
+use super::*;
+use crate::record::{Record, encode_batch};
+use crate::wire::found::decode_found;
+use quorate_raft::wal::{self, Batch, CHAIN_GENESIS, EntryFields, EntryHeader, EntryKind, Meta, Opened, OsDisk};
+use quorate_raft::{NodeId, Term, Wall};
+use std::fs;
+use std::path::PathBuf;
+
+const RECORDS: usize = 10;
+
+/// A log with ten records in each entry, and the stream of each record.
+struct Log {
+    dir: tempfile::TempDir,
+    opened: Opened,
+    headers: Vec<EntryHeader>,
+    streams: Vec<String>,
+}
+
+impl Log {
+    /// Some 4 MB. One stream has a burst, and 50 others are everywhere.
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let disk: Arc<dyn wal::Disk> = Arc::new(OsDisk::open(dir.path().join("log")).unwrap());
+        wal::create(&disk, Meta::new([1; 16], NodeId::new(9).unwrap())).unwrap();
+        let opened = wal::open(disk, wal::Options::default()).unwrap();
+        let mut log = Self { dir, opened, headers: Vec::new(), streams: Vec::new() };
+        log.write(0, 1, 1_500..1_530);
+        log
+    }
+
+    /// Writes all entries behind the first `kept` ones, in place of those that are there.
+    fn write(&mut self, kept: usize, term: u64, burst: Range<usize>) {
+        let truncate_from = self.headers.get(kept).map(|header| header.index);
+        self.headers.truncate(kept);
+        self.streams.truncate(kept * RECORDS);
+        let stream = |offset| if burst.contains(&offset) { "burst".into() } else { format!("s{}", offset % 50) };
+        self.streams.extend((kept * RECORDS..4_000).map(stream));
+        let mut append = Vec::new();
+        for (n, streams) in self.streams.chunks(RECORDS).enumerate().skip(kept) {
+            let record = |stream: &String| Record { stream: stream.clone(), ..Record::of(vec![1; 1_000]) };
+            let records: Vec<Record> = streams.iter().map(record).collect();
+            let fields = EntryFields {
+                seed: crate::node::log_seed(&[3; 16]),
+                index: LogIndex(n as u64 + 1),
+                term: Term(term),
+                kind: EntryKind::Normal,
+                base_offset: (n * RECORDS) as u64,
+                count: RECORDS as u32,
+                time: Wall(1),
+                lamport: 1,
+                shard: 0,
+                session: 0,
+                seq: 0,
+            };
+            let chain = self.headers.last().map_or(CHAIN_GENESIS, |last| last.chain);
+            let entry = Entry::seal(fields, chain, &encode_batch(records.iter()).unwrap());
+            self.headers.push(*entry.header());
+            append.push(entry);
+        }
+        let batch = Batch { log_id: (kept == 0).then_some([3; 16]), truncate_from, append, ..Batch::default() };
+        self.opened.writer.write(&batch).and_then(|()| self.opened.writer.sync()).unwrap();
+    }
+
+    /// As after a start of the agent.
+    fn index(&self) -> Arc<Index> {
+        Arc::new(Index::open(self.dir.path().join("streams"), 256 << 10))
+    }
+
+    fn files(&self) -> Vec<PathBuf> {
+        fs::read_dir(self.dir.path().join("streams")).unwrap().map(|file| file.unwrap().path()).collect()
+    }
+
+    /// Checks a search, for which `pace` more entries are published with each step. Gives how many bytes it read.
+    #[track_caller]
+    fn finds(&self, stream: &str, offsets: Range<u64>, pace: usize) -> usize {
+        let from = TailFrom { stream: Some(stream.into()), ..TailFrom::default() };
+        let mut search = Search::new(&from, Some(Box::default()), self.index());
+        let (mut next, mut read, mut found) = (offsets.start, 0, Vec::new());
+        while next < offsets.end {
+            let last = self.headers[(next as usize / RECORDS + pace).min(self.headers.len() - 1)];
+            let published =
+                Published { readable: last.next_offset(), readable_index: last.index, ..Published::default() };
+            let step = search.step(&self.opened.reader, next..offsets.end, &published).unwrap().unwrap();
+            let Response::Found { records, .. } = step.response else { panic!("entries") };
+            found.extend(decode_found(records).unwrap().iter().map(|(place, _)| place.offset));
+            assert!(step.next <= published.readable);
+            (next, read) = (step.next, read + step.read);
+        }
+        assert_eq!(found, offsets.filter(|offset| self.streams[*offset as usize] == stream).collect::<Vec<_>>());
+        read
+    }
+}
+
+#[test]
+fn what_one_reader_has_learnt_serves_all_streams_and_outlives_a_start() {
+    let log = Log::new();
+    // Two readers leave files with gaps around them, and the third one fills those.
+    log.finds("s1", 1_005..2_222, 400);
+    log.finds("s2", 3_001..3_700, 400);
+    assert!(log.finds("s3", 0..4_000, 400) > 4_000_000);
+    assert!(log.finds("burst", 0..4_000, 400) < 700_000);
+    for (start, pace) in (0..4_000).step_by(379).zip([0, 3, 400].into_iter().cycle()) {
+        for stream in ["burst", "s7", "none"] {
+            log.finds(stream, start..(start + 1_234).min(4_000), pace);
+        }
+    }
+}
+
+/// E2: the index says that some entries hold nothing of a stream, and other entries have taken their place.
+#[test]
+fn an_index_of_other_entries_is_not_believed() {
+    let mut log = Log::new();
+    log.finds("burst", 0..4_000, 400);
+    log.write(210, 2, 2_900..2_910);
+    log.finds("burst", 0..4_000, 400);
+    assert!(log.finds("burst", 0..4_000, 400) < 800_000, "it was written anew");
+}
+
+#[test]
+fn damaged_files_of_the_index_are_written_anew_and_old_ones_go() {
+    let log = Log::new();
+    log.finds("burst", 0..4_000, 400);
+    let files = log.files();
+    for (n, file) in files.iter().enumerate() {
+        let mut bytes = fs::read(file).unwrap();
+        let at = n * 29 % bytes.len();
+        if n % 2 == 0 {
+            bytes.truncate(at)
+        } else {
+            bytes[at] ^= 1
+        }
+        fs::write(file, bytes).unwrap();
+    }
+    assert!(log.finds("burst", 0..4_000, 400) > 4_000_000);
+    assert!(log.finds("burst", 0..4_000, 400) < 700_000);
+    log.index().trim(LogIndex(201));
+    assert_eq!((files.len(), log.files().len()), (15, 8));
+}

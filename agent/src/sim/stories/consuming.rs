@@ -1,0 +1,164 @@
+//! Consumers when owners sleep, leaders die, disks are full, and there are ten thousand of them.
+
+use crate::api::{Code, HolderKind, Policy};
+use crate::node::Reply;
+use crate::sim::client::Kind;
+use crate::sim::plan::{Action, MS, SECOND};
+use crate::sim::program::{Name, Owned, Step};
+use crate::sim::programs::owned_by;
+use crate::sim::world::World;
+
+const NAME: Name = Name::Consumer(1);
+
+fn commit(consumer: Owned) -> Kind {
+    Kind::Program(Step::Commit { consumer })
+}
+
+/// Waits until nobody owns it.
+fn open(name: Name) -> Kind {
+    Kind::Program(Step::Open { name, claim: 1, takes_over: false })
+}
+
+impl World {
+    /// Who holds old records back, as the leader says.
+    pub(super) fn holders(&mut self, agent: usize) -> Vec<(HolderKind, String)> {
+        let Ok(Reply::Kept(kept)) = self.tries(agent, Kind::Kept) else { panic!("no answer") };
+        kept.held_by.into_iter().map(|holder| (holder.kind, holder.name)).collect()
+    }
+}
+
+/// D3: an owner sleeps for a minute, and another program has the consumer when it wakes.
+#[test]
+fn an_owner_that_slept_is_fenced() {
+    let mut w = World::formed(3);
+    let (sleeper, producer) = (w.takes(0, NAME), w.takes(0, Name::Producer(0)));
+    assert_eq!(w.tries(w.leader().unwrap(), open(NAME)).unwrap_err().code, Code::Late);
+    w.run_to(w.at + 60 * SECOND);
+    let next = owned_by(NAME, &w.tries(1, open(NAME)).unwrap());
+    w.tries(1, commit(Owned { at: 5, ..next })).unwrap();
+    let result = Kind::Program(Step::Produce { value: 1_000, producer, consumer: Some(Owned { at: 6, ..sleeper }) });
+    for late in [commit(sleeper), commit(Owned { at: 9, ..sleeper }), result] {
+        assert_eq!(w.tries(2, late).unwrap_err().code, Code::Conflict);
+    }
+    assert_eq!(w.takes(0, NAME).at, 6);
+}
+
+/// D4: a commit that is only gathered is not acknowledged, and the next leader takes it again.
+#[test]
+fn gathered_commits_die_with_their_leader_unacknowledged() {
+    let mut w = World::formed(3);
+    let leader = w.leader().unwrap();
+    let agent = (leader + 1) % 3;
+    let consumer = w.takes(agent, NAME);
+    let (standing, gathered) = (w.witness.standing(), w.ask(None, agent, commit(consumer), 5 * SECOND));
+    w.run_to(w.at + 20 * MS);
+    assert!(!w.is_over(gathered.unwrap()) && w.witness.standing() == standing);
+    w.act(&Action::Kill { agent: leader, down_us: SECOND });
+    assert!(w.answer_to(gathered).is_err());
+    w.converges(20 * SECOND);
+    w.tries(agent, commit(consumer)).unwrap();
+    assert_eq!(w.takes(agent, NAME).at, 1);
+}
+
+/// X3: for a minute nobody can renew a lease: all members are cut off from each other. No lease ends by that.
+#[test]
+fn leases_do_not_run_out_while_no_leader_serves() {
+    let mut w = World::formed(3);
+    let consumer = w.takes(0, NAME);
+    for agent in 0..3 {
+        w.act(&Action::Isolate { agent });
+    }
+    w.run_to(w.at + 60 * SECOND);
+    w.act(&Action::Heal);
+    w.must("somebody leads", 30 * SECOND, |w| w.leader().is_some());
+    let leader = w.leader().unwrap();
+    w.appends(leader);
+    assert_eq!(w.tries(leader, open(NAME)).unwrap_err().code, Code::Late);
+    w.tries(leader, commit(consumer)).unwrap();
+}
+
+/// X3: the same under a Raft leader that applies nothing.
+#[test]
+fn leases_do_not_run_out_under_a_leader_that_applies_nothing() {
+    let mut w = World::formed(1);
+    let consumer = w.takes(0, NAME);
+    w.feed(0, crate::node::Input::WriteRefused { why: "a story".into() });
+    let running = |w: &World| w.machines[0].process.as_ref().unwrap().node.running_us();
+    let before = running(&w);
+    w.run_to(w.at + 60 * SECOND);
+    assert!(w.machines[0].process.as_ref().unwrap().node.is_leader());
+    assert_eq!(running(&w), before);
+    w.act(&Action::Kill { agent: 0, down_us: 100 * MS });
+    w.converges(20 * SECOND);
+    assert_eq!(w.tries(0, open(NAME)).unwrap_err().code, Code::Late);
+    w.tries(0, commit(consumer)).unwrap();
+}
+
+/// A log that has half as much again as its policy keeps, since a consumer holds it back, and perhaps a backup. Then all disks fill.
+fn held_back_on_full_disks(has_backup: bool) -> (World, Owned) {
+    let mut small = super::plan(3);
+    (small.knobs.segment_bytes, small.knobs.disk_reserve_bytes, small.knobs.uncommitted_bytes_max) =
+        (8 << 10, 160 << 10, 16 << 10);
+    let mut w = World::new(small);
+    w.converges(20 * SECOND);
+    let consumer = w.takes(0, NAME);
+    if has_backup {
+        w.tries(0, Kind::Hold).unwrap();
+    }
+    w.tries(0, Kind::Keep { policy: Policy::new(None, None, Some(200)) }).unwrap();
+    for first in 1_000..1_300 {
+        let append = w.ask_with(None, 0, Kind::Append { first, count: 1 }, 5 * SECOND, 4_000);
+        w.answer_to(append).unwrap();
+    }
+    w.run_to(w.at + 10 * SECOND);
+    assert_eq!(w.witness.first(), 0);
+    for agent in 0..3 {
+        w.act(&Action::FullDisk { agent, free: 100 << 10, for_us: 3_600 * SECOND });
+    }
+    (w, consumer)
+}
+
+/// D1: full disks take no commit, so the consumer cannot say what would free them. The policy stops waiting for it.
+#[test]
+fn a_consumer_does_not_keep_disks_full() {
+    let (mut w, consumer) = held_back_on_full_disks(false);
+    w.must("old records go", 5 * SECOND, |w| w.witness.first() > 0);
+    assert!(w.witness.first() <= 100, "never more than the policy says");
+    w.must("there is room for its commit", 30 * SECOND, |w| w.tries(0, commit(Owned { at: 150, ..consumer })).is_ok());
+    w.run_to(w.at + 5 * SECOND);
+    w.appends(0);
+}
+
+/// X7: a consumer and a backup hold the log back, and are named in one list. The backup is given up later than the consumer.
+#[test]
+fn a_backup_is_given_up_after_the_consumers() {
+    let (mut w, consumer) = held_back_on_full_disks(true);
+    w.run_to(w.at + 10 * SECOND);
+    assert_eq!(w.holders(1), [(HolderKind::Consumer, "c1".into()), (HolderKind::Backup, "monday".into())]);
+    assert_eq!((w.tries(0, commit(consumer)).unwrap_err().code, w.witness.first()), (Code::NoSpace, 0));
+    w.must("old records go", 10 * SECOND, |w| w.witness.first() > 0);
+    w.run_to(w.at + 10 * SECOND);
+    w.appends(0);
+}
+
+#[test]
+fn ten_thousand_consumers_cost_ten_entries_a_second() {
+    let mut w = World::formed(1);
+    let names = (0..10_000).map(Name::Consumer);
+    let opening: Vec<_> = names.map(|name| (name, w.ask(None, 0, open(name), 5 * SECOND))).collect();
+    let all: Vec<Owned> =
+        opening.into_iter().map(|(name, asked)| owned_by(name, &w.answer_to(asked).unwrap())).collect();
+    w.run_to(w.at + 2 * SECOND);
+    let (before, mut asked) = (w.witness.standing(), Vec::new());
+    for at in 0..10 {
+        // Each must be acknowledged within the time of two entries.
+        asked.extend(all.iter().map(|consumer| w.ask(None, 0, commit(Owned { at, ..*consumer }), 200 * MS)));
+        w.run_to(w.at + 100 * MS);
+    }
+    let commits = asked.into_iter().filter(|asked| w.answer_to(*asked).is_ok()).count();
+    let log = &w.machines[0].process.as_ref().unwrap().ordered[before as usize..];
+    let entries = log.iter().filter(|entry| entry.header().kind == quorate_raft::wal::EntryKind::Normal).count();
+    println!("figure: {commits} commits of one second in {entries} entries");
+    // One at each end of the second.
+    assert!(commits == 100_000 && entries <= 11);
+}
