@@ -13,8 +13,10 @@ pub(crate) fn majority<T: Ord + Copy>(voters: &BTreeSet<NodeId>, reached: impl F
     let needed = if mutant!(HalfIsMajority) { voters.len().div_ceil(2) } else { voters.len() / 2 + 1 };
     let mut best = None;
     for candidate in voters.iter().map(|&voter| reached(voter)) {
-        let supporters = voters.iter().filter(|&&voter| reached(voter) >= candidate).count();
-        if supporters >= needed && best.is_none_or(|best| candidate > best) {
+        // The voter that it comes from is one of those needed.
+        let has_enough =
+            || needed == 1 || voters.iter().filter(|&&voter| reached(voter) >= candidate).nth(needed - 1).is_some();
+        if best.is_none_or(|best| candidate > best) && has_enough() {
             best = Some(candidate);
         }
     }

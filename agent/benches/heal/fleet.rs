@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 
 /// Between two looks at a condition: in quiet stretches nobody looks, so it must cost next to nothing.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
-const PATIENCE: Duration = Duration::from_secs(180);
+const PATIENCE: Duration = Duration::from_secs(1800);
 /// The log is filled with records of this size, so many at a time.
 const RECORD_BYTES: usize = 64 << 10;
 const UNDER_WAY: usize = 64;
@@ -38,6 +38,8 @@ pub(crate) struct Fleet {
     admin: Arc<Identity>,
     runtime: Runtime,
     dir: TempDir,
+    /// For the data of those that heal, if they have a disk of their own.
+    other_dir: Option<TempDir>,
 }
 
 impl Fleet {
@@ -47,12 +49,14 @@ impl Fleet {
             Ok(dir) => tempfile::tempdir_in(dir).unwrap(),
             Err(_) => tempfile::tempdir().unwrap(),
         };
+        let other_dir = std::env::var("QUORATE_HEAL_OTHER_DIR").ok().map(|dir| tempfile::tempdir_in(dir).unwrap());
         let id = ClusterId::random().unwrap();
         let authority = Authority::create(id).unwrap();
         let admin = Subject::client(id, Role::Admin, AgentName::new("bench").unwrap());
         let admin = Identity::from_issued(&authority.issue(&admin, Validity::default()).unwrap()).unwrap();
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let mut fleet = Self { agents: BTreeMap::new(), authority, id, admin: Arc::new(admin), runtime, dir };
+        let mut fleet =
+            Self { agents: BTreeMap::new(), authority, id, admin: Arc::new(admin), runtime, dir, other_dir };
         for name in ["n1", "n2", "n3"] {
             fleet.start(name, false);
         }
@@ -111,11 +115,7 @@ impl Fleet {
         let _ = self.runtime.block_on(client.leave());
         let mut agent = self.agents.remove(name).unwrap();
         agent.child.take().unwrap().wait().unwrap();
-        for path in fs::read_dir(self.dir.path()).unwrap().flatten().map(|entry| entry.path()) {
-            if path.is_dir() && path.file_name().unwrap().to_string_lossy().starts_with(&format!("{name}.data")) {
-                fs::remove_dir_all(path).unwrap();
-            }
-        }
+        fs::remove_dir_all(self.data(name)).unwrap();
     }
 
     /// Makes this agent the leader.
@@ -146,13 +146,11 @@ impl Fleet {
         command
     }
 
-    /// `quorate backup` through this agent. The length of the file.
-    pub(crate) fn backup(&self, name: &str) -> u64 {
-        let file = self.dir.path().join("log.backup");
+    /// `quorate backup` through this agent. Gives the file.
+    pub(crate) fn backup(&self, name: &str) -> PathBuf {
+        let file = self.other_dir.as_ref().unwrap_or(&self.dir).path().join("log.backup");
         assert!(self.command(name).arg("backup").arg(&file).stdout(Stdio::null()).status().unwrap().success());
-        let bytes = fs::metadata(&file).unwrap().len();
-        fs::remove_file(file).unwrap();
-        bytes
+        file
     }
 
     /// Bytes a second of a plain copy of this agent's log into one file on the same disk, synced at the end.
@@ -234,7 +232,8 @@ impl Fleet {
     }
 
     fn data(&self, name: &str) -> PathBuf {
-        self.dir.path().join(format!("{name}.data"))
+        let other = self.other_dir.as_ref().filter(|_| !["n1", "n2"].contains(&name));
+        other.unwrap_or(&self.dir).path().join(format!("{name}.data"))
     }
 
     fn run(&self) -> PathBuf {

@@ -15,6 +15,7 @@
 //!   the rest was given up;
 //! - trim: all three agents delete the log. It is written anew for each round.
 //!
+//! With `QUORATE_HEAL_OTHER_DIR` the agent that heals and the backup write there, as they would on a machine of their own.
 //! `QUORATE_HEAL_SCRUB_MIB_PER_SECOND` sets the option of that name; else it is the default.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
@@ -57,6 +58,8 @@ fn main() {
     let mut fleet = Fleet::new();
     let mib = number("QUORATE_HEAL_MIB", 1024);
     fleet.fill(mib);
+    // Some disks are slow for a while after that, which would make the first quiet stretch look bad.
+    std::thread::sleep(10 * SETTLE);
     if wanted("scrub") {
         told("scrub", (0..rounds).map(|_| scrub(&mut fleet)));
     }
@@ -222,9 +225,11 @@ fn backup(fleet: &Fleet) -> Round {
     let quiet = Instant::now();
     std::thread::sleep(QUIET);
     let begun = Instant::now();
-    let bytes = fleet.backup("n2");
-    let ended = Instant::now();
-    finish(fleet, load, quiet, begun, ended, bytes)
+    let file = fleet.backup("n2");
+    let round = finish(fleet, load, quiet, begun, Instant::now(), fs::metadata(&file).unwrap().len());
+    // Removing it holds up the disk, so that is done when nothing is measured.
+    fs::remove_file(file).unwrap();
+    round
 }
 
 /// All records that were there go, and their files on all three disks. First so many megabytes are written.
@@ -232,7 +237,8 @@ fn trim(fleet: &Fleet, mib: usize) -> Round {
     fleet.lead("n1");
     fleet.fill(mib);
     let load = Load::on(fleet.client("n1"), fleet.handle());
-    std::thread::sleep(SETTLE);
+    // Agents delete faster than they have lately written.
+    std::thread::sleep(10 * SETTLE);
     let quiet = Instant::now();
     std::thread::sleep(QUIET);
     let all = |fleet: &Fleet| ["n1", "n2", "n3"].map(|name| fleet.segments(name).len()).iter().sum::<usize>();

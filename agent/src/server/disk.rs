@@ -11,6 +11,7 @@ use super::mend::{self, Piece};
 use super::pace::{Pace, Worker};
 use super::priority;
 use super::reads::{self, Fetch, ForOthers, Read};
+use super::removal;
 use super::scrub::Scrub;
 use super::states::{self, StateOrder};
 use crate::api::ScrubState;
@@ -37,8 +38,6 @@ const FULL_PAUSE: Duration = Duration::from_millis(200);
 const REPAIR_PATIENCE: Duration = Duration::from_secs(60);
 /// Reads of clients that run at once.
 const SEARCHES_MAX: usize = 8;
-/// Between two old segments that are removed.
-const REMOVE_PAUSE: Duration = Duration::from_millis(50);
 /// An idle disk is asked for its room this often: somebody else may fill it.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// A busy one is not asked more often than this; what the fastest disk takes meanwhile fits into the reserve.
@@ -178,10 +177,11 @@ impl Disk {
         };
         threads.push(thread::Builder::new().name("repair".into()).spawn(body)?);
         let streams = Arc::new(streams);
+        let freeing = Worker::new(&pace, removal::SPEED);
         let (alive, index, log) = (Arc::downgrade(&stopping), Arc::clone(&streams), reader.clone());
         let body = move || {
             priority::give_way();
-            remove_loop(&old_files, &alive, || index.trim(log.first_index()));
+            removal::serve(&old_files, &freeing, &alive, || index.trim(log.first_index()));
         };
         threads.push(thread::Builder::new().name("trim".into()).spawn(body)?);
         let body = move || states::serve(&store, &state_orders, &states_pace, &saved, scrub_rate > 0);
@@ -505,23 +505,6 @@ impl mend::Writing for Mending {
 
     fn put_in_place(&self, id: u64, proven: Proven) {
         let _ = self.0.send(Order::Mend { id, proven });
-    }
-}
-
-/// Removes old segments one at a time: freeing much space at once can hold up a sync of the log.
-fn remove_loop(outdated: &mpsc::Receiver<Outdated>, alive: &Weak<AtomicBool>, trim_index: impl Fn()) {
-    while let Ok(mut files) = outdated.recv() {
-        trim_index();
-        loop {
-            match files.remove_next() {
-                Ok(true) if alive.strong_count() > 0 => thread::sleep(REMOVE_PAUSE),
-                Ok(_) => break,
-                Err(error) => {
-                    tracing::warn!("cannot remove an old segment of the log: {error}; the next start removes it");
-                    break;
-                }
-            }
-        }
     }
 }
 

@@ -43,6 +43,7 @@ mod rebuilt;
 #[cfg(feature = "cli")]
 pub(crate) mod recovery;
 mod remembered;
+mod removal;
 #[cfg(feature = "cli")]
 pub(crate) mod restored;
 mod rpc;

@@ -35,14 +35,30 @@ impl Outdated {
     /// # Errors
     /// Whatever the system says. The file goes at the next start.
     pub fn remove_next(&mut self) -> Result<bool, Error> {
+        self.remove_next_slowly(u64::MAX, || false)
+    }
+
+    /// The same, and its space is freed `step` bytes at a time while `goes_on` says so, which may take its time. Freeing a whole
+    /// segment holds up all syncs on its disk for tens of milliseconds.
+    ///
+    /// # Errors
+    /// As [`remove_next`](Self::remove_next).
+    pub fn remove_next_slowly(&mut self, step: u64, mut goes_on: impl FnMut() -> bool) -> Result<bool, Error> {
         let Some(name) = self.names.pop_front() else { return Ok(false) };
-        let len = self.disk.open(&name).and_then(|file| file.len()).unwrap_or(0);
+        let file = self.disk.open(&name).ok();
+        let mut len = file.as_ref().and_then(|file| file.len().ok()).unwrap_or(0);
         disk::remove_if_any(self.disk.as_ref(), &name).context("remove", &name)?;
         if let Some((seq, _, _)) = segment::parse(&name) {
             // A reader that was on its way there may have opened it once more.
             self.shared.forget(seq);
             let mut view = self.shared.view_mut();
             view.bytes = view.bytes.saturating_sub(len);
+        }
+        // A hard link in somebody's copy of the directory keeps its bytes. Whatever is left goes when the file is closed.
+        if let Some(file) = file.filter(|file| file.is_unlinked()) {
+            while len > step && goes_on() && file.set_len(len - step).and_then(|()| file.sync_all()).is_ok() {
+                len -= step;
+            }
         }
         if self.names.is_empty() {
             self.disk.sync_dir().context("sync", "the data directory")?;

@@ -113,6 +113,11 @@ pub trait File: Send + Sync {
     /// from the disk. It may forget some of what stands around them, too. A hint: where the system cannot, nothing happens.
     fn forget_cached(&self, _offset: u64, _len: u64) {}
 
+    /// Is it certain that no name leads to it any more, in any directory?
+    fn is_unlinked(&self) -> bool {
+        false
+    }
+
     /// Cuts the file, or extends it with zeros.
     ///
     /// # Errors

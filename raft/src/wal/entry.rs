@@ -259,10 +259,10 @@ impl Entry {
         let mut bytes = BytesMut::with_capacity(ENTRY_HEADER_BYTES + payload.len());
         put_prefix(&mut bytes, &header);
         header.chain = chain(previous_chain, &bytes, payload_crc);
-        bytes.put_u64_le(header.chain);
-        bytes.put_u32_le(payload_crc);
+        bytes.extend_from_slice(&header.chain.to_le_bytes());
+        bytes.extend_from_slice(&payload_crc.to_le_bytes());
         let header_crc = crc32c(&bytes);
-        bytes.put_u32_le(header_crc);
+        bytes.extend_from_slice(&header_crc.to_le_bytes());
         bytes.put_slice(payload);
         Self { header, bytes: bytes.freeze() }
     }
@@ -385,7 +385,10 @@ fn chain(previous: u64, prefix: &[u8], payload_crc: u32) -> u64 {
 }
 
 /// The first 80 bytes.
-fn put_prefix(out: &mut BytesMut, h: &EntryHeader) {
+fn put_prefix(bytes: &mut BytesMut, h: &EntryHeader) {
+    // In an array no field needs a check for room.
+    let mut prefix = [0; CHAIN_AT];
+    let mut out = &mut prefix[..];
     out.put_slice(&MAGIC);
     out.put_u8(VERSION);
     out.put_u8(h.kind as u8);
@@ -400,6 +403,7 @@ fn put_prefix(out: &mut BytesMut, h: &EntryHeader) {
     out.put_u64_le(h.lamport);
     out.put_u64_le(h.session);
     out.put_u64_le(h.seq);
+    bytes.extend_from_slice(&prefix);
 }
 
 /// The bytes of a header without its payload, as [`decode_header`] takes them.

@@ -266,6 +266,11 @@ impl File for OsFile {
         let _ = rustix::fs::fadvise(&self.0, from, len, rustix::fs::Advice::DontNeed);
     }
 
+    #[cfg(unix)]
+    fn is_unlinked(&self) -> bool {
+        self.0.metadata().is_ok_and(|found| std::os::unix::fs::MetadataExt::nlink(&found) == 0)
+    }
+
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.0.set_len(len)
     }

@@ -7,8 +7,8 @@
 //! # How
 //!
 //! Damaged ranges that touch are repaired together, since only their ends have intact neighbours. The segments they lie
-//! in are copied to temporary names, without what is damaged, and the frames written into the copies piece by piece. A few
-//! megabytes at a time are written, synced and compared with what the disk then gives: so the syncs of the log never queue
+//! in are copied to temporary names, without what is damaged, and the frames written into the copies piece by piece. Only
+//! 128 KiB at a time are written, synced and compared with what the disk then gives: so the syncs of the log never queue
 //! behind a whole segment. When the chain closes the writer gives each copy the name of its segment, see `mend`. A crash
 //! before leaves files that the next start removes; a crash between two renames leaves a proven half.
 
@@ -28,7 +28,7 @@ use super::walk::Before;
 use crate::{LogIndex, mutant};
 
 /// Bytes that are dirty at most, in a copy, before they are synced: a sync of the log may have to wait for so much.
-const DIRTY_BYTES_MAX: usize = 2 << 20;
+const DIRTY_BYTES_MAX: usize = 128 << 10;
 
 /// Called after so many bytes were written and synced.
 type Pause = Arc<dyn Fn(u64) + Send + Sync>;
@@ -172,7 +172,7 @@ impl Repairer {
         Self { reader: Reader::new(shared.clone()), shared, index_every, staged: None, pause: Arc::new(|_| {}) }
     }
 
-    /// Calls this whenever so many bytes were written and synced, some megabytes at most. It may wait, so that a repair gives
+    /// Calls this whenever so many bytes were written and synced, 128 KiB at most. It may wait, so that a repair gives
     /// way to whatever else the disk has to do.
     #[must_use]
     pub fn with_pause(mut self, pause: impl Fn(u64) + Send + Sync + 'static) -> Self {

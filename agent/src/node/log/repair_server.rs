@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 /// Bytes of one piece, if it holds more than one entry: the thread that sends it sends commits, too, and they wait for all of
 /// it. The next piece is read ahead, so a round trip costs little.
-const PIECE_BYTES: usize = 512 << 10;
+const PIECE_BYTES: usize = 192 << 10;
 /// Reads for members that repair themselves: for one, and for all.
 const READS_PER_NODE_MAX: usize = 2;
 const READS_MAX: usize = 8;

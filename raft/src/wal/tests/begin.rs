@@ -252,3 +252,27 @@ fn what_is_damaged_where_the_log_begins_is_repaired_from_there_on() {
         }
     }
 }
+
+/// Space is freed in steps. A segment that somebody has linked into a copy of the directory stays whole there.
+#[cfg(unix)]
+#[test]
+fn old_segments_shrink_in_steps_unless_they_have_another_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = dyn_disk(OsDisk::open(dir.path().join("log")).unwrap());
+    create(&disk, meta()).unwrap();
+    let mut log = open(disk.clone(), small(1)).unwrap();
+    let entries = chain_of(None, 1, [900; 40]);
+    for entry in &entries {
+        log.writer.write(&append(vec![entry.clone()])).unwrap();
+    }
+    let mut names: Vec<String> = disk.list().unwrap().into_iter().filter(|name| name.ends_with(".wal")).collect();
+    names.sort();
+    let copy = dir.path().join("copy");
+    std::fs::hard_link(dir.path().join("log").join(&names[0]), &copy).unwrap();
+    let (linked, second) = (std::fs::read(&copy).unwrap(), disk.open(&names[1]).unwrap());
+    let mut outdated = log.writer.begin(start_of(&entries[35])).unwrap();
+    while outdated.remove_next_slowly(1024, || true).unwrap() {}
+    assert!(second.len().unwrap() <= 1024);
+    assert!(std::fs::read(&copy).unwrap() == linked);
+    assert_eq!(all(&log.reader), entries[36..]);
+}
