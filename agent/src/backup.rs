@@ -107,7 +107,7 @@ impl<W: Write> Hashed<W> {
 impl<R: Read> Hashed<R> {
     fn take(&mut self, len: usize) -> Result<Vec<u8>, Invalid> {
         // Not sized by `len` alone: only bytes that are there may cost memory.
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(len.min(2 << 20));
         (&mut self.inner).take(len as u64).read_to_end(&mut bytes)?;
         if bytes.len() < len {
             return Err(Invalid::Damaged("it ends too early".into()));

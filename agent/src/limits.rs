@@ -82,6 +82,10 @@ pub fn printable(text: &str) -> String {
 
 /// The same behind what `out` holds already. Records are shown by the million, so what needs no escape is copied as it lies.
 pub(crate) fn push_printable(out: &mut String, text: &str) {
+    // Without an early end the compiler looks at many bytes at once.
+    if text.bytes().fold(true, |is_plain, b| is_plain & (b' '..0x7f).contains(&b)) {
+        return out.push_str(text);
+    }
     let mut rest = text;
     loop {
         let ascii = rest.bytes().position(|b| !(b' '..0x7f).contains(&b)).unwrap_or(rest.len());

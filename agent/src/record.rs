@@ -195,6 +195,7 @@ pub fn count(batch: &[u8]) -> Result<u32, Malformed> {
 }
 
 impl<'a> Outlines<'a> {
+    #[inline(always)]
     fn step(&mut self) -> Result<Outline<'a>, Malformed> {
         let rest = self.batch.get(self.at..).ok_or(Malformed::Length)?;
         let (head, _) = rest.split_first_chunk::<RECORD_HEADER_BYTES>().ok_or(Malformed::Length)?;
@@ -220,6 +221,7 @@ impl<'a> Outlines<'a> {
 impl<'a> Iterator for Outlines<'a> {
     type Item = Result<Outline<'a>, Malformed>;
 
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         if self.left == 0 {
             return None;

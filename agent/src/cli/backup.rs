@@ -17,8 +17,10 @@ use quorate_raft::wal::Entry;
 use serde::Serialize;
 use std::fs::File;
 use std::io::BufReader;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use tokio::sync::mpsc::Sender;
 
 /// Records are held back for so long at a time, and asked for again after half of that.
 const HOLD: Duration = Duration::from_secs(60);
@@ -26,6 +28,7 @@ const HOLD: Duration = Duration::from_secs(60);
 const TRIES: u32 = 10;
 /// Entries that go into the file together.
 const TOGETHER_BYTES: usize = 1 << 20;
+const PIECES_WAITING_MAX: usize = 16;
 
 /// Its arguments.
 #[derive(Debug, Args)]
@@ -140,8 +143,30 @@ async fn write(
     };
     let mut writer =
         Writer::begin(file, &header).and_then(|mut to| to.state(&state).map(|()| to)).map_err(unwritten)?;
+    // Hashing and writing have a thread of their own, so that the connection is read meanwhile.
+    let (pieces, mut queue) = tokio::sync::mpsc::channel::<Vec<Entry>>(PIECES_WAITING_MAX);
+    let writing = tokio::task::spawn_blocking(move || {
+        while let Some(piece) = queue.blocking_recv() {
+            writer.entries(&piece)?;
+        }
+        Ok(writer)
+    });
+    let copied = copy(client, (from..end, status.bytes), pieces, held).await;
+    let writer = writing.await.unwrap_or_else(|error| Err(std::io::Error::other(error))).map_err(unwritten)?;
+    copied?;
+    writer.end().map_err(unwritten)
+}
+
+/// Reads the entries with these offsets, of about so many bytes. It stops if the writer has failed, which tells why.
+async fn copy(
+    client: &Client,
+    (offsets, size): (Range<u64>, u64),
+    pieces: Sender<Vec<Entry>>,
+    held: &mut Held,
+) -> Result<(), CliError> {
+    let (Range { start: from, end }, told) = (offsets, |error| find::error(error, false));
     let bar = output::bytes_bar();
-    bar.set_length(status.bytes);
+    bar.set_length(size);
     let tail =
         TailFrom { start: Start::Offset(from), until: Some(end), read: ReadLevel::Linear, ..TailFrom::default() };
     let mut entries = client.entries(tail);
@@ -154,14 +179,14 @@ async fn write(
         bar.inc(entry.bytes().len() as u64);
         together.push(entry);
         if weigh >= TOGETHER_BYTES {
-            writer.entries(&together).map_err(unwritten)?;
+            ended |= pieces.send(together).await.is_err();
             (together, weigh) = (Vec::new(), 0);
             held.keep().await?;
         }
     }
     bar.finish_and_clear();
-    writer.entries(&together).map_err(unwritten)?;
-    writer.end().map_err(unwritten)
+    let _ = pieces.send(together).await;
+    Ok(())
 }
 
 fn unwritten(error: std::io::Error) -> CliError {
@@ -173,7 +198,7 @@ fn read_again(path: &Path) -> Result<(Header, Summary), CliError> {
     let shown = printable(&path.display().to_string());
     let file =
         File::open(path).map_err(|error| CliError::system(&format!("cannot read {shown}"), &error, "give a backup"))?;
-    backup::read(BufReader::with_capacity(TOGETHER_BYTES, file), &mut |_| Ok(())).map_err(|error| {
+    backup::read(BufReader::new(file), &mut |_| Ok(())).map_err(|error| {
         CliError::new(Exit::Corrupt, format!("{shown} is no whole backup ({error})"), "use another one")
     })
 }

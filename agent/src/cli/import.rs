@@ -6,7 +6,8 @@ use super::Global;
 use super::find::{self, Whom};
 use super::output::{CliError, Exit, Outcome, Ui, thousands};
 use crate::codec::from_base64;
-use crate::limits::{BATCH_BYTES_MAX, RECORD_BYTES_MAX_CEILING, STREAM_DEFAULT, check_id, printable};
+use crate::events::EVENTS_STREAM;
+use crate::limits::{BATCH_BYTES_MAX, HEADERS_MAX, RECORD_BYTES_MAX_CEILING, STREAM_DEFAULT, check_id, printable};
 use crate::record::{BATCH_HEADER_BYTES, Record};
 use clap::Args;
 use serde::{Deserialize, Serialize};
@@ -16,7 +17,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek};
 use std::path::{Path, PathBuf};
 use tokio::sync::mpsc;
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 /// Records and bytes that are handed over together.
 const TOGETHER: usize = 512;
@@ -33,15 +34,18 @@ pub(crate) struct ImportArgs {
     /// Count the records under this name instead of one that is made of the contents of the file
     #[arg(long, env = "QUORATE_ID", hide_env = true, value_name = "ID")]
     id: Option<String>,
+    /// Only records of this stream. Without it, all but durable events, for which handlers would run again
+    #[arg(long, env = "QUORATE_STREAM", hide_env = true, value_name = "STREAM")]
+    stream: Option<String>,
 }
 
 #[derive(Serialize)]
 struct ImportObject {
     v: u32,
     /// Records that this run has appended.
-    appended: u64,
-    /// Records of the file that stand in the log.
     records: u64,
+    /// Records that earlier runs have appended.
+    skipped: u64,
 }
 
 /// One line. What is not here, such as the old offset, the log gives anew.
@@ -71,6 +75,11 @@ fn there<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Box<RawValu
 /// Appends them.
 pub(super) async fn run(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(), CliError> {
     let (mut from, name) = open(&args.file, args.id.as_deref())?;
+    let stream = args.stream.clone();
+    // Each stream of a file is counted on its own.
+    let name = stream
+        .as_ref()
+        .map_or(name.clone(), |stream| format!("import.{:032x}", xxh3_128(format!("{name} {stream}").as_bytes())));
     let client = find::client(global, Whom::Any)?;
     let producer = client.producer(&name).await.map_err(|error| find::error(error, true))?;
     let before = producer.appended();
@@ -82,6 +91,9 @@ pub(super) async fn run(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(
     let reading = tokio::task::spawn_blocking(move || {
         let (mut batch, mut bytes, mut number) = (Vec::new(), BATCH_HEADER_BYTES, 0);
         let read = read(&mut from, |record| {
+            if stream.as_ref().map_or(record.stream == EVENTS_STREAM, |stream| record.stream != *stream) {
+                return true;
+            }
             number += 1;
             if number <= before {
                 return true;
@@ -122,7 +134,15 @@ pub(super) async fn run(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(
             return Err(CliError { message, hint, ..error });
         }
     };
-    let found = reading.await.map_err(|error| CliError::new(Exit::Error, error.to_string(), again))??;
+    let found = reading.await.map_err(|error| CliError::new(Exit::Error, error.to_string(), again))?;
+    let found = found.map_err(|error| match appended {
+        0 => error,
+        _ => CliError::new(
+            error.exit,
+            format!("{}; {} records before it were appended", error.message, thousands(appended)),
+            format!("correct it and {again}"),
+        ),
+    })?;
     if found < before {
         let what = format!("the input has {found} records, and {before} were imported with this id");
         let hint = "give each file an id of its own: a file may grow, but not be replaced by another one";
@@ -130,7 +150,7 @@ pub(super) async fn run(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(
     }
     client.close().await;
     if ui.is_json() {
-        return ui.json(&ImportObject { v: 1, appended, records: found });
+        return ui.json(&ImportObject { v: 1, records: appended, skipped: before });
     }
     let others = if before > 0 { format!(", {} before", thousands(before)) } else { String::new() };
     ui.line(&format!("{} records appended{others}", thousands(appended)))
@@ -232,6 +252,9 @@ fn record_of(line: Line) -> Result<Record, String> {
         value: value.into(),
     };
     record.check(RECORD_BYTES_MAX_CEILING).map_err(|illegal| illegal.to_string())?;
+    if record.headers.len() >= HEADERS_MAX {
+        return Err(format!("it has {HEADERS_MAX} headers, and an import needs one for itself"));
+    }
     Ok(record)
 }
 

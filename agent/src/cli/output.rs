@@ -370,19 +370,21 @@ pub(crate) fn time(micros: i64, digits: u32) -> String {
     let Ok(at) = time::OffsetDateTime::from_unix_timestamp_nanos(i128::from(micros) * 1_000) else {
         return format!("{micros}us");
     };
-    let fraction = match digits {
-        0 => String::new(),
-        _ => format!(".{:0width$}", at.microsecond() / 10_u32.pow(6 - digits.min(6)), width = digits as usize),
+    // Records are shown by the million, and `format!` is slow.
+    let mut text = String::with_capacity(28);
+    let mut put = |before: &str, number: u32, width: u32| {
+        text.push_str(before);
+        text.extend((0..width).rev().map(|place| char::from(b'0' + (number / 10_u32.pow(place) % 10) as u8)));
     };
-    format!(
-        "{:04}-{:02}-{:02}T{:02}:{:02}:{:02}{fraction}Z",
-        at.year(),
-        u8::from(at.month()),
-        at.day(),
-        at.hour(),
-        at.minute(),
-        at.second(),
-    )
+    let (year, month, day) = at.to_calendar_date();
+    put(if year < 0 { "-" } else { "" }, year.unsigned_abs(), 4);
+    for (before, part) in [("-", month.into()), ("-", day), ("T", at.hour()), (":", at.minute()), (":", at.second())] {
+        put(before, part.into(), 2);
+    }
+    if let digits @ 1.. = digits.min(6) {
+        put(".", at.microsecond() / 10_u32.pow(6 - digits), digits);
+    }
+    text + "Z"
 }
 
 /// 1234567 as `1,234,567`.

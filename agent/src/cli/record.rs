@@ -129,9 +129,10 @@ fn survives(text: &str) -> bool {
 pub(crate) fn line(item: &Item) -> String {
     let record = &item.stored.record;
     let key = if record.key.is_empty() { "-" } else { &record.key };
-    let mut line = format!("{}  {}  ", item.offset, output::time(item.time, 3));
-    line.reserve(record.stream.len() + key.len() + record.value.len() + 5);
-    for text in [record.stream.as_str(), key] {
+    let (offset, time) = (item.offset.to_string(), output::time(item.time, 3));
+    let texts = [&offset, &time, &record.stream, key];
+    let mut line = String::with_capacity(texts.iter().map(|text| text.len() + 2).sum::<usize>() + record.value.len());
+    for text in texts {
         push_printable(&mut line, text);
         line.push_str("  ");
     }

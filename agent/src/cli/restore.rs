@@ -49,7 +49,10 @@ pub(super) fn run(global: &Global, args: &RestoreArgs, ui: &Ui) -> Result<(), Cl
     let cluster = identity.map(|identity| identity.cluster());
     let made = restored::restore(&args.data, &args.files, cluster, recover::entropy()?, &at, &mut |read| bar.inc(read));
     bar.finish_and_clear();
-    let Restored { log_id, cluster, first, next } = made.map_err(failed)?;
+    let Restored { log_id, cluster, first, next, age_us } = made.map_err(failed)?;
+    if let Some(age) = age_us.map(|us| crate::duration::written(std::time::Duration::from_micros(us))) {
+        ui.note(&format!("the old log deleted records after {age}; this one does not until you set that with `quorate log keep --age {age}`"));
+    }
     let (log_id, records) = (hex::encode(log_id), next.saturating_sub(first));
     if ui.is_json() {
         return ui.json(&RestoreObject { v: 1, log_id, cluster: cluster.to_string(), records, first, next });

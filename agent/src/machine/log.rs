@@ -9,7 +9,7 @@ use super::{At, Machine};
 use crate::limits::{STREAM_BYTES_MAX, STREAMS_MAX};
 use crate::record::{self, Malformed};
 use bytes::{Buf, BufMut, BytesMut};
-use quorate_raft::wal::{Entry, EntryKind};
+use quorate_raft::wal::{ENTRY_HEADER_BYTES, Entry, EntryKind};
 use quorate_raft::{Wall, mutant};
 use std::collections::BTreeMap;
 
@@ -152,7 +152,8 @@ impl Machine for LogMachine {
         // One without records is for other machines.
         if header.kind == EntryKind::Normal && header.count > 0 {
             let time = (at.level >= LEVEL_ONCE).then_some(header.time);
-            self.append(header.base_offset, header.count, &entry.payload(), time).map_err(|e| e.to_string())?;
+            let batch = entry.bytes().get(ENTRY_HEADER_BYTES..).unwrap_or_default();
+            self.append(header.base_offset, header.count, batch, time).map_err(|e| e.to_string())?;
         }
         if mutant!(StreamNumbersBeginAnew) && header.kind == EntryKind::Configuration {
             let first = Milestone::of(&entry.payload()).ok().flatten().and_then(|milestone| milestone.first);

@@ -66,7 +66,7 @@ impl Consuming {
             return cx.end(asker, Err(not_applied(Code::Busy, "too many consumers wait at the leader", "retry later")));
         }
         self.waiting.push(Waiting { ask, asker, deadline, is_written: false });
-        cx.timers.wake(Timer::Consumers, self.not_before.max(now.mono));
+        cx.timers.wake(Timer::Consumers, self.not_before.max(now.mono).min(deadline));
     }
 
     /// More of the log is applied.

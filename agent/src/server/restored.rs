@@ -38,6 +38,8 @@ pub(crate) struct Restored {
     /// The first record, and the offset behind the last one.
     pub(crate) first: u64,
     pub(crate) next: u64,
+    /// The old log deleted records of this age. The new one does not: all records of an old backup may be older.
+    pub(crate) age_us: Option<u64>,
 }
 
 /// Makes a data directory from a backup and its continuations, in this order. `cluster`: the trust domain, if it is another one than
@@ -94,12 +96,13 @@ fn make(
         let (_, summary) = read.map_err(damaged)?;
         new.next = summary.next;
     }
+    let age_us = new.saved.as_ref().and_then(|saved| saved.state.keep.policy().age_us);
     let (state, cluster, first) = new.end()?;
     save_beside(path, &state)?;
     sync_dir(path).map_err(at("sync", path))?;
     write(path, RECOVERED, time.as_bytes())?;
     finish_recovery(path, time)?;
-    Ok(Restored { log_id: state.log_id, cluster, first, next: state.last.next_offset() })
+    Ok(Restored { log_id: state.log_id, cluster, first, next: state.last.next_offset(), age_us })
 }
 
 /// Nothing is ever written over.
@@ -268,7 +271,7 @@ impl New {
         for requests in streams.chunks(service::REQUESTS_MAX) {
             self.control_next(EntryKind::Normal, service::encode(saved.keep.running_us(), requests).into())?;
         }
-        Ok(Some(saved.keep.policy()).filter(|policy| !policy.is_off()))
+        Ok(Some(Policy { age_us: None, ..saved.keep.policy() }).filter(|policy| !policy.is_off()))
     }
 
     fn milestone(&self, record_bytes_max: u64) -> Milestone {

@@ -99,6 +99,12 @@ impl World {
                 program.consumer = None;
                 self.counters.count("owners fenced");
             }
+            // This refusal says that no attempt stands, so the producer goes on where it was.
+            Step::Produce { value, consumer: Some(_), .. } if code == Code::Refused => {
+                program.consumer = None;
+                self.counters.count("owners fenced");
+                self.witness.failed(value, 1);
+            }
             Step::Produce { value, consumer, .. } => {
                 program.producer = None;
                 program.consumer.take_if(|_| consumer.is_some());

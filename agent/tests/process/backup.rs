@@ -129,7 +129,7 @@ fn an_import_that_was_killed_goes_on_where_it_was() {
     let said = cluster.ask_as(&other, &certs, &["import", text(&file)]);
     assert!(said.ok().contains(" before"), "{}", said.out);
     let again = cluster.ask_as(&other, &certs, &["--format", "json", "import", text(&file)]).json();
-    assert_eq!((&again["appended"], &again["records"]), (&0.into(), &RECORDS.into()));
+    assert_eq!((&again["records"], &again["skipped"]), (&0.into(), &RECORDS.into()));
     let values = cluster.ask(&other, &["tail", "-o", "start", "--print", "%stream %value\n"]);
     let expected = (0..RECORDS).map(|n| format!("s{} {n}", n % 3));
     assert!(values.ok().lines().eq(expected), "{} records", values.out.lines().count());
@@ -140,6 +140,10 @@ fn an_import_that_was_killed_goes_on_where_it_was() {
     let stdin = cluster.ask_as(&other, &certs, &["import", "-"]);
     assert!(stdin.one_error(2).contains("--id"), "{}", stdin.err);
     assert_eq!(next_of(&cluster, &other), RECORDS as u64);
+    let lines = ["a", "b", "quorate/events"].map(|stream| format!("{{\"stream\":\"{stream}\",\"value\":1}}\r\n"));
+    std::fs::write(&file, lines.concat()).unwrap();
+    assert_eq!(cluster.ask_as(&other, &certs, &["import", text(&file)]).ok(), "2 records appended\n");
+    assert_eq!(cluster.ask_as(&other, &certs, &["import", text(&file), "--stream", "b"]).ok(), "1 records appended\n");
 }
 
 fn next_of(cluster: &Cluster, name: &str) -> u64 {

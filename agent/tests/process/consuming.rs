@@ -211,6 +211,10 @@ fn what_follows_a_dropped_commit_stands_as_well() {
             let result = [Record { stream: "out".into(), ..Record::of(format!("result {n}")) }];
             let committing = consumer.commit_with(&item, &mut producer, &result);
             let _ = tokio::time::timeout(Duration::from_micros(150 * n), committing).await;
+            if n % 2 == 0 {
+                // Repeated, it stands once.
+                consumer.commit_with(&item, &mut producer, &result).await.unwrap();
+            }
             producer.append(&[Record { stream: "after".into(), ..Record::of(n.to_string()) }]).await.unwrap();
         }
     });
@@ -222,7 +226,7 @@ fn what_follows_a_dropped_commit_stands_as_well() {
     let mut results = read("out");
     let count = results.len();
     results.dedup();
-    assert!(results.len() == count && count > 0, "{count} results, and {} of them differ", results.len());
+    assert!(results.len() == count && count >= 20, "{count} results, and {} of them differ", results.len());
 }
 
 /// An agent that does not lead lets a program wait for as long as another one owns the consumer.
@@ -320,4 +324,7 @@ fn a_consumer_of_a_quiet_stream_stops_only_for_its_own_records() {
         (cluster.ask("n1", &["tail", "-o", "start"]).ok().lines().count() == 1).then_some(())
     });
     assert!(consume().one_error(8).contains("offset 24 is trimmed; the first record has 26"));
+    cluster.ask("n1", &["stream", "keep", "quiet", "--age", "1ms"]).ok();
+    wait_until("all are hidden", || cluster.ask("n1", &["tail", "-o", "start"]).ok().is_empty().then_some(()));
+    assert!(consume().one_error(8).contains("offset 24 is trimmed; the first record has 27"));
 }

@@ -67,20 +67,19 @@ fn what_programs_hold_of_the_old_log_is_refused() {
     cluster.block_on(work());
     cluster.ask("n1", &["backup", full]).ok();
     cluster.block_on(work());
-    let settings = [
-        &["log", "keep", "--age", "9d"][..],
-        &["stream", "keep", "default", "--age", "9d"],
-        &["log", "remember", "--ids", "9d"],
-    ];
+    let settings = [&["stream", "keep", "default", "--age", "9d"][..], &["log", "remember", "--ids", "9d"]];
     settings.iter().for_each(|args| drop(cluster.ask("n1", args).ok().to_owned()));
+    cluster.ask("n1", &["log", "keep", "--age", "8d", "--records", "77"]).ok();
     cluster.ask("n1", &["backup", more, "--since", full]).ok();
     cluster.block_on(work());
     cluster.stop("n1");
 
     std::fs::rename(cluster.data("n1"), lost).unwrap();
-    cluster.run(&["restore", full, more, "--data", cluster.data("n1").to_str().unwrap()]).ok();
+    let said = cluster.run(&["restore", full, more, "--data", cluster.data("n1").to_str().unwrap()]);
+    assert!(said.code == 0 && said.err.contains("quorate log keep --age 8d"), "{}", said.err);
     cluster.restart("n1", &[]);
     (0..3).for_each(|_| drop(cluster.ask("n1", &["append", "new"]).ok().to_owned()));
+    assert!(cluster.ask("n1", &["log", "keep"]).ok().contains("up to 77 records\n"));
     for args in settings {
         assert!(cluster.ask("n1", &args[..args.len() - 2]).ok().contains("9d"), "{args:?}");
     }

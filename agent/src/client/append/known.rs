@@ -158,6 +158,10 @@ fn verdict(error: ClientError, terms: &Terms, may_stand: bool) -> ClientError {
     // The agent may have tried it before as well.
     let of = |effect| if may_stand { Effect::Unknown } else { effect };
     match error {
+        // For its consumer. The producer is judged first, so no earlier attempt stands either.
+        ClientError::Failed(Failure { code: Code::Refused, what, effect, .. }) if terms.commit.is_some() => {
+            ClientError::Fenced { what, effect }
+        }
         ClientError::Failed(Failure { code: Code::Conflict, what, effect, .. })
             if is_producer && (terms.expect.is_empty() || effect == Effect::Unknown) =>
         {

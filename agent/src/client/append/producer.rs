@@ -63,6 +63,8 @@ struct State {
     unsettled: VecDeque<Sent>,
     /// The first of them was sent before. Then a refusal of the next attempt does not prove that it is not in the log.
     may_stand: bool,
+    /// The last results that stand with the position of a consumer.
+    committed: Option<(Commit, Appended)>,
 }
 
 /// One request.
@@ -112,6 +114,9 @@ impl Course {
                     state.appended = at + records as u64;
                     state.unsettled.pop_front();
                     state.may_stand = false;
+                    if let Some(commit) = terms.commit {
+                        state.committed = Some((commit, appended));
+                    }
                     last = Some(appended);
                 }
                 Ok(_) => return Err(unexpected("append")),
@@ -147,7 +152,7 @@ impl Client {
         else {
             return Err(unexpected("producer"));
         };
-        let state = Mutex::new(State { appended, unsettled: VecDeque::new(), may_stand: false });
+        let state = Mutex::new(State { appended, unsettled: VecDeque::new(), may_stand: false, committed: None });
         let course = Arc::new(Course { name: name.into(), token, state, turn: tokio::sync::Mutex::default() });
         let writer = writer_of(self, &course);
         Ok(Producer { client: self.clone(), token, course, writer, former: None, handed: 0, gap: None })
@@ -247,6 +252,9 @@ impl Producer {
     ) -> Result<Appended, ClientError> {
         // Behind everything that was handed over before.
         self.flush().await.map_err(behind)?;
+        if let Some((_, appended)) = self.course.lock().committed.as_ref().filter(|(last, _)| *last == commit) {
+            return Ok(Appended { deduped: true, ..*appended });
+        }
         let batch = encode(records, self.client.value_max(records).await)?;
         self.course.append(&self.client, Sent { batch, records: records.len(), commit: Some(commit) }).await
     }

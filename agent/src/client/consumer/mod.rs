@@ -145,7 +145,7 @@ impl Consume {
 
     async fn open_as(self, takes_over: bool) -> Result<Consumer, ClientError> {
         let Self { client, name, stream, mut begin, holds_back } = self;
-        let (claim, mut place) = (random()?, None::<(u64, u64)>);
+        let (claim, mut place, mut stands_by) = (random()?, None::<(u64, u64)>, false);
         let mut opened = loop {
             let ask = ConsumeAsk::Open {
                 name: name.clone(),
@@ -159,7 +159,9 @@ impl Consume {
             };
             match (client.consume(ask).await, begin) {
                 // Somebody else owns it.
-                (Err(ClientError::Failed(Failure { code: Code::Late, .. })), _) => {}
+                (Err(ClientError::Failed(Failure { code: Code::Late, .. })), _) => stands_by = true,
+                (Err(error), _) if stands_by && error.is_temporary() => sleep(PAUSE).await,
+                (Err(ClientError::Failed(Failure { code: Code::NoSpace, .. })), _) if stands_by => sleep(PAUSE).await,
                 // The place is looked up for a new one only: it may be trimmed long since.
                 (Err(ClientError::Failed(Failure { code: Code::NotFound, .. })), Some(start)) => {
                     (place, begin) = (Some(reading::place_of(&client, start, stream.as_deref()).await?), None);
@@ -313,7 +315,8 @@ impl Consumer {
     /// dies meanwhile.
     ///
     /// # Errors
-    /// [`ClientError::Fenced`]: somebody else owns the consumer or the producer, and nothing was appended by this call.
+    /// [`ClientError::Fenced`]: somebody else owns the consumer or the producer. [`ClientError::Unknown`]: the cluster did not serve in
+    /// time; repeat the call for the same record, and its results stand once.
     pub async fn commit_with(
         &mut self,
         item: &Item,
@@ -336,7 +339,9 @@ impl Consumer {
         let (position, number) = reading::place_of(&self.client, to, self.reading.stream()).await?;
         let ask = ConsumeAsk::Move { name: self.name.clone(), token: self.token, claim: random()?, position, number };
         let moved = self.client.consume(ask).await.map_err(lost_by)?.pop().ok_or_else(|| unexpected("consumer"))?;
+        let until = self.reading.until;
         *self = Self::at(self.client.clone(), &moved);
+        self.reading.until = until;
         Ok(())
     }
 

@@ -22,7 +22,7 @@ pub(super) struct Reading {
     /// The offset behind the last record that was given out, and the number of the next one in the stream if that is known.
     position: u64,
     number: Option<u64>,
-    until: Option<u64>,
+    pub(super) until: Option<u64>,
     state: State,
 }
 
@@ -33,6 +33,8 @@ enum State {
     Open(Tail),
     /// The position is trimmed. It is not known yet whether a record of this consumer went.
     Trimmed,
+    /// The tail has ended. The last records of the stream may have been hidden from it.
+    Ended,
     /// Records are missing before this offset.
     Gap(u64),
 }
@@ -70,8 +72,17 @@ impl Reading {
                         return Ok(Some(item));
                     }
                     Some(Err(error)) if is_trimmed(&error) => State::Trimmed,
-                    ended => return ended.transpose(),
+                    Some(Err(error)) => return Err(error),
+                    None => State::Ended,
                 },
+                State::Ended => {
+                    let (Some(stream), Some(until)) = (self.stream(), self.until) else { return Ok(None) };
+                    let last = self.client.stream_info(stream).await?.and_then(|info| info.last_offset);
+                    if last.is_none_or(|last| !(self.position..until).contains(&last)) {
+                        return Ok(None);
+                    }
+                    State::Gap(until)
+                }
                 State::Trimmed => match self.behind_trim().await {
                     Ok((first, true)) => {
                         self.position = self.position.max(first);

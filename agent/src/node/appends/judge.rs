@@ -114,21 +114,18 @@ impl Judge {
         if self.flight.has(key) || before.contains(&key) {
             return Verdict::Later;
         }
-        let lost = |code, what: &str| Verdict::Refused(not_applied(code, what, "open the consumer again"));
+        // By this code the client knows that its producer is sound, and that the append does not stand.
+        let lost = |what: &str| not_applied(Code::Refused, what, "open the consumer again");
         match cx.state.consumers.get(place.id) {
             Some(_) if mutant!(FencedOwnerAppends) => Verdict::Goes,
             Some(consumer) if consumer.token > place.token => {
-                lost(Code::Conflict, "somebody else has taken the consumer that this append speaks of")
+                Verdict::Refused(lost("somebody else has taken the consumer"))
             }
             Some(consumer) if consumer.token == place.token && consumer.position <= place.position => Verdict::Goes,
             Some(consumer) if consumer.token == place.token => {
-                lost(Code::Refused, "the consumer that this append speaks of is further than that")
+                Verdict::Refused(lost("the consumer has committed a later record"))
             }
-            _ => Verdict::RefusedIfLeading(not_applied(
-                Code::NotFound,
-                "there is no consumer as this append says",
-                "open the consumer again",
-            )),
+            _ => Verdict::RefusedIfLeading(lost("the consumer was dropped, or the log was restored")),
         }
     }
 

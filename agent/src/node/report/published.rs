@@ -6,7 +6,7 @@ use crate::node::admission::{Gate, Held};
 use crate::node::context::Context;
 use crate::node::io::{Output, Published};
 use quorate_membership::State;
-use quorate_raft::{LogIndex, Now, mutant};
+use quorate_raft::{LogIndex, Now, Wall, mutant};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,10 +53,12 @@ impl Publisher {
             next.is_short = cx.room.is_short();
             next.drained = cx.service.is_drained;
             next.replicas = replicas(cx).into();
-            let second = now.wall.0 / 1_000_000;
+            // A wrong clock here must not hide what other members serve.
+            let wall = Wall(now.wall.0.saturating_sub(cx.own_clock(now).unwrap_or(0)));
+            let second = wall.0 / 1_000_000;
             let (last, hidden) = &*self.last.hidden;
             if *last != second && !(cx.state.keep.streams().is_empty() && hidden.is_empty()) {
-                next.hidden = Arc::new((second, Hidden::of(&cx.state, now.wall)));
+                next.hidden = Arc::new((second, Hidden::of(&cx.state, wall)));
             }
             next.lost = log.repair.lost();
             let held = |holder| held(cx, now, holder).map(|left| Held { holder, left });

@@ -37,9 +37,10 @@ fn an_owner_that_slept_is_fenced() {
     let next = owned_by(NAME, &w.tries(1, open(NAME)).unwrap());
     w.tries(1, commit(Owned { at: 5, ..next })).unwrap();
     let result = Kind::Program(Step::Produce { value: 1_000, producer, consumer: Some(Owned { at: 6, ..sleeper }) });
-    for late in [commit(sleeper), commit(Owned { at: 9, ..sleeper }), result] {
+    for late in [commit(sleeper), commit(Owned { at: 9, ..sleeper })] {
         assert_eq!(w.tries(2, late).unwrap_err().code, Code::Conflict);
     }
+    assert_eq!(w.tries(2, result).unwrap_err().code, Code::Refused);
     assert_eq!(w.takes(0, NAME).at, 6);
 }
 
