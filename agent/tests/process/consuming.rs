@@ -112,9 +112,14 @@ fn every_record_has_one_result_whatever_dies() {
         Program::start(cluster.ask_command(agent, &certs, &args).stdout(file))
     };
     let mut before = cluster.spawn_task(copy(cluster.client("n1")));
-    let mut round = 0;
+    let (mut round, mut refills) = (0, 0);
+    let client = cluster.client("n1");
     while round < 12 || begun.elapsed() < least {
-        append_lines(&cluster, "in", 50);
+        // There is always input, and never more than the last program can copy soon.
+        if cluster.block_on(client.consumer_info("copy")).ok().flatten().is_some_and(|copy| copy.lag < Some(1_000)) {
+            append_lines(&cluster, "in", 200);
+            refills += 1;
+        }
         let leader = cluster.leader();
         let client = cluster.client(&cluster.other_than(&leader));
         let readers = READERS.map(|name| reader(&cluster, &cluster.other_than(&leader), name, &[]));
@@ -138,7 +143,6 @@ fn every_record_has_one_result_whatever_dies() {
         }
         round += 1;
     }
-    let client = cluster.client("n1");
     let mut copying = before;
     wait_until("all are copied", || {
         if copying.is_finished() {
@@ -154,7 +158,7 @@ fn every_record_has_one_result_whatever_dies() {
     while let Some(item) = cluster.block_on(tail.next()) {
         results.push(String::from_utf8(item.unwrap().stored.record.value.to_vec()).unwrap());
     }
-    let wanted: Vec<_> = (0..1_000).chain((0..round).flat_map(|_| 0..50)).map(|n| n.to_string()).collect();
+    let wanted: Vec<_> = (0..1_000).chain((0..refills).flat_map(|_| 0..200)).map(|n| n.to_string()).collect();
     println!("figure: {} results of {} records, stopped {round} times", results.len(), wanted.len());
     assert!(results == wanted);
     for name in READERS {

@@ -1,12 +1,12 @@
 //! Several clients that append without a pause, and remember exactly what they were told.
 //!
-//! It never repeats an append: the demo wants to know what became of each.
+//! Half of them append through producers, the others with ids. So the library repeats each append until its outcome is known.
 
 use crate::api::{Code, Effect};
 use crate::cli::cluster::Cluster;
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit};
-use crate::client::{Client, ClientError};
+use crate::client::{Appended, Client, ClientError, Producer};
 use crate::history::Outcome;
 use crate::record::Record;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -94,7 +94,7 @@ impl Load {
         let shared = Arc::new(Shared::default());
         let mut workers = Vec::with_capacity(CLIENTS);
         for i in 0..CLIENTS {
-            workers.push(tokio::spawn(work(cluster.client(i)?, shared.clone(), fast)));
+            workers.push(tokio::spawn(work(i, cluster.client(i)?, shared.clone(), fast)));
         }
         Ok(Self { shared, workers })
     }
@@ -148,7 +148,11 @@ impl Load {
     }
 }
 
-async fn work(client: Client, shared: Arc<Shared>, fast: u64) {
+async fn work(number: usize, client: Client, shared: Arc<Shared>, fast: u64) {
+    let appender = match Appender::new(number, client).await {
+        Ok(appender) => Arc::new(appender),
+        Err(error) => return *lock(&shared.fatal) = Some(error),
+    };
     let room = Arc::new(Semaphore::new(IN_FLIGHT_STEADY as usize));
     // In the fast part one append takes the room of many.
     let share = IN_FLIGHT_STEADY / IN_FLIGHT;
@@ -159,9 +163,9 @@ async fn work(client: Client, shared: Arc<Shared>, fast: u64) {
             tokio::time::sleep(PACE).await;
         }
         let Ok(permit) = room.clone().acquire_many_owned(if steady { 1 } else { share }).await else { break };
-        let (client, shared) = (client.clone(), shared.clone());
+        let (appender, shared) = (appender.clone(), shared.clone());
         tokio::spawn(async move {
-            attempt(&client, &shared, id).await;
+            attempt(&appender, &shared, id).await;
             drop(permit);
         });
     }
@@ -178,9 +182,32 @@ fn is_final(error: &ClientError) -> bool {
     }
 }
 
-async fn attempt(client: &Client, shared: &Shared, id: u64) {
+/// How one client appends.
+enum Appender {
+    WithIds(Client),
+    Producer(Box<tokio::sync::Mutex<Producer>>),
+}
+
+impl Appender {
+    async fn new(number: usize, client: Client) -> Result<Self, ClientError> {
+        if number.is_multiple_of(2) {
+            return Ok(Self::WithIds(client));
+        }
+        Ok(Self::Producer(Box::new(client.producer(&format!("demo {number}")).await?.into())))
+    }
+
+    async fn append(&self, records: &[Record]) -> Result<Appended, ClientError> {
+        let pending = match self {
+            Self::WithIds(client) => return client.append_surely(records, PATIENCE).await,
+            Self::Producer(producer) => producer.lock().await.send(records).await?,
+        };
+        pending.await.map_err(|stopped| stopped.cause)
+    }
+}
+
+async fn attempt(appender: &Appender, shared: &Shared, id: u64) {
     let issued = Instant::now();
-    let outcome = match client.append_surely(&[record(id)], PATIENCE).await {
+    let outcome = match appender.append(&[record(id)]).await {
         Ok(acked) => {
             shared.acked.fetch_add(1, Ordering::Relaxed);
             Outcome::Acked(acked.first)

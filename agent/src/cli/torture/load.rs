@@ -1,6 +1,6 @@
 //! Clients at work: they append, read and tail through all agents, and note exactly what they asked and were told.
 //!
-//! They never repeat an append, and never forget a strange answer.
+//! Most give an append up soon; those with a producer repeat it until it stands. None forgets a strange answer.
 
 use super::draw::Draw;
 use super::fleet::Directory;
@@ -19,6 +19,9 @@ use tokio::time::{sleep, timeout};
 
 /// Clients that append. Even ones go where they are served, odd ones ask one agent after another.
 const APPENDERS: usize = 8;
+/// Clients that append through a producer, and how long they go on repeating after the cluster has come together at the end.
+const PRODUCERS: usize = 2;
+const PRODUCER_PATIENCE: Duration = Duration::from_secs(60);
 /// Clients that read where the log ends.
 const READERS: usize = 3;
 /// Clients that read records.
@@ -48,6 +51,8 @@ pub(super) struct Load {
 pub(super) struct Told {
     pub(super) history: History<u64>,
     pub(super) strange: Vec<String>,
+    /// Appends of producers that were acknowledged.
+    pub(super) produced: u64,
     /// Reads and tails that ended in an error.
     pub(super) reads_failed: u64,
     /// No tail was refused a record from this offset on.
@@ -69,6 +74,10 @@ impl Load {
         for i in 0..TAILERS {
             let clients = Clients::new(&shared, (i == 0).then_some(i))?;
             tasks.push(tokio::spawn(tail(shared.clone(), clients, draw.fork())));
+        }
+        for i in 0..PRODUCERS {
+            let client = directory.roaming(i, Duration::from_millis(PATIENCE_MS.1))?;
+            tasks.push(tokio::spawn(produce(shared.clone(), client, format!("torture {i}"), draw.fork())));
         }
         tasks.extend((0..directory.public.len()).map(|agent| tokio::spawn(follow(shared.clone(), agent))));
         Ok(Self { shared, tasks })
@@ -93,6 +102,7 @@ impl Load {
         Ok(Told {
             history: std::mem::take(&mut *lock(&self.shared.history)),
             strange: std::mem::take(&mut *lock(&self.shared.strange)),
+            produced: self.shared.produced.load(Ordering::Relaxed),
             reads_failed: self.shared.reads_failed.load(Ordering::Relaxed),
             refused_before: self.shared.refused.load(Ordering::Relaxed),
         })
@@ -165,6 +175,44 @@ async fn append(shared: Arc<Shared>, clients: Clients, mut draw: Draw) {
         };
         shared.done();
         lock(&shared.history).appends.push(Append { values, span, outcome });
+        sleep(millis(&mut draw, PACE_MS)).await;
+    }
+}
+
+/// Waits until the cluster serves again, so each of its appends must be acknowledged.
+async fn produce(shared: Arc<Shared>, client: Client, name: String, mut draw: Draw) {
+    let token = loop {
+        match client.producer(&name).await {
+            Ok(producer) => break producer.token(),
+            Err(_) if shared.goes_on() => sleep(millis(&mut draw, PACE_MS)).await,
+            Err(_) => return,
+        }
+    };
+    for at in (0..).take_while(|_| shared.goes_on()) {
+        let value = shared.numbers.fetch_add(1, Ordering::Relaxed);
+        let terms = Terms::new(Some(Once::Producer { name: name.clone(), token, at }), Vec::new());
+        let (asked, mut stopped) = (shared.now(), None);
+        let outcome = loop {
+            match client.append_on(terms.clone(), &[record(value)]).await {
+                Ok(acked) => {
+                    shared.acked.fetch_add(1, Ordering::Relaxed);
+                    shared.produced.fetch_add(1, Ordering::Relaxed);
+                    break Outcome::Acked(acked.first);
+                }
+                Err(error)
+                    if !shared.goes_on() && stopped.get_or_insert_with(Instant::now).elapsed() > PRODUCER_PATIENCE =>
+                {
+                    lock(&shared.strange)
+                        .push(format!("an append of a producer fails although the cluster serves: {error}"));
+                    break Outcome::Unknown;
+                }
+                Err(error) => shared.look_at(&error, "an append of a producer"),
+            }
+            sleep(millis(&mut draw, PACE_MS)).await;
+        };
+        shared.done();
+        let span = Span { asked, ended: shared.now() };
+        lock(&shared.history).appends.push(Append { values: vec![value], span, outcome });
         sleep(millis(&mut draw, PACE_MS)).await;
     }
 }

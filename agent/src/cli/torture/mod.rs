@@ -304,6 +304,7 @@ fn report(
             not_applied: verdict.not_applied,
             unknown: verdict.unknown,
             unknown_applied: verdict.unknown_applied,
+            of_producers: told.produced,
         },
         reads: Reads {
             answered: told.history.reads.len() as u64,

@@ -19,6 +19,8 @@ pub(super) struct Shared {
     pub(super) history: Mutex<History<u64>>,
     pub(super) numbers: AtomicU64,
     pub(super) acked: AtomicU64,
+    /// Of those, the appends of producers.
+    pub(super) produced: AtomicU64,
     pub(super) operations: AtomicU64,
     /// The furthest end of the log that a client has heard of.
     pub(super) end: AtomicU64,
@@ -45,6 +47,7 @@ impl Shared {
             history: Mutex::default(),
             numbers: AtomicU64::new(1),
             acked: AtomicU64::new(0),
+            produced: AtomicU64::new(0),
             operations: AtomicU64::new(0),
             end: AtomicU64::new(0),
             first: AtomicU64::new(0),

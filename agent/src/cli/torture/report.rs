@@ -59,6 +59,8 @@ pub(super) struct Appends {
     pub(super) not_applied: u64,
     pub(super) unknown: u64,
     pub(super) unknown_applied: u64,
+    /// Of those that were acknowledged. One of a producer that was not is a finding.
+    pub(super) of_producers: u64,
 }
 
 /// What was read.
@@ -119,6 +121,7 @@ impl Report {
                     n(appends.unknown_applied)
                 ),
             ),
+            row("producers", format!("{} appends, each repeated until it was acknowledged", n(appends.of_producers))),
             row(
                 "reads",
                 format!(
