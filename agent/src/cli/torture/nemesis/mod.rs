@@ -326,7 +326,14 @@ impl<'a> Nemesis<'a> {
                 Some(_) => Err("another blow has the agent with the small disk"),
                 None => Err("no small disk can be mounted here"),
             },
-            Deed::Clone(nth) | Deed::Rollback(nth) => one(Who::Nth(nth)),
+            // One that is behind may restart itself to begin a new log. Its clone then takes its place, and it is refused for good.
+            Deed::Clone(nth) => one(Who::Nth(nth)).and_then(|agent| {
+                match self.watch.lacks(agent, self.watch.committed().saturating_sub(100)) {
+                    None => Ok(agent),
+                    Some(_) => Err("it is catching up"),
+                }
+            }),
+            Deed::Rollback(nth) => one(Who::Nth(nth)),
             Deed::Transfer => self.watch.leader().ok_or("there is no leader"),
             Deed::KillAll | Deed::PauseAll if self.free().is_empty() => Err("no agent is free"),
             Deed::Cut(Cut::Isolate(who) | Cut::Mute(who) | Cut::Deaf(who) | Cut::Flap(who, _)) => Ok(match who {
