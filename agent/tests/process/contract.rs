@@ -94,6 +94,7 @@ fn members_and_status_keep_their_shapes() {
             "disk",
             "space",
             "queues",
+            "held_by",
         ]);
         assert_eq!(keys(&status), expected);
         assert_eq!(keys(&status["space"]), sorted(["free", "total", "reserve", "full"]));
