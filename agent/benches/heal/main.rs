@@ -209,7 +209,9 @@ fn newcomer(fleet: &mut Fleet, rounds: usize) {
     let whole = median((0..rounds).map(|n| seconds(fleet, n + 100)).collect());
     let (next, before) = (fleet.status("n1").next, fleet.segments("n1").len());
     fleet.trim(next - next / 10);
-    fleet.until("the old segments are gone", |fleet| (fleet.segments("n1").len() <= before / 5 + 1).then_some(()));
+    // The log begins at a milestone, which may be some segments earlier.
+    let left = before / 10 + 2 * SEGMENTS_LEFT;
+    fleet.until("the old segments are gone", |fleet| (fleet.segments("n1").len() <= left).then_some(()));
     let kept = median((0..rounds).map(|n| seconds(fleet, n + 200)).collect());
     println!(
         "figure newcomer: {whole:.2} s for the whole log, {kept:.2} s for its last tenth, times {:.2}",
