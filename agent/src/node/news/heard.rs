@@ -11,11 +11,13 @@ pub(super) struct Heard {
     /// All below it were heard, or are not waited for.
     next: u64,
     above: BTreeSet<u64>,
+    /// The one that was heard first.
+    first: Option<u64>,
 }
 
 impl Heard {
     pub(super) fn from(next: u64) -> Self {
-        Self { next, above: BTreeSet::new() }
+        Self { next, ..Self::default() }
     }
 
     pub(super) fn next(&self) -> u64 {
@@ -35,11 +37,17 @@ impl Heard {
         }
     }
 
+    /// Another agent has heard all before this one. They count as sent before the time of this agent, unless it has heard an earlier one.
+    pub(super) fn skip_past(&mut self, next: u64) {
+        self.give_up_before(self.first.map_or(next, |first| first.min(next)));
+    }
+
     /// Is this the first time that this one is heard?
     pub(super) fn hear(&mut self, seq: u64) -> bool {
         if self.has(seq) {
             return false;
         }
+        self.first.get_or_insert(seq);
         self.above.insert(seq);
         let oldest = if self.above.len() > ABOVE_MAX { self.above.first().copied().unwrap_or(0) } else { 0 };
         self.give_up_before(oldest);
@@ -57,7 +65,7 @@ mod tests {
         let all = [0, 3, 1, 1, 3, 2, 0, 4];
         let first: Vec<bool> = all.iter().map(|seq| heard.hear(*seq)).collect();
         assert_eq!(first, [true, true, true, false, false, true, false, true]);
-        assert_eq!(heard, Heard::from(5));
+        assert_eq!((heard.next(), heard.above.len()), (5, 0));
     }
 
     #[test]

@@ -63,7 +63,7 @@ pub(super) struct Spread {
     /// The number of the next event of this agent.
     next: u64,
     past: Past,
-    /// Since when it is alone, or with others that know no more.
+    /// When it started, or was last alone.
     since: Mono,
     last_news: Option<Mono>,
     compared_at: Mono,
@@ -209,7 +209,7 @@ impl Spread {
     /// What came before this agent is no news to it.
     fn learn_past(&mut self, theirs: &Progress) {
         for (node, boot, next) in &theirs.next {
-            self.heard.entry((*node, *boot)).or_default().give_up_before(*next);
+            self.heard.entry((*node, *boot)).or_default().skip_past(*next);
         }
         self.past = Past::Known;
     }
@@ -293,8 +293,14 @@ impl Spread {
 
     /// One round of the policies; gives events that waited in vain for earlier ones.
     pub(super) fn turn(&mut self, cx: &mut Context, now: Now) -> Vec<Carried> {
-        if self.past == Past::Unknown && now.mono.since(self.since) >= SETTLE {
-            self.past = if cx.peers.up().any(|peer| peer.hears_news) { Past::Known } else { Past::Alone };
+        if self.past != Past::Known {
+            let (is_alone, is_time) =
+                (!cx.peers.up().any(|peer| peer.hears_news), now.mono.since(self.since) >= SETTLE);
+            if is_alone && (is_time || self.past == Past::Alone) {
+                (self.past, self.since) = (Past::Alone, now.mono);
+            } else if is_time {
+                self.past = Past::Known;
+            }
         }
         if !self.kept.is_empty() {
             self.kept.forget(now.mono);

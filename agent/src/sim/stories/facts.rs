@@ -105,3 +105,26 @@ fn events_that_were_missed_are_told_later() {
     });
     w.keeps_promises();
 }
+
+/// The founder was alone for a while, so it has learned from nobody which events were sent before its time. Events that are late on
+/// their way to it are not taken for such: neither right after the others have joined, nor the very first ones much later.
+#[test]
+fn events_that_are_late_are_not_taken_for_the_past() {
+    for (together_us, in_time) in [(200 * MS, 1), (10 * SECOND, 0)] {
+        let mut three = plan(3);
+        three.agents[1..].iter_mut().for_each(|agent| agent.start_us = 10 * SECOND);
+        let mut w = World::new(three);
+        w.must("three vote", 20 * SECOND, |w| w.voters() == 3);
+        w.run_to(w.at + together_us);
+        for number in 0..5 {
+            if number == in_time {
+                w.must("the first ones arrive", SECOND, |w| w.events_heard(0) as u64 == in_time);
+                w.act(&Action::Cut { from: 1, to: 0 });
+            }
+            w.sends(1, number);
+        }
+        w.run_to(w.at + 8 * SECOND);
+        w.act(&Action::Heal);
+        w.must("it has heard all", 20 * SECOND, |w| w.events_heard(0) == 5);
+    }
+}
