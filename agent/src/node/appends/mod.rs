@@ -173,8 +173,12 @@ impl Appends {
                 return self.wait(cx, now.mono.after(RETRY_AFTER), pending);
             }
             if pending.terms.is_some() {
-                if let Err(failure) = cx.needs_level(LEVEL_ONCE) {
-                    return fail(cx, &pending, failure);
+                match cx.needs_level(LEVEL_ONCE) {
+                    Ok(()) => {}
+                    Err(Failure { code: Code::NoQuorum, .. }) => {
+                        return self.wait(cx, now.mono.after(RETRY_AFTER), pending);
+                    }
+                    Err(failure) => return fail(cx, &pending, failure),
                 }
                 pending.make_mark(record::count(&pending.append.batch).unwrap_or(0), cx.running.us());
             }

@@ -9,13 +9,9 @@ use quorate_raft::{Configuration, NodeId, mutant};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-/// The feature level rises when every member and everybody who is connected supports a higher one. A member that is not connected
-/// has not said what it supports.
+/// The feature level rises when every member and everybody who is connected supports a higher one.
 pub(super) fn level(group: &Group<'_>) -> Option<Step> {
-    let members = group.status().configuration.members();
-    let members: Option<Vec<u32>> = members.iter().map(|n| group.supports(n.get())).collect();
-    let others = group.peers.up().filter(|p| !group.is_of_another_log(p.node)).map(|peer| peer.supports);
-    let mut common = members?.into_iter().chain(others).min()?;
+    let mut common = group.least_support()?.0?;
     if mutant!(LevelRaisedAlone) {
         common = group.options.feature_level;
     }

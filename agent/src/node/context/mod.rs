@@ -211,16 +211,35 @@ impl Context {
         self.peers.get(node).map(|peer| peer.supports)
     }
 
-    /// Refuses what an older member would not understand in the log.
+    /// Of all members and everybody who is connected: the agent with the lowest feature level, and that level. A member that is not
+    /// connected has not said what it supports, and counts as the lowest.
+    pub(crate) fn least_support(&self) -> Option<(Option<u32>, u64)> {
+        let members = self.raft.configuration().members().into_iter().map(NodeId::get);
+        let others = self.peers.up().map(|peer| peer.node).filter(|node| !self.is_of_another_log(*node));
+        members.chain(others).map(|node| (self.supports(node), node)).min()
+    }
+
+    /// On the leader: refuses what an older member would not understand in the log. With [`Code::NoQuorum`] the level is about to
+    /// rise, as in the first moments of every log, and the request is worth repeating.
     pub(crate) fn needs_level(&self, needs: u32) -> Result<(), Failure> {
         let has = self.state.registry.level();
         if has >= needs {
             return Ok(());
         }
-        let what =
-            format!("this needs feature level {needs}, but not every member supports it (the log is at level {has})");
-        let hint = "upgrade all agents first; `quorate autopilot state` shows which level each supports";
-        Err(not_applied(Code::Refused, what, hint))
+        let (code, why, hint) = match self.least_support() {
+            Some((None, node)) => (
+                Code::Refused,
+                format!("{} is not connected to say what it supports", self.name_of(node)),
+                "start that agent, or remove it with `quorate remove`",
+            ),
+            Some((Some(level), node)) if level < needs => (
+                Code::Refused,
+                format!("{} supports only level {level}", self.name_of(node)),
+                "upgrade all agents first; `quorate autopilot state` shows which level each supports",
+            ),
+            _ => (Code::NoQuorum, "the voters have not stored the new level yet".into(), "retry in a moment"),
+        };
+        Err(not_applied(code, format!("this needs feature level {needs}, but the log is at level {has}: {why}"), hint))
     }
 
     /// Why this program cannot read its own log: the others have raised the feature level beyond it.

@@ -1,8 +1,11 @@
 //! Upgrades: versions side by side, seats that go to the newer one, and a feature level that waits for the last.
 
 use super::plan;
+use crate::api::Code;
 use crate::node::level::FEATURE_LEVEL;
+use crate::sim::client::Kind;
 use crate::sim::plan::{Action, MS, SECOND};
+use crate::sim::program::{Name, Step};
 use crate::sim::world::World;
 
 impl World {
@@ -109,4 +112,50 @@ fn the_only_voter_gives_its_seat_to_no_other_one_alone() {
     let next = voters.windows(2).find(|two| two[0].len() == 1 && two[1] != two[0]).map(|two| two[1].len());
     assert!(next > Some(1), "{voters:?}");
     w.keeps_promises();
+}
+
+fn open(name: Name) -> Kind {
+    Kind::Program(Step::Open { name, claim: 1, takes_over: true })
+}
+
+/// Every log begins at the first level. Whoever asks before it has risen is not told to upgrade: an append waits, and the rest may be
+/// repeated.
+#[test]
+fn a_new_log_refuses_nothing_that_all_its_agents_support() {
+    let mut slow = plan(1);
+    (slow.knobs.sync_us_min, slow.knobs.sync_us_max) = (100 * MS, 120 * MS);
+    let mut w = World::new(slow);
+    w.must("it starts", 5 * SECOND, |w| w.machines[0].is_up());
+    let once = w.ask(None, 0, Kind::Once { first: 1_000, count: 1 }, 10 * SECOND);
+    let mut too_early = 0;
+    while w.level() < FEATURE_LEVEL {
+        for kind in [open(Name::Producer(0)), open(Name::Consumer(0)), Kind::Trim { before: 0 }] {
+            if let Err(failure) = w.tries(0, kind) {
+                assert_eq!(failure.code, Code::NoQuorum, "{failure:?}");
+                too_early += usize::from(failure.what.contains("feature level"));
+            }
+        }
+        w.run_to(w.at + 10 * MS);
+    }
+    assert!(too_early >= 3, "nobody asked between the election and the new level");
+    w.answer_to(once).unwrap();
+}
+
+#[test]
+fn a_refusal_names_the_agent_that_holds_the_level_down() {
+    let mut w = World::new(plan(3));
+    w.machines.iter_mut().for_each(|machine| machine.feature_level = 2);
+    w.converges(15 * SECOND);
+    w.upgraded(0, "1.1.0", FEATURE_LEVEL);
+    w.upgraded(1, "1.1.0", FEATURE_LEVEL);
+    let name = w.status(2).unwrap().name;
+    w.tries(0, Kind::Transfer { to: Some(0) }).unwrap();
+    let refused = |w: &mut World, why: &str| {
+        let failure = w.tries(0, Kind::Once { first: 1_000, count: 1 }).unwrap_err();
+        assert!(failure.code == Code::Refused && failure.what.contains(&format!("{name} {why}")), "{failure:?}");
+    };
+    refused(&mut w, "supports only level 2");
+    w.act(&Action::Stop { agent: 2, down_us: 60 * SECOND });
+    w.run_to(w.at + 10 * SECOND);
+    refused(&mut w, "is not connected");
 }
