@@ -124,12 +124,7 @@ async fn write(
     let told = |error| find::error(error, false);
     // The records alone tell nothing of those that are gone, of consumers and of policies.
     let state = client.saved_state().await.map_err(told)?;
-    // It is needed and checked now, not when the backup is.
-    let is_fit = |(state, _): (Box<Checkpoint>, _)| state.log_id == log_id && state.state.log.next_offset() >= first;
-    if (first > 0 || !state.is_empty()) && !checkpoint::check(&state).is_ok_and(is_fit) {
-        let what = "the agent has given no state that belongs to its log";
-        return Err(CliError::new(Exit::NoQuorum, what, "try again in a minute, or ask another agent"));
-    }
+    check_state(&state, log_id, first)?;
     let end = client.barrier().await.map_err(told)?;
     let cluster: Option<ClusterId> = status.cluster.parse().ok();
     let header = Header {
@@ -155,6 +150,16 @@ async fn write(
     let writer = writing.await.unwrap_or_else(|error| Err(std::io::Error::other(error))).map_err(unwritten)?;
     copied?;
     writer.end().map_err(unwritten)
+}
+
+/// A backup whose state could not be restored fails when it is made. Only a log that was never trimmed can do without one.
+fn check_state(state: &[u8], log_id: [u8; 16], first: u64) -> Result<(), CliError> {
+    let is_fit = |(state, _): (Box<Checkpoint>, _)| state.log_id == log_id && state.state.log.next_offset() >= first;
+    if (first == 0 && state.is_empty()) || checkpoint::check(state).is_ok_and(is_fit) {
+        return Ok(());
+    }
+    let what = "the agent has given no state that belongs to its log";
+    Err(CliError::new(Exit::NoQuorum, what, "try again in a minute, or ask another agent"))
 }
 
 /// Reads the entries with these offsets, of about so many bytes. It stops if the writer has failed, which tells why.
@@ -259,5 +264,25 @@ impl Held {
         if self.is_needed {
             let _ = self.client.keep(KeepAsk::Release { name: self.name.clone() }).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// H3.
+    #[test]
+    fn no_backup_of_a_trimmed_log_is_made_without_a_state_that_fits() {
+        let good = include_bytes!("../../tests/data/checkpoint-v1.ckpt");
+        let (saved, _) = checkpoint::check(good).unwrap();
+        let (log_id, next) = (saved.log_id, saved.state.log.next_offset());
+        let mut damaged = good.to_vec();
+        damaged[good.len() / 2] ^= 1;
+        assert!(check_state(good, log_id, next).is_ok() && check_state(&[], log_id, 0).is_ok());
+        assert!(check_state(&[], log_id, 1).is_err(), "there is none");
+        assert!(check_state(&damaged, log_id, 0).is_err(), "it is damaged");
+        assert!(check_state(good, log_id.map(|byte| !byte), next).is_err(), "it is of another log");
+        assert!(check_state(good, log_id, next + 1).is_err(), "it is older than the first record");
     }
 }

@@ -250,6 +250,40 @@ fn a_program_stands_by_at_any_agent() {
     assert!(cluster.block_on(waiting).unwrap().unwrap() > token);
 }
 
+/// The cluster is gone for longer than the timeout of a program that stands by. It still takes over when the owner is done.
+#[test]
+fn a_program_stands_by_through_an_outage() {
+    let mut cluster = Cluster::of(1);
+    let first = cluster.block_on(cluster.client("n1").consumer("c").begin(Start::First).open()).unwrap();
+    let (token, second) = (first.token(), cluster.pinned_for("n1", Duration::from_secs(2)));
+    wait_until("it is connected", || cluster.block_on(second.consumers()).ok());
+    let probe = second.clone();
+    let waiting = cluster.spawn_task(async move { second.consumer("c").open().await.map(|consumer| consumer.token()) });
+    // No record comes, so this lasts as long as one of its tries.
+    let one_timeout = |cluster: &Cluster| drop(cluster.block_on(probe.wait_for(1)).unwrap_err());
+    (0..2).for_each(|_| one_timeout(&cluster));
+    cluster.stop("n1");
+    drop(first);
+    (0..2).for_each(|_| one_timeout(&cluster));
+    cluster.restart("n1", &[]);
+    assert!(cluster.block_on(waiting).unwrap().unwrap() > token);
+}
+
+#[test]
+fn a_consumer_that_goes_back_keeps_its_end() {
+    let cluster = Cluster::of(1);
+    append_lines(&cluster, "default", 3);
+    let client = cluster.client("n1");
+    cluster.block_on(async {
+        let mut consumer = client.consumer("c").begin(Start::End).open().await.unwrap().until_end().await.unwrap();
+        client.append(&[Record::of("later")]).await.unwrap();
+        consumer.seek(Start::Offset(2)).await.unwrap();
+        for expected in [Some(2), None] {
+            assert_eq!(consumer.next_if_any().await.unwrap().map(|item| item.offset), expected);
+        }
+    });
+}
+
 /// Its owner goes back, and what it had said before does not undo that.
 #[test]
 fn the_owner_of_a_consumer_goes_back() {
