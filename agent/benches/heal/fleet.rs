@@ -187,6 +187,26 @@ impl Fleet {
         println!("{mib} MiB of log written on three disks in {:.1?}", begun.elapsed());
     }
 
+    /// Appends one empty record to each of so many streams.
+    pub(crate) fn fill_streams(&self, streams: usize) {
+        let client = self.client("n1");
+        let record = |n| Record { stream: format!("customer-{n:07}"), ..Record::of("") };
+        for first in (0..streams).step_by(1_000) {
+            let batch: Vec<Record> = (first..streams.min(first + 1_000)).map(record).collect();
+            self.runtime.block_on(client.append_within(&batch, PATIENCE)).unwrap();
+        }
+    }
+
+    /// The size of its largest checkpoint.
+    pub(crate) fn state_bytes(&self, name: &str) -> u64 {
+        let files = fs::read_dir(self.data(name).join("checkpoints")).unwrap().flatten();
+        files.filter_map(|file| Some(file.metadata().ok()?.len())).max().unwrap()
+    }
+
+    pub(crate) fn has_logged(&self, name: &str, text: &str) -> bool {
+        fs::read_to_string(self.dir.path().join(format!("{name}.log"))).unwrap().contains(text)
+    }
+
     /// Asks what is true until it is.
     pub(crate) fn until<T>(&self, what: &str, mut look: impl FnMut(&Self) -> Option<T>) -> T {
         let begun = Instant::now();

@@ -1,7 +1,7 @@
 //! What work on the whole log costs those who append: scrub, repair, catch-up, trim and backup of a real cluster, each beside quiet
 //! stretches of the same run.
 //!
-//! `cargo bench -p quorate --bench heal`, or one of them with `-- scrub`, `-- repair`, `-- catch-up`, `-- backup`, `-- newcomer` or
+//! `cargo bench -p quorate --bench heal`, or one of them with `-- scrub`, `-- repair`, `-- catch-up`, `-- backup`, `-- newcomer`, `-- state` or
 //! `-- trim`. Three agents hold a log of `QUORATE_HEAL_MIB` (1024), in `QUORATE_HEAL_DIR` or a temporary directory, removed at the end. A client appends small
 //! records to the leader on a schedule, all the time; a latency counts from when a record was due. Each kind of healing
 //! happens `QUORATE_HEAL_ROUNDS` times (5), between two quiet stretches, so that what else a machine does hits both. Printed
@@ -13,7 +13,8 @@
 //! - backup: `quorate backup` reads all records from a follower; also told is how fast a plain copy of the same files is;
 //! - newcomer: without appends; how long an agent with an empty disk takes for the whole log, and for the last tenth of it after
 //!   the rest was given up;
-//! - trim: all three agents delete the log. It is written anew for each round.
+//! - trim: all three agents delete the log. It is written anew for each round;
+//! - state: an agent with an empty disk joins a log whose records are given up, and fetches the state of 900,000 streams.
 //!
 //! With `QUORATE_HEAL_OTHER_DIR` the agent that heals and the backup write there, as they would on a machine of their own.
 //! `QUORATE_HEAL_SCRUB_MIB_PER_SECOND` sets the option of that name; else it is the default.
@@ -25,6 +26,7 @@ mod load;
 
 use fleet::Fleet;
 use load::Load;
+use quorate::client::Status;
 use std::fs;
 use std::time::{Duration, Instant};
 
@@ -41,6 +43,8 @@ const SEGMENT_BYTES_MIN: u64 = 48 << 20;
 const SEGMENTS_LEFT: usize = 3;
 /// Segments that are overwritten: as many as any start reads wholly.
 const OVERWRITTEN: usize = 3;
+/// Nearly as many as a log may have.
+const STREAMS: usize = 900_000;
 
 /// One stretch of healing, between two quiet ones.
 struct Round {
@@ -78,6 +82,13 @@ fn main() {
     }
     if wanted("trim") {
         told("trim", (0..rounds).map(|n| trim(&fleet, if n == 0 { 0 } else { mib })));
+    }
+    if wanted("state") {
+        fleet.fill_streams(STREAMS);
+        fleet.trim(fleet.status("n1").next);
+        // The log is cut behind the older of two checkpoints.
+        std::thread::sleep(30 * SETTLE);
+        told("state", (0..rounds).map(|n| state(&mut fleet, n + 300)));
     }
 }
 
@@ -187,6 +198,24 @@ fn catch_up(fleet: &mut Fleet, number: usize) -> Round {
     let bytes = fleet.status("n1").bytes;
     fleet.leave(&name);
     finish(fleet, load, quiet, begun, ended, bytes)
+}
+
+/// An agent with an empty disk fetches a large state.
+fn state(fleet: &mut Fleet, number: usize) -> Round {
+    fleet.lead("n1");
+    let load = Load::on(fleet.client("n1"), fleet.handle());
+    std::thread::sleep(SETTLE);
+    let quiet = Instant::now();
+    std::thread::sleep(QUIET);
+    let (name, next) = (format!("n{number}"), fleet.status("n1").next);
+    let begun = Instant::now();
+    fleet.start(&name, false);
+    let is_whole = |status: &Status| status.raft == "learner" && status.next >= next;
+    fleet.until("the newcomer has the state", |fleet| fleet.try_status(&name).filter(is_whole));
+    let ended = Instant::now();
+    assert!(fleet.has_logged(&name, "took the state"), "the log was not cut yet");
+    fleet.leave(&name);
+    finish(fleet, load, quiet, begun, ended, fleet.state_bytes("n1"))
 }
 
 /// How long a new replica takes for the whole log, and for the tenth of it that is kept.
