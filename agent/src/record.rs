@@ -195,6 +195,27 @@ pub fn count(batch: &[u8]) -> Result<u32, Malformed> {
 }
 
 impl<'a> Outlines<'a> {
+    /// Passes over the records before the next one of this stream, and says how many. It looks only at their lengths and names,
+    /// so it is for batches that were checked before.
+    #[cfg(any(feature = "agent", test))]
+    pub(crate) fn skip_to(&mut self, stream: &str) -> usize {
+        let before = self.left;
+        while self.left > 0
+            && let Some((head, body)) =
+                self.batch.get(self.at..).and_then(<[u8]>::split_first_chunk::<RECORD_HEADER_BYTES>)
+        {
+            // From the end, where most names differ.
+            let is_named =
+                |name: &[u8]| name.len() == stream.len() && name.iter().rev().eq(stream.as_bytes().iter().rev());
+            if body.get(..head[12].into()).is_none_or(is_named) {
+                break;
+            }
+            let len = u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize;
+            (self.at, self.left) = ((self.at + 4).saturating_add(len), self.left - 1);
+        }
+        before - self.left
+    }
+
     #[inline(always)]
     fn step(&mut self) -> Result<Outline<'a>, Malformed> {
         let rest = self.batch.get(self.at..).ok_or(Malformed::Length)?;

@@ -371,20 +371,21 @@ pub(crate) fn time(micros: i64, digits: u32) -> String {
         return format!("{micros}us");
     };
     // Records are shown by the million, and `format!` is slow.
-    let mut text = String::with_capacity(28);
-    let mut put = |before: &str, number: u32, width: u32| {
-        text.push_str(before);
-        text.extend((0..width).rev().map(|place| char::from(b'0' + (number / 10_u32.pow(place) % 10) as u8)));
+    let mut text = *b"-0000-00-00T00:00:00.000000Z";
+    let mut put = |places: std::ops::Range<usize>, mut number: u32| {
+        for digit in text[places].iter_mut().rev() {
+            (*digit, number) = (b'0' + (number % 10) as u8, number / 10);
+        }
     };
     let (year, month, day) = at.to_calendar_date();
-    put(if year < 0 { "-" } else { "" }, year.unsigned_abs(), 4);
-    for (before, part) in [("-", month.into()), ("-", day), ("T", at.hour()), (":", at.minute()), (":", at.second())] {
-        put(before, part.into(), 2);
+    put(1..5, year.unsigned_abs());
+    for (place, part) in [(6, month.into()), (9, day), (12, at.hour()), (15, at.minute()), (18, at.second())] {
+        put(place..place + 2, part.into());
     }
-    if let digits @ 1.. = digits.min(6) {
-        put(".", at.microsecond() / 10_u32.pow(6 - digits), digits);
-    }
-    text + "Z"
+    put(21..27, at.microsecond());
+    let end = if digits == 0 { 20 } else { 21 + digits.min(6) as usize };
+    text[end] = b'Z';
+    String::from_utf8_lossy(&text[usize::from(year >= 0)..=end]).into_owned()
 }
 
 /// 1234567 as `1,234,567`.

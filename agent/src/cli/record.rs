@@ -131,7 +131,9 @@ pub(crate) fn line(item: &Item) -> String {
     let key = if record.key.is_empty() { "-" } else { &record.key };
     let (offset, time) = (item.offset.to_string(), output::time(item.time, 3));
     let texts = [&offset, &time, &record.stream, key];
-    let mut line = String::with_capacity(texts.iter().map(|text| text.len() + 2).sum::<usize>() + record.value.len());
+    // With room for the end of the line.
+    let mut line =
+        String::with_capacity(texts.iter().map(|text| text.len() + 2).sum::<usize>() + record.value.len() + 1);
     for text in texts {
         push_printable(&mut line, text);
         line.push_str("  ");

@@ -7,7 +7,6 @@
 use super::{BATCH_HEADER_BYTES, MARK_HEADER, Malformed, Outline, join, outlines};
 use crate::limits::HEADERS_MAX;
 use bytes::{BufMut, BytesMut};
-use std::fmt;
 
 /// Most bytes that it adds to a record.
 pub(crate) const MARK_BYTES_MAX: usize = 256;
@@ -46,19 +45,34 @@ pub(crate) struct Mark {
     pub(crate) since_s: u32,
 }
 
-impl fmt::Display for Mark {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.by {
-            By::Id { id, is_brief } => write!(f, "{}.{id:032x}", if is_brief { "brief" } else { "id" })?,
-            By::Producer { id, token, at } => write!(f, "producer.{id:032x}.{token:x}.{at:x}")?,
-        }
-        write!(f, ".{:x}.{:x}", self.count, self.since_s)?;
-        let Some(Place { id, token, position, number }) = self.place else { return Ok(()) };
-        write!(f, ".{id:032x}.{token:x}.{position:x}.{number:x}")
-    }
+/// Adds a dot and a number in hexadecimal, of at least so many digits.
+fn put_part(to: &mut Vec<u8>, number: impl Into<u128>, digits_min: u32) {
+    let number = number.into();
+    let digits = (u128::BITS - number.leading_zeros()).div_ceil(4).max(digits_min);
+    to.push(b'.');
+    to.extend((0..digits).rev().map(|place| b"0123456789abcdef"[(number >> (4 * place)) as usize % 16]));
 }
 
 impl Mark {
+    /// The value of its header. It is made for every append, and `format!` is slow.
+    fn text(&self) -> Vec<u8> {
+        let mut text = Vec::with_capacity(MARK_BYTES_MAX);
+        let (kind, id, numbers): (_, _, &[u64]) = match self.by {
+            By::Id { id, is_brief } => (if is_brief { "brief" } else { "id" }, id, &[]),
+            By::Producer { id, token, at } => ("producer", id, &[token, at]),
+        };
+        text.put_slice(kind.as_bytes());
+        put_part(&mut text, id, 32);
+        for number in numbers.iter().chain(&[self.count.into(), self.since_s.into()]) {
+            put_part(&mut text, *number, 1);
+        }
+        if let Some(Place { id, token, position, number }) = self.place {
+            put_part(&mut text, id, 32);
+            [token, position, number].into_iter().for_each(|number| put_part(&mut text, number, 1));
+        }
+        text
+    }
+
     fn parse(text: &[u8]) -> Option<Self> {
         let mut parts = std::str::from_utf8(text).ok()?.split('.');
         let (kind, id) = (parts.next()?, u128::from_str_radix(parts.next()?, 16).ok()?);
@@ -92,14 +106,14 @@ pub(crate) fn has_room(batch: &[u8]) -> bool {
 pub(crate) fn join_marked(whole: &mut BytesMut, batch: &[u8], mark: &Mark) -> Result<u32, Malformed> {
     let value_at = outlines(batch)?.next().ok_or(Malformed::Count)??.value_at()?;
     let (head, value) = batch.split_at_checked(value_at).ok_or(Malformed::Length)?;
-    let text = mark.to_string();
+    let text = mark.text();
     let added = 4 + MARK_HEADER.len() + text.len();
     let mut marked = BytesMut::with_capacity(batch.len() + added);
     marked.put_slice(head);
     marked.put_u16_le(MARK_HEADER.len() as u16);
     marked.put_u16_le(text.len() as u16);
     marked.put_slice(MARK_HEADER.as_bytes());
-    marked.put_slice(text.as_bytes());
+    marked.put_slice(&text);
     marked.put_slice(value);
     let record = marked.get_mut(BATCH_HEADER_BYTES..).and_then(|rest| rest.first_chunk_mut::<24>());
     let record = record.ok_or(Malformed::Length)?;
@@ -185,6 +199,15 @@ mod tests {
         let read: Vec<_> = decode_batch(&whole).unwrap().into_iter().map(|stored| stored.record).collect();
         assert_eq!(read, [&records[..], &records, &records, &records].concat());
         assert!(check_batch(&whole, 100).is_err(), "no client writes a mark");
+    }
+
+    #[test]
+    fn the_text_of_a_mark_never_changes() {
+        let by = By::Producer { id: 0xab, token: 0x10f, at: 0 };
+        let mark =
+            Mark { by, place: Some(Place { id: 0xcd, token: 1, position: 16, number: 0 }), count: 3, since_s: 255 };
+        let text = format!("producer.{:0>32}.10f.0.3.ff.{:0>32}.1.10.0", "ab", "cd").into_bytes();
+        assert_eq!((Mark::parse(&text), mark.text()), (Some(mark), text));
     }
 
     /// A record of an older program may have anything in its reserved bytes: what looks like a mark and is none is a header.

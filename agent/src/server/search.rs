@@ -158,9 +158,14 @@ impl Search {
         let (header, batch) = (entry.header(), entry.payload());
         let is_all = matches!(frame, Frame::Entries(_)) && !self.filters();
         let mut has_any = is_all && header.count > 0;
-        if let Some(outlines) = record::outlines(&batch).ok().filter(|_| header.count > 0 && !is_all) {
-            for (offset, outline) in (header.base_offset..).zip(outlines) {
-                let Ok(outline) = outline else { break };
+        if let Some(mut outlines) = record::outlines(&batch).ok().filter(|_| header.count > 0 && !is_all) {
+            // Only a new file of the index needs the records of other streams.
+            let wanted = self.stream.as_deref().filter(|_| !self.guide.as_ref().is_some_and(Guide::is_learning));
+            let mut next = header.base_offset;
+            loop {
+                let offset = next + wanted.map_or(0, |stream| outlines.skip_to(stream)) as u64;
+                let Some(Ok(outline)) = outlines.next() else { break };
+                next = offset + 1;
                 if let Some(guide) = &mut self.guide {
                     guide.saw(outline.stream);
                 }

@@ -32,7 +32,7 @@
 use std::io;
 use std::sync::Arc;
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crc32c::{crc32c, crc32c_append};
 
 use super::disk::{CACHED_TOGETHER_BYTES_MAX, File};
@@ -197,6 +197,8 @@ pub(super) fn read(window: &mut Window, uid: u64, at: u64) -> io::Result<Place> 
         let unwritten = head.len() < FRAME_HEADER_BYTES || zero_sectors(at, &head) > 0;
         return Ok(Place::BadHeader { unwritten, unreadable: window.unreadable(at, head.len()) });
     };
+    // So that the window can use its buffer again.
+    drop(head);
     let body_at = at + FRAME_HEADER_BYTES as u64;
     let padded = window.get(body_at, header.total_len() as usize - FRAME_HEADER_BYTES)?;
     let len = header.body_len as usize;
@@ -357,7 +359,10 @@ impl Window {
         let loaded = self.at + self.bytes.len() as u64;
         if at < self.at || at + len as u64 > loaded {
             // The caller bounds `len` by the format and `left` by the real length of the file.
-            let mut buffer = vec![0; len.max(self.step).min(left)];
+            let size = len.max(self.step).min(left);
+            // If nobody holds a part of the old buffer, no new one has to be zeroed.
+            let old = std::mem::take(&mut self.bytes).try_into_mut().ok().filter(|old| old.len() == size);
+            let mut buffer = old.unwrap_or_else(|| BytesMut::zeroed(size));
             self.forget_cached(at, at + buffer.len() as u64);
             self.unreadable.clear();
             match self.file.read_at(&mut buffer, at) {

@@ -116,12 +116,12 @@ pub(super) fn read(mut file: &[u8], (first, last): (LogIndex, LogIndex), stream:
     if !is_whole || file.try_get_u8().ok()? != VERSION || file.try_get_u64_le().ok()? != first.0 {
         return None;
     }
-    let (chain, wanted) = (file.try_get_u64_le().ok()?, hash(stream, first).to_le_bytes());
+    let (chain, wanted) = (file.try_get_u64_le().ok()?, hash(stream, first));
     let mut runs = VecDeque::<Run>::new();
     while !file.is_empty() {
         let (last, next_offset) = (LogIndex(file.try_get_u64_le().ok()?), file.try_get_u64_le().ok()?);
         let (bytes, count) = (file.try_get_u32_le().ok()? as usize, file.try_get_u16_le().ok()?);
-        let may_hold = count == ANY || file.split_off(..2 * usize::from(count))?.as_chunks().0.contains(&wanted);
+        let may_hold = count == ANY || is_among(wanted, file.split_off(..2 * usize::from(count))?);
         let run = Run { last, bytes, skips_to: (!may_hold).then_some(next_offset) };
         match runs.back_mut() {
             Some(before) if before.skips_to.is_none() == may_hold => {
@@ -131,4 +131,9 @@ pub(super) fn read(mut file: &[u8], (first, last): (LogIndex, LogIndex), stream:
         }
     }
     (runs.back()?.last == last).then_some((chain, runs))
+}
+
+fn is_among(wanted: u16, hashes: &[u8]) -> bool {
+    // Without an early end the compiler compares many at once.
+    hashes.as_chunks().0.iter().fold(false, |is_found, hash| is_found | (u16::from_le_bytes(*hash) == wanted))
 }

@@ -130,6 +130,11 @@ impl Guide {
         Run { last, bytes: usize::MAX, skips_to: None }
     }
 
+    /// Does it want to hear of every record?
+    pub(super) fn is_learning(&self) -> bool {
+        self.learning.is_some()
+    }
+
     /// The entry that is being read holds a record of this stream.
     #[inline]
     pub(super) fn saw(&mut self, stream: &str) {
