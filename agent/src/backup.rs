@@ -19,7 +19,7 @@ use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read, Write};
 
-const MAGIC: &[u8; 8] = b"QUORBACK";
+pub(crate) const MAGIC: &[u8; 8] = b"QUORBACK";
 const VERSION: u32 = 1;
 const HEADER_BYTES_MAX: u32 = 64 << 10;
 /// Entries are at most this long together, in one piece of a file.
@@ -59,7 +59,7 @@ pub(crate) struct Summary {
     pub(crate) next: u64,
     /// Of the file, in bytes.
     pub(crate) bytes: u64,
-    /// The hash at its end.
+    /// Of the whole file, as `sha256sum` prints it.
     pub(crate) sha256: [u8; HASH_BYTES],
 }
 
@@ -190,10 +190,9 @@ impl<W: Write> Writer<W> {
         for number in [entries, records, next] {
             self.to.put(&number.to_le_bytes())?;
         }
-        let sha256 = self.to.sum();
-        self.to.inner.write_all(&sha256)?;
+        self.to.put(&self.to.sum())?;
         self.to.inner.flush()?;
-        let bytes = self.to.bytes + HASH_BYTES as u64;
+        let (bytes, sha256) = (self.to.bytes, self.to.sum());
         Ok((self.to.inner, Summary { entries, records, next, bytes, sha256 }))
     }
 }
@@ -264,11 +263,16 @@ pub(crate) fn read(
     if [entries, records, next].iter().any(|seen| told.next() != Some(*seen)) {
         return Err(damaged("its end tells of other records"));
     }
-    let sha256 = from.sum();
-    if from.take(HASH_BYTES)? != sha256 {
+    let expected = from.sum();
+    if from.take(HASH_BYTES)? != expected {
         return Err(damaged("its hash is another one"));
     }
-    Ok((header, Summary { entries, records, next, bytes: from.bytes, sha256 }))
+    let summary = Summary { entries, records, next, bytes: from.bytes, sha256: from.sum() };
+    // Padding does no harm, but the records of a second backup would be left out without a word.
+    if from.take(MAGIC.len()).is_ok_and(|more| more == MAGIC) {
+        return Err(damaged("it is several backups joined together, and each must be a file of its own"));
+    }
+    Ok((header, summary))
 }
 
 #[cfg(test)]
@@ -327,6 +331,14 @@ mod tests {
             }
         });
         assert_eq!((read.unwrap(), parts), ((header, summary), 5));
+    }
+
+    #[test]
+    fn backups_that_were_joined_are_refused_and_padding_is_not() {
+        let (bytes, ..) = example();
+        let with = |more: &[u8]| read(&[&bytes[..], more].concat()[..], &mut |_| Ok(()));
+        assert!(with(&bytes).unwrap_err().to_string().contains("several backups"));
+        with(&[0; 512]).unwrap();
     }
 
     /// Every byte counts, and every end that comes too early is seen.

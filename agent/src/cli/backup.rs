@@ -3,7 +3,7 @@
 //! It never leaves a file under the name that it was given before it has read and checked all of it again.
 
 use super::new_file::NewFile;
-use super::output::{self, CliError, Exit, Ui, bytes, now, thousands};
+use super::output::{self, CliError, Exit, Ui, bytes, now};
 use super::{Global, find};
 use crate::api::{Code, Failure, KeepAsk, ReadLevel, Start, Status, TailFrom};
 use crate::backup::{self, Header, Summary, Writer};
@@ -99,7 +99,7 @@ fn tell(file: &Path, first: u64, summary: &Summary, ui: &Ui) -> Result<(), CliEr
         return ui.json(&BackupObject { v: 1, records: *records, bytes: *size, first, last, sha256 });
     }
     let span = last.map_or_else(String::new, |last| format!(", offsets {first} to {last}"));
-    let said = format!("{} records{span}, {}, SHA-256 {sha256}", thousands(*records), bytes(*size));
+    let said = format!("{}{span}, {}, SHA-256 {sha256}", output::records(*records), bytes(*size));
     if is_stdout {
         ui.note(&said);
         return Ok(());

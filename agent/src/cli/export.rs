@@ -1,7 +1,7 @@
 //! `quorate export`: records as lines of JSON, without the loss of a byte.
 
 use super::new_file::NewFile;
-use super::output::{CliError, Exit, Ui, now, thousands};
+use super::output::{self, CliError, Exit, Ui, now};
 use super::record::RecordObject;
 use super::{Global, find};
 use crate::api::TailFrom;
@@ -57,7 +57,7 @@ pub(super) async fn run(global: &Global, args: &ExportArgs, ui: &Ui) -> Result<(
         records += 1;
     }
     file.finish().map_err(unwritten)?;
-    let said = format!("{} records", thousands(records));
+    let said = output::records(records);
     match (args.file == Path::new("-"), ui.is_json()) {
         (true, _) => ui.note(&said),
         (false, true) => ui.json(&ExportObject { v: 1, records })?,

@@ -4,7 +4,7 @@
 
 use super::Global;
 use super::find::{self, Whom};
-use super::output::{CliError, Exit, Outcome, Ui, thousands};
+use super::output::{CliError, Exit, Outcome, Ui, records, thousands};
 use crate::codec::from_base64;
 use crate::events::EVENTS_STREAM;
 use crate::limits::{BATCH_BYTES_MAX, HEADERS_MAX, RECORD_BYTES_MAX_CEILING, STREAM_DEFAULT, check_id, printable};
@@ -24,6 +24,13 @@ const TOGETHER: usize = 512;
 const TOGETHER_BYTES: usize = 256 << 10;
 /// JSON may take six bytes for one.
 const LINE_BYTES_MAX: usize = 6 * RECORD_BYTES_MAX_CEILING + (1 << 20);
+/// Files that are given by mistake: their first bytes, what they are, and the next step.
+const OTHER_FILES: [(&[u8], &str, &str); 4] = [
+    (crate::backup::MAGIC, "the file is a backup", "use `quorate restore`"),
+    (b"\x1f\x8b", "the file is compressed", "unpack it with `gunzip`"),
+    (b"\xff\xfe", "the file is UTF-16 text", "convert it with `iconv -f UTF-16 -t UTF-8`"),
+    (b"\xfe\xff", "the file is UTF-16 text", "convert it with `iconv -f UTF-16 -t UTF-8`"),
+];
 
 /// Its arguments.
 #[derive(Debug, Args)]
@@ -84,7 +91,7 @@ pub(super) async fn run(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(
     let producer = client.producer(&name).await.map_err(|error| find::error(error, true))?;
     let before = producer.appended();
     if before > 0 {
-        ui.note(&format!("{} records of this file stand in the log already; going on behind them", thousands(before)));
+        ui.note(&format!("the log has {} of this file already; going on from there", records(before)));
     }
     let mut writer = producer.into_writer();
     let (sender, mut batches) = mpsc::channel(4);
@@ -153,7 +160,7 @@ pub(super) async fn run(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(
         return ui.json(&ImportObject { v: 1, records: appended, skipped: before });
     }
     let others = if before > 0 { format!(", {} before", thousands(before)) } else { String::new() };
-    ui.line(&format!("{} records appended{others}", thousands(appended)))
+    ui.line(&format!("{} appended{others}", records(appended)))
 }
 
 /// What is read, and the name under which its records are counted. A file is read once before anything is appended: so a line that is no
@@ -215,6 +222,9 @@ fn read(from: &mut impl BufRead, mut give: impl FnMut(Record) -> bool) -> Result
         let read = from.by_ref().take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut line);
         if read.map_err(|error| refused(&error.to_string()))? == 0 {
             return Ok(());
+        }
+        if let Some((_, what, hint)) = OTHER_FILES.iter().find(|(start, ..)| number == 1 && line.starts_with(start)) {
+            return Err(CliError { hint: (*hint).into(), ..refused(what) });
         }
         if line.len() == LINE_BYTES_MAX {
             return Err(refused("it is too long"));

@@ -388,6 +388,11 @@ pub(crate) fn time(micros: i64, digits: u32) -> String {
     String::from_utf8_lossy(&text[usize::from(year >= 0)..=end]).into_owned()
 }
 
+/// `1 record`, `1,000 records`.
+pub(crate) fn records(n: u64) -> String {
+    format!("{} record{}", thousands(n), if n == 1 { "" } else { "s" })
+}
+
 /// 1234567 as `1,234,567`.
 pub(crate) fn thousands(n: u64) -> String {
     let digits = n.to_string();

@@ -95,6 +95,23 @@ fn one_disk_goes_on_alone_though_its_log_was_trimmed() {
     wait_until("another one has it all", || (records(&cluster, "n2").len() == 11).then_some(()));
 }
 
+/// An operator checks a copy of a backup with `sha256sum`, and gives it to the wrong command.
+#[test]
+fn a_backup_is_known_by_its_hash_and_by_its_first_bytes() {
+    let cluster = Cluster::of(1);
+    append(&cluster, 0, 3);
+    let file = path(&cluster, "log.backup");
+    let said = cluster.ask("n1", &["backup", text(&file), "--format", "json"]).json();
+    assert_eq!(
+        said["sha256"],
+        hex::encode(ring::digest::digest(&ring::digest::SHA256, &std::fs::read(&file).unwrap()))
+    );
+    let import = || cluster.ask("n1", &["import", text(&file)]);
+    assert!(import().one_error(1).contains("`quorate restore`"));
+    std::fs::write(&file, b"\xff\xfe{\0}\0").unwrap();
+    assert!(import().one_error(1).contains("iconv -f UTF-16"));
+}
+
 /// What an export holds is what a reader gets.
 #[test]
 fn an_export_holds_every_record_as_a_line_of_json() {
@@ -143,7 +160,7 @@ fn an_import_that_was_killed_goes_on_where_it_was() {
     let lines = ["a", "b", "quorate/events"].map(|stream| format!("{{\"stream\":\"{stream}\",\"value\":1}}\r\n"));
     std::fs::write(&file, lines.concat()).unwrap();
     assert_eq!(cluster.ask_as(&other, &certs, &["import", text(&file)]).ok(), "2 records appended\n");
-    assert_eq!(cluster.ask_as(&other, &certs, &["import", text(&file), "--stream", "b"]).ok(), "1 records appended\n");
+    assert_eq!(cluster.ask_as(&other, &certs, &["import", text(&file), "--stream", "b"]).ok(), "1 record appended\n");
 }
 
 fn next_of(cluster: &Cluster, name: &str) -> u64 {
