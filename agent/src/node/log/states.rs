@@ -33,6 +33,8 @@ pub(crate) struct States {
     tell_at: Mono,
     /// Since when this agent has had no state.
     lacks: Option<Mono>,
+    /// Who was told so. One that has left the group stays until it hears of a saved state.
+    told_lacks: BTreeSet<u64>,
     taking: Option<Taking>,
     /// Members whose state after this milestone was not what the others have, or was not to be had.
     refused: BTreeSet<(u64, LogIndex)>,
@@ -92,7 +94,7 @@ impl States {
             // Whoever has just left the group may be the last one that has a state.
             let others = cx.peers.up().map(|peer| peer.node).filter(|node| !cx.is_of_another_log(*node));
             for node in others.collect::<Vec<_>>() {
-                say(cx, node, Class::Peer, StateMessage::Lacks);
+                self.say_lacks(cx, node);
             }
         }
         if self.taking.as_ref().is_some_and(|taking| now.mono.since(taking.since) >= ANSWER_PATIENCE) {
@@ -109,6 +111,11 @@ impl States {
                 self.refused.clear();
             }
         }
+    }
+
+    fn say_lacks(&mut self, cx: &mut Context, node: u64) {
+        self.told_lacks.insert(node);
+        say(cx, node, Class::Peer, StateMessage::Lacks);
     }
 
     /// The newest milestone whose state can be believed, and who gives it: the leader last, since all commits pass through it.
@@ -152,7 +159,7 @@ impl States {
     pub(crate) fn peer_up(&mut self, cx: &mut Context, node: u64) {
         self.tell_own(cx, node);
         if cx.applied.lacks_state {
-            say(cx, node, Class::Peer, StateMessage::Lacks);
+            self.say_lacks(cx, node);
         }
     }
 
@@ -176,6 +183,11 @@ impl States {
             let hash = StateHash::from(state);
             self.know(cx, cx.me.get(), index, hash);
             tell(cx, &StateMessage::Saved { index, hash });
+            for node in std::mem::take(&mut self.told_lacks) {
+                if !cx.is_in_force(node) {
+                    say(cx, node, Class::Peer, StateMessage::Saved { index, hash });
+                }
+            }
         }
     }
 

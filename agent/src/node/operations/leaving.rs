@@ -16,6 +16,8 @@ use std::time::Duration;
 
 /// How long the gossip of a leaving agent may take before the agent stops without it.
 const GOSSIP_PATIENCE: Duration = Duration::from_secs(3);
+/// Voters without a state are waited for until none of them has been connected for so long.
+const STATE_PATIENCE: Duration = Duration::from_secs(30);
 /// Between two requests to be removed: a leader that was just elected may decide by then.
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 /// Each request has so long: the leader may change while it removes this agent.
@@ -81,7 +83,7 @@ impl Leaving {
     /// One turn. `others`: nodes that have asked this leader to leave.
     pub(super) fn turn(&mut self, cx: &mut Context, now: Now, others: &BTreeSet<NodeId>) {
         match self {
-            Self::Stays if !is_removed(cx) => {}
+            Self::Stays if !is_removed(cx) || is_needed_for_state(cx, now) => {}
             Self::Stays if cx.was_removed() => self.removed(cx, now),
             Self::Stays => self.tell(cx, now, None),
             Self::Asks { request, deadline, tries, .. } if now.mono >= *deadline => {
@@ -140,7 +142,7 @@ impl Leaving {
     pub(super) fn answered(&mut self, cx: &mut Context, now: Now, result: Result<LeaderAnswer, Failure>) {
         let Self::Asks { request, deadline, next_ask, is_asking, tries, .. } = self else { return };
         match result {
-            Ok(_) => {
+            Ok(_) if !is_needed_for_state(cx, now) => {
                 let request = (*request, *deadline);
                 self.tell(cx, now, Some(request));
             }
@@ -149,8 +151,8 @@ impl Leaving {
                 cx.answer(*request, Err(failure));
                 *self = Self::Stays;
             }
-            // No leader, or it changed: it is asked again until the client's deadline.
-            Err(_) => (*is_asking, *next_ask) = (false, now.mono.after(ASK_AGAIN)),
+            // No leader, or it changed, or it needs the state first: it is asked again until the client's deadline.
+            Ok(_) | Err(_) => (*is_asking, *next_ask) = (false, now.mono.after(ASK_AGAIN)),
         }
         self.publish(cx, now);
     }
@@ -222,4 +224,11 @@ fn not_left_in_time(cx: &Context, tries: u32) -> Failure {
             "if the leader has recorded it, the agent leaves by itself as soon as that is safe; repeat the command to wait for it"
                 .into(),
     }
+}
+
+/// Has this agent the state, and none of the voters that stay? An heir may have had to begin a new log after it was chosen.
+fn is_needed_for_state(cx: &Context, now: Now) -> bool {
+    let mut voters = cx.raft.configuration().voters.iter().filter(|voter| **voter != cx.me).map(|voter| voter.get());
+    let is_near = |voter| cx.peers.last_up(voter, now.mono).is_some_and(|at| now.mono.since(at) < STATE_PATIENCE);
+    !cx.applied.lacks_state && voters.clone().all(|voter| cx.stateless.contains(&voter)) && voters.any(is_near)
 }
