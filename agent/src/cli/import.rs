@@ -88,7 +88,7 @@ pub(super) async fn run(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(
         .as_ref()
         .map_or(name.clone(), |stream| format!("import.{:032x}", xxh3_128(format!("{name} {stream}").as_bytes())));
     let client = find::client(global, Whom::Any)?;
-    let producer = client.producer(&name).await.map_err(|error| find::error(error, true))?;
+    let producer = client.producer(&name).await.map_err(find::error_of_wish)?;
     let before = producer.appended();
     if before > 0 {
         ui.note(&format!("the log has {} of this file already; going on from there", records(before)));

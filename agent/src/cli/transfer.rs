@@ -5,6 +5,7 @@
 use super::Global;
 use super::find::{self, Whom};
 use super::output::{CliError, Exit, Ui};
+use crate::client::ClientError;
 use crate::limits::{check_name, printable};
 use clap::Args;
 use serde::Serialize;
@@ -31,7 +32,7 @@ pub(crate) async fn run(global: &Global, args: &TransferArgs, ui: &Ui) -> Result
         check_name(name).map_err(|e| CliError::new(Exit::Usage, e.to_string(), "list names with `quorate members`"))?;
     }
     let client = find::client(global, Whom::Any)?;
-    let done = client.transfer(args.name.as_deref()).await.map_err(|e| find::error(e, true))?;
+    let done = client.transfer(args.name.as_deref()).await.map_err(failed)?;
     if ui.is_json() {
         ui.json(&TransferObject { v: 1, from: &done.from, to: &done.to, ms: done.ms })?;
     } else if done.from == done.to {
@@ -41,4 +42,11 @@ pub(crate) async fn run(global: &Global, args: &TransferArgs, ui: &Ui) -> Result
     }
     client.close().await;
     Ok(())
+}
+
+/// A second transfer without a name would choose yet another leader, so an unknown outcome is looked up and not repeated.
+fn failed(error: ClientError) -> CliError {
+    let is_unknown = matches!(error, ClientError::Unknown { .. });
+    let told = find::error(error, true);
+    if is_unknown { CliError { hint: "`quorate status` shows who leads".into(), ..told } } else { told }
 }

@@ -3,7 +3,7 @@
 //! It never waits past the caller's deadline, and never calls an unknown outcome anything else.
 
 use super::error::ClientError;
-use super::{Client, answer_within, unexpected};
+use super::{Client, unexpected};
 use crate::api::{Append, Appended};
 use crate::limits::RECORD_BYTES_MAX_CEILING;
 use crate::record::{Record, encode_batch};
@@ -37,9 +37,8 @@ impl Client {
 
     /// Appends a batch that is encoded and within its limits, and holds so many records.
     async fn append_encoded(&self, batch: &Bytes, records: usize, deadline: Instant) -> Result<Appended, ClientError> {
-        let frame = |id: u64, left: Duration| {
-            let append =
-                Append { timeout_ms: answer_within(left), hops: 0, on_behalf_of: "".into(), batch: batch.clone() };
+        let frame = |id: u64, timeout_ms: u32| {
+            let append = Append { timeout_ms, hops: 0, on_behalf_of: "".into(), batch: batch.clone() };
             Request::Append(append).encode(id)
         };
         match self.request(frame, deadline, false).await? {

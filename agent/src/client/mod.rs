@@ -59,6 +59,7 @@
 //! The client never imports the node or the server, and never repeats what may already have been applied.
 
 mod append;
+mod attempts;
 mod consumer;
 mod contact;
 mod endurance;
@@ -94,6 +95,7 @@ use crate::api::{Answer, Ask};
 use crate::facts::Picture;
 use crate::limits::RECORD_BYTES_MAX_DEFAULT;
 use crate::wire::rpc::{Request, Response};
+use attempts::{Attempts, RETRY_PAUSE, RETRY_PAUSE_MAX, answer_within};
 use error::may_pass;
 use level::Needed;
 use quorate_certs::Identity;
@@ -112,14 +114,8 @@ pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 const IDLE: Duration = Duration::from_secs(3);
 /// Most addresses remembered.
 const ADDRESSES_MAX: usize = 64;
-/// The agent must answer before we stop listening, or a true answer would become an unknown outcome.
-const ANSWER_MARGIN_MAX: Duration = Duration::from_millis(250);
 /// How often the members are asked for: they may all be replaced, one after another, while one of them serves us.
 const LEARN_EVERY: Duration = Duration::from_secs(5);
-/// The first pause before a request is repeated; it doubles up to [`RETRY_PAUSE_MAX`].
-const RETRY_PAUSE: Duration = Duration::from_millis(10);
-/// The longest pause before a request is repeated.
-const RETRY_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// With whom to speak, as whom, and how patiently.
 #[derive(Clone, Debug)]
@@ -303,17 +299,17 @@ impl Client {
     async fn ask(&self, ask: Ask, repeatable: bool) -> Result<Answer, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
         let request = Request::Ask(ask);
-        let frame = |id: u64, _: Duration| request.encode(id);
+        let frame = |id: u64, _: u32| request.encode(id);
         match self.request(frame, deadline, repeatable).await? {
             Response::Answer(answer) => Ok(answer),
             _ => Err(unexpected("question")),
         }
     }
 
-    /// One request, repeated while that is safe and there is time. `frame` gets the id and the time left.
+    /// One request, repeated while that is safe and there is time. `frame` gets the id, and the milliseconds that the agent has.
     async fn request(
         &self,
-        frame: impl Fn(u64, Duration) -> Vec<bytes::Bytes>,
+        frame: impl Fn(u64, u32) -> Vec<bytes::Bytes>,
         deadline: Instant,
         repeatable: bool,
     ) -> Result<Response, ClientError> {
@@ -324,11 +320,11 @@ impl Client {
     async fn request_of(
         &self,
         needed: Needed,
-        frame: impl Fn(u64, Duration) -> Vec<bytes::Bytes>,
+        frame: impl Fn(u64, u32) -> Vec<bytes::Bytes>,
         deadline: Instant,
         repeatable: bool,
     ) -> Result<Response, ClientError> {
-        let mut pause = RETRY_PAUSE;
+        let mut attempts = Attempts::until(deadline);
         // What an agent said last: more than that nobody was reached again, or that there was no time left to ask.
         let mut said = None;
         loop {
@@ -339,8 +335,12 @@ impl Client {
                 other => other?,
             };
             needed.check(session.level())?;
-            let left = deadline.saturating_duration_since(Instant::now());
-            let last = match session.call(|id| frame(id, left), deadline).await {
+            let now = Instant::now();
+            if let Some(said) = said.take_if(|_| attempts.is_over(now)) {
+                return Err(said);
+            }
+            let timeout_ms = attempts.timeout_ms(now);
+            let last = match session.call(|id| frame(id, timeout_ms), deadline).await {
                 Ok(Response::Failed(failure)) => {
                     let again = may_pass(failure.code) && (repeatable || failure.effect == Effect::NotApplied);
                     let error = of_failure(failure);
@@ -363,14 +363,11 @@ impl Client {
                     });
                 }
             };
-            if Instant::now() + pause >= deadline {
-                return Err(last);
-            }
+            let Some(pause) = attempts.pause(Instant::now()) else { return Err(last) };
             if matches!(&last, ClientError::Failed(f) if f.code == Code::Unavailable) {
                 self.shared.leave(&session).await;
             }
             sleep(pause).await;
-            pause = (pause * 2).min(RETRY_PAUSE_MAX);
         }
     }
 }
@@ -382,12 +379,6 @@ fn dialler(identity: &Identity) -> Result<RpcClient, StartError> {
         BindError::Identity(why) => StartError::Identity(why),
         other => StartError::Socket(other.to_string()),
     })
-}
-
-/// The milliseconds that an agent is given to answer when this much is left for its asker.
-fn answer_within(left: Duration) -> u32 {
-    let margin = (left / 4).min(ANSWER_MARGIN_MAX);
-    u32::try_from((left - margin).as_millis()).unwrap_or(u32::MAX).max(1)
 }
 
 fn of_failure(failure: Failure) -> ClientError {

@@ -12,7 +12,6 @@ use futures_core::Stream;
 use quorate_transport::rpc::{RpcRecv, RpcSend};
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -59,7 +58,7 @@ impl Client {
     pub async fn event(&self, name: &str, payload: &[u8], coalesce: bool) -> Result<u64, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
         let ask = Request::Ask(Ask::Event { name: name.to_owned(), payload: payload.to_vec(), coalesce });
-        match self.request(|id, _: Duration| ask.encode(id), deadline, false).await? {
+        match self.request(|id, _: u32| ask.encode(id), deadline, false).await? {
             Response::Told(Told::Sent { ltime }) => Ok(ltime),
             _ => Err(unexpected("event")),
         }
@@ -137,7 +136,7 @@ impl Client {
     /// All that the answering agent counts, measures and sees.
     pub async fn overview(&self) -> Result<Overview, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
-        match self.request(|id, _: Duration| Request::Ask(Ask::Overview).encode(id), deadline, true).await? {
+        match self.request(|id, _: u32| Request::Ask(Ask::Overview).encode(id), deadline, true).await? {
             Response::Overview(overview) => Ok(*overview),
             _ => Err(unexpected("overview")),
         }
@@ -160,7 +159,7 @@ impl Client {
         let deadline = Instant::now() + self.shared.timeout;
         // What is written twice stands once.
         let ask = Request::Ask(Ask::SharedFacts { change });
-        match self.request(|id, _: Duration| ask.encode(id), deadline, true).await? {
+        match self.request(|id, _: u32| ask.encode(id), deadline, true).await? {
             Response::Told(Told::Facts(facts)) => Ok(facts),
             _ => Err(unexpected("facts")),
         }

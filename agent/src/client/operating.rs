@@ -3,13 +3,12 @@
 //! It never repeats what might be done twice.
 
 use super::error::ClientError;
-use super::{Client, RETRY_PAUSE_MAX, answer_within, is_no_verdict, unexpected};
+use super::{Client, RETRY_PAUSE_MAX, is_no_verdict, unexpected};
 use crate::api::{
     Answer, Ask, AutopilotAnswer, AutopilotAsk, AutopilotExplained, AutopilotState, Operated, TagsChange, TagsOf,
     Transferred, Verb,
 };
 use crate::wire::rpc::{Request, Response};
-use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 impl Client {
@@ -18,7 +17,7 @@ impl Client {
     /// If the future is dropped, the agent may leave all the same.
     pub async fn leave(&self) -> Result<(), ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
-        let frame = |id: u64, left: Duration| Request::Ask(Ask::Leave { timeout_ms: answer_within(left) }).encode(id);
+        let frame = |id: u64, timeout_ms: u32| Request::Ask(Ask::Leave { timeout_ms }).encode(id);
         match self.request(frame, deadline, false).await? {
             Response::Answer(Answer::Removed) => Ok(()),
             _ => Err(unexpected("leave")),
@@ -30,9 +29,8 @@ impl Client {
     /// If the future is dropped, the leadership may be handed over all the same.
     pub async fn transfer(&self, to: Option<&str>) -> Result<Transferred, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
-        let frame = |id: u64, left: Duration| {
-            Request::Ask(Ask::Transfer { to: to.map(str::to_owned), timeout_ms: answer_within(left) }).encode(id)
-        };
+        let frame =
+            |id: u64, timeout_ms: u32| Request::Ask(Ask::Transfer { to: to.map(str::to_owned), timeout_ms }).encode(id);
         match self.request(frame, deadline, false).await? {
             Response::Answer(Answer::Transferred(transferred)) => Ok(transferred),
             _ => Err(unexpected("transfer")),
@@ -67,9 +65,7 @@ impl Client {
 
     async fn autopilot(&self, ask: AutopilotAsk) -> Result<AutopilotAnswer, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
-        let frame = |id: u64, left: Duration| {
-            Request::Ask(Ask::Autopilot { ask: ask.clone(), timeout_ms: answer_within(left) }).encode(id)
-        };
+        let frame = |id: u64, timeout_ms: u32| Request::Ask(Ask::Autopilot { ask: ask.clone(), timeout_ms }).encode(id);
         match self.request(frame, deadline, false).await? {
             Response::Answer(Answer::Autopilot(answer)) => Ok(*answer),
             _ => Err(unexpected("autopilot")),
@@ -82,9 +78,8 @@ impl Client {
     /// If the future is dropped, the agent may be dropped all the same.
     pub async fn forget(&self, name: &str) -> Result<Vec<u64>, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
-        let frame = |id: u64, left: Duration| {
-            Request::Ask(Ask::Forget { name: name.to_owned(), timeout_ms: answer_within(left) }).encode(id)
-        };
+        let frame =
+            |id: u64, timeout_ms: u32| Request::Ask(Ask::Forget { name: name.to_owned(), timeout_ms }).encode(id);
         match self.request(frame, deadline, false).await? {
             Response::Answer(Answer::Forgotten { nodes, .. }) => Ok(nodes),
             _ => Err(unexpected("forget")),
@@ -97,9 +92,9 @@ impl Client {
     /// If the future is dropped, the tags may be changed all the same.
     pub async fn tags(&self, name: Option<&str>, change: &TagsChange) -> Result<TagsOf, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
-        let frame = |id: u64, left: Duration| {
+        let frame = |id: u64, timeout_ms: u32| {
             let (name, change) = (name.map(str::to_owned), change.clone());
-            Request::Ask(Ask::Tags { name, change, timeout_ms: answer_within(left) }).encode(id)
+            Request::Ask(Ask::Tags { name, change, timeout_ms }).encode(id)
         };
         match self.request(frame, deadline, change.is_empty()).await? {
             Response::Answer(Answer::Tags(tags)) => Ok(tags),
@@ -114,9 +109,9 @@ impl Client {
     pub async fn operate(&self, name: &str, verb: Verb) -> Result<Operated, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
         let again = !matches!(verb, Verb::Remove { .. });
-        let frame = |id: u64, left: Duration| {
+        let frame = |id: u64, timeout_ms: u32| {
             let (name, verb) = (name.to_owned(), verb.clone());
-            Request::Ask(Ask::Operate { name, verb, timeout_ms: answer_within(left) }).encode(id)
+            Request::Ask(Ask::Operate { name, verb, timeout_ms }).encode(id)
         };
         let mut unknown = None;
         loop {

@@ -2,10 +2,9 @@
 
 use super::error::ClientError;
 use super::level::Needed;
-use super::{Client, answer_within, unexpected};
+use super::{Client, unexpected};
 use crate::api::{Ask, KeepAsk, Kept};
 use crate::wire::rpc::{Request, Response};
-use std::time::Duration;
 use tokio::time::Instant;
 
 impl Client {
@@ -18,9 +17,7 @@ impl Client {
     pub async fn keep(&self, ask: KeepAsk) -> Result<Kept, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
         let needed = Needed { level: ask.level().into(), what: "give up records in this way" };
-        let frame = |id: u64, left: Duration| {
-            Request::Ask(Ask::Keep { ask: ask.clone(), timeout_ms: answer_within(left) }).encode(id)
-        };
+        let frame = |id: u64, timeout_ms: u32| Request::Ask(Ask::Keep { ask: ask.clone(), timeout_ms }).encode(id);
         match self.request_of(needed, frame, deadline, true).await? {
             Response::Kept(kept) => Ok(kept),
             _ => Err(unexpected("keep")),

@@ -43,7 +43,7 @@ pub(super) async fn append(
     }
     let (mut writer, before) = match name {
         Some(name) => {
-            let producer = client.producer(name).await.map_err(|e| find::error(e, true))?;
+            let producer = client.producer(name).await.map_err(find::error_of_wish)?;
             let appended = producer.appended();
             (producer.into_writer(), appended)
         }

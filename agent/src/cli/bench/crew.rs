@@ -81,7 +81,7 @@ impl Crew {
             crew.forwarding.push(target::is_forwarding(&client).await?);
             let producer = if crew.job.producer {
                 let name = format!("bench.{:x}.{}.{number}", crew.job.run, crew.job.process.0);
-                let producer = client.producer(&name).await.map_err(|e| find::error(e, true))?;
+                let producer = client.producer(&name).await.map_err(find::error_of_wish)?;
                 Some(Arc::new(tokio::sync::Mutex::new(producer)))
             } else {
                 None

@@ -4,7 +4,7 @@ use super::{encode, fits};
 use crate::api::{Append, Appended, Code, Effect, Expect, Failure, Once, Terms};
 use crate::client::error::ClientError;
 use crate::client::level::Needed;
-use crate::client::{Client, RETRY_PAUSE, RETRY_PAUSE_MAX, answer_within, unexpected};
+use crate::client::{Client, RETRY_PAUSE, RETRY_PAUSE_MAX, unexpected};
 #[cfg(feature = "cli")]
 use crate::limits::HEADERS_MAX;
 use crate::record::Record;
@@ -112,9 +112,8 @@ impl Client {
     ) -> Result<Appended, ClientError> {
         let mut pause = RETRY_PAUSE;
         loop {
-            let frame = |id: u64, left: Duration| {
-                let (timeout_ms, batch) = (answer_within(left), batch.clone());
-                let append = Append { timeout_ms, hops: 0, on_behalf_of: "".into(), batch };
+            let frame = |id: u64, timeout_ms: u32| {
+                let append = Append { timeout_ms, hops: 0, on_behalf_of: "".into(), batch: batch.clone() };
                 Request::OnTerms(append, Box::new(terms.clone())).encode(id)
             };
             let error = match self.request_of(NEEDED, frame, deadline, false).await {

@@ -5,13 +5,12 @@ use super::{encode, fits};
 use crate::api::{Appended, Ask, Code, Commit, Effect, Failure, Once, Opened, Opening, Terms};
 use crate::client::error::ClientError;
 use crate::client::level::Needed;
-use crate::client::{Client, answer_within, unexpected};
+use crate::client::{Client, unexpected};
 use crate::record::Record;
 use crate::wire::rpc::{Request, Response};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 use tokio::time::Instant;
 
 /// What agents need for it.
@@ -145,9 +144,8 @@ impl Client {
             .map_err(|e| ClientError::Invalid { why: format!("this system has no randomness: {e}") })?;
         let opening = Opening { who: String::new(), name: name.into(), claim: u64::from_le_bytes(claim) };
         let deadline = Instant::now() + self.shared.timeout;
-        let frame = |id: u64, left: Duration| {
-            Request::Ask(Ask::Open { opening: opening.clone(), timeout_ms: answer_within(left) }).encode(id)
-        };
+        let frame =
+            |id: u64, timeout_ms: u32| Request::Ask(Ask::Open { opening: opening.clone(), timeout_ms }).encode(id);
         let Response::Opened(Opened { token, appended, .. }) = self.request_of(NEEDED, frame, deadline, true).await?
         else {
             return Err(unexpected("producer"));

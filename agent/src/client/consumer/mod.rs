@@ -5,7 +5,7 @@ mod reading;
 use super::error::ClientError;
 use super::item::Item;
 use super::level::Needed;
-use super::{Client, Producer, answer_within, unexpected};
+use super::{Client, Producer, unexpected};
 use crate::api::{Appended, Ask, CONSUMERS_TOLD_MAX, Code, Commit, ConsumeAsk, ConsumerInfo, Effect, Failure, Start};
 use crate::record::Record;
 use crate::wire::rpc::{Request, Response};
@@ -106,9 +106,7 @@ impl Client {
 
     async fn consume(&self, ask: ConsumeAsk) -> Result<Vec<ConsumerInfo>, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
-        let frame = |id: u64, left: Duration| {
-            Request::Ask(Ask::Consume { ask: ask.clone(), timeout_ms: answer_within(left) }).encode(id)
-        };
+        let frame = |id: u64, timeout_ms: u32| Request::Ask(Ask::Consume { ask: ask.clone(), timeout_ms }).encode(id);
         match self.request_of(NEEDED, frame, deadline, true).await? {
             Response::Consumers(consumers) => Ok(consumers),
             _ => Err(unexpected("consumers")),
