@@ -163,6 +163,8 @@ causes! {
     AutopilotHeld = 163, Warning, "an operator's order keeps the autopilot from changing the voters";
     /// A consumer holds records back for so long that they are about to go.
     ConsumerBehind = 164, Warning, "a consumer is about to lose records";
+    /// The clocks are far ahead of the time for which the log had a leader.
+    RecordsOverdue = 165, Warning, "old records are deleted faster than time passes";
     /// The agent tells of a problem that has no code of its own.
     Reported = 190, Warning, "an agent reports a problem";
 }

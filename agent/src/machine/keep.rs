@@ -2,6 +2,8 @@
 //!
 //! It removes nothing. Every member knows the same, and goes by it on its own disk.
 
+mod thinning;
+
 use super::milestone::Milestone;
 use super::service::{self, Hold, Service, StreamKeep};
 use super::{At, Machine};
@@ -12,16 +14,20 @@ use quorate_raft::{LogIndex, Position, Term, Wall};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use thinning::{PLACES_MAX, thin};
 
-/// Places that are remembered. When there are more, every second one of the older half goes.
-const PLACES_MAX: usize = 4096;
+/// So many milestones fall into what the policy keeps: the log is longer than that by one part at most.
+const PARTS: u64 = 32;
 /// Holds at once.
 pub const HOLDS_MAX: usize = 256;
 /// Streams with a policy of their own.
 pub const STREAM_POLICIES_MAX: usize = 4096;
 /// Records go by the time of the log at most so many times as fast as time passes: a clock that jumps a year ahead then costs
 /// hours, in which somebody can react.
-const AGED_SPEED: u64 = 24;
+const AGED_SPEED: u64 = 22;
+/// That speed holds for so long after a milestone, so that it cannot be saved up for the moment of a jump. Both together give less
+/// than a day in any hour.
+const AGED_FAST_FOR_US: u64 = 5 * 60_000_000;
 
 /// Where the log may begin: directly before a milestone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -172,15 +178,39 @@ impl Keep {
         &self.streams
     }
 
-    /// Up to which time of the log records go by their age; nothing without such a limit. It never gets there faster than
-    /// 24 times as fast as time passes, whatever the clocks say.
+    /// Up to which time of the log records go by their age; nothing without such a limit. It moves by at most a day in an hour,
+    /// whatever the clocks say.
     #[must_use]
     pub fn aged_until(&self, now: Wall, running_us: u64) -> Option<i64> {
-        let (age, aged) = (self.policy.age_us?, self.aged?);
-        let age = i64::try_from(age).unwrap_or(i64::MAX);
-        let passed = running_us.saturating_sub(aged.running_us).saturating_mul(AGED_SPEED);
-        let allowed = aged.until_us.saturating_add(i64::try_from(passed).unwrap_or(i64::MAX));
-        Some(now.0.saturating_sub(age).min(allowed).max(aged.until_us))
+        let aged = self.aged?;
+        let passed = running_us.saturating_sub(aged.running_us);
+        let moved = passed.saturating_add(passed.min(AGED_FAST_FOR_US) * (AGED_SPEED - 1));
+        Some(self.too_old(now)?.min(aged.until_us.saturating_add_unsigned(moved)))
+    }
+
+    /// Up to which time records are past the limit, if the clocks are right.
+    fn too_old(&self, now: Wall) -> Option<i64> {
+        Some(now.0.saturating_sub_unsigned(self.policy.age_us?))
+    }
+
+    /// By how much deleting by age is behind the clocks, if records are waiting for it. The clocks have jumped ahead then, or nobody
+    /// has led the log for that long.
+    #[must_use]
+    pub fn overdue_us(&self, now: Wall, running_us: u64) -> Option<u64> {
+        let (too_old, until) = (self.too_old(now)?, self.aged_until(now, running_us)?);
+        let waits = |place: &Place| place.next_offset > self.first && until < place.time.0 && place.time.0 <= too_old;
+        self.places.iter().any(waits).then(|| too_old.abs_diff(until))
+    }
+
+    /// Does the policy need another milestone? One part of what it keeps was written since the last one, or deleting by age is
+    /// behind the clocks and has to go on quickly.
+    #[must_use]
+    pub fn wants_milestone(&self, now: Wall, running_us: u64) -> bool {
+        let (Some(newest), Some((bytes, records))) = (self.places.back(), self.since_milestone()) else { return false };
+        let (policy, passed) = (self.policy, running_us.saturating_sub(newest.running_us));
+        let is_over = |most: Option<u64>, is: u64| most.is_some_and(|most| is > most / PARTS);
+        let is_behind = passed >= AGED_FAST_FOR_US && self.aged_until(now, running_us) < self.too_old(now);
+        is_behind || is_over(policy.bytes, bytes) || is_over(policy.records, records) || is_over(policy.age_us, passed)
     }
 
     /// The first record that stays by the policy, at this time of the log and after somebody has led it for so long; nothing if
@@ -251,10 +281,11 @@ impl Keep {
             bytes: self.bytes,
         };
         if let Some(policy) = milestone.keep {
-            if policy.age_us.is_some() && self.policy.age_us.is_none() {
+            if let (Some(age_us), None) = (policy.age_us, self.policy.age_us) {
                 // What is too old by then goes in the order of its time, not all at once.
                 let oldest = self.places.front().map_or(header.time.0, |oldest| oldest.time.0);
-                self.aged = Some(Aged { until_us: oldest - 1, running_us: milestone.running_us });
+                let until_us = oldest.saturating_sub(1).min(header.time.0.saturating_sub_unsigned(age_us));
+                self.aged = Some(Aged { until_us, running_us: milestone.running_us });
             }
             self.policy = policy;
         }
@@ -265,13 +296,7 @@ impl Keep {
         while begin.is_some_and(|begin| places.get(1).is_some_and(|second| second.index() < begin)) {
             places.pop_front();
         }
-        if places.len() > PLACES_MAX {
-            let mut at = 0;
-            places.retain(|_| {
-                at += 1;
-                at > PLACES_MAX / 2 || at % 2 == 1
-            });
-        }
+        thin(places);
         self.holds.retain(|_, hold| hold.until_us > milestone.running_us);
         Ok(())
     }

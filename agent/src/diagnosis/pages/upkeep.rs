@@ -57,6 +57,17 @@ pub(in crate::diagnosis) const ConsumerBehind: Page = Page {
     never: "Do not wait: what has gone comes back only from a backup.",
 };
 
+pub(in crate::diagnosis) const RecordsOverdue: Page = Page {
+    means: "By the clocks, records are older than `quorate log keep --age` allows, although the cluster has not run for that long. Either it was off, or the clocks of most voters have jumped ahead. The records are deleted at up to a day's worth each hour.",
+    seen: "Records are past the limit by an hour or more, and are not deleted yet.",
+    todo: &[
+        "Compare `date -u` on the voters with the true time.",
+        "If the clocks are right, do nothing: the warning ends when the records are deleted.",
+        "If they are wrong, stop the deleting with `quorate log keep --off`, and correct them. Until the true time has reached the time of the log (E0147), limit the log with --bytes or --records.",
+    ],
+    never: "Do not wait if the clocks are wrong: deleted records come back only from a backup.",
+};
+
 pub(in crate::diagnosis) const LeftInGossip: Page = Page {
     means: "The agent announced that it leaves, but the log still lists it as a member. So its vote still counts in every quorum, and nobody casts it. The agent may have lost its connection while it left, or its old disk was put back.",
     seen: "`quorate members` shows the state left, and the agent is still a voter or learner.",

@@ -1,3 +1,4 @@
+use super::thinning::PLACES_MAX;
 use super::*;
 use crate::machine::{Sections, State};
 use crate::record::{Record, encode_batch};
@@ -5,7 +6,9 @@ use bytes::{Bytes, BytesMut};
 use quorate_raft::wal::{CHAIN_GENESIS, EntryFields};
 use quorate_raft::{Configuration, NodeId};
 
-const HOUR: u64 = 3_600_000_000;
+const MINUTE: u64 = 60_000_000;
+const HOUR: u64 = 60 * MINUTE;
+const DAY: u64 = 24 * HOUR;
 const YEAR: u64 = 365 * 24 * HOUR;
 
 /// A log that grows, and its state.
@@ -39,9 +42,8 @@ impl Grown {
             seq: 0,
         };
         let entry = Entry::seal(fields, self.last.map_or(CHAIN_GENESIS, |last| last.chain), &payload);
-        let mut state = self.state.clone();
-        state.apply(&entry)?;
-        (self.state, self.last) = (state, Some(*entry.header()));
+        self.state.apply(&entry)?;
+        self.last = Some(*entry.header());
         Ok(())
     }
 
@@ -72,13 +74,26 @@ impl Grown {
         self.state.keep.expired(self.now(), self.running, None)
     }
 
-    /// What its leader does all the time: a milestone after ten records, and again with what has expired.
+    /// Ten records an hour, and a milestone after each hour with what has expired.
     fn lives(&mut self, hours: u64) -> u64 {
         for _ in 0..hours {
             self.records(10);
             self.passes(HOUR);
             let first = self.expired();
             self.milestone(first, None).unwrap();
+        }
+        self.state.keep.first()
+    }
+
+    /// One record a minute, and only the milestones that a leader writes for the policy.
+    fn is_led(&mut self, us: u64) -> u64 {
+        for _ in 0..us / MINUTE {
+            self.records(1);
+            self.passes(MINUTE);
+            let first = self.expired();
+            if first.is_some() || self.state.keep.wants_milestone(self.now(), self.running) {
+                self.milestone(first, None).unwrap();
+            }
         }
         self.state.keep.first()
     }
@@ -114,34 +129,53 @@ fn records_go_by_count_size_and_age_and_never_more_than_the_policy_says() {
     }
 }
 
-/// A6: the clocks jump a year ahead, and later back.
+/// A6: the clocks jump a year ahead, and later back. It costs the same whenever the last milestone was written.
 #[test]
 fn a_jump_of_the_clocks_costs_a_day_in_an_hour() {
-    let mut log = Grown::new();
-    log.milestone(None, Some(Policy::new(Some(24 * 7 * HOUR), None, None))).unwrap();
-    log.lives(24 * 20);
-    let before = log.state.keep.first();
-    log.time += YEAR as i64;
-    let after = log.lives(1);
-    assert!(after - before <= 25 * 10, "{} records went in an hour", after - before);
-    // Put right again the log's time stands still, and what was dated ahead goes by the time that passes.
-    log.time -= YEAR as i64;
-    let (first, next) = (log.state.keep.first(), log.state.log.next_offset());
-    log.lives(24 * 8);
-    assert!(log.state.keep.first() >= next && first < next, "records of the future have gone in time");
+    for quiet_hours in [0, 11, 22] {
+        let mut log = Grown::new();
+        log.milestone(None, Some(Policy::new(Some(30 * DAY), None, None))).unwrap();
+        log.is_led(33 * DAY);
+        log.milestone(None, None).unwrap();
+        let before = log.is_led(quiet_hours * HOUR);
+        assert_eq!(log.state.keep.overdue_us(log.now(), log.running), None);
+        log.time += YEAR as i64;
+        let overdue = log.state.keep.overdue_us(log.now(), log.running).unwrap();
+        assert!((YEAR - DAY..=YEAR + DAY).contains(&overdue), "the operator is told at once");
+        // Records go from milestone to milestone, and those are a thirty-second of the policy apart.
+        let (went, part) = ((log.is_led(10 * HOUR) - before) * MINUTE, 30 * DAY / PARTS);
+        assert!((8 * DAY..=10 * DAY + part).contains(&went), "records of {} hours went in ten", went / HOUR);
+        // With the clocks put right the log's time stands still, and what was dated ahead goes by the time that passes.
+        let next = log.state.log.next_offset();
+        log.time -= YEAR as i64;
+        assert!(log.state.keep.first() < next && log.is_led(31 * DAY) >= next, "records of the future have gone");
+    }
 }
 
 /// A cluster that was off for a month catches up within some hours, and not at once.
 #[test]
 fn after_a_month_without_a_leader_old_records_go_one_day_an_hour() {
     let mut log = Grown::new();
-    log.milestone(None, Some(Policy::new(Some(24 * 7 * HOUR), None, None))).unwrap();
-    log.lives(24 * 10);
-    let (first, next) = (log.state.keep.first(), log.state.log.next_offset());
-    log.time += 30 * 24 * HOUR as i64;
-    let soon = log.lives(1);
-    assert!(soon - first <= 25 * 10 && soon < next, "{first} {soon} {next}");
-    assert!(log.lives(40) >= next);
+    log.milestone(None, Some(Policy::new(Some(7 * DAY), None, None))).unwrap();
+    let (first, next) = (log.is_led(10 * DAY), log.state.log.next_offset());
+    log.time += 30 * DAY as i64;
+    let went = (log.is_led(HOUR) - first) * MINUTE;
+    assert!(went <= DAY + 7 * DAY / PARTS, "records of {} hours went in one", went / HOUR);
+    // The last ones before the pause go with the first milestone after it.
+    assert!(log.is_led(40 * HOUR) >= next - 7 * DAY / PARTS / MINUTE - 1);
+    assert_eq!(log.state.keep.overdue_us(log.now(), log.running), None);
+}
+
+/// A backup holds records that are past the limit. The limit is raised, so they stay when the backup has ended.
+#[test]
+fn a_longer_limit_saves_records_that_were_only_held() {
+    let mut log = Grown::new();
+    log.milestone(None, Some(Policy::new(Some(DAY), None, None))).unwrap();
+    let hold = Hold { name: "backup".into(), from: 0, until_us: 4 * DAY };
+    log.put(EntryKind::Normal, service::encode(0, &[Service::Hold(hold)]), 0).unwrap();
+    assert_eq!(log.is_led(3 * DAY), 0);
+    log.milestone(None, Some(Policy::new(Some(30 * DAY), None, None))).unwrap();
+    assert_eq!(log.is_led(3 * DAY), 0);
 }
 
 #[test]
@@ -190,7 +224,7 @@ fn places_are_thinned_out_and_the_newest_stay() {
         log.milestone(None, None).unwrap();
     }
     let places: Vec<u64> = log.state.keep.places().map(|place| place.index().0).collect();
-    assert!(places.len() <= PLACES_MAX && places.len() > PLACES_MAX / 2);
+    assert!(places.len() <= PLACES_MAX);
     assert!(places.is_sorted_by(|a, b| a < b));
     assert_eq!(
         places[places.len() - 1000..],
@@ -198,6 +232,35 @@ fn places_are_thinned_out_and_the_newest_stay() {
     );
     assert!(log.state.keep.place_at(LogIndex(*places.last().unwrap())).is_some());
     assert!(log.state.keep.place_at(LogIndex(1)).is_none());
+}
+
+/// A member that is behind is sent to the place where the disks begin, however much was written since the trim.
+#[test]
+fn the_place_where_the_log_begins_is_never_forgotten() {
+    let mut log = Grown::new();
+    log.lives(2);
+    log.records(10);
+    log.milestone(Some(30), None).unwrap();
+    let begin = log.state.keep.begin().copied();
+    log.lives(2 * PLACES_MAX as u64);
+    assert_eq!(log.state.keep.begin().copied(), begin);
+}
+
+/// The policy keeps far more milestones than the table has room for.
+#[test]
+fn a_log_of_any_length_is_cut_where_its_policy_says() {
+    let hours = 5 * PLACES_MAX as u64;
+    for policy in [Policy::new(None, None, Some(10 * hours)), Policy::new(Some(hours * HOUR), None, None)] {
+        let mut log = Grown::new();
+        log.milestone(None, Some(policy)).unwrap();
+        assert_eq!(log.lives(hours - 1), 0);
+        for _ in 0..8 {
+            let first = log.lives(hours / 8);
+            let left = log.state.log.next_offset() - first;
+            assert!((10 * hours..=10 * hours * 33 / 32).contains(&left), "{policy:?}: {left} are left");
+            assert!(log.state.keep.places().count() <= PLACES_MAX);
+        }
+    }
 }
 
 struct Written(Vec<(u16, Vec<u8>)>, u16);

@@ -13,10 +13,10 @@ use std::time::Duration;
 
 /// Between two of them.
 const PAUSE: Duration = Duration::from_secs(1);
-/// So many fall into what the policy keeps: the log is longer than that by one part at most.
-const PARTS: u64 = 32;
 /// A member without a state waits for a milestone that most others have saved; after so long there is another one.
 const HELP_AFTER_US: u64 = 10_000_000;
+/// Deleting by age that is behind by less than this hour has caught up before anybody could react.
+const OVERDUE_TOLD_US: u64 = 3_600_000_000;
 
 /// What operators want changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,7 +63,11 @@ impl Milestones {
         if is_given_up(cx, now, HolderKind::Backup) {
             expired = keep.passed(time, running, 10).filter(|first| *first > keep.first());
         }
-        let is_due = wanted.is_some() || expired.is_some() || is_state_due || is_part_over(cx) || is_needed(cx);
+        let is_due = wanted.is_some()
+            || expired.is_some()
+            || is_state_due
+            || keep.wants_milestone(time, running)
+            || is_needed(cx);
         if !is_due {
             return None;
         }
@@ -83,6 +87,9 @@ impl Milestones {
                 );
             }
         }
+        if let Some(text) = overdue(cx, time) {
+            cx.note(Level::Warn, format!("{text}; if the clocks are wrong, run `quorate log keep --off`"));
+        }
         let ticket = cx.token();
         self.under_way = Some(ticket);
         self.not_before = now.mono.after(PAUSE);
@@ -99,13 +106,13 @@ impl Milestones {
     }
 }
 
-/// Has a part of what the policy keeps been written since the last one?
-fn is_part_over(cx: &Context) -> bool {
-    let (keep, policy) = (&cx.state.keep, cx.state.keep.policy());
-    let Some((bytes, records)) = keep.since_milestone().filter(|_| !policy.is_off()) else { return false };
-    let running = cx.running.us().saturating_sub(keep.places().next_back().map_or(0, |newest| newest.running_us));
-    let is_over = |most: Option<u64>, is: u64| most.is_some_and(|most| is > most / PARTS);
-    is_over(policy.bytes, bytes) || is_over(policy.records, records) || is_over(policy.age_us, running)
+/// What to tell while records go faster than time passes. `time`: that of an entry written now.
+pub(crate) fn overdue(cx: &Context, time: Wall) -> Option<String> {
+    let overdue = cx.state.keep.overdue_us(time, cx.running.us()).filter(|us| *us >= OVERDUE_TOLD_US)?;
+    Some(format!(
+        "the clocks have moved {} h further than the cluster has had a leader, so up to a day of old records is deleted each hour",
+        overdue / OVERDUE_TOLD_US
+    ))
 }
 
 /// Files go behind the older of two states. And who has no state needs one that most members have saved.

@@ -66,7 +66,7 @@ pub(crate) fn facts(parts: Parts<'_>, tolerance: &Tolerance, recent: &RecentEven
         },
         clock: clock_facts(parts, recent),
         certificate: None,
-        problems: problems.chain(log_ahead(parts)).chain(consumer_behind(parts)).collect(),
+        problems: problems.chain(log_ahead(parts)).chain(consumer_behind(parts)).chain(overdue(parts)).collect(),
         level: LevelFacts { log: cx.state.registry.level(), supports: cx.options.feature_level },
         autopilot: AutopilotFacts {
             voters_target: u32::try_from(cx.options.voters_target).unwrap_or(u32::MAX),
@@ -213,6 +213,12 @@ fn consumer_behind(parts: Parts<'_>) -> Option<crate::facts::Problem> {
     let name = crate::limits::printable(&slowest.name);
     let text = format!("the consumer {name} is at offset {}, and records before {soon} go soon", slowest.position);
     Some(crate::facts::Problem { code: Some(Cause::ConsumerBehind.code()), text })
+}
+
+/// Old records go faster than time passes. That is no problem of `status`: it is right after the cluster was off for long.
+fn overdue(parts: Parts<'_>) -> Option<crate::facts::Problem> {
+    let text = crate::node::log::overdue(parts.cx, parts.log.replication.time(parts.cx, parts.now))?;
+    Some(crate::facts::Problem { code: Some(Cause::RecordsOverdue.code()), text })
 }
 
 fn clock_facts(parts: Parts<'_>, recent: &RecentEvents) -> ClockFacts {
