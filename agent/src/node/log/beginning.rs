@@ -34,6 +34,8 @@ pub(crate) struct Beginnings {
 #[derive(Debug)]
 struct Candidate {
     beginning: Beginning,
+    /// Who has named the place and the voters.
+    leader: u64,
     since: Mono,
     asked: BTreeSet<NodeId>,
     agree: BTreeSet<NodeId>,
@@ -75,7 +77,7 @@ impl Beginnings {
         let is_known = self.candidate.as_ref().is_some_and(|known| known.beginning == beginning);
         if is_leader && is_ours && is_behind && !is_known && !cx.service.is_stopping {
             let (asked, agree) = (BTreeSet::new(), BTreeSet::new());
-            self.candidate = Some(Candidate { beginning, since: now.mono, asked, agree });
+            self.candidate = Some(Candidate { beginning, leader: node, since: now.mono, asked, agree });
             self.ask(cx);
             self.begin_if_confirmed(cx, now);
         }
@@ -120,17 +122,20 @@ impl Beginnings {
     }
 
     fn begin_if_confirmed(&mut self, cx: &mut Context, now: Now) {
-        let Some(Candidate { beginning, since, asked, agree }) = &self.candidate else { return };
+        let Some(Candidate { beginning, leader, since, asked, agree }) = &self.candidate else { return };
         let Beginning { log_id, place, voters } = beginning;
         // Whoever has nothing loses nothing.
         let is_empty = cx.raft.last().index == LogIndex::ZERO;
         // Of two voters this may be one.
         let others = voters.iter().filter(|node| **node != cx.me).count();
-        let is_most = is_empty || agree.intersection(voters).count() >= (voters.len() / 2 + 1).min(others);
+        let is_most = agree.intersection(voters).count() >= (voters.len() / 2 + 1).min(others);
+        // The leader may have named itself as the only voter.
+        let is_witnessed = agree.iter().any(|node| node.get() != *leader) || !has_witnesses(cx, *leader);
         // One that contradicts may need a moment longer.
         let are_all = asked.iter().all(|node| agree.contains(node) || !cx.peers.is_up(node.get()));
         let is_behind = lacks(cx, place);
-        let is_sure = is_behind && is_most && (is_empty || are_all || now.mono.since(*since) >= ANSWER_PATIENCE);
+        let has_waited = are_all || now.mono.since(*since) >= ANSWER_PATIENCE;
+        let is_sure = is_behind && (is_empty || is_most && is_witnessed && has_waited);
         if !is_sure && !mutant!(BegunOnOneWord) {
             return;
         }
@@ -142,6 +147,14 @@ impl Beginnings {
         cx.note(Level::Info, text);
         cx.emit(Output::BeginAnew(anew));
     }
+}
+
+/// Are most of the voters that this agent remembers here, without counting the leader? Then the group has committed nothing and has
+/// not changed without one of them, so one of them can confirm a true place.
+fn has_witnesses(cx: &Context, leader: u64) -> bool {
+    let voters = &cx.raft.configuration().voters;
+    let is_here = |node: &&NodeId| node.get() != leader && (**node == cx.me || cx.peers.is_up(node.get()));
+    voters.iter().filter(is_here).count() > voters.len() / 2
 }
 
 /// Does the log of this agent not lead to this place? It may be too short, or end with entries that nobody has committed.

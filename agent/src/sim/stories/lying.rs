@@ -49,7 +49,7 @@ fn a_learner_sends_nobody_away() {
 }
 
 /// A leader says that its log begins far behind the end of everybody else's. Nobody gives up a log on the word of one: the other
-/// voters do not know that place.
+/// voters do not know that place. It does not help to name no other voters.
 #[test]
 fn a_leader_alone_takes_nobodys_log_away() {
     let mut w = World::formed(3);
@@ -66,14 +66,18 @@ fn a_leader_alone_takes_nobodys_log_away() {
         running_us: 0,
         bytes: 0,
     };
-    let voters = w.machines.iter().map(|machine| machine.node).collect();
-    let message = Box::new(StateMessage::Behind(Beginning { log_id, place, voters }));
-    let told = PeerMessage::State { seed: seed(&log_id), message };
-    let node = w.machines[leader].node.get();
-    for machine in (0..3).filter(|machine| *machine != leader) {
-        w.feed(machine, Input::Peer { node, message: told.clone() });
+    let node = w.machines[leader].node;
+    for voters in [w.machines.iter().map(|machine| machine.node).collect(), [node].into(), [].into()] {
+        let message = Box::new(StateMessage::Behind(Beginning { log_id, place, voters }));
+        let told = PeerMessage::State { seed: seed(&log_id), message };
+        let message = Box::new(StateMessage::Confirmed { index: place.index(), holds: true });
+        let confirmed = PeerMessage::State { seed: seed(&log_id), message };
+        for machine in (0..3).filter(|machine| *machine != leader) {
+            w.feed(machine, Input::Peer { node: node.get(), message: told.clone() });
+            w.feed(machine, Input::Peer { node: node.get(), message: confirmed.clone() });
+        }
+        w.run_to(w.at + 30 * SECOND);
+        assert_eq!(w.counters.get("logs begun anew"), 0);
     }
-    w.run_to(w.at + 30 * SECOND);
-    assert_eq!(w.counters.get("logs begun anew"), 0);
     w.converges(15 * SECOND);
 }
