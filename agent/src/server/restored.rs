@@ -28,6 +28,9 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
+/// Bytes of log between two milestones: a quarter of a segment.
+const MILESTONE_BYTES: u64 = 16 << 20;
+
 /// What a directory holds now.
 #[derive(Debug)]
 pub(crate) struct Restored {
@@ -203,6 +206,7 @@ impl New {
                 if self.log.is_none() {
                     self.begin(same(entry.header()))?;
                 }
+                self.mark()?;
                 let header = same(entry.header());
                 let index = self.last().map_or(LogIndex(1), |last| last.index).next();
                 self.push(EntryFields { index, ..header }, &entry.payload())
@@ -256,6 +260,14 @@ impl New {
         let milestone = Milestone { first, ..self.milestone(header.record_bytes_max) };
         self.control(&before, EntryKind::Configuration, milestone.encode(&Configuration::sole(self.node)))?;
         self.control_next(EntryKind::Registry, codec::encode(&Command::RaiseLevel { level: FEATURE_LEVEL }))
+    }
+
+    /// Writes a milestone now and then, so that a policy can cut the log between its restored records.
+    fn mark(&mut self) -> Result<(), Refused> {
+        let is_due = self.state.keep.since_milestone().is_some_and(|(bytes, _)| bytes >= MILESTONE_BYTES);
+        let Some(header) = self.header.as_ref().filter(|_| is_due) else { return Ok(()) };
+        let milestone = self.milestone(header.record_bytes_max);
+        self.control_next(EntryKind::Configuration, milestone.encode(&Configuration::sole(self.node)))
     }
 
     /// Writes what operators had set, as the newest state tells it. Gives the policy of the log, which needs a milestone.

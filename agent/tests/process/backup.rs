@@ -1,5 +1,6 @@
 //! A backup that is made while everything runs, and what becomes of it when everything else is lost.
 
+use crate::catchup::fill;
 use crate::cluster::{Cluster, wait_until};
 use std::path::{Path, PathBuf};
 
@@ -165,4 +166,19 @@ fn an_import_that_was_killed_goes_on_where_it_was() {
 
 fn next_of(cluster: &Cluster, name: &str) -> u64 {
     cluster.block_on(cluster.client(name).barrier()).unwrap()
+}
+
+/// A restored log is cut between its old records, without waiting for as many new ones as the policy keeps.
+#[test]
+fn a_policy_cuts_a_restored_log() {
+    let mut cluster = Cluster::of(1);
+    fill(&cluster, "n1", 24, 256 << 10);
+    let (file, data) = (path(&cluster, "all"), path(&cluster, "new"));
+    cluster.ask("n1", &["backup", text(&file)]).ok();
+    cluster.kill("n1");
+    cluster.run(&["restore", text(&file), "--data", text(&data)]).ok();
+    cluster.start_as("n1", "n1", &data, "127.0.0.1:0", &[]);
+    cluster.ask("n1", &["log", "keep", "--records", "10", "--yes"]).ok();
+    let status = cluster.wait_status("n1", "old records gone", |status| status.first > 0);
+    assert!(status.next == 96 && status.first <= 86, "{} to {}", status.first, status.next);
 }
