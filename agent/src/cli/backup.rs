@@ -15,15 +15,18 @@ use find::Whom;
 use quorate_certs::ClusterId;
 use quorate_raft::wal::Entry;
 use serde::Serialize;
+use std::convert::Infallible;
 use std::fs::File;
 use std::io::BufReader;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::mpsc::Sender;
 
-/// Records are held back for so long at a time, and asked for again after half of that.
+/// Records are held back for so long at a time.
 const HOLD: Duration = Duration::from_secs(60);
+/// The leader renews a hold only in its second half, so it is asked several times in each half.
+const RENEW_EVERY: Duration = Duration::from_secs(10);
 /// How often a backup begins again because old records went first: they go at most once a second.
 const TRIES: u32 = 10;
 /// Entries that go into the file together.
@@ -76,7 +79,10 @@ pub(super) async fn run(global: &Global, args: &BackupArgs, ui: &Ui) -> Result<(
     };
     let from = held.from;
     let file = NewFile::create(&args.file)?;
-    let written = write(&client, &status, (log_id, first, from), file, &mut held).await;
+    let written = tokio::select! {
+        written = write(&client, &status, (log_id, first, from), file) => written,
+        never = held.keep() => match never {},
+    };
     held.release().await;
     let (mut file, summary) = written?;
     if let Some(path) = file.sync().map_err(unwritten)? {
@@ -119,7 +125,6 @@ async fn write(
     status: &Status,
     (log_id, first, from): ([u8; 16], u64, u64),
     file: NewFile,
-    held: &mut Held,
 ) -> Result<(NewFile, Summary), CliError> {
     let told = |error| find::error(error, false);
     // The records alone tell nothing of those that are gone, of consumers and of policies.
@@ -136,17 +141,17 @@ async fn write(
         time_us: now(),
         state_bytes: state.len() as u64,
     };
-    let mut writer =
-        Writer::begin(file, &header).and_then(|mut to| to.state(&state).map(|()| to)).map_err(unwritten)?;
-    // Hashing and writing have a thread of their own, so that the connection is read meanwhile.
+    // Hashing and writing have a thread of their own: the connection is read and the hold is renewed while the file takes nothing.
     let (pieces, mut queue) = tokio::sync::mpsc::channel::<Vec<Entry>>(PIECES_WAITING_MAX);
     let writing = tokio::task::spawn_blocking(move || {
+        let mut writer = Writer::begin(file, &header)?;
+        writer.state(&state)?;
         while let Some(piece) = queue.blocking_recv() {
             writer.entries(&piece)?;
         }
         Ok(writer)
     });
-    let copied = copy(client, (from..end, status.bytes), pieces, held).await;
+    let copied = copy(client, (from..end, status.bytes), pieces).await;
     let writer = writing.await.unwrap_or_else(|error| Err(std::io::Error::other(error))).map_err(unwritten)?;
     copied?;
     writer.end().map_err(unwritten)
@@ -163,12 +168,7 @@ fn check_state(state: &[u8], log_id: [u8; 16], first: u64) -> Result<(), CliErro
 }
 
 /// Reads the entries with these offsets, of about so many bytes. It stops if the writer has failed, which tells why.
-async fn copy(
-    client: &Client,
-    (offsets, size): (Range<u64>, u64),
-    pieces: Sender<Vec<Entry>>,
-    held: &mut Held,
-) -> Result<(), CliError> {
+async fn copy(client: &Client, (offsets, size): (Range<u64>, u64), pieces: Sender<Vec<Entry>>) -> Result<(), CliError> {
     let (Range { start: from, end }, told) = (offsets, |error| find::error(error, false));
     let bar = output::bytes_bar();
     bar.set_length(size);
@@ -186,7 +186,6 @@ async fn copy(
         if weigh >= TOGETHER_BYTES {
             ended |= pieces.send(together).await.is_err();
             (together, weigh) = (Vec::new(), 0);
-            held.keep().await?;
         }
     }
     bar.finish_and_clear();
@@ -213,14 +212,13 @@ struct Held {
     client: Client,
     name: String,
     from: u64,
-    renewed: Instant,
     is_needed: bool,
 }
 
 impl Held {
     fn new(client: Client, from: u64) -> Self {
         let name = format!("backup-{}-{}", std::process::id(), now());
-        Self { client, name, from, renewed: Instant::now(), is_needed: true }
+        Self { client, name, from, is_needed: true }
     }
 
     /// Holds all records that there are. The oldest ones may go before the leader hears of it.
@@ -239,7 +237,6 @@ impl Held {
 
     async fn renew(&mut self) -> Result<(), CliError> {
         let lasts_us = u64::try_from(HOLD.as_micros()).unwrap_or(u64::MAX);
-        self.renewed = Instant::now();
         match self.client.keep(KeepAsk::Hold { name: self.name.clone(), from: self.from, lasts_us }).await {
             Ok(kept) if kept.first > self.from => {
                 let what = format!("offset {} is trimmed; the first record has {}", self.from, kept.first);
@@ -255,8 +252,15 @@ impl Held {
         }
     }
 
-    async fn keep(&mut self) -> Result<(), CliError> {
-        if self.is_needed && self.renewed.elapsed() >= HOLD / 2 { self.renew().await } else { Ok(()) }
+    /// Renews the hold for as long as it is polled. A failure ends nothing: while nobody leads no hold runs out, and the reader of
+    /// the log notices if records are gone.
+    async fn keep(&mut self) -> Infallible {
+        loop {
+            tokio::time::sleep(RENEW_EVERY).await;
+            if self.is_needed {
+                let _ = self.renew().await;
+            }
+        }
     }
 
     /// If nobody hears it, it ends by itself.

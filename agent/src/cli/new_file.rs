@@ -68,6 +68,7 @@ impl NewFile {
         self.part_synced()?;
         let Some((file, path)) = &self.place else { return Ok(None) };
         file.sync_all()?;
+        uncache(file);
         Ok(Some(partial(path)))
     }
 
@@ -93,7 +94,7 @@ impl Write for NewFile {
             if let Some((file, _)) = &self.place {
                 let file = file.try_clone()?;
                 self.part_synced()?;
-                self.syncing = Some(std::thread::spawn(move || file.sync_data()));
+                self.syncing = Some(std::thread::spawn(move || file.sync_data().map(|()| uncache(&file))));
             }
         }
         Ok(written)
@@ -110,6 +111,12 @@ impl Drop for NewFile {
             let _ = fs::remove_file(partial(path));
         }
     }
+}
+
+/// What is on the disk leaves the memory of the system: whoever checks the file reads the disk, and the log stays cached.
+fn uncache(_file: &File) {
+    #[cfg(target_os = "linux")]
+    let _ = rustix::fs::fadvise(_file, 0, None, rustix::fs::Advice::DontNeed);
 }
 
 fn partial(path: &Path) -> PathBuf {
