@@ -23,6 +23,8 @@ use tokio::time::{Instant, timeout};
 const CLOCKS_APART_MICROS: i64 = 60_000_000;
 /// An agent that lets a reader wait this long may be one that waits for a leader.
 const LATE: Duration = Duration::from_secs(1);
+/// Time to send the end of the connection. Waiting for late packets after that would take longer than a short read does.
+const GOODBYE: Duration = Duration::from_millis(1);
 
 /// Its arguments.
 #[derive(Debug, Args)]
@@ -117,7 +119,7 @@ pub(crate) async fn run(global: &Global, args: &TailArgs, ui: &Ui) -> Result<(),
         Err(Ended::Mute(error)) => Err(error),
         Err(Ended::Failed(error)) => Err(explained(&client, args.read, error).await),
     };
-    client.close().await;
+    let _ = timeout(GOODBYE, client.close()).await;
     ended
 }
 
