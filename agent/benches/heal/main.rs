@@ -1,8 +1,8 @@
 //! What work on the whole log costs those who append: scrub, repair, catch-up, trim and backup of a real cluster, each beside quiet
 //! stretches of the same run.
 //!
-//! `cargo bench -p quorate --bench heal`, or one of them with `-- scrub`, `-- repair`, `-- catch-up`, `-- backup`, `-- newcomer`, `-- state` or
-//! `-- trim`. Three agents hold a log of `QUORATE_HEAL_MIB` (1024), in `QUORATE_HEAL_DIR` or a temporary directory, removed at the end. A client appends small
+//! `cargo bench -p quorate --bench heal`, or one of them with `-- scrub`, `-- repair`, `-- catch-up`, `-- backup`, `-- newcomer`, `-- state`,
+//! `-- together` or `-- trim`. Three agents hold a log of `QUORATE_HEAL_MIB` (1024), in `QUORATE_HEAL_DIR` or a temporary directory, removed at the end. A client appends small
 //! records to the leader on a schedule, all the time; a latency counts from when a record was due. Each kind of healing
 //! happens `QUORATE_HEAL_ROUNDS` times (5), between two quiet stretches, so that what else a machine does hits both. Printed
 //! are the speed of each, the 99th percentile of appends in both, and their ratio: per round, and the median.
@@ -14,7 +14,8 @@
 //! - newcomer: without appends; how long an agent with an empty disk takes for the whole log, and for the last tenth of it after
 //!   the rest was given up;
 //! - trim: all three agents delete the log. It is written anew for each round;
-//! - state: an agent with an empty disk joins a log whose records are given up, and fetches the state of 900,000 streams.
+//! - state: an agent with an empty disk joins a log whose records are given up, and fetches the state of 900,000 streams;
+//! - together: a repair, and beside it an agent with an empty disk that copies the log and fetches such a state.
 //!
 //! With `QUORATE_HEAL_OTHER_DIR` the agent that heals and the backup write there, as they would on a machine of their own.
 //! `QUORATE_HEAL_SCRUB_MIB_PER_SECOND` sets the option of that name; else it is the default.
@@ -68,7 +69,7 @@ fn main() {
         told("scrub", (0..rounds).map(|_| scrub(&mut fleet)));
     }
     if wanted("repair") {
-        told("repair", (0..rounds).map(|_| repair(&mut fleet)));
+        told("repair", (0..rounds).map(|_| repair(&mut fleet, None)));
     }
     if wanted("catch-up") {
         told("catch-up", (0..rounds).map(|n| catch_up(&mut fleet, n + 4)));
@@ -83,12 +84,19 @@ fn main() {
     if wanted("trim") {
         told("trim", (0..rounds).map(|n| trim(&fleet, if n == 0 { 0 } else { mib })));
     }
-    if wanted("state") {
+    if wanted("state") || wanted("together") {
         fleet.fill_streams(STREAMS);
         fleet.trim(fleet.status("n1").next);
         // The log is cut behind the older of two checkpoints.
         std::thread::sleep(30 * SETTLE);
+    }
+    if wanted("state") {
         told("state", (0..rounds).map(|n| state(&mut fleet, n + 300)));
+    }
+    if wanted("together") {
+        fleet.fill(mib);
+        std::thread::sleep(10 * SETTLE);
+        told("together", (0..rounds).map(|n| repair(&mut fleet, Some(n + 400))));
     }
 }
 
@@ -145,8 +153,8 @@ fn scrub(fleet: &mut Fleet) -> Round {
     finish(fleet, load, quiet, begun, ended, read)
 }
 
-/// A follower finds much of its log damaged.
-fn repair(fleet: &mut Fleet) -> Round {
+/// A follower finds much of its log damaged. An agent with the number `newcomer` and an empty disk joins at the same time.
+fn repair(fleet: &mut Fleet, newcomer: Option<usize>) -> Round {
     fleet.lead("n1");
     fleet.stop("n3");
     // Each start begins a new one: what was written since is in small ones.
@@ -173,10 +181,22 @@ fn repair(fleet: &mut Fleet) -> Round {
     let first = fleet.until("the damage is known", |fleet| fleet.try_status("n3")).disk;
     let begun = Instant::now();
     assert!(first.damaged_ranges + 2 > ranges, "{} of {ranges} ranges are known", first.damaged_ranges);
+    let newcomer = newcomer.map(|number| (format!("n{number}"), fleet.status("n1").next));
+    newcomer.iter().for_each(|(name, _)| fleet.start(name, false));
     let whole = |fleet: &Fleet| fleet.try_status("n3").filter(|status| status.disk.damaged_ranges == 0);
-    let last = fleet.until("all is repaired", whole).disk;
+    let repaired = fleet.until("all is repaired", whole).disk.repaired_bytes - first.repaired_bytes;
+    let copied = newcomer.as_ref().map_or(0, |(name, next)| has_state(fleet, name, *next).bytes);
     let ended = Instant::now();
-    finish(fleet, load, quiet, begun, ended, last.repaired_bytes - first.repaired_bytes)
+    newcomer.iter().for_each(|(name, _)| fleet.leave(name));
+    finish(fleet, load, quiet, begun, ended, repaired + copied)
+}
+
+/// Waits until a newcomer has taken a state, and has all records before this offset.
+fn has_state(fleet: &Fleet, name: &str, next: u64) -> Status {
+    let is_whole = |status: &Status| status.raft == "learner" && status.next >= next;
+    let status = fleet.until("the newcomer has the state", |fleet| fleet.try_status(name).filter(is_whole));
+    assert!(fleet.has_logged(name, "took the state"), "the log was not cut yet");
+    status
 }
 
 /// An agent with an empty disk takes over the log.
@@ -210,10 +230,8 @@ fn state(fleet: &mut Fleet, number: usize) -> Round {
     let (name, next) = (format!("n{number}"), fleet.status("n1").next);
     let begun = Instant::now();
     fleet.start(&name, false);
-    let is_whole = |status: &Status| status.raft == "learner" && status.next >= next;
-    fleet.until("the newcomer has the state", |fleet| fleet.try_status(&name).filter(is_whole));
+    has_state(fleet, &name, next);
     let ended = Instant::now();
-    assert!(fleet.has_logged(&name, "took the state"), "the log was not cut yet");
     fleet.leave(&name);
     finish(fleet, load, quiet, begun, ended, fleet.state_bytes("n1"))
 }

@@ -11,7 +11,7 @@ use std::sync::{Arc, mpsc};
 
 /// For members far behind, all together, bytes a second: at most a full gigabit line, and a tenth of what the thread that
 /// sends it can do.
-pub(super) const CATCH_UP: Speed = Speed { full: 128 << 20, beside_writes: 64 << 20, least: 16 << 20, is_race: true };
+pub(super) const CATCH_UP: Speed = Speed { full: 128 << 20, beside_writes: 32 << 20, least: 16 << 20, is_race: true };
 /// For members that repair themselves, all together, bytes a second: at most what one bulk connection carries.
 pub(super) const REPAIR: Speed = Speed { full: 256 << 20, beside_writes: 96 << 20, least: 16 << 20, is_race: false };
 
