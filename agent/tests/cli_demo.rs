@@ -24,7 +24,8 @@ fn the_demo_ends_well_and_leaves_nothing_behind() {
     assert_eq!((&report["v"], &report["lost"], &report["duplicated"]), (&1.into(), &0.into(), &0.into()));
     assert_eq!(report["identical"], true);
     assert!(report["records"].as_u64().unwrap() >= 1000, "{report}");
-    for figure in ["formed_ms", "failover_ms", "unknown"] {
+    assert_eq!(report["unknown"], 0, "every client waits until the cluster serves again: {report}");
+    for figure in ["formed_ms", "failover_ms"] {
         assert!(report[figure].is_u64(), "{figure} in {report}");
     }
     println!("{report}");

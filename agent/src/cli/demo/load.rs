@@ -22,7 +22,7 @@ const IN_FLIGHT: u32 = 16;
 /// The same at the steady pace: appends go out as if nothing had happened, however long the others hang.
 const IN_FLIGHT_STEADY: u32 = 1_024;
 /// How long one append may take.
-const PATIENCE: Duration = Duration::from_secs(5);
+const PATIENCE: Duration = Duration::from_secs(10);
 /// Between two appends of one client once the first part is done: steady, and short to read back.
 const PACE: Duration = Duration::from_millis(4);
 /// Bytes of a value.

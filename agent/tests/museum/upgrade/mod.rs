@@ -195,6 +195,13 @@ fn an_upgraded_cluster_gives_up_old_records() {
         assert!(said.code == 8 && said.err.contains("is trimmed"), "{} {}", said.code, said.err);
         old.ask(&cluster, name, &["tail", "-o", "start", "--read", "linear", "--timeout", "30s"]).ok();
     }
+    // I2: now there is no way back, and to try it does no harm.
+    cluster.stop("n2");
+    let before = files(&cluster.data("n2"));
+    assert!(start_again(&mut cluster, "n2", &old).is_err(), "the released program opens a trimmed log");
+    assert!(files(&cluster.data("n2")) == before, "it changes nothing");
+    start_again(&mut cluster, "n2", &new).unwrap();
+    new.ask(&cluster, "n2", &["append", "once more", "--timeout", "30s"]).ok();
     println!("figure: a log of the released program is upgraded under load ({figures}), and trimmed");
 }
 
