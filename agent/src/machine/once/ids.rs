@@ -77,6 +77,12 @@ impl Ids {
         table.has_room(client_of(id), more, now_s, lasts_s)
     }
 
+    /// For how long somebody had led the log when the newest one came, in seconds.
+    pub(super) fn newest_s(&self) -> u32 {
+        let newest = |table: &Table| table.pages.back().and_then(|page| page.last()).map_or(0, |item| item.since_s);
+        newest(&self.lasting).max(newest(&self.brief))
+    }
+
     pub(super) fn insert(&mut self, item: Item) -> Result<(), String> {
         if self.get(item.id).is_some() {
             return Err(format!("the append with the id {:032x} stands twice", item.id));
@@ -139,7 +145,9 @@ impl Table {
         let is_old = |item: &Item| now_s.saturating_sub(item.since_s) >= lasts_s;
         // An eighth of the room stays for the others: a script that has gone wild keeps nobody else out.
         let of_client = self.counts.get(&client).copied().unwrap_or(0) as usize;
-        let is_fair = of_client + more < self.max - self.max / 8 || self.nth(more).is_some_and(is_old);
+        let share = self.max - self.max / 8;
+        // Old ids stay until their room is needed, and do not count.
+        let is_fair = of_client + more < share || self.nth(self.len + more - share).is_some_and(is_old);
         let goes = (self.len + more).checked_sub(self.max);
         is_fair && goes.is_none_or(|goes| self.nth(goes).is_some_and(is_old))
     }
@@ -219,6 +227,19 @@ mod tests {
         (0..70).for_each(|n| table.insert(item(n, 1_000)));
         assert!(!table.has_room(0, 0, 1_000, 100));
         assert!(table.has_room(7, 0, 1_000, 100) && table.has_room(0, 0, 1_100, 100));
+    }
+
+    #[test]
+    fn one_old_id_does_not_let_a_client_take_all_room() {
+        let mut table = Table::new(80);
+        table.insert(item(1 << 127, 0));
+        let mut taken = 0;
+        while table.has_room(0, 0, 1_000, 100) {
+            table.insert(item(taken, 1_000));
+            taken += 1;
+        }
+        assert_eq!(taken, 70);
+        assert!(table.has_room(7, 9, 1_000, 100));
     }
 
     #[test]

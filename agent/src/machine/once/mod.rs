@@ -31,6 +31,13 @@ pub struct Once {
     pub(crate) memory: Memory,
 }
 
+impl Once {
+    /// For how long somebody has led this log at least, in microseconds. Ids may be far newer than the last milestone.
+    pub(crate) fn running_us(&self) -> u64 {
+        u64::from(self.ids.newest_s()) * 1_000_000
+    }
+}
+
 /// One item of its section in a checkpoint.
 #[derive(Serialize, Deserialize)]
 enum Item {

@@ -173,9 +173,7 @@ fn apply(cx: &mut Context, entry: &Entry) -> Result<(), String> {
     match header.kind {
         EntryKind::Normal => {
             cx.applied.lamport = cx.applied.lamport.max(header.lamport);
-            if header.count == 0 {
-                cx.running.told(cx.state.keep.running_us());
-            }
+            cx.running.told(if header.count == 0 { cx.state.keep.running_us() } else { cx.state.once.running_us() });
         }
         EntryKind::Founding => cx.read_founding(entry),
         EntryKind::Registry => cx.why_too_old().map_or(Ok(()), Err)?,

@@ -101,7 +101,7 @@ impl Checkpoints {
         self.last = Some(last);
         self.configuration = Some(checkpoint.configuration);
         self.runs = checkpoint.runs;
-        cx.running.told(cx.state.keep.running_us());
+        cx.running.told(cx.state.keep.running_us().max(cx.state.once.running_us()));
     }
 
     /// The state as it is applied at this moment, for a client.

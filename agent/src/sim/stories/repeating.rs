@@ -56,6 +56,18 @@ fn a_repetition_is_known_after_a_start_from_a_saved_state() {
     w.keeps_promises();
 }
 
+/// Ids grow old by running time. If a restart of all set that back to the last milestone, a full table would take no id for hours.
+#[test]
+fn ids_keep_their_age_when_all_start_anew() {
+    let mut w = World::formed(1);
+    w.run_to(w.at + 120 * SECOND);
+    w.stands(0, Kind::Once { first: 1_000, count: 1 });
+    w.act(&Action::CrashAll { down_us: 200 * MS });
+    w.converges(20 * SECOND);
+    let running = w.machines[0].process.as_ref().unwrap().node.running_us();
+    assert!(running >= 119 * SECOND, "{running}");
+}
+
 /// C6: a leader that is cut off has a record at an offset, and that record is lost. It refuses nobody for it.
 #[test]
 fn a_condition_is_refused_only_for_what_stands() {
