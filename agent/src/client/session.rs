@@ -20,7 +20,7 @@ const WRITE_FRAMES_MAX: usize = 64;
 const DOUBT: Duration = Duration::from_millis(400);
 
 /// Agents say which feature level they support in these bits of their features.
-const LEVEL_SHIFT: u32 = 8;
+pub(super) const LEVEL_SHIFT: u32 = 8;
 const LEVEL_MASK: u64 = 0xff;
 
 /// A request ready to go: its id and its frame in parts.

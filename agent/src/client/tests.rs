@@ -19,6 +19,8 @@ const CEILING: Duration = Duration::from_secs(10);
 pub(crate) struct World {
     pub(crate) cluster: ClusterId,
     authority: Authority,
+    /// What its agents claim in their greeting.
+    features: u64,
 }
 
 /// What an agent of the cast does with a request.
@@ -57,7 +59,7 @@ impl Actor {
 impl World {
     pub(crate) fn new() -> Self {
         let cluster = ClusterId::random().unwrap();
-        Self { cluster, authority: Authority::create(cluster).unwrap() }
+        Self { cluster, authority: Authority::create(cluster).unwrap(), features: 0 }
     }
 
     pub(crate) fn identity(&self, subject: &Subject) -> Arc<Identity> {
@@ -78,7 +80,7 @@ impl World {
             log_id: None,
             advertise: None,
             version: "test".into(),
-            features: 0,
+            features: self.features,
         };
         Endpoint::bind(Options {
             bind: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
@@ -253,6 +255,30 @@ async fn only_what_was_surely_not_applied_is_repeated() {
             Ok(appended) => assert_eq!((appended.first, attempts), (5, 3)),
             Err(error) => assert_eq!((error.effect(), attempts), (effect, 1)),
         }
+    }
+}
+
+/// The log has no room for the id that the client gives a conditional append: it goes without one, and is not repeated then. However
+/// long the caller waits, the client takes none of the ids that last for a day.
+#[tokio::test]
+async fn a_condition_is_judged_although_the_log_has_no_room_for_its_id() {
+    use crate::api::Once;
+    let world = World { features: 4 << session::LEVEL_SHIFT, ..World::new() };
+    for (answer, effect) in [(acked(5, 1), None), (failed(Code::Unknown, Effect::Unknown), Some(Effect::Unknown))] {
+        let count = Arc::new(AtomicUsize::new(0));
+        let counted = count.clone();
+        let actor = world.actor("a", move |request| {
+            counted.fetch_add(1, Ordering::Relaxed);
+            let Request::OnTerms(_, terms) = request else { panic!("its condition was dropped") };
+            Reaction::Answer(match terms.once {
+                Some(Once::Id { is_brief: true, .. }) => failed(Code::Refused, Effect::NotApplied),
+                None if terms.expect == [Expect::Next(5)] => answer.clone(),
+                _ => failed(Code::Invalid, Effect::NotApplied),
+            })
+        });
+        let (terms, hour) = (crate::api::Terms::new(None, vec![Expect::Next(5)]), Duration::from_secs(3_600));
+        let said = world.client([&actor]).append_on_within(terms, &[Record::of("x")], hour).await;
+        assert_eq!((said.err().map(|error| error.effect()), count.load(Ordering::Relaxed)), (effect, 2));
     }
 }
 

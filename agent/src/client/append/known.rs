@@ -17,8 +17,10 @@ use tokio::time::{Instant, sleep};
 
 /// What agents need for it.
 const NEEDED: Needed = Needed { level: 4, what: "append on terms" };
-/// An id that the log forgets after ten minutes is good for appends that end long before.
+/// The log forgets an id of the client's own after ten minutes, so an append is repeated under it for half of that at most.
 const BRIEF: Duration = Duration::from_secs(300);
+/// An append that ends this close to its deadline has used all its time.
+const NEARLY: Duration = Duration::from_secs(1);
 
 impl Client {
     /// Appends the records as one batch, once: if an append with this id stands already, its place is the answer, and nothing is
@@ -61,16 +63,23 @@ impl Client {
     /// As [`append_on`](Self::append_on).
     pub async fn append_on_within(
         &self,
-        mut terms: Terms,
+        terms: Terms,
         records: &[Record],
         timeout: Duration,
     ) -> Result<Appended, ClientError> {
         let deadline = Instant::now() + timeout;
         let batch = encode(records, self.value_max(records).await)?;
-        if terms.once.is_none() {
-            terms.once = Some(own_id(timeout)?);
+        if terms.once.is_some() {
+            return self.append_known(&terms, &batch, records.len(), deadline, false).await;
         }
-        self.append_known(&terms, &batch, records.len(), deadline, false).await
+        match self.append_with_own_id(&terms, &batch, records.len(), deadline).await {
+            // Without an id it is not repeated, since its own first attempt could make it a conflict.
+            Err(error) if is_without(&error) => {
+                let ended = self.attempt(&terms, &batch, records.len(), deadline).await;
+                ended.map_err(|error| verdict(error, &terms, false))
+            }
+            ended => ended,
+        }
     }
 
     /// As an append without terms, but with an id where the cluster takes one: then it ends as unknown only if the cluster does not
@@ -91,14 +100,31 @@ impl Client {
         let deadline = Instant::now() + timeout;
         let headers = outlines(batch).ok().and_then(|mut all| all.next()?.ok()).map_or(0, |first| first.headers());
         if headers < HEADERS_MAX {
-            let terms = Terms::new(Some(own_id(timeout)?), Vec::new());
-            match self.append_known(&terms, batch, records, deadline, false).await {
-                // Not all agents can do this yet, or so many appends have ids that the log has no room for another.
-                Err(ClientError::Failed(failure)) if is_without(&failure) => {}
+            match self.append_with_own_id(&Terms::default(), batch, records, deadline).await {
+                Err(error) if is_without(&error) => {}
                 ended => return ended,
             }
         }
         self.append_encoded(batch, records, deadline).await
+    }
+
+    /// Appends under an id that only this call knows. While it surely does not stand, a long wait goes on under a new one.
+    async fn append_with_own_id(
+        &self,
+        terms: &Terms,
+        batch: &Bytes,
+        records: usize,
+        deadline: Instant,
+    ) -> Result<Appended, ClientError> {
+        loop {
+            let (terms, until) =
+                (Terms { once: Some(own_id()?), ..terms.clone() }, deadline.min(Instant::now() + BRIEF));
+            let ended = self.append_known(&terms, batch, records, until, false).await;
+            let is_early = until < deadline && Instant::now() + NEARLY >= until;
+            if !ended.as_ref().is_err_and(|error| is_early && error.is_temporary() && error.is_safe_to_repeat()) {
+                return ended;
+            }
+        }
     }
 
     /// Sends it until it is known what became of it, or the time is over. `may_stand`: it was sent before.
@@ -112,17 +138,8 @@ impl Client {
     ) -> Result<Appended, ClientError> {
         let mut pause = RETRY_PAUSE;
         loop {
-            let frame = |id: u64, timeout_ms: u32| {
-                let append = Append { timeout_ms, hops: 0, on_behalf_of: "".into(), batch: batch.clone() };
-                Request::OnTerms(append, Box::new(terms.clone())).encode(id)
-            };
-            let error = match self.request_of(NEEDED, frame, deadline, false).await {
-                Ok(Response::Appended(appended)) if fits(&appended, records) => return Ok(appended),
-                Ok(Response::Appended(appended)) if appended.deduped => {
-                    // Another batch has the id.
-                    return Ok(appended);
-                }
-                Ok(_) => return Err(unexpected("append")),
+            let error = match self.attempt(terms, batch, records, deadline).await {
+                Ok(appended) => return Ok(appended),
                 Err(error) => error,
             };
             let is_lost = matches!(error, ClientError::Unknown { .. });
@@ -135,20 +152,38 @@ impl Client {
             return Err(verdict(error, terms, may_stand));
         }
     }
+
+    /// Sends it again only while it surely does not stand.
+    async fn attempt(
+        &self,
+        terms: &Terms,
+        batch: &Bytes,
+        records: usize,
+        deadline: Instant,
+    ) -> Result<Appended, ClientError> {
+        let frame = |id: u64, timeout_ms: u32| {
+            let append = Append { timeout_ms, hops: 0, on_behalf_of: "".into(), batch: batch.clone() };
+            Request::OnTerms(append, Box::new(terms.clone())).encode(id)
+        };
+        match self.request_of(NEEDED, frame, deadline, false).await? {
+            // The answer to a repetition may tell of another batch with the same id.
+            Response::Appended(appended) if appended.deduped || fits(&appended, records) => Ok(appended),
+            _ => Err(unexpected("append")),
+        }
+    }
 }
 
-/// Would the same append be taken without an id?
-#[cfg(feature = "cli")]
-fn is_without(failure: &Failure) -> bool {
-    failure.code == Code::Refused && failure.effect == Effect::NotApplied
+/// Might the same append be taken without an id? Not all agents know ids yet, or the log has no room for another one.
+fn is_without(error: &ClientError) -> bool {
+    matches!(error, ClientError::Failed(Failure { code: Code::Refused, effect: Effect::NotApplied, .. }))
 }
 
 /// An id that nobody else has.
-fn own_id(timeout: Duration) -> Result<Once, ClientError> {
+fn own_id() -> Result<Once, ClientError> {
     let mut random = [0; 16];
     getrandom::fill(&mut random)
         .map_err(|e| ClientError::Invalid { why: format!("this system has no randomness: {e}") })?;
-    Ok(Once::Id { id: hex::encode(random), is_brief: timeout < BRIEF })
+    Ok(Once::Id { id: hex::encode(random), is_brief: true })
 }
 
 /// What the caller is told. `may_stand`: an earlier attempt may be in the log.
