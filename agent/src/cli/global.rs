@@ -61,7 +61,11 @@ impl Global {
 
 /// One thread is enough for a client, and cheaper.
 pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, CliError> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|e| {
+    runtime_of(tokio::runtime::Builder::new_current_thread())
+}
+
+pub(super) fn runtime_of(mut threads: tokio::runtime::Builder) -> Result<tokio::runtime::Runtime, CliError> {
+    threads.enable_all().build().map_err(|e| {
         CliError::system("cannot start the runtime", &e, "check the limits of this process with `ulimit -a`")
     })
 }

@@ -247,6 +247,7 @@ fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
         Command::Restore(args) => restore::run(&global, &args, ui),
         #[cfg(unix)]
         Command::Torture(args) => torture::run(&global, &args, ui),
+        Command::Consume(args) => online::run_with_lease(&global, consume::run(&global, &args, ui)),
         command => online::run(&global, async {
             match command {
                 Command::Members(args) => members::run(&global, &args, ui).await,
@@ -255,7 +256,6 @@ fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
                 Command::Doctor(args) => doctor::run(&global, &args, ui).await,
                 Command::Append(args) => append::run(&global, args, ui).await,
                 Command::Tail(args) => tail::run(&global, &args, ui).await,
-                Command::Consume(args) => consume::run(&global, &args, ui).await,
                 Command::Consumer(command) => consumer::run(&global, &command, ui).await,
                 Command::Stream(command) => stream::run(&global, &command, ui).await,
                 Command::Event(args) => event::run(&global, args, ui).await,
@@ -288,6 +288,7 @@ fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
                 | Command::Explain(_)
                 | Command::Generate(_)
                 | Command::Log(_)
+                | Command::Consume(_)
                 | Command::Restore(_)
                 | Command::Recover(_) => Ok(()),
             }

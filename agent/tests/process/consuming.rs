@@ -79,6 +79,34 @@ fn another_program_takes_over_from_one_that_was_killed() {
     assert_eq!(position(), Some(20));
 }
 
+/// The program behind the pipe takes nothing for longer than a lease lasts. `consume` still owns its consumer.
+#[test]
+fn an_owner_whose_reader_is_slow_keeps_its_consumer() {
+    let cluster = Cluster::of(1);
+    // More than a pipe holds.
+    append_lines(&cluster, "default", 5_000);
+    let certs = cluster.client_certs("reader", Role::Append);
+    let start = |name: &str| {
+        let mut command = cluster.ask_command("n1", &certs, &["consume", name, "-o", "start", "-n", "5000"]);
+        Program::start(command.stdout(Stdio::piped()).stderr(Stdio::piped()))
+    };
+    let is_owned = |name: &str| {
+        let info = cluster.block_on(cluster.client("n1").consumer_info(name)).unwrap();
+        info.is_some_and(|info| info.owner.is_some())
+    };
+    let slow = start("slow");
+    wait_until("it is owned", || is_owned("slow").then_some(()));
+    // The lease of an owner that is killed later shows when the time is over.
+    let killed = start("killed");
+    wait_until("it is owned", || is_owned("killed").then_some(()));
+    killed.signal(Signal::KILL);
+    wait_until("its lease has ended", || (!is_owned("killed")).then_some(()));
+    assert!(is_owned("slow"));
+    let said = slow.wait_with_output();
+    assert!(said.status.success(), "{}", String::from_utf8_lossy(&said.stderr));
+    assert_eq!(String::from_utf8(said.stdout).unwrap().lines().count(), 5_000);
+}
+
 /// Copies one stream to another, until it is dropped.
 async fn copy(client: Client) -> Result<(), ClientError> {
     let mut consumer = client.consumer("copy").stream("in").begin(Start::First).take_over().await?;
