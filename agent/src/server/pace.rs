@@ -24,8 +24,6 @@ const FADES: f64 = 0.875;
 const SHARE_MIN: f64 = 1.0 / 64.0;
 /// Fewer bytes of the log in a second are heartbeats and housekeeping.
 const WRITTEN_MIN: f64 = 4096.0;
-/// Who sends the log goes at least so many times as fast as it grows, or the member would never arrive.
-const AHEAD_OF_WRITES: f64 = 2.0;
 
 /// How fast some work may go, in bytes a second.
 #[derive(Clone, Copy, Debug)]
@@ -36,8 +34,8 @@ pub(super) struct Speed {
     pub(super) beside_writes: u64,
     /// However much the writes suffer, or the work would never end.
     pub(super) least: u64,
-    /// Is it a race with the writes? Then it is always faster than they are.
-    pub(super) is_race: bool,
+    /// For work that would never end if the log grew faster: it goes at least so many times as fast. Otherwise zero.
+    pub(super) times_writes: u8,
 }
 
 /// See the module.
@@ -128,7 +126,7 @@ impl State {
     }
 
     fn rate(&self, speed: Speed) -> f64 {
-        let race = if speed.is_race { self.written * AHEAD_OF_WRITES } else { 0.0 };
+        let race = self.written * f64::from(speed.times_writes);
         let most = if self.written >= WRITTEN_MIN { speed.beside_writes } else { speed.full } as f64;
         (most * self.share).max(speed.least as f64).max(race).min(speed.full as f64)
     }
@@ -230,7 +228,7 @@ impl Worker {
 mod tests {
     use super::*;
 
-    const SPEED: Speed = Speed { full: 256 << 20, beside_writes: 128 << 20, least: 4 << 20, is_race: false };
+    const SPEED: Speed = Speed { full: 256 << 20, beside_writes: 128 << 20, least: 4 << 20, times_writes: 0 };
 
     /// Half of them a fifth longer than this, half of them a fifth shorter.
     fn syncs(count: u64, mean_us: u64) -> Syncs {
@@ -290,10 +288,7 @@ mod tests {
         assert_eq!(pace.with(turn, |state| state.share), SHARE_MIN);
         assert_eq!(rate(SPEED), SPEED.least);
         // 40 MiB in each turn are 80 MiB a second.
-        let race = rate(Speed { is_race: true, ..SPEED }) >> 20;
-        assert!(
-            (150..=160).contains(&race),
-            "a member that catches up goes twice as fast as the log grows, not {race} MiB/s"
-        );
+        let race = rate(Speed { times_writes: 2, ..SPEED }) >> 20;
+        assert!((150..=160).contains(&race), "it goes twice as fast as the log grows, not {race} MiB/s");
     }
 }

@@ -10,10 +10,11 @@ use quorate_raft::wal::{Entry, Error, Reader};
 use std::sync::{Arc, mpsc};
 
 /// For members far behind, all together, bytes a second: at most a full gigabit line, and a tenth of what the thread that
-/// sends it can do.
-pub(super) const CATCH_UP: Speed = Speed { full: 128 << 20, beside_writes: 32 << 20, least: 16 << 20, is_race: true };
+/// sends it can do. Such a member deletes nothing before it has arrived: at four times the writes it stores a third more than the
+/// policy keeps.
+pub(super) const CATCH_UP: Speed = Speed { full: 128 << 20, beside_writes: 32 << 20, least: 16 << 20, times_writes: 4 };
 /// For members that repair themselves, all together, bytes a second: at most what one bulk connection carries.
-pub(super) const REPAIR: Speed = Speed { full: 256 << 20, beside_writes: 96 << 20, least: 16 << 20, is_race: false };
+pub(super) const REPAIR: Speed = Speed { full: 256 << 20, beside_writes: 96 << 20, least: 16 << 20, times_writes: 0 };
 
 /// A read for the node.
 #[derive(Debug)]

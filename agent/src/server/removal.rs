@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Weak, mpsc};
 
 /// Bytes a second. It stays ahead of the writes, or a log with a policy would fill its disk.
-pub(super) const SPEED: Speed = Speed { full: 4 << 30, beside_writes: 32 << 20, least: 16 << 20, is_race: true };
+pub(super) const SPEED: Speed = Speed { full: 4 << 30, beside_writes: 32 << 20, least: 16 << 20, times_writes: 2 };
 /// Steps a second, so that a step grows with the speed.
 const STEPS: u64 = 32;
 

@@ -33,7 +33,7 @@ impl Scrub {
     /// `rate_max`: bytes a second.
     pub(super) fn new(pace: &Arc<Pace>, rate_max: u64) -> Self {
         let state = Mutex::new(ScrubState { bytes_per_second: rate_max, ..ScrubState::default() });
-        let speed = Speed { full: rate_max, beside_writes: rate_max, least: RATE_MIN.min(rate_max), is_race: false };
+        let speed = Speed { full: rate_max, beside_writes: rate_max, least: RATE_MIN.min(rate_max), times_writes: 0 };
         Self { worker: Worker::new(pace, speed), state }
     }
 

@@ -7,6 +7,7 @@ use super::pace::Worker;
 use crate::checkpoint::{Checkpoint, Store, check, piece};
 use quorate_raft::LogIndex;
 use quorate_raft::wal::File;
+use std::collections::BTreeMap;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc as async_mpsc;
@@ -25,6 +26,8 @@ pub(super) enum StateOrder {
 
 /// How often all saved states are read to look for damage.
 const SCRUB_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
+/// A state that nobody has asked for this long is closed, so that its space is free once it is removed.
+const GIVEN_FOR: Duration = Duration::from_secs(120);
 
 /// Works until nobody can tell it anything any more. `pace`: of what others are given. `scrubs`: it looks for damage by itself.
 pub(super) fn serve(
@@ -35,16 +38,17 @@ pub(super) fn serve(
     scrubs: bool,
 ) {
     let mut scrubbed = Instant::now();
-    // Stays open while it is being given: a newer state may take its place meanwhile.
-    let mut given: Option<(LogIndex, Arc<dyn File>)> = None;
+    // They stay open while they are being given: newer states may take their place meanwhile.
+    let mut given: BTreeMap<LogIndex, (Arc<dyn File>, Instant)> = BTreeMap::new();
     loop {
+        given.retain(|_, (_, asked)| asked.elapsed() < GIVEN_FOR);
         if scrubs && scrubbed.elapsed() >= SCRUB_EVERY {
             scrubbed = Instant::now();
             if let Some(told) = store.as_ref().ok().and_then(scrub) {
                 let _ = done.send(told);
             }
         }
-        let order = match orders.recv_timeout(SCRUB_EVERY) {
+        let order = match orders.recv_timeout(GIVEN_FOR) {
             Ok(order) => order,
             Err(mpsc::RecvTimeoutError::Timeout) => continue,
             Err(mpsc::RecvTimeoutError::Disconnected) => return,
@@ -60,11 +64,9 @@ pub(super) fn serve(
                 Done::Checkpointed { index: checkpoint.index(), result }
             }
             StateOrder::Read { token, index, at, bytes_max } => {
-                if given.as_ref().is_none_or(|(of, _)| *of != index) {
-                    let file = store.ok().and_then(|store| store.open(index).ok().flatten());
-                    given = file.map(|file| (index, file));
-                }
-                let found = given.as_ref().and_then(|(_, file)| piece(file.as_ref(), at, bytes_max).ok());
+                let file = given.remove(&index).map(|(file, _)| file).or_else(|| store.ok()?.open(index).ok()?);
+                let found = file.as_ref().and_then(|file| piece(file.as_ref(), at, bytes_max).ok());
+                given.extend(file.map(|file| (index, (file, Instant::now()))));
                 given_bytes = found.as_ref().map_or(0, |(_, bytes)| bytes.len() as u64);
                 Done::StateRead { token, found }
             }

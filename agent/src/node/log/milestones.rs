@@ -8,7 +8,7 @@ use crate::node::context::Context;
 use crate::node::io::Level;
 use crate::node::level::LEVEL_MILESTONES;
 use crate::retention::{HolderKind, Policy};
-use quorate_raft::{Mono, Now, Outcome, Wall};
+use quorate_raft::{LogIndex, Mono, NodeId, Now, Outcome, PeerStatus, Wall};
 use std::time::Duration;
 
 /// Between two of them.
@@ -115,10 +115,15 @@ pub(crate) fn overdue(cx: &Context, time: Wall) -> Option<String> {
     ))
 }
 
-/// Files go behind the older of two states. And who has no state needs one that most members have saved.
+/// Files go behind the older of two states. And who has no state needs one that most members have saved, as soon as its log reaches
+/// the newest milestone: until then all would save their states for nothing.
 fn is_needed(cx: &Context) -> bool {
     let keep = &cx.state.keep;
     let goes_on = keep.first() > 0 && keep.places().count() == 1;
-    let newest = keep.places().next_back().map_or(0, |newest| newest.running_us);
-    goes_on || !cx.stateless.is_empty() && cx.running.us().saturating_sub(newest) >= HELP_AFTER_US
+    let (since, index) = keep.places().next_back().map_or((0, LogIndex::ZERO), |last| (last.running_us, last.index()));
+    let waits = |(node, peer): (&NodeId, &PeerStatus)| {
+        cx.stateless.contains(&node.get()) && cx.peers.is_up(node.get()) && peer.matched >= index
+    };
+    let is_time = !cx.stateless.is_empty() && cx.running.us().saturating_sub(since) >= HELP_AFTER_US;
+    goes_on || is_time && cx.raft.status().peers.iter().any(waits)
 }

@@ -19,6 +19,8 @@ const KNOWN_MAX: usize = 16;
 const TELL_EVERY: Duration = Duration::from_secs(1);
 /// A giver that is silent for so long is passed over.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(10);
+/// The same once a mebibyte has come. The state is large then: the giver may be saving its next one, and decoding takes as long.
+const LARGE_PATIENCE: Duration = Duration::from_secs(120);
 /// When most voters have told nothing for so long, all who have told something are enough if they agree: two voters of three may be
 /// gone for good.
 const MAJORITY_PATIENCE: Duration = Duration::from_secs(60);
@@ -50,7 +52,8 @@ struct Taking {
     hash: StateHash,
     giver: u64,
     id: u64,
-    since: Mono,
+    /// When it is given up.
+    deadline: Mono,
     bytes: Vec<u8>,
 }
 
@@ -97,14 +100,14 @@ impl States {
                 self.say_lacks(cx, node);
             }
         }
-        if self.taking.as_ref().is_some_and(|taking| now.mono.since(taking.since) >= ANSWER_PATIENCE) {
+        if self.taking.as_ref().is_some_and(|taking| now.mono >= taking.deadline) {
             self.pass_over();
         }
         if self.taking.is_none() {
             let is_patient = now.mono.since(since) < MAJORITY_PATIENCE;
             if let Some((index, hash, giver)) = self.choose(cx, begins_behind, is_patient) {
-                let id = cx.token();
-                self.taking = Some(Taking { index, hash, giver, id, since: now.mono, bytes: Vec::new() });
+                let (id, deadline) = (cx.token(), now.mono.after(ANSWER_PATIENCE));
+                self.taking = Some(Taking { index, hash, giver, id, deadline, bytes: Vec::new() });
                 say(cx, giver, Class::Peer, StateMessage::Ask { id, index, at: 0 });
             } else if self.known.values().flatten().next().is_some() {
                 // Whoever failed may be asked again when there is nobody else.
@@ -255,7 +258,8 @@ impl States {
             return cx.hurry(now);
         }
         taking.bytes.extend_from_slice(bytes);
-        taking.since = now.mono;
+        let is_large = taking.bytes.len() >= PIECE_BYTES_MAX;
+        taking.deadline = now.mono.after(if is_large { LARGE_PATIENCE } else { ANSWER_PATIENCE });
         let at = taking.bytes.len() as u64;
         if at < len {
             let index = taking.index;

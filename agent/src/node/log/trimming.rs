@@ -3,21 +3,28 @@
 //! Each member decides for itself. The log on disk follows the first record that can be read, which is the same everywhere.
 
 use super::holders::{holders, is_given_up};
+use crate::machine::keep::Place;
 use crate::node::context::Context;
 use crate::node::io::{Level, Output};
 use crate::retention::HolderKind;
+use quorate_raft::wal::Start;
 use quorate_raft::{Input, LogIndex, Mono, NodeId, Now, mutant};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Entries stay for a member that is catching up, as long as it gets on.
 const PATIENCE: Duration = Duration::from_secs(600);
+/// Places that are remembered until this disk can be cut there. It gets on to newer ones when it has used these.
+const WAITING_MAX: usize = 256;
 
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Trimming {
     /// The last entry that this disk does not keep.
     before: LogIndex,
+    /// Where the log could have begun lately, oldest first. The state forgets these places, often before this disk has saved two states
+    /// behind them.
+    waiting: Vec<Start>,
     /// How far each member is, and since when.
     others: BTreeMap<NodeId, (LogIndex, Mono)>,
 }
@@ -25,7 +32,7 @@ pub(crate) struct Trimming {
 impl Trimming {
     /// Of a log that begins behind this entry.
     pub(crate) fn new(before: LogIndex) -> Self {
-        Self { before, others: BTreeMap::new() }
+        Self { before, waiting: Vec::new(), others: BTreeMap::new() }
     }
 
     /// The last entry that this disk does not keep.
@@ -40,6 +47,7 @@ impl Trimming {
             // A log that keeps all its records keeps its founding too.
             return;
         }
+        self.remember(cx.state.keep.begin());
         // Behind the older of two states: so a damaged one costs nothing. Damage that nobody can repair goes with less.
         let state = match (saved, gone) {
             (&[.., newest], Some(_)) => newest,
@@ -51,8 +59,9 @@ impl Trimming {
         let needed = if waits { self.needed(cx, now) } else { LogIndex(u64::MAX) };
         let durable = cx.raft.durable().min(cx.raft.committed());
         let may = |before: LogIndex| before < state && before <= needed && before <= durable;
-        let place = cx.state.keep.places().rev().find(|place| place.next_offset <= first && may(place.before.index));
-        let Some(start) = place.map(crate::machine::keep::Place::start).filter(|s| s.position.index > self.before)
+        let known = cx.state.keep.places().take_while(|place| place.next_offset <= first).map(Place::start);
+        let all = known.chain(self.waiting.iter().copied()).filter(|start| may(start.position.index));
+        let Some(start) = all.max_by_key(|start| start.position.index).filter(|s| s.position.index > self.before)
         else {
             return;
         };
@@ -65,8 +74,16 @@ impl Trimming {
             }
         }
         self.before = start.position.index;
+        self.waiting.retain(|later| later.position.index > start.position.index);
         cx.raft.handle(now, Input::Begin { after: self.before });
         cx.emit(Output::Begin(start));
+    }
+
+    fn remember(&mut self, begin: Option<&Place>) {
+        let newest = self.waiting.last().map_or(self.before, |start| start.position.index);
+        if self.waiting.len() < WAITING_MAX {
+            self.waiting.extend(begin.filter(|place| place.before.index > newest).map(Place::start));
+        }
     }
 
     /// The last entry that every member has which is catching up with this leader.

@@ -58,6 +58,17 @@ fn whoever_copies_a_log_arrives_while_that_is_trimmed() {
     w.appends(member);
 }
 
+/// It dies without a state. Until it is back, the others save none for it.
+#[test]
+fn nobody_saves_states_for_a_member_that_is_gone() {
+    let (mut w, member) = World::copies_slowly(3);
+    w.act(&Action::Kill { agent: member, down_us: 600 * SECOND });
+    w.run_to(w.at + 15 * SECOND);
+    let saved = w.counters.get("checkpoints saved");
+    w.run_to(w.at + 45 * SECOND);
+    assert_eq!(w.counters.get("checkpoints saved"), saved);
+}
+
 /// B3: the log that it copies begins with a group of three, and tells of the joint phase and of five voters later.
 #[test]
 fn a_group_grows_while_a_member_begins_anew() {

@@ -72,3 +72,20 @@ fn a_log_is_kept_by_size() {
 fn a_log_is_kept_by_size_for_a_day() {
     stays_within_the_policy(24 * 60, 4 * SECOND);
 }
+
+/// The policy keeps what is written in a second, and saving a state takes five. Every disk follows all the same.
+#[test]
+fn disks_follow_a_policy_that_is_shorter_than_their_saves() {
+    let mut w = World::formed(3);
+    w.saves_take = Some(5 * SECOND);
+    w.keeps(Policy::new(None, None, Some(5)));
+    for _ in 0..2 {
+        let written = w.witness.standing();
+        for _ in 0..300 {
+            w.appends(0);
+            w.run_to(w.at + 200 * MS);
+        }
+        assert!((0..3).all(|agent| w.given_up(agent) > written), "a disk still holds what was there a minute ago");
+    }
+    w.keeps_promises();
+}
