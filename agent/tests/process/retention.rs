@@ -136,3 +136,14 @@ fn trimmed_records_of_an_entry_that_stays_are_not_read() {
         assert_eq!(cluster.ask("n1", &["tail", "-o", start, "--print", "%value"]).ok(), "c", "{start}");
     }
 }
+
+/// Nothing is written any more, and the record goes all the same.
+#[test]
+fn records_go_by_their_age() {
+    let cluster = Cluster::of(1);
+    cluster.ask("n1", &["log", "keep", "--age", "2s", "--yes"]).ok();
+    let appended = std::time::Instant::now();
+    cluster.ask("n1", &["append", "for a moment"]).ok();
+    cluster.wait_status("n1", "an empty log", |status| (status.first, status.next) == (1, 1));
+    assert!(appended.elapsed().as_secs() >= 2, "it went before its time");
+}

@@ -280,3 +280,24 @@ fn a_log_whose_time_runs_ahead_is_told() {
     assert!(all.err.contains("which is in the future") && all.err.contains("-o -100"), "{}", all.err);
     assert_eq!(status(&cluster, "n1")["healthy"], true, "nobody can do anything about it but wait");
 }
+
+/// A6: the clock jumps 300 days ahead of a log that keeps 30 days. Its records stay for now, and `doctor` says what is going on.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_clock_that_jumps_past_the_policy_is_told_before_records_go() {
+    use crate::shim::{self, NO_SHIM};
+    let mut cluster = Cluster::new();
+    let Some(shim) = shim::make(&cluster, crate::situations::CLOCK) else { return println!("{NO_SHIM}") };
+    let ahead = cluster.path("ahead");
+    let mut command = cluster.agent_command("n1", "127.0.0.1:0", &["--bootstrap"]);
+    command.env("LD_PRELOAD", &shim).env("AHEAD", &ahead);
+    cluster.spawn("n1", command).unwrap();
+    cluster.wait_group(1, 0);
+    cluster.ask("n1", &["append", "of today"]).ok();
+    cluster.ask("n1", &["log", "keep", "--age", "30d", "--yes"]).ok();
+    // Less than the year for which its certificate is valid.
+    fs::write(&ahead, (300 * 86_400).to_string()).unwrap();
+    let found = wait_among(|| doctor(&cluster, "n1"), 9, "E0165", &["further than the cluster has had a leader"]);
+    assert!(found["next"][0].as_str().unwrap().contains("quorate log keep --off"), "{found}");
+    assert_eq!(status(&cluster, "n1")["first"], 0);
+}
