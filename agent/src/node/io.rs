@@ -17,7 +17,7 @@ use quorate_raft::{LogIndex, Mono, PersistTicket};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// The world speaks.
+/// What has happened outside of the node.
 #[derive(Debug)]
 pub enum Input {
     /// Nothing but `now`: a timeout may be due.

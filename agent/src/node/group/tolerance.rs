@@ -22,7 +22,7 @@ impl Group<'_> {
         u32::try_from(spare).unwrap_or(u32::MAX)
     }
 
-    /// Can this voter take the place of a failed one? A full disk acknowledges no entry, and who has no state can serve nothing.
+    /// Can this voter take the place of a failed one? A full disk acknowledges no entry, and a voter without a state serves nothing.
     fn answers_for(&self, node: NodeId) -> bool {
         self.is_healthy(node) && !self.is_full(node) && self.has_state(node)
     }
