@@ -26,8 +26,8 @@ impl Witness {
         let (machine, index) = (&machines[by], entry.header().index.0);
         let Some((_, before)) = machine.configurations.range(..index).next_back() else { return };
         let Some(next) = configuration(entry) else { return };
-        // That the joint phase ends was decided when it began.
-        if !before.outgoing.is_empty() {
+        // That the joint phase ends was decided when it began, and a milestone changes nothing.
+        if !before.outgoing.is_empty() || next == *before {
             return;
         }
         let now = process.clock.read(at);
