@@ -5,7 +5,6 @@
 use super::spread::{Spread, say};
 use crate::codec::encode;
 use crate::events::{Event, ServiceChange};
-use crate::machine::registry::Registration;
 use crate::node::context::Context;
 use crate::node::io::{Class, Output};
 use crate::node::message::PeerMessage;
@@ -217,9 +216,7 @@ impl Services {
             }
             let (agent, place) = (cx.name_of(*node), cx.place_of(&member));
             // A former disk: gossip cannot ask it at an address that the next one has by now, and takes long to give it up.
-            let is_anothers = |holder: &Registration| holder.node != *node;
-            let is_mine = agent == cx.options.name && *node != cx.me.get();
-            if is_mine || cx.state.registry.holder(&agent).is_some_and(is_anothers) {
+            if is_former(cx, *node, &agent) {
                 continue;
             }
             for (_, offer) in board.offers.values() {
@@ -287,6 +284,16 @@ impl Services {
                 give(cx, &to, node, board, after, pass_on);
             }
         }
+    }
+}
+
+/// Has another disk the name of this one by now? An agent outside the group has no registry, and goes by who is connected.
+fn is_former(cx: &Context, node: u64, name: &str) -> bool {
+    let is_another_here = || !cx.peers.is_up(node) && cx.peers.up().any(|peer| peer.name == name);
+    match cx.state.registry.holder(name) {
+        _ if name == cx.options.name && node != cx.me.get() => true,
+        Some(holder) => holder.node != node,
+        None => node != cx.me.get() && is_another_here(),
     }
 }
 
