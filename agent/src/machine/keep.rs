@@ -2,19 +2,21 @@
 //!
 //! It removes nothing. Every member knows the same, and goes by it on its own disk.
 
-mod thinning;
+mod places;
+
+pub use places::Place;
 
 use super::milestone::Milestone;
 use super::service::{self, Hold, Service, StreamKeep};
 use super::{At, Machine};
 use crate::codec;
 use crate::retention::Policy;
+use places::{PLACES_MAX, thin};
 use quorate_raft::wal::{Entry, EntryHeader, EntryKind, Start};
-use quorate_raft::{LogIndex, Position, Term, Wall};
+use quorate_raft::{LogIndex, Wall};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use thinning::{PLACES_MAX, thin};
 
 /// So many milestones fall into what the policy keeps: the log is longer than that by one part at most.
 const PARTS: u64 = 32;
@@ -28,41 +30,6 @@ const AGED_SPEED: u64 = 22;
 /// That speed holds for so long after a milestone, so that it cannot be saved up for the moment of a jump. Both together give less
 /// than a day in any hour.
 const AGED_FAST_FOR_US: u64 = 5 * 60_000_000;
-
-/// Where the log may begin: directly before a milestone.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
-    /// The entry before the milestone.
-    pub before: Position,
-    /// The hash of that and all before it.
-    pub before_chain: u64,
-    /// The offset of the next record.
-    pub next_offset: u64,
-    /// The term of the milestone.
-    pub term: Term,
-    /// Its hash.
-    pub chain: u64,
-    /// Its time.
-    pub time: Wall,
-    /// For how long somebody had led the log by then, in microseconds.
-    pub running_us: u64,
-    /// Bytes of log from the first place that was remembered up to here.
-    pub bytes: u64,
-}
-
-impl Place {
-    /// The index of the milestone.
-    #[must_use]
-    pub fn index(&self) -> LogIndex {
-        self.before.index.next()
-    }
-
-    /// The same for a log on disk.
-    #[must_use]
-    pub fn start(&self) -> Start {
-        Start { position: self.before, chain: self.before_chain, next_offset: self.next_offset }
-    }
-}
 
 /// How far records have gone by the time of the log, and when that was.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,10 +1,10 @@
-use super::thinning::PLACES_MAX;
+use super::places::PLACES_MAX;
 use super::*;
 use crate::machine::{Sections, State};
 use crate::record::{Record, encode_batch};
 use bytes::{Bytes, BytesMut};
 use quorate_raft::wal::{CHAIN_GENESIS, EntryFields};
-use quorate_raft::{Configuration, NodeId};
+use quorate_raft::{Configuration, NodeId, Term};
 
 const MINUTE: u64 = 60_000_000;
 const HOUR: u64 = 60 * MINUTE;

@@ -1,9 +1,11 @@
-//! The table of places has a bound, and a log may be of any length: places that lie close together are forgotten.
+//! Places where the log may begin, and which of them are remembered.
 //!
-//! Those that stay are spread over the whole log by each measure that a policy can use. Otherwise a policy that keeps more than the
-//! table covers would find no place to cut at.
+//! Their table has a bound, and a log may be of any length. Those that stay are spread over the whole log by each measure that a policy
+//! can use. Otherwise a policy that keeps more than the table covers would find no place to cut at.
 
-use super::Place;
+use quorate_raft::wal::Start;
+use quorate_raft::{LogIndex, Position, Term, Wall};
+use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
 /// Places that are remembered.
@@ -14,6 +16,41 @@ const OLDEST_KEPT: usize = 2;
 const NEWEST_KEPT: usize = 1024;
 /// A forgotten place leaves a gap of at most one of so many parts of the log. Two places for each part and measure may stay.
 const PARTS: u64 = 256;
+
+/// Where the log may begin: directly before a milestone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Place {
+    /// The entry before the milestone.
+    pub before: Position,
+    /// The hash of that and all before it.
+    pub before_chain: u64,
+    /// The offset of the next record.
+    pub next_offset: u64,
+    /// The term of the milestone.
+    pub term: Term,
+    /// Its hash.
+    pub chain: u64,
+    /// Its time.
+    pub time: Wall,
+    /// For how long somebody had led the log by then, in microseconds.
+    pub running_us: u64,
+    /// Bytes of log from the first place that was remembered up to here.
+    pub bytes: u64,
+}
+
+impl Place {
+    /// The index of the milestone.
+    #[must_use]
+    pub fn index(&self) -> LogIndex {
+        self.before.index.next()
+    }
+
+    /// The same for a log on disk.
+    #[must_use]
+    pub fn start(&self) -> Start {
+        Start { position: self.before, chain: self.before_chain, next_offset: self.next_offset }
+    }
+}
 
 /// From one place to a later one: bytes, records and running time.
 fn gap(from: &Place, to: &Place) -> [u64; 3] {
