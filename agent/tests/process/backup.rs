@@ -14,7 +14,7 @@ fn text(path: &Path) -> &str {
 
 /// All records, as an agent gives them.
 fn records(cluster: &Cluster, name: &str) -> Vec<String> {
-    let told = cluster.ask(name, &["tail", "-o", "start", "--print", "%offset %stream %seq %{value:escaped}\\n"]);
+    let told = cluster.ask(name, &["tail", "--read", "linear", "--print", "%offset %stream %seq %{value:escaped}\\n"]);
     told.ok().lines().map(str::to_owned).collect()
 }
 
@@ -148,7 +148,7 @@ fn an_import_that_was_killed_goes_on_where_it_was() {
     assert!(said.ok().contains(" before"), "{}", said.out);
     let again = cluster.ask_as(&other, &certs, &["--format", "json", "import", text(&file)]).json();
     assert_eq!((&again["records"], &again["skipped"]), (&0.into(), &RECORDS.into()));
-    let values = cluster.ask(&other, &["tail", "-o", "start", "--print", "%stream %value\n"]);
+    let values = cluster.ask(&other, &["tail", "--read", "linear", "--print", "%stream %value\n"]);
     let expected = (0..RECORDS).map(|n| format!("s{} {n}", n % 3));
     assert!(values.ok().lines().eq(expected), "{} records", values.out.lines().count());
 

@@ -2,14 +2,15 @@
 
 use crate::cluster::{Cluster, wait_until};
 use crate::said::Said;
-use quorate::client::{Client, ClientError, Start, TailFrom};
+use quorate::client::{Client, ClientError, ReadLevel, Start, TailFrom};
 use quorate::record::Record;
 use quorate_certs::Role;
 use std::time::Duration;
 
 /// The values of one stream.
 fn values(cluster: &Cluster, client: &Client, stream: &str) -> Vec<String> {
-    let mut tail = client.tail(TailFrom { stream: Some(stream.into()), ..TailFrom::default() });
+    let mut tail =
+        client.tail(TailFrom { stream: Some(stream.into()), read: ReadLevel::Linear, ..TailFrom::default() });
     let mut all = Vec::new();
     while let Some(item) = cluster.block_on(tail.next()) {
         all.push(String::from_utf8(item.unwrap().stored.record.value.to_vec()).unwrap());

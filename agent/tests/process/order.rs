@@ -3,7 +3,7 @@
 use crate::cluster::Cluster;
 use crate::program::Program;
 use crate::said::Said;
-use quorate::client::{Client, TailFrom};
+use quorate::client::{Client, ReadLevel, TailFrom};
 use quorate_certs::Role;
 use rustix::process::Signal;
 use std::fs::File;
@@ -15,7 +15,8 @@ const TRANSFERS: usize = 6;
 
 /// The values of one stream, as numbers.
 fn numbers(cluster: &Cluster, client: &Client, stream: &str) -> Vec<u64> {
-    let mut tail = client.tail(TailFrom { stream: Some(stream.into()), ..TailFrom::default() });
+    let mut tail =
+        client.tail(TailFrom { stream: Some(stream.into()), read: ReadLevel::Linear, ..TailFrom::default() });
     let mut all = Vec::new();
     while let Some(item) = cluster.block_on(tail.next()) {
         all.push(std::str::from_utf8(&item.unwrap().stored.record.value).unwrap().parse().unwrap());

@@ -60,7 +60,7 @@ fn an_agent_that_was_away_while_the_log_was_trimmed_comes_back_by_itself() {
     let told = refused.one_error(8);
     assert!(told.contains(&format!("offset 0 is trimmed; the first record has {first}")), "{told}");
     let offsets = |cluster: &Cluster, name: &str| {
-        let told = cluster.ask(name, &["tail", "-o", "start", "--print", "%offset\\n"]);
+        let told = cluster.ask(name, &["tail", "--read", "linear", "-o", "start", "--print", "%offset\\n"]);
         told.ok().lines().map(|line| line.parse().unwrap()).collect::<Vec<u64>>()
     };
     assert_eq!(offsets(&cluster, "n1"), (first..next).collect::<Vec<_>>());

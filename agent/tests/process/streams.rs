@@ -29,7 +29,8 @@ fn streams_are_listed_and_their_numbers_go_on() {
     assert!(eu[0]["bytes"].as_u64() > Some(3 * 24) && eu[0]["last_time"].is_string(), "{}", eu[0]);
     cluster.ask("n1", &["log", "trim", "--before", "end", "--yes"]).ok();
     append(&cluster, "orders.eu", 3..4);
-    let told = cluster.ask("n1", &["tail", "--stream", "orders.eu", "-o", "start", "--print", "%seq %value\\n"]);
+    let told = cluster
+        .ask("n1", &["tail", "--stream", "orders.eu", "--read", "linear", "-o", "start", "--print", "%seq %value\\n"]);
     assert_eq!(told.ok(), "4 3\n");
     let listed = cluster.ask("n1", &["stream", "list", "orders."]);
     let rows: Vec<String> =
