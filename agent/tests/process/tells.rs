@@ -299,5 +299,5 @@ fn a_clock_that_jumps_past_the_policy_is_told_before_records_go() {
     fs::write(&ahead, (300 * 86_400).to_string()).unwrap();
     let found = wait_among(|| doctor(&cluster, "n1"), 9, "E0165", &["further than the cluster has had a leader"]);
     assert!(found["next"][0].as_str().unwrap().contains("quorate log keep --off"), "{found}");
-    assert_eq!(status(&cluster, "n1")["first"], 0);
+    assert_eq!(cluster.status("n1").unwrap().first, 0);
 }
