@@ -224,12 +224,15 @@ async fn read(shared: Arc<Shared>, clients: Clients, mut draw: Draw) {
         let before = agent.map(life);
         let end = shared.end.load(Ordering::Relaxed);
         let asked = shared.now();
+        let mut is_own_word = false;
         let (level, answer) = match draw.below(10) {
             0..6 => (Level::Linear, client.barrier().await),
             6..8 => {
                 let status = client.status().await;
                 let first = status.as_ref().map_or(0, |status| status.first);
                 shared.first.fetch_max(first, Ordering::Relaxed);
+                // Outside the group an agent repeats what the leader says. When it joins, its own log is shorter at first.
+                is_own_word = status.as_ref().is_ok_and(|status| status.raft != "none");
                 (Level::Committed, status.map(|status| status.next))
             }
             _ if end > 0 => {
@@ -245,7 +248,7 @@ async fn read(shared: Arc<Shared>, clients: Clients, mut draw: Draw) {
                 shared.heard_of(next);
                 // What one life of one agent knew to be committed it does not forget; the next life may have to learn it.
                 let is_same_life = agent.is_some() && before == agent.map(life);
-                let session = (is_same_life && level == Level::Committed).then(|| {
+                let session = (is_same_life && is_own_word).then(|| {
                     let (agent, life) = (agent.unwrap_or_default() as u64, before.unwrap_or_default());
                     agent << 32 | life
                 });
