@@ -8,6 +8,7 @@
 //! | 2 | in the registry: what operators want of single agents, settings of the autopilot; a member tells its leader whom it misses |
 //! | 3 | milestones and service entries in the log, retention, logs that begin later, states that members give each other |
 //! | 4 | marks in records, by which a repeated append is known; producers, consumers, facts and policies of streams |
+//! | 5 | a producer's progress includes a hash of its input |
 //!
 //! Every released program understands level 2. A new log begins at level 1 all the same, so that every cluster goes the way by
 //! which later levels come.
@@ -22,7 +23,7 @@
 use crate::machine::registry::LEVEL_BASE;
 
 /// What this program understands.
-pub const FEATURE_LEVEL: u32 = 4;
+pub const FEATURE_LEVEL: u32 = 5;
 /// From this level on the registry holds the settings of the autopilot.
 pub(super) const LEVEL_SETTINGS: u32 = 2;
 /// From this level on the registry holds what operators want of single agents: drained, pinned, removed.
