@@ -197,6 +197,18 @@ struct ErrorBody<'a> {
     line: Option<u64>,
 }
 
+#[derive(Serialize)]
+struct WarningObject<'a> {
+    v: u32,
+    warning: WarningBody<'a>,
+}
+
+#[derive(Serialize)]
+struct WarningBody<'a> {
+    code: &'static str,
+    message: &'a str,
+}
+
 /// The two streams of this process.
 pub(crate) struct Ui {
     pub(crate) format: Format,
@@ -290,6 +302,22 @@ impl Ui {
             let _ = self.flush();
             let _ = writeln!(anstream::stderr(), "{text}");
         }
+    }
+
+    /// Warns on stderr about lost, skipped or incomplete data. Unlike a [note](Self::note), a warning appears in every format.
+    ///
+    /// `code` is a stable `snake_case` word for programs; `docs/cli.md` lists them. `message` is escaped here.
+    pub(crate) fn warn(&self, code: &'static str, message: &str) {
+        let _ = self.flush();
+        let _ = writeln!(anstream::stderr(), "{}", self.warning_text(code, message));
+    }
+
+    fn warning_text(&self, code: &'static str, message: &str) -> String {
+        if !self.is_json() {
+            return format!("warning: {}", printable(message));
+        }
+        let object = WarningObject { v: 1, warning: WarningBody { code, message } };
+        json_for_terminals(serde_json::to_string(&object).unwrap_or_default())
     }
 
     /// Says why the command failed and answers with its exit code.
@@ -445,6 +473,13 @@ mod tests {
             json,
             r#"{"v":1,"error":{"code":"no_quorum","message":"nobody leads (2 of 3 are\nsilent)","outcome":"not_applied","hint":"start them"}}"#
         );
+    }
+
+    #[test]
+    fn a_warning_is_one_line_in_either_format() {
+        let text = |format| Ui::new(format).warning_text("skipped", "2 records\nof \u{9b}a");
+        assert_eq!(text(Format::Text), "warning: 2 records\\nof \\u{9b}a");
+        assert_eq!(text(Format::Json), r#"{"v":1,"warning":{"code":"skipped","message":"2 records\nof \u009ba"}}"#);
     }
 
     #[test]

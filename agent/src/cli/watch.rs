@@ -54,7 +54,7 @@ pub(crate) async fn run(global: &Global, args: &WatchArgs, ui: &Ui) -> Result<()
         let event = event.map_err(failed)?;
         if let Event::Missed { count } = event {
             let how_many = if count == 0 { "some events".to_owned() } else { format!("{count} events") };
-            ui.note(&format!("{how_many} may have been missed"));
+            ui.warn("missed", &format!("{how_many} may have been missed"));
             if !ui.is_json() {
                 continue;
             }
