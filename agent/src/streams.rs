@@ -17,6 +17,14 @@ pub struct StreamsAsk {
     pub limit: u32,
 }
 
+#[cfg(feature = "client")]
+impl StreamsAsk {
+    /// Requests the page that holds only the stream `name`, if that stream exists.
+    pub(crate) fn named(name: &str) -> Self {
+        Self { prefix: name.into(), after: String::new(), limit: 1 }
+    }
+}
+
 /// What is known of a stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -35,4 +43,12 @@ pub struct StreamInfo {
     pub bytes: u64,
     /// Its own policy.
     pub policy: Policy,
+}
+
+#[cfg(feature = "client")]
+impl StreamInfo {
+    /// Returns whether all records of the stream are known to be before `offset`.
+    pub(crate) fn ends_before(&self, offset: u64) -> bool {
+        self.last_offset.is_some_and(|last| last < offset)
+    }
 }

@@ -9,7 +9,7 @@ use super::find::{self, Whom};
 use super::output::{self, CliError, Exit, Ui, now};
 use super::record::{RecordObject, line};
 use super::{Global, pair, switch};
-use crate::client::{Client, ClientError, Only, ReadLevel, Start, TailFrom};
+use crate::client::{Client, ClientError, Item, Only, ReadLevel, Start, Tail, TailFrom};
 use crate::diagnosis::Cause;
 use crate::limits::{check_key, check_stream};
 use crate::offsets::{self, Place};
@@ -17,7 +17,7 @@ use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Clocks of machines may differ by so much without anybody minding, in microseconds.
 const CLOCKS_APART_MICROS: i64 = 60_000_000;
@@ -145,6 +145,10 @@ impl From<CliError> for Ended {
 
 /// An agent does not know how long a reader waits for a fresh enough log, so it cannot say in time what it waits for itself.
 async fn explained(client: &Client, read: ReadLevel, error: ClientError) -> CliError {
+    if matches!(error, ClientError::Conflict { .. }) {
+        let hint = "its offsets may be other records: choose a new start with -o, such as a time".into();
+        return CliError { hint, ..find::error(error, false) };
+    }
     let is_late = matches!(error, ClientError::TimedOut { .. }) && read != ReadLevel::Committed;
     let said = find::error(error, false);
     let status = if is_late { timeout(LATE, client.status()).await.ok().and_then(Result::ok) } else { None };
@@ -185,7 +189,7 @@ async fn print(client: &Client, from: &mut TailFrom, args: &TailArgs, ui: &Ui) -
             // Nobody waits for what stands in a buffer.
             ui.flush()?;
         }
-        let item = tail.next().await;
+        let item = if tail.is_ready() || !from.follow { tail.next().await } else { next_or_warn(&mut tail, ui).await };
         let is_first = waited.is_none();
         waited.get_or_insert_with(|| begun.elapsed());
         let Some(item) = item.transpose()? else { break };
@@ -218,6 +222,24 @@ async fn print(client: &Client, from: &mut TailFrom, args: &TailArgs, ui: &Ui) -
         say_what_is_missing(client, ui).await;
     }
     Ok(())
+}
+
+/// Waits for the next record. Warns once per outage if the agent receives no entries and no other agent can take over.
+async fn next_or_warn(tail: &mut Tail, ui: &Ui) -> Option<Result<Item, ClientError>> {
+    let stall = tail.stall_reporter();
+    let mut was_stalled = false;
+    loop {
+        tokio::select! {
+            biased;
+            item = tail.next() => return item,
+            () = sleep(LATE) => {}
+        }
+        let stall = stall();
+        if let Some(why) = stall.as_ref().filter(|_| !was_stalled) {
+            ui.warn("stalled", &format!("new records may be delayed: {why}"));
+        }
+        was_stalled = stall.is_some();
+    }
 }
 
 /// Was a time asked for that says nothing, since the log is dated ahead of all clocks? Log time never goes back.

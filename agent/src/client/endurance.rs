@@ -3,14 +3,18 @@
 //! The reader of a tail and its owner share it: a reader that waits inside a stream cannot be asked.
 
 use super::error::ClientError;
+use super::health::Health;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use tokio::sync::watch;
 
 #[derive(Default)]
 pub(super) struct Endurance {
     persistent: AtomicBool,
     /// Read once for each wait: most of the time there is none.
     trouble: Mutex<Option<ClientError>>,
+    /// The health of the agent that serves the tail.
+    agent: Mutex<Option<watch::Receiver<Health>>>,
 }
 
 impl Endurance {
@@ -28,7 +32,25 @@ impl Endurance {
     }
 
     pub(super) fn trouble(&self) -> Option<ClientError> {
-        self.lock().clone()
+        self.lock().clone().or_else(|| self.stall())
+    }
+
+    /// Returns whether the last attempt to read has failed.
+    pub(super) fn is_retrying(&self) -> bool {
+        self.lock().is_some()
+    }
+
+    /// Returns why the agent that serves the tail receives no entries, if it is stalled.
+    pub(super) fn stall(&self) -> Option<ClientError> {
+        let agent = self.agent.lock().unwrap_or_else(PoisonError::into_inner);
+        match &*agent.as_ref()?.borrow() {
+            Health::Stalled(why) => Some(why.clone()),
+            Health::Current | Health::Replaced => None,
+        }
+    }
+
+    pub(super) fn set_agent(&self, health: Option<watch::Receiver<Health>>) {
+        *self.agent.lock().unwrap_or_else(PoisonError::into_inner) = health;
     }
 
     pub(super) fn is_troubled(&self, why: ClientError) {

@@ -6,20 +6,21 @@
 use super::endurance::Endurance;
 use super::error::{ClientError, may_pass};
 use super::item::Item;
+use super::one_log::another_log;
+use super::session::Session;
+use super::source::{Received, Source, log_of};
 use super::{Client, of_failure};
-use crate::api::{Only, ReadLevel, Start, TailFrom};
+use crate::api::{Code, Failure, Only, ReadLevel, Start, TailFrom};
+use crate::record::outlines;
 use crate::wire::found::{Place, decode_found};
-use crate::wire::rpc::{Request, Response};
+use crate::wire::rpc::Response;
 use bytes::Bytes;
 use quorate_raft::wal::{Entry, EntryHeader, EntryKind};
-use quorate_transport::rpc::{RpcRecv, RpcSend};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-/// Agents from this feature level on give records instead of entries.
-const LEVEL_RECORDS: u64 = 4;
 /// Most entries in one frame; an agent sends far fewer.
 const ENTRIES_PER_FRAME_MAX: usize = 65_536;
 /// An agent that has followed the log for us this long without a word serves, although there is nothing to send: it
@@ -29,6 +30,8 @@ const CALM: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(50);
 /// The longest pause of a persistent tail: so soon it goes on after hours without any agent.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The time that a tail needs at least to try another agent. With less, it would report that none answers instead of the refusal.
+const MOVE_TIME_MIN: Duration = Duration::from_secs(1);
 
 /// Entries from a place in the log on.
 pub struct EntryTail {
@@ -41,7 +44,11 @@ pub struct EntryTail {
     /// The furthest committed end any agent has spoken of.
     committed: u64,
     last: Option<EntryHeader>,
-    stream: Option<(RpcRecv, RpcSend)>,
+    /// The log that the offsets refer to. The first agent that serves the tail determines it, unless the client names one.
+    log_id: Option<Arc<str>>,
+    /// The number in `from.stream` of the last record that is known to be before `next`.
+    passed: Option<u64>,
+    source: Option<Source>,
     pub(super) ready: VecDeque<Given>,
     /// Records are wanted, and of those only these.
     only: Option<Only>,
@@ -74,7 +81,7 @@ pub(super) enum Given {
 
 /// What one frame, or its absence, means.
 enum Step {
-    /// A stream is open; nothing has come on it yet.
+    /// Nothing has come, and nothing has failed.
     Opened,
     More,
     Ended,
@@ -97,13 +104,15 @@ impl EntryTail {
             _ => None,
         };
         Self {
-            client,
+            log_id: client.log_id.clone(),
             from,
+            client,
             begin,
             next: begin,
             committed: 0,
             last: None,
-            stream: None,
+            passed: None,
+            source: None,
             ready: VecDeque::new(),
             only,
             give_up_at: None,
@@ -180,6 +189,7 @@ impl EntryTail {
             let persistent = self.endurance.persists();
             if let Some(error) = self.failed.take() {
                 self.ended = !persistent;
+                self.disconnect();
                 return Some(Err(error));
             }
             if self.ended {
@@ -195,10 +205,13 @@ impl EntryTail {
                 // Only what came is progress: an agent that accepts and refuses in turn must not hold us for ever.
                 Ok(Step::More) => self.is_well(),
                 Ok(Step::Opened) => {}
-                Ok(Step::Ended) => self.ended = true,
+                Ok(Step::Ended) => {
+                    self.ended = true;
+                    self.disconnect();
+                }
                 Ok(Step::Again(error)) if persistent => self.endure(error),
                 Ok(Step::Again(error)) => {
-                    self.stream = None;
+                    self.disconnect();
                     let patience = Instant::now() + self.client.shared.timeout;
                     if Instant::now() + PAUSE >= *self.give_up_at.get_or_insert(patience) {
                         self.failed = Some(error);
@@ -226,94 +239,168 @@ impl EntryTail {
 
     /// Tries again after a pause, which outlives a caller that does not wait for its end.
     fn endure(&mut self, error: ClientError) {
-        self.stream = None;
+        self.disconnect();
         self.resume_at = Some(Instant::now() + self.pause);
         self.pause = (self.pause * 2).min(PAUSE_MAX);
         self.endurance.is_troubled(error);
     }
 
+    fn disconnect(&mut self) {
+        self.source = None;
+        self.endurance.set_agent(None);
+    }
+
     async fn step(&mut self, deadline: Instant) -> Result<Step, ClientError> {
-        let recv = match &mut self.stream {
-            Some((recv, _)) => recv,
-            None => {
-                return Ok(self.open(deadline).await?.map_or(Step::Opened, Step::Again));
-            }
+        let Some(source) = &mut self.source else {
+            return Ok(self.open(deadline).await?.map_or(Step::Opened, Step::Again));
         };
         // Silence is no error while following: the connection's own idle timeout tells a dead agent. A reader who was
         // served before, and has now been left in peace for a while, is out of trouble.
         let received = if self.from.follow {
             let served = self.last.is_some() || self.from.read == ReadLevel::Committed;
-            match (self.give_up_at.is_some() || self.endurance.trouble().is_some(), served) {
-                (true, true) => match timeout(CALM, recv.recv()).await {
-                    Ok(received) => received,
-                    Err(_) => {
-                        self.is_well();
-                        return Ok(Step::Opened);
-                    }
-                },
-                _ => recv.recv().await,
+            if served && (self.give_up_at.is_some() || self.endurance.is_retrying()) {
+                let Ok(received) = timeout(CALM, source.receive()).await else {
+                    self.is_well();
+                    return Ok(Step::Opened);
+                };
+                received
+            } else {
+                source.receive().await
             }
         } else {
-            match timeout_at(deadline, recv.recv()).await {
-                Ok(received) => received,
-                Err(_) => return Err(ClientError::TimedOut { why: "the agent sent nothing in time".into() }),
+            let late = |_| ClientError::TimedOut { why: "the agent sent nothing in time".into() };
+            timeout_at(deadline, source.receive()).await.map_err(late)?
+        };
+        match received? {
+            Received::Response => {
+                let step = self.process().await;
+                if let Some(source) = &mut self.source {
+                    source.held = None;
+                }
+                step
             }
+            Received::Replaced => {
+                self.disconnect();
+                self.is_well();
+                Ok(Step::Opened)
+            }
+            Received::Lost(why) => Ok(Step::Again(why)),
+        }
+    }
+
+    /// Processes the held response. It changes the position only after its last `await`, so a dropped call can be repeated.
+    async fn process(&mut self) -> Result<Step, ClientError> {
+        let Some(Source { session, held: Some(response), is_verified, .. }) = &self.source else {
+            return Ok(Step::Opened);
         };
-        let frame = match received {
-            Ok(Some(frame)) => frame,
-            Ok(None) => return Ok(Step::Again(lost("the agent ended the tail"))),
-            Err(error) => return Ok(Step::Again(lost(&error.to_string()))),
-        };
-        match Response::decode(frame) {
-            Ok((_, Response::Entries { committed, entries })) => {
-                self.committed = self.committed.max(committed);
+        let (session, response) = (Arc::clone(session), response.clone());
+        let is_refusal = matches!(&response, Response::Failed(failure) if may_pass(failure.code));
+        if !is_verified && !is_refusal {
+            if let Some(error) = self.verify_log(&session).await? {
+                return Ok(Step::Again(error));
+            }
+            self.source.iter_mut().for_each(|source| source.is_verified = true);
+        }
+        match response {
+            Response::Entries { committed, entries } => {
                 let entries = Entry::decode_many(entries, ENTRIES_PER_FRAME_MAX)
                     .map_err(|e| ClientError::Corrupt { why: format!("an entry after {}: {e}", self.place()) })?;
                 if self.next.is_none() && entries.first().is_some_and(|entry| entry.header().base_offset > 0) {
                     // The first entry may hold records that were given up.
                     self.begin = Some(self.client.status().await?.first);
                 }
+                self.committed = self.committed.max(committed);
                 for entry in entries {
                     self.take(entry)?;
                 }
                 Ok(Step::More)
             }
-            Ok((_, Response::Found { committed, next, records })) => {
+            Response::Found { committed, next, records } => {
+                if let Some(stream) = &self.from.stream
+                    && self.from.follow
+                    && self.passed.is_none()
+                    && records.is_empty()
+                {
+                    self.passed = Some(self.client.records_before(&session, stream, next).await.unwrap_or(0));
+                }
                 self.committed = self.committed.max(committed);
                 self.take_records(next, records)?;
                 Ok(Step::More)
             }
-            Ok((_, Response::End { .. })) => Ok(Step::Ended),
-            Ok((_, Response::Failed(failure))) if may_pass(failure.code) => {
-                if failure.code == crate::api::Code::Unavailable
-                    && let Ok(session) = self.client.shared.session(deadline).await
-                {
-                    self.client.shared.leave(&session).await;
-                }
+            Response::End { next } => {
+                self.next = self.next.max(Some(next.min(self.from.until.unwrap_or(u64::MAX))));
+                Ok(Step::Ended)
+            }
+            Response::Failed(failure) if is_refusal => {
+                self.leave_after(&session, failure.code).await;
                 Ok(Step::Again(of_failure(failure)))
             }
-            Ok((_, Response::Failed(failure))) => Err(of_failure(failure)),
-            Ok(_) => Err(ClientError::Protocol { why: "an answer that does not belong to a tail".into() }),
-            Err(error) => Err(ClientError::Protocol { why: error.to_string() }),
+            Response::Failed(failure) if failure.code == Code::NotFound => self.pass_trim(failure).await,
+            Response::Failed(failure) => Err(of_failure(failure)),
+            _ => Err(ClientError::Protocol { why: "an answer that does not belong to a tail".into() }),
+        }
+    }
+
+    /// Checks that the agent serves the log of this tail: in a restored log the same offsets are other records. A temporary failure is
+    /// a value, not an error.
+    async fn verify_log(&mut self, session: &Session) -> Result<Option<ClientError>, ClientError> {
+        match log_of(session, Instant::now() + self.client.shared.timeout).await {
+            Ok(found) => self.bind(found).map(|()| None),
+            Err(error) => Ok(Some(error)),
+        }
+    }
+
+    fn bind(&mut self, found: Option<String>) -> Result<(), ClientError> {
+        let Some(found) = found else { return Ok(()) };
+        let wanted = self.log_id.get_or_insert_with(|| found.as_str().into());
+        if **wanted == *found { Ok(()) } else { Err(another_log(&found, wanted)) }
+    }
+
+    /// Moves on to the next agent after a refusal that another agent may not give.
+    async fn leave_after(&self, session: &Arc<Session>, code: Code) {
+        let shared = &self.client.shared;
+        let left = self.give_up_at.map_or(shared.timeout, |at| at.saturating_duration_since(Instant::now()));
+        let has_time = self.endurance.persists() || left > MOVE_TIME_MIN;
+        if shared.has_alternatives() && (code == Code::Unavailable || code == Code::NoQuorum && has_time) {
+            shared.rotate(session).await;
+        } else if code == Code::Unavailable {
+            // One name may resolve to several agents.
+            shared.leave(session).await;
+        }
+    }
+
+    /// Continues behind a trim if the numbers of the stream prove that it took none of the records that this tail has not read.
+    async fn pass_trim(&mut self, trimmed: Failure) -> Result<Step, ClientError> {
+        let (Some(stream), Some(next)) = (&self.from.stream, self.next) else { return Err(of_failure(trimmed)) };
+        let client = self.log_id.as_ref().map_or_else(|| self.client.clone(), |id| self.client.of_log(id));
+        let successor = self.passed.unwrap_or(0).saturating_add(1);
+        match client.oldest_in(stream).await {
+            Ok(Some(oldest)) if oldest.stored.seq == successor && oldest.offset > next => {
+                (self.begin, self.next) = (Some(oldest.offset), Some(oldest.offset));
+                self.disconnect();
+                Ok(Step::Opened)
+            }
+            // Another trim may have overtaken the search.
+            Err(error) if error.is_temporary() || error.is_not_found() => Ok(Step::Again(error)),
+            Ok(_) | Err(_) => Err(of_failure(trimmed)),
         }
     }
 
     /// Asks an agent to go on from here. A failure that may pass is a value, not an error.
     async fn open(&mut self, deadline: Instant) -> Result<Option<ClientError>, ClientError> {
-        self.settle_start().await?;
         if self.avoids {
             let session = self.client.shared.session(deadline).await?;
-            self.avoids = false;
             self.client.shared.leave(&session).await;
+            self.avoids = false;
         }
-        let session = self.client.session(deadline).await?;
-        let opened = timeout_at(deadline, session.connection().open()).await;
-        let stream = match opened {
-            Err(_) => return Ok(Some(lost("the agent accepts no more streams"))),
-            Ok(Err(error)) => return Ok(Some(lost(&error.to_string()))),
-            Ok(Ok(stream)) => stream,
-        };
-        let (recv, mut send) = stream.split();
+        self.settle_start().await?;
+        let session = self.client.shared.session(deadline).await?;
+        // A restored log may be shorter than the position. Its agent would send nothing for a long time.
+        if self.log_id.is_some()
+            && let Some(error) = self.verify_log(&session).await?
+        {
+            return Ok(Some(error));
+        }
         let mut from = self.from.clone();
         if let Some(next) = self.next {
             from.start = Start::Offset(next);
@@ -322,14 +409,12 @@ impl EntryTail {
                 from.read = ReadLevel::After(self.committed - 1);
             }
         }
-        let request = match &self.only {
-            Some(only) if session.level() >= LEVEL_RECORDS => Request::Records(from, Box::new(only.clone())),
-            _ => Request::Tail(from),
-        };
-        if let Err(error) = send.send(request.encode(0)).await {
-            return Ok(Some(lost(&error.to_string())));
+        let health = (from.follow || from.read != ReadLevel::Committed).then(|| self.client.health_of(&session));
+        match Source::open(session, from, self.only.as_ref(), health.clone(), deadline).await {
+            Ok(source) => self.source = Some(source),
+            Err(error) => return Ok(Some(error)),
         }
-        self.stream = Some((recv, send));
+        self.endurance.set_agent(health);
         Ok(None)
     }
 
@@ -340,14 +425,20 @@ impl EntryTail {
             return Ok(());
         }
         if matches!(self.from.start, Start::End | Start::BeforeEnd(_) | Start::AfterFirst(_)) {
-            let status = self.client.status().await?;
-            let end = match self.from.read {
-                // An agent without a log of its own cannot know the end without asking.
-                ReadLevel::Committed if status.raft == "none" => self.client.barrier().await?,
-                ReadLevel::Committed => status.next,
-                ReadLevel::Linear => self.client.barrier().await?,
-                ReadLevel::After(offset) => self.client.wait_for(offset.saturating_add(1)).await?,
+            let fresh = match self.from.read {
+                ReadLevel::Committed => None,
+                ReadLevel::Linear => Some(self.client.barrier().await?),
+                ReadLevel::After(offset) => Some(self.client.wait_for(offset.saturating_add(1)).await?),
             };
+            // After the wait, so that the first offset is as new as the end.
+            let status = self.client.status().await?;
+            let end = match fresh {
+                Some(end) => end,
+                // An agent without a log of its own cannot know the end without asking.
+                None if status.raft == "none" => self.client.barrier().await?,
+                None => status.next,
+            };
+            self.bind(status.log_id)?;
             self.next = Some(match self.from.start {
                 Start::BeforeEnd(n) => end.saturating_sub(n).max(status.first),
                 Start::AfterFirst(n) => status.first.saturating_add(n),
@@ -369,6 +460,7 @@ impl EntryTail {
                 return Err(corrupt("the agent sent records in the wrong order"));
             }
             at = offset + 1;
+            self.passed = Some(stored.seq);
             let item = Item { offset, term, time, lamport, shard, producer: None, stored };
             self.ready.push_back(Given::Record(Box::new(item)));
         }
@@ -402,6 +494,11 @@ impl EntryTail {
                 return Err(ClientError::Corrupt { why });
             }
         }
+        if let Some(stream) = &self.from.stream {
+            let batch = entry.payload();
+            let own = outlines(&batch).into_iter().flatten().flatten().filter(|outline| outline.stream == stream);
+            self.passed = own.last().map(|outline| outline.seq()).or(self.passed);
+        }
         self.next = Some(header.next_offset());
         self.last = Some(header);
         self.ready.push_back(Given::Entry(entry));
@@ -411,8 +508,4 @@ impl EntryTail {
     fn place(&self) -> String {
         self.next.map_or_else(|| "the start".into(), |next| format!("offset {next}"))
     }
-}
-
-fn lost(why: &str) -> ClientError {
-    ClientError::Unreachable { why: why.to_owned() }
 }

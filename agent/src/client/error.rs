@@ -109,6 +109,10 @@ impl ClientError {
         }
     }
 
+    pub(crate) fn is_not_found(&self) -> bool {
+        matches!(self, Self::Failed(Failure { code: Code::NotFound, .. }))
+    }
+
     /// Did the request change anything?
     #[must_use]
     pub fn effect(&self) -> Effect {

@@ -65,6 +65,8 @@ mod contact;
 mod endurance;
 mod entries;
 mod error;
+mod failover;
+mod health;
 mod item;
 mod level;
 mod news;
@@ -74,6 +76,7 @@ mod retention;
 #[cfg(feature = "cli")]
 mod saved_state;
 mod session;
+mod source;
 mod streams;
 mod tail;
 
@@ -265,18 +268,12 @@ impl Client {
     /// Answers once everything acknowledged before the call can be read at the answering agent: with the offset up to
     /// which, exclusively.
     pub async fn barrier(&self) -> Result<u64, ClientError> {
-        match self.ask(Ask::Barrier, true).await? {
-            Answer::Readable { next } => Ok(next),
-            _ => Err(unexpected("barrier")),
-        }
+        self.readable(Ask::Barrier).await
     }
 
     /// Answers once the answering agent can read up to `next`, exclusively: with the offset up to which it can.
     pub async fn wait_for(&self, next: u64) -> Result<u64, ClientError> {
-        match self.ask(Ask::Await { next }, true).await? {
-            Answer::Readable { next } => Ok(next),
-            _ => Err(unexpected("await")),
-        }
+        self.readable(Ask::Await { next }).await
     }
 
     /// Says good-bye, so that agents need not wait for the idle timeout. Requests on their way end as
@@ -432,12 +429,28 @@ impl Shared {
                 self.addrs().rotate_left(1);
             }
         }
-        let session = Arc::new(self.connect(deadline).await?);
-        *slot = Some(session.clone());
+        let session = self.connect(deadline).await?;
+        Ok(self.install(&mut slot, session))
+    }
+
+    fn install(self: &Arc<Self>, slot: &mut Option<Arc<Session>>, session: Session) -> Arc<Session> {
+        let session = slot.insert(Arc::new(session));
         if !self.pinned {
-            tokio::spawn(learn(Arc::downgrade(self), Arc::downgrade(&session)));
+            tokio::spawn(learn(Arc::downgrade(self), Arc::downgrade(session)));
         }
-        Ok(session)
+        Arc::clone(session)
+    }
+
+    /// Uses `session`, which is connected to `addr`, for all new requests.
+    async fn adopt(self: &Arc<Self>, addr: &str, session: Session) {
+        let mut slot = self.session.lock().await;
+        self.put_first(addr);
+        self.install(&mut slot, session);
+    }
+
+    /// Returns whether the client knows more than one address.
+    fn has_alternatives(&self) -> bool {
+        self.addrs().len() > 1
     }
 
     /// A session with the first agent that answers. One that goes away between the handshake and the first stream is
@@ -458,8 +471,15 @@ impl Shared {
 
     /// Leaves an agent that cannot serve now; the next request goes to another one.
     async fn leave(&self, session: &Arc<Session>) {
+        if !self.pinned {
+            self.rotate(session).await;
+        }
+    }
+
+    /// Connects the next request to the next address, even if the client is pinned, unless `session` has been replaced already.
+    async fn rotate(&self, session: &Arc<Session>) {
         let mut slot = self.session.lock().await;
-        if !self.pinned && slot.as_ref().is_some_and(|current| Arc::ptr_eq(current, session)) {
+        if slot.as_ref().is_some_and(|current| Arc::ptr_eq(current, session)) {
             *slot = None;
             self.addrs().rotate_left(1);
         }

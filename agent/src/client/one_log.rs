@@ -3,11 +3,16 @@
 use super::error::ClientError;
 use super::session::Session;
 use super::{Client, RETRY_PAUSE_MAX};
-use crate::api::{Answer, Ask};
 use crate::limits::printable;
-use crate::wire::rpc::{Request, Response};
 use std::sync::Arc;
 use tokio::time::{Instant, sleep};
+
+/// The error for an agent that serves the log `found` to a caller that holds offsets of the log `wanted`.
+pub(super) fn another_log(found: &str, wanted: &str) -> ClientError {
+    let (found, wanted) = (printable(found), printable(wanted));
+    let what = format!("the agent has the log {found}, not {wanted}: it was restored, recovered or founded anew");
+    ClientError::Conflict { what }
+}
 
 impl Client {
     /// The id of the log. Save it beside an offset, and give it to [`of_log`](Self::of_log) when you go on from there.
@@ -28,10 +33,7 @@ impl Client {
         // Boxed, so that the future of each plain append stays small.
         let (session, found) = Box::pin(self.with_log_id(deadline)).await?;
         if found != *wanted {
-            let (found, wanted) = (printable(&found), printable(wanted));
-            let what =
-                format!("the agent has the log {found}, not {wanted}: it was restored, recovered or founded anew");
-            return Err(ClientError::Conflict { what });
+            return Err(another_log(&found, wanted));
         }
         Ok(session)
     }
@@ -40,10 +42,7 @@ impl Client {
     async fn with_log_id(&self, deadline: Instant) -> Result<(Arc<Session>, Arc<str>), ClientError> {
         loop {
             let session = self.shared.session(deadline).await?;
-            let ask = async || match session.call(|id| Request::Ask(Ask::Status).encode(id), deadline).await {
-                Ok(Response::Answer(Answer::Status(status))) => status.log_id.map(Arc::from).ok_or(()),
-                _ => Err(()),
-            };
+            let ask = async || session.status(deadline).await.map_err(drop)?.log_id.map(Arc::from).ok_or(());
             if let Ok(log_id) = session.log_id.get_or_try_init(ask).await.cloned() {
                 return Ok((session, log_id));
             }

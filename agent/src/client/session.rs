@@ -3,13 +3,15 @@
 //! It never retries. What it knows better than anybody is whether a request has left this process.
 
 use super::error::ClientError;
-use crate::wire::rpc::Response;
+use super::health::Health;
+use crate::api::{Answer, Ask, Status};
+use crate::wire::rpc::{Request, Response};
 use bytes::Bytes;
 use quorate_transport::rpc::{RpcConnection, RpcRecv, RpcSend};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 /// Most requests waiting to be written; more wait with their callers.
@@ -57,6 +59,8 @@ pub(super) struct Session {
     queue: mpsc::Sender<Outgoing>,
     /// Of the agent's log, once somebody has asked. It stays the same while the agent runs.
     pub(super) log_id: tokio::sync::OnceCell<Arc<str>>,
+    /// Set when the first reader waits for this agent.
+    pub(super) health: OnceLock<watch::Sender<Health>>,
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
@@ -78,7 +82,7 @@ impl Session {
         let (queue, outgoing) = mpsc::channel(QUEUE_MAX);
         tokio::spawn(write(send, outgoing, state.clone()));
         tokio::spawn(read(recv, state.clone()));
-        Ok(Self { connection, state, queue, log_id: Default::default() })
+        Ok(Self { connection, state, queue, log_id: Default::default(), health: OnceLock::new() })
     }
 
     /// The connection, for streams of their own.
@@ -134,6 +138,15 @@ impl Session {
                 let sent = lock(&self.state).waiting.remove(&id).is_none_or(|waiting| waiting.sent_at.is_some());
                 Err(CallError::TimedOut { sent })
             }
+        }
+    }
+
+    /// Asks this agent, and no other, for its status. All errors are temporary.
+    pub(super) async fn status(&self, deadline: Instant) -> Result<Box<Status>, ClientError> {
+        match self.call(|id| Request::Ask(Ask::Status).encode(id), deadline).await {
+            Ok(Response::Answer(Answer::Status(status))) => Ok(status),
+            Err(CallError::Sent(why) | CallError::NotSent(why)) => Err(ClientError::Unreachable { why }),
+            _ => Err(ClientError::TimedOut { why: "the agent did not report its status".into() }),
         }
     }
 

@@ -38,8 +38,11 @@ impl std::fmt::Debug for Tail {
 }
 
 impl Client {
-    /// Records from `from` on; it goes on through another agent when one fails, and for ever if it is
-    /// [`persistent`](Tail::persistent).
+    /// Reads records from `from` on.
+    ///
+    /// The tail continues at another agent when its agent fails, or is connected but receives no entries. It reads one log only: at an
+    /// agent of a restored log it fails with [`ClientError::Conflict`]. It never skips a record: if a trim took one that it has not
+    /// read, it fails with [`Code::NotFound`](crate::api::Code::NotFound).
     #[must_use]
     pub fn tail(&self, from: TailFrom) -> Tail {
         self.tail_only(from, Only::default())
@@ -72,15 +75,25 @@ impl Tail {
         self
     }
 
-    /// Why nothing comes at present, if something is wrong. A [`persistent`](Self::persistent) tail tells it nowhere else.
+    /// Returns why no records arrive at present: the last failure of a [`persistent`](Self::persistent) tail, or that the agent
+    /// receives no entries and no other agent does either.
     #[must_use]
     pub fn trouble(&self) -> Option<ClientError> {
         self.endurance.trouble()
     }
 
+    /// Returns a function that reports why the agent of this tail receives no entries. It can be called while the tail is borrowed.
+    #[cfg(feature = "cli")]
+    pub(crate) fn stall_reporter(&self) -> impl Fn() -> Option<ClientError> + use<> {
+        let endurance = Arc::clone(&self.endurance);
+        move || endurance.stall()
+    }
+
     /// Where a tail that goes on behind the last record given out begins: save it with what the program has made of the
     /// records, and begin there next time with [`Start::Offset`](crate::api::Start::Offset). `None` before the log has told
     /// what `start` means.
+    ///
+    /// While [`next`](Self::next) is awaited, the position also advances over records that the filters exclude.
     #[must_use]
     pub fn position(&self) -> Option<u64> {
         self.reader.as_ref().map_or(self.position, |reader| reader.position())
@@ -144,7 +157,9 @@ struct Reader {
 
 impl Reader {
     fn position(&self) -> Option<u64> {
-        self.ready.front().map_or_else(|| self.entries.position(), |item| Some(item.offset))
+        // The last entry may hold records from `until` on, which were not returned.
+        let end = self.entries.from.until.map_or(u64::MAX, |until| until.max(self.entries.floor()));
+        self.ready.front().map_or_else(|| Some(self.entries.position()?.min(end)), |item| Some(item.offset))
     }
 
     async fn next(&mut self) -> Option<Result<Item, ClientError>> {

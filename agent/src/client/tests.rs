@@ -21,6 +21,7 @@ pub(crate) struct World {
     authority: Authority,
     /// What its agents claim in their greeting.
     features: u64,
+    log_id: Option<[u8; 16]>,
 }
 
 /// What an agent of the cast does with a request.
@@ -59,7 +60,7 @@ impl Actor {
 impl World {
     pub(crate) fn new() -> Self {
         let cluster = ClusterId::random().unwrap();
-        Self { cluster, authority: Authority::create(cluster).unwrap(), features: 0 }
+        Self { cluster, authority: Authority::create(cluster).unwrap(), features: 0, log_id: Some([7; 16]) }
     }
 
     pub(crate) fn identity(&self, subject: &Subject) -> Arc<Identity> {
@@ -77,7 +78,7 @@ impl World {
             name: name.clone(),
             boot_epoch: 1,
             boot_id: 1,
-            log_id: None,
+            log_id: self.log_id,
             advertise: None,
             version: "test".into(),
             features: self.features,

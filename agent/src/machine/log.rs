@@ -78,6 +78,11 @@ impl LogMachine {
         self.streams.iter().map(|(name, stream)| (name.as_ref(), stream))
     }
 
+    /// Looks up a stream that has records.
+    pub(super) fn stream(&self, name: &str) -> Option<&Stream> {
+        self.streams.get(name)
+    }
+
     /// The offset of the next record.
     #[must_use]
     pub fn next_offset(&self) -> u64 {

@@ -24,7 +24,11 @@ impl StreamsOf {
         let Self { ask, state, now } = self;
         let limit = ask.limit.clamp(1, STREAMS_TOLD_MAX) as usize;
         let is_wanted = |name: &str| name.starts_with(&ask.prefix) && *name > *ask.after;
-        let mut found: Vec<(&str, &Stream)> = state.log.all().filter(|(name, _)| is_wanted(name)).collect();
+        let mut found: Vec<(&str, &Stream)> = match state.log.stream(&ask.prefix) {
+            // A name sorts before all longer names that begin with it, so a request for one stream needs no scan.
+            Some(stream) if limit == 1 && is_wanted(&ask.prefix) => vec![(&ask.prefix, stream)],
+            _ => state.log.all().filter(|(name, _)| is_wanted(name)).collect(),
+        };
         if found.len() > limit {
             found.select_nth_unstable_by_key(limit, |(name, _)| *name);
             found.truncate(limit);

@@ -595,7 +595,9 @@ pub struct Published {
     pub readable: u64,
     /// The entry that holds the last of them.
     pub readable_index: LogIndex,
-    /// Does this node hold the log at all.
+    /// The log that this node belongs to, or whose leader it follows from outside the group.
+    pub log_id: Option<[u8; 16]>,
+    /// Does this node serve readers from its own copy of the log.
     pub has_log: bool,
     /// Has this node, since it started, applied all that a leader told it to be committed? Before that nobody can say
     /// what is readable here.

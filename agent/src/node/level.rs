@@ -8,7 +8,7 @@
 //! | 2 | in the registry: what operators want of single agents, settings of the autopilot; a member tells its leader whom it misses |
 //! | 3 | milestones and service entries in the log, retention, logs that begin later, states that members give each other |
 //! | 4 | marks in records, by which a repeated append is known; producers, consumers, facts and policies of streams |
-//! | 5 | a producer's progress includes a hash of its input |
+//! | 5 | a producer's progress includes a hash of its input; readers of filtered entries are sent their position |
 //!
 //! Every released program understands level 2. A new log begins at level 1 all the same, so that every cluster goes the way by
 //! which later levels come.

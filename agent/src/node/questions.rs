@@ -119,6 +119,11 @@ impl Questions {
                 self.end(cx, open, Ok(LeaderAnswer::Readable { next }));
             }
         }
+        self.end_awaits(cx);
+    }
+
+    fn end_awaits(&mut self, cx: &mut Context) {
+        let next = readable(cx);
         while let Some(entry) = self.awaiting.first_entry()
             && *entry.key() <= next
         {
@@ -130,7 +135,7 @@ impl Questions {
 
     /// Answers a client once records before offset `next` are readable here.
     pub(crate) fn await_offset(&mut self, cx: &mut Context, request: u64, deadline: Mono, next: u64) {
-        let readable = cx.state.log.next_offset();
+        let readable = readable(cx);
         if readable >= next || mutant!(AwaitEndsEarly) {
             return cx.answer(request, Ok(Answer::Readable { next: readable }));
         }
@@ -193,6 +198,8 @@ impl Questions {
 
     /// Tries reads again that found no leader, and ends questions whose deadline has passed.
     pub(crate) fn turn(&mut self, cx: &mut Context, now: Now) {
+        // Outside the group nothing is applied: the leader's views say how far the log is.
+        self.end_awaits(cx);
         let is_late = |open: &Open| open.deadline <= now.mono;
         for open in std::mem::take(&mut self.leaderless) {
             if is_late(&open) { self.end_late(cx, open) } else { self.begin_read(cx, now, open) }
@@ -248,6 +255,12 @@ impl Questions {
         let failure = Failure { code: Code::NoQuorum, effect, what: cx.why_no_leader(), hint: hint.into() };
         self.end(cx, open, Err(failure));
     }
+}
+
+/// The end of what can be read through this agent. Outside the group it passes reads on to the leader.
+fn readable(cx: &Context) -> u64 {
+    let of_leader = cx.outside_view().filter(|_| cx.reachable_leader().is_some()).map_or(0, |view| view.next);
+    cx.state.log.next_offset().max(of_leader)
 }
 
 /// The leader that was asked to change something is gone, and has not said whether it did.

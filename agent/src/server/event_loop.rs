@@ -410,7 +410,7 @@ impl EventLoop {
             Ok(Reply::Kept(kept)) => Response::Kept(kept),
             Ok(Reply::Opened(opened)) => Response::Opened(opened),
             Ok(Reply::Consumers(consumers)) => Response::Consumers(consumers),
-            Ok(Reply::Overview(overview)) => Response::Overview(self.overview(overview)),
+            Ok(Reply::Overview(overview)) => return self.overview(overview, (replies, id, cost)),
             Ok(Reply::Appended(appended)) => Response::Appended(appended),
             Ok(Reply::Answer(answer)) => Response::Answer(self.completed(answer)),
             Err(failure) => Response::Failed(failure),
@@ -437,11 +437,22 @@ impl EventLoop {
     }
 
     /// Adds what only the shell knows. Nobody else is asked: it is told often, and at once.
-    fn overview(&self, mut overview: Box<Overview>) -> Box<Overview> {
+    fn overview(&self, mut overview: Box<Overview>, (replies, id, cost): (Replies, u64, usize)) {
         self.complete(&mut overview.status);
         self.measure(&mut overview.members);
         overview.certificate_ends = self.seen.certificate_ends();
-        overview
+        let Some(replica) = self.upstream() else { return replies.send(id, cost, Response::Overview(overview)) };
+        let (rpc, says) = (self.endpoint.rpc_client(), self.leader_says.clone());
+        tokio::spawn(async move {
+            says.complete_offsets(&rpc, replica, &mut overview.status).await;
+            replies.send(id, cost, Response::Overview(overview));
+        });
+    }
+
+    /// The replica that serves the readers of this agent, if it has no usable copy of the log.
+    fn upstream(&self) -> Option<std::net::SocketAddr> {
+        let published = self.published.borrow();
+        published.replicas.first().copied().filter(|_| !published.has_log)
     }
 
     fn complete(&self, status: &mut Status) {
@@ -466,8 +477,11 @@ impl EventLoop {
         let Some(leader) = first.filter(|_| status.leader.as_ref().is_some_and(|leader| *leader != status.name)) else {
             return replies.send(id, cost, Response::Answer(Answer::Status(status)));
         };
-        let (rpc, says) = (self.endpoint.rpc_client(), self.leader_says.clone());
+        let (rpc, says, upstream) = (self.endpoint.rpc_client(), self.leader_says.clone(), self.upstream());
         tokio::spawn(async move {
+            if let Some(replica) = upstream {
+                says.complete_offsets(&rpc, replica, &mut status).await;
+            }
             says.complete(&rpc, leader, &mut status).await;
             replies.send(id, cost, Response::Answer(Answer::Status(status)));
         });

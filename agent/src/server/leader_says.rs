@@ -19,13 +19,45 @@ const GOOD_FOR: Duration = Duration::from_secs(1);
 
 /// The last answer. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(super) struct LeaderSays(Arc<Mutex<Option<Said>>>);
+pub(super) struct LeaderSays(Arc<Mutex<Last>>);
+
+#[derive(Debug, Default)]
+struct Last {
+    said: Option<Said>,
+    /// From the last status that any replica reported.
+    offsets: Option<Offsets>,
+}
+
+#[derive(Debug)]
+struct Offsets {
+    log_id: Option<String>,
+    first: u64,
+    next: u64,
+}
 
 #[derive(Debug)]
 struct Said {
     by: SocketAddr,
+    asked: Instant,
     at: Instant,
     status: Option<Box<Status>>,
+}
+
+impl Said {
+    fn is_recent(&self, by: SocketAddr) -> bool {
+        self.by == by && self.at.elapsed() < GOOD_FOR
+    }
+}
+
+impl Last {
+    async fn refresh(&mut self, rpc: &RpcClient, by: SocketAddr) {
+        let asked = Instant::now();
+        let status = tokio::time::timeout(ASKED_FOR, ask(rpc, by)).await.ok().flatten();
+        if let Some(status) = &status {
+            self.offsets = Some(Offsets { log_id: status.log_id.clone(), first: status.first, next: status.next });
+        }
+        self.said = Some(Said { by, asked, at: Instant::now(), status });
+    }
 }
 
 impl LeaderSays {
@@ -36,14 +68,28 @@ impl LeaderSays {
         }
     }
 
+    /// Sets the offsets in the status of an agent without a copy of the log to those of the agent at `replica`, which serves its readers.
+    ///
+    /// Readers compute their start from the first offset, so an answer from before this call is not used unless the replica is silent.
+    pub(super) async fn complete_offsets(&self, rpc: &RpcClient, replica: SocketAddr, own: &mut Status) {
+        let called = Instant::now();
+        let mut last = self.0.lock().await;
+        let is_stale = |said: &Said| !said.is_recent(replica) || said.status.is_some() && said.asked < called;
+        if last.said.as_ref().is_none_or(is_stale) {
+            last.refresh(rpc, replica).await;
+        }
+        if let Some(offsets) = last.offsets.as_ref().filter(|offsets| offsets.log_id == own.log_id) {
+            (own.first, own.next) = (own.first.max(offsets.first), own.next.max(offsets.next));
+        }
+    }
+
     /// The status of the leader, if it answers.
     pub(super) async fn status(&self, rpc: &RpcClient, leader: SocketAddr) -> Option<Box<Status>> {
         let mut last = self.0.lock().await;
-        if last.as_ref().is_none_or(|said| said.by != leader || said.at.elapsed() >= GOOD_FOR) {
-            let status = tokio::time::timeout(ASKED_FOR, ask(rpc, leader)).await.ok().flatten();
-            *last = Some(Said { by: leader, at: Instant::now(), status });
+        if last.said.as_ref().is_none_or(|said| !said.is_recent(leader)) {
+            last.refresh(rpc, leader).await;
         }
-        last.as_ref().and_then(|said| said.status.clone())
+        last.said.as_ref().and_then(|said| said.status.clone())
     }
 }
 

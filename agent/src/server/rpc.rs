@@ -63,13 +63,9 @@ pub(super) async fn serve(stream: RpcStream, context: Context) {
         Some(Err(failure)) => return refuse(&mut send, failure).await,
         None => return,
     };
-    if let Read { id, what: Request::Tail(from), .. } = first {
+    if let Some(wanted) = tail::Wanted::of(&first.what) {
         let Some(_place) = context.backlog.tail(&who) else { return refuse(&mut send, too_many_tails()).await };
-        return tail::serve(id, (from, None), send, context).await;
-    }
-    if let Read { id, what: Request::Records(from, only), .. } = first {
-        let Some(_place) = context.backlog.tail(&who) else { return refuse(&mut send, too_many_tails()).await };
-        return tail::serve(id, (from, Some(only)), send, context).await;
+        return tail::serve(first.id, wanted, send, context).await;
     }
     if let Read { id, what: Request::Ask(Ask::Watch { kinds }), .. } = first {
         let Some(_place) = context.backlog.tail(&who) else { return refuse(&mut send, too_many_tails()).await };
@@ -299,7 +295,7 @@ fn admit(who: &Subject, name: &Arc<str>, request: Request) -> Result<(What, Dura
             };
             (needs, What::Ask(ask), patience)
         }
-        Request::Tail(_) | Request::Records(..) => return Err(needs_a_stream("a tail")),
+        Request::Tail(_) | Request::TailWithProgress(_) | Request::Records(..) => return Err(needs_a_stream("a tail")),
     };
     if who.role() < needs { Err(forbidden(who, needs)) } else { Ok((what, patience)) }
 }

@@ -71,7 +71,7 @@ impl Search {
     }
 
     /// Does the reader want only some records?
-    fn filters(&self) -> bool {
+    pub(super) fn filters(&self) -> bool {
         self.stream.is_some() || self.key.is_some() || self.only.as_ref().is_some_and(|only| !only.is_all())
     }
 

@@ -6,7 +6,7 @@
 
 use super::context::{Asked, Context, One, Replies, end, stopped};
 use super::search::{Search, Step};
-use crate::api::{Answer, Ask, Code, Effect, Failure, Only, ReadLevel, Start, TailFrom};
+use crate::api::{Answer, Ask, Code, Effect, Failure, Only, ReadLevel, Start, StreamsAsk, TailFrom};
 use crate::node::level::supported;
 use crate::node::{Published, What};
 use crate::wire::rpc::{Request, Response};
@@ -19,12 +19,14 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// Bytes of one read for the handlers of this agent.
 const READ_BYTES: usize = 256 << 10;
 /// Agents from this feature level on give records instead of entries.
 const LEVEL_RECORDS: u32 = 4;
+/// Agents from this feature level on report their progress to a reader of entries.
+const LEVEL_PROGRESS: u32 = 5;
 /// How long a linearizable read may wait for the leader.
 const READ_PATIENCE: Duration = Duration::from_secs(60);
 /// Between two looks at the disk for what is committed and not written here yet.
@@ -33,6 +35,8 @@ const DISK_PAUSE: Duration = Duration::from_millis(5);
 const SETTLE_PATIENCE: Duration = Duration::from_secs(5);
 /// A reader whose filters let nothing through hears this often that the tail goes on: its patience is for silence.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
+/// A reader whose filters let nothing through is sent its position at most this often.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// How long one replica may take to answer an agent without a log.
 const PROXY_PATIENCE: Duration = Duration::from_secs(3);
 
@@ -40,8 +44,37 @@ fn failure(code: Code, what: impl Into<String>, hint: &str) -> Failure {
     Failure { code, effect: Effect::None, what: what.into(), hint: hint.into() }
 }
 
-/// What a reader wants. The second half is there if it takes records instead of entries.
-pub(super) type Wanted = (TailFrom, Option<Box<Only>>);
+/// The request of a reader.
+#[derive(Debug)]
+pub(super) struct Wanted {
+    from: TailFrom,
+    /// Present if the reader takes records instead of entries.
+    only: Option<Box<Only>>,
+    /// The reader understands a frame that holds nothing but a position.
+    takes_progress: bool,
+}
+
+impl Wanted {
+    /// Returns `None` if `request` is not a request for a tail.
+    pub(super) fn of(request: &Request) -> Option<Self> {
+        let (from, only, takes_progress) = match request {
+            Request::Tail(from) => (from, None, false),
+            Request::TailWithProgress(from) => (from, None, true),
+            Request::Records(from, only) => (from, Some(only.clone()), true),
+            _ => return None,
+        };
+        Some(Self { from: from.clone(), only, takes_progress })
+    }
+
+    /// The request for an agent that supports `level`. An older agent sends entries, which every reader takes as well.
+    fn request(&self, level: u32) -> Request {
+        match &self.only {
+            Some(only) if level >= LEVEL_RECORDS => Request::Records(self.from.clone(), only.clone()),
+            _ if self.takes_progress && level >= LEVEL_PROGRESS => Request::TailWithProgress(self.from.clone()),
+            _ => Request::Tail(self.from.clone()),
+        }
+    }
+}
 
 /// Serves one tail until it ends, its reader goes, or the agent stops.
 pub(super) async fn serve(id: u64, wanted: Wanted, mut send: RpcSend, mut context: Context) {
@@ -69,10 +102,11 @@ async fn drained(published: &mut watch::Receiver<Arc<Published>>) {
 }
 
 /// `Ok` also when the reader is gone: nobody is left to be told.
-async fn run(id: u64, (from, only): Wanted, send: &mut RpcSend, context: &mut Context) -> Result<(), Failure> {
+async fn run(id: u64, wanted: Wanted, send: &mut RpcSend, context: &mut Context) -> Result<(), Failure> {
     if !context.published.borrow().has_log {
-        return proxy(id, (from, only), send, context).await;
+        return proxy(id, wanted, send, context).await;
     }
+    let Wanted { from, only, takes_progress } = wanted;
     let settled = settle(context, &from).await?;
     let fresh = match from.read {
         ReadLevel::Committed => None,
@@ -93,7 +127,10 @@ async fn run(id: u64, (from, only): Wanted, send: &mut RpcSend, context: &mut Co
         (None, false) => end,
     };
     let mut heard = Instant::now();
-    let mut search = Box::new(Search::new(&from, only, context.disk.streams()));
+    // The position that the reader knows, and the earliest time at which it is sent a newer one.
+    let (mut reported, mut report_at) = (None, heard);
+    let new_search = |context: &Context| Box::new(Search::new(&from, only.clone(), context.disk.streams()));
+    let mut search = new_search(context);
     // What was read goes out while the next piece is read.
     let mut ready = None;
     while next < until {
@@ -102,10 +139,22 @@ async fn run(id: u64, (from, only): Wanted, send: &mut RpcSend, context: &mut Co
             if give(send, &mut ready).await.is_err() {
                 return Ok(());
             }
+            if !published.has_log {
+                // The reader asks again, here or elsewhere, and is served from the copy of another agent.
+                return Err(failure(
+                    Code::Unavailable,
+                    "this agent's copy of the log is not kept up to date",
+                    "ask another agent",
+                ));
+            }
             // Nothing new: wait. A node that is gone publishes nothing more.
             let mut news = context.published.clone();
             tokio::select! {
                 changed = news.changed() => if changed.is_err() { return Ok(()) },
+                () = async { sleep_until(report_at).await }, if takes_progress && reported != Some(next) => {
+                    (reported, report_at) = (Some(next), Instant::now() + PROGRESS_INTERVAL);
+                    ready = Some(progress(published.readable, next).encode(id));
+                }
                 // The reader has left; its place is somebody else's.
                 () = send.stopped() => return Ok(()),
             }
@@ -114,14 +163,26 @@ async fn run(id: u64, (from, only): Wanted, send: &mut RpcSend, context: &mut Co
         if next < published.first {
             // What was read before comes before the refusal.
             let _ = give(send, &mut ready).await;
-            return Err(trimmed(next, published.first));
+            if !has_ended_before(context, &from, next).await {
+                return Err(trimmed(next, published.first));
+            }
+            (next, search) = (published.first, new_search(context));
+            continue;
         }
+        let committed = published.readable;
         let (given, read) = tokio::join!(give(send, &mut ready), step(context, search, next..until, published));
         if given.is_err() {
             return Ok(());
         }
         let found;
-        (search, found) = read?;
+        (search, found) = match read {
+            // A trim has overtaken the search, and is published by now.
+            Err(failure) if failure.code == Code::NotFound && next < context.published.borrow().first => {
+                search = new_search(context);
+                continue;
+            }
+            read => read?,
+        };
         let Some(Step { is_empty, response, next: after, .. }) = found else {
             // Committed by others before it is on the disk of this agent: a matter of one write.
             tokio::select! {
@@ -132,6 +193,11 @@ async fn run(id: u64, (from, only): Wanted, send: &mut RpcSend, context: &mut Co
         next = after;
         if !is_empty || heard.elapsed() >= SIGN_OF_LIFE {
             heard = Instant::now();
+            let response = if is_empty && takes_progress { progress(committed, next.min(until)) } else { response };
+            // Filtered entries do not show how far the search has come behind the last of them.
+            if matches!(response, Response::Found { .. }) || !search.filters() {
+                reported = Some(next);
+            }
             ready = Some(response.encode(id));
         }
     }
@@ -139,6 +205,20 @@ async fn run(id: u64, (from, only): Wanted, send: &mut RpcSend, context: &mut Co
         let _ = send.send(Response::End { next }.encode(id)).await;
     }
     Ok(())
+}
+
+/// A frame which says that nothing more before `next` matches.
+fn progress(committed: u64, next: u64) -> Response {
+    Response::Found { committed, next, records: Bytes::new() }
+}
+
+/// Returns whether the reader wants one stream, and that stream is known to have no record from `offset` on.
+async fn has_ended_before(context: &Context, from: &TailFrom, offset: u64) -> bool {
+    let Some(stream) = &from.stream else { return false };
+    match context.ask(Ask::Streams(StreamsAsk::named(stream)), READ_PATIENCE).await {
+        Some(Response::Streams(page)) => page.iter().all(|info| info.name != *stream || info.ends_before(offset)),
+        _ => false,
+    }
 }
 
 /// Sends what is ready; an error if the reader is gone.
@@ -310,7 +390,7 @@ async fn not_read(context: &Context, next: u64, error: &wal::Error) -> Failure {
 }
 
 /// An agent outside Raft passes a tail through from one that holds the log.
-async fn proxy(id: u64, (mut from, only): Wanted, send: &mut RpcSend, context: &mut Context) -> Result<(), Failure> {
+async fn proxy(id: u64, mut wanted: Wanted, send: &mut RpcSend, context: &mut Context) -> Result<(), Failure> {
     let no_log = || {
         failure(
             Code::Unavailable,
@@ -318,23 +398,26 @@ async fn proxy(id: u64, (mut from, only): Wanted, send: &mut RpcSend, context: &
             "retry, or ask another agent",
         )
     };
-    if from.hops > 0 {
+    if wanted.from.hops > 0 {
         return Err(no_log());
     }
-    from.hops = 1;
-    let mut published = context.published.clone();
-    let replicas = Arc::clone(&published.borrow().replicas);
+    wanted.from.hops = 1;
+    let (mut published, mut leaders) = (context.published.clone(), context.published.clone());
+    let (replicas, log_id) = {
+        let published = published.borrow();
+        (Arc::clone(&published.replicas), published.log_id)
+    };
+    // A former leader may be cut off from its successor and receive nothing more.
+    let leader = replicas.first().copied().filter(|_| wanted.from.follow);
     for addr in replicas.iter().copied() {
         let client = context.endpoint.rpc_client();
         let Ok(connection) = client.connect(addr, PROXY_PATIENCE).await else { continue };
+        // The reader takes this agent's word for the log, and the address may serve a restored one by now.
+        if connection.welcome().log_id.map(|id| id.into_array()) != log_id {
+            continue;
+        }
         let Ok(mut upstream) = connection.open().await else { continue };
-        // An older one gives entries, which the reader takes as well.
-        let request = match &only {
-            Some(only) if supported(connection.welcome().features) >= LEVEL_RECORDS => {
-                Request::Records(from.clone(), only.clone())
-            }
-            _ => Request::Tail(from.clone()),
-        };
+        let request = wanted.request(supported(connection.welcome().features));
         if upstream.send(request.encode(id)).await.is_err() {
             continue;
         }
@@ -344,6 +427,7 @@ async fn proxy(id: u64, (mut from, only): Wanted, send: &mut RpcSend, context: &
                 frame = upstream.recv() => frame,
                 // A follower's silence is no sign; gossip knows of a dead agent long before its connection does.
                 () = left_out(&mut published, addr) => break,
+                () = leader_changed(&mut leaders, leader) => return Ok(()),
             };
             let Ok(Some(frame)) = frame else { break };
             passed = true;
@@ -357,6 +441,12 @@ async fn proxy(id: u64, (mut from, only): Wanted, send: &mut RpcSend, context: &
         }
     }
     Err(no_log())
+}
+
+/// Resolves when another replica than `leader` is preferred. With `None` it never resolves.
+async fn leader_changed(published: &mut watch::Receiver<Arc<Published>>, leader: Option<SocketAddr>) {
+    let has_changed = |published: &Arc<Published>| leader.is_some() && published.replicas.first() != leader.as_ref();
+    let _ = published.wait_for(has_changed).await;
 }
 
 /// Resolves when the log can no longer be read at `addr`, as far as this agent knows.

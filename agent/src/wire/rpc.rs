@@ -16,6 +16,8 @@
 //!              feature level 4
 //! 5  RECORDS   as TAIL, but MessagePack of (`TailFrom`, `Only`), with names, and answered with FOUND; only to agents that support
 //!              feature level 4
+//! 6  PROGRESS  as TAIL, and between ENTRIES come FOUND without records, which say how far the agent has searched; only to agents
+//!              that support feature level 5
 //! 65 APPENDED  u64 first offset, u64 last offset, u64 term, i64 time in microseconds, u64 lamport, u8 deduplicated
 //! 66 ANSWER    MessagePack `Answer`
 //! 67 FAILED    MessagePack `Failure`
@@ -57,6 +59,8 @@ pub enum Request {
     OnTerms(Append, Box<Terms>),
     /// Kind 5.
     Records(TailFrom, Box<Only>),
+    /// Kind 6.
+    TailWithProgress(TailFrom),
 }
 
 /// A frame from the side that answers.
@@ -115,6 +119,7 @@ const ASK: u8 = 2;
 const TAIL: u8 = 3;
 const ON_TERMS: u8 = 4;
 const RECORDS: u8 = 5;
+const PROGRESS: u8 = 6;
 const APPENDED: u8 = 65;
 const ANSWER: u8 = 66;
 const FAILED: u8 = 67;
@@ -169,6 +174,7 @@ impl Request {
             }
             Self::Ask(ask) => with_body(ASK, id, &encode(ask)),
             Self::Tail(tail) => with_body(TAIL, id, &encode(tail)),
+            Self::TailWithProgress(tail) => with_body(PROGRESS, id, &encode(tail)),
             Self::Records(tail, only) => with_body(RECORDS, id, &encode_named(&(tail, only))),
         }
     }
@@ -193,6 +199,7 @@ impl Request {
             }
             ASK => Self::Ask(decode(&fields.rest(), "question")?),
             TAIL => Self::Tail(decode(&fields.rest(), "tail request")?),
+            PROGRESS => Self::TailWithProgress(decode(&fields.rest(), "tail request")?),
             RECORDS => {
                 let (tail, only) = decode(&fields.rest(), "tail request")?;
                 Self::Records(tail, only)
@@ -311,6 +318,7 @@ mod tests {
             ),
             Request::Ask(Ask::Await { next: 7 }),
             Request::Tail(TailFrom { start: Start::BeforeEnd(3), follow: true, ..TailFrom::default() }),
+            Request::TailWithProgress(TailFrom { key: Some("ann".into()), ..TailFrom::default() }),
             Request::Records(
                 TailFrom { stream: Some("orders".into()), ..TailFrom::default() },
                 Box::new(Only::new(Some("created".into()), None, vec![("a".into(), "1".into())])),

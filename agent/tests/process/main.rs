@@ -47,6 +47,7 @@ mod pasted;
 mod pause;
 mod power;
 mod quorum;
+mod readers;
 mod reading;
 mod recover;
 mod renewal;

@@ -45,7 +45,10 @@ impl Publisher {
             next.current |= was_told && !cx.applied.lacks_state && cx.applied.index > LogIndex::ZERO && cx.is_applied();
         }
         if is_round {
-            next.has_log = (cx.in_raft() || cx.applied.index > LogIndex::ZERO)
+            // A former member's copy receives no entries. It is only better than nothing.
+            let is_outside = cx.outside_view().is_some() && cx.reachable_leader().is_some();
+            next.log_id = cx.log_id.or(cx.outside_view().map(|view| view.log_id));
+            next.has_log = (cx.in_raft() || cx.applied.index > LogIndex::ZERO && !is_outside)
                 && !log.compare.is_outvoted()
                 && !cx.applied.lacks_state;
             next.record_bytes_max = cx.record_bytes_max;

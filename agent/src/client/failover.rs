@@ -1,0 +1,175 @@
+//! Moves readers away from an agent that is connected but receives no new entries.
+//!
+//! To a waiting reader, an idle log looks the same as an agent without a leader, with a full disk or without a state. A read barrier
+//! distinguishes them, whatever the cause: only an agent that is up to date answers it. One probe per session serves all its readers.
+//!
+//! The readers stay until another agent has answered a barrier. When the whole cluster has no quorum, moving would gain nothing, and
+//! could end a tail that would otherwise have outlasted the outage.
+
+use super::contact::contact;
+use super::error::ClientError;
+use super::health::Health;
+use super::session::Session;
+use super::{Client, Shared, of_failure, unexpected};
+use crate::api::{Answer, Ask};
+use crate::limits::printable;
+use crate::wire::rpc::{Request, Response};
+use quorate_transport::rpc::{RpcConnection, RpcStream};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The pause between two probes.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// An agent is stalled if it does not answer a barrier within this time. Several elections fit into it.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The number of other agents that are tried after each failed probe. It bounds the handshakes while the cluster has no quorum.
+const CANDIDATES_MAX: usize = 4;
+/// A barrier that is answered within this time starts no probe.
+const BARRIER_SLOW: Duration = Duration::from_millis(200);
+
+impl Client {
+    /// Subscribes to the health of the agent of `session`. The agent is probed while there are subscribers.
+    pub(super) fn health_of(&self, session: &Arc<Session>) -> watch::Receiver<Health> {
+        let start = || {
+            tokio::spawn(supervise(Arc::downgrade(&self.shared), Arc::downgrade(session)));
+            watch::Sender::default()
+        };
+        session.health.get_or_init(start).subscribe()
+    }
+
+    /// Sends a barrier or a wait for an offset, and repeats it at another agent if the first one turns out to be stalled.
+    pub(super) async fn readable(&self, ask: Ask) -> Result<u64, ClientError> {
+        let deadline = Instant::now() + self.shared.timeout;
+        let request = Request::Ask(ask);
+        loop {
+            let replaced = async {
+                sleep(BARRIER_SLOW).await;
+                let mut health = self.shared.session.lock().await.as_ref().map(|session| self.health_of(session));
+                replaced(health.as_mut()).await;
+            };
+            tokio::select! {
+                biased;
+                response = self.request(|id, _| request.encode(id), deadline, true) => return match response? {
+                    Response::Answer(Answer::Readable { next }) => Ok(next),
+                    _ => Err(unexpected("barrier")),
+                },
+                () = replaced => {}
+            }
+        }
+    }
+}
+
+/// Resolves when the client has replaced the session that `health` belongs to.
+pub(super) async fn replaced(health: Option<&mut watch::Receiver<Health>>) {
+    if let Some(health) = health
+        && health.wait_for(|health| *health == Health::Replaced).await.is_ok()
+    {
+        return;
+    }
+    std::future::pending().await
+}
+
+/// Probes the agent of a session until the session ends or is replaced.
+async fn supervise(shared: Weak<Shared>, session: Weak<Session>) {
+    let (mut probe, mut tried) = (Probe::default(), 0);
+    loop {
+        sleep(PROBE_INTERVAL).await;
+        let (Some(shared), Some(session)) = (shared.upgrade(), session.upgrade()) else { return };
+        let Some(health) = session.health.get() else { return };
+        if session.connection().close_reason().is_some() {
+            return;
+        }
+        if health.receiver_count() == 0 {
+            probe = Probe::default();
+            health.send_replace(Health::Current);
+            continue;
+        }
+        let Err(why) = probe.check(session.connection()).await else {
+            health.send_replace(Health::Current);
+            continue;
+        };
+        if let Some((addr, other)) = find_current(&shared, &session, &mut tried).await {
+            shared.adopt(&addr, other).await;
+            health.send_replace(Health::Replaced);
+            return;
+        }
+        health.send_replace(Health::Stalled(why));
+    }
+}
+
+/// Barriers on a stream of their own, so that an unanswered one does not make the session look dead to other requests.
+#[derive(Default)]
+struct Probe {
+    /// The stream, and whether a barrier on it is unanswered. An agent holds a barrier for a minute, so only one is sent at a time.
+    stream: Option<(RpcStream, bool)>,
+}
+
+impl Probe {
+    async fn check(&mut self, connection: &RpcConnection) -> Result<(), ClientError> {
+        let Ok(response) = timeout(PROBE_TIMEOUT, self.barrier(connection)).await else {
+            let name = printable(&connection.welcome().name);
+            let why = format!("{name} does not confirm that it is up to date: it has no leader, or is behind");
+            return Err(ClientError::TimedOut { why });
+        };
+        match response {
+            Some(Response::Answer(Answer::Readable { .. })) => Ok(()),
+            Some(Response::Failed(failure)) => Err(of_failure(failure)),
+            _ => {
+                self.stream = None;
+                Err(ClientError::Unreachable { why: "the agent ended the stream".into() })
+            }
+        }
+    }
+
+    async fn barrier(&mut self, connection: &RpcConnection) -> Option<Response> {
+        let (stream, is_pending) = match &mut self.stream {
+            Some(stream) => stream,
+            empty => empty.insert((connection.open().await.ok()?, false)),
+        };
+        if !std::mem::replace(is_pending, true) {
+            stream.send(Request::Ask(Ask::Barrier).encode(0)).await.ok()?;
+        }
+        let frame = stream.recv().await.ok()??;
+        *is_pending = false;
+        Response::decode(frame).ok().map(|(_, response)| response)
+    }
+}
+
+/// Connects to an agent other than that of `stalled` which is up to date. `tried` rotates the candidates from one call to the next.
+async fn find_current(shared: &Arc<Shared>, stalled: &Session, tried: &mut usize) -> Option<(String, Session)> {
+    if !shared.has_alternatives() {
+        return None;
+    }
+    let (remote, node) = (stalled.connection().remote().to_string(), stalled.connection().welcome().node);
+    let mut others: Vec<String> = shared.addrs().iter().filter(|addr| **addr != remote).cloned().collect();
+    others.sort_unstable();
+    let skip = tried.checked_rem(others.len())?;
+    *tried = skip + CANDIDATES_MAX;
+    others.rotate_left(skip);
+    let mut attempts = JoinSet::new();
+    for addr in others.into_iter().take(CANDIDATES_MAX) {
+        attempts.spawn(connect_if_current(Arc::clone(shared), addr, node));
+    }
+    while let Some(attempt) = attempts.join_next().await {
+        if let Ok(Some(found)) = attempt {
+            return Some(found);
+        }
+    }
+    None
+}
+
+async fn connect_if_current(shared: Arc<Shared>, addr: String, stalled: u64) -> Option<(String, Session)> {
+    let deadline = Instant::now() + 2 * PROBE_TIMEOUT;
+    let (addr, connection) = contact(&shared.dialler(), &[addr], deadline).await.ok()?;
+    if connection.welcome().node == stalled {
+        return None;
+    }
+    let session = Session::start(connection).await.ok()?;
+    // An agent without a leader would hold the barrier long after this attempt has ended.
+    session.status(deadline).await.ok()?.leader?;
+    let answer = session.call(|id| Request::Ask(Ask::Barrier).encode(id), deadline).await;
+    matches!(answer, Ok(Response::Answer(Answer::Readable { .. }))).then_some((addr, session))
+}

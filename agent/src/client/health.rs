@@ -1,0 +1,15 @@
+//! Whether the agent of a session keeps up with the cluster, as the probe in `failover` last saw it.
+
+use super::error::ClientError;
+
+/// The result of the latest probe of an agent.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) enum Health {
+    /// The agent has confirmed that it is up to date, or has not been probed yet.
+    #[default]
+    Current,
+    /// The agent is cut off or receives no entries, and no other known agent is up to date.
+    Stalled(ClientError),
+    /// The agent is stalled, and the client has a session with an agent that is up to date. This state is final.
+    Replaced,
+}

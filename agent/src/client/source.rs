@@ -1,0 +1,98 @@
+//! The stream on which one agent serves a tail, and the log that this agent belongs to.
+
+use super::error::ClientError;
+use super::failover::replaced;
+use super::health::Health;
+use super::session::Session;
+use crate::api::{Only, TailFrom};
+use crate::wire::rpc::{Request, Response};
+use quorate_transport::rpc::{RpcRecv, RpcSend};
+use std::sync::Arc;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+/// Agents from this feature level on send records instead of entries.
+const LEVEL_RECORDS: u64 = 4;
+/// Agents from this feature level on report their progress to a reader of entries.
+const LEVEL_PROGRESS: u64 = 5;
+
+/// An open tail at one agent.
+pub(super) struct Source {
+    pub(super) session: Arc<Session>,
+    recv: RpcRecv,
+    /// The agent serves the tail as long as this half is open.
+    _send: RpcSend,
+    /// Present if the tail waits for entries that a stalled agent would never receive.
+    health: Option<watch::Receiver<Health>>,
+    /// The response that is being processed. It is stored here so that a dropped future does not lose it.
+    pub(super) held: Option<Response>,
+    /// The agent's log was compared with that of the tail after the agent had begun to serve.
+    pub(super) is_verified: bool,
+}
+
+/// The result of waiting for an agent.
+pub(super) enum Received {
+    /// A response is in [`Source::held`].
+    Response,
+    /// The agent is stalled, and the client has a session with another one.
+    Replaced,
+    /// The stream has ended.
+    Lost(ClientError),
+}
+
+impl Source {
+    /// Requests a tail. With `only` it requests records if the agent can send them. All errors are temporary.
+    pub(super) async fn open(
+        session: Arc<Session>,
+        from: TailFrom,
+        only: Option<&Only>,
+        health: Option<watch::Receiver<Health>>,
+        deadline: Instant,
+    ) -> Result<Self, ClientError> {
+        let opened = timeout_at(deadline, session.connection().open()).await;
+        let opened = opened.map_err(|_| lost("the agent accepts no more streams"))?;
+        let (recv, mut send) = opened.map_err(|error| lost(&error.to_string()))?.split();
+        let is_filtered = from.stream.is_some() || from.key.is_some();
+        let request = match only {
+            Some(only) if session.level() >= LEVEL_RECORDS => Request::Records(from, Box::new(only.clone())),
+            _ if is_filtered && session.level() >= LEVEL_PROGRESS => Request::TailWithProgress(from),
+            _ => Request::Tail(from),
+        };
+        send.send(request.encode(0)).await.map_err(|error| lost(&error.to_string()))?;
+        Ok(Self { session, recv, _send: send, health, held: None, is_verified: false })
+    }
+
+    /// Waits until a response is held. Cancel safe.
+    pub(super) async fn receive(&mut self) -> Result<Received, ClientError> {
+        if self.held.is_some() {
+            return Ok(Received::Response);
+        }
+        let frame = tokio::select! {
+            biased;
+            frame = self.recv.recv() => frame,
+            () = replaced(self.health.as_mut()) => return Ok(Received::Replaced),
+        };
+        let frame = match frame {
+            Ok(Some(frame)) => frame,
+            Ok(None) => return Ok(Received::Lost(lost("the agent ended the tail"))),
+            Err(error) => return Ok(Received::Lost(lost(&error.to_string()))),
+        };
+        let (_, response) = Response::decode(frame).map_err(|e| ClientError::Protocol { why: e.to_string() })?;
+        self.held = Some(response);
+        Ok(Received::Response)
+    }
+}
+
+/// Returns the id of the log that the agent of `session` serves, if it knows one. All errors are temporary.
+///
+/// An agent with a copy of the log names it in the handshake. An agent without one is asked each time, because it can outlive a restore.
+pub(super) async fn log_of(session: &Session, deadline: Instant) -> Result<Option<String>, ClientError> {
+    match &session.connection().welcome().log_id {
+        Some(id) => Ok(Some(hex::encode(id.as_slice()))),
+        None => Ok(session.status(deadline).await?.log_id),
+    }
+}
+
+fn lost(why: &str) -> ClientError {
+    ClientError::Unreachable { why: why.to_owned() }
+}

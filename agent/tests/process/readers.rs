@@ -1,0 +1,189 @@
+//! Tails across trims, restores and agents that receive no entries.
+
+use crate::cluster::{Cluster, wait_until};
+use quorate::client::{Client, ClientError, Code, Expect, KeepAsk, Only, Start, Tail, TailFrom};
+use quorate::record::Record;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long one call waits before the test checks its condition again.
+const SLICE: Duration = Duration::from_millis(20);
+
+fn record(stream: &str) -> Record {
+    Record { stream: stream.into(), key: "k".into(), ..Record::of("v") }
+}
+
+fn following(stream: &str, start: Start) -> TailFrom {
+    TailFrom { start, stream: Some(stream.into()), follow: true, ..TailFrom::default() }
+}
+
+/// Polls a tail that has no records to return until its position is `position`.
+async fn idle_until(tail: &mut Tail, position: u64) {
+    while tail.position() != Some(position) {
+        assert!(timeout(SLICE, tail.next()).await.is_err(), "the tail is not idle");
+    }
+}
+
+async fn next_offset(tail: &mut Tail) -> Result<u64, ClientError> {
+    tail.next().await.unwrap().map(|item| item.offset)
+}
+
+async fn append(client: &Client, stream: &str, records: usize) -> u64 {
+    client.append_if(&vec![record(stream); records], &[]).await.unwrap().first
+}
+
+#[test]
+fn position_advances_over_records_that_filters_exclude() {
+    let cluster = Cluster::of(1);
+    let client = cluster.client("n1");
+    cluster.block_on(async {
+        client.append_once("first", &[record("other")]).await.unwrap();
+        let all = TailFrom { follow: true, ..TailFrom::default() };
+        let mut tails = [
+            client.tail(following("quiet", Start::First)),
+            client.tail(TailFrom { key: Some("absent".into()), ..all.clone() }),
+            client.tail_only(all, Only::new(Some("absent".into()), None, Vec::new())),
+        ];
+        let mut entries = client.entries(following("quiet", Start::First));
+        for end in [4, 7] {
+            append(&client, "other", 3).await;
+            for tail in &mut tails {
+                idle_until(tail, end).await;
+            }
+            while entries.position() != Some(end) {
+                assert!(timeout(SLICE, entries.next()).await.is_err());
+            }
+        }
+        let untouched = Expect::Untouched { stream: "quiet".into(), key: "k".into(), since: 7 };
+        client.append_if(&[record("quiet")], &[untouched]).await.unwrap();
+
+        // A tail that ends is at its end, also if that is inside an entry.
+        for (stream, until, position) in [(Some("absent"), None, 8), (None, Some(2), 2)] {
+            let mut tail = client.tail(TailFrom { stream: stream.map(Into::into), until, ..TailFrom::default() });
+            while tail.next().await.transpose().unwrap().is_some() {}
+            assert_eq!(tail.position(), Some(position));
+        }
+    });
+}
+
+#[test]
+fn reader_of_a_stream_fails_at_a_trim_only_if_it_missed_a_record() {
+    let mut cluster = Cluster::of(1);
+    let client = cluster.client("n1");
+    let follow = |stream, start| client.tail(following(stream, start)).persistent();
+    let (mut read, mut from_end) = (follow("a", Start::First), follow("a", Start::End));
+    let (mut resting, mut behind) = (follow("b", Start::First), follow("c", Start::First));
+    cluster.block_on(async {
+        client.append_once("first", &[record("a"), record("b"), record("c")]).await.unwrap();
+        for (tail, offset) in [(&mut read, 0), (&mut resting, 1), (&mut behind, 2)] {
+            assert_eq!(next_offset(tail).await, Ok(offset));
+        }
+        idle_until(&mut from_end, 3).await;
+        // Its position is known before the agent has sent anything, so a later one shows that it was served.
+        append(&client, "other", 1).await;
+        idle_until(&mut from_end, 4).await;
+    });
+
+    // The tails are not polled, so they do not reconnect before the trim.
+    cluster.stop("n1");
+    cluster.restart("n1", &[]);
+    cluster.block_on(async {
+        append(&client, "c", 1).await;
+        let before = append(&client, "other", 10).await + 5;
+        client.keep(KeepAsk::Trim { before }).await.unwrap();
+        let a = append(&client, "a", 1).await;
+        let new = append(&client, "new", 1).await;
+        let end = append(&client, "c", 1).await + 1;
+
+        assert_eq!(next_offset(&mut read).await, Ok(a));
+        assert_eq!(next_offset(&mut from_end).await, Ok(a));
+        assert_eq!(next_offset(&mut follow("new", Start::Offset(0))).await, Ok(new));
+        idle_until(&mut resting, end).await;
+        idle_until(&mut follow("b", Start::Offset(2)), end).await;
+        for tail in [&mut behind, &mut follow("b", Start::Offset(1))] {
+            let error = next_offset(tail).await.unwrap_err();
+            assert!(matches!(&error, ClientError::Failed(failure) if failure.code == Code::NotFound), "{error}");
+        }
+    });
+}
+
+#[test]
+fn tail_does_not_cross_into_a_restored_log() {
+    let mut cluster = Cluster::of(1);
+    let client = cluster.client("n1");
+    let (backup, data) = (cluster.path("backup"), cluster.path("restored"));
+    cluster.ask("n1", &["backup", backup.to_str().unwrap()]).ok();
+    let mut plain = client.tail(following("a", Start::First));
+    let mut persistent = client.tail(following("a", Start::First)).persistent();
+    cluster.block_on(async {
+        append(&client, "a", 1).await;
+        for tail in [&mut plain, &mut persistent] {
+            assert_eq!(next_offset(tail).await, Ok(0));
+        }
+    });
+    let bind = cluster.addr("n1").to_string();
+    cluster.stop("n1");
+    cluster.run(&["restore", backup.to_str().unwrap(), "--data", data.to_str().unwrap()]).ok();
+    cluster.start_as("n1", "n1", &data, &bind, &[]);
+    cluster.block_on(async {
+        // The restored log is shorter than the position at first, and longer afterwards.
+        assert!(matches!(next_offset(&mut persistent).await, Err(ClientError::Conflict { .. })));
+        append(&client, "a", 5).await;
+        for tail in [&mut plain, &mut persistent] {
+            assert!(matches!(next_offset(tail).await, Err(ClientError::Conflict { .. })));
+        }
+        assert_eq!(next_offset(&mut client.tail(following("a", Start::First))).await, Ok(0));
+    });
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn tail_leaves_an_agent_with_a_full_disk() {
+    use crate::small_disk::{NO_DISK, SmallDisk, start};
+    let mut cluster = Cluster::of(2);
+    let Some(disk) = SmallDisk::on(cluster.data("n3")) else { return println!("{NO_DISK}") };
+    let seed = cluster.addr("n1").to_string();
+    start(&mut cluster, &disk, "n3", "127.0.0.1:0", &["--join", &seed]);
+    cluster.wait_group(3, 0);
+    let (writer, pinned) = (cluster.client("n1"), cluster.pinned("n3"));
+    let mut tail = cluster.client("n3").tail(following("a", Start::First));
+    let mut stuck = pinned.tail(following("a", Start::First));
+    cluster.block_on(async {
+        append(&writer, "a", 1).await;
+        assert_eq!((next_offset(&mut tail).await, next_offset(&mut stuck).await), (Ok(0), Ok(0)));
+    });
+    disk.leave_free(2 << 20);
+    cluster.wait_status("n3", "its disk is full", |status| status.space.full);
+    cluster.block_on(async {
+        append(&writer, "a", 1).await;
+        assert_eq!(next_offset(&mut tail).await, Ok(1));
+    });
+
+    // A reader that has no other agent waits, reports why, and continues when the agent does.
+    wait_until("the pinned tail reports the stall", || stuck.trouble());
+    disk.free();
+    assert_eq!(cluster.block_on(next_offset(&mut stuck)), Ok(1));
+}
+
+#[test]
+fn agent_without_a_log_reports_the_offsets_of_the_log() {
+    let cluster = Cluster::of(8);
+    let is_outside = |name: &String| cluster.status(name).is_ok_and(|s| s.raft == "none" && s.leader.is_some());
+    let name = wait_until("an agent is outside the group", || cluster.running().into_iter().find(is_outside));
+    let (inside, outside) = (cluster.client("n1"), cluster.pinned_for(&name, crate::cluster::PATIENCE));
+    cluster.block_on(async {
+        inside.append_once("first", &[record("quiet")]).await.unwrap();
+        append(&inside, "a", 19).await;
+        for before in [10, 15] {
+            inside.keep(KeepAsk::Trim { before }).await.unwrap();
+            assert_eq!(outside.status().await.unwrap().first, before);
+        }
+        assert_eq!(outside.overview().await.unwrap().status.first, 15);
+        assert_eq!(outside.wait_for(20).await, Ok(20));
+        for (start, offset) in [(Start::BeforeEnd(10), 15), (Start::AfterFirst(1), 16)] {
+            assert_eq!(next_offset(&mut outside.tail(following("a", start))).await, Ok(offset));
+        }
+        idle_until(&mut outside.tail(following("quiet", Start::Offset(1))), 20).await;
+    });
+    assert_eq!(cluster.ask(&name, &["tail", "-o", "-10", "--stream", "a"]).ok().lines().count(), 5);
+}
