@@ -8,6 +8,7 @@ mod overview;
 pub use crate::measures::{
     AppendStages, DamagedEntries, DiskHealth, DiskSpace, Histogram, Latency, QueueLoad, ScrubState,
 };
+use crate::progress::ProducerLookup;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -168,6 +169,14 @@ pub enum Ask {
     },
     /// Tell of streams. Answered with a page of [`StreamInfo`].
     Streams(StreamsAsk),
+    /// Look up producers of this client; only to agents that support feature level 5.
+    #[doc(hidden)]
+    Producers {
+        /// Which ones.
+        lookup: ProducerLookup,
+        /// How long the client will wait, in milliseconds.
+        timeout_ms: u32,
+    },
 }
 
 /// A change of the tags of one agent; nothing changes if it is empty.

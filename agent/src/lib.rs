@@ -124,6 +124,7 @@ pub mod node;
 pub mod offsets;
 #[cfg(feature = "node")]
 pub mod pledge;
+mod progress;
 pub mod record;
 pub mod retention;
 #[cfg(feature = "agent")]

@@ -1,6 +1,7 @@
 //! What an append may ask for beside its records: to stand once however often it is sent, and to stand only if something holds.
 
 use crate::consumers::Commit;
+use crate::progress::Progress;
 use serde::{Deserialize, Serialize};
 
 /// What is asked for.
@@ -16,13 +17,16 @@ pub struct Terms {
     /// How far a consumer is once the append stands; only with a producer.
     #[serde(default)]
     pub commit: Option<Commit>,
+    /// How much of its input the producer has read after this append. These fields travel by name, and older agents ignore this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) progress: Option<Progress>,
 }
 
 impl Terms {
     /// These.
     #[must_use]
     pub fn new(once: Option<Once>, expect: Vec<Expect>) -> Self {
-        Self { once, expect, commit: None }
+        Self { once, expect, commit: None, progress: None }
     }
 
     /// The same, and a consumer is so far once the append stands.

@@ -14,7 +14,7 @@ const CRATES: [&str; 5] = ["agent", "certs", "membership", "raft", "transport"];
 
 /// Rooms of the agent from the lowest floor up. A room depends on rooms of lower lines only.
 const FLOORS: [&[&str]; 11] = [
-    &["codec", "duration", "limits", "spelling", "measures", "history", "log_id", "consumers"],
+    &["codec", "duration", "limits", "spelling", "measures", "history", "log_id", "consumers", "progress"],
     &["shared_facts", "services", "backup", "terms", "retention"],
     &["record", "events", "facts", "pledge", "streams"],
     &["api", "config", "machine"],

@@ -9,6 +9,7 @@ use crate::events::{Event, QueryEvent, Told};
 use crate::machine::hidden::Hidden;
 use crate::machine::streams::StreamsOf;
 use crate::pledge::Record;
+use crate::progress::ProducerState;
 use crate::retention::Kept;
 use crate::services::{Offer, Service};
 use crate::shared_facts::Facts;
@@ -314,6 +315,9 @@ pub enum Reply {
     Kept(Kept),
     /// Of [`Ask::Open`].
     Opened(Opened),
+    /// Of a lookup of producers.
+    #[doc(hidden)]
+    Producers(Vec<Option<ProducerState>>),
     /// Of [`Ask::Consume`].
     Consumers(Vec<ConsumerInfo>),
     /// Of [`Ask::Streams`].
@@ -327,6 +331,7 @@ impl From<LeaderAnswer> for Reply {
         Self::Answer(match answer {
             LeaderAnswer::Kept(kept) => return Self::Kept(kept),
             LeaderAnswer::Opened(opened) => return Self::Opened(opened),
+            LeaderAnswer::Producers(states) => return Self::Producers(states),
             LeaderAnswer::Consumers(consumers) => return Self::Consumers(consumers),
             LeaderAnswer::Removed => Answer::Removed,
             LeaderAnswer::Readable { next } => Answer::Readable { next },

@@ -9,6 +9,7 @@ use crate::api::{
     Operated, TagsChange, TagsOf, Terms, Verb,
 };
 use crate::pledge::Report;
+use crate::progress::{ProducerLookup, ProducerState};
 use crate::retention::{KeepAsk, Kept};
 use quorate_raft::wal::Entry;
 use quorate_raft::{LogIndex, Message, Term, Wall};
@@ -197,6 +198,9 @@ pub enum LeaderAsk {
     Open(Opening),
     /// Something about consumers; only to a leader that supports feature level 4.
     Consume(ConsumeAsk),
+    /// Look up producers; only to a leader that supports feature level 5.
+    #[doc(hidden)]
+    Producers(ProducerLookup),
 }
 
 /// What a leader answers.
@@ -237,6 +241,9 @@ pub enum LeaderAnswer {
     Opened(Opened),
     /// How consumers are.
     Consumers(Vec<ConsumerInfo>),
+    /// The state of each producer that was looked up, if the log knows it.
+    #[doc(hidden)]
+    Producers(Vec<Option<ProducerState>>),
 }
 
 /// The end of a forwarded append that provably never left this agent.

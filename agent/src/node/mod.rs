@@ -39,6 +39,7 @@ mod news;
 mod news_message;
 mod operations;
 mod options;
+mod producer_lookup;
 mod questions;
 mod report;
 mod route;

@@ -8,11 +8,12 @@ use super::level::LEVEL_ONCE;
 use super::message::{LeaderAnswer, LeaderAsk, PeerMessage};
 use super::news::Question;
 use super::state_message::StateMessage;
-use super::{Node, report};
+use super::{Node, producer_lookup, report};
 use crate::api::{Answer, Ask, AutopilotAsk, Code, Effect, Failure};
 use crate::checkpoint::Checkpoint;
 use crate::events::UserEvent;
 use crate::machine::streams::StreamsOf;
+use crate::progress::LEVEL_PROGRESS;
 use quorate_raft::{Mono, NodeId, Now, Outcome};
 use std::time::Duration;
 
@@ -277,6 +278,7 @@ impl Node {
             Ask::Keep { ask, .. } => self.ask_leader(now, operator, deadline, LeaderAsk::Keep(ask)),
             Ask::Consume { ask, .. } => self.ask_leader(now, operator, deadline, LeaderAsk::Consume(ask)),
             Ask::Open { opening, .. } => self.ask_leader(now, operator, deadline, LeaderAsk::Open(opening)),
+            Ask::Producers { lookup, .. } => self.ask_leader(now, operator, deadline, LeaderAsk::Producers(lookup)),
             Ask::Transfer { to, .. } => self.ask_leader(now, operator, deadline, LeaderAsk::Transfer { to }),
             Ask::Forget { name, .. } => self.ask_leader(now, operator, deadline, LeaderAsk::Forget { name }),
             Ask::Autopilot { ask, .. } => self.ask_leader(now, operator, deadline, LeaderAsk::Autopilot(ask)),
@@ -316,6 +318,10 @@ impl Node {
                 cx.end(asker, answer.map(|answer| LeaderAnswer::Autopilot(Box::new(answer))));
             }
             LeaderAsk::Consume(ask) => self.consuming.ask(cx, now, (asker, deadline), ask),
+            LeaderAsk::Producers(lookup) => {
+                let answer = producer_lookup::answer(cx, &lookup);
+                cx.end(asker, answer);
+            }
             ask => self.operations.decide(cx, now, asker, deadline, ask),
         }
     }
@@ -326,6 +332,7 @@ fn needed_by(ask: &LeaderAsk) -> Option<u32> {
     match ask {
         LeaderAsk::Keep(ask) => Some(ask.level()),
         LeaderAsk::Open(_) | LeaderAsk::Consume(_) => Some(LEVEL_ONCE),
+        LeaderAsk::Producers(_) => Some(LEVEL_PROGRESS),
         _ => None,
     }
 }

@@ -3,9 +3,18 @@
 //! A leader writes it into the first record of the append, as one more header behind those of the writer, and sets two reserved
 //! bytes: byte 13 of the record, and byte 1 of the batch. Clients never write it, and readers leave it out. So it stays with the
 //! record wherever that goes.
+//!
+//! The value of the header is a word and hexadecimal numbers, separated by dots. `CONSUMER` is optional: `ID.TOKEN.POSITION.NUMBER`.
+//!
+//! ```text
+//! id.ID.COUNT.SINCE                                      also `brief`; feature level 4
+//! producer.ID.TOKEN.AT.COUNT.SINCE[.CONSUMER]            feature level 4
+//! input.ID.TOKEN.AT.LINES.HASH.COUNT.SINCE[.CONSUMER]    a producer with its progress; feature level 5
+//! ```
 
 use super::{BATCH_HEADER_BYTES, MARK_HEADER, Malformed, Outline, join, outlines};
 use crate::limits::HEADERS_MAX;
+use crate::progress::Progress;
 use bytes::{BufMut, BytesMut};
 
 /// Most bytes that it adds to a record.
@@ -39,6 +48,8 @@ pub(crate) struct Place {
 pub(crate) struct Mark {
     pub(crate) by: By,
     pub(crate) place: Option<Place>,
+    /// How much of its input the producer has read; ignored without a producer.
+    pub(crate) progress: Option<Progress>,
     /// Records of the append.
     pub(crate) count: u32,
     /// For how long somebody had led the log when it was written, in seconds.
@@ -57,15 +68,24 @@ impl Mark {
     /// The value of its header. It is made for every append, and `format!` is slow.
     fn text(&self) -> Vec<u8> {
         let mut text = Vec::with_capacity(MARK_BYTES_MAX);
-        let (kind, id, numbers): (_, _, &[u64]) = match self.by {
-            By::Id { id, is_brief } => (if is_brief { "brief" } else { "id" }, id, &[]),
-            By::Producer { id, token, at } => ("producer", id, &[token, at]),
-        };
-        text.put_slice(kind.as_bytes());
-        put_part(&mut text, id, 32);
-        for number in numbers.iter().chain(&[self.count.into(), self.since_s.into()]) {
-            put_part(&mut text, *number, 1);
+        match self.by {
+            By::Id { id, is_brief } => {
+                text.put_slice(if is_brief { b"brief" } else { b"id" });
+                put_part(&mut text, id, 32);
+            }
+            By::Producer { id, token, at } => {
+                text.put_slice(if self.progress.is_some() { b"input" } else { b"producer" });
+                put_part(&mut text, id, 32);
+                put_part(&mut text, token, 1);
+                put_part(&mut text, at, 1);
+                if let Some(Progress { lines, hash }) = self.progress {
+                    put_part(&mut text, lines, 1);
+                    put_part(&mut text, hash, 32);
+                }
+            }
         }
+        put_part(&mut text, self.count, 1);
+        put_part(&mut text, self.since_s, 1);
         if let Some(Place { id, token, position, number }) = self.place {
             put_part(&mut text, id, 32);
             [token, position, number].into_iter().for_each(|number| put_part(&mut text, number, 1));
@@ -78,9 +98,13 @@ impl Mark {
         let (kind, id) = (parts.next()?, u128::from_str_radix(parts.next()?, 16).ok()?);
         let mut number = || u64::from_str_radix(parts.next()?, 16).ok();
         let by = match kind {
-            "producer" => By::Producer { id, token: number()?, at: number()? },
+            "producer" | "input" => By::Producer { id, token: number()?, at: number()? },
             "id" | "brief" => By::Id { id, is_brief: kind == "brief" },
             _ => return None,
+        };
+        let progress = match kind {
+            "input" => Some(Progress { lines: number()?, hash: u128::from_str_radix(parts.next()?, 16).ok()? }),
+            _ => None,
         };
         let mut number = || u32::from_str_radix(parts.next()?, 16).ok();
         let (count, since_s) = (number()?, number()?);
@@ -92,7 +116,7 @@ impl Mark {
                 Some(Place { id, token: number()?, position: number()?, number: number()? })
             }
         };
-        parts.next().is_none().then_some(Self { by, place, count, since_s })
+        parts.next().is_none().then_some(Self { by, place, progress, count, since_s })
     }
 }
 
@@ -184,7 +208,8 @@ mod tests {
         assert!(!is_marked(&whole));
         for by in MARKS {
             let place = Place { id: u128::MAX, token: u64::MAX, position: u64::MAX, number: u64::MAX };
-            let mark = Mark { by, place: Some(place), count: u32::MAX, since_s: u32::MAX };
+            let progress = Some(Progress { lines: u64::MAX, hash: u128::MAX });
+            let mark = Mark { by, place: Some(place), progress, count: u32::MAX, since_s: u32::MAX };
             let before = whole.len();
             assert_eq!(join_marked(&mut whole, &batch, &mark), Ok(2));
             assert!(whole.len() + BATCH_HEADER_BYTES - before - batch.len() <= MARK_BYTES_MAX);
@@ -204,10 +229,27 @@ mod tests {
     #[test]
     fn the_text_of_a_mark_never_changes() {
         let by = By::Producer { id: 0xab, token: 0x10f, at: 0 };
-        let mark =
-            Mark { by, place: Some(Place { id: 0xcd, token: 1, position: 16, number: 0 }), count: 3, since_s: 255 };
+        let mark = Mark {
+            by,
+            place: Some(Place { id: 0xcd, token: 1, position: 16, number: 0 }),
+            progress: None,
+            count: 3,
+            since_s: 255,
+        };
         let text = format!("producer.{:0>32}.10f.0.3.ff.{:0>32}.1.10.0", "ab", "cd").into_bytes();
         assert_eq!((Mark::parse(&text), mark.text()), (Some(mark), text));
+        let mark = Mark { place: None, progress: Some(Progress { lines: 17, hash: 0xef }), ..mark };
+        let text = format!("input.{:0>32}.10f.0.11.{:0>32}.3.ff", "ab", "ef").into_bytes();
+        assert_eq!((Mark::parse(&text), mark.text()), (Some(mark), text));
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn any_text_is_refused_or_is_a_mark_that_reads_back(text in "(input|producer|id)(\\.[0-9a-f]{0,9}){3,12}") {
+            if let Some(mark) = Mark::parse(text.as_bytes()) {
+                assert_eq!(Mark::parse(&mark.text()), Some(mark));
+            }
+        }
     }
 
     /// A record of an older program may have anything in its reserved bytes: what looks like a mark and is none is a header.

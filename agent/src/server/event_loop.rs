@@ -409,6 +409,7 @@ impl EventLoop {
             Ok(Reply::Told(told)) => Response::Told(told),
             Ok(Reply::Kept(kept)) => Response::Kept(kept),
             Ok(Reply::Opened(opened)) => Response::Opened(opened),
+            Ok(Reply::Producers(states)) => Response::Producers(states),
             Ok(Reply::Consumers(consumers)) => Response::Consumers(consumers),
             Ok(Reply::Overview(overview)) => return self.overview(overview, (replies, id, cost)),
             Ok(Reply::Appended(appended)) => Response::Appended(appended),

@@ -12,6 +12,7 @@ use super::watching;
 use crate::api::{Append, Ask, Code, ConsumeAsk, Effect, Failure, KeepAsk, Opening};
 use crate::events::EVENTS_STREAM;
 use crate::node::What;
+use crate::progress::{LOOKUP_NAMES_MAX, ProducerLookup};
 use crate::record::{Outline, outlines};
 use crate::wire::rpc::{Request, Response};
 use bytes::{Bytes, BytesMut};
@@ -186,6 +187,8 @@ fn answer_bytes(what: &Request) -> usize {
         Request::Ask(Ask::Tags { .. }) => TAGS_BYTES,
         Request::Ask(Ask::Facts { .. } | Ask::SharedFacts { .. } | Ask::Streams(_)) => FACTS_BYTES,
         Request::Ask(Ask::Consume { ask: ConsumeAsk::List { .. }, .. }) => FACTS_BYTES,
+        // The state of a producer takes at most 50 bytes in an answer.
+        Request::Ask(Ask::Producers { lookup, .. }) => REQUEST_BYTES + 64 * lookup.names.len().min(LOOKUP_NAMES_MAX),
         _ => REQUEST_BYTES,
     }
 }
@@ -252,6 +255,7 @@ fn admit(who: &Subject, name: &Arc<str>, request: Request) -> Result<(What, Dura
         }
         Request::Ask(mut ask) => {
             if let Ask::Open { opening: Opening { who, .. }, .. }
+            | Ask::Producers { lookup: ProducerLookup { who, .. }, .. }
             | Ask::Consume { ask: ConsumeAsk::Open { who, .. }, .. } = &mut ask
             {
                 *who = name.to_string();
@@ -283,7 +287,7 @@ fn admit(who: &Subject, name: &Arc<str>, request: Request) -> Result<(What, Dura
                 Ask::Consume { ask: ConsumeAsk::List { .. }, timeout_ms } => {
                     (Role::Read, Duration::from_millis(timeout_ms.into()))
                 }
-                Ask::Consume { timeout_ms, .. } | Ask::Open { timeout_ms, .. } => {
+                Ask::Consume { timeout_ms, .. } | Ask::Open { timeout_ms, .. } | Ask::Producers { timeout_ms, .. } => {
                     (Role::Append, Duration::from_millis(timeout_ms.into()))
                 }
                 Ask::Query { timeout_ms, .. }

@@ -127,8 +127,12 @@ impl Step {
                     let by =
                         By::Producer { id: hash_of("", &producer.name.text()), token: producer.token, at: producer.at };
                     let (append, mut batch) = (append(value), BytesMut::new());
-                    join_marked(&mut batch, &append.batch, &Mark { by, place: None, count: 1, since_s: 0 })
-                        .expect("its own batch");
+                    join_marked(
+                        &mut batch,
+                        &append.batch,
+                        &Mark { by, place: None, progress: None, count: 1, since_s: 0 },
+                    )
+                    .expect("its own batch");
                     What::Append(Append { batch: batch.freeze(), ..append })
                 }
             },

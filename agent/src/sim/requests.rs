@@ -134,6 +134,7 @@ impl World {
                 | Reply::Overview(_)
                 | Reply::Kept(_)
                 | Reply::Opened(_)
+                | Reply::Producers(_)
                 | Reply::Consumers(_)
                 | Reply::State(_)
                 | Reply::Streams(_),

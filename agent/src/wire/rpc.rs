@@ -29,6 +29,7 @@
 //! 75 FOUND     u64 committed end, u64 offset up to which records were looked for, then those that are wanted, see `found`
 //! 76 CONSUMERS MessagePack array of `ConsumerInfo`, with names
 //! 77 STREAMS   MessagePack array of `StreamInfo`, with names
+//! 80 PRODUCERS MessagePack array with nil or a `ProducerState` for each name of a lookup
 //! 73 STATE     u64 length of a saved state, then a piece of it; a length of zero if there is none
 //! 69 END       u64 next offset: the tail has reached where it was to stop
 //! ```
@@ -44,6 +45,7 @@ use super::fields::Fields;
 pub use crate::api::*;
 use crate::codec::{Malformed, decode, encode, encode_named};
 use crate::events::Told;
+use crate::progress::ProducerState;
 use bytes::{BufMut, Bytes, BytesMut};
 
 /// A frame from the side that asks.
@@ -103,6 +105,9 @@ pub enum Response {
     Consumers(Vec<ConsumerInfo>),
     /// Kind 77.
     Streams(Vec<StreamInfo>),
+    /// Kind 80.
+    #[doc(hidden)]
+    Producers(Vec<Option<ProducerState>>),
     /// Kind 75.
     Found {
         /// The committed end when these were read.
@@ -133,6 +138,7 @@ const OPENED: u8 = 74;
 const FOUND: u8 = 75;
 const CONSUMERS: u8 = 76;
 const STREAMS: u8 = 77;
+const PRODUCERS: u8 = 80;
 
 fn head(kind: u8, id: u64, capacity: usize) -> BytesMut {
     let mut out = BytesMut::with_capacity(9 + capacity);
@@ -249,6 +255,7 @@ impl Response {
             Self::Opened(opened) => with_body(OPENED, id, &encode_named(opened)),
             Self::Consumers(consumers) => with_body(CONSUMERS, id, &encode_named(consumers)),
             Self::Streams(streams) => with_body(STREAMS, id, &encode_named(streams)),
+            Self::Producers(states) => with_body(PRODUCERS, id, &encode(states)),
             Self::Found { committed, next, records } => {
                 let mut out = head(FOUND, id, 16);
                 out.put_u64_le(*committed);
@@ -284,6 +291,7 @@ impl Response {
             OPENED => Self::Opened(decode(&fields.rest(), "answer")?),
             CONSUMERS => Self::Consumers(decode(&fields.rest(), "answer")?),
             STREAMS => Self::Streams(decode(&fields.rest(), "answer")?),
+            PRODUCERS => Self::Producers(decode(&fields.rest(), "answer")?),
             FOUND => Self::Found { committed: fields.u64()?, next: fields.u64()?, records: fields.rest() },
             _ => return Err(Malformed("response kind")),
         };

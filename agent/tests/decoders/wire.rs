@@ -190,6 +190,38 @@ fn requests_of_clients() {
     });
 }
 
+/// The types of a producer's progress are private, so the examples are made from JSON.
+#[test]
+fn progress_of_producers() {
+    let _turn = turn();
+    let progress = r#"{"lines":7,"hash":340282366920938463463374607431768211455}"#;
+    let lookup = r#"{"who":"ci","names":["a","b"],"min_token":9}"#;
+    let states = format!(r#"[null,{{"appended":5,"stored":{{"progress":{progress},"first_offset":3}}}}]"#);
+    let terms = format!(r#"{{"once":{{"Producer":{{"name":"a","token":9,"at":5}}}},"progress":{progress}}}"#);
+    let append = Append { timeout_ms: 5, hops: 0, on_behalf_of: "".into(), batch: batch() };
+    let ask = LeaderAsk::Producers(serde_json::from_str(lookup).unwrap());
+    let answer = LeaderAnswer::Producers(serde_json::from_str(&states).unwrap());
+    let frames = [
+        Request::OnTerms(append, serde_json::from_str(&terms).unwrap()).encode(9),
+        Request::Ask(Ask::Producers { lookup: serde_json::from_str(lookup).unwrap(), timeout_ms: 5 }).encode(9),
+        Response::Producers(serde_json::from_str(&states).unwrap()).encode(9),
+        encode_peer(&PeerMessage::Ask { id: 3, timeout_ms: 9, ask }),
+        encode_peer(&PeerMessage::Answered { id: 3, result: Ok(answer) }),
+    ];
+    feed(frames.iter().map(|parts| parts.concat()).collect(), BYTES_ANYWAY, |bytes| {
+        let bytes = Bytes::copy_from_slice(bytes);
+        if let Ok((id, request)) = Request::decode(bytes.clone()) {
+            assert_eq!(Request::decode(request.encode(id).concat().into()), Ok((id, request)));
+        }
+        if let Ok((id, response @ Response::Producers(_))) = Response::decode(bytes.clone()) {
+            assert_eq!(Response::decode(response.encode(id).concat().into()), Ok((id, response)));
+        }
+        if let Ok(message) = decode_peer(bytes) {
+            assert_eq!(decode_peer(encode_peer(&message).concat().into()), Ok(message));
+        }
+    });
+}
+
 /// The same for a client: its agent may lie, too. Numbers that are none are no reason to fail, but equal nothing.
 #[test]
 fn answers_of_agents() {

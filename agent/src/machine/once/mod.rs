@@ -12,6 +12,7 @@ pub(crate) use super::told::LEVEL_ONCE;
 use super::told::{self, Told};
 use super::{At, Machine};
 use crate::codec;
+use crate::progress::StoredProgress;
 use crate::record::{self, mark::By};
 use crate::retention::Memory;
 use crate::terms::Opening;
@@ -45,6 +46,8 @@ enum Item {
     Newest(u64),
     Producer(Producer),
     Memory(Memory),
+    /// From feature level 5 on: the progress of the producer with this id. It follows all producers.
+    Progress(u128, StoredProgress),
 }
 
 impl Machine for Once {
@@ -71,7 +74,9 @@ impl Machine for Once {
                     let (place, since_s) = (Place::of(header, offset, mark.count), mark.since_s);
                     match mark.by {
                         By::Id { id, is_brief } => self.ids.insert(ids::Item { id, is_brief, since_s, place })?,
-                        By::Producer { id, token, at } => self.producers.appended((id, token, at), place, since_s)?,
+                        By::Producer { id, token, at } => {
+                            self.producers.appended((id, token, at), place, mark.progress, since_s)?;
+                        }
                     }
                 }
             }
@@ -82,7 +87,8 @@ impl Machine for Once {
     fn items(&self) -> usize {
         let producers = self.producers.len();
         let ids = if mutant!(CheckpointWithoutIds) { 0 } else { self.ids.len() };
-        ids + producers + usize::from(producers > 0) + usize::from(self.memory != Memory::default())
+        let progress = self.producers.progress().count();
+        ids + producers + progress + usize::from(producers > 0) + usize::from(self.memory != Memory::default())
     }
 
     fn save<E>(&self, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
@@ -95,7 +101,8 @@ impl Machine for Once {
         if self.producers.len() > 0 {
             sink(&codec::encode(&Item::Newest(self.producers.newest())))?;
         }
-        self.producers.iter().try_for_each(|one| sink(&codec::encode(&Item::Producer(*one))))
+        self.producers.iter().try_for_each(|one| sink(&codec::encode(&Item::Producer(*one))))?;
+        self.producers.progress().try_for_each(|(id, stored)| sink(&codec::encode(&Item::Progress(id, stored))))
     }
 
     fn load(&mut self, item: &[u8]) -> Option<()> {
@@ -104,6 +111,7 @@ impl Machine for Once {
             Item::Memory(memory) => self.memory = memory,
             Item::Newest(token) => self.producers.set_newest(token),
             Item::Producer(producer) => self.producers.load(producer)?,
+            Item::Progress(id, stored) => self.producers.load_progress(id, stored)?,
         }
         Some(())
     }

@@ -5,6 +5,7 @@
 
 use super::super::shared::Shared;
 use super::place::Place;
+use crate::progress::{ProducerState, Progress, StoredProgress};
 use crate::retention::Memory;
 use crate::terms::Opened;
 use serde::{Deserialize, Serialize};
@@ -26,6 +27,9 @@ pub(crate) struct Producer {
     last: Option<(u64, Place)>,
     /// For how long somebody had led the log when it was heard of last, in seconds.
     used_s: u32,
+    /// Saved as a checkpoint item of its own, because the layout of this struct is released.
+    #[serde(skip)]
+    stored: Option<StoredProgress>,
 }
 
 impl Producer {
@@ -35,6 +39,10 @@ impl Producer {
 
     pub(crate) fn opened(&self) -> Opened {
         Opened::new(self.token, self.appended)
+    }
+
+    pub(crate) fn state(&self) -> ProducerState {
+        ProducerState { appended: self.appended, stored: self.stored }
     }
 
     /// Where the append stands that began behind so many records, if it was the last one.
@@ -60,7 +68,12 @@ impl Producers {
         self.all.iter().map(|(_, producer)| producer)
     }
 
-    pub(super) fn newest(&self) -> u64 {
+    /// The ids of the producers that have progress, with that progress.
+    pub(super) fn progress(&self) -> impl Iterator<Item = (u128, StoredProgress)> {
+        self.iter().filter_map(|producer| Some((producer.id, producer.stored?)))
+    }
+
+    pub(crate) fn newest(&self) -> u64 {
         self.newest
     }
 
@@ -112,10 +125,10 @@ impl Producers {
         if self.get(id).is_some_and(|before| before.claim == claim) {
             return;
         }
-        let appended = self.get(id).map_or(0, |before| before.appended);
+        let ProducerState { appended, stored } = self.get(id).map(Producer::state).unwrap_or_default();
         // The time of the log grows from entry to entry, in a restored log as well.
         self.newest = u64::try_from(time).unwrap_or(0).max(self.newest + 1);
-        self.put(Producer { id, token: self.newest, claim, appended, last: None, used_s: now_s });
+        self.put(Producer { id, token: self.newest, claim, appended, last: None, used_s: now_s, stored });
     }
 
     fn put(&mut self, producer: Producer) {
@@ -133,6 +146,7 @@ impl Producers {
         &mut self,
         (id, token, at): (u128, u64, u64),
         place: Place,
+        progress: Option<Progress>,
         now_s: u32,
     ) -> Result<(), String> {
         if let Some(Producer { token: its, appended, .. }) = self.get(id)
@@ -146,7 +160,11 @@ impl Producers {
         let claim = self.get(id).filter(|known| known.token == token).map_or(0, |known| known.claim);
         self.newest = self.newest.max(token);
         let appended = at + u64::from(place.count);
-        self.put(Producer { id, token, claim, appended, last: Some((at, place)), used_s: now_s });
+        // An append without progress clears it: the old hash does not cover the new records.
+        let before = self.get(id).filter(|_| at > 0).and_then(|known| known.stored);
+        let first_offset = before.map_or(place.first, |before| before.first_offset);
+        let stored = progress.map(|progress| StoredProgress { progress, first_offset });
+        self.put(Producer { id, token, claim, appended, last: Some((at, place)), used_s: now_s, stored });
         Ok(())
     }
 
@@ -155,6 +173,13 @@ impl Producers {
             return None;
         }
         self.put(producer);
+        Some(())
+    }
+
+    /// Loads the progress of a producer that was loaded before.
+    pub(super) fn load_progress(&mut self, id: u128, stored: StoredProgress) -> Option<()> {
+        let producer = *self.get(id).filter(|producer| producer.stored.is_none())?;
+        self.put(Producer { stored: Some(stored), ..producer });
         Some(())
     }
 }
@@ -170,24 +195,38 @@ mod tests {
         let mut all = Producers::default();
         all.open(5, 1, 1_000, 0);
         assert_eq!(all.get(5).unwrap().opened(), Opened::new(1_000, 0));
-        all.appended((5, 1_000, 0), PLACE, 5).unwrap();
-        assert!(all.appended((5, 1_000, 0), PLACE, 5).is_err(), "the same one again");
+        all.appended((5, 1_000, 0), PLACE, None, 5).unwrap();
+        assert!(all.appended((5, 1_000, 0), PLACE, None, 5).is_err(), "the same one again");
         assert_eq!(all.get(5).unwrap().place_of(0), Some(&PLACE));
         // The clock of the log went back.
         all.open(5, 2, 900, 0);
         let second = all.get(5).unwrap();
         assert_eq!((second.opened(), second.claim()), (Opened::new(1_001, 2), 2));
-        assert!(all.appended((5, 1_000, 2), PLACE, 5).is_err() && all.get(6).is_none());
+        assert!(all.appended((5, 1_000, 2), PLACE, None, 5).is_err() && all.get(6).is_none());
+    }
+
+    #[test]
+    fn progress_outlives_its_owner_until_an_append_carries_none() {
+        let mut all = Producers::default();
+        let stored = |all: &Producers| all.get(5).unwrap().state().stored;
+        let [early, late] = [2, 4].map(|lines| Progress { lines, hash: lines.into() });
+        all.appended((5, 1_000, 0), PLACE, Some(early), 5).unwrap();
+        all.open(5, 1, 2_000, 5);
+        assert_eq!(stored(&all), Some(StoredProgress { progress: early, first_offset: 7 }));
+        all.appended((5, 2_000, 2), Place { first: 30, ..PLACE }, Some(late), 5).unwrap();
+        assert_eq!(stored(&all), Some(StoredProgress { progress: late, first_offset: 7 }));
+        all.appended((5, 2_000, 4), PLACE, None, 5).unwrap();
+        assert_eq!(stored(&all), None);
     }
 
     #[test]
     fn records_alone_tell_how_many_there_are() {
         let mut all = Producers::default();
-        all.appended((5, 1_000, 10), PLACE, 5).unwrap();
+        all.appended((5, 1_000, 10), PLACE, None, 5).unwrap();
         assert_eq!(all.get(5).unwrap().opened(), Opened::new(1_000, 12));
         // Another program took the name, and a name that was forgotten began anew.
-        all.appended((5, 2_000, 12), PLACE, 5).unwrap();
-        all.appended((5, 3_000, 0), PLACE, 5).unwrap();
+        all.appended((5, 2_000, 12), PLACE, None, 5).unwrap();
+        all.appended((5, 3_000, 0), PLACE, None, 5).unwrap();
         all.open(6, 1, 0, 0);
         assert_eq!(all.get(6).unwrap().opened(), Opened::new(3_001, 0));
         let mut loaded = Producers::default();
@@ -203,7 +242,7 @@ mod tests {
             all.open(id.into(), 1, 1, id);
         }
         assert!(!all.has_room(Memory::default(), 86_399) && all.has_room(Memory::default(), 86_400));
-        all.appended((0, 1, 0), PLACE, u32::MAX).unwrap();
+        all.appended((0, 1, 0), PLACE, None, u32::MAX).unwrap();
         all.open(PRODUCERS_MAX as u128, 1, 1, 0);
         assert_eq!(all.len(), PRODUCERS_MAX);
         assert!(all.get(0).is_some() && all.get(1).is_none());

@@ -2,6 +2,7 @@ use super::*;
 use crate::machine::log::InFlight;
 use crate::machine::registry::Command;
 use crate::machine::{State, service};
+use crate::progress::Progress;
 use crate::record::mark::{Mark, join_marked};
 use crate::record::{Record, encode_batch};
 use bytes::{Bytes, BytesMut};
@@ -35,7 +36,8 @@ impl Grown {
         let batch = encode_batch([Record::of("a"), Record::of("b")].iter()).unwrap();
         let mut whole = BytesMut::new();
         for by in all {
-            join_marked(&mut whole, &batch, &Mark { by: *by, place: None, count: 2, since_s: 7 }).unwrap();
+            let progress = Some(Progress { lines: self.1, hash: u128::MAX });
+            join_marked(&mut whole, &batch, &Mark { by: *by, place: None, progress, count: 2, since_s: 7 }).unwrap();
         }
         let _given = InFlight::default().number(&self.0.log, &mut whole).unwrap();
         self.put(EntryKind::Normal, &whole, 2 * all.len() as u32)
@@ -72,6 +74,7 @@ fn a_repetition_finds_its_place_also_after_a_checkpoint() {
         })
         .unwrap();
     assert_eq!((&loaded, items), (&log.0.once, log.0.once.items()));
+    assert_eq!(loaded.producers.progress().map(|(id, stored)| (id, stored.first_offset)).collect::<Vec<_>>(), [(9, 4)]);
 
     let mut doubled = Grown(log.0.clone(), log.1);
     assert!(doubled.append(&[id(2)]).unwrap_err().contains("stands twice"));

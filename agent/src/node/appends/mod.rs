@@ -180,7 +180,8 @@ impl Appends {
                     }
                     Err(failure) => return fail(cx, &pending, failure),
                 }
-                pending.make_mark(record::count(&pending.append.batch).unwrap_or(0), cx.running.us());
+                let count = record::count(&pending.append.batch).unwrap_or(0);
+                pending.make_mark(count, cx.running.us(), cx.state.registry.level());
             }
             if let Err((origin, why)) = self.gathered.add(pending) {
                 end(cx, origin, Err(not_applied(Code::Invalid, why.to_string(), "")));

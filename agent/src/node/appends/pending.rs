@@ -5,6 +5,7 @@ use crate::limits;
 use crate::machine::consumers::id_of;
 use crate::machine::once::hash_of;
 use crate::node::failures::not_applied;
+use crate::progress::LEVEL_PROGRESS;
 use crate::record::mark::{By, Mark, Place, has_room};
 use quorate_raft::Mono;
 
@@ -63,7 +64,7 @@ impl Pending {
     }
 
     /// This agent leads, and somebody has led the log for so long.
-    pub(super) fn make_mark(&mut self, count: u32, running_us: u64) {
+    pub(super) fn make_mark(&mut self, count: u32, running_us: u64, level: u32) {
         let Some(on) = &mut self.terms else { return };
         let by = match &on.terms.once {
             Some(Once::Id { id, is_brief }) => {
@@ -80,7 +81,9 @@ impl Pending {
             position: *position,
             number: *number,
         });
-        on.mark = Some(Mark { by, place, count, since_s: (running_us / 1_000_000) as u32 });
+        // Members below this level would not recognise the mark, and would lose count of the producer's records.
+        let progress = on.terms.progress.filter(|_| level >= LEVEL_PROGRESS);
+        on.mark = Some(Mark { by, place, progress, count, since_s: (running_us / 1_000_000) as u32 });
     }
 }
 

@@ -1,0 +1,81 @@
+//! The progress of a producer through its input, which lets a repeated `append - --id` or `import` verify what it skips.
+//!
+//! The log stores these values and never interprets them. They need feature level 5. The `pub` types appear in wire enums,
+//! but are not exported.
+
+use serde::{Deserialize, Serialize};
+
+/// The feature level from which leaders store progress.
+#[cfg(any(feature = "node", feature = "cli"))]
+pub(crate) const LEVEL_PROGRESS: u32 = 5;
+/// The largest number of names in one lookup. With names of 256 bytes, the request stays below 70 KiB.
+#[cfg(any(feature = "node", feature = "cli"))]
+pub(crate) const LOOKUP_NAMES_MAX: usize = 256;
+
+/// A prefix of an input: its length and its hash. The default is the empty prefix.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Progress {
+    /// The number of lines in the prefix.
+    pub(crate) lines: u64,
+    pub(crate) hash: u128,
+}
+
+impl Progress {
+    /// Extends the prefix by `line`. The hash is stored in logs, so this function must never change.
+    #[cfg(feature = "cli")]
+    pub(crate) fn advance(&mut self, line: &[u8]) {
+        use xxhash_rust::xxh3::xxh3_128;
+        self.hash = xxh3_128([self.hash.to_le_bytes(), xxh3_128(line).to_le_bytes()].as_flattened());
+        self.lines += 1;
+    }
+}
+
+/// The progress that the last append of a producer carried.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoredProgress {
+    pub(crate) progress: Progress,
+    /// The offset of the first record that the producer appended with progress.
+    pub(crate) first_offset: u64,
+}
+
+/// A request for the state of some producers. It fences none of them and creates none.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProducerLookup {
+    /// The name of the client; the agent fills it in from the certificate.
+    pub(crate) who: String,
+    pub(crate) names: Vec<String>,
+    /// The newest producer token that the client has received. A leader that has not applied it must not answer.
+    pub(crate) min_token: u64,
+}
+
+/// The state of a producer that the log knows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProducerState {
+    /// The number of records that were appended under its name.
+    pub(crate) appended: u64,
+    /// `None` if its last append carried no progress.
+    pub(crate) stored: Option<StoredProgress>,
+}
+
+#[cfg(all(test, feature = "cli"))]
+mod tests {
+    use super::*;
+
+    fn of(lines: &[&str]) -> Progress {
+        let mut progress = Progress::default();
+        lines.iter().for_each(|line| progress.advance(line.as_bytes()));
+        progress
+    }
+
+    #[test]
+    fn hash_covers_contents_order_and_line_boundaries() {
+        for other in [["a", "bd"], ["bc", "a"], ["ab", "c"], ["abc", ""]] {
+            assert_ne!(of(&["a", "bc"]).hash, of(&other).hash, "{other:?}");
+        }
+    }
+
+    #[test]
+    fn hash_is_stable() {
+        assert_eq!(of(&["a", "bc"]), Progress { lines: 2, hash: 0x68b8_63b8_e95d_bb94_e91d_7d9c_5123_2072 });
+    }
+}
