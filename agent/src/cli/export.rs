@@ -3,14 +3,15 @@
 use super::new_file::NewFile;
 use super::output::{self, CliError, Exit, Ui, now};
 use super::record::RecordObject;
+use super::tail::last;
 use super::{Global, find};
-use crate::api::TailFrom;
+use crate::client::{Client, ClientError, Only, ReadLevel, Start, TailFrom};
 use crate::limits::Illegal;
 use crate::offsets::{self, Place};
 use clap::Args;
 use find::Whom;
 use serde::Serialize;
-use std::io::Write;
+use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
 /// Its arguments.
@@ -19,7 +20,7 @@ pub(crate) struct ExportArgs {
     /// The file to make; - for standard output
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Where to begin, as for `quorate tail`: an offset, A:B, or a time such as @-1h
+    /// Where to begin, as for `quorate tail`: an offset, -N (the last N that match), A:B, or a time such as @-1h
     #[arg(short, long, env = "QUORATE_OFFSET", hide_env = true, value_name = "PLACE", default_value = "start",
         allow_hyphen_values = true, value_parser = place)]
     offset: Place,
@@ -42,18 +43,26 @@ struct ExportObject {
     records: u64,
 }
 
-/// Writes them.
+/// Writes the selected records and prints their number.
 pub(super) async fn run(global: &Global, args: &ExportArgs, ui: &Ui) -> Result<(), CliError> {
     let client = find::client(global, Whom::Any)?;
-    let Place { start, until } = args.offset;
-    let mut tail = client.tail(TailFrom { start, until, stream: args.stream.clone(), ..TailFrom::default() });
     let mut file = NewFile::create(&args.file)?;
+    let unread = |error| find::error(error, false);
+    let read = read_level(&client, ui).await.map_err(unread)?;
+    let mut tail = select(&client, args, read, ui).await.map_err(unread)?.map(|from| client.tail(from));
+    // Escaping changes the bytes of a value that is JSON itself, so files and pipes get none.
+    let is_terminal = args.file == Path::new("-") && io::stdout().is_terminal();
     let mut records = 0;
-    while let Some(item) = tail.next().await.transpose().map_err(|error| find::error(error, false))? {
-        serde_json::to_writer(&mut file, &RecordObject::exact(&item))
-            .map_err(std::io::Error::from)
-            .map_err(unwritten)?;
-        file.write_all(b"\n").map_err(unwritten)?;
+    while let Some(tail) = &mut tail
+        && let Some(item) = tail.next().await.transpose().map_err(unread)?
+    {
+        let object = RecordObject::exact(&item);
+        if is_terminal {
+            ui.json(&object)?;
+        } else {
+            serde_json::to_writer(&mut file, &object).map_err(io::Error::from).map_err(unwritten)?;
+            file.write_all(b"\n").map_err(unwritten)?;
+        }
         records += 1;
     }
     file.finish().map_err(unwritten)?;
@@ -66,8 +75,44 @@ pub(super) async fn run(global: &Global, args: &ExportArgs, ui: &Ui) -> Result<(
     Ok(())
 }
 
-fn unwritten(error: std::io::Error) -> CliError {
+/// Returns a read level that includes every acknowledged record. If no quorum confirms where the log ends, it warns and returns
+/// the level of what the agent has.
+async fn read_level(client: &Client, ui: &Ui) -> Result<ReadLevel, ClientError> {
+    match client.barrier().await {
+        // Unlike `Linear`, this needs no second confirmation when the export changes to another agent.
+        Ok(next) => Ok(next.checked_sub(1).map_or(ReadLevel::Committed, ReadLevel::After)),
+        Err(error) if error.is_temporary() && !matches!(error, ClientError::Unreachable { .. }) => {
+            let name = client.status().await?.name;
+            let what = format!(
+                "the export may lack acknowledged records: it has only those that {name} knows to be committed"
+            );
+            ui.warn("incomplete", &format!("{what} ({error}); repeat it when `quorate status` shows a leader"));
+            Ok(ReadLevel::Committed)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Resolves `-o` and `--stream` as `tail` does. Returns `None` for an empty range.
+async fn select(client: &Client, args: &ExportArgs, read: ReadLevel, ui: &Ui) -> Result<Option<TailFrom>, ClientError> {
+    let Place { start, until } = args.offset;
+    let from = TailFrom { start, until, stream: args.stream.clone(), read, ..TailFrom::default() };
+    Ok(match start {
+        Start::Offset(first) if until.is_some_and(|until| first >= until) => None,
+        Start::BeforeEnd(n) => {
+            let last = last::stretch(client, (&from, &Only::default()), n).await?;
+            Some(TailFrom { start: Start::Offset(last.from), until: Some(last.end), ..from })
+        }
+        Start::Time(time) if time > now() => {
+            ui.note(&format!("{} is in the future", output::time(time, 3)));
+            Some(from)
+        }
+        _ => Some(from),
+    })
+}
+
+fn unwritten(error: io::Error) -> CliError {
     // Whoever read has seen enough.
-    let exit = if error.kind() == std::io::ErrorKind::BrokenPipe { Exit::Ok } else { Exit::Error };
+    let exit = if error.kind() == io::ErrorKind::BrokenPipe { Exit::Ok } else { Exit::Error };
     CliError::new(exit, format!("cannot write the records ({error})"), "make room, or give another file")
 }

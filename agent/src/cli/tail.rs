@@ -2,7 +2,7 @@
 //!
 //! It never invents an order: what the client hands out is the log's.
 
-mod last;
+pub(super) mod last;
 mod print;
 
 use super::find::{self, Whom};

@@ -14,13 +14,13 @@ const STEP_MAX: u64 = 1 << 20;
 
 /// A stretch of the log: from its first offset up to, but not including, its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Stretch {
-    pub(super) from: u64,
-    pub(super) end: u64,
+pub(crate) struct Stretch {
+    pub(crate) from: u64,
+    pub(crate) end: u64,
 }
 
 /// The shortest stretch up to the committed end that holds the last `n` records which `wanted` lets through.
-pub(super) async fn stretch(
+pub(crate) async fn stretch(
     client: &Client,
     (wanted, only): (&TailFrom, &Only),
     n: u64,
