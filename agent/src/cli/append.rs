@@ -3,6 +3,7 @@
 //! It never claims more than it knows: a range is printed when it is durable on a quorum, and an unknown outcome ends
 //! the command with its own exit code.
 
+mod batches;
 mod encoding;
 mod input;
 mod lines;
@@ -73,7 +74,7 @@ pub(crate) struct AppendArgs {
         hide_default_value = true
     )]
     correlation: String,
-    /// With -: the number of lines in a batch; a batch is appended as a whole or not at all
+    /// With -: the number of lines in a batch; a batch of up to 4 MiB is appended as a whole or not at all
     #[arg(
         long,
         env = "QUORATE_BATCH",
@@ -83,8 +84,8 @@ pub(crate) struct AppendArgs {
         value_parser = clap::value_parser!(u32).range(1..=BATCH_RECORDS_MAX as i64)
     )]
     batch: u32,
-    /// Append only if nothing was appended with this id; else print where that stands. With -: go on behind the lines that were appended
-    /// with it
+    /// Idempotency key. A retry appends nothing and prints the original offset. With -: verify and skip the lines that were appended
+    /// with it, and append the rest
     #[arg(long, env = "QUORATE_ID", hide_env = true, value_name = "ID")]
     id: Option<String>,
     /// Append only if the record gets this offset
@@ -171,7 +172,7 @@ pub(crate) async fn run(global: &Global, mut args: AppendArgs, ui: &Ui) -> Resul
         ..Record::default()
     };
     record.check(0).map_err(|e| CliError::new(Exit::Usage, e.to_string(), "nothing was appended; correct it"))?;
-    let client = find::client(global, Whom::Any)?;
+    let client = if args.id.is_some() { find::client_with_ids(global, ui)? } else { find::client(global, Whom::Any)? };
     match values {
         Values::Stdin => lines::append(&client, record, args.batch as usize, args.id.as_deref(), ui).await?,
         Values::One(value) => {
@@ -184,7 +185,7 @@ pub(crate) async fn run(global: &Global, mut args: AppendArgs, ui: &Ui) -> Resul
             };
             let acked = acked.map_err(|e| find::error(e, true))?;
             if acked.deduped {
-                ui.note("an append with this id stands there already; nothing was appended");
+                ui.warn("skipped", "an append with this id is already in the log; nothing was appended");
             }
             show(&acked, ui)?;
         }

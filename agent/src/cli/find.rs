@@ -2,7 +2,7 @@
 //!
 //! It never reads identity files that a descriptor outside this user's private directory names.
 
-use super::output::{CliError, Exit, Outcome};
+use super::output::{CliError, Exit, Outcome, Ui};
 use super::{Global, starting};
 use crate::api::{Code, Effect, Failure};
 use crate::client::{Client, ClientError, ConnectOptions};
@@ -120,7 +120,29 @@ fn look(global: &Global, is_meant: impl Fn(&Descriptor) -> bool) -> descriptor::
 /// A client for the agents that `--addr`, `--agent` or this machine name. Nothing is sent yet.
 pub(crate) fn client(global: &Global, whom: Whom) -> Result<Client, CliError> {
     let begun = Instant::now();
-    let Route { addrs, identity, .. } = route(global, whom)?;
+    client_by(route(global, whom)?, global, whom, begun)
+}
+
+/// A client for a command that uses ids. The log remembers them by certificate name, so this warns if the certificate is borrowed
+/// from one of several local agents: the next run may borrow another one.
+pub(crate) fn client_with_ids(global: &Global, ui: &Ui) -> Result<Client, CliError> {
+    let begun = Instant::now();
+    let route = route(global, Whom::Any)?;
+    let cluster = route.identity.cluster().to_string();
+    let is_other = |agent: &Descriptor| agent.cluster == cluster && agent.certs != route.certs;
+    if global.certs.is_none() && descriptor::find().alive.iter().any(is_other) {
+        let name = route.identity.subject().name();
+        let what =
+            format!("ids belong to the name {name}, whose certificate is borrowed from one of several local agents");
+        let next =
+            "a repetition with the certificate of another one appends again; give the same --certs DIR each time";
+        ui.warn("borrowed_certificate", &format!("{what}: {next}"));
+    }
+    client_by(route, global, Whom::Any, begun)
+}
+
+fn client_by(route: Route, global: &Global, whom: Whom, begun: Instant) -> Result<Client, CliError> {
+    let Route { addrs, identity, .. } = route;
     let left = global.timeout.saturating_sub(begun.elapsed()).max(TIMEOUT_MIN.min(global.timeout));
     let options = ConnectOptions::new(addrs, Arc::new(identity)).timeout(left);
     let options = if whom == Whom::One { options.pinned() } else { options };

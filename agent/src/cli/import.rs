@@ -1,36 +1,37 @@
 //! `quorate import`: appends the records of a file as `quorate export` writes it, each one once, however often it is run.
 //!
-//! The log itself counts how many records of the file it has: they stand under a name that is made of what is in the file.
+//! The log stores how far each input was imported, with a hash of that part. A later run verifies the part, skips it and appends
+//! the rest.
 
-use super::Global;
-use super::find::{self, Whom};
+mod file;
+mod imported;
+mod line;
+mod plan;
+mod reader;
+mod source;
+
 use super::output::{CliError, Exit, Outcome, Ui, records, thousands};
-use crate::codec::from_base64;
+use super::resume::{Prefix, warn_skipped};
+use super::{Global, find};
+use crate::client::{Client, InputWriter, Pending, Stopped};
 use crate::events::EVENTS_STREAM;
-use crate::limits::{BATCH_BYTES_MAX, HEADERS_MAX, RECORD_BYTES_MAX_CEILING, STREAM_DEFAULT, check_id, printable};
-use crate::record::{BATCH_HEADER_BYTES, Record};
+use crate::limits::{check_id, check_stream, printable};
 use clap::Args;
-use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
-use std::collections::BTreeMap;
+use file::{CheckedFile, blocking};
+use imported::Imported;
+use plan::Plan;
+use reader::{Message, Reader};
+use serde::Serialize;
+use source::{Selection, Source};
+use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Seek};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use tokio::sync::mpsc;
-use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
-/// Records and bytes that are handed over together.
-const TOGETHER: usize = 512;
-const TOGETHER_BYTES: usize = 256 << 10;
-/// JSON may take six bytes for one.
-const LINE_BYTES_MAX: usize = 6 * RECORD_BYTES_MAX_CEILING + (1 << 20);
-/// Files that are given by mistake: their first bytes, what they are, and the next step.
-const OTHER_FILES: [(&[u8], &str, &str); 4] = [
-    (crate::backup::MAGIC, "the file is a backup", "use `quorate restore`"),
-    (b"\x1f\x8b", "the file is compressed", "unpack it with `gunzip`"),
-    (b"\xff\xfe", "the file is UTF-16 text", "convert it with `iconv -f UTF-16 -t UTF-8`"),
-    (b"\xfe\xff", "the file is UTF-16 text", "convert it with `iconv -f UTF-16 -t UTF-8`"),
-];
+/// Messages that the reader may be ahead of the writer.
+const READ_AHEAD: usize = 4;
+const AGAIN: &str = "run the same command again: it skips the records that are in the log";
 
 /// Its arguments.
 #[derive(Debug, Args)]
@@ -38,7 +39,8 @@ pub(crate) struct ImportArgs {
     /// A file that `quorate export` has written; - for standard input, which needs --id
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Count the records under this name instead of one that is made of the contents of the file
+    /// The name under which the log remembers how far this input was imported. Without it, a file is recognised by its first
+    /// records
     #[arg(long, env = "QUORATE_ID", hide_env = true, value_name = "ID")]
     id: Option<String>,
     /// Only records of this stream. Without it, all but durable events, for which handlers would run again
@@ -55,282 +57,209 @@ struct ImportObject {
     skipped: u64,
 }
 
-/// One line. What is not here, such as the old offset, the log gives anew.
-#[derive(Deserialize)]
-struct Line {
-    stream: Option<String>,
-    #[serde(default)]
-    key: String,
-    #[serde(default, rename = "type")]
-    kind: String,
-    #[serde(default)]
-    headers: BTreeMap<String, String>,
-    /// Where a name repeats.
-    headers_all: Option<Vec<(String, String)>>,
-    correlation_id: Option<String>,
-    causation_id: Option<String>,
-    /// `null` is one, too.
-    #[serde(default, deserialize_with = "there")]
-    value: Option<Box<RawValue>>,
-    value_b64: Option<String>,
+enum Input {
+    File(Box<CheckedFile>),
+    /// Anything that can be read only once.
+    Pipe(Box<dyn Read + Send>),
 }
 
-fn there<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Box<RawValue>>, D::Error> {
-    Box::deserialize(from).map(Some)
-}
-
-/// Appends them.
+/// Imports the input and prints the number of records.
 pub(super) async fn run(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(), CliError> {
-    let (mut from, name) = open(&args.file, args.id.as_deref())?;
-    let stream = args.stream.clone();
-    // Each stream of a file is counted on its own.
-    let name = stream
-        .as_ref()
-        .map_or(name.clone(), |stream| format!("import.{:032x}", xxh3_128(format!("{name} {stream}").as_bytes())));
-    let client = find::client(global, Whom::Any)?;
-    let producer = client.producer(&name).await.map_err(find::error_of_wish)?;
-    let before = producer.appended();
-    if before > 0 {
-        ui.note(&format!("the log has {} of this file already; going on from there", records(before)));
+    let (id, selection) = (args.id.as_deref(), Selection(args.stream.clone()));
+    let has_id = id.is_some();
+    let valid = id.map_or(Ok(()), |id| check_id("id", id)).and(args.stream.as_deref().map_or(Ok(()), check_stream));
+    valid.map_err(|e| CliError::new(Exit::Usage, e.to_string(), "nothing was appended; correct it"))?;
+    let input = open(&args.file, has_id, &selection)?;
+    let client = find::client_with_ids(global, ui)?;
+    let file = if let Input::File(file) = &input { Some(&**file) } else { None };
+    if let Some(file) = file {
+        let status = client.status().await.map_err(find::error_of_wish)?;
+        let value_max = usize::try_from(status.record_bytes_max).unwrap_or(usize::MAX);
+        file.check_values(&selection, value_max).map_err(|error| in_file(&args.file, error))?;
     }
-    let mut writer = producer.into_writer();
-    let (sender, mut batches) = mpsc::channel(4);
-    let reading = tokio::task::spawn_blocking(move || {
-        let (mut batch, mut bytes, mut number) = (Vec::new(), BATCH_HEADER_BYTES, 0);
-        let read = read(&mut from, |record| {
-            if stream.as_ref().map_or(record.stream == EVENTS_STREAM, |stream| record.stream != *stream) {
-                return true;
-            }
-            number += 1;
-            if number <= before {
-                return true;
-            }
-            let len = record.encoded_len();
-            let is_full = batch.len() == TOGETHER || bytes + len > TOGETHER_BYTES.min(BATCH_BYTES_MAX);
-            let is_wanted = !is_full || batch.is_empty() || sender.blocking_send(std::mem::take(&mut batch)).is_ok();
-            bytes = if batch.is_empty() { BATCH_HEADER_BYTES } else { bytes } + len;
-            batch.push(record);
-            is_wanted
-        });
-        // What was read before a line that is none goes out.
-        let _ = batch.is_empty() || sender.blocking_send(batch).is_ok();
-        read.map(|()| number)
+    let Plan { producer, imported } = plan::plan(&client, id, file, &selection).await?;
+    // The reader verifies a prefix before it sends anything. The records of a single stream lie between new ones, though.
+    if let Some(file) = file.filter(|_| selection.0.is_none() && imported.has_stream_parts()) {
+        let (source, imported) = (file.pass()?, imported.clone());
+        blocking(move || verify(source, imported, has_id)).await?;
+    }
+    let mut transfer = Transfer {
+        client: &client,
+        ui,
+        selection: selection.clone(),
+        prefixes: imported.prefixes().to_vec(),
+        has_id,
+        is_pipe: file.is_none(),
+        in_flight: VecDeque::new(),
+        acknowledged: 0,
+        skipped: 0,
+        excluded: 0,
+    };
+    let (sender, messages) = mpsc::channel(READ_AHEAD);
+    let reader = Reader::new(move |message| sender.blocking_send(message).is_ok());
+    // A thread, because a read from a pipe cannot be cancelled; it ends with the process.
+    drop(match input {
+        Input::File(file) => {
+            let source = file.pass()?;
+            std::thread::spawn(move || reader.run(source, &selection, imported, has_id))
+        }
+        Input::Pipe(pipe) => std::thread::spawn(move || reader.run(Source::new(pipe), &selection, imported, has_id)),
     });
-    let copy = async {
-        while let Some(batch) = batches.recv().await {
-            if writer.send(&batch).await.is_err() {
-                break;
-            }
-        }
-    };
-    let is_interrupted = tokio::select! {
-        () = copy => false,
-        _ = tokio::signal::ctrl_c() => true,
-    };
-    drop(batches);
-    let written = if is_interrupted { writer.stop().await } else { writer.finish().await };
-    let again = "run the same command again: it goes on behind the records that stand in the log";
-    let appended = match written {
-        Ok(_) if is_interrupted => return Err(CliError::new(Exit::Interrupted, "interrupted", again)),
-        Ok(appended) => appended,
-        Err(stopped) => {
-            let line = stopped.refused.map(|record| before + record + 1);
-            let error = find::error(stopped.cause, true);
-            let hint = if line.is_some() { error.hint } else { again.to_owned() };
-            let message = line.map_or(error.message.clone(), |line| format!("record {line}: {}", error.message));
-            return Err(CliError { message, hint, ..error });
-        }
-    };
-    let found = reading.await.map_err(|error| CliError::new(Exit::Error, error.to_string(), again))?;
-    let found = found.map_err(|error| match appended {
-        0 => error,
-        _ => CliError::new(
-            error.exit,
-            format!("{}; {} records before it were appended", error.message, thousands(appended)),
-            format!("correct it and {again}"),
-        ),
-    })?;
-    if found < before {
-        let what = format!("the input has {found} records, and {before} were imported with this id");
-        let hint = "give each file an id of its own: a file may grow, but not be replaced by another one";
-        return Err(CliError::new(Exit::Conflict, what, hint).outcome(Outcome::NotApplied));
-    }
+    let appended = transfer.run(messages, client.input_writer(producer)).await?;
     client.close().await;
     if ui.is_json() {
-        return ui.json(&ImportObject { v: 1, records: appended, skipped: before });
+        return ui.json(&ImportObject { v: 1, records: appended, skipped: transfer.skipped });
     }
-    let others = if before > 0 { format!(", {} before", thousands(before)) } else { String::new() };
+    let others = if transfer.skipped > 0 { format!(", {} before", thousands(transfer.skipped)) } else { String::new() };
     ui.line(&format!("{} appended{others}", records(appended)))
 }
 
-/// What is read, and the name under which its records are counted. A file is read once before anything is appended: so a line that is no
-/// record is found in time, and can be corrected although the file is another one then.
-fn open(path: &Path, id: Option<&str>) -> Result<(Box<dyn BufRead + Send>, String), CliError> {
-    if let Some(id) = id {
-        check_id("id", id)
-            .map_err(|e| CliError::new(Exit::Usage, e.to_string(), "nothing was appended; correct it"))?;
-    }
-    let no_name = || {
+fn open(path: &Path, has_id: bool, selection: &Selection) -> Result<Input, CliError> {
+    let pipe = |pipe: Box<dyn Read + Send>| {
         let what = "records that can be read only once need a name, by which the log counts them";
-        CliError::new(Exit::Usage, what, "give one with --id, or give a file")
+        let no_id = || CliError::new(Exit::Usage, what, "give one with --id, or give a file");
+        has_id.then_some(Input::Pipe(pipe)).ok_or_else(no_id)
     };
     if path == Path::new("-") {
-        return Ok((Box::new(BufReader::new(io::stdin())), id.ok_or_else(no_name)?.to_owned()));
+        return pipe(Box::new(io::stdin()));
     }
     let shown = printable(&path.display().to_string());
     let unread = |error: io::Error| CliError::system(&format!("cannot read {shown}"), &error, "nothing was appended");
-    let mut file = File::open(path).map_err(unread)?;
+    let file = File::open(path).map_err(unread)?;
     let kind = file.metadata().map_err(unread)?.file_type();
     if kind.is_dir() {
         return Err(unread(io::ErrorKind::IsADirectory.into()));
     }
     if !kind.is_file() {
-        return Ok((Box::new(BufReader::new(file)), id.ok_or_else(no_name)?.to_owned()));
+        return pipe(Box::new(file));
     }
-    let mut hashed = Hashed { of: &file, hash: Xxh3::new() };
-    read(&mut BufReader::with_capacity(1 << 20, &mut hashed), |_| true)
-        .map_err(|error| CliError { message: format!("{shown}: {}", error.message), ..error })?;
-    let name = id.map_or_else(|| format!("import.{:032x}", hashed.hash.digest128()), ToOwned::to_owned);
-    file.rewind().map_err(unread)?;
-    Ok((Box::new(BufReader::with_capacity(1 << 20, file)), name))
+    Ok(Input::File(Box::new(CheckedFile::read(file, selection).map_err(|error| in_file(path, error))?)))
 }
 
-/// Bytes that pass are hashed.
-struct Hashed<'a> {
-    of: &'a File,
-    hash: Xxh3,
+fn in_file(path: &Path, error: CliError) -> CliError {
+    CliError { message: format!("{}: {}", printable(&path.display().to_string()), error.message), ..error }
 }
 
-impl Read for Hashed<'_> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let read = self.of.read(into)?;
-        self.hash.update(into.get(..read).unwrap_or_default());
-        Ok(read)
+/// Reads until every part that earlier runs imported is verified.
+fn verify(mut source: Source<impl Read>, mut imported: Imported, has_id: bool) -> Result<(), CliError> {
+    while !imported.is_verified()
+        && let Some(line) = source.next(|| {})?
+    {
+        imported.covers(&line.record.stream, source.text()).map_err(|mismatch| mismatch.error(has_id))?;
     }
+    imported.finish().map_err(|mismatch| mismatch.error(has_id))
 }
 
-/// Gives each record, until nobody wants them any more or a line is none.
-fn read(from: &mut impl BufRead, mut give: impl FnMut(Record) -> bool) -> Result<(), CliError> {
-    let mut line = Vec::new();
-    for number in 1_u64.. {
-        line.clear();
-        let refused = |why: &str| {
-            let what = format!("line {number} is no record ({why})");
-            CliError::new(Exit::Error, what, "give a file that `quorate export` has written")
-                .outcome(Outcome::NotApplied)
+/// Appends what the reader sends.
+struct Transfer<'a> {
+    client: &'a Client,
+    ui: &'a Ui,
+    selection: Selection,
+    prefixes: Vec<Prefix>,
+    has_id: bool,
+    is_pipe: bool,
+    /// Batches without an outcome, each with the lines of its records.
+    in_flight: VecDeque<(Pending, Vec<u64>)>,
+    /// The records before those batches.
+    acknowledged: u64,
+    skipped: u64,
+    excluded: u64,
+}
+
+impl Transfer<'_> {
+    /// Returns the number of appended records.
+    async fn run(&mut self, messages: mpsc::Receiver<Message>, mut writer: InputWriter) -> Result<u64, CliError> {
+        let ended = tokio::select! {
+            ended = self.send_all(messages, &mut writer) => ended,
+            _ = tokio::signal::ctrl_c() => Err(CliError::new(Exit::Interrupted, "interrupted", AGAIN)),
         };
-        let read = from.by_ref().take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut line);
-        if read.map_err(|error| refused(&error.to_string()))? == 0 {
-            return Ok(());
+        let is_interrupted = ended.as_ref().is_err_and(|error| error.exit == Exit::Interrupted);
+        let written = if is_interrupted { writer.stop().await } else { writer.finish().await };
+        if self.excluded > 0 && !ended.as_ref().is_err_and(|error| error.exit == Exit::Conflict) {
+            self.warn_excluded(&thousands(self.excluded));
         }
-        if let Some((_, what, hint)) = OTHER_FILES.iter().find(|(start, ..)| number == 1 && line.starts_with(start)) {
-            return Err(CliError { hint: (*hint).into(), ..refused(what) });
-        }
-        if line.len() == LINE_BYTES_MAX {
-            return Err(refused("it is too long"));
-        }
-        // Some editors write a mark before the first line.
-        let text = if number == 1 { line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&line) } else { &line };
-        if text.trim_ascii().is_empty() {
-            continue;
-        }
-        let record = serde_json::from_slice::<Line>(text).map_err(|error| error.to_string()).and_then(record_of);
-        if !give(record.map_err(|why| refused(&why))?) {
-            return Ok(());
+        match (ended, written) {
+            (Err(error), Err(stopped)) if is_interrupted && stopped.unknown == 0 => Err(error),
+            (_, Err(stopped)) => Err(self.explain(stopped)),
+            (Ok(()), Ok(appended)) => Ok(appended),
+            (Err(error), Ok(appended)) if appended == 0 || is_interrupted => Err(error),
+            (Err(error), Ok(appended)) => {
+                let what = format!("{}; {} before it appended", error.message, records(appended));
+                Err(CliError::new(error.exit, what, format!("{}, then {AGAIN}", error.hint)))
+            }
         }
     }
-    Ok(())
-}
 
-fn record_of(line: Line) -> Result<Record, String> {
-    let value = match (line.value, line.value_b64) {
-        (Some(value), None) if value.get().starts_with('"') => {
-            serde_json::from_str::<String>(value.get()).map_err(|error| error.to_string())?.into_bytes()
-        }
-        (Some(value), None) => String::from(Box::<str>::from(value)).into_bytes(),
-        (None, Some(text)) => from_base64(&text).ok_or("its value_b64 is no Base64")?,
-        (None, None) => return Err("it has no value".into()),
-        (Some(_), Some(_)) => return Err("it has two values".into()),
-    };
-    let record = Record {
-        stream: line.stream.unwrap_or_else(|| STREAM_DEFAULT.into()),
-        key: line.key,
-        kind: line.kind,
-        headers: line.headers_all.unwrap_or_else(|| line.headers.into_iter().collect()),
-        correlation: line.correlation_id.unwrap_or_default(),
-        causation: line.causation_id.unwrap_or_default(),
-        value: value.into(),
-    };
-    record.check(RECORD_BYTES_MAX_CEILING).map_err(|illegal| illegal.to_string())?;
-    if record.headers.len() >= HEADERS_MAX {
-        return Err(format!("it has {HEADERS_MAX} headers, and an import needs one for itself"));
-    }
-    Ok(record)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::cli::record::RecordObject;
-    use crate::client::Item;
-    use crate::record::Stored;
-
-    fn records(text: &[u8]) -> Result<Vec<Record>, CliError> {
-        let mut all = Vec::new();
-        read(&mut &text[..], |record| {
-            all.push(record);
-            true
-        })?;
-        Ok(all)
-    }
-
-    #[test]
-    fn what_is_exported_comes_back_to_the_last_byte() {
-        let values: [&[u8]; 12] = [
-            b"",
-            b"text",
-            b"1.50",
-            b"42",
-            b"null",
-            b"{\"a\": [1.0, -0]}",
-            b" {\"a\":\n 1}\r\n",
-            b"\"quoted\"",
-            b"\xff\xfe\x00",
-            b"\xff",
-            "\u{feff}\u{2028}\0".as_bytes(),
-            b"true ",
-        ];
-        let (mut wanted, mut lines) = (Vec::new(), b"\xef\xbb\xbf".to_vec());
-        for (n, value) in values.into_iter().enumerate() {
-            let headers = [("b", "1"), ("a", "2"), ("b", "3")].map(|(n, v)| (n.to_owned(), v.to_owned()));
-            let record = Record {
-                stream: "orders".into(),
-                key: "k".into(),
-                headers: headers[..n % 4].to_vec(),
-                causation: "c".into(),
-                value: value.to_vec().into(),
-                ..Record::default()
+    /// Ends with the input or at the first failure. The writer reports its own failure.
+    async fn send_all(
+        &mut self,
+        mut messages: mpsc::Receiver<Message>,
+        writer: &mut InputWriter,
+    ) -> Result<(), CliError> {
+        loop {
+            let oldest = async {
+                match self.in_flight.front_mut() {
+                    Some((pending, _)) => pending.await.is_ok(),
+                    None => std::future::pending().await,
+                }
             };
-            let stored = Stored { seq: 7, record: record.clone() };
-            let item = Item { offset: 42, term: 3, time: 0, lamport: 97, shard: 0, producer: None, stored };
-            serde_json::to_writer(&mut lines, &RecordObject::exact(&item)).unwrap();
-            lines.extend(b"\r\n\n");
-            wanted.push(record);
+            let message = tokio::select! {
+                biased;
+                // A failure ends the command also while its pipe is quiet.
+                is_appended = oldest => {
+                    if !is_appended {
+                        return Ok(());
+                    }
+                    self.acknowledged += self.in_flight.pop_front().map_or(0, |(_, lines)| lines.len() as u64);
+                    continue;
+                }
+                message = messages.recv() => message,
+            };
+            match message {
+                Some(Message::Batch(batch)) => match writer.send(&batch.records, batch.progress).await {
+                    Ok(pending) => self.in_flight.push_back((pending, batch.lines)),
+                    Err(_) => return Ok(()),
+                },
+                Some(Message::Warning(code, text)) => self.ui.warn(code, &text),
+                Some(Message::Skipped(skipped)) => {
+                    self.skipped = skipped;
+                    let what = format!("skipped {} that earlier runs imported", records(skipped));
+                    warn_skipped(self.client, self.ui, &what, &self.prefixes, self.has_id).await;
+                }
+                Some(Message::Excluded(excluded)) => {
+                    // A pipe may never end, so the warning cannot wait for the total.
+                    if self.is_pipe && self.excluded == 0 {
+                        self.warn_excluded("some");
+                    }
+                    self.excluded += excluded;
+                }
+                Some(Message::Failed(error)) => return Err(error),
+                None => return Ok(()),
+            }
         }
-        assert_eq!(records(&lines).unwrap(), wanted);
     }
 
-    #[test]
-    fn a_line_that_is_no_record_is_named() {
-        for (text, why) in [
-            ("{\"value\":1}\nhello", "line 2 is no record"),
-            ("{\"value\":1", "line 1"),
-            ("{\"stream\":\"a\"}", "it has no value"),
-            ("{\"value_b64\":\"a\"}", "no Base64"),
-            ("{\"value\":1,\"stream\":\"no spaces\"}", "stream"),
-        ] {
-            let said = records(text.as_bytes()).unwrap_err().message;
-            assert!(said.contains(why), "{said}");
-        }
+    fn warn_excluded(&self, how_many: &str) {
+        let why = match &self.selection.0 {
+            Some(stream) => format!("they are not in the stream {stream}"),
+            None => format!(
+                "they are durable events, whose handlers would run again; --stream {EVENTS_STREAM} imports them"
+            ),
+        };
+        self.ui.warn("excluded", &format!("left out {how_many} of the records: {why}"));
+    }
+
+    fn explain(&self, stopped: Stopped) -> CliError {
+        let mut lines = self.in_flight.iter().flat_map(|(_, lines)| lines);
+        let line = stopped.refused.and_then(|record| lines.nth(record.checked_sub(self.acknowledged)? as usize));
+        let error = find::error(stopped.cause, true);
+        let message = line.map_or(error.message.clone(), |line| format!("line {line}: {}", error.message));
+        let hint = match error.outcome {
+            Outcome::NotApplied if error.exit != Exit::NoQuorum && !error.hint.is_empty() => {
+                format!("{}, then {AGAIN}", error.hint)
+            }
+            _ => AGAIN.to_owned(),
+        };
+        CliError { message, hint, ..error }
     }
 }

@@ -50,6 +50,7 @@ mod remember;
 mod remove;
 mod replica;
 mod restore;
+mod resume;
 mod rtt;
 mod seat;
 mod services;

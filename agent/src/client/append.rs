@@ -16,6 +16,8 @@ use tokio::time::Instant;
 mod known;
 pub(super) mod ordered;
 pub(super) mod producer;
+#[cfg(feature = "cli")]
+pub(super) mod resumable;
 
 impl Client {
     /// Appends records as one batch: all of them, in this order, at neighbouring offsets, or none. Answers when they

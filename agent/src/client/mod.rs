@@ -87,6 +87,8 @@ pub use crate::api::{
 };
 pub use append::ordered::{OrderedWriter, Pending, Stopped};
 pub use append::producer::Producer;
+#[cfg(feature = "cli")]
+pub(crate) use append::resumable::{InputWriter, Resumed};
 pub use consumer::{Consume, Consumer};
 pub use entries::EntryTail;
 pub use error::{ClientError, StartError};

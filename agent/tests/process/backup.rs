@@ -161,7 +161,10 @@ fn an_import_that_was_killed_goes_on_where_it_was() {
     let lines = ["a", "b", "quorate/events"].map(|stream| format!("{{\"stream\":\"{stream}\",\"value\":1}}\r\n"));
     std::fs::write(&file, lines.concat()).unwrap();
     assert_eq!(cluster.ask_as(&other, &certs, &["import", text(&file)]).ok(), "2 records appended\n");
-    assert_eq!(cluster.ask_as(&other, &certs, &["import", text(&file), "--stream", "b"]).ok(), "1 record appended\n");
+    assert_eq!(
+        cluster.ask_as(&other, &certs, &["import", text(&file), "--stream", "b"]).ok(),
+        "0 records appended, 1 before\n"
+    );
 }
 
 fn next_of(cluster: &Cluster, name: &str) -> u64 {

@@ -33,6 +33,7 @@ mod formation;
 mod full_disk;
 mod hostile;
 mod identity;
+mod import;
 mod joining;
 mod leave;
 mod limits;

@@ -81,7 +81,7 @@ fn a_file_goes_on_behind_the_lines_that_stand() {
             continue;
         }
         let said = Said::to(&mut command, lines.as_bytes());
-        assert!(said.err.contains("were appended before; going on behind them"), "{}", said.err);
+        assert!(said.err.contains("which earlier runs appended with this id"), "{}", said.err);
         said.ok();
         break;
     }

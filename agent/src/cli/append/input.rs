@@ -1,85 +1,51 @@
-//! Lines of stdin as batches of records.
+//! Reads the lines of stdin, and verifies and skips those that earlier runs appended.
 //!
 //! It never changes a line, but for a byte order mark before the first one; and a batch that is complete never waits for a
 //! line that has not come yet.
 
+use super::batches::{Batcher, Input, Refused, Sink};
 use super::encoding::{self, Encoding};
-use crate::limits::{BATCH_BYTES_MAX, RECORD_BYTES_MAX_CEILING};
-use crate::record::{BATCH_HEADER_BYTES, Record};
+use crate::cli::resume::Prefix;
+use crate::limits::RECORD_BYTES_MAX_CEILING;
+use crate::progress::Progress;
+use crate::record::Record;
 use std::io::{self, BufRead, BufReader, Read};
 
 /// Bytes of stdin read at once.
 const BUFFER_BYTES: usize = 64 << 10;
-/// Batches handed over at once, while more lines are at hand.
-const TOGETHER: usize = 1_024;
 
-/// What comes from stdin, in order.
-#[derive(Debug, PartialEq)]
-pub(super) enum Input {
-    /// Batches of neighbouring lines.
-    Batches(Vec<Vec<Record>>),
-    /// For a person at stderr.
-    Remark(String),
-    /// Nothing more comes: this line cannot be taken.
-    Refused(Refused),
+/// Reads batches of `per_batch` lines until the end of the input or the first refusal. With `--id`, `before` is what earlier runs
+/// appended.
+pub(super) fn read(from: impl Read, template: &Record, before: Option<Prefix>, per_batch: usize, sink: &mut impl Sink) {
+    let mut batcher = Batcher::new(template, per_batch, before.map(|_| Progress::default()));
+    let ended = read_lines(BufReader::with_capacity(BUFFER_BYTES, from), before, &mut batcher, sink);
+    // After a refusal the open batch is dropped: it is appended as a whole or not at all.
+    let ended = ended.and_then(|()| batcher.close(sink));
+    if let Err(refused) = batcher.flush(sink).and(ended) {
+        let _ = sink.give(Input::Refused(refused));
+    }
 }
 
-/// Why a line was refused before anything of it was sent.
-#[derive(Debug, PartialEq)]
-pub(super) enum Refused {
-    /// All of stdin is in an encoding in which lines are no lines.
-    Encoding(&'static str),
-    /// The line, counted from 1, and what is wrong with it.
-    Line(u64, String),
-    /// Stdin cannot be read from this line on.
-    Unreadable(u64, String),
-    /// It has only so many lines, and more stand in the log already.
-    Short(u64),
-}
-
-/// Reads batches of `per_batch` lines until the end, a line that is refused, or nobody wants them any more. `before`: stdin has a name, and
-/// its first so many lines stand in the log.
-pub(super) fn read(
-    from: impl Read,
-    template: &Record,
-    (before, per_batch): (Option<u64>, usize),
-    mut give: impl FnMut(Input) -> bool,
-) {
-    let mut from = BufReader::with_capacity(BUFFER_BYTES, from);
-    let (mut batch, mut ready) = (Vec::new(), Vec::new());
-    let mut bytes = BATCH_HEADER_BYTES;
-    let mut remarked = false;
-    let skip = before.unwrap_or(0);
-    for number in 1_u64.. {
+fn read_lines(
+    mut from: BufReader<impl Read>,
+    before: Option<Prefix>,
+    batcher: &mut Batcher<'_>,
+    sink: &mut impl Sink,
+) -> Result<(), Refused> {
+    let skip = before.unwrap_or_default();
+    let (mut lines, mut has_remarked) = (0, false);
+    loop {
         // Somebody may be typing, or write a line a minute: what is complete goes out before this thread waits.
-        let is_due = !ready.is_empty() && (ready.len() >= TOGETHER || !from.buffer().contains(&b'\n'));
-        if is_due && !give(Input::Batches(std::mem::take(&mut ready))) {
-            return;
+        if !from.buffer().contains(&b'\n') {
+            batcher.flush(sink)?;
         }
-        let next = read_line(&mut from);
-        if skip > 0 && number == skip + 1 {
-            give(Input::Remark(format!("lines 1 to {skip} were appended before; going on behind them")));
-        }
-        let read = match next {
-            Ok(Line::End) if number <= skip => {
-                give(Input::Refused(Refused::Short(number - 1)));
-                return;
-            }
-            Ok(Line::End) => break,
-            Ok(Line::Whole(line)) => Ok((line, false)),
-            Ok(Line::Last(line)) => Ok((line, true)),
-            Ok(Line::TooLong) => {
-                Err(Refused::Line(number, format!("it has more than {RECORD_BYTES_MAX_CEILING} bytes")))
-            }
-            Err(error) => Err(Refused::Unreadable(number, error.to_string())),
-        };
-        let (mut line, is_last) = match read {
-            Ok(line) => line,
-            Err(refused) => {
-                // The batch that it would have been in is appended as a whole or not at all.
-                let _ = ready.is_empty() || give(Input::Batches(ready));
-                give(Input::Refused(refused));
-                return;
+        let number = lines + 1;
+        let (mut line, is_last) = match read_line(&mut from).map_err(|e| Refused::Unreadable(number, e.to_string()))? {
+            Line::End => break,
+            Line::Whole(line) => (line, false),
+            Line::Last(line) => (line, true),
+            Line::TooLong => {
+                return Err(Refused::Line(number, format!("it has more than {RECORD_BYTES_MAX_CEILING} bytes")));
             }
         };
         if number == 1 {
@@ -87,48 +53,41 @@ pub(super) fn read(
                 Encoding::Plain => {}
                 Encoding::Marked(mark) => {
                     line.drain(..mark);
-                    give(Input::Remark("the byte order mark before the first line was removed".into()));
+                    sink.give(Input::Remark("the byte order mark before the first line was removed".into()))?;
                     // An empty file of an editor that writes the mark holds no line.
                     if is_last && line.is_empty() {
                         break;
                     }
                 }
-                Encoding::Wide(name) => {
-                    give(Input::Refused(Refused::Encoding(name)));
-                    return;
-                }
+                Encoding::Wide(name) => return Err(Refused::Encoding(name)),
             }
         }
-        if number <= skip {
+        lines = number;
+        if let Some(progress) = batcher.progress.as_mut().filter(|_| number <= skip.lines) {
+            progress.advance(&line);
+            if skip.contradicts(*progress) {
+                return Err(Refused::Changed);
+            }
+            if number == skip.lines {
+                sink.give(Input::Skipped)?;
+            }
             continue;
         }
-        if !remarked && let Some(what) = encoding::remark(&line) {
-            remarked = true;
-            give(Input::Remark(format!("line {number} of stdin {what}")));
+        if !has_remarked && let Some(what) = encoding::remark(&line) {
+            has_remarked = true;
+            sink.give(Input::Remark(format!("line {number} of stdin {what}")))?;
         }
         if is_last && before.is_some() {
-            let what = "has no line feed and was appended as it is: what is added to it later is not";
-            give(Input::Remark(format!("line {number} of stdin {what}")));
+            let what = "has no line feed and is appended as it is; if it was cut short, this id cannot append its rest";
+            sink.give(Input::Warning("incomplete_line", format!("line {number} of stdin {what}")))?;
         }
-        let record = Record { value: line.into(), ..template.clone() };
-        let len = record.encoded_len();
-        if !batch.is_empty() && bytes + len > BATCH_BYTES_MAX {
-            bytes = BATCH_HEADER_BYTES;
-            ready.push(std::mem::take(&mut batch));
-        }
-        bytes += len;
-        batch.push(record);
-        if batch.len() == per_batch {
-            bytes = BATCH_HEADER_BYTES;
-            ready.push(std::mem::take(&mut batch));
+        batcher.push(number, line, sink)?;
+        // A file may grow while it is read. What follows this line would be its rest, not a line.
+        if is_last && before.is_some() {
+            break;
         }
     }
-    if !batch.is_empty() {
-        ready.push(batch);
-    }
-    if !ready.is_empty() {
-        give(Input::Batches(ready));
-    }
+    if lines < skip.lines { Err(Refused::Short(lines)) } else { Ok(()) }
 }
 
 /// What the next line is.
@@ -160,23 +119,38 @@ fn read_line(from: &mut impl BufRead) -> io::Result<Line> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::output::CliError;
+
+    /// A sink for a cluster whose largest value is 3 MiB.
+    struct Collect<F>(F);
+
+    impl<F: FnMut(Input)> Sink for Collect<F> {
+        fn give(&mut self, input: Input) -> Result<(), Refused> {
+            self.0(input);
+            Ok(())
+        }
+
+        fn value_max(&mut self) -> Result<usize, CliError> {
+            Ok(3 << 20)
+        }
+    }
+
+    fn inputs_after(before: Option<Prefix>, text: &[u8], per_batch: usize) -> Vec<Input> {
+        let mut all = Vec::new();
+        read(text, &Record::of(""), before, per_batch, &mut Collect(|input| all.push(input)));
+        all
+    }
 
     fn inputs(text: &[u8], per_batch: usize) -> Vec<Input> {
-        let mut all = Vec::new();
-        read(text, &Record::of(""), (None, per_batch), |input| {
-            all.push(input);
-            true
-        });
-        all
+        inputs_after(None, text, per_batch)
     }
 
     fn batches(text: &[u8], per_batch: usize) -> Vec<Vec<Vec<u8>>> {
         let batches = inputs(text, per_batch).into_iter().filter_map(|input| match input {
             Input::Batches(batches) => Some(batches),
-            Input::Remark(_) | Input::Refused(_) => None,
+            _ => None,
         });
-        let values = |batch: Vec<Record>| batch.iter().map(|record| record.value.to_vec()).collect();
-        batches.flatten().map(values).collect()
+        batches.flatten().map(|batch| batch.records.iter().map(|record| record.value.to_vec()).collect()).collect()
     }
 
     #[test]
@@ -209,11 +183,23 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_never_outgrows_its_bound() {
+    fn oversized_batch_is_validated_completely_and_then_split_with_a_warning() {
         let line = vec![b'x'; RECORD_BYTES_MAX_CEILING / 2];
-        let text = [line.as_slice(), line.as_slice(), line.as_slice()].join(&b'\n');
-        let sizes: Vec<_> = batches(&text, 10).iter().map(Vec::len).collect();
-        assert_eq!(sizes, [2, 1]);
+        let text = [line.as_slice(), &line, &line, b"", b"next batch"].join(&b'\n');
+        assert!(
+            batches(&text, 4)
+                == [vec![line.clone(), line.clone()], vec![line.clone(), vec![]], vec![b"next batch".to_vec()]]
+        );
+        assert!(
+            matches!(&inputs(&text, 4)[0], Input::Warning("batch_split", what) if what.starts_with("lines 1 to 4 "))
+        );
+        let too_long = vec![b'x'; (3 << 20) + 1];
+        for at in [0, 3] {
+            let mut lines = vec![line.as_slice(); 3];
+            lines.insert(at, &too_long);
+            let inputs = inputs(&lines.join(&b'\n'), 4);
+            assert!(matches!(inputs.as_slice(), [Input::Refused(Refused::Line(n, _))] if *n == at as u64 + 1));
+        }
     }
 
     #[test]
@@ -226,21 +212,27 @@ mod tests {
     }
 
     #[test]
-    fn a_file_with_a_name_goes_on_behind_its_lines_and_is_not_another_one() {
-        let behind = |text: &[u8], before| {
-            let mut all = Vec::new();
-            read(text, &Record::of(""), (Some(before), 1), |input| {
-                all.push(input);
-                true
-            });
-            all
+    fn resumed_input_must_begin_with_the_lines_of_earlier_runs() {
+        let progress_of = |inputs: Vec<Input>| match inputs.last() {
+            Some(Input::Batches(batches)) => batches.last().unwrap().progress,
+            other => panic!("{other:?}"),
         };
-        assert!(matches!(behind(b"a\nb\n", 2).as_slice(), [Input::Remark(_)]));
-        assert_eq!(behind(b"a\nb\n", 3), [Input::Refused(Refused::Short(2))]);
-        assert_eq!(behind(b"", 1), [Input::Refused(Refused::Short(0))]);
-        assert!(
-            matches!(behind(b"a\nb", 1).as_slice(), [Input::Remark(_), Input::Remark(what), Input::Batches(_)] if what.contains("line 2"))
+        let first_run = inputs_after(Some(Prefix::default()), b"a\nb", 1);
+        assert!(first_run.iter().any(|input| matches!(input, Input::Warning("incomplete_line", _))));
+        let before = Prefix { lines: 2, hash: Some(progress_of(first_run).hash), first_offset: None };
+        let resumed = |text: &[u8]| inputs_after(Some(before), text, 1);
+        assert_eq!(resumed(b"a\nb\n"), [Input::Skipped]);
+        assert_eq!(
+            progress_of(resumed(b"a\nb\nc\n")),
+            progress_of(inputs_after(Some(Prefix::default()), b"a\nb\nc\n", 3))
         );
+        for changed in [b"x\nb\nc\n", b"a\nbb\nc"] {
+            assert_eq!(resumed(changed), [Input::Refused(Refused::Changed)]);
+        }
+        assert_eq!(resumed(b"a\n"), [Input::Refused(Refused::Short(1))]);
+        assert_eq!(resumed(b""), [Input::Refused(Refused::Short(0))]);
+        assert_eq!(resumed(b"\xef\xbb\xbf").last(), Some(&Input::Refused(Refused::Short(0))));
+        assert_eq!(inputs_after(Some(Prefix { hash: None, ..before }), b"x\ny\n", 1), [Input::Skipped]);
     }
 
     /// A generator that writes half a line must not hold back the lines before it.
@@ -257,11 +249,11 @@ mod tests {
         }
         let given = std::rc::Rc::new(std::cell::Cell::new(0));
         let typing = Typing([&b"a"[..], b"\nb\nc", b"\n"].into(), given.clone());
-        read(typing, &Record::of(""), (None, 1), |input| {
+        let mut sink = Collect(|input| {
             let Input::Batches(batches) = input else { panic!("{input:?}") };
             given.set(given.get() + batches.len());
-            true
         });
+        read(typing, &Record::of(""), None, 1, &mut sink);
         assert_eq!(given.get(), 3);
     }
 }

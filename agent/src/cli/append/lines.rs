@@ -3,18 +3,21 @@
 //! It never leaves a gap: behind a line that was not appended, or of which nobody can say, nothing is sent, and the error
 //! names that line and how to go on from there.
 
-use super::input::{self, Input, Refused};
+use super::batches::{Input, Refused, Sink};
+use super::input;
 use super::printed::say;
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Outcome, Ui};
-use crate::client::{Client, Pending, Stopped};
+use crate::cli::resume::{Prefix, warn_skipped};
+use crate::client::{Client, InputWriter, Pending, Stopped};
 use crate::record::Record;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::io::{self, IsTerminal};
 use std::pin::Pin;
 use std::task::Poll;
-use tokio::sync::mpsc;
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot};
 
 /// What is read ahead of the lines under way, in pieces of at most some thousand lines.
 const READ_AHEAD: usize = 4;
@@ -41,20 +44,19 @@ pub(super) async fn append(
     if io::stdin().is_terminal() {
         ui.note("each line that you type is appended; Ctrl-D ends the input");
     }
-    let (mut writer, before) = match name {
+    let (mut writer, prefix) = match name {
         Some(name) => {
-            let producer = client.producer(name).await.map_err(find::error_of_wish)?;
-            let appended = producer.appended();
-            (producer.into_writer(), appended)
+            let producer = client.resume(name).await.map_err(find::error_of_wish)?;
+            let prefix = Prefix::from(producer.state);
+            (client.input_writer(producer), Some(prefix))
         }
-        None => (client.sure_writer(), 0),
+        None => (InputWriter::from(client.sure_writer()), None),
     };
-    let known = name.is_some().then_some(before);
+    let before = prefix.map_or(0, |prefix| prefix.lines);
     let (sender, mut input) = mpsc::channel::<Input>(READ_AHEAD);
+    let mut sink = ToCommand { sender, client: client.clone(), runtime: Handle::current(), value_max: None };
     // A thread, because a read from a terminal or a pipe cannot be cancelled; it ends with the process.
-    std::thread::spawn(move || {
-        input::read(io::stdin().lock(), &template, (known, per_batch), |input| sender.blocking_send(input).is_ok());
-    });
+    std::thread::spawn(move || input::read(io::stdin().lock(), &template, prefix, per_batch, &mut sink));
     let mut acks = Acks { waiting: VecDeque::new(), ui, closed: false };
     let ended = {
         let copy = async {
@@ -64,10 +66,16 @@ pub(super) async fn append(
                     // In the order of the lines, so that what was printed is always the outcome of the first lines.
                     told = acks.next() => told?,
                     next = input.recv() => match next {
-                        Some(Input::Batches(batches)) => for records in batches {
-                            acks.waiting.push_back(writer.send(&records).await.map_err(|_| Ended::Stopped)?);
+                        Some(Input::Batches(batches)) => for batch in batches {
+                            let pending = writer.send(&batch.records, batch.progress).await;
+                            acks.waiting.push_back(pending.map_err(|_| Ended::Stopped)?);
                         },
                         Some(Input::Remark(text)) => ui.note(&text),
+                        Some(Input::Warning(code, text)) => ui.warn(code, &text),
+                        Some(Input::Skipped) => {
+                            let what = format!("skipped {}, which earlier runs appended with this id", first_lines(before));
+                            warn_skipped(client, ui, &what, prefix.as_slice(), true).await;
+                        }
                         Some(Input::Refused(refused)) => break Err(Ended::Refused(refused)),
                         None => break Ok(()),
                     },
@@ -89,6 +97,32 @@ pub(super) async fn append(
         ..stopped
     });
     verdict(ended.and(told), written, name.is_some())
+}
+
+/// The end of the channel that the reading thread holds.
+struct ToCommand {
+    sender: mpsc::Sender<Input>,
+    client: Client,
+    runtime: Handle,
+    value_max: Option<usize>,
+}
+
+impl Sink for ToCommand {
+    fn give(&mut self, input: Input) -> Result<(), Refused> {
+        self.sender.blocking_send(input).map_err(|_| Refused::Closed)
+    }
+
+    fn value_max(&mut self) -> Result<usize, CliError> {
+        if let Some(known) = self.value_max {
+            return Ok(known);
+        }
+        // Not `Handle::block_on`, which panics if the command ends meanwhile.
+        let (client, (answer, answered)) = (self.client.clone(), oneshot::channel());
+        self.runtime.spawn(async move { answer.send(client.status().await).is_ok() });
+        let status = answered.blocking_recv().map_err(|_| CliError::new(Exit::Interrupted, "interrupted", ""))?;
+        let value_max = status.map_err(|error| find::error(error, false))?.record_bytes_max;
+        Ok(*self.value_max.insert(usize::try_from(value_max).unwrap_or(usize::MAX)))
+    }
 }
 
 /// Batches whose place in the log is still to be printed.
@@ -153,6 +187,7 @@ fn verdict(ended: Result<(), Ended>, written: Result<u64, Stopped>, has_name: bo
         (Err(stopped), _) if !halted => (stopped.appended, failed(stopped)),
         (Ok(_), Ok(()) | Err(Ended::Stopped)) => return Ok(()),
         (Ok(stand), Err(Ended::Refused(Refused::Short(lines)))) => return Err(short(lines, stand)),
+        (Ok(stand), Err(Ended::Refused(Refused::Changed))) => return Err(changed(stand)),
         (Ok(stand) | Err(Stopped { appended: stand, .. }), ended) => (stand, early(ended)),
     };
     let stands = match stand {
@@ -179,6 +214,18 @@ fn short(lines: u64, stand: u64) -> CliError {
     CliError::new(Exit::Conflict, what, hint).outcome(Outcome::NotApplied)
 }
 
+fn changed(appended: u64) -> CliError {
+    let what = format!("stdin does not begin with {} as appended with this id", first_lines(appended));
+    let why = "the file was replaced or edited, or its last line was cut short";
+    let rest = format!("after a cut line, append `tail -n +{appended} FILE` with a new --id");
+    let hint = format!("nothing was appended; give a new file a new --id; {rest}");
+    CliError::new(Exit::Conflict, format!("{what} ({why})"), hint).outcome(Outcome::NotApplied)
+}
+
+fn first_lines(count: u64) -> String {
+    if count == 1 { "line 1".to_owned() } else { format!("lines 1 to {count}") }
+}
+
 /// The lines ended before stdin did, and not for the log's sake. The hint says what to do before going on.
 fn early(ended: Result<(), Ended>) -> CliError {
     let (exit, what, next) = match ended {
@@ -194,13 +241,17 @@ fn early(ended: Result<(), Ended>) -> CliError {
             format!("cannot read line {line} of stdin ({why})"),
             "check where stdin comes from".to_owned(),
         ),
+        Err(Ended::Refused(Refused::Failed(error))) => return error.outcome(Outcome::NotApplied),
         Err(Ended::Mute(error)) => {
             let what = format!("the offsets of the lines could not be printed: {}", error.message);
             return CliError::new(Exit::Unknown, what, error.hint).outcome(Outcome::Unknown);
         }
-        Ok(()) | Err(Ended::Stopped | Ended::Interrupted | Ended::Refused(Refused::Short(_))) => {
-            (Exit::Interrupted, "interrupted".to_owned(), String::new())
-        }
+        Ok(())
+        | Err(
+            Ended::Stopped
+            | Ended::Interrupted
+            | Ended::Refused(Refused::Short(_) | Refused::Changed | Refused::Closed),
+        ) => (Exit::Interrupted, "interrupted".to_owned(), String::new()),
     };
     CliError::new(exit, what, next).outcome(Outcome::NotApplied)
 }

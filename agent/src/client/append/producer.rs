@@ -257,12 +257,6 @@ impl Producer {
         self.course.append(&self.client, Sent { batch, records: records.len(), commit: Some(commit) }).await
     }
 
-    /// Its writer alone, for whoever ends with the first failure.
-    #[cfg(feature = "cli")]
-    pub(crate) fn into_writer(self) -> OrderedWriter {
-        self.writer
-    }
-
     /// Waits until everything that was handed over stands, and says how many records the name has.
     pub async fn close(mut self) -> Result<u64, ClientError> {
         self.flush().await.map(|()| self.appended())

@@ -1,0 +1,182 @@
+//! Groups lines into the batches of `append - --batch N`.
+//!
+//! A batch that exceeds the size of an entry has to be split. All its lines are validated first, so that a bad line never leaves
+//! a part of its batch in the log.
+
+use crate::cli::output::CliError;
+use crate::limits::BATCH_BYTES_MAX;
+use crate::progress::Progress;
+use crate::record::{BATCH_HEADER_BYTES, Record};
+use std::io::{self, BufRead, BufReader, BufWriter, Seek, Write};
+use tempfile::SpooledTempFile;
+
+/// Batches that are handed over together while more lines are available.
+const TOGETHER: usize = 1_024;
+/// Bytes of an oversized batch that wait in memory. A batch can have 64 GiB, so a larger one waits in a temporary file.
+const IN_MEMORY_BYTES_MAX: usize = 64 << 20;
+
+/// Records that are appended atomically, and the input's progress after them.
+#[derive(Debug, PartialEq)]
+pub(super) struct Batch {
+    pub(super) records: Vec<Record>,
+    pub(super) progress: Progress,
+}
+
+/// What the thread that reads stdin sends, in order.
+#[derive(Debug, PartialEq)]
+pub(super) enum Input {
+    /// Batches of consecutive lines.
+    Batches(Vec<Batch>),
+    /// A note for a person.
+    Remark(String),
+    /// The code and the message of a warning.
+    Warning(&'static str, String),
+    /// The lines of earlier runs were verified and skipped.
+    Skipped,
+    /// Nothing more follows.
+    Refused(Refused),
+}
+
+/// Why reading ended before stdin did. Nothing of the affected batch was sent.
+#[derive(Debug, PartialEq)]
+pub(super) enum Refused {
+    /// Stdin is in an encoding in which a line feed is not one byte.
+    Encoding(&'static str),
+    /// The line, counted from 1, and what is wrong with it.
+    Line(u64, String),
+    /// Stdin cannot be read from this line on.
+    Unreadable(u64, String),
+    /// Stdin has only this many lines, and earlier runs appended more.
+    Short(u64),
+    /// The lines that would be skipped differ from those that earlier runs appended.
+    Changed,
+    /// An oversized batch cannot be validated or buffered.
+    Failed(CliError),
+    /// The command has stopped receiving.
+    Closed,
+}
+
+/// Where batches go.
+pub(super) trait Sink {
+    /// Hands over `input`, or fails with [`Refused::Closed`].
+    fn give(&mut self, input: Input) -> Result<(), Refused>;
+
+    /// Returns the size of the largest value that the cluster accepts.
+    fn value_max(&mut self) -> Result<usize, CliError>;
+}
+
+/// The batch that is being filled, and complete ones that are not handed over yet.
+pub(super) struct Batcher<'a> {
+    template: &'a Record,
+    per_batch: u64,
+    /// The progress before the open batch. Without `--id` it is `None`, and no line is hashed.
+    pub(super) progress: Option<Progress>,
+    /// The number of the first line of the open batch, and how many lines it has.
+    first: u64,
+    lines: u64,
+    /// The open batch while it fits an entry, and the bytes of its records.
+    records: Vec<Record>,
+    bytes: usize,
+    /// The open batch once it does not.
+    oversized: Option<Oversized>,
+    ready: Vec<Batch>,
+}
+
+struct Oversized {
+    lines: BufWriter<SpooledTempFile>,
+    value_max: usize,
+}
+
+impl Oversized {
+    fn push(&mut self, number: u64, record: &Record) -> Result<(), Refused> {
+        record.check(self.value_max).map_err(|why| Refused::Line(number, why.to_string()))?;
+        self.lines.write_all(&record.value).and_then(|()| self.lines.write_all(b"\n")).map_err(unbuffered)
+    }
+}
+
+fn unbuffered(error: io::Error) -> Refused {
+    let next = "use a smaller --batch, or set TMPDIR to a directory with more space";
+    Refused::Failed(CliError::system("cannot buffer a batch in a temporary file", &error, next))
+}
+
+impl<'a> Batcher<'a> {
+    pub(super) fn new(template: &'a Record, per_batch: usize, progress: Option<Progress>) -> Self {
+        let (records, ready, per_batch) = (Vec::new(), Vec::new(), per_batch as u64);
+        Self { template, per_batch, progress, first: 0, lines: 0, records, bytes: 0, oversized: None, ready }
+    }
+
+    /// Adds the line with this number.
+    pub(super) fn push(&mut self, number: u64, line: Vec<u8>, sink: &mut impl Sink) -> Result<(), Refused> {
+        if self.lines == 0 {
+            self.first = number;
+        }
+        self.lines += 1;
+        let record = Record { value: line.into(), ..self.template.clone() };
+        if self.oversized.is_none() && !self.fits(&record) {
+            let value_max = sink.value_max().map_err(Refused::Failed)?;
+            let lines = BufWriter::new(tempfile::spooled_tempfile(IN_MEMORY_BYTES_MAX));
+            let oversized = self.oversized.insert(Oversized { lines, value_max });
+            self.bytes = 0;
+            for (number, record) in (self.first..).zip(self.records.drain(..)) {
+                oversized.push(number, &record)?;
+            }
+        }
+        match &mut self.oversized {
+            Some(oversized) => oversized.push(number, &record)?,
+            None => self.add(record),
+        }
+        if self.lines == self.per_batch {
+            self.close(sink)?;
+        }
+        if self.ready.len() >= TOGETHER { self.flush(sink) } else { Ok(()) }
+    }
+
+    /// Completes the open batch, however few lines it has.
+    pub(super) fn close(&mut self, sink: &mut impl Sink) -> Result<(), Refused> {
+        let lines = std::mem::take(&mut self.lines);
+        if let Some(oversized) = self.oversized.take() {
+            let mut spooled = oversized.lines.into_inner().map_err(|error| unbuffered(error.into_error()))?;
+            spooled.rewind().map_err(unbuffered)?;
+            self.flush(sink)?;
+            let (first, last) = (self.first, self.first + lines - 1);
+            let what = format!("lines {first} to {last} exceed the {BATCH_BYTES_MAX} bytes of one entry");
+            let effect = "they are appended in parts, and a failure can leave only some of them in the log";
+            sink.give(Input::Warning("batch_split", format!("{what}: {effect}; use a smaller --batch")))?;
+            for line in BufReader::new(spooled).split(b'\n') {
+                let record = Record { value: line.map_err(unbuffered)?.into(), ..self.template.clone() };
+                if !self.fits(&record) {
+                    self.seal();
+                    self.flush(sink)?;
+                }
+                self.add(record);
+            }
+        }
+        if !self.records.is_empty() {
+            self.seal();
+        }
+        Ok(())
+    }
+
+    /// Hands over the complete batches.
+    pub(super) fn flush(&mut self, sink: &mut impl Sink) -> Result<(), Refused> {
+        if self.ready.is_empty() { Ok(()) } else { sink.give(Input::Batches(std::mem::take(&mut self.ready))) }
+    }
+
+    fn fits(&self, record: &Record) -> bool {
+        self.records.is_empty() || BATCH_HEADER_BYTES + self.bytes + record.encoded_len() <= BATCH_BYTES_MAX
+    }
+
+    fn add(&mut self, record: Record) {
+        self.bytes += record.encoded_len();
+        self.records.push(record);
+    }
+
+    fn seal(&mut self) {
+        let records = std::mem::take(&mut self.records);
+        self.bytes = 0;
+        if let Some(progress) = &mut self.progress {
+            records.iter().for_each(|record| progress.advance(&record.value));
+        }
+        self.ready.push(Batch { records, progress: self.progress.unwrap_or_default() });
+    }
+}

@@ -1,0 +1,169 @@
+//! The parts of an input that earlier runs imported: decides which records to skip, and verifies them on the way.
+
+use super::source::Selection;
+use crate::cli::output::{CliError, Exit, Outcome, records};
+use crate::cli::resume::Prefix;
+use crate::progress::Progress;
+use std::collections::BTreeMap;
+
+/// The parts of one input, and how much of each was read so far.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Imported {
+    /// Parts that count the records of all streams except durable events, and those that count one stream.
+    of_all: Parts,
+    of_stream: BTreeMap<String, Parts>,
+    /// The number of parts that are not read to their end.
+    unread: usize,
+    prefixes: Vec<Prefix>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Parts {
+    /// The number of records of this selection that were read.
+    position: u64,
+    /// The parts that are not read to their end, in descending order of their start.
+    open: Vec<Part>,
+}
+
+#[derive(Clone, Debug)]
+struct Part {
+    /// The number of records of the selection that precede it.
+    start: u64,
+    prefix: Prefix,
+    read: Progress,
+}
+
+/// How an input differs from what earlier runs imported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mismatch {
+    /// The part of this many records has other contents.
+    Changed(u64),
+    /// The input ends within a part.
+    Short { found: u64, imported: u64 },
+}
+
+impl Imported {
+    /// Adds a part that begins after `start` records of `selection`.
+    pub(super) fn add(&mut self, selection: &Selection, start: u64, prefix: Prefix) {
+        if prefix.lines == 0 {
+            return;
+        }
+        let parts = match &selection.0 {
+            Some(stream) => self.of_stream.entry(stream.clone()).or_default(),
+            None => &mut self.of_all,
+        };
+        let at = parts.open.partition_point(|part| part.start > start);
+        parts.open.insert(at, Part { start, prefix, read: Progress::default() });
+        self.unread += 1;
+        self.prefixes.push(prefix);
+    }
+
+    pub(super) fn prefixes(&self) -> &[Prefix] {
+        &self.prefixes
+    }
+
+    pub(super) fn has_stream_parts(&self) -> bool {
+        !self.of_stream.is_empty()
+    }
+
+    /// Returns whether every part was read and found unchanged.
+    pub(super) fn is_verified(&self) -> bool {
+        self.unread == 0
+    }
+
+    /// Returns the number of records, of all streams, after which the last part ends that counts all streams.
+    pub(super) fn end(&self) -> u64 {
+        self.of_all.open.iter().map(|part| part.start + part.prefix.lines).max().unwrap_or(0)
+    }
+
+    /// Takes the next line of the input, and returns whether an earlier run imported it.
+    pub(super) fn covers(&mut self, stream: &str, text: &[u8]) -> Result<bool, Mismatch> {
+        let mut is_covered = false;
+        let of_all = Selection(None).includes(stream).then_some(&mut self.of_all);
+        for parts in of_all.into_iter().chain(self.of_stream.get_mut(stream)) {
+            let (position, before) = (parts.position, parts.open.len());
+            let waiting = parts.open.partition_point(|part| part.start > position);
+            for part in &mut parts.open[waiting..] {
+                is_covered = true;
+                part.read.advance(text);
+                if part.prefix.contradicts(part.read) {
+                    return Err(Mismatch::Changed(part.prefix.lines));
+                }
+            }
+            parts.open.extract_if(waiting.., |part| part.read.lines == part.prefix.lines).for_each(drop);
+            self.unread -= before - parts.open.len();
+            parts.position += 1;
+        }
+        Ok(is_covered)
+    }
+
+    /// Checks, at the end of the input, that no part is incomplete.
+    pub(super) fn finish(&self) -> Result<(), Mismatch> {
+        let mut open = self.of_stream.values().chain([&self.of_all]).flat_map(|parts| &parts.open);
+        open.next().map_or(Ok(()), |part| Err(Mismatch::Short { found: part.read.lines, imported: part.prefix.lines }))
+    }
+}
+
+impl Mismatch {
+    pub(super) fn error(self, has_id: bool) -> CliError {
+        let earlier = if has_id { "with this id" } else { "from a file that begins like this one" };
+        conflict(match self {
+            Self::Changed(imported) => format!("the input differs from the {} imported {earlier}", records(imported)),
+            Self::Short { found, imported } => {
+                format!("the input has {}, and {imported} were imported {earlier}", records(found))
+            }
+        })
+    }
+}
+
+/// The error for an input that was changed after a part of it was imported.
+pub(super) fn conflict(what: String) -> CliError {
+    let hint = "nothing was appended: an imported file may grow, but not change; to import all its records, give it a new --id";
+    CliError::new(Exit::Conflict, what, hint).outcome(Outcome::NotApplied)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The first letter of a line is its stream.
+    fn part(lines: &str) -> Prefix {
+        let mut progress = Progress::default();
+        lines.split(' ').for_each(|line| progress.advance(line.as_bytes()));
+        Prefix { lines: progress.lines, hash: Some(progress.hash), first_offset: None }
+    }
+
+    fn remaining(parts: &[(Option<&str>, u64, Prefix)], input: &str) -> Result<String, Mismatch> {
+        let mut imported = Imported::default();
+        for (stream, start, prefix) in parts {
+            imported.add(&Selection(stream.map(str::to_owned)), *start, *prefix);
+        }
+        let mut rest = Vec::new();
+        for line in input.split(' ') {
+            if !imported.covers(&line[..1], line.as_bytes())? {
+                rest.push(line);
+            }
+        }
+        assert_eq!(imported.is_verified(), imported.finish().is_ok());
+        imported.finish().map(|()| rest.join(" "))
+    }
+
+    #[test]
+    fn records_of_overlapping_and_consecutive_parts_are_skipped() {
+        let parts = [(None, 0, part("a1 b1")), (Some("a"), 0, part("a1 a2 a3")), (None, 2, part("b2"))];
+        assert_eq!(remaining(&parts, "a1 b1 b2 a2 b3 a3 a4").as_deref(), Ok("b3 a4"));
+    }
+
+    #[test]
+    fn changed_or_incomplete_part_is_a_mismatch() {
+        let parts = [(Some("a"), 0, part("a1 a2"))];
+        assert_eq!(remaining(&parts, "a0 b1 a2"), Err(Mismatch::Changed(2)));
+        assert_eq!(remaining(&parts, "a1 b1 b2"), Err(Mismatch::Short { found: 1, imported: 2 }));
+    }
+
+    #[test]
+    fn count_without_a_hash_skips_any_records() {
+        let parts = [(None, 0, Prefix { hash: None, ..part("a1 a2") })];
+        assert_eq!(remaining(&parts, "b1 b2 b3").as_deref(), Ok("b3"));
+    }
+}

@@ -1,0 +1,249 @@
+//! Decodes one line of JSON, as `quorate export` writes it, into a record.
+
+use crate::codec::from_base64;
+use crate::limits::{HEADERS_MAX, RECORD_BYTES_MAX_CEILING, STREAM_DEFAULT};
+use crate::record::Record;
+use serde::Deserialize;
+use serde::de::{self, Deserializer, IgnoredAny, MapAccess, Visitor};
+use serde_json::value::RawValue;
+use std::borrow::Cow;
+use std::fmt;
+
+/// Fields of an export that the log assigns anew. They are dropped without a warning only from a line that has all of them: in
+/// the JSON of another program, `time` or `offset` is data.
+const REASSIGNED: [&str; 7] = ["offset", "shard", "term", "time", "lamport", "seq", "producer"];
+
+/// A decoded line.
+#[derive(Debug, PartialEq)]
+pub(super) struct Decoded {
+    pub(super) record: Record,
+    /// The names of the fields whose contents are not in the record.
+    pub(super) dropped: Vec<String>,
+}
+
+/// Decodes and validates `line`. The error says what is wrong with it.
+pub(super) fn decode(line: &[u8]) -> Result<Decoded, String> {
+    let fields: Fields<'_> = serde_json::from_slice(line).map_err(|error| {
+        // The position that serde reports counts this line as the first.
+        error.to_string().replace(" at line 1 column ", " at column ")
+    })?;
+    let value = match (fields.value, fields.value_b64.flatten()) {
+        (Some(value), None) if value.get().starts_with('"') => {
+            serde_json::from_str::<String>(value.get()).map_err(|error| error.to_string())?.into_bytes()
+        }
+        (Some(value), None) => value.get().as_bytes().to_vec(),
+        (None, Some(text)) => from_base64(&text).ok_or("its value_b64 is no Base64")?,
+        (None, None) => return Err("it has no value".into()),
+        (Some(_), Some(_)) => return Err("it has two values".into()),
+    };
+    let mut dropped = fields.unknown;
+    if fields.reassigned.contains(&false) {
+        let present = REASSIGNED.iter().zip(fields.reassigned).filter(|(_, is_present)| *is_present);
+        dropped.extend(present.map(|(name, _)| (*name).to_owned()));
+    }
+    let mut by_name = fields.headers.unwrap_or_default().0;
+    // Of the values of a repeated name the last one counts, as for other readers of JSON.
+    let written = by_name.len();
+    by_name.reverse();
+    by_name.sort_by(|a, b| a.0.cmp(&b.0));
+    by_name.dedup_by(|a, b| a.0 == b.0);
+    let record = Record {
+        stream: fields.stream.flatten().unwrap_or_else(|| STREAM_DEFAULT.into()),
+        key: fields.key.unwrap_or_default(),
+        kind: fields.kind.unwrap_or_default(),
+        headers: fields.headers_all.flatten().unwrap_or_else(|| by_name.clone()),
+        correlation: fields.correlation.flatten().unwrap_or_default(),
+        causation: fields.causation.flatten().unwrap_or_default(),
+        value: value.into(),
+    };
+    record.check(RECORD_BYTES_MAX_CEILING).map_err(|illegal| illegal.to_string())?;
+    if record.headers.len() >= HEADERS_MAX {
+        return Err(format!("it has {HEADERS_MAX} headers, and an import needs one for itself"));
+    }
+    if by_name.len() < written || by_name.iter().any(|header| !record.headers.contains(header)) {
+        dropped.push("headers (in part)".into());
+    }
+    Ok(Decoded { record, dropped })
+}
+
+/// The fields of a line; `None` if one is absent. A derived decoder cannot list unknown fields while it keeps `value` raw.
+#[derive(Default)]
+struct Fields<'a> {
+    stream: Option<Option<String>>,
+    key: Option<String>,
+    kind: Option<String>,
+    headers: Option<Pairs>,
+    /// All headers in order, where a name repeats or the order is not alphabetical.
+    headers_all: Option<Option<Vec<(String, String)>>>,
+    correlation: Option<Option<String>>,
+    causation: Option<Option<String>>,
+    /// `null` is a value too.
+    value: Option<&'a RawValue>,
+    value_b64: Option<Option<String>>,
+    reassigned: [bool; REASSIGNED.len()],
+    unknown: Vec<String>,
+}
+
+/// The name of a field, borrowed unless it has escapes.
+#[derive(Deserialize)]
+struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
+
+impl<'de> Deserialize<'de> for Fields<'de> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_map(Self::default())
+    }
+}
+
+impl<'de> Visitor<'de> for Fields<'de> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("one JSON object on each line")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some(Name(name)) = map.next_key()? {
+            let is_repeated = match &*name {
+                "stream" => self.stream.replace(map.next_value()?).is_some(),
+                "key" => self.key.replace(map.next_value()?).is_some(),
+                "type" => self.kind.replace(map.next_value()?).is_some(),
+                "headers" => self.headers.replace(map.next_value()?).is_some(),
+                "headers_all" => self.headers_all.replace(map.next_value()?).is_some(),
+                "correlation_id" => self.correlation.replace(map.next_value()?).is_some(),
+                "causation_id" => self.causation.replace(map.next_value()?).is_some(),
+                "value" => self.value.replace(map.next_value()?).is_some(),
+                "value_b64" => self.value_b64.replace(map.next_value()?).is_some(),
+                other => {
+                    map.next_value::<IgnoredAny>()?;
+                    match REASSIGNED.iter().position(|known| *known == other) {
+                        Some(at) => self.reassigned[at] = true,
+                        None => self.unknown.push(other.to_owned()),
+                    }
+                    false
+                }
+            };
+            if is_repeated {
+                return Err(de::Error::custom(format_args!("duplicate field `{name}`")));
+            }
+        }
+        Ok(self)
+    }
+}
+
+/// The entries of an object of strings, as they were written.
+#[derive(Default)]
+struct Pairs(Vec<(String, String)>);
+
+impl<'de> Deserialize<'de> for Pairs {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_map(Self::default())
+    }
+}
+
+impl<'de> Visitor<'de> for Pairs {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object of strings")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some(entry) = map.next_entry()? {
+            self.0.push(entry);
+        }
+        Ok(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::record::RecordObject;
+    use crate::client::Item;
+    use crate::record::Stored;
+
+    fn exported(record: &Record) -> Vec<u8> {
+        let stored = Stored { seq: 7, record: record.clone() };
+        let item = Item { offset: 42, term: 3, time: 0, lamport: 97, shard: 0, producer: None, stored };
+        serde_json::to_vec(&RecordObject::exact(&item)).unwrap()
+    }
+
+    #[test]
+    fn exported_record_is_decoded_exactly_and_drops_nothing() {
+        let values: [&[u8]; 12] = [
+            b"",
+            b"text",
+            b"1.50",
+            b"42",
+            b"null",
+            b"{\"a\": [1.0, -0]}",
+            b" {\"a\":\n 1}\r\n",
+            b"\"quoted\"",
+            b"\xff\xfe\x00",
+            b"\xff",
+            "\u{feff}\u{2028}\0".as_bytes(),
+            b"true ",
+        ];
+        for (n, value) in values.into_iter().enumerate() {
+            let headers = [("b", "1"), ("a", "2"), ("b", "3")].map(|(n, v)| (n.to_owned(), v.to_owned()));
+            let record = Record {
+                stream: "orders".into(),
+                key: "k".into(),
+                headers: headers[..n % 4].to_vec(),
+                causation: "c".into(),
+                value: value.to_vec().into(),
+                ..Record::default()
+            };
+            assert_eq!(decode(&exported(&record)), Ok(Decoded { record, dropped: Vec::new() }));
+        }
+    }
+
+    #[test]
+    fn dropped_fields_are_named() {
+        for (line, dropped) in [
+            (r#"{"sensor":"roof","value":1,"\u0061t":[{}]}"#, &["sensor", "at"][..]),
+            (r#"{"time":"noon","value":1}"#, &["time"]),
+            (r#"{"headers":{"a":"1","a":"2"},"value":1}"#, &["headers (in part)"]),
+            (r#"{"headers":{"a":"1"},"headers_all":[["b","2"]],"value":1}"#, &["headers (in part)"]),
+        ] {
+            assert_eq!(decode(line.as_bytes()).unwrap().dropped, dropped);
+        }
+        let repeated = decode(br#"{"headers":{"b":"0","a":"1","a":"2"},"value":1}"#).unwrap();
+        assert_eq!(repeated.record.headers, [("a".into(), "2".into()), ("b".into(), "0".into())]);
+    }
+
+    #[test]
+    fn invalid_line_is_refused_with_the_cause() {
+        for (line, why) in [
+            ("hello", "at column 1"),
+            ("[1]", "one JSON object on each line"),
+            (r#"{"stream":"a"}"#, "it has no value"),
+            (r#"{"value":1,"value":2}"#, "duplicate field `value`"),
+            (r#"{"value_b64":"a"}"#, "no Base64"),
+            (r#"{"value":1,"stream":"no spaces"}"#, "stream"),
+        ] {
+            let said = decode(line.as_bytes()).unwrap_err();
+            assert!(said.contains(why), "{said}");
+        }
+    }
+
+    /// The decoder is private, so its fuzz target is here. `QUORATE_FUZZ_SECONDS` makes it run longer.
+    #[test]
+    fn fuzzed_line_is_refused_or_survives_an_export() {
+        let seconds = std::env::var("QUORATE_FUZZ_SECONDS").ok().and_then(|text| text.parse().ok());
+        let time = seconds.map_or(std::time::Duration::from_millis(500), std::time::Duration::from_secs);
+        let headers = vec![("b".into(), "1".into()), ("a".into(), "2".into())];
+        let examples = [&b"{\"a\":[1,\"x\"]}"[..], b"text", b"\xff"]
+            .map(|value| exported(&Record { headers: headers.clone(), ..Record::of(value) }));
+        bolero::check!().with_test_time(time).with_type::<(u8, Vec<(u16, u8)>)>().for_each(|(which, edits)| {
+            let mut line = examples[usize::from(*which) % examples.len()].clone();
+            for (at, byte) in edits.iter().take(3) {
+                let at = usize::from(*at) % line.len();
+                line[at] = *byte;
+            }
+            if let Ok(Decoded { record, .. }) = decode(&line) {
+                assert_eq!(decode(&exported(&record)).map(|again| again.record), Ok(record));
+            }
+        });
+    }
+}

@@ -1,0 +1,188 @@
+//! Finds out what earlier runs imported of an input, and takes the producer name under which this run continues.
+//!
+//! | producer | its progress counts |
+//! |---|---|
+//! | the id, or `import.head.HASH` of the file's first records | all records except durable events |
+//! | `import.HASH` of that name and a stream | the records of that stream, for `--stream` |
+//! | `import.HASH` of the whole file | as the first row; used without an id below feature level 5 |
+//! | `import.streams.HASH` of the first name | nothing: it exists once a run had `--stream` |
+//! | `import.tail.HASH` of the file's other records | nothing: it exists once a file with that tail was imported |
+//!
+//! A run takes its own name first and then those of the runs that overlap with it. Of two concurrent runs, one therefore fences
+//! the other.
+
+use super::file::{CheckedFile, HEAD_RECORDS, blocking};
+use super::imported::{Imported, conflict};
+use super::source::Selection;
+use crate::cli::find::error_of_wish;
+use crate::cli::output::{CliError, Exit, Outcome};
+use crate::client::{Client, Resumed};
+use crate::progress::{ProducerState, Progress};
+use std::collections::BTreeSet;
+use std::slice;
+use xxhash_rust::xxh3::xxh3_128;
+
+/// The producer of this run, and what it skips.
+pub(super) struct Plan {
+    pub(super) producer: Resumed,
+    pub(super) imported: Imported,
+}
+
+/// The name under which `selection` of the input called `base` is counted.
+fn name_of(base: &str, selection: &Selection) -> String {
+    match &selection.0 {
+        Some(stream) => format!("import.{:032x}", xxh3_128(format!("{base} {stream}").as_bytes())),
+        None => base.to_owned(),
+    }
+}
+
+fn head_name(head: Progress) -> String {
+    format!("import.head.{:032x}", head.hash)
+}
+
+/// Plans an import. At least one of `id` and `file` is given.
+pub(super) async fn plan(
+    client: &Client,
+    id: Option<&str>,
+    file: Option<&CheckedFile>,
+    selection: &Selection,
+) -> Result<Plan, CliError> {
+    let planner = Planner { client, selection, file, token: 0, imported: Imported::default() };
+    match (id, file) {
+        (None, Some(file)) => planner.by_contents(file).await,
+        (id, _) => planner.by_id(id.unwrap_or_default()).await,
+    }
+}
+
+struct Planner<'a> {
+    client: &'a Client,
+    selection: &'a Selection,
+    file: Option<&'a CheckedFile>,
+    /// The newest token that this run has received.
+    token: u64,
+    imported: Imported,
+}
+
+impl Planner<'_> {
+    async fn by_id(mut self, id: &str) -> Result<Plan, CliError> {
+        let producer = self.take_names(id).await?;
+        Ok(Plan { producer, imported: self.imported })
+    }
+
+    async fn by_contents(mut self, file: &CheckedFile) -> Result<Plan, CliError> {
+        let whole = format!("import.{:032x}", file.hash);
+        let (base, tail) = (head_name(file.head), format!("import.tail.{:032x}", file.tail.hash));
+        let names = [base.clone(), tail.clone()];
+        let found = self.client.look_up_producers(&names, 0).await.map_err(error_of_wish)?;
+        // Without stored hashes, only the hash of the whole file tells two files apart.
+        let Some([known, known_tail]) = found.as_deref() else { return self.by_id(&whole).await };
+        if known.is_none() && known_tail.is_some() && self.overlaps_whole() {
+            let what = format!("the file differs from one that was imported only in its first {HEAD_RECORDS} records");
+            return Err(conflict(what));
+        }
+        let producer = self.take_names(&base).await?;
+        if known_tail.is_none() && file.tail.lines > 0 && self.overlaps_whole() {
+            self.take(&tail).await?;
+        }
+        // The file may have been imported below feature level 5, or when it had a single record.
+        let mut others = vec![(name_of(&whole, self.selection), self.selection.clone())];
+        if self.selection.0.is_some() {
+            others.push((whole, Selection(None)));
+        }
+        if file.first != file.head {
+            let scope = self.selection.scope();
+            others.push((name_of(&head_name(file.first), &scope), scope));
+        }
+        self.add_existing(others).await?;
+        if self.overlaps_whole() {
+            self.add_following_parts(file).await?;
+        }
+        Ok(Plan { producer, imported: self.imported })
+    }
+
+    /// Returns whether a run without `--stream` imports records that this run selects.
+    fn overlaps_whole(&self) -> bool {
+        self.selection.scope() == Selection(None)
+    }
+
+    /// Takes this run's name and those of overlapping runs, for the input called `base`.
+    async fn take_names(&mut self, base: &str) -> Result<Resumed, CliError> {
+        let producer = self.take(&name_of(base, self.selection)).await?;
+        self.imported.add(self.selection, 0, producer.state.into());
+        if !self.overlaps_whole() {
+            return Ok(producer);
+        }
+        let by_stream = format!("import.streams.{:032x}", xxh3_128(base.as_bytes()));
+        if self.selection.0.is_some() {
+            self.take(&by_stream).await?;
+            // A bare count may be that of another input with this id, and would skip records that no run imported.
+            let whole = self.take(base).await?.state;
+            if whole.stored.is_some() {
+                self.imported.add(&Selection(None), 0, whole.into());
+            }
+        } else if self.look_up(slice::from_ref(&by_stream)).await?.iter().any(Option::is_some) {
+            // Records of other streams would have to be appended before the skipped ones are verified.
+            let Some(file) = self.file else {
+                let what = "single streams of this input were imported with this id, which a pipe cannot verify";
+                let hint = "give the input as a file, or import the other streams with --stream";
+                return Err(CliError::new(Exit::Conflict, what, hint).outcome(Outcome::NotApplied));
+            };
+            let streams = file.streams.iter().map(|stream| Selection(Some(stream.clone())));
+            self.add_existing(streams.map(|stream| (name_of(base, &stream), stream)).collect()).await?;
+        }
+        Ok(producer)
+    }
+
+    /// Adds the parts of those producers that exist.
+    async fn add_existing(&mut self, all: Vec<(String, Selection)>) -> Result<(), CliError> {
+        let (names, selections): (Vec<_>, Vec<_>) = all.into_iter().unzip();
+        let found = self.look_up(&names).await?;
+        for ((name, selection), _) in names.iter().zip(selections).zip(found).filter(|(_, state)| state.is_some()) {
+            let state = self.take(name).await?.state;
+            self.imported.add(&selection, 0, state.into());
+        }
+        Ok(())
+    }
+
+    /// Adds the parts that were imported as files of their own and follow the known ones, as after `split`.
+    async fn add_following_parts(&mut self, file: &CheckedFile) -> Result<(), CliError> {
+        // A file that repeats its own records must not take them for another part.
+        let mut seen = BTreeSet::from([head_name(file.first), head_name(file.head)]);
+        let (mut source, mut position, all) = (file.pass()?, 0, Selection(None));
+        let mut start = self.imported.end();
+        while start > 0 && start < file.head.lines + file.tail.lines && start >= position {
+            let read;
+            (source, read) = blocking(move || {
+                let (mut head, mut at) = (Progress::default(), position);
+                while head.lines < HEAD_RECORDS && source.next_of(&Selection(None))?.is_some() {
+                    if at >= start {
+                        head.advance(source.text());
+                    }
+                    at += 1;
+                }
+                Ok((source, head))
+            })
+            .await?;
+            position = start + read.lines;
+            let name = head_name(read);
+            if !seen.insert(name.clone()) || self.look_up(slice::from_ref(&name)).await?.iter().all(Option::is_none) {
+                break;
+            }
+            let state = self.take(&name).await?.state;
+            self.imported.add(&all, start, state.into());
+            start = self.imported.end();
+        }
+        Ok(())
+    }
+
+    async fn take(&mut self, name: &str) -> Result<Resumed, CliError> {
+        let producer = self.client.resume(name).await.map_err(error_of_wish)?;
+        self.token = producer.token;
+        Ok(producer)
+    }
+
+    /// Below feature level 5 the result is empty.
+    async fn look_up(&self, names: &[String]) -> Result<Vec<Option<ProducerState>>, CliError> {
+        Ok(self.client.look_up_producers(names, self.token).await.map_err(error_of_wish)?.unwrap_or_default())
+    }
+}

@@ -1,0 +1,165 @@
+//! Turns the input of an import into batches, on a thread of its own, and reports what it leaves out.
+
+use super::imported::Imported;
+use super::source::{Selection, Source};
+use crate::cli::output::CliError;
+use crate::limits::shown;
+use crate::progress::Progress;
+use crate::record::Record;
+use std::collections::BTreeSet;
+use std::io::Read;
+
+/// The most records and bytes in one batch, unless a single record is larger.
+const BATCH_RECORDS: usize = 512;
+const BATCH_BYTES: usize = 256 << 10;
+/// The most dropped fields that are named. An input may use data as the names of fields.
+const FIELDS_NAMED_MAX: usize = 32;
+
+/// What the reader sends, in order.
+#[derive(Debug)]
+pub(super) enum Message {
+    Batch(Batch),
+    /// The code and the message of a warning.
+    Warning(&'static str, String),
+    /// This many selected records were verified and skipped, because earlier runs imported them.
+    Skipped(u64),
+    /// This many more records were left out, because the run does not select them.
+    Excluded(u64),
+    Failed(CliError),
+}
+
+/// Records that are appended together.
+#[derive(Debug, Default)]
+pub(super) struct Batch {
+    pub(super) records: Vec<Record>,
+    /// The line of each record.
+    pub(super) lines: Vec<u64>,
+    /// The progress through the selected records after the last one.
+    pub(super) progress: Progress,
+    bytes: usize,
+}
+
+/// The state of one pass over the input.
+pub(super) struct Reader<S> {
+    /// Returns false once the command has stopped receiving.
+    send: S,
+    is_closed: bool,
+    batch: Batch,
+    excluded: u64,
+    dropped: BTreeSet<String>,
+}
+
+impl<S: FnMut(Message) -> bool> Reader<S> {
+    pub(super) fn new(send: S) -> Self {
+        Self { send, is_closed: false, batch: Batch::default(), excluded: 0, dropped: BTreeSet::new() }
+    }
+
+    /// Reads to the end of the input or to the first error. The records before an invalid line are sent.
+    pub(super) fn run(mut self, source: Source<impl Read>, selection: &Selection, imported: Imported, has_id: bool) {
+        let ended = self.read(source, selection, imported, has_id);
+        self.flush();
+        if let Err(error) = ended {
+            self.emit(Message::Failed(error));
+        }
+    }
+
+    fn read(
+        &mut self,
+        mut source: Source<impl Read>,
+        selection: &Selection,
+        mut imported: Imported,
+        has_id: bool,
+    ) -> Result<(), CliError> {
+        let (mut progress, mut skipped) = (Progress::default(), 0);
+        // The writer of a pipe may pause for any time, so what was read is sent before each read that can block.
+        while let Some(line) = source.next(|| self.flush())? {
+            if self.is_closed {
+                return Ok(());
+            }
+            let was_verified = imported.is_verified();
+            let is_covered = !was_verified
+                && imported.covers(&line.record.stream, source.text()).map_err(|mismatch| mismatch.error(has_id))?;
+            if selection.includes(&line.record.stream) {
+                progress.advance(source.text());
+                if is_covered {
+                    skipped += 1;
+                } else {
+                    self.report_dropped(source.number(), line.dropped);
+                    self.push(source.number(), line.record, progress);
+                }
+            } else {
+                self.excluded += 1;
+            }
+            if !was_verified && imported.is_verified() && skipped > 0 {
+                self.emit(Message::Skipped(skipped));
+            }
+        }
+        imported.finish().map_err(|mismatch| mismatch.error(has_id))
+    }
+
+    fn push(&mut self, line: u64, record: Record, progress: Progress) {
+        let len = record.encoded_len();
+        if self.batch.records.len() == BATCH_RECORDS || self.batch.bytes + len > BATCH_BYTES {
+            self.flush();
+        }
+        self.batch.records.push(record);
+        self.batch.lines.push(line);
+        self.batch.progress = progress;
+        self.batch.bytes += len;
+    }
+
+    fn flush(&mut self) {
+        if !self.batch.records.is_empty() {
+            let batch = std::mem::take(&mut self.batch);
+            self.emit(Message::Batch(batch));
+        }
+        if self.excluded > 0 {
+            let excluded = std::mem::take(&mut self.excluded);
+            self.emit(Message::Excluded(excluded));
+        }
+    }
+
+    /// Warns about each dropped field at the first line that has it.
+    fn report_dropped(&mut self, line: u64, fields: Vec<String>) {
+        let mut new = Vec::new();
+        for field in fields {
+            if self.dropped.len() <= FIELDS_NAMED_MAX && !self.dropped.contains(&field) {
+                let is_named = self.dropped.len() < FIELDS_NAMED_MAX;
+                new.push(if is_named { shown(&field) } else { "and others, which are not listed".to_owned() });
+                self.dropped.insert(field);
+            }
+        }
+        if !new.is_empty() {
+            let what =
+                format!("from line {line} on, fields that a record does not have are dropped: {}", new.join(", "));
+            let hint = "to keep whole lines as values, use `quorate append -`";
+            self.emit(Message::Warning("dropped_fields", format!("{what}; {hint}")));
+        }
+    }
+
+    fn emit(&mut self, message: Message) {
+        self.is_closed = self.is_closed || !(self.send)(message);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dropped_fields_are_reported_once_and_their_list_is_bounded() {
+        let input: String = (0..200).map(|n| format!("{{\"unit\":1,\"f{}\":1,\"value\":1}}\n", n / 2)).collect();
+        let mut warnings = Vec::new();
+        let reader = Reader::new(|message| {
+            if let Message::Warning(_, text) = message {
+                warnings.push(text);
+            }
+            true
+        });
+        reader.run(Source::new(input.as_bytes()), &Selection(None), Imported::default(), true);
+        assert!(warnings[0].contains("line 1 on") && warnings[0].contains(r#": "unit", "f0";"#), "{}", warnings[0]);
+        assert!(warnings[1].contains("line 3 on") && warnings[1].contains(r#": "f1";"#), "{}", warnings[1]);
+        assert_eq!(warnings.len(), FIELDS_NAMED_MAX);
+        assert!(warnings[FIELDS_NAMED_MAX - 1].contains("and others"));
+    }
+}

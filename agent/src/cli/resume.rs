@@ -1,0 +1,59 @@
+//! What `append - --id` and `import` share when they continue after earlier runs: verifying and reporting what they skip.
+
+use super::output::Ui;
+use crate::client::{Client, ClientError, Code, Failure, ReadLevel, Start, TailFrom};
+use crate::progress::{ProducerState, Progress};
+
+/// The part of an input that earlier runs appended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Prefix {
+    pub(super) lines: u64,
+    /// `None` if the log holds only a count, as it does below feature level 5.
+    pub(super) hash: Option<u128>,
+    /// The offset of its first record, if the log knows it.
+    pub(super) first_offset: Option<u64>,
+}
+
+impl From<ProducerState> for Prefix {
+    fn from(state: ProducerState) -> Self {
+        Self {
+            lines: state.stored.map_or(state.appended, |stored| stored.progress.lines),
+            hash: state.stored.map(|stored| stored.progress.hash),
+            first_offset: state.stored.map(|stored| stored.first_offset),
+        }
+    }
+}
+
+impl Prefix {
+    /// Returns whether `read` has the length of this prefix but other contents.
+    pub(super) fn contradicts(&self, read: Progress) -> bool {
+        read.lines == self.lines && self.hash.is_some_and(|hash| hash != read.hash)
+    }
+}
+
+/// Warns that input was skipped because of `prefixes`, and also if their records were deleted since.
+///
+/// Without `has_id` a producer that stores no hash is named after its whole input, which verifies the input as well.
+pub(super) async fn warn_skipped(client: &Client, ui: &Ui, what: &str, prefixes: &[Prefix], has_id: bool) {
+    let has_hashes = prefixes.iter().all(|prefix| prefix.hash.is_some());
+    let caveat =
+        if has_hashes || !has_id { "" } else { " (only their number is stored, so their contents were not compared)" };
+    ui.warn("skipped", &format!("{what}{caveat}"));
+    let verb = match prefixes.iter().filter_map(|prefix| prefix.first_offset).min() {
+        Some(offset) if is_deleted(client, offset).await => "were",
+        _ if !has_hashes && client.status().await.is_ok_and(|status| status.first > 0) => "may have been",
+        _ => return,
+    };
+    let what = format!("some or all of the skipped records {verb} deleted by a trim or a retention policy since");
+    ui.warn("deleted", &format!("{what}; to append the whole input again, give it a new --id"));
+}
+
+async fn is_deleted(client: &Client, offset: u64) -> bool {
+    let (start, until) = (Start::Offset(offset), Some(offset + 1));
+    match client.tail(TailFrom { start, until, read: ReadLevel::Linear, ..TailFrom::default() }).next().await {
+        // The policy of its stream hides it.
+        None => true,
+        Some(Err(ClientError::Trimmed { .. } | ClientError::Failed(Failure { code: Code::NotFound, .. }))) => true,
+        Some(_) => false,
+    }
+}

@@ -1,0 +1,177 @@
+//! A producer that stores its progress through an input with each append, for `append - --id` and `import`.
+//!
+//! Unlike [`Producer`](crate::client::Producer) it stops for good at the first failure; the next run resumes from the log.
+
+use super::fits;
+use super::ordered::{IN_FLIGHT_BYTES_DEFAULT, OrderedWriter, Pending, Stopped};
+use crate::api::{Ask, Code, Failure, Once, Terms};
+use crate::client::level::Needed;
+use crate::client::{Client, ClientError, unexpected};
+use crate::progress::{LEVEL_PROGRESS, LOOKUP_NAMES_MAX, ProducerLookup, ProducerState, Progress};
+use crate::record::Record;
+use crate::wire::rpc::{Request, Response};
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::time::Instant;
+
+const NEEDED: Needed = Needed { level: LEVEL_PROGRESS as u64, what: "look up producers" };
+
+/// A producer name that this client has taken.
+#[derive(Debug)]
+pub(crate) struct Resumed {
+    name: String,
+    pub(crate) token: u64,
+    /// What earlier runs left. It cannot change any more, because they are fenced.
+    pub(crate) state: ProducerState,
+    /// Whether the log's feature level allows progress.
+    stores_progress: bool,
+}
+
+/// An [`OrderedWriter`] whose batches each end at a known point of the input.
+#[derive(Debug)]
+pub(crate) struct InputWriter {
+    writer: OrderedWriter,
+    /// `None` if the writer stores no progress.
+    queue: Option<Arc<Mutex<Queue>>>,
+}
+
+/// The batches that were handed over and are not acknowledged yet.
+#[derive(Debug, Default)]
+struct Queue {
+    /// The producer's record count after the last acknowledged request.
+    appended: u64,
+    /// For each batch, the producer's record count and the progress after it.
+    ends: VecDeque<(u64, Progress)>,
+}
+
+impl Queue {
+    fn push(&mut self, records: usize, progress: Progress) {
+        let before = self.ends.back().map_or(self.appended, |(end, _)| *end);
+        self.ends.push_back((before + records as u64, progress));
+    }
+
+    /// The progress after the next request, which joins whole batches of `records` records in total.
+    fn progress_after(&self, records: usize) -> Option<Progress> {
+        let end = self.appended + records as u64;
+        self.ends.iter().find(|(at, _)| *at == end).map(|(_, progress)| *progress)
+    }
+
+    fn acknowledge(&mut self, records: usize) {
+        self.appended += records as u64;
+        let done = self.ends.partition_point(|(end, _)| *end <= self.appended);
+        self.ends.drain(..done);
+    }
+}
+
+fn lock(queue: &Mutex<Queue>) -> MutexGuard<'_, Queue> {
+    queue.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Client {
+    /// Returns the state of each named producer, or `None` if the log's feature level is too low for progress.
+    ///
+    /// The answer is at least as recent as the entry that issued `min_token`.
+    pub(crate) async fn look_up_producers(
+        &self,
+        names: &[String],
+        min_token: u64,
+    ) -> Result<Option<Vec<Option<ProducerState>>>, ClientError> {
+        let mut states = Vec::with_capacity(names.len());
+        for names in names.chunks(LOOKUP_NAMES_MAX) {
+            let frame = |id: u64, timeout_ms: u32| {
+                let lookup = ProducerLookup { who: String::new(), names: names.to_vec(), min_token };
+                Request::Ask(Ask::Producers { lookup, timeout_ms }).encode(id)
+            };
+            match self.request_of(NEEDED, frame, Instant::now() + self.shared.timeout, true).await {
+                Ok(Response::Producers(found)) if found.len() == names.len() => states.extend(found),
+                Ok(_) => return Err(unexpected("lookup")),
+                Err(ClientError::Failed(Failure { code: Code::Refused, .. })) => return Ok(None),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(Some(states))
+    }
+
+    /// Takes the name of a producer, which fences earlier runs, and reads what they left.
+    pub(crate) async fn resume(&self, name: &str) -> Result<Resumed, ClientError> {
+        let producer = self.producer(name).await?;
+        let (name, token, appended) = (name.to_owned(), producer.token(), producer.appended());
+        let found = self.look_up_producers(std::slice::from_ref(&name), token).await?;
+        let stores_progress = found.is_some();
+        // If a later run has appended in between, it has fenced this one, and its progress is the better one to verify against.
+        let stored = found.and_then(|mut all| all.pop()??.stored);
+        Ok(Resumed { name, token, state: ProducerState { appended, stored }, stores_progress })
+    }
+
+    /// Returns a writer that continues after the records of earlier runs.
+    pub(crate) fn input_writer(&self, resumed: Resumed) -> InputWriter {
+        let Resumed { name, token, state, stores_progress } = resumed;
+        let queue = Arc::new(Mutex::new(Queue { appended: state.appended, ends: VecDeque::new() }));
+        let (client, shared) = (self.clone(), queue.clone());
+        let writer = self.writer_with(IN_FLIGHT_BYTES_DEFAULT, move |batch, records| {
+            let (client, queue, name) = (client.clone(), shared.clone(), name.clone());
+            async move {
+                let terms = {
+                    let queue = lock(&queue);
+                    let once = Once::Producer { name, token, at: queue.appended };
+                    Terms { progress: queue.progress_after(records), ..Terms::new(Some(once), Vec::new()) }
+                };
+                let deadline = Instant::now() + client.shared.timeout;
+                let ended = match client.append_known(&terms, &batch, records, deadline, false).await {
+                    Ok(appended) if !fits(&appended, records) => Err(unexpected("append")),
+                    ended => ended.inspect(|_| lock(&queue).acknowledge(records)),
+                };
+                client.explained(&batch, ended).await
+            }
+        });
+        InputWriter { writer, queue: stores_progress.then_some(queue) }
+    }
+}
+
+impl From<OrderedWriter> for InputWriter {
+    /// Wraps a writer without a producer, which discards the progress.
+    fn from(writer: OrderedWriter) -> Self {
+        Self { writer, queue: None }
+    }
+}
+
+impl InputWriter {
+    /// Hands over one batch, after which the input is read up to `progress`.
+    ///
+    /// # Cancel safety
+    /// After dropping the future, call only [`stop`](Self::stop) or [`finish`](Self::finish).
+    pub(crate) async fn send(&mut self, records: &[Record], progress: Progress) -> Result<Pending, Stopped> {
+        if let Some(queue) = &self.queue {
+            lock(queue).push(records.len(), progress);
+        }
+        self.writer.send(records).await
+    }
+
+    /// Waits until all batches are appended, and returns the number of their records.
+    pub(crate) async fn finish(self) -> Result<u64, Stopped> {
+        self.writer.finish().await
+    }
+
+    /// Sends nothing more, waits for the request in flight, and returns the number of appended records.
+    pub(crate) async fn stop(self) -> Result<u64, Stopped> {
+        self.writer.stop().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn joined_batches_carry_the_progress_of_the_last_one() {
+        let after = |lines| Progress { lines, hash: lines.into() };
+        let mut queue = Queue { appended: 10, ends: VecDeque::new() };
+        for (records, lines) in [(2, 20), (1, 25), (3, 28)] {
+            queue.push(records, after(lines));
+        }
+        assert_eq!([2, 3, 6].map(|records| queue.progress_after(records)), [20, 25, 28].map(after).map(Some));
+        queue.acknowledge(3);
+        queue.push(1, after(29));
+        assert_eq!((queue.appended, queue.ends.len(), queue.progress_after(4)), (13, 2, Some(after(29))));
+    }
+}
