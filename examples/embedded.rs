@@ -5,7 +5,7 @@
 use quorate::api::TailFrom;
 use quorate::certs::{AgentName, Authority, ClusterId, Identity, Role, Subject, VALIDITY_LEAF_DAYS, Validity};
 use quorate::client::{Client, ConnectOptions};
-use quorate::config::{AgentOptions, Config};
+use quorate::config::Config;
 use quorate::record::Record;
 use quorate::server::Agent;
 use std::error::Error;
@@ -29,7 +29,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         bootstrap: true,
         ..Config::default()
     };
-    let agent = Agent::start(AgentOptions::resolve(&config)?)?;
+    let agent = Agent::from_config(&config)?;
     println!("agent {} listens on {}", agent.name(), agent.addr());
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

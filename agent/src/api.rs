@@ -2,6 +2,7 @@
 //!
 //! How it is laid out on a stream is the business of [`crate::wire::rpc`].
 
+mod conflict;
 mod only;
 mod overview;
 
@@ -18,6 +19,7 @@ pub use crate::consumers::{CONSUMERS_TOLD_MAX, Commit, ConsumeAsk, ConsumerInfo}
 pub use crate::retention::{Holder, HolderKind, KeepAsk, Kept, Memory, Policy};
 pub use crate::streams::{StreamInfo, StreamsAsk};
 pub use crate::terms::{Expect, Once, Opened, Opening, Terms};
+pub use conflict::Conflict;
 pub use only::Only;
 pub use overview::{Counts, Overview};
 
@@ -612,9 +614,9 @@ pub enum Effect {
     None,
 }
 
-/// A request that failed.
+/// A request that failed. Its text is `what`, followed by `hint`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("{what}")]
+#[error("{what}{}{hint}", if .hint.is_empty() { "" } else { "; " })]
 pub struct Failure {
     /// For programs.
     pub code: Code,

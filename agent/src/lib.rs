@@ -44,7 +44,7 @@
 //! ```
 //!
 //! ```no_run
-//! use quorate::config::{AgentOptions, Config};
+//! use quorate::config::Config;
 //! use quorate::server::Agent;
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -55,7 +55,7 @@
 //!     ..Config::default()
 //! };
 //! // It lives on a thread of its own; dropping it stops it, and it stays a member of the cluster.
-//! let agent = Agent::start(AgentOptions::resolve(&config)?)?;
+//! let agent = Agent::from_config(&config)?;
 //! println!("{} listens on {}", agent.name(), agent.addr());
 //! # Ok(()) }
 //! ```

@@ -13,13 +13,19 @@ pub struct StreamsAsk {
     pub prefix: String,
     /// Only those behind this name.
     pub after: String,
-    /// Not more than so many.
+    /// The most streams to return. Zero, the default, and values above [`STREAMS_TOLD_MAX`] mean that maximum.
     pub limit: u32,
 }
 
-#[cfg(feature = "client")]
+#[cfg(any(feature = "client", feature = "node"))]
 impl StreamsAsk {
+    /// The most streams in the page.
+    pub(crate) fn page_size(&self) -> u32 {
+        if self.limit == 0 { STREAMS_TOLD_MAX } else { self.limit.min(STREAMS_TOLD_MAX) }
+    }
+
     /// Requests the page that holds only the stream `name`, if that stream exists.
+    #[cfg(feature = "client")]
     pub(crate) fn named(name: &str) -> Self {
         Self { prefix: name.into(), after: String::new(), limit: 1 }
     }

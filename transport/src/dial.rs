@@ -138,7 +138,8 @@ pub(crate) async fn within<T>(
     open: impl Future<Output = Result<Opened, DialError>>,
     greet: impl AsyncFnOnce(Opened) -> Result<T, DialError>,
 ) -> Result<T, DialError> {
-    let until = Instant::now() + deadline;
+    // `Duration::MAX` means no limit, and cannot be added to an instant.
+    let until = Instant::now() + deadline.min(Duration::from_secs(u32::MAX.into()));
     let Ok(opened) = tokio::time::timeout_at(until, open).await else {
         return Err(DialError::NoAnswer { addr, waited: deadline });
     };

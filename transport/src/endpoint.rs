@@ -140,6 +140,9 @@ impl Endpoint {
     }
 
     /// Dials once, within `dial_deadline`. When it returns, the node at `addr` is a peer.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the node may still become a peer.
     pub async fn dial(&self, addr: SocketAddr, expected: Option<u64>) -> Result<PeerInfo, DialError> {
         connect::dial(&self.inner, addr, expected, Class::Peer).await.map(|link| link.info.clone())
     }
@@ -189,6 +192,9 @@ impl Endpoint {
     }
 
     /// Like [`send_bulk`](Self::send_bulk), but connects first and waits for room, and fails if that is impossible.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: if the future is dropped, the frame was not queued.
     pub async fn send_bulk_wait(&self, node: u64, parts: &[Bytes]) -> Result<(), SendError> {
         bulk::send_wait(&self.inner, node, parts).await
     }
@@ -206,6 +212,9 @@ impl Endpoint {
     }
 
     /// Asks `node` and waits for the answer, within `exchange_deadline`.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the node may still get the request.
     pub async fn exchange(&self, node: u64, request: Bytes) -> Result<Bytes, ExchangeError> {
         let inner = &self.inner;
         let (bytes, max) = (request.len(), inner.limits.exchange_bytes_max);
@@ -271,6 +280,9 @@ impl Endpoint {
     /// Closes everything, tells everybody why, and waits briefly until the last packets are out: first those with the frames
     /// that were queued for agents, for a connection that closes takes back what is still on its way. Whoever
     /// answers clients waits for that by itself ([`finish`](crate::rpc::RpcSend::finish)).
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, queued frames may be lost and peers may not learn the reason. Call it again to finish.
     pub async fn close(&self, why: &Refused) {
         self.inner.closing.store(true, Ordering::Relaxed);
         self.inner.kept.stop();

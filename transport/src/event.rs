@@ -122,7 +122,10 @@ pub struct Events {
 }
 
 impl Events {
-    /// The next event; `None` once the endpoint and all its handles are gone. Cancel-safe.
+    /// The next event; `None` once the endpoint and all its handles are gone.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: if the future is dropped, no event is lost.
     pub async fn recv(&mut self) -> Option<Event> {
         tokio::select! {
             biased;

@@ -91,7 +91,10 @@ pub struct RpcRecv {
 }
 
 impl RpcRecv {
-    /// The next frame; `None` when the other side finished. Cancel-safe. After an error the stream is of no use.
+    /// The next frame; `None` when the other side finished. After an error the stream is of no use.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: if the future is dropped, no frame is lost.
     pub async fn recv(&mut self) -> Result<Option<Bytes>, RpcError> {
         self.share = None;
         match self.reader.next().await {
@@ -146,8 +149,11 @@ impl RpcSend {
         congestion::yield_way(&self.connection);
     }
 
-    /// Sends one frame made of `parts`, waiting while the other side reads slowly. If it is cancelled, the rest of the
-    /// frame goes out with the next `send`, [`flush`](Self::flush) or [`finish`](Self::finish).
+    /// Sends one frame made of `parts`, waiting while the other side reads slowly.
+    ///
+    /// # Cancel safety
+    /// Once the future has been polled, the frame is queued. If it is dropped, the rest goes out with the next `send`, `flush` or
+    /// `finish`.
     pub async fn send(&mut self, parts: Vec<Bytes>) -> Result<(), RpcError> {
         self.queue(parts)?;
         self.flush().await
@@ -191,6 +197,9 @@ impl RpcSend {
     }
 
     /// Writes what was queued.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: if the future is dropped, the next call writes the rest.
     pub async fn flush(&mut self) -> Result<(), RpcError> {
         self.seal();
         while !self.pending.is_empty() {
@@ -212,6 +221,9 @@ impl RpcSend {
 
     /// Ends the conversation in this direction; the other side reads all frames and then the end. Waits until it has all of
     /// them, has given the stream up or is gone: whoever closes the endpoint before that takes back what is still on its way.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, queued frames may be unsent and the stream may still be open.
     pub async fn finish(&mut self) -> Result<(), RpcError> {
         self.flush().await?;
         self.stream.finish().map_err(|_| RpcError::Closed)?;
@@ -228,6 +240,9 @@ impl RpcSend {
     }
 
     /// Waits until the other side stops reading or the connection ends: a server can notice that a reader left.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn stopped(&mut self) {
         let _ = self.stream.stopped().await;
     }
@@ -293,16 +308,26 @@ impl RpcStream {
     }
 
     /// The next frame; see [`RpcRecv::recv`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe: if the future is dropped, no frame is lost.
     pub async fn recv(&mut self) -> Result<Option<Bytes>, RpcError> {
         self.recv.recv().await
     }
 
     /// Sends one frame; see [`RpcSend::send`].
+    ///
+    /// # Cancel safety
+    /// Once the future has been polled, the frame is queued. If it is dropped, the rest goes out with the next `send`, `flush` or
+    /// `finish`.
     pub async fn send(&mut self, parts: Vec<Bytes>) -> Result<(), RpcError> {
         self.send.send(parts).await
     }
 
     /// Ends this direction; see [`RpcSend::finish`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, queued frames may be unsent and the stream may still be open.
     pub async fn finish(&mut self) -> Result<(), RpcError> {
         self.send.finish().await
     }
@@ -349,6 +374,9 @@ impl RpcClient {
     }
 
     /// Dials one address once. Returns when the agent has accepted our certificate and said who it is.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn connect(&self, addr: SocketAddr, deadline: Duration) -> Result<RpcConnection, DialError> {
         let opening = self.dialler.open(addr, &self.credentials, ALPN);
         dial::within(deadline, addr, opening, async |opened| self.greet(addr, opened).await).await
@@ -388,6 +416,9 @@ impl RpcClient {
 
     /// Closes all connections in good order and waits briefly until the other sides know. A client on an agent's port
     /// closes nothing: its connections end with their last handle, or with the agent.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the other sides may learn of it only by their idle timeout.
     pub async fn close(&self) {
         if self.owns_port {
             self.dialler.close().await;
@@ -417,6 +448,9 @@ impl RpcConnection {
     }
 
     /// Begins a conversation; waits if as many are open as the agent allows. The agent hears of it with the first frame.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn open(&self) -> Result<RpcStream, RpcError> {
         let streams = self.conn.open_bi().await.map_err(|e| RpcError::Lost(Reason::of(&e)))?;
         let id = self.conn.stable_id() as u64;
@@ -424,6 +458,9 @@ impl RpcConnection {
     }
 
     /// Waits until the connection is gone, and says why.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn closed(&self) -> Reason {
         Reason::of(&self.conn.closed().await)
     }

@@ -9,7 +9,7 @@ use crate::config::addresses::{self, Addresses};
 use crate::config::{
     AgentHooks, AgentOptions, CheckedService, Config, ConfigError, GossipProfile, Handler, LogFormat, paths, tags,
 };
-use crate::server::{self, CheckedServices, Error, Extras, Handlers};
+use crate::server::{self, Error, Extras};
 use clap::builder::{EnumValueParser, StringValueParser};
 use clap::{Args, ValueEnum, value_parser};
 use std::net::SocketAddr;
@@ -147,14 +147,8 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
     }
     let (again, now) = ((global.clone(), args.clone()), config.log.clone());
     let running = std::sync::Mutex::new(now);
-    let (handlers, services) = (Handlers::new(config.handler.clone()), CheckedServices::new(config.service.clone()));
-    let extras = Extras {
-        handlers: handlers.clone(),
-        services: services.clone(),
-        http: config.http,
-        dns: config.dns,
-        feature_level_max: config.feature_level_max,
-    };
+    let extras = Extras::of(&config);
+    let (handlers, services) = (extras.handlers.clone(), extras.services.clone());
     let reload = move || {
         let config = resolve(&again.0, &again.1).map_err(|e| e.to_string())?;
         handlers.set(config.handler);

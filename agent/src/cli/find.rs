@@ -230,7 +230,7 @@ pub(crate) fn identity_error(error: &CertsError) -> CliError {
 
 /// A client's error in the words and codes of the command line. `writes`: the command changes something.
 pub(crate) fn error(error: ClientError, writes: bool) -> CliError {
-    let plain = |exit, hint: &str| CliError::new(exit, error.to_string(), hint);
+    let plain = |exit, hint: &str| CliError::new(exit, error.what(), hint);
     let told = match &error {
         ClientError::Unreachable { .. } => plain(Exit::Unreachable, "check the address, and that the agent runs"),
         ClientError::NotAuthorised { .. } => {

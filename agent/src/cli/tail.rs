@@ -236,7 +236,7 @@ async fn next_or_warn(tail: &mut Tail, ui: &Ui) -> Option<Result<Item, ClientErr
         }
         let stall = stall();
         if let Some(why) = stall.as_ref().filter(|_| !was_stalled) {
-            ui.warn("stalled", &format!("new records may be delayed: {why}"));
+            ui.warn("stalled", &format!("new records may be delayed: {}", why.what()));
         }
         was_stalled = stall.is_some();
     }

@@ -7,30 +7,15 @@ use crate::events::{Event, EventObject, Filter};
 use crate::limits::printable;
 use clap::Args;
 
-/// What `--type` can name besides single types: several at once.
-const GROUPS: [(&str, &str); 5] = [
-    ("member", "member-join,member-leave,member-failed,member-update,member-reap"),
-    ("user", "user"),
-    ("query", "query"),
-    ("leader", "leader-changed,quorum-lost,quorum-back"),
-    ("service", "service-failed,service-back"),
-];
-
 /// Its arguments.
 #[derive(Debug, Args)]
 pub(crate) struct WatchArgs {
     /// Only events of these types, separated by commas: member, user, query, leader, service, or one of them as handlers name it, such as member-failed or user:deploy
-    #[arg(long, env = "QUORATE_TYPE", hide_env = true, value_name = "TYPE", value_parser = filter)]
+    #[arg(long, env = "QUORATE_TYPE", hide_env = true, value_name = "TYPE", value_parser = Filter::with_groups)]
     r#type: Option<Filter>,
     /// End after this many events
     #[arg(short, long, env = "QUORATE_NUMBER", hide_env = true, value_name = "N")]
     number: Option<u64>,
-}
-
-fn filter(text: &str) -> Result<Filter, String> {
-    let whole = |word: &str| GROUPS.iter().find(|(group, _)| *group == word).map(|(_, types)| (*types).to_owned());
-    let words: Vec<String> = text.split(',').map(str::trim).map(|w| whole(w).unwrap_or_else(|| w.to_owned())).collect();
-    words.join(",").parse()
 }
 
 /// Shows events until nobody reads any more.
@@ -105,10 +90,10 @@ mod tests {
     #[test]
     fn a_group_stands_for_its_types() {
         assert_eq!(
-            filter("leader, user:deploy").unwrap().kinds(),
+            Filter::with_groups("leader, user:deploy").unwrap().kinds(),
             ["leader-changed", "quorum-lost", "quorum-back", "user"]
         );
-        assert!(filter("moon").unwrap_err().contains("no type of event"));
+        assert!(Filter::with_groups("moon").unwrap_err().contains("no type of event"));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! It never waits past the caller's deadline, and never calls an unknown outcome anything else.
 
 use super::error::ClientError;
-use super::{Client, unexpected};
+use super::{Client, bounded, unexpected};
 use crate::api::{Append, Appended};
 use crate::limits::RECORD_BYTES_MAX_CEILING;
 use crate::record::{Record, encode_batch};
@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
+pub(super) mod builder;
 mod known;
 pub(super) mod ordered;
 pub(super) mod producer;
@@ -24,15 +25,20 @@ impl Client {
     /// are durable on a quorum.
     ///
     /// Appends that are under way at the same time may stand in the log in any order; [`writer`](Self::writer) keeps it.
-    /// If the future is dropped, the records may be appended all the same, as with [`ClientError::Unknown`]. To bound the
-    /// wait use a timeout of the client, not one around the future.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the append may still be committed. To limit the wait, use the client's timeout instead: its error says
+    /// whether the append may have been committed.
     pub async fn append(&self, records: &[Record]) -> Result<Appended, ClientError> {
         self.append_within(records, self.shared.timeout).await
     }
 
-    /// The same with another patience. If the future is dropped, the records may be appended all the same.
+    /// The same with another patience.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the append may still be committed.
     pub async fn append_within(&self, records: &[Record], timeout: Duration) -> Result<Appended, ClientError> {
-        let deadline = Instant::now() + timeout;
+        let deadline = Instant::now() + bounded(timeout);
         let batch = encode(records, self.value_max(records).await)?;
         self.append_encoded(&batch, records.len(), deadline).await
     }

@@ -3,6 +3,7 @@
 //! The end of that time is kept free for the answer to arrive. An attempt in the last milliseconds would get no answer, and would
 //! turn a sure "not applied" into an unknown outcome.
 
+use crate::duration::DURATION_MAX;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -45,6 +46,11 @@ impl Attempts {
         self.pause = (pause * 2).min(RETRY_PAUSE_MAX);
         (!self.is_over(now + pause)).then_some(pause)
     }
+}
+
+/// Limits a caller's timeout to ten years, so that `Duration::MAX` means no limit and can be added to an instant.
+pub(super) fn bounded(timeout: Duration) -> Duration {
+    timeout.min(DURATION_MAX)
 }
 
 /// The milliseconds that an agent is given to answer when this much is left for its asker.

@@ -98,7 +98,12 @@ impl Client {
 
 impl EntryTail {
     /// With `only` it gives records where the agent can do that, else entries that hold some.
-    pub(super) fn new(client: Client, from: TailFrom, only: Option<Only>) -> Self {
+    pub(super) fn new(client: Client, mut from: TailFrom, only: Option<Only>) -> Self {
+        // A tail that follows from a fixed offset gets every write anyway.
+        let sees_all = from.follow && matches!(from.start, Start::Offset(_));
+        if client.reads_own_writes && from.read == ReadLevel::Committed && !sees_all {
+            from.read = ReadLevel::Linear;
+        }
         let begin = match from.start {
             Start::Offset(offset) => Some(offset),
             _ => None,
@@ -168,7 +173,8 @@ impl EntryTail {
     /// The next entry that holds records; `None` when the end is reached. After an error it is `None` too, unless the tail is
     /// [`persistent`](Self::persistent). Entries may hold records that were not asked for.
     ///
-    /// Cancel-safe: if the future is dropped, nothing is lost, and the next call goes on from there.
+    /// # Cancel safety
+    /// Cancel safe: if the future is dropped, no entry is lost.
     pub async fn next(&mut self) -> Option<Result<Entry, ClientError>> {
         loop {
             match self.next_given().await? {

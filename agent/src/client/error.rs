@@ -2,54 +2,48 @@
 //!
 //! It never guesses: what may have been applied is [`ClientError::Unknown`].
 
-use crate::api::{Code, Effect, Failure};
+use crate::api::{Code, Conflict, Effect, Failure};
 use quorate_certs::CertsError;
 
-/// What went wrong with a request.
+/// What went wrong with a request. Its text ends with the next step, so that `?` does not lose it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.text())]
 #[non_exhaustive]
 pub enum ClientError {
     /// No agent could be reached in time. Nothing was applied.
-    #[error("no agent answers ({why})")]
     Unreachable {
         /// Per address, what happened.
         why: String,
     },
     /// This identity is refused. Nothing was applied.
-    #[error("not authorised ({why})")]
     NotAuthorised {
         /// By whom and why.
         why: String,
     },
     /// A record breaks a limit; nothing was sent.
-    #[error("{why}")]
     Invalid {
         /// Which limit.
         why: String,
     },
     /// The agent answered that it failed. [`Failure::effect`] says whether anything was changed.
-    #[error("{0}")]
     Failed(Failure),
     /// It was sent, and no answer came: nobody can say whether it was applied.
-    #[error("the outcome is unknown ({why})")]
     Unknown {
         /// What happened to the answer.
         why: String,
     },
     /// The time was over before it was applied; surely nothing was.
-    #[error("it did not finish in time ({why})")]
     TimedOut {
         /// What it was waiting for.
         why: String,
     },
     /// What the append expected of the log does not hold: something else was written before, and stands. Nothing was appended.
-    #[error("{what}")]
+    /// [`conflict`](Self::conflict) returns the current value.
     Conflict {
         /// What does not hold.
         what: String,
     },
     /// Somebody else has taken the name of this producer.
-    #[error("{what}")]
     Fenced {
         /// In one sentence.
         what: String,
@@ -57,7 +51,6 @@ pub enum ClientError {
         effect: Effect,
     },
     /// The log has forgotten this producer: it was silent for more than a day, and many others were not.
-    #[error("{what}")]
     Expired {
         /// In one sentence.
         what: String,
@@ -65,7 +58,6 @@ pub enum ClientError {
         effect: Effect,
     },
     /// The next record of a consumer is gone. It goes on only after a seek.
-    #[error("offset {position} is trimmed; the first record has {first}")]
     Trimmed {
         /// Where the consumer is.
         position: u64,
@@ -73,13 +65,11 @@ pub enum ClientError {
         first: u64,
     },
     /// Bytes that are not what was written.
-    #[error("damaged data ({why})")]
     Corrupt {
         /// What and from whom.
         why: String,
     },
     /// An agent that does not keep to the protocol.
-    #[error("an agent gave an unexpected answer ({why})")]
     Protocol {
         /// What.
         why: String,
@@ -87,6 +77,62 @@ pub enum ClientError {
 }
 
 impl ClientError {
+    /// Returns what went wrong, and what to do next. The second part may be empty.
+    #[must_use]
+    pub fn what_and_next(&self) -> [String; 2] {
+        [self.what(), self.next_step().into()]
+    }
+
+    /// Returns the condition that failed and the current value, if this is a conflict with a condition or with another log.
+    #[must_use]
+    pub fn conflict(&self) -> Option<Conflict> {
+        let Self::Conflict { what } = self else { return None };
+        Conflict::decode(what)
+    }
+
+    /// What went wrong, for messages that give a next step of their own.
+    pub(crate) fn what(&self) -> String {
+        match self {
+            Self::Unreachable { why } => format!("no agent answers ({why})"),
+            Self::NotAuthorised { why } => format!("not authorised ({why})"),
+            Self::Invalid { why } => why.clone(),
+            Self::Failed(failure) => failure.what.clone(),
+            Self::Unknown { why } => format!("the outcome is unknown ({why})"),
+            Self::TimedOut { why } => format!("it did not finish in time ({why})"),
+            Self::Conflict { what } | Self::Fenced { what, .. } | Self::Expired { what, .. } => what.clone(),
+            Self::Trimmed { position, first } => format!("offset {position} is trimmed; the first record has {first}"),
+            Self::Corrupt { why } => format!("damaged data ({why})"),
+            Self::Protocol { why } => format!("an agent gave an unexpected answer ({why})"),
+        }
+    }
+
+    fn next_step(&self) -> &str {
+        match self {
+            Self::Unreachable { .. } => "check the addresses, and that an agent runs",
+            Self::NotAuthorised { .. } => "use a certificate of this cluster with a role that allows it",
+            Self::Invalid { .. } => "",
+            Self::Failed(failure) => &failure.hint,
+            Self::Unknown { .. } => "check whether it was applied before you repeat it, unless it is idempotent",
+            Self::TimedOut { .. } => "retry later; `quorate status` says what is missing",
+            Self::Conflict { .. } => match self.conflict() {
+                Some(Conflict::OtherLog { .. }) => "its offsets may be other records: choose a new start",
+                _ => "read what was written since, and decide again",
+            },
+            Self::Fenced { .. } => "stop, or open the producer or consumer again to take it back",
+            Self::Expired { .. } => "open the producer or consumer again, and continue from its position",
+            Self::Trimmed { .. } => "seek the consumer to continue without the deleted records",
+            Self::Corrupt { .. } => "ask another agent",
+            Self::Protocol { .. } => "compare the versions with `quorate members`",
+        }
+    }
+
+    fn text(&self) -> String {
+        match self.what_and_next() {
+            [what, next] if next.is_empty() => what,
+            both => both.join("; "),
+        }
+    }
+
     /// Is it safe to send the same request again, because this one surely changed nothing? If not, it may have been applied:
     /// read the log before you repeat an append, or it may stand there twice.
     ///

@@ -41,8 +41,7 @@ impl Client {
     }
 
     /// Sends a barrier or a wait for an offset, and repeats it at another agent if the first one turns out to be stalled.
-    pub(super) async fn readable(&self, ask: Ask) -> Result<u64, ClientError> {
-        let deadline = Instant::now() + self.shared.timeout;
+    pub(super) async fn readable(&self, ask: Ask, deadline: Instant) -> Result<u64, ClientError> {
         let request = Request::Ask(ask);
         loop {
             let replaced = async {

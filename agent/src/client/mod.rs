@@ -54,7 +54,8 @@
 //! autopilot's settings) the outcome is then unknown, as with [`ClientError::Unknown`]: it may be applied, now or a moment
 //! later. A request that waited for its turn is not sent any more. So give the request its time with
 //! [`ConnectOptions::timeout`] instead of a timeout around it: then the error says which it was. To drop what only asks or
-//! reads costs nothing; a dropped [`Tail::next`] loses no record. The client itself stays usable in every case.
+//! reads costs nothing; a dropped [`Tail::next`] loses no record. The client itself stays usable in every case. Each async method
+//! has a section on its cancel safety.
 //!
 //! The client never imports the node or the server, and never repeats what may already have been applied.
 
@@ -75,16 +76,18 @@ mod operating;
 mod retention;
 #[cfg(feature = "cli")]
 mod saved_state;
+mod selection;
 mod session;
 mod source;
 mod streams;
 mod tail;
 
 pub use crate::api::{
-    Appended, AutopilotDecision, AutopilotExplained, AutopilotMember, AutopilotState, Code, ConsumerInfo, Effect,
-    Expect, Failure, KeepAsk, Kept, Member, Once, Only, Operated, Policy, ReadLevel, Start, Status, TagsChange, TagsOf,
-    TailFrom, Terms, Transferred, Verb,
+    Appended, AutopilotDecision, AutopilotExplained, AutopilotMember, AutopilotState, Code, Conflict, ConsumerInfo,
+    Effect, Expect, Failure, KeepAsk, Kept, Member, Once, Only, Operated, Policy, ReadLevel, Start, Status, TagsChange,
+    TagsOf, TailFrom, Terms, Transferred, Verb,
 };
+pub use append::builder::AppendBuilder;
 pub use append::ordered::{OrderedWriter, Pending, Stopped};
 pub use append::producer::Producer;
 #[cfg(feature = "cli")]
@@ -100,7 +103,7 @@ use crate::api::{Answer, Ask};
 use crate::facts::Picture;
 use crate::limits::RECORD_BYTES_MAX_DEFAULT;
 use crate::wire::rpc::{Request, Response};
-use attempts::{Attempts, RETRY_PAUSE, RETRY_PAUSE_MAX, answer_within};
+use attempts::{Attempts, RETRY_PAUSE, RETRY_PAUSE_MAX, answer_within, bounded};
 use error::may_pass;
 use level::Needed;
 use quorate_certs::Identity;
@@ -129,7 +132,7 @@ pub struct ConnectOptions {
     pub addrs: Vec<String>,
     /// Who asks.
     pub identity: Arc<Identity>,
-    /// How long a request may take, connecting included. Default 10 s.
+    /// How long a request may take, connecting included. Default 10 s; `Duration::MAX` means no limit.
     pub timeout: Duration,
     /// Most bytes of a record's value, as far as is known: for a larger one the agent is asked for the cluster's limit
     /// first, and what exceeds that is refused before it is sent.
@@ -169,6 +172,8 @@ pub struct Client {
     shared: Arc<Shared>,
     /// It speaks only with agents of the log that has this id.
     log_id: Option<Arc<str>>,
+    /// Its reads begin with a barrier.
+    reads_own_writes: bool,
 }
 
 struct Shared {
@@ -202,8 +207,11 @@ impl std::fmt::Debug for Client {
 
 impl Client {
     /// Connects to the first agent that answers.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn connect(options: ConnectOptions) -> Result<Self, ClientError> {
-        let deadline = Instant::now() + options.timeout;
+        let deadline = Instant::now() + bounded(options.timeout);
         let client = Self::new(options).map_err(|e| ClientError::Unreachable { why: e.to_string() })?;
         client.shared.session(deadline).await?;
         Ok(client)
@@ -217,14 +225,14 @@ impl Client {
         let shared = Shared {
             rpc: Mutex::new(Diallers { present: dialler(&options.identity)?, former: None }),
             outdated: AtomicBool::new(false),
-            timeout: options.timeout,
+            timeout: bounded(options.timeout),
             record_bytes_max: AtomicUsize::new(options.record_bytes_max),
             pinned: options.pinned,
             named: options.addrs.clone(),
             addrs: Mutex::new(options.addrs),
             session: tokio::sync::Mutex::new(None),
         };
-        Ok(Self { shared: Arc::new(shared), log_id: None })
+        Ok(Self { shared: Arc::new(shared), log_id: None, reads_own_writes: false })
     }
 
     /// Takes this identity for new connections, for all clones of the client. Certificates end, and a program that runs for
@@ -243,7 +251,20 @@ impl Client {
         Ok(())
     }
 
+    /// Returns a client whose reads see every write that was acknowledged before they began, through whichever agent they go.
+    ///
+    /// This covers [`tail`](Self::tail), [`tail_only`](Self::tail_only), [`entries`](Self::entries), [`streams`](Self::streams) and
+    /// [`stream_info`](Self::stream_info), unless a tail names another level than [`ReadLevel::Committed`]. These reads are
+    /// linearizable: each costs a round trip to the leader, and fails without a quorum. The new client shares the connection.
+    #[must_use]
+    pub fn read_your_writes(&self) -> Self {
+        Self { reads_own_writes: true, ..self.clone() }
+    }
+
     /// The members, as the answering agent sees them.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn members(&self) -> Result<Vec<Member>, ClientError> {
         match self.ask(Ask::Members, true).await? {
             Answer::Members(members) => Ok(members),
@@ -252,6 +273,9 @@ impl Client {
     }
 
     /// A picture of the answering agent and what it knows of the cluster.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn status(&self) -> Result<Status, ClientError> {
         match self.ask(Ask::Status, true).await? {
             Answer::Status(status) => Ok(*status),
@@ -260,6 +284,9 @@ impl Client {
     }
 
     /// What may explain why the cluster does not serve, as the answering agent knows it; with `others` it asks them too.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn facts(&self, others: bool) -> Result<Picture, ClientError> {
         match self.ask(Ask::Facts { others }, true).await? {
             Answer::Facts(picture) => Ok(*picture),
@@ -269,17 +296,26 @@ impl Client {
 
     /// Answers once everything acknowledged before the call can be read at the answering agent: with the offset up to
     /// which, exclusively.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn barrier(&self) -> Result<u64, ClientError> {
-        self.readable(Ask::Barrier).await
+        self.readable(Ask::Barrier, Instant::now() + self.shared.timeout).await
     }
 
     /// Answers once the answering agent can read up to `next`, exclusively: with the offset up to which it can.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn wait_for(&self, next: u64) -> Result<u64, ClientError> {
-        self.readable(Ask::Await { next }).await
+        self.readable(Ask::Await { next }, Instant::now() + self.shared.timeout).await
     }
 
     /// Says good-bye, so that agents need not wait for the idle timeout. Requests on their way end as
     /// [`ClientError::Unknown`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the client may be closed in part. Call it again to finish.
     pub async fn close(&self) {
         let former = self.shared.diallers().former.take();
         if let Some(former) = former {

@@ -1,9 +1,12 @@
 //! Events and queries: what is told to all members, asked of them, and heard of them.
 
 use super::error::ClientError;
+use super::item::Item;
+use super::selection::Selection;
+use super::tail::Tail;
 use super::{Client, RETRY_PAUSE_MAX, answer_within, of_failure, unexpected};
-use crate::api::{Ask, Code, Overview};
-use crate::events::{EVENTS_STREAM, Event, LogLine, QueryEnd, QueryReply, Told};
+use crate::api::{Ask, Code, Overview, Start, TailFrom};
+use crate::events::{EVENTS_STREAM, Event, LogLine, QueryEnd, QueryReply, RecordEvent, Told};
 use crate::record::Record;
 use crate::services::Service;
 use crate::shared_facts::Fact;
@@ -13,6 +16,7 @@ use quorate_transport::rpc::{RpcRecv, RpcSend};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// Events that wait for a program that reads them slowly; after that the agent keeps them, and then drops some.
@@ -54,7 +58,8 @@ impl Client {
     /// Sends an event to all members; gives its Lamport time. `coalesce`: of several of this name that come shortly after each
     /// other, handlers get the last one only.
     ///
-    /// If the future is dropped, the event may be sent all the same.
+    /// # Cancel safety
+    /// If the future is dropped, the event may still be sent.
     pub async fn event(&self, name: &str, payload: &[u8], coalesce: bool) -> Result<u64, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
         let ask = Request::Ask(Ask::Event { name: name.to_owned(), payload: payload.to_vec(), coalesce });
@@ -67,7 +72,8 @@ impl Client {
     /// Puts an event into the log instead: it gets a place there, and every member tells its handlers of it, also one that is down
     /// now. Gives its offset.
     ///
-    /// If the future is dropped, the event may stand in the log all the same.
+    /// # Cancel safety
+    /// If the future is dropped, the event may still be committed.
     pub async fn durable_event(&self, name: &str, payload: &[u8]) -> Result<u64, ClientError> {
         let record = Record {
             stream: EVENTS_STREAM.into(),
@@ -79,6 +85,9 @@ impl Client {
     }
 
     /// Asks the members; they have as long to answer as this client waits for anything.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the members may still get the query and run their handlers.
     pub async fn query(&self, query: Query) -> Result<Replies, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
         let Query { name, payload, members } = query;
@@ -87,24 +96,49 @@ impl Client {
         Ok(Replies { recv, _send: send, deadline, end: None })
     }
 
-    /// Watches an agent. `kinds`: only events of these kinds, as [`Event::kind`] names them; all of them if it is empty.
+    /// Watches the events that `kinds` select, or all events if it is empty.
+    ///
+    /// The words are those of `quorate watch --type` and of handlers: a kind (`member-failed`), a kind with a name (`user:deploy`,
+    /// `record:orders`), a group (`member`, `leader`, `service`), or `*`.
+    ///
+    /// # Errors
+    /// [`ClientError::Invalid`] for any other word.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn watch(&self, kinds: &[&str]) -> Result<Watch, ClientError> {
-        let kinds: Vec<String> = kinds.iter().map(|kind| (*kind).to_owned()).collect();
+        let selection = Selection::parse(kinds)?;
         let deadline = Instant::now() + self.shared.timeout;
-        let streams = self.begin_watch(&kinds, deadline).await?;
+        let streams = self.begin_watch(&selection.kinds(), deadline).await?;
         let (events, watch) = mpsc::channel(WAITING_MAX);
-        tokio::spawn(follow(self.clone(), kinds, streams, events));
+        let mut sources = JoinSet::new();
+        if !selection.streams.is_empty() {
+            let start = Start::Offset(self.status().await?.next);
+            for stream in &selection.streams {
+                let from = TailFrom { start, stream: Some(stream.clone()), follow: true, ..TailFrom::default() };
+                sources.spawn(follow_records(self.tail(from).persistent(), events.clone()));
+            }
+        }
+        sources.spawn(follow(self.clone(), selection, streams, events));
+        // The watch ends with the first of its sources.
+        tokio::spawn(async move { sources.join_next().await });
         Ok(Watch(watch))
     }
 
     /// Where services are at the moment, as the answering agent sees it: with a quorum or without one. `name`: only those of this
     /// name. Also those that do not work: see [`Service::state`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn services(&self, name: Option<&str>) -> Result<Vec<Service>, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
         self.service_lists(name, false, deadline).await.map(|(first, _)| first)
     }
 
     /// The same now, and again whenever it changes.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn follow_services(&self, name: Option<&str>) -> Result<ServiceWatch, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
         let (first, streams) = self.service_lists(name, true, deadline).await?;
@@ -134,6 +168,9 @@ impl Client {
     }
 
     /// All that the answering agent counts, measures and sees.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn overview(&self) -> Result<Overview, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
         match self.request(|id, _: u32| Request::Ask(Ask::Overview).encode(id), deadline, true).await? {
@@ -143,13 +180,17 @@ impl Client {
     }
 
     /// The facts of the cluster by key, as the answering agent knows them.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn shared_facts(&self) -> Result<Vec<(String, Fact)>, ClientError> {
         self.ask_facts(None).await
     }
 
     /// Writes a fact, or deletes it; gives what stands there then. Every agent takes it, with a quorum or without one.
     ///
-    /// If the future is dropped, the fact may be written all the same.
+    /// # Cancel safety
+    /// If the future is dropped, the fact may still be written.
     pub async fn write_fact(&self, key: &str, value: Option<&str>) -> Result<Fact, ClientError> {
         let mut facts = self.ask_facts(Some((key.to_owned(), value.map(str::to_owned)))).await?;
         facts.pop().map(|(_, fact)| fact).ok_or_else(|| unexpected("fact"))
@@ -167,6 +208,9 @@ impl Client {
 
     /// The lines of an agent's log from now on: those of this level (`error`, `warn`, `info`, `debug` or `trace`) and of graver
     /// ones, whatever the agent itself logs.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn monitor(&self, level: &str) -> Result<Monitor, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
         let (recv, send) = self.begin(Ask::Monitor { level: level.to_owned() }, deadline).await?;
@@ -230,7 +274,8 @@ pub struct ServiceWatch(mpsc::Receiver<Result<Vec<Service>, ClientError>>);
 impl ServiceWatch {
     /// The next list. `None` after an error, which nothing mends.
     ///
-    /// Cancel-safe: if the future is dropped, nothing is lost.
+    /// # Cancel safety
+    /// Cancel safe: if the future is dropped, no change is lost.
     pub async fn next(&mut self) -> Option<Result<Vec<Service>, ClientError>> {
         self.0.recv().await
     }
@@ -312,7 +357,8 @@ impl std::fmt::Debug for Monitor {
 impl Monitor {
     /// The next line; an error when the agent is gone.
     ///
-    /// Cancel-safe: if the future is dropped, nothing is lost.
+    /// # Cancel safety
+    /// Cancel safe: if the future is dropped, no line is lost.
     pub async fn next(&mut self) -> Result<LogLine, ClientError> {
         loop {
             match next(&mut self.recv, None).await? {
@@ -332,6 +378,9 @@ impl Monitor {
 
 impl Replies {
     /// The next answer; `None` when all members have answered or the time is over.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: if the future is dropped, no answer is lost.
     pub async fn next(&mut self) -> Option<Result<QueryReply, ClientError>> {
         if self.end.is_some() {
             return None;
@@ -360,7 +409,8 @@ impl Replies {
 impl Watch {
     /// The next event. `None` after an error, which nothing mends.
     ///
-    /// Cancel-safe: if the future is dropped, nothing is lost.
+    /// # Cancel safety
+    /// Cancel safe: if the future is dropped, no event is lost.
     pub async fn next(&mut self) -> Option<Result<Event, ClientError>> {
         self.0.recv().await
     }
@@ -392,10 +442,24 @@ async fn next(recv: &mut RpcRecv, deadline: Option<Instant>) -> Result<Told, Cli
     }
 }
 
+/// Passes the records of a tail on as events.
+async fn follow_records(mut tail: Tail, events: mpsc::Sender<Result<Event, ClientError>>) {
+    while let Some(item) = tail.next().await {
+        let event = item.map(|Item { offset, time, stored, .. }| {
+            let Record { stream, key, kind, value, .. } = stored.record;
+            Event::Record(RecordEvent { offset, stream, key, kind, time, value: value.to_vec() })
+        });
+        let is_last = event.is_err();
+        if events.send(event).await.is_err() || is_last {
+            return;
+        }
+    }
+}
+
 /// Hands on what an agent tells, and looks for another one when it is gone.
 async fn follow(
     client: Client,
-    kinds: Vec<String>,
+    selection: Selection,
     mut streams: (RpcRecv, RpcSend),
     events: mpsc::Sender<Result<Event, ClientError>>,
 ) {
@@ -405,10 +469,10 @@ async fn follow(
             () = events.closed() => return,
         };
         let event = match told {
-            Ok(Told::Happened { event, .. }) => event,
+            Ok(Told::Happened { event, .. }) if selection.selects(&event) => event,
             Ok(_) => continue,
             Err(error) if !error.is_temporary() => return drop(events.send(Err(error)).await),
-            Err(_) => match client.begin_watch(&kinds, Instant::now() + client.shared.timeout).await {
+            Err(_) => match client.begin_watch(&selection.kinds(), Instant::now() + client.shared.timeout).await {
                 Ok(others) => {
                     streams = others;
                     Event::Missed { count: 0 }

@@ -3,19 +3,20 @@
 use super::error::ClientError;
 use super::session::Session;
 use super::{Client, RETRY_PAUSE_MAX};
-use crate::limits::printable;
+use crate::api::Conflict;
 use std::sync::Arc;
 use tokio::time::{Instant, sleep};
 
 /// The error for an agent that serves the log `found` to a caller that holds offsets of the log `wanted`.
 pub(super) fn another_log(found: &str, wanted: &str) -> ClientError {
-    let (found, wanted) = (printable(found), printable(wanted));
-    let what = format!("the agent has the log {found}, not {wanted}: it was restored, recovered or founded anew");
-    ClientError::Conflict { what }
+    ClientError::Conflict { what: Conflict::OtherLog { expected: wanted.into(), current: found.into() }.to_string() }
 }
 
 impl Client {
     /// The id of the log. Save it beside an offset, and give it to [`of_log`](Self::of_log) when you go on from there.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn log_id(&self) -> Result<String, ClientError> {
         Ok(self.with_log_id(Instant::now() + self.shared.timeout).await?.1.to_string())
     }
@@ -24,7 +25,7 @@ impl Client {
     /// one that was restored from a backup, appends and reads fail with [`ClientError::Conflict`].
     #[must_use]
     pub fn of_log(&self, log_id: &str) -> Self {
-        Self { shared: Arc::clone(&self.shared), log_id: Some(log_id.into()) }
+        Self { log_id: Some(log_id.into()), ..self.clone() }
     }
 
     /// A session with an agent that this client may ask.

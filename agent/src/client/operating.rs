@@ -14,7 +14,8 @@ use tokio::time::{Instant, sleep};
 impl Client {
     /// Makes the answering agent leave the cluster for good. Use a pinned client: which agent answers matters here.
     ///
-    /// If the future is dropped, the agent may leave all the same.
+    /// # Cancel safety
+    /// If the future is dropped, the agent may still leave.
     pub async fn leave(&self) -> Result<(), ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
         let frame = |id: u64, timeout_ms: u32| Request::Ask(Ask::Leave { timeout_ms }).encode(id);
@@ -26,7 +27,8 @@ impl Client {
 
     /// Hands leadership over to the agent of that name, or to the most caught-up healthy voter.
     ///
-    /// If the future is dropped, the leadership may be handed over all the same.
+    /// # Cancel safety
+    /// If the future is dropped, leadership may still be transferred.
     pub async fn transfer(&self, to: Option<&str>) -> Result<Transferred, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
         let frame =
@@ -39,7 +41,8 @@ impl Client {
 
     /// The settings of the autopilot, key and value of each, after these were set for the whole cluster.
     ///
-    /// If the future is dropped, the settings may be changed all the same.
+    /// # Cancel safety
+    /// If the future is dropped, the settings may still be changed.
     pub async fn autopilot_config(&self, set: Vec<(String, String)>) -> Result<Vec<(String, String)>, ClientError> {
         match self.autopilot(AutopilotAsk::Config { set }).await? {
             AutopilotAnswer::Config { settings } => Ok(settings),
@@ -48,6 +51,9 @@ impl Client {
     }
 
     /// What the autopilot of the leader sees and wants.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn autopilot_state(&self) -> Result<AutopilotState, ClientError> {
         match self.autopilot(AutopilotAsk::State).await? {
             AutopilotAnswer::State(state) => Ok(state),
@@ -56,6 +62,9 @@ impl Client {
     }
 
     /// Why the agent of that name has the role that it has.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn autopilot_explain(&self, name: &str) -> Result<AutopilotExplained, ClientError> {
         match self.autopilot(AutopilotAsk::Explain { name: name.to_owned() }).await? {
             AutopilotAnswer::Explained(explained) => Ok(explained),
@@ -75,7 +84,8 @@ impl Client {
     /// Drops the failed agent of that name for good: all nodes that were ever forgotten under it. Its certificate stays
     /// valid: it may join again as a new node.
     ///
-    /// If the future is dropped, the agent may be dropped all the same.
+    /// # Cancel safety
+    /// If the future is dropped, the agent may still be forgotten.
     pub async fn forget(&self, name: &str) -> Result<Vec<u64>, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
         let frame =
@@ -89,7 +99,8 @@ impl Client {
     /// The tags of the agent of that name, or of the answering one, after this change. Changed tags are saved for the next
     /// start of that agent.
     ///
-    /// If the future is dropped, the tags may be changed all the same.
+    /// # Cancel safety
+    /// If the future is dropped, the tags may still be changed.
     pub async fn tags(&self, name: Option<&str>, change: &TagsChange) -> Result<TagsOf, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
         let frame = |id: u64, timeout_ms: u32| {
@@ -105,7 +116,8 @@ impl Client {
     /// Does something with the agent of that name, and answers when that is done. A connection that is lost costs nothing:
     /// what is asked again is done once. Only a removal is not asked again, for the name may be another disk's by then.
     ///
-    /// If the future is dropped, it may be done all the same.
+    /// # Cancel safety
+    /// If the future is dropped, the operation may still be carried out.
     pub async fn operate(&self, name: &str, verb: Verb) -> Result<Operated, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
         let again = !matches!(verb, Verb::Remove { .. });

@@ -10,10 +10,11 @@ use tokio::time::Instant;
 impl Client {
     /// Asks the leader something about old records. To ask the same again is safe.
     ///
-    /// If the future is dropped, it may be carried out all the same.
-    ///
     /// # Errors
     /// [`Code::NotFound`](crate::api::Code::NotFound): there is no such offset (any more). [`Code::Conflict`](crate::api::Code::Conflict): somebody still needs the records.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the request may still be carried out.
     pub async fn keep(&self, ask: KeepAsk) -> Result<Kept, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
         let needed = Needed { level: ask.level().into(), what: "give up records in this way" };

@@ -8,6 +8,7 @@ use super::{Client, unexpected};
 use crate::api::{Ask, ReadLevel, Start, StreamInfo, StreamsAsk, TailFrom};
 use crate::wire::rpc::{Request, Response};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -18,6 +19,9 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Client {
     /// What is known of one stream; nothing if it never had a record.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn stream_info(&self, name: &str) -> Result<Option<StreamInfo>, ClientError> {
         Ok(self.streams(&StreamsAsk::named(name)).await?.into_iter().find(|info| info.name == name))
     }
@@ -48,12 +52,29 @@ impl Client {
     }
 
     /// Tells of streams, in the order of their names. For the next page ask for those after the last name.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn streams(&self, ask: &StreamsAsk) -> Result<Vec<StreamInfo>, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
-        let frame = |id: u64, _: u32| Request::Ask(Ask::Streams(ask.clone())).encode(id);
-        match self.request_of(NEEDED, frame, deadline, true).await? {
-            Response::Streams(streams) => Ok(streams),
-            _ => Err(unexpected("streams")),
+        // Agents before version 0.1.1 take a limit of zero for one.
+        let request = Request::Ask(Ask::Streams(StreamsAsk { limit: ask.page_size(), ..ask.clone() }));
+        loop {
+            let mut current = None;
+            if self.reads_own_writes {
+                current = Some(self.session(deadline).await?);
+                self.readable(Ask::Barrier, deadline).await?;
+            }
+            let Response::Streams(streams) =
+                self.request_of(NEEDED, |id, _| request.encode(id), deadline, true).await?
+            else {
+                return Err(unexpected("streams"));
+            };
+            let Some(before) = current else { return Ok(streams) };
+            // The barrier holds only for the agent that answered it.
+            if self.shared.session.lock().await.as_ref().is_some_and(|now| Arc::ptr_eq(now, &before)) {
+                return Ok(streams);
+            }
         }
     }
 }

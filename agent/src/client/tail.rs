@@ -108,7 +108,8 @@ impl Tail {
     /// The next record that was asked for; `None` when the end is reached. After an error it is `None` too, unless the tail is
     /// [`persistent`](Self::persistent).
     ///
-    /// Cancel-safe: if the future is dropped, nothing is lost, and the next call goes on from there.
+    /// # Cancel safety
+    /// Cancel safe: if the future is dropped, no record is lost.
     pub async fn next(&mut self) -> Option<Result<Item, ClientError>> {
         match &mut self.reader {
             Some(reader) => reader.next().await,

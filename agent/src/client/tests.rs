@@ -11,6 +11,7 @@ use quorate_transport::{Endpoint, Event, Events, LocalNode, NodeKey, OpenGate, O
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+mod failover;
 mod persistent;
 
 /// The ceiling of every wait; nothing here should take a tenth of it.

@@ -1,11 +1,14 @@
 //! The order to run one agent, from a checked configuration and the certificate that it names.
 
 use super::{Config, ConfigError, GossipProfile};
+use crate::duration::{DURATION_MAX, written};
 use quorate_certs::{CertsError, Identity};
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tracing::subscriber::NoSubscriber;
 
 /// A complete, checked order to run one agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,8 +68,31 @@ impl Default for AgentHooks {
 impl AgentOptions {
     /// Turns a checked configuration into options: data and certificates must be known, and the name is the
     /// certificate's.
+    ///
+    /// The options do not hold `http`, `dns`, `service`, `handler` and `feature_level_max`; `Agent::from_config` uses those too. If
+    /// one of them is set, a warning names it. The warning goes to `tracing`, or to stderr if the program has no subscriber.
     pub fn resolve(config: &Config) -> Result<Self, ConfigError> {
-        Self::resolve_as(config)
+        let options = Self::resolve_as::<ConfigError>(config)?;
+        if let Some(warning) = ignored_fields_warning(config) {
+            if tracing::dispatcher::get_default(|dispatch| dispatch.is::<NoSubscriber>()) {
+                let _ = writeln!(std::io::stderr(), "warning: {warning}");
+            }
+            tracing::warn!("{warning}");
+        }
+        Ok(options)
+    }
+
+    /// Refuses durations that would overflow the timers. The fields are public, so they need not come from a checked configuration.
+    pub(crate) fn check_timing(&self) -> Result<(), ConfigError> {
+        let durations = [
+            ("heartbeat", self.heartbeat),
+            ("election_timeout_min", self.election_timeout_min),
+            ("election_timeout_max", self.election_timeout_max),
+        ];
+        durations.into_iter().find(|(_, duration)| *duration > DURATION_MAX).map_or(Ok(()), |(field, _)| {
+            let why = format!("it is longer than {}", written(DURATION_MAX));
+            Err(ConfigError::new(format!("`{field}` of the agent's options"), why, "choose a shorter time"))
+        })
     }
 
     /// The same for who has to know what is wrong with the certificates: some of that passes.
@@ -125,6 +151,21 @@ impl AgentOptions {
             gossip_profile: config.profile,
         })
     }
+}
+
+/// Names the fields that are set in `config` and that [`AgentOptions`] does not hold.
+fn ignored_fields_warning(config: &Config) -> Option<String> {
+    let fields = [
+        ("`http`", config.http.is_some()),
+        ("`dns`", config.dns.is_some()),
+        ("`service`", !config.service.is_empty()),
+        ("`handler`", !config.handler.is_empty()),
+        ("`feature_level_max`", config.feature_level_max.is_some()),
+    ];
+    let set: Vec<&str> = fields.into_iter().filter_map(|(field, is_set)| is_set.then_some(field)).collect();
+    (!set.is_empty()).then(|| {
+        format!("`AgentOptions::resolve` ignores {} of the configuration; use `Agent::from_config`", set.join(", "))
+    })
 }
 
 impl Config {

@@ -23,6 +23,15 @@ pub const KINDS: [&str; 13] = [
 ];
 /// Those whose events have a name.
 const NAMED: [&str; 5] = ["user", "query", "record", "service-failed", "service-back"];
+/// Words of a watch that select several types.
+#[cfg(feature = "client")]
+const GROUPS: [(&str, &str); 5] = [
+    ("member", "member-join,member-leave,member-failed,member-update,member-reap"),
+    ("user", "user"),
+    ("query", "query"),
+    ("leader", "leader-changed,quorum-lost,quorum-back"),
+    ("service", "service-failed,service-back"),
+];
 
 /// See the module. The default wants everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,6 +41,14 @@ pub struct Filter {
 }
 
 impl Filter {
+    /// Parses a filter that may also name groups of types, such as `member`.
+    #[cfg(feature = "client")]
+    pub(crate) fn with_groups(text: &str) -> Result<Self, String> {
+        let types_of = |word: &str| GROUPS.iter().find(|(group, _)| *group == word).map(|(_, types)| *types);
+        let words: Vec<&str> = text.split(',').map(str::trim).map(|word| types_of(word).unwrap_or(word)).collect();
+        words.join(",").parse()
+    }
+
     /// Does it want this one?
     #[must_use]
     pub fn wants(&self, event: &Event) -> bool {

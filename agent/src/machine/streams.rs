@@ -3,7 +3,7 @@
 use super::State;
 use super::hidden::Hidden;
 use super::log::Stream;
-use crate::streams::{STREAMS_TOLD_MAX, StreamInfo, StreamsAsk};
+use crate::streams::{StreamInfo, StreamsAsk};
 use quorate_raft::Wall;
 
 /// All of them at one moment, and which are asked for.
@@ -22,7 +22,7 @@ impl StreamsOf {
     #[must_use]
     pub fn page(&self) -> Vec<StreamInfo> {
         let Self { ask, state, now } = self;
-        let limit = ask.limit.clamp(1, STREAMS_TOLD_MAX) as usize;
+        let limit = ask.page_size() as usize;
         let is_wanted = |name: &str| name.starts_with(&ask.prefix) && *name > *ask.after;
         let mut found: Vec<(&str, &Stream)> = match state.log.stream(&ask.prefix) {
             // A name sorts before all longer names that begin with it, so a request for one stream needs no scan.

@@ -1,6 +1,6 @@
 //! What an agent does besides the log: commands that it runs, services that it checks, and ports for programs that know only HTTP or DNS.
 
-use crate::config::{CheckedService, Handler};
+use crate::config::{CheckedService, Config, Handler};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -19,6 +19,19 @@ pub struct Extras {
     pub dns: Option<SocketAddr>,
     /// The highest feature level that it claims to support; by default all that this program does.
     pub feature_level_max: Option<u32>,
+}
+
+impl Extras {
+    /// Takes the fields of `config` that [`AgentOptions`](crate::config::AgentOptions) does not hold.
+    pub(crate) fn of(config: &Config) -> Self {
+        Self {
+            handlers: Handlers::new(config.handler.clone()),
+            services: CheckedServices::new(config.service.clone()),
+            http: config.http,
+            dns: config.dns,
+            feature_level_max: config.feature_level_max,
+        }
+    }
 }
 
 /// The handlers of an agent. They can be others while it runs; what waits for the former ones is still run.

@@ -1,6 +1,6 @@
 //! The shell: sockets, threads, files and signals around one [`Node`](crate::node::Node). It takes no decisions.
 //!
-//! [`Agent::start`] embeds an agent in a program; [`run`] is `quorate agent`.
+//! [`Agent::from_config`] embeds an agent in a program; [`run`] is `quorate agent`.
 
 mod aside;
 mod backlog;
@@ -78,7 +78,7 @@ pub use services::ServiceLists;
 pub(crate) use unused::{Unused, is_in_use};
 pub use watching::Events;
 
-use crate::config::AgentOptions;
+use crate::config::{AgentOptions, Config};
 use quorate_certs::Identity;
 use running::{Ending, Lasting, Outside, Running};
 #[cfg(unix)]
@@ -102,6 +102,18 @@ pub struct Agent {
 }
 
 impl Agent {
+    /// Starts an agent as [`start`](Self::start) does, with everything in `config`: also its handlers, services, HTTP and DNS ports,
+    /// and highest feature level.
+    ///
+    /// `log` and `log_format` configure a process, so they are left to the program's `tracing` subscriber. `data` and `certs` are
+    /// required even with `dev`.
+    ///
+    /// # Errors
+    /// The configuration or the certificate is invalid, or the agent cannot listen: see [`Error`]. Nothing runs then.
+    pub fn from_config(config: &Config) -> Result<Self, Error> {
+        Self::start_with(AgentOptions::resolve_as::<Error>(config)?, &Extras::of(config))
+    }
+
     /// Starts an agent on a thread of its own and returns once it listens. It forms or joins its cluster afterwards.
     ///
     /// # Errors
@@ -115,6 +127,7 @@ impl Agent {
     /// # Errors
     /// As [`start`](Self::start).
     pub fn start_with(options: AgentOptions, extras: &Extras) -> Result<Self, Error> {
+        options.check_timing()?;
         let mut extras = extras.clone();
         let (stop, stopped) = watch::channel(false);
         let (identity, identities) = watch::channel(None);
@@ -200,10 +213,13 @@ impl Agent {
         self.identity.send_replace(Some(identity));
     }
 
-    /// Waits until it has ended, by itself or by [`stop`](Self::stop). Cancel-safe; answers once.
+    /// Waits until it has ended, by itself or by [`stop`](Self::stop). Answers once.
     ///
     /// # Errors
     /// Why it had to stop.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: if the future is dropped, the next call returns the result.
     pub async fn ended(&mut self) -> Result<(), Error> {
         let Some(ended) = &mut self.ended else { return Ok(()) };
         let result = ended.await.unwrap_or_else(|_| Err(Error::Stopped("its thread died".into())));

@@ -89,7 +89,8 @@ impl ServiceLists {
 
     /// The next list; `None` when the agent has ended.
     ///
-    /// Cancel-safe: if the future is dropped, nothing is lost.
+    /// # Cancel safety
+    /// Cancel safe: if the future is dropped, no change is lost.
     pub async fn next(&mut self) -> Option<Vec<Service>> {
         std::future::poll_fn(|context| self.poll(context)).await
     }

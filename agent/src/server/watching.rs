@@ -72,7 +72,8 @@ impl Events {
 
     /// The next event; `None` when the agent has ended.
     ///
-    /// Cancel-safe: if the future is dropped, nothing is lost.
+    /// # Cancel safety
+    /// Cancel safe: if the future is dropped, no event is lost.
     pub async fn next(&mut self) -> Option<Event> {
         std::future::poll_fn(|context| self.poll(context)).await
     }

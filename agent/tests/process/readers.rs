@@ -138,7 +138,7 @@ fn tail_does_not_cross_into_a_restored_log() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn tail_leaves_an_agent_with_a_full_disk() {
+fn readers_leave_an_agent_with_a_full_disk() {
     use crate::small_disk::{NO_DISK, SmallDisk, start};
     let mut cluster = Cluster::of(2);
     let Some(disk) = SmallDisk::on(cluster.data("n3")) else { return println!("{NO_DISK}") };
@@ -147,6 +147,7 @@ fn tail_leaves_an_agent_with_a_full_disk() {
     cluster.wait_group(3, 0);
     let (writer, pinned) = (cluster.client("n1"), cluster.pinned("n3"));
     let mut tail = cluster.client("n3").tail(following("a", Start::First));
+    let (lagging, fresh) = (cluster.client("n3"), [(); 2].map(|()| cluster.client("n3").read_your_writes()));
     let mut stuck = pinned.tail(following("a", Start::First));
     cluster.block_on(async {
         append(&writer, "a", 1).await;
@@ -157,6 +158,12 @@ fn tail_leaves_an_agent_with_a_full_disk() {
     cluster.block_on(async {
         append(&writer, "a", 1).await;
         assert_eq!(next_offset(&mut tail).await, Ok(1));
+
+        // A plain read returns what the full agent has. Reading one's own writes goes elsewhere.
+        assert_eq!(lagging.stream_info("a").await.unwrap().unwrap().records, 1);
+        assert_eq!(fresh[0].stream_info("a").await.unwrap().unwrap().records, 2);
+        let mut last = fresh[1].tail(TailFrom { start: Start::Offset(1), ..TailFrom::default() });
+        assert_eq!(next_offset(&mut last).await, Ok(1));
     });
 
     // A reader that has no other agent waits, reports why, and continues when the agent does.

@@ -4,7 +4,7 @@ use super::{encode, fits};
 use crate::api::{Append, Appended, Code, Effect, Expect, Failure, Once, Terms};
 use crate::client::error::ClientError;
 use crate::client::level::Needed;
-use crate::client::{Client, RETRY_PAUSE, RETRY_PAUSE_MAX, unexpected};
+use crate::client::{Client, RETRY_PAUSE, RETRY_PAUSE_MAX, bounded, unexpected};
 #[cfg(feature = "cli")]
 use crate::limits::HEADERS_MAX;
 use crate::record::Record;
@@ -29,21 +29,24 @@ impl Client {
     /// The log remembers an id for at least 24 hours in which somebody leads, for each client name on its own. Another batch with
     /// an id that was used is not appended: the answer has `deduped`.
     ///
-    /// If the future is dropped, the records may be appended all the same.
-    ///
     /// # Errors
     /// [`ClientError::Unknown`] only if the time was over before the cluster served again. `Failed` with [`Code::Busy`]: a million ids
     /// were used within a day, and the log takes no more.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the append may still be committed. Retry with the same id.
     pub async fn append_once(&self, id: &str, records: &[Record]) -> Result<Appended, ClientError> {
         self.append_on(Terms::new(Some(Once::Id { id: id.into(), is_brief: false }), Vec::new()), records).await
     }
 
     /// Appends the records as one batch if every expectation holds at the moment at which they get their place.
     ///
-    /// If the future is dropped, the records may be appended all the same.
-    ///
     /// # Errors
     /// [`ClientError::Conflict`]: something else was written before, and stands. Nothing was appended.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the append may still be committed. A retry may then conflict with it;
+    /// [`append_builder`](Self::append_builder) adds an id, which prevents that.
     pub async fn append_if(&self, records: &[Record], expect: &[Expect]) -> Result<Appended, ClientError> {
         self.append_on(Terms::new(None, expect.to_vec()), records).await
     }
@@ -53,6 +56,9 @@ impl Client {
     ///
     /// # Errors
     /// As [`append_once`](Self::append_once) and [`append_if`](Self::append_if).
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the append may still be committed. A retry is safe if `terms` has an id.
     pub async fn append_on(&self, terms: Terms, records: &[Record]) -> Result<Appended, ClientError> {
         self.append_on_within(terms, records, self.shared.timeout).await
     }
@@ -61,13 +67,16 @@ impl Client {
     ///
     /// # Errors
     /// As [`append_on`](Self::append_on).
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the append may still be committed. A retry is safe if `terms` has an id.
     pub async fn append_on_within(
         &self,
         terms: Terms,
         records: &[Record],
         timeout: Duration,
     ) -> Result<Appended, ClientError> {
-        let deadline = Instant::now() + timeout;
+        let deadline = Instant::now() + bounded(timeout);
         let batch = encode(records, self.value_max(records).await)?;
         if terms.once.is_some() {
             return self.append_known(&terms, &batch, records.len(), deadline, false).await;
@@ -207,7 +216,7 @@ fn verdict(error: ClientError, terms: &Terms, may_stand: bool) -> ClientError {
         // The log is asked for repetitions first: this append does not stand, and what it expects does not hold any more.
         ClientError::Failed(Failure { code: Code::Conflict, what, .. }) => ClientError::Conflict { what },
         error @ (ClientError::Invalid { .. } | ClientError::Failed(Failure { code: Code::Invalid, .. })) => error,
-        error if may_stand && error.effect() != Effect::Unknown => ClientError::Unknown { why: error.to_string() },
+        error if may_stand && error.effect() != Effect::Unknown => ClientError::Unknown { why: error.what() },
         error => error,
     }
 }

@@ -212,8 +212,10 @@ impl Client {
 
 impl OrderedWriter {
     /// Hands over one batch and returns when there is room for it; its outcome comes with the [`Pending`], which need not be
-    /// waited for. Fails once the writer has stopped: then nothing of this batch was appended. Cancel-safe: a call that is
-    /// dropped before it returns has handed over nothing.
+    /// waited for. Fails once the writer has stopped: then nothing of this batch was appended.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: if the future is dropped, the batch was not handed over.
     pub async fn send(&mut self, records: &[Record]) -> Result<Pending, Stopped> {
         let value_max = self.client.value_max(records).await;
         let batch = encode(records, value_max).map_err(|cause| {
@@ -233,6 +235,9 @@ impl OrderedWriter {
     }
 
     /// Waits until everything that was handed over is appended, and says how many records that were.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the batches that were handed over are still appended, but their outcome is not reported.
     pub async fn finish(self) -> Result<u64, Stopped> {
         self.end().await.unwrap_or_else(|_| Err(abandoned()))
     }
@@ -243,6 +248,10 @@ impl OrderedWriter {
     }
 
     /// Sends nothing more, waits for the request that is under way, and says how many records stand in the log.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the request in flight may still be committed. If it is dropped before its first poll,
+    /// the writer is not stopped.
     pub async fn stop(self) -> Result<u64, Stopped> {
         self.state.halt.store(true, Ordering::Relaxed);
         self.finish().await

@@ -42,6 +42,24 @@ pub struct Producer {
     handed: u64,
     /// Why some of those were not appended. Nothing more is taken until the caller has settled that: it would leave a gap.
     gap: Option<ClientError>,
+    /// Batches whose `append` was dropped before it could hand them over, oldest first.
+    deferred: VecDeque<Vec<Record>>,
+    /// Their size, at most [`IN_FLIGHT_BYTES_DEFAULT`] unless there is only one.
+    deferred_bytes: usize,
+}
+
+/// Defers the records of an `append` that is dropped before it has handed them over.
+struct DeferOnDrop<'a> {
+    producer: &'a mut Producer,
+    records: Option<&'a [Record]>,
+}
+
+impl Drop for DeferOnDrop<'_> {
+    fn drop(&mut self) {
+        if let Some(records) = self.records {
+            self.producer.defer(records);
+        }
+    }
 }
 
 /// How far it is.
@@ -138,6 +156,9 @@ impl Client {
     ///
     /// The name is one of this client's own certificate name. Use one for each program that writes on its own, and not one for each
     /// run: the log remembers 65,536 of them, and forgets none that has appended something in the last 24 hours.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the name may still be taken, and its former owner fenced.
     pub async fn producer(&self, name: &str) -> Result<Producer, ClientError> {
         let mut claim = [0; 8];
         getrandom::fill(&mut claim)
@@ -153,7 +174,17 @@ impl Client {
         let state = Mutex::new(State { appended, unsettled: VecDeque::new(), may_stand: false, committed: None });
         let course = Arc::new(Course { name: name.into(), token, state, turn: tokio::sync::Mutex::default() });
         let writer = writer_of(self, &course);
-        Ok(Producer { client: self.clone(), token, course, writer, former: None, handed: 0, gap: None })
+        Ok(Producer {
+            client: self.clone(),
+            token,
+            course,
+            writer,
+            former: None,
+            handed: 0,
+            gap: None,
+            deferred: VecDeque::new(),
+            deferred_bytes: 0,
+        })
     }
 }
 
@@ -184,13 +215,22 @@ impl Producer {
 
     /// Appends the records as one batch, behind everything that was handed over before, and says where they stand.
     ///
-    /// If the future is dropped, the records are appended all the same.
-    ///
     /// # Errors
     /// [`ClientError::Unknown`]: the cluster did not serve in time. Do not append the same records again: the next call first sees
     /// to it that they stand, and fails if it cannot.
+    ///
+    /// # Cancel safety
+    /// Once the future has been polled, dropping it does not withdraw the records, so do not append them again. They are appended
+    /// before those of later calls, at the latest by the next call of this producer. If they cannot be, that call fails, and
+    /// [`settle`](Self::settle) returns the count to continue from. That also happens if dropped calls pile up more than 8 MiB.
     pub async fn append(&mut self, records: &[Record]) -> Result<Appended, ClientError> {
-        let ended = self.send(records).await?.await.map_err(|stopped| stopped.cause);
+        let pending = {
+            let mut guard = DeferOnDrop { producer: self, records: Some(records) };
+            let pending = guard.producer.send(records).await;
+            guard.records = None;
+            pending
+        };
+        let ended = pending?.await.map_err(|stopped| stopped.cause);
         if ended.as_ref().is_err_and(ClientError::is_safe_to_repeat) {
             self.handed -= records.len() as u64;
         }
@@ -203,8 +243,11 @@ impl Producer {
     /// # Errors
     /// An earlier batch was not appended, or that is not known yet; nothing of this one was appended. Call [`settle`](Self::settle),
     /// and go on behind the records that it counts.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: if the future is dropped, the batch was not handed over.
     pub async fn send(&mut self, records: &[Record]) -> Result<Pending, ClientError> {
-        if self.writer.has_stopped() || self.former.is_some() || self.gap.is_some() {
+        if self.writer.has_stopped() || self.former.is_some() || self.gap.is_some() || !self.deferred.is_empty() {
             self.flush().await.map_err(behind)?;
         }
         let pending = self.writer.send(records).await.map_err(|stopped| behind(stopped.cause))?;
@@ -214,6 +257,9 @@ impl Producer {
 
     /// Makes sure of what may stand or not: after this it stands, and [`appended`](Self::appended) counts it. Whatever was handed over
     /// behind it was not appended.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: if the future is dropped, the next call continues the work.
     pub async fn settle(&mut self) -> Result<u64, ClientError> {
         self.drain().await?;
         self.gap = None;
@@ -239,7 +285,35 @@ impl Producer {
             self.gap = Some(behind(stopped.cause));
         }
         (self.former, self.handed) = (None, 0);
+        self.queue_deferred().await;
         self.course.settle(&self.client).await
+    }
+
+    fn defer(&mut self, records: &[Record]) {
+        let bytes = records.iter().map(Record::encoded_len).sum::<usize>() + self.deferred_bytes;
+        if bytes > IN_FLIGHT_BYTES_DEFAULT && !self.deferred.is_empty() {
+            let why = "too many calls of `append` were dropped before they could be sent".into();
+            self.gap.get_or_insert_with(|| behind(ClientError::TimedOut { why }));
+        } else {
+            self.deferred.push_back(records.to_vec());
+            self.deferred_bytes = bytes;
+        }
+    }
+
+    /// Queues the deferred batches behind the unsettled ones, or discards them if they would follow a gap. The writer must be idle.
+    async fn queue_deferred(&mut self) {
+        while let Some(records) = self.deferred.front().filter(|_| self.gap.is_none()) {
+            match encode(records, self.client.value_max(records).await) {
+                Ok(batch) => {
+                    self.course.lock().unsettled.push_back(Sent { batch, records: records.len(), commit: None })
+                }
+                Err(error) => self.gap = Some(behind(error)),
+            }
+            self.deferred_bytes -= records.iter().map(Record::encoded_len).sum::<usize>();
+            self.deferred.pop_front();
+        }
+        self.deferred.clear();
+        self.deferred_bytes = 0;
     }
 
     /// Appends the records, and says in the same entry how far a consumer is.
@@ -258,6 +332,10 @@ impl Producer {
     }
 
     /// Waits until everything that was handed over stands, and says how many records the name has.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, some of the outstanding batches may still be appended, in order. Open the producer again
+    /// to learn how many records were.
     pub async fn close(mut self) -> Result<u64, ClientError> {
         self.flush().await.map(|()| self.appended())
     }
@@ -273,7 +351,7 @@ fn behind(earlier: ClientError) -> ClientError {
         earlier => ClientError::Failed(Failure {
             code: Code::Refused,
             effect,
-            what: format!("an earlier append of this producer has not succeeded ({earlier})"),
+            what: format!("an earlier append of this producer has not succeeded ({})", earlier.what()),
             hint: "call `settle`, and go on behind the records that it counts".into(),
         }),
     }

@@ -8,8 +8,7 @@ use super::flight::{Flight, Key};
 use super::gather::Batch;
 use super::pending::{Part, Pending};
 use super::touched::Touched;
-use crate::api::{Appended, Code, Expect, Failure, Opened};
-use crate::limits::printable;
+use crate::api::{Appended, Code, Conflict, Expect, Failure, Opened};
 use crate::machine::log::{Given, InFlight, LogMachine, Refused};
 use crate::machine::once::{BRIEF_S, Place};
 use crate::node::context::Context;
@@ -58,8 +57,8 @@ fn again(place: &Place) -> Appended {
     Appended { first, last: first + u64::from(count.max(1)) - 1, term, time, lamport, deduped: true }
 }
 
-fn conflict(what: String) -> Failure {
-    not_applied(Code::Conflict, what, "read what was written since, and decide again")
+fn conflict(what: Conflict) -> Failure {
+    not_applied(Code::Conflict, what.to_string(), "read what was written since, and decide again")
 }
 
 impl Judge {
@@ -164,17 +163,14 @@ impl Judge {
         let applied = cx.state.log.next_offset();
         let end = self.flight.end().unwrap_or(applied);
         let (wanted, next, committed, what) = match expect {
-            Expect::Next(offset) => {
-                (*offset, end, applied, format!("the next record gets offset {applied}, not {offset}"))
-            }
+            Expect::Next(offset) => (*offset, end, applied, Conflict::Next { expected: *offset, current: applied }),
             Expect::NextIn { stream, number } => {
                 let (next, committed) = (self.in_flight.next_in(&cx.state.log, stream), cx.state.log.next_in(stream));
-                let shown = printable(stream);
-                let what = format!("the next record of the stream {shown} gets the number {committed}, not {number}");
+                let what = Conflict::NextIn { stream: stream.clone(), expected: *number, current: committed };
                 (*number, next, committed, what)
             }
             Expect::Untouched { since, .. } if *since > end => {
-                let what = format!("the next record gets offset {applied}, so nobody has read up to {since}");
+                let what = Conflict::BeyondEnd { since: *since, current: applied };
                 return Verdict::RefusedIfLeading(conflict(what));
             }
             Expect::Untouched { stream, key, since } => {
@@ -185,7 +181,7 @@ impl Judge {
                 if end_of_key > applied && !mutant!(RefusedFromFlight) {
                     return Verdict::Later;
                 }
-                let what = format!("the key {} may have been written to since offset {since}", printable(key));
+                let what = Conflict::Touched { key: key.clone(), since: *since, current: Some(end_of_key) };
                 return Verdict::Refused(conflict(what));
             }
         };

@@ -2,6 +2,7 @@
 
 use super::probe::probe;
 use crate::config::CheckedService;
+use crate::duration::DURATION_MAX;
 use crate::node::Input;
 use crate::services::{Offer, REASON_BYTES_MAX, ServiceState};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -27,7 +28,7 @@ pub(super) async fn run(mut services: watch::Receiver<Vec<CheckedService>>, inpu
         for (at, service) in wanted.into_iter().enumerate() {
             if !running.iter().take(held).any(|(its, _)| *its == service) {
                 // Many checks are spread over the time between two of them.
-                let second = service.every.mul_f64((at + 1) as f64 / count as f64);
+                let second = service.every.min(DURATION_MAX).mul_f64((at + 1) as f64 / count as f64);
                 running.push((service.clone(), tokio::spawn(follow(service, second, inputs.clone()))));
             }
         }
@@ -59,7 +60,7 @@ async fn follow(service: CheckedService, second: Duration, inputs: mpsc::Unbound
         }
         let is_in_doubt = failures > 0 && state != ServiceState::Failing;
         let pause = if is_in_doubt { AGAIN_AFTER.min(service.every) } else { every };
-        every = service.every;
+        every = service.every.min(DURATION_MAX);
         sleep_until(begun + pause).await;
     }
 }

@@ -23,7 +23,7 @@ impl World {
     pub(super) fn refuses(&mut self, asked: usize, kind: Kind) -> String {
         let failure = self.operates(asked, kind).expect_err("it is not safe");
         assert_eq!((failure.code, failure.effect), (Code::Refused, Effect::NotApplied), "{failure}");
-        format!("{failure}; {}", failure.hint)
+        failure.to_string()
     }
 
     #[track_caller]

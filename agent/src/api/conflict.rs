@@ -1,0 +1,160 @@
+//! The condition that failed in a conflict, with the current value.
+//!
+//! A conflict travels as the sentence in a [`Failure`](super::Failure), whose released layout has no other field for it. This file is
+//! the only one that writes and reads those sentences, and it must keep reading the ones that released agents write.
+
+use crate::limits::printable;
+use std::fmt;
+
+/// The condition that failed, and the value that the log had instead.
+///
+/// Control characters in names are escaped.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Conflict {
+    /// [`Expect::Next`](super::Expect::Next) failed.
+    #[non_exhaustive]
+    Next {
+        /// The offset that the caller expected.
+        expected: u64,
+        /// The offset of the next record.
+        current: u64,
+    },
+    /// [`Expect::NextIn`](super::Expect::NextIn) failed.
+    #[non_exhaustive]
+    NextIn {
+        /// The stream.
+        stream: String,
+        /// The number that the caller expected.
+        expected: u64,
+        /// The number of the next record of the stream.
+        current: u64,
+    },
+    /// [`Expect::Untouched`](super::Expect::Untouched) failed, because the key may have been written to.
+    #[non_exhaustive]
+    Touched {
+        /// The key.
+        key: String,
+        /// The offset that the caller gave.
+        since: u64,
+        /// The lowest `since` that would have been accepted. A leader before version 0.1.1 does not report it.
+        current: Option<u64>,
+    },
+    /// [`Expect::Untouched`](super::Expect::Untouched) failed, because `since` is beyond the end of the log.
+    #[non_exhaustive]
+    BeyondEnd {
+        /// The offset that the caller gave.
+        since: u64,
+        /// The offset of the next record.
+        current: u64,
+    },
+    /// The agent serves another log than the one that the caller's offsets refer to, for example after a restore.
+    #[non_exhaustive]
+    OtherLog {
+        /// The id of the caller's log.
+        expected: String,
+        /// The id of the agent's log.
+        current: String,
+    },
+}
+
+const OTHER_LOG_END: &str = ": it was restored, recovered or founded anew";
+
+impl Conflict {
+    /// Returns the current offset or number, which the condition would have had to name.
+    #[must_use]
+    pub fn current(&self) -> Option<u64> {
+        match self {
+            Self::Next { current, .. } | Self::NextIn { current, .. } | Self::BeyondEnd { current, .. } => {
+                Some(*current)
+            }
+            Self::Touched { current, .. } => *current,
+            Self::OtherLog { .. } => None,
+        }
+    }
+
+    /// Reads what `Display` writes. Names may contain anything, so the fields behind them are split off from the end.
+    #[cfg(feature = "client")]
+    pub(crate) fn decode(text: &str) -> Option<Self> {
+        if let Some(rest) = text.strip_prefix("the next record gets offset ") {
+            if let Some((current, expected)) = rest.split_once(", not ") {
+                return Some(Self::Next { expected: expected.parse().ok()?, current: current.parse().ok()? });
+            }
+            let (current, since) = rest.split_once(", so nobody has read up to ")?;
+            return Some(Self::BeyondEnd { since: since.parse().ok()?, current: current.parse().ok()? });
+        }
+        if let Some(rest) = text.strip_prefix("the next record of the stream ") {
+            let (stream, numbers) = rest.rsplit_once(" gets the number ")?;
+            let (current, expected) = numbers.split_once(", not ")?;
+            let (expected, current) = (expected.parse().ok()?, current.parse().ok()?);
+            return Some(Self::NextIn { stream: stream.into(), expected, current });
+        }
+        if let Some(rest) = text.strip_prefix("the key ") {
+            let (key, offsets) = rest.rsplit_once(" may have been written to since offset ")?;
+            let (since, current) = match offsets.split_once(", but not since offset ") {
+                Some((since, current)) => (since, Some(current.parse().ok()?)),
+                None => (offsets, None),
+            };
+            return Some(Self::Touched { key: key.into(), since: since.parse().ok()?, current });
+        }
+        let ids = text.strip_prefix("the agent has the log ")?.strip_suffix(OTHER_LOG_END)?;
+        let (current, expected) = ids.split_once(", not ")?;
+        Some(Self::OtherLog { expected: expected.into(), current: current.into() })
+    }
+}
+
+impl fmt::Display for Conflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Next { expected, current } => write!(f, "the next record gets offset {current}, not {expected}"),
+            Self::NextIn { stream, expected, current } => {
+                let stream = printable(stream);
+                write!(f, "the next record of the stream {stream} gets the number {current}, not {expected}")
+            }
+            Self::Touched { key, since, current } => {
+                write!(f, "the key {} may have been written to since offset {since}", printable(key))?;
+                current.map_or(Ok(()), |current| write!(f, ", but not since offset {current}"))
+            }
+            Self::BeyondEnd { since, current } => {
+                write!(f, "the next record gets offset {current}, so nobody has read up to {since}")
+            }
+            Self::OtherLog { expected, current } => {
+                write!(f, "the agent has the log {}, not {}{OTHER_LOG_END}", printable(current), printable(expected))
+            }
+        }
+    }
+}
+
+#[cfg(all(test, feature = "client"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sentences_of_released_agents_decode_and_stay_the_same() {
+        for (text, conflict) in [
+            ("the next record gets offset 1, not 7", Conflict::Next { expected: 7, current: 1 }),
+            (
+                "the next record of the stream a/b gets the number 2, not 1",
+                Conflict::NextIn { stream: "a/b".into(), expected: 1, current: 2 },
+            ),
+            (
+                "the key k may have been written to since offset 3",
+                Conflict::Touched { key: "k".into(), since: 3, current: None },
+            ),
+            ("the next record gets offset 4, so nobody has read up to 9", Conflict::BeyondEnd { since: 9, current: 4 }),
+        ] {
+            assert_eq!(conflict.to_string(), text);
+            assert_eq!(Conflict::decode(text), Some(conflict));
+        }
+        assert_eq!(Conflict::decode("somebody else has taken the consumer"), None);
+    }
+
+    #[test]
+    fn key_that_imitates_the_sentence_does_not_change_the_values() {
+        for current in [None, Some(8)] {
+            let key = "k may have been written to since offset 1, but not since offset 2".into();
+            let conflict = Conflict::Touched { key, since: 5, current };
+            assert_eq!(Conflict::decode(&conflict.to_string()), Some(conflict));
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! A builder for an append with an idempotency key, conditions or a timeout of its own.
+
+use crate::api::{Appended, Expect, Once, Terms};
+use crate::client::Client;
+use crate::client::error::ClientError;
+use crate::record::Record;
+use std::time::Duration;
+
+/// An append that has not been sent yet. [`Client::append_builder`] creates it.
+#[derive(Clone, Debug)]
+#[must_use = "nothing is appended until `send` is awaited"]
+pub struct AppendBuilder<'a> {
+    client: &'a Client,
+    records: &'a [Record],
+    terms: Terms,
+    timeout: Duration,
+}
+
+impl Client {
+    /// Starts to build an atomic append of `records`.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate::client::Client) -> Result<(), quorate::client::ClientError> {
+    /// use quorate::client::Expect;
+    /// use quorate::record::Record;
+    ///
+    /// let records = [Record { stream: "order/7".into(), ..Record::of("created") }];
+    /// let is_new = Expect::NextIn { stream: "order/7".into(), number: 1 };
+    /// client.append_builder(&records).id("create-order-7").expect(is_new).send().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn append_builder<'a>(&'a self, records: &'a [Record]) -> AppendBuilder<'a> {
+        AppendBuilder { client: self, records, terms: Terms::default(), timeout: self.shared.timeout }
+    }
+}
+
+impl AppendBuilder<'_> {
+    /// Sets the idempotency key, as in [`Client::append_once`].
+    ///
+    /// The key is checked before the conditions. So the retry of a committed append returns its offsets, even though that append has
+    /// made its own conditions false.
+    pub fn id(mut self, id: impl Into<String>) -> Self {
+        self.terms.once = Some(Once::Id { id: id.into(), is_brief: false });
+        self
+    }
+
+    /// Adds a condition. All conditions must hold at the moment at which the records get their offsets.
+    pub fn expect(mut self, condition: Expect) -> Self {
+        self.terms.expect.push(condition);
+        self
+    }
+
+    /// Replaces the client's timeout for this append.
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Sends the append, and returns when it is committed.
+    ///
+    /// # Errors
+    /// [`ClientError::Conflict`] if a condition does not hold; [`ClientError::conflict`] returns the current value.
+    /// [`ClientError::Unknown`] only if the cluster did not serve before the timeout.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the append may still be committed. With an [`id`](Self::id) it is safe to send it again.
+    pub async fn send(self) -> Result<Appended, ClientError> {
+        self.client.append_on_within(self.terms, self.records, self.timeout).await
+    }
+}

@@ -1,0 +1,61 @@
+//! The events that a watch selects, from the words of `quorate watch --type` and of handlers.
+
+use super::error::ClientError;
+use crate::events::{Event, Filter};
+use crate::limits::check_stream;
+use std::collections::BTreeSet;
+
+/// The kind of [`Event::Missed`], which every watch gets.
+const MISSED: &str = "missed";
+const RECORD: &str = "record";
+
+/// A parsed list of words. An agent selects by kind only, so names are compared in the client.
+#[derive(Debug, Default)]
+pub(super) struct Selection {
+    everything: bool,
+    /// The word `record` alone: the records that the agent reads for its handlers.
+    handled_records: bool,
+    filters: Vec<Filter>,
+    /// The streams of `record:STREAM`. The client reads them, since an agent only reads the streams of its handlers.
+    pub(super) streams: BTreeSet<String>,
+}
+
+impl Selection {
+    pub(super) fn parse(words: &[&str]) -> Result<Self, ClientError> {
+        let invalid = |why: String| ClientError::Invalid { why };
+        let mut selection = Self { everything: words.is_empty(), ..Self::default() };
+        for word in words.iter().flat_map(|list| list.split(',')).map(str::trim) {
+            match (word, word.strip_prefix("record:")) {
+                ("*", _) => selection.everything = true,
+                (MISSED, _) => {}
+                (RECORD, _) => selection.handled_records = true,
+                (_, Some(stream)) => {
+                    check_stream(stream).map_err(|why| invalid(why.to_string()))?;
+                    selection.streams.insert(stream.into());
+                }
+                _ => selection.filters.push(Filter::with_groups(word).map_err(invalid)?),
+            }
+        }
+        Ok(selection)
+    }
+
+    /// The kinds to request from an agent. An empty list requests all.
+    pub(super) fn kinds(&self) -> Vec<String> {
+        if self.everything {
+            return Vec::new();
+        }
+        let kinds = self.filters.iter().flat_map(Filter::kinds);
+        kinds.chain(self.handled_records.then_some(RECORD)).chain([MISSED]).map(str::to_owned).collect()
+    }
+
+    /// Returns whether an event from the agent is selected.
+    pub(super) fn selects(&self, event: &Event) -> bool {
+        match event {
+            Event::Missed { .. } => true,
+            Event::Record(record) => {
+                (self.everything || self.handled_records) && !self.streams.contains(&record.stream)
+            }
+            event => self.everything || self.filters.iter().any(|filter| filter.wants(event)),
+        }
+    }
+}
