@@ -86,7 +86,10 @@ async fn read_level(client: &Client, ui: &Ui) -> Result<ReadLevel, ClientError> 
             let what = format!(
                 "the export may lack acknowledged records: it has only those that {name} knows to be committed"
             );
-            ui.warn("incomplete", &format!("{what} ({error}); repeat it when `quorate status` shows a leader"));
+            ui.warn(
+                "incomplete",
+                &format!("{what} ({}); repeat it when `quorate status` shows a leader", error.what()),
+            );
             Ok(ReadLevel::Committed)
         }
         Err(error) => Err(error),
