@@ -29,6 +29,7 @@ mod global;
 mod home;
 mod import;
 mod inherited;
+mod interrupt;
 mod keep;
 mod leave;
 mod log;
@@ -204,7 +205,9 @@ fn run(args: Vec<OsString>) -> ExitCode {
         Err(error) => return usage(&args, error),
     };
     let ui = Ui::new(cli.global.format);
-    match dispatch(cli, &ui).and_then(|()| ui.finish()) {
+    let result = dispatch(cli, &ui);
+    interrupt::yield_to_signal();
+    match result.and_then(|()| ui.finish()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => ui.fail(&error),
     }

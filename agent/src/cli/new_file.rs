@@ -1,56 +1,58 @@
-//! A file that appears under its name only when it is whole; or standard output, for `-`.
+//! An output file that gets its name only when it is complete, or standard output for `-`.
+//!
+//! The data goes to a temporary file, `NAME.quorate-RANDOM.partial`, which is created exclusively and stays locked while it is
+//! written. It is removed on an error and on a termination signal. After `kill -9`, the next command that writes `NAME` removes it.
 
+use super::interrupt::{self, Cleanup};
 use super::output::{CliError, Exit};
 use crate::limits::printable;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
+use tempfile::TempPath;
 
 /// Bytes that are written together.
 const BUFFER_BYTES: usize = 1 << 20;
 /// So much may wait in the memory of the system. Were it gigabytes, whoever syncs on the same disk would wait for all of it.
 const UNSYNCED_MAX: usize = 8 << 20;
+/// Bytes of the final name that the temporary name repeats. Most file systems allow 255 in all.
+const NAME_BYTES_MAX: usize = 200;
+const RANDOM_CHARS: usize = 8;
+const SUFFIX: &str = ".partial";
 
-/// See the module. What is not finished is removed.
+/// A file that is being written. It is removed unless [`finish`](Self::finish) succeeds.
 pub(super) struct NewFile {
     to: BufWriter<Box<dyn Write + Send>>,
-    /// The file, and the name that it gets.
-    place: Option<(File, PathBuf)>,
+    /// `None` for standard output.
+    temporary: Option<Temporary>,
     unsynced: usize,
     /// Writes the last part to the disk, while the next one comes.
     syncing: Option<JoinHandle<io::Result<()>>>,
 }
 
 impl NewFile {
-    /// Begins it. A file that is there already stays as it is.
+    /// Starts writing the file `path`. Fails if that name exists.
     pub(super) fn create(path: &Path) -> Result<Self, CliError> {
+        let new = |to, temporary| Self {
+            to: BufWriter::with_capacity(BUFFER_BYTES, to),
+            temporary,
+            unsynced: 0,
+            syncing: None,
+        };
         if path == Path::new("-") {
-            return Ok(Self {
-                to: BufWriter::with_capacity(BUFFER_BYTES, Box::new(io::stdout())),
-                place: None,
-                unsynced: 0,
-                syncing: None,
-            });
+            return Ok(new(Box::new(io::stdout()) as Box<dyn Write + Send>, None));
         }
-        let shown = printable(&path.display().to_string());
         if fs::symlink_metadata(path).is_ok() {
-            return Err(CliError::new(
-                Exit::Refused,
-                format!("{shown} exists already"),
-                "give another name, or remove it",
-            ));
+            return Err(exists(path));
         }
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true);
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        let opened = options.open(partial(path)).and_then(|file| Ok((file.try_clone()?, file)));
-        let (file, other) = opened.map_err(|e| {
-            CliError::system(&format!("cannot write {shown}"), &e, "give a directory that you may write")
+        let created = Temporary::create(path).and_then(|temporary| Ok((temporary.file.try_clone()?, temporary)));
+        let (file, temporary) = created.map_err(|error| {
+            let what = format!("cannot write {}", printable(&path.display().to_string()));
+            CliError::system(&what, &error, "give a file in a directory that you may write")
         })?;
-        let to = BufWriter::with_capacity(BUFFER_BYTES, Box::new(other) as Box<dyn Write + Send>);
-        Ok(Self { to, place: Some((file, path.to_path_buf())), unsynced: 0, syncing: None })
+        Ok(new(Box::new(file), Some(temporary)))
     }
 
     /// The last part is on the disk.
@@ -62,27 +64,30 @@ impl NewFile {
         }
     }
 
-    /// All of it is on the disk when this returns. Gives where it can be read, before it has its name; nothing for standard output.
+    /// Makes everything written so far durable. Returns the temporary path, or `None` for standard output.
     pub(super) fn sync(&mut self) -> io::Result<Option<PathBuf>> {
         self.to.flush()?;
         self.part_synced()?;
-        let Some((file, path)) = &self.place else { return Ok(None) };
-        file.sync_all()?;
-        uncache(file);
-        Ok(Some(partial(path)))
+        let Some(temporary) = &self.temporary else { return Ok(None) };
+        temporary.file.sync_all()?;
+        uncache(&temporary.file);
+        Ok(Some(lock(&temporary.path).as_ref().ok_or(io::ErrorKind::Interrupted)?.to_path_buf()))
     }
 
-    /// The same, and it has its name.
+    /// Syncs the file, gives it its name, and syncs its directory.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::AlreadyExists`] if another process has taken the name since [`create`](Self::create). Its file is kept.
     pub(super) fn finish(mut self) -> io::Result<()> {
         self.sync()?;
-        if let Some((_, path)) = self.place.take() {
-            fs::rename(partial(&path), &path)?;
-            #[cfg(unix)]
-            File::open(path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new(".")))?
-                .sync_all()?;
-        }
-        Ok(())
+        self.temporary.take().map_or(Ok(()), Temporary::publish)
     }
+}
+
+/// The error for an output file that exists.
+pub(super) fn exists(path: &Path) -> CliError {
+    let what = format!("{} exists already", printable(&path.display().to_string()));
+    CliError::new(Exit::Refused, what, "give another name, or remove it")
 }
 
 impl Write for NewFile {
@@ -91,7 +96,7 @@ impl Write for NewFile {
         self.unsynced += written;
         if self.unsynced >= UNSYNCED_MAX {
             self.unsynced = 0;
-            if let Some((file, _)) = &self.place {
+            if let Some(Temporary { file, .. }) = &self.temporary {
                 let file = file.try_clone()?;
                 self.part_synced()?;
                 self.syncing = Some(std::thread::spawn(move || file.sync_data().map(|()| uncache(&file))));
@@ -105,24 +110,90 @@ impl Write for NewFile {
     }
 }
 
-impl Drop for NewFile {
-    fn drop(&mut self) {
-        if let Some((_, path)) = &self.place {
-            let _ = fs::remove_file(partial(path));
+/// The file under its temporary name.
+struct Temporary {
+    file: File,
+    /// Removes the file when it is dropped. A signal and [`publish`](Self::publish) compete for it.
+    path: Arc<Mutex<Option<TempPath>>>,
+    target: PathBuf,
+    _on_signal: Cleanup,
+}
+
+impl Temporary {
+    fn create(target: &Path) -> io::Result<Self> {
+        let is_directory = target.to_string_lossy().ends_with(std::path::is_separator);
+        let name = target.file_name().filter(|_| !is_directory).ok_or(io::ErrorKind::IsADirectory)?.to_string_lossy();
+        let mut prefix: String =
+            name.char_indices().take_while(|(at, _)| *at < NAME_BYTES_MAX).map(|(_, c)| c).collect();
+        prefix.push_str(".quorate-");
+        remove_abandoned(directory(target), &prefix);
+
+        let path = Arc::new(Mutex::new(None));
+        // Locked first, so that a signal cannot come between the creation of the file and its registration.
+        let mut slot = lock(&path);
+        let shared = Arc::clone(&path);
+        let on_signal = interrupt::on_signal(move || drop(lock(&shared).take()))?;
+        let mut builder = tempfile::Builder::new();
+        builder.prefix(&prefix).rand_bytes(RANDOM_CHARS).suffix(SUFFIX);
+        let (file, created) = builder.tempfile_in(directory(target))?.into_parts();
+        // Where locks are not supported, `remove_abandoned` gets none either and removes nothing.
+        let _ = file.lock();
+        *slot = Some(created);
+        drop(slot);
+        Ok(Self { file, path, target: target.into(), _on_signal: on_signal })
+    }
+
+    fn publish(self) -> io::Result<()> {
+        let mut slot = lock(&self.path);
+        let path = slot.take().ok_or(io::ErrorKind::Interrupted)?;
+        let renamed = path.persist_noclobber(&self.target).or_else(|failed| match failed.error.kind() {
+            io::ErrorKind::AlreadyExists | io::ErrorKind::NotFound => Err(failed.error),
+            _ => replace_placeholder(failed.path, &self.target),
+        });
+        renamed.map_err(|error| match error.kind() {
+            io::ErrorKind::AlreadyExists => io::Error::new(error.kind(), exists(&self.target).message),
+            _ => error,
+        })?;
+        if cfg!(unix) { File::open(directory(&self.target))?.sync_all() } else { Ok(()) }
+    }
+}
+
+/// Renames without replacing another process's file, on a file system that has neither hard links nor an exclusive rename.
+fn replace_placeholder(path: TempPath, target: &Path) -> io::Result<()> {
+    File::create_new(target)?;
+    path.persist(target).map_err(|failed| {
+        let _ = fs::remove_file(target);
+        failed.error
+    })
+}
+
+/// Removes the temporary files with this prefix whose writers were killed.
+fn remove_abandoned(dir: &Path, prefix: &str) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        let name = entry.file_name();
+        let random = name.to_str().and_then(|name| name.strip_prefix(prefix)?.strip_suffix(SUFFIX));
+        // An empty file may be so new that its writer has not locked it yet.
+        if random.is_some_and(|random| random.len() == RANDOM_CHARS)
+            && entry.metadata().is_ok_and(|found| found.is_file() && found.len() > 0)
+            && File::open(entry.path()).is_ok_and(|file| file.try_lock_shared().is_ok())
+        {
+            let _ = fs::remove_file(entry.path());
         }
     }
+}
+
+fn directory(path: &Path) -> &Path {
+    path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+fn lock(path: &Mutex<Option<TempPath>>) -> MutexGuard<'_, Option<TempPath>> {
+    path.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// What is on the disk leaves the memory of the system: whoever checks the file reads the disk, and the log stays cached.
 fn uncache(_file: &File) {
     #[cfg(target_os = "linux")]
     let _ = rustix::fs::fadvise(_file, 0, None, rustix::fs::Advice::DontNeed);
-}
-
-fn partial(path: &Path) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".partial");
-    name.into()
 }
 
 #[cfg(test)]
@@ -143,5 +214,58 @@ mod tests {
         file.finish().unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"all");
         assert_eq!(NewFile::create(&path).err().map(|error| error.exit), Some(Exit::Refused));
+    }
+
+    fn names(dir: &Path) -> Vec<String> {
+        let mut names: Vec<_> =
+            fs::read_dir(dir).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
+        names.sort();
+        names
+    }
+
+    #[test]
+    fn the_first_of_two_writers_to_finish_keeps_the_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a");
+        let mut slow = NewFile::create(&path).unwrap();
+        slow.write_all(b"slow").and_then(|()| slow.flush()).unwrap();
+        let mut fast = NewFile::create(&path).unwrap();
+        assert_eq!(names(dir.path()).len(), 2, "each has a temporary file");
+        fast.write_all(b"fast").unwrap();
+        fast.finish().unwrap();
+        slow.write_all(b"er").unwrap();
+        assert_eq!(slow.finish().unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        assert_eq!((fs::read(&path).unwrap(), names(dir.path())), (b"fast".to_vec(), vec!["a".to_owned()]));
+    }
+
+    #[test]
+    fn only_abandoned_temporary_files_of_the_same_name_are_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let kept = ["a.partial", "a.quorate-1.partial", "b.quorate-12345678.partial"];
+        for name in kept.iter().chain(&["a.quorate-12345678.partial"]) {
+            fs::write(dir.path().join(name), "x").unwrap();
+        }
+        drop(NewFile::create(&dir.path().join("a")).unwrap());
+        assert_eq!(names(dir.path()), kept);
+    }
+
+    #[test]
+    fn the_longest_name_works_and_a_directory_is_refused_at_once() {
+        let dir = tempfile::tempdir().unwrap();
+        NewFile::create(&dir.path().join("é".repeat(127))).unwrap().finish().unwrap();
+        assert!(NewFile::create(&dir.path().join("missing/")).is_err());
+    }
+
+    #[test]
+    fn the_fallback_rename_replaces_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let rename = |contents: &str| {
+            let path = tempfile::NamedTempFile::new_in(dir.path()).unwrap().into_temp_path();
+            fs::write(&path, contents).unwrap();
+            replace_placeholder(path, &dir.path().join("a"))
+        };
+        rename("first").unwrap();
+        assert_eq!(rename("second").unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        assert_eq!(fs::read(dir.path().join("a")).unwrap(), b"first");
     }
 }

@@ -1,0 +1,98 @@
+//! Clean-up when SIGINT, SIGTERM or SIGHUP ends a command.
+//!
+//! A dedicated thread runs the registered actions, so they run even while the command is blocked on a pipe or a disk. The process
+//! then dies of the signal, as it would without a handler: a shell stops its loop, and a supervisor sees the cause.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+struct Registry {
+    /// Keyed by the order of registration.
+    actions: BTreeMap<u64, Box<dyn FnOnce() + Send>>,
+    /// The number of actions ever registered.
+    registered: u64,
+    is_terminating: bool,
+}
+
+static REGISTRY: Mutex<Registry> =
+    Mutex::new(Registry { actions: BTreeMap::new(), registered: 0, is_terminating: false });
+
+fn registry() -> MutexGuard<'static, Registry> {
+    REGISTRY.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// A registered action. Dropping it unregisters the action without running it.
+#[must_use]
+pub(super) struct Cleanup(u64);
+
+impl Drop for Cleanup {
+    fn drop(&mut self) {
+        let action = registry().actions.remove(&self.0);
+        // What the action owns is dropped without the lock.
+        drop(action);
+    }
+}
+
+/// Registers `action` to run if a signal ends the process. Actions run in the order of registration, while the command continues.
+pub(super) fn on_signal(action: impl FnOnce() + Send + 'static) -> io::Result<Cleanup> {
+    let mut registry = registry();
+    #[cfg(unix)]
+    if registry.registered == 0 {
+        unix::listen()?;
+    }
+    registry.registered += 1;
+    let id = registry.registered;
+    registry.actions.insert(id, Box::new(action));
+    Ok(Cleanup(id))
+}
+
+/// Never returns if a signal is being handled. The command may have failed only because its files were cleaned up.
+pub(super) fn yield_to_signal() {
+    while registry().is_terminating {
+        std::thread::park();
+    }
+}
+
+#[cfg(unix)]
+mod unix {
+    use super::registry;
+    use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
+    use signal_hook::iterator::Signals;
+
+    pub(super) fn listen() -> std::io::Result<()> {
+        let hangup = is_hangup_fatal().then_some(SIGHUP);
+        let mut signals = Signals::new([SIGINT, SIGTERM, SIGXFSZ].into_iter().chain(hangup))?;
+        let wait = move || {
+            // With SIGXFSZ caught, a write beyond `ulimit -f` fails like one to a full disk, and the command cleans up itself.
+            if let Some(signal) = signals.forever().find(|signal| *signal != SIGXFSZ) {
+                terminate(signal);
+            }
+        };
+        std::thread::Builder::new().name("signals".into()).spawn(wait).map(drop)
+    }
+
+    /// Returns whether SIGHUP is known to end this process. A handler would undo `nohup`, which ignores it.
+    fn is_hangup_fatal() -> bool {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+        let ignored =
+            status.lines().find_map(|line| u128::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+        ignored.is_some_and(|mask| mask & (1 << (SIGHUP - 1)) == 0)
+    }
+
+    fn terminate(signal: i32) -> ! {
+        // The lock is held to the end, so that the command starts nothing that would need another clean-up.
+        let _registry = loop {
+            let mut registry = registry();
+            registry.is_terminating = true;
+            let Some((_, action)) = registry.actions.pop_first() else { break registry };
+            drop(registry);
+            action();
+        };
+        // The first process of a container cannot die of its own signal.
+        if std::process::id() != 1 {
+            let _ = signal_hook::low_level::emulate_default_handler(signal);
+        }
+        signal_hook::low_level::exit(128 + signal)
+    }
+}
