@@ -10,6 +10,11 @@
 //! | | pieces: 4 bytes of length, then that many bytes of whole entries as they stand in the log; a length of zero ends them |
 //! | 24 | the numbers of entries and records, and the offset behind the last one |
 //! | 32 | SHA-256 of all before it |
+//! | | the facts of the cluster, if the header gives them a length above zero: a MessagePack list of keys and facts |
+//! | 32 | after facts only: SHA-256 of all before it |
+//!
+//! Version 0.1.0 ignores unknown header fields and whatever follows the first hash. The facts come last so that it can still
+//! restore the records.
 //!
 //! It knows neither agents nor directories.
 
@@ -26,6 +31,38 @@ const HEADER_BYTES_MAX: u32 = 64 << 10;
 const PIECE_BYTES_MAX: u32 = 64 << 20;
 const HASH_BYTES: usize = 32;
 const COUNTS_BYTES: usize = 24;
+/// Limit for the encoded facts. An agent holds at most 16 MiB of them, even after partitions that each filled the quota.
+const FACTS_BYTES_MAX: u64 = 64 << 20;
+
+/// A format that backups are commonly wrapped in.
+#[derive(Debug)]
+pub(crate) struct Wrapper {
+    /// The offset of `magic` in the file.
+    at: usize,
+    magic: &'static [u8],
+    /// Completes the sentence "the file is ...".
+    pub(crate) description: &'static str,
+    /// The command that unwraps standard input to standard output.
+    pub(crate) command: &'static str,
+}
+
+const fn wrapper(magic: &'static [u8], description: &'static str, command: &'static str) -> Wrapper {
+    Wrapper { at: 0, magic, description, command }
+}
+
+static WRAPPERS: [Wrapper; 8] = [
+    wrapper(b"\x1f\x8b", "compressed with gzip", "gunzip"),
+    wrapper(b"\x28\xb5\x2f\xfd", "compressed with zstd", "zstd -dc"),
+    // pzstd begins with a skippable frame.
+    wrapper(b"\x50\x2a\x4d\x18", "compressed with zstd", "zstd -dc"),
+    wrapper(b"\xfd7zXZ\0", "compressed with xz", "xz -dc"),
+    wrapper(b"BZh", "compressed with bzip2", "bunzip2"),
+    wrapper(b"\x04\x22\x4d\x18", "compressed with lz4", "lz4 -dc"),
+    wrapper(b"PK\x03\x04", "compressed with zip", "funzip"),
+    Wrapper { at: 257, ..wrapper(b"ustar", "a tar archive", "tar -xOf -") },
+];
+/// Bytes that are enough to recognise every wrapper.
+const WRAPPER_BYTES: u64 = 512;
 
 /// What stands at the beginning.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +83,9 @@ pub(crate) struct Header {
     pub(crate) time_us: i64,
     /// How long the saved state is; zero if the records tell all.
     pub(crate) state_bytes: u64,
+    /// The length of the facts: zero if the cluster had none, `None` if they were not saved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) facts_bytes: Option<u64>,
 }
 
 /// What stands in a whole file.
@@ -75,6 +115,13 @@ pub(crate) enum Invalid {
     /// A newer program wrote it.
     #[error("a newer program wrote it (format {0})")]
     Newer(u32),
+    /// It must be decompressed or extracted first.
+    #[error("it is {}", .0.description)]
+    Wrapped(&'static Wrapper),
+}
+
+fn damaged(why: impl ToString) -> Invalid {
+    Invalid::Damaged(why.to_string())
 }
 
 /// Something that is hashed and counted on its way.
@@ -120,6 +167,31 @@ impl<R: Read> Hashed<R> {
     fn number(&mut self) -> Result<u32, Invalid> {
         let bytes = self.take(4)?;
         Ok(bytes.first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes)))
+    }
+
+    /// Reads the magic bytes. If they are wrong, the error names what the file is instead.
+    fn check_magic(&mut self) -> Result<(), Invalid> {
+        let mut start = Vec::new();
+        (&mut self.inner).take(MAGIC.len() as u64).read_to_end(&mut start)?;
+        if start == MAGIC {
+            self.hash.update(MAGIC);
+            self.bytes += MAGIC.len() as u64;
+            return Ok(());
+        }
+        (&mut self.inner).take(WRAPPER_BYTES).read_to_end(&mut start)?;
+        let matches = |wrapper: &&Wrapper| start.get(wrapper.at..).is_some_and(|rest| rest.starts_with(wrapper.magic));
+        Err(match (WRAPPERS.iter().find(matches), start.first()) {
+            (Some(wrapper), _) => Invalid::Wrapped(wrapper),
+            (None, None) => damaged("it is empty"),
+            (None, Some(b'{')) => damaged("it is JSON, and `quorate import` reads the files of `quorate export`"),
+            (None, Some(_)) => damaged("it does not begin as a backup does"),
+        })
+    }
+
+    /// Reads a hash and compares it with that of all bytes before it.
+    fn check_hash(&mut self) -> Result<(), Invalid> {
+        let expected = self.sum();
+        if self.take(HASH_BYTES)? == expected { Ok(()) } else { Err(damaged("its hash does not match its contents")) }
     }
 }
 
@@ -180,99 +252,113 @@ impl<W: Write> Writer<W> {
         Ok(())
     }
 
-    /// Ends the file, and gives back where it was written to.
+    /// Ends the file with `facts`, whose length the header has announced, and returns the destination.
     ///
     /// # Errors
     /// Whatever the system says.
-    pub(crate) fn end(mut self) -> io::Result<(W, Summary)> {
+    pub(crate) fn end(mut self, facts: &[u8]) -> io::Result<(W, Summary)> {
         let Self { entries, records, next, .. } = self;
         self.to.put(&0_u32.to_le_bytes())?;
         for number in [entries, records, next] {
             self.to.put(&number.to_le_bytes())?;
         }
         self.to.put(&self.to.sum())?;
+        if !facts.is_empty() {
+            self.to.put(facts)?;
+            self.to.put(&self.to.sum())?;
+        }
         self.to.inner.flush()?;
         let (bytes, sha256) = (self.to.bytes, self.to.sum());
         Ok((self.to.inner, Summary { entries, records, next, bytes, sha256 }))
     }
 }
 
-/// What a reader is given, in this order.
-#[derive(Debug)]
-pub(crate) enum Part<'a> {
-    /// The beginning.
-    Header(&'a Header),
-    /// The saved state, if there is one.
-    State(Vec<u8>),
-    /// The next entry.
-    Entry(Entry),
+/// Reads a backup and checks every byte. Nothing that it returns is verified until [`finish`](Self::finish) succeeds.
+pub(crate) struct Reader<R> {
+    from: Hashed<R>,
+    header: Header,
+    /// The unread entries of the current piece; `None` after the last piece.
+    piece: Option<std::vec::IntoIter<Entry>>,
+    entries: u64,
+    records: u64,
+    next: u64,
 }
 
-/// Reads a whole file and checks every byte. What `visit` says against it ends that.
-///
-/// # Errors
-/// Why it is no whole backup. What was given out by then must not be used.
-pub(crate) fn read(
-    from: impl Read,
-    visit: &mut dyn FnMut(Part<'_>) -> Result<(), String>,
-) -> Result<(Header, Summary), Invalid> {
-    let damaged = |what: &str| Invalid::Damaged(what.to_owned());
-    let mut from = Hashed::new(from);
-    if from.take(MAGIC.len())? != MAGIC {
-        return Err(damaged("it does not begin as a backup does"));
-    }
-    match from.number()? {
-        VERSION => {}
-        version => return Err(Invalid::Newer(version)),
-    }
-    let len = from.number()?;
-    if len > HEADER_BYTES_MAX {
-        return Err(damaged("its header is too long"));
-    }
-    let header: Header =
-        codec::decode(&from.take(len as usize)?, "header of a backup").map_err(|error| damaged(&error.to_string()))?;
-    visit(Part::Header(&header)).map_err(Invalid::Damaged)?;
-    if header.state_bytes > 0 {
-        let len = usize::try_from(header.state_bytes).map_err(|_| damaged("its state is too long"))?;
-        visit(Part::State(from.take(len)?)).map_err(Invalid::Damaged)?;
-    }
-    let (mut entries, mut records, mut next) = (0, 0, header.from);
-    loop {
+impl<R: Read> Reader<R> {
+    /// Reads the header and the saved state. The state is empty if the file has none.
+    pub(crate) fn open(from: R) -> Result<(Self, Vec<u8>), Invalid> {
+        let mut from = Hashed::new(from);
+        from.check_magic()?;
+        match from.number()? {
+            VERSION => {}
+            version => return Err(Invalid::Newer(version)),
+        }
         let len = from.number()?;
-        if len == 0 {
-            break;
+        if len > HEADER_BYTES_MAX {
+            return Err(damaged("its header is too long"));
         }
-        if len > PIECE_BYTES_MAX {
-            return Err(damaged("a piece of it is too long"));
+        let header: Header = codec::decode(&from.take(len as usize)?, "header of a backup").map_err(damaged)?;
+        if header.facts_bytes > Some(FACTS_BYTES_MAX) {
+            return Err(damaged("its facts are too long"));
         }
-        let piece = from.take(len as usize)?;
-        let piece = Entry::decode_many(piece.into(), usize::MAX).map_err(|e| Invalid::Damaged(e.to_string()))?;
-        for entry in piece {
-            let head = entry.header();
-            // The first one may begin earlier.
-            let follows = head.base_offset == next || (entries == 0 && head.base_offset < next);
-            if !follows || head.next_offset() <= next {
-                return Err(Invalid::Damaged(format!("records are missing at offset {next}")));
+        let state = from.take(usize::try_from(header.state_bytes).map_err(|_| damaged("its state is too long"))?)?;
+        let (piece, next) = (Some(Vec::new().into_iter()), header.from);
+        Ok((Self { from, header, piece, entries: 0, records: 0, next }, state))
+    }
+
+    /// The header of the file.
+    pub(crate) fn header(&self) -> &Header {
+        &self.header
+    }
+
+    /// Returns the next entry, or `None` after the last one.
+    pub(crate) fn next_entry(&mut self) -> Result<Option<Entry>, Invalid> {
+        while let Some(piece) = &mut self.piece {
+            let Some(entry) = piece.next() else {
+                self.piece = self.next_piece()?.map(Vec::into_iter);
+                continue;
+            };
+            let (base, end) = (entry.header().base_offset, entry.header().next_offset());
+            // The first entry may begin with records that were trimmed.
+            let follows = base == self.next || (self.entries == 0 && base < self.next);
+            if !follows || end <= self.next {
+                return Err(damaged(format!("records are missing at offset {}", self.next)));
             }
-            (entries, records, next) = (entries + 1, records + head.next_offset() - next, head.next_offset());
-            visit(Part::Entry(entry)).map_err(Invalid::Damaged)?;
+            self.entries += 1;
+            self.records += end - self.next;
+            self.next = end;
+            return Ok(Some(entry));
+        }
+        Ok(None)
+    }
+
+    fn next_piece(&mut self) -> Result<Option<Vec<Entry>>, Invalid> {
+        match self.from.number()? {
+            0 => Ok(None),
+            len if len > PIECE_BYTES_MAX => Err(damaged("a piece of it is too long")),
+            len => Entry::decode_many(self.from.take(len as usize)?.into(), usize::MAX).map(Some).map_err(damaged),
         }
     }
-    let counts = from.take(COUNTS_BYTES)?;
-    let mut told = counts.chunks_exact(8).map(|n| n.first_chunk().map_or(0, |n| u64::from_le_bytes(*n)));
-    if [entries, records, next].iter().any(|seen| told.next() != Some(*seen)) {
-        return Err(damaged("its end tells of other records"));
+
+    /// Reads the rest of the file and verifies its hashes. Returns its summary and its encoded facts.
+    pub(crate) fn finish(mut self) -> Result<(Summary, Vec<u8>), Invalid> {
+        while self.next_entry()?.is_some() {}
+        let Self { mut from, header, entries, records, next, .. } = self;
+        if from.take(COUNTS_BYTES)? != [entries, records, next].map(u64::to_le_bytes).concat() {
+            return Err(damaged("its totals do not match its records"));
+        }
+        from.check_hash()?;
+        let facts = from.take(header.facts_bytes.unwrap_or(0) as usize)?;
+        if !facts.is_empty() {
+            from.check_hash()?;
+        }
+        let summary = Summary { entries, records, next, bytes: from.bytes, sha256: from.sum() };
+        // Padding is harmless, but the records of a second backup would be dropped silently.
+        if from.take(MAGIC.len()).is_ok_and(|more| more == MAGIC) {
+            return Err(damaged("it is several backups joined together, and each must be a file of its own"));
+        }
+        Ok((summary, facts))
     }
-    let expected = from.sum();
-    if from.take(HASH_BYTES)? != expected {
-        return Err(damaged("its hash is another one"));
-    }
-    let summary = Summary { entries, records, next, bytes: from.bytes, sha256: from.sum() };
-    // Padding does no harm, but the records of a second backup would be left out without a word.
-    if from.take(MAGIC.len()).is_ok_and(|more| more == MAGIC) {
-        return Err(damaged("it is several backups joined together, and each must be a file of its own"));
-    }
-    Ok((header, summary))
 }
 
 #[cfg(test)]
@@ -298,7 +384,7 @@ mod tests {
         Entry::seal(fields, CHAIN_GENESIS, b"payload")
     }
 
-    fn example() -> (Vec<u8>, Header, Summary) {
+    fn example(facts: &[u8]) -> (Vec<u8>, Header, Summary) {
         let header = Header {
             cluster: [1; 16],
             log_id: [2; 16],
@@ -307,36 +393,49 @@ mod tests {
             record_bytes_max: 9,
             time_us: -3,
             state_bytes: 4,
+            facts_bytes: Some(facts.len() as u64),
         };
         let mut writer = Writer::begin(Vec::new(), &header).unwrap();
         writer.state(b"stat").and_then(|()| writer.state(b"")).unwrap();
         writer.entries(&[entry(7, 3, 4), entry(9, 7, 1)]).unwrap();
         writer.entries(&[]).unwrap();
         writer.entries(&[entry(12, 8, 2)]).unwrap();
-        let (bytes, summary) = writer.end().unwrap();
+        let (bytes, summary) = writer.end(facts).unwrap();
         (bytes, header, summary)
+    }
+
+    fn check(bytes: &[u8]) -> Result<(Summary, Vec<u8>), Invalid> {
+        Reader::open(bytes)?.0.finish()
     }
 
     #[test]
     fn what_was_written_comes_back() {
-        let (bytes, header, summary) = example();
-        assert_eq!((summary.entries, summary.records, summary.next), (3, 5, 10));
-        assert_eq!(summary.bytes, bytes.len() as u64);
-        let mut parts = 0;
-        let read = read(&bytes[..], &mut |part| {
-            parts += 1;
-            match part {
-                Part::State(state) if state != b"stat" => Err("another state".into()),
-                _ => Ok(()),
-            }
-        });
-        assert_eq!((read.unwrap(), parts), ((header, summary), 5));
+        for facts in [&b""[..], b"facts"] {
+            let (bytes, header, summary) = example(facts);
+            assert_eq!((summary.entries, summary.records, summary.next), (3, 5, 10));
+            assert_eq!(summary.bytes, bytes.len() as u64);
+            assert_eq!(summary.sha256, ring::digest::digest(&SHA256, &bytes).as_ref());
+            let (mut reader, state) = Reader::open(&bytes[..]).unwrap();
+            assert_eq!((reader.header(), &state[..]), (&header, &b"stat"[..]));
+            assert_eq!(std::iter::from_fn(|| reader.next_entry().unwrap()).count(), 3);
+            assert_eq!(reader.finish().unwrap(), (summary, facts.to_vec()));
+        }
+    }
+
+    /// A reader that does not know facts stops at the first hash.
+    #[test]
+    fn facts_follow_a_complete_backup_of_version_1() {
+        let (bytes, ..) = example(b"facts");
+        let (without, trailer) = bytes.split_at(bytes.len() - b"facts".len() - HASH_BYTES);
+        let (contents, hash) = without.split_at(without.len() - HASH_BYTES);
+        assert!(contents.starts_with(b"QUORBACK\x01\0\0\0") && trailer.starts_with(b"facts"));
+        assert_eq!(hash, ring::digest::digest(&SHA256, contents).as_ref());
     }
 
     #[test]
     fn backups_that_were_joined_are_refused_and_padding_is_not() {
-        let (bytes, ..) = example();
-        let with = |more: &[u8]| read(&[&bytes[..], more].concat()[..], &mut |_| Ok(()));
+        let (bytes, ..) = example(b"facts");
+        let with = |more: &[u8]| check(&[&bytes[..], more].concat());
         assert!(with(&bytes).unwrap_err().to_string().contains("several backups"));
         with(&[0; 512]).unwrap();
     }
@@ -344,12 +443,29 @@ mod tests {
     /// Every byte counts, and every end that comes too early is seen.
     #[test]
     fn a_damaged_file_is_refused_wherever_it_is_damaged() {
-        let (bytes, ..) = example();
+        let (bytes, ..) = example(b"facts");
         for at in 0..bytes.len() {
             let mut other = bytes.clone();
             other[at] ^= 0x20;
-            assert!(read(&other[..], &mut |_| Ok(())).is_err(), "byte {at}");
-            assert!(read(&bytes[..at], &mut |_| Ok(())).is_err(), "cut at {at}");
+            assert!(check(&other).is_err(), "byte {at}");
+            assert!(check(&bytes[..at]).is_err(), "cut at {at}");
+        }
+    }
+
+    #[test]
+    fn other_formats_are_named() {
+        let tar = [&b"day.backup"[..], &[0; 247], b"ustar  \0"].concat();
+        let files: [(&[u8], &str); 7] = [
+            (b"\x1f\x8b\x08", "gzip"),
+            (b"\x28\xb5\x2f\xfd\x04\x58\0\0\0", "zstd"),
+            (b"\xfd7zXZ\0\0\x04", "xz"),
+            (b"BZh91AY&SY", "bzip2"),
+            (&tar, "tar"),
+            (b"{\"offset\":0}", "quorate import"),
+            (b"", "empty"),
+        ];
+        for (bytes, name) in files {
+            assert!(check(bytes).unwrap_err().to_string().contains(name), "{name}");
         }
     }
 }

@@ -1,15 +1,20 @@
 //! `quorate restore`: a new data directory from a backup.
 
-use super::Global;
-use super::output::{self, CliError, Ui, thousands};
+use super::backup::input;
+use super::output::{CliError, Exit, Ui, thousands};
 use super::recover::{self, failed};
+use super::{Global, interrupt};
 use crate::limits::printable;
-use crate::server::restored::{self, Restored};
-use ::time::macros::format_description;
+use crate::retention::Policy;
+use crate::server::Error;
+use crate::server::restored::{self, RestoreError, Restored, Target, Unusable};
 use clap::Args;
 use quorate_certs::Identity;
 use serde::Serialize;
+use std::io::Write;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 
 /// Its arguments.
 #[derive(Debug, Args)]
@@ -18,7 +23,7 @@ use std::path::PathBuf;
 The certificates must be of the cluster of the backup; with --certs the log is made for the cluster of those."
 )]
 pub(crate) struct RestoreArgs {
-    /// A backup, and then the files that continue it
+    /// A backup, and then the files that continue it; - for standard input
     #[arg(value_name = "FILE", required = true, num_args = 1..)]
     files: Vec<PathBuf>,
     /// The data directory to make
@@ -34,33 +39,145 @@ struct RestoreObject {
     records: u64,
     first: u64,
     next: u64,
+    level: u32,
+    facts: Option<usize>,
+    retention_commands: Vec<String>,
 }
 
-/// Makes it.
+/// Restores the backup and reports the result.
 pub(super) fn run(global: &Global, args: &RestoreArgs, ui: &Ui) -> Result<(), CliError> {
+    input::check_stdin(&args.files)?;
     let identity = global.certs.as_deref().map(Identity::load).transpose();
-    let identity = identity.map_err(|error| failed(error.into()))?;
-    let at = ::time::OffsetDateTime::now_utc();
-    let format = format_description!("[year][month][day]T[hour][minute][second]Z");
-    let at = at.format(&format).unwrap_or_else(|_| "unknown".into());
-    let sizes = args.files.iter().filter_map(|file| Some(file.metadata().ok()?.len()));
-    let bar = output::bytes_bar();
-    bar.set_length(sizes.sum());
-    let cluster = identity.map(|identity| identity.cluster());
-    let made = restored::restore(&args.data, &args.files, cluster, recover::entropy()?, &at, &mut |read| bar.inc(read));
+    let cluster = identity.map_err(|error| failed(error.into()))?.map(|identity| identity.cluster());
+    let (data, entropy) = (printable(&args.data.display().to_string()), recover::entropy()?);
+
+    let target = Arc::new(Target::claim(&args.data).map_err(|error| match error {
+        Error::InUse { .. } => {
+            let what = format!("another restore or an agent uses {data}");
+            CliError::new(Exit::InUse, what, "wait until it has ended, or choose another --data")
+        }
+        error => failed(error),
+    })?);
+    let interrupted = format!("the restore was interrupted, and no agent starts on {data}");
+    let interrupted = ui.error_text(&CliError::new(Exit::Interrupted, interrupted, "run the command again"));
+    let aborted = Arc::clone(&target);
+    let _on_signal = interrupt::on_signal(move || {
+        if aborted.abort() {
+            let _ = writeln!(std::io::stderr(), "{interrupted}");
+        }
+    })
+    .map_err(|error| CliError::system("cannot handle signals", &error, "try again"))?;
+
+    let bar = input::progress_bar(&args.files);
+    let restored = restored::restore(&target, &args.files, cluster, entropy, &|read| bar.inc(read));
     bar.finish_and_clear();
-    let Restored { log_id, cluster, first, next, age_us } = made.map_err(failed)?;
-    if let Some(age) = age_us.map(|us| crate::duration::written(std::time::Duration::from_micros(us))) {
-        ui.note(&format!("the old log deleted records after {age}; this one does not until you set that with `quorate log keep --age {age}`"));
+    let restored = restored.map_err(|error| match error {
+        RestoreError::Backup(error @ Unusable::Unopened { .. }) => {
+            CliError { exit: Exit::Config, ..input::error(error, None) }
+        }
+        RestoreError::Backup(error) => input::error(error, Some(&format!("quorate restore - --data {data}"))),
+        RestoreError::Directory(error) => failed(error),
+    })?;
+    report(&restored, &data, ui)
+}
+
+fn report(restored: &Restored, data: &str, ui: &Ui) -> Result<(), CliError> {
+    let Restored { log_id, cluster, first, next, level, facts, .. } = *restored;
+    let retention_commands = retention_commands(restored);
+    for command in &retention_commands {
+        ui.warn(
+            "retention_not_restored",
+            &format!("a retention limit is not restored; to set it again, run: {command}"),
+        );
     }
-    let (log_id, records) = (hex::encode(log_id), next.saturating_sub(first));
+    if facts.is_none() {
+        let what =
+            "the backup was made without the facts of the cluster; if it had any, write them with `quorate facts set`";
+        ui.warn("facts_missing", what);
+    }
+    let (log_id, cluster, records) = (hex::encode(log_id), cluster.to_string(), next.saturating_sub(first));
     if ui.is_json() {
-        return ui.json(&RestoreObject { v: 1, log_id, cluster: cluster.to_string(), records, first, next });
+        return ui.json(&RestoreObject {
+            v: 1,
+            log_id,
+            cluster,
+            records,
+            first,
+            next,
+            level,
+            facts,
+            retention_commands,
+        });
     }
     ui.line(&format!("records   {}, from offset {first} to before {next}", thousands(records)))?;
     ui.line(&format!("new log   {log_id}"))?;
     ui.line(&format!("cluster   {cluster}"))?;
-    let data = printable(&args.data.display().to_string());
+    ui.line(&format!("level     {level}"))?;
+    if let Some(facts) = facts {
+        ui.line(&format!("facts     {}", thousands(facts as u64)))?;
+    }
     ui.note(&format!("start one agent with --data {data}; all others join it with empty data directories"));
     Ok(())
+}
+
+/// The commands that set the retention limits of the old log again.
+fn retention_commands(restored: &Restored) -> Vec<String> {
+    let log = Some(restored.policy).filter(|policy| !policy.is_off());
+    let log = log.map(|policy| format!("quorate log keep {}", flags(policy)));
+    log.into_iter()
+        .chain(restored.stream_policies.iter().map(|(stream, policy)| stream_command(stream, *policy)))
+        .collect()
+}
+
+fn stream_command(stream: &str, policy: Policy) -> String {
+    // Stream names need no quotes in a shell, but one may look like a flag.
+    if stream.starts_with('-') {
+        format!("quorate stream keep {} -- {stream}", flags(policy))
+    } else {
+        format!("quorate stream keep {stream} {}", flags(policy))
+    }
+}
+
+fn flags(policy: Policy) -> String {
+    let age = policy.age_us.map(|us| crate::duration::written(Duration::from_millis(us.div_ceil(1000))));
+    let flags = [
+        age.map(|age| format!("--age {age}")),
+        policy.bytes.map(|bytes| format!("--bytes {}", exact_size(bytes))),
+        policy.records.map(|records| format!("--records {records}")),
+    ];
+    flags.into_iter().flatten().collect::<Vec<_>>().join(" ")
+}
+
+/// Formats `bytes` in the largest unit that needs no rounding.
+fn exact_size(bytes: u64) -> String {
+    const UNITS: [(u64, &str); 8] = [
+        (1 << 40, "TiB"),
+        (1_000_000_000_000, "TB"),
+        (1 << 30, "GiB"),
+        (1_000_000_000, "GB"),
+        (1 << 20, "MiB"),
+        (1_000_000, "MB"),
+        (1 << 10, "KiB"),
+        (1_000, "kB"),
+    ];
+    let (size, unit) = UNITS.into_iter().find(|(size, _)| bytes.is_multiple_of(*size)).unwrap_or((1, "B"));
+    format!("{}{unit}", bytes / size)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retention_commands_give_the_exact_limits() {
+        for (bytes, text) in
+            [(200, "200B"), (20 << 20, "20MiB"), (500_000_000, "500MB"), ((1 << 30) + 1, "1073741825B")]
+        {
+            assert_eq!(exact_size(bytes), text);
+            assert_eq!(text.parse::<bytesize::ByteSize>().unwrap().as_u64(), bytes);
+        }
+        let policy = Policy::new(Some(90_000_000), None, Some(1_000));
+        assert_eq!(stream_command("a/b", policy), "quorate stream keep a/b --age 90s --records 1000");
+        assert_eq!(stream_command("-x", policy), "quorate stream keep --age 90s --records 1000 -- -x");
+    }
 }

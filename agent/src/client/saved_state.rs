@@ -1,16 +1,27 @@
-//! The state of an agent, for a backup.
+//! The state and the facts of an agent, for a backup.
 
 use super::error::ClientError;
 use super::session::Session;
 use super::{Client, RETRY_PAUSE_MAX, of_failure, unexpected};
 use crate::api::Ask;
+use crate::shared_facts::Fact;
 use crate::wire::rpc::{Request, Response};
 use tokio::time::{Instant, sleep};
 
-/// Agents from this feature level on give it.
-const LEVEL_STATE: u64 = 3;
+/// The feature bit of agents that have facts. They also serve their state, even if they are held at feature level 2.
+const HAS_FACTS: u64 = 4;
+
+fn has_state_and_facts(session: &Session) -> bool {
+    session.connection().welcome().features & HAS_FACTS != 0
+}
 
 impl Client {
+    /// Returns the facts of the cluster, or `None` if the agent is too old to have facts.
+    pub(crate) async fn saved_facts(&self) -> Result<Option<Vec<(String, Fact)>>, ClientError> {
+        let session = self.session(Instant::now() + self.shared.timeout).await?;
+        if has_state_and_facts(&session) { self.shared_facts().await.map(Some) } else { Ok(None) }
+    }
+
     /// The state with everything that was acknowledged before the call, as a checkpoint. Empty from an older agent, whose log is
     /// never trimmed.
     pub(crate) async fn saved_state(&self) -> Result<Vec<u8>, ClientError> {
@@ -32,7 +43,7 @@ impl Client {
 
 async fn state_of(session: &Session) -> Result<Vec<u8>, ClientError> {
     let mut state = Vec::new();
-    if session.level() < LEVEL_STATE {
+    if !has_state_and_facts(session) {
         return Ok(state);
     }
     let lost = |why: String| ClientError::Unreachable { why };

@@ -34,6 +34,12 @@ pub(super) fn look(view: &View<'_>, out: &mut Vec<Finding>) {
                 Cause::DirectoryForeign,
                 format!("restore the matching files in {data}, or wipe it to join as a new node"),
             ),
+            "restoring" => (
+                Cause::DirectoryForeign,
+                format!(
+                    "repeat the restore: `quorate restore FILE --data {typed}`; or wipe the directory to start without the backup"
+                ),
+            ),
             "damaged" => (
                 Cause::DamageLost,
                 format!(
@@ -52,6 +58,7 @@ pub(super) fn look(view: &View<'_>, out: &mut Vec<Finding>) {
         };
         let title = match trouble.word.as_str() {
             "loose" => format!("other users can replace the files in {data}"),
+            "restoring" => format!("a restore into {data} was interrupted"),
             _ => format!("{}: {data}", cause.title()),
         };
         let finding = Finding::new(cause, data.clone(), title);
@@ -70,7 +77,7 @@ pub(super) fn look(view: &View<'_>, out: &mut Vec<Finding>) {
                 "if it is an agent of another user, or one with another QUORATE_RUNTIME_DIR, ask it with --addr and --certs",
             ));
         }
-        (_, false) if local.troubles.iter().any(|t| t.word == "absent") => {}
+        (_, false) if local.troubles.iter().any(|t| t.word == "absent" || t.word == "restoring") => {}
         (_, false) => out.push(down(view)),
     }
 }

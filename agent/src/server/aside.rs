@@ -28,11 +28,36 @@ pub(super) const RECOVERING: &str = "log.recovering";
 pub(super) const STATES_RECOVERING: &str = "checkpoints.recovering";
 /// Written when that is complete.
 pub(super) const RECOVERED: &str = "RECOVERED";
+/// Present from the start of a restore until its data is complete.
+pub(super) const RESTORING: &str = "RESTORING";
 
 /// A log that begins later, while it is made.
 pub(super) const BEGINNING: &str = "log.beginning";
 /// Written when that is complete.
 pub(super) const BEGUN: &str = "BEGUN";
+
+/// Returns whether a restore into this directory was started and has not completed.
+pub(super) fn is_restore_unfinished(path: &Path) -> bool {
+    let has = |name: &str| path.join(name).exists();
+    let has_left = || {
+        let mut entries = fs::read_dir(path).into_iter().flatten().flatten();
+        entries.any(|entry| entry.file_name().to_string_lossy().starts_with("left-"))
+    };
+    // Version 0.1.0 wrote no marker. Only its restore leaves a new log in a directory that never had another one.
+    has(RESTORING) || (has(RECOVERING) && ![LOG, RECOVERED, BEGUN, LEFT].into_iter().any(has) && !has_left())
+}
+
+/// Fails if a restore into this directory has not completed. An agent would found an empty log in it.
+pub(super) fn refuse_unfinished_restore(path: &Path) -> Result<(), Error> {
+    if !is_restore_unfinished(path) {
+        return Ok(());
+    }
+    Err(Error::Foreign {
+        path: path.into(),
+        what: "contains a restore that was interrupted".into(),
+        next: "run `quorate restore` again, or wipe the directory to start without the backup",
+    })
+}
 
 /// Carries out what `BEGUN` says: the new log takes the place of the old one and of its checkpoints. The disk may have no room for
 /// both.

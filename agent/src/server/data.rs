@@ -14,13 +14,14 @@
 //! DATA/log.recovering/  a new history while `quorate recover` makes it; worthless without the next one
 //! DATA/RECOVERED   written when that is complete: its move into place is finished at the next start
 //! DATA/recovered-TIME/  the old history, after that
+//! DATA/RESTORING   present until `quorate restore` has written everything; no agent starts meanwhile
 //! DATA/log.beginning/  a log that begins later, while it is made; worthless without the next one
 //! DATA/BEGUN       written when that is complete: it takes the place of `log/` now, or at the next start
 //! ```
 
 use super::aside::{
     BEGINNING, BEGUN, CHECKPOINTS, FORMATION, LEFT, LOCK, LOG, RECOVERED, STREAMS, finish_beginning, finish_leaving,
-    finish_recovery, remove_dir,
+    finish_recovery, refuse_unfinished_restore, remove_dir,
 };
 use super::error::Error;
 use super::files::{at, create_dir, private, read, write};
@@ -64,21 +65,8 @@ pub(super) struct Data {
 impl Data {
     /// Opens the directory, and makes it and its keys if it is new.
     pub(super) fn open(path: &Path) -> Result<Self, Error> {
-        create_dir(path).map_err(|error| at("create data directory", path)(in_the_way(path, error)))?;
-        #[cfg(unix)]
-        super::modes::refuse_everybodys(path)?;
-        let lock_path = path.join(LOCK);
-        let lock = private().create(true).truncate(false).open(&lock_path).map_err(at("open", &lock_path))?;
-        take(&lock).map_err(|error| match error {
-            // A tool that reads the directory shares the lock, an agent never does.
-            fs::TryLockError::WouldBlock if lock.try_lock_shared().is_ok() => Error::BeingRead { path: path.into() },
-            fs::TryLockError::WouldBlock => Error::InUse { path: path.into() },
-            fs::TryLockError::Error(source) => at("lock", &lock_path)(source),
-        })?;
-        #[cfg(unix)]
-        super::modes::close(path)?;
-        #[cfg(unix)]
-        super::sharing::tell_root(path);
+        let lock = lock(path)?;
+        refuse_unfinished_restore(path)?;
         if let Some(time) = read(&path.join(LEFT))? {
             finish_leaving(path, &String::from_utf8_lossy(&time))?;
         }
@@ -266,6 +254,33 @@ impl Data {
         write(&self.path, LEFT, time.as_bytes())?;
         finish_leaving(&self.path, time)
     }
+}
+
+/// Creates the directory if it is missing, locks it, and removes the permissions of other users. The lock is held until the
+/// returned file is closed.
+pub(super) fn lock(path: &Path) -> Result<File, Error> {
+    create_dir(path).map_err(|error| at("create data directory", path)(in_the_way(path, error)))?;
+    #[cfg(unix)]
+    super::modes::refuse_everybodys(path)?;
+    let lock_path = path.join(LOCK);
+    let lock = loop {
+        let lock = private().create(true).truncate(false).open(&lock_path).map_err(at("open", &lock_path))?;
+        take(&lock).map_err(|error| match error {
+            // A tool that reads the directory shares the lock, an agent never does.
+            fs::TryLockError::WouldBlock if lock.try_lock_shared().is_ok() => Error::BeingRead { path: path.into() },
+            fs::TryLockError::WouldBlock => Error::InUse { path: path.into() },
+            fs::TryLockError::Error(source) => at("lock", &lock_path)(source),
+        })?;
+        // A failed restore removes the file before it unlocks it, and a lock on a removed file excludes no other process.
+        if lock_path.exists() {
+            break lock;
+        }
+    };
+    #[cfg(unix)]
+    super::modes::close(path)?;
+    #[cfg(unix)]
+    super::sharing::tell_root(path);
+    Ok(lock)
 }
 
 /// What keeps a directory from being made, where the system only says that something is there.

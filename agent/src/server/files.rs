@@ -61,13 +61,22 @@ pub(super) fn sync_dir(path: &Path) -> io::Result<()> {
     if cfg!(unix) { File::open(path)?.sync_all() } else { Ok(()) }
 }
 
-/// Makes a directory, and those above it, that only its owner may enter. One that exists stays as it is.
+/// Durably creates a directory, and those above it, that only its owner may enter. One that exists stays as it is.
 pub(super) fn create_dir(path: &Path) -> io::Result<()> {
+    let missing = path.ancestors().take_while(|dir| !dir.as_os_str().is_empty() && !dir.exists()).count();
     let mut builder = fs::DirBuilder::new();
     builder.recursive(true);
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    builder.create(path)
+    builder.create(path)?;
+    for parent in path.ancestors().skip(1).take(missing) {
+        match sync_dir(if parent.as_os_str().is_empty() { Path::new(".") } else { parent }) {
+            // A directory that is writable but not readable cannot be opened for a sync.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+            synced => synced?,
+        }
+    }
+    Ok(())
 }
 
 /// A write beyond a limit of file sizes (`ulimit -f`) is to fail as on a full disk, and not to end the process: for that its

@@ -60,6 +60,13 @@ pub(crate) fn look(data: &Path, certs: Option<&Path>, how: Look) -> (LocalFacts,
         facts.known = remembered::read(&data).into_iter().map(|k| (k.name, k.node, k.addr.to_string())).collect();
         if !facts.locked {
             let before = facts.clone();
+            if super::aside::is_restore_unfinished(&data) {
+                trouble(
+                    &mut facts,
+                    "restoring",
+                    "the directory holds only part of the backup; no agent starts on it".into(),
+                );
+            }
             log(&data, how, &mut facts);
             locked(&data, &mut facts);
             if facts.locked {

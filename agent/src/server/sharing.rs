@@ -3,7 +3,9 @@
 //!
 //! It never changes anything.
 
-use super::aside::{CHECKPOINTS, FORMATION, LEFT, LOCK, LOG, RECOVERED, RECOVERING, STREAMS};
+use super::aside::{
+    CHECKPOINTS, FORMATION, LEFT, LOCK, LOG, RECOVERED, RECOVERING, RESTORING, STATES_RECOVERING, STREAMS,
+};
 use super::error::Error;
 use super::keys::{NODE_KEY, NODE_KEY_COPY, QUIC_KEY};
 use super::remembered::{PEERS, TAGS};
@@ -13,7 +15,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// What an agent makes in its data directory, and what a new file system has.
-const OWN: [&str; 16] = [
+const OWN: [&str; 18] = [
     LOCK,
     NODE_KEY,
     NODE_KEY_COPY,
@@ -26,7 +28,9 @@ const OWN: [&str; 16] = [
     STREAMS,
     LEFT,
     RECOVERING,
+    STATES_RECOVERING,
     RECOVERED,
+    RESTORING,
     "identity",
     "dev-port",
     "lost+found",

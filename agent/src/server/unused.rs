@@ -2,7 +2,8 @@
 
 use super::aside::LOCK;
 use super::aside::{
-    CHECKPOINTS, FORMATION, LOG, RECOVERED, RECOVERING, STATES_RECOVERING, finish_recovery, remove_dir,
+    CHECKPOINTS, FORMATION, LOG, RECOVERED, RECOVERING, STATES_RECOVERING, finish_recovery, refuse_unfinished_restore,
+    remove_dir,
 };
 use super::error::Error;
 use super::files::{at, read, sync_dir, write};
@@ -58,6 +59,7 @@ impl Unused {
             other => Some(other.map_err(at("open", &lock_path))?),
         };
         let is_guarded = lock.as_ref().map_or(Ok(true), |lock| share(lock, path))?;
+        refuse_unfinished_restore(path)?;
         let log = path.join(LOG);
         match OsDisk::open_read_only(&log) {
             Ok(log) => Ok(Some(Self { path: path.into(), log, lock, is_guarded })),

@@ -55,6 +55,7 @@ mod reading;
 mod recover;
 mod renewal;
 mod restart;
+mod restore;
 mod restored;
 mod retention;
 mod sick_disk;

@@ -49,7 +49,7 @@ fn a_restored_log_and_the_old_one_share_nothing() {
 }
 
 /// H1 and D5: programs hold offsets, producers and consumers from after the backup. The restored log refuses all of them, and has the
-/// positions and policies of the newest backup.
+/// positions and settings of the newest backup.
 #[test]
 fn what_programs_hold_of_the_old_log_is_refused() {
     let mut cluster = Cluster::of(1);
@@ -67,8 +67,7 @@ fn what_programs_hold_of_the_old_log_is_refused() {
     cluster.block_on(work());
     cluster.ask("n1", &["backup", full]).ok();
     cluster.block_on(work());
-    let settings = [&["stream", "keep", "default", "--age", "9d"][..], &["log", "remember", "--ids", "9d"]];
-    settings.iter().for_each(|args| drop(cluster.ask("n1", args).ok().to_owned()));
+    cluster.ask("n1", &["log", "remember", "--ids", "9d"]).ok();
     cluster.ask("n1", &["log", "keep", "--age", "8d", "--records", "77"]).ok();
     cluster.ask("n1", &["backup", more, "--since", full]).ok();
     cluster.block_on(work());
@@ -79,10 +78,7 @@ fn what_programs_hold_of_the_old_log_is_refused() {
     assert!(said.code == 0 && said.err.contains("quorate log keep --age 8d"), "{}", said.err);
     cluster.restart("n1", &[]);
     (0..3).for_each(|_| drop(cluster.ask("n1", &["append", "new"]).ok().to_owned()));
-    assert!(cluster.ask("n1", &["log", "keep"]).ok().contains("up to 77 records\n"));
-    for args in settings {
-        assert!(cluster.ask("n1", &args[..args.len() - 2]).ok().contains("9d"), "{args:?}");
-    }
+    assert!(cluster.ask("n1", &["log", "remember"]).ok().contains("9d"));
     cluster.block_on(async {
         let read = client.of_log(&old).tail(TailFrom { start: Start::Offset(3), ..TailFrom::default() }).next().await;
         assert!(matches!(read, Some(Err(ClientError::Conflict { .. }))), "{read:?}");

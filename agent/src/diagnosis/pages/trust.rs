@@ -27,11 +27,12 @@ pub(in crate::diagnosis) const DirectoryRefused: Page = Page {
 };
 
 pub(in crate::diagnosis) const DirectoryForeign: Page = Page {
-    means: "The files in the data directory do not belong together. The log in it was written with another node key, or for another cluster.",
-    seen: "The log names another node or cluster than the node key and the certificate do.",
+    means: "The files in the data directory do not belong together. The log in it was written with another node key, or for another cluster. Or a restore into the directory was interrupted.",
+    seen: "The log names another node or cluster than the node key and the certificate do, or the directory contains the file `RESTORING`.",
     todo: &[
         "Put the node key back that belongs to the log (`node.key`, or its copy `node.key.copy`).",
         "Or use the certificates of the cluster that the log belongs to.",
+        "After an interrupted restore, run `quorate restore` again.",
         "Or wipe the directory. The agent then joins as a new node.",
     ],
     never: "Do not copy node keys between agents: the cluster would take two disks for one.",

@@ -1,0 +1,158 @@
+//! The hold that protects records against retention while a backup reads them.
+
+use crate::api::{Code, Failure, KeepAsk};
+use crate::cli::find;
+use crate::cli::interrupt::{self, Cleanup};
+use crate::cli::output::{CliError, Exit, now};
+use crate::client::{Client, ClientError};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+use tokio::sync::{Notify, oneshot};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+/// A hold expires this long after its last renewal.
+const LIFETIME: Duration = Duration::from_secs(60);
+/// The lifetime of the first request. It is below half of `LIFETIME`, so the leader writes a new entry for the second.
+const FIRST_LIFETIME: Duration = Duration::from_secs(25);
+/// The leader renews a hold only in its second half, so it is asked several times in each half.
+const RENEW_EVERY: Duration = Duration::from_secs(10);
+/// How long an ending command waits for the release. Container runtimes send SIGKILL ten seconds after SIGTERM.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Attempts to hold the whole log while retention moves its start, which happens at most once a second.
+const ATTEMPTS: u32 = 10;
+
+/// The records to hold.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Range {
+    /// All that exist. `first` is the first offset as last reported; retention may have passed it since.
+    All { first: u64 },
+    /// Those from this offset on.
+    From(u64),
+}
+
+/// A hold that is renewed in the background, and released when the backup ends or a signal ends the process.
+pub(super) struct Hold {
+    /// The first offset of the range.
+    pub(super) from: u64,
+    /// The cluster had no disk space to store the hold, so the records are not protected.
+    pub(super) lacked_space: bool,
+    stop: Arc<Notify>,
+    task: JoinHandle<()>,
+    _on_signal: Cleanup,
+}
+
+impl Hold {
+    pub(super) async fn acquire(client: &Client, range: Range) -> Result<Self, CliError> {
+        let stop = Arc::new(Notify::new());
+        let (running, ended) = mpsc::channel::<()>();
+        let stop_on_signal = Arc::clone(&stop);
+        let on_signal = interrupt::on_signal(move || {
+            stop_on_signal.notify_one();
+            let _ = ended.recv_timeout(RELEASE_TIMEOUT);
+        })
+        .map_err(|error| CliError::system("cannot handle signals", &error, "try again"))?;
+
+        let (report, reported) = oneshot::channel();
+        let (requests, stopped) = (Requests::new(client.clone(), range), Arc::clone(&stop));
+        let task = tokio::spawn(async move {
+            requests.run(range, report, &stopped).await;
+            drop(running);
+        });
+        let mut hold = Self { from: 0, lacked_space: false, stop, task, _on_signal: on_signal };
+        let lost = |error| Err(CliError::system("cannot hold the records", &error, "report this"));
+        match reported.await.unwrap_or_else(lost) {
+            Ok(acquired) => {
+                (hold.from, hold.lacked_space) = acquired;
+                Ok(hold)
+            }
+            Err(error) => {
+                // The hold may have been stored although the request failed.
+                hold.release().await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Releases the hold. If the leader cannot be reached, it expires.
+    pub(super) async fn release(self) {
+        self.stop.notify_one();
+        let _ = timeout(RELEASE_TIMEOUT, self.task).await;
+    }
+}
+
+/// Sends the requests for one hold.
+struct Requests {
+    client: Client,
+    name: String,
+    from: u64,
+    /// False in a cluster that cannot trim, where no hold is needed.
+    is_supported: bool,
+    lacked_space: bool,
+}
+
+impl Requests {
+    fn new(client: Client, range: Range) -> Self {
+        let (Range::All { first: from } | Range::From(from)) = range;
+        let name = format!("backup-{}-{}", std::process::id(), now());
+        Self { client, name, from, is_supported: true, lacked_space: false }
+    }
+
+    /// Acquires, renews and releases the hold. No request is cancelled: a release that overtook it would leave the hold in place.
+    async fn run(mut self, range: Range, report: oneshot::Sender<Result<(u64, bool), CliError>>, stop: &Notify) {
+        let acquired = match range {
+            Range::All { .. } => self.hold_all().await,
+            Range::From(_) => self.hold().await,
+        };
+        let _ = report.send(acquired.map(|()| (self.from, self.lacked_space)));
+        while timeout(RENEW_EVERY, stop.notified()).await.is_err() {
+            // A failure is not fatal: holds do not expire while there is no leader, and the backup notices missing records.
+            if self.is_supported {
+                let _ = self.request(LIFETIME).await;
+            }
+        }
+        if self.is_supported {
+            let _ = self.client.keep(KeepAsk::Release { name: self.name }).await;
+        }
+    }
+
+    async fn hold_all(&mut self) -> Result<(), CliError> {
+        for _ in 1..ATTEMPTS {
+            match self.hold().await {
+                Err(error) if error.exit == Exit::NotFound => {
+                    self.from = self.client.keep(KeepAsk::Show).await.map_err(find::error_of_wish)?.first;
+                }
+                other => return other,
+            }
+        }
+        self.hold().await
+    }
+
+    /// Takes two entries. The leader may propose a trim before it has applied the first, and that trim then follows the hold in the
+    /// log. The second entry follows any such trim, so its answer shows whether the records are still there.
+    async fn hold(&mut self) -> Result<(), CliError> {
+        self.request(FIRST_LIFETIME).await?;
+        if self.is_supported && !self.lacked_space { self.request(LIFETIME).await } else { Ok(()) }
+    }
+
+    async fn request(&mut self, lifetime: Duration) -> Result<(), CliError> {
+        let lasts_us = u64::try_from(lifetime.as_micros()).unwrap_or(u64::MAX);
+        match self.client.keep(KeepAsk::Hold { name: self.name.clone(), from: self.from, lasts_us }).await {
+            Ok(kept) if kept.first > self.from => {
+                let what = format!("offset {} is trimmed; the first record has {}", self.from, kept.first);
+                return Err(CliError::new(Exit::NotFound, what, "make a full backup, without --since"));
+            }
+            Ok(_) => {}
+            Err(ClientError::Failed(Failure { code: Code::Refused, .. })) => self.is_supported = false,
+            // Full disks are when a backup is needed most: the trim that frees them comes next.
+            Err(ClientError::Failed(Failure { code: Code::NoSpace, .. })) => self.lacked_space = true,
+            Err(error) => {
+                let error = find::error_of_wish(error);
+                let is_trimmed = error.exit == Exit::NotFound;
+                let hint = if is_trimmed { "make a full backup, without --since".into() } else { error.hint };
+                return Err(CliError { hint, ..error });
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,68 @@
+//! Backups as input to a command: standard input, progress, and errors.
+
+use crate::backup::Invalid;
+use crate::cli::output::{self, CliError, Exit};
+use crate::cli::recover::failed;
+use crate::limits::printable;
+use crate::server::Error;
+use crate::server::restored::{self, Unusable, Verified};
+use indicatif::ProgressBar;
+use std::io::IsTerminal;
+use std::path::{Path, PathBuf};
+
+pub(super) fn is_stdio(path: &Path) -> bool {
+    path == Path::new("-")
+}
+
+/// Refuses `-` if it is given twice, or if standard input is a terminal.
+pub(in crate::cli) fn check_stdin(files: &[PathBuf]) -> Result<(), CliError> {
+    match files.iter().filter(|file| is_stdio(file)).count() {
+        0 => Ok(()),
+        1 if !std::io::stdin().is_terminal() => Ok(()),
+        1 => Err(CliError::new(
+            Exit::Usage,
+            "standard input is a terminal",
+            "pipe a backup into the command, or give a file",
+        )),
+        _ => Err(CliError::new(Exit::Usage, "standard input can hold only one backup", "give the others as files")),
+    }
+}
+
+/// A progress bar for reading `files`.
+pub(in crate::cli) fn progress_bar(files: &[PathBuf]) -> ProgressBar {
+    let bar = output::bytes_bar();
+    bar.set_length(files.iter().filter_map(|file| Some(file.metadata().ok()?.len())).sum());
+    bar
+}
+
+/// Reads `files` to their ends and validates them. `piped` is as for [`error`].
+pub(super) fn verify(files: &[PathBuf], piped: Option<&str>) -> Result<Vec<Verified>, CliError> {
+    check_stdin(files)?;
+    let bar = progress_bar(files);
+    let verified = restored::verify(files, &|read| bar.inc(read));
+    bar.finish_and_clear();
+    verified.map_err(|unusable| error(unusable, piped))
+}
+
+/// The name of an input in messages.
+pub(super) fn name(path: &Path) -> String {
+    if is_stdio(path) { "standard input".into() } else { printable(&path.display().to_string()) }
+}
+
+/// Describes an unusable backup. `piped` is the form of the current command that reads it from standard input.
+pub(in crate::cli) fn error(unusable: Unusable, piped: Option<&str>) -> CliError {
+    match unusable {
+        Unusable::Unopened { path, source } => {
+            CliError::system(&format!("cannot open {}", name(&path)), &source, "give a file that `quorate backup` made")
+        }
+        Unusable::Invalid { path, why: Invalid::Wrapped(wrapper) } => {
+            let (name, command) = (name(&path), wrapper.command);
+            let hint = match piped.filter(|_| !is_stdio(&path)) {
+                Some(piped) => format!("unpack it: `{command} < {name} | {piped}`"),
+                None => format!("unpack it with `{command}` first"),
+            };
+            CliError::new(Exit::Corrupt, format!("{name} is {}", wrapper.description), hint)
+        }
+        Unusable::Invalid { path, why } => failed(Error::Backup { path: name(&path).into(), why: why.to_string() }),
+    }
+}

@@ -1,0 +1,272 @@
+//! Reads a backup and its continuations as one sequence of entries, and validates them.
+//!
+//! A restore and a verification read through the same [`Chain`], so they accept the same files.
+
+use crate::backup::{Header, Invalid, Reader, Summary};
+use crate::checkpoint;
+use crate::codec;
+use crate::machine::{At, Machine, State};
+use crate::node::level::FEATURE_LEVEL;
+use crate::shared_facts::{self, Fact, Facts};
+use quorate_raft::wal::Entry;
+use std::fs::File;
+use std::io::{self, BufReader, Read};
+use std::path::{Path, PathBuf};
+
+/// The level of a backup without a saved state. Every release supports it.
+pub(super) const LEVEL_MIN: u32 = 2;
+const BUFFER_BYTES: usize = 1 << 20;
+
+/// A file that cannot be restored.
+#[derive(Debug)]
+pub(crate) enum Unusable {
+    /// It cannot be opened.
+    Unopened { path: PathBuf, source: io::Error },
+    /// It is not a complete backup, or it does not continue the file before it.
+    Invalid { path: PathBuf, why: Invalid },
+}
+
+fn invalid(path: &Path) -> impl FnOnce(Invalid) -> Unusable {
+    move |why| Unusable::Invalid { path: path.into(), why }
+}
+
+fn damaged(path: &Path, why: impl Into<String>) -> Unusable {
+    invalid(path)(Invalid::Damaged(why.into()))
+}
+
+/// A file that was read to its end without an error.
+#[derive(Debug)]
+pub(crate) struct Verified {
+    pub(crate) header: Header,
+    pub(crate) summary: Summary,
+    /// The feature level of the log when the backup was made.
+    pub(crate) level: u32,
+    /// The number of facts; `None` if the backup was made without them.
+    pub(crate) facts: Option<usize>,
+}
+
+/// Validates `files` as a restore does, without writing anything. The first file may be a continuation. `-` is standard input.
+pub(crate) fn verify(files: &[PathBuf], progress: &dyn Fn(u64)) -> Result<Vec<Verified>, Unusable> {
+    let mut chain = Chain::open(files, progress)?;
+    while chain.next_entry()?.is_some() {}
+    Ok(chain.verified)
+}
+
+/// What the files hold besides entries.
+#[derive(Default)]
+pub(super) struct Contents {
+    /// The newest saved state, with the records after it applied.
+    pub(super) state: State,
+    /// The feature level in that state.
+    pub(super) level: u32,
+    /// The facts of the newest file that was made with facts.
+    pub(super) facts: Option<Facts>,
+}
+
+struct Counted<'a> {
+    inner: Box<dyn Read>,
+    progress: &'a dyn Fn(u64),
+}
+
+impl Read for Counted<'_> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        let read = self.inner.read(buf)?;
+        (self.progress)(read as u64);
+        Ok(read)
+    }
+}
+
+/// A file whose header and state have been read.
+struct Source<'a> {
+    path: &'a Path,
+    reader: Reader<BufReader<Counted<'a>>>,
+    state: Option<State>,
+    level: u32,
+}
+
+impl<'a> Source<'a> {
+    fn open(path: &'a Path, progress: &'a dyn Fn(u64)) -> Result<Self, Unusable> {
+        let inner: Box<dyn Read> = if path == Path::new("-") {
+            Box::new(io::stdin())
+        } else {
+            Box::new(File::open(path).map_err(|source| Unusable::Unopened { path: path.into(), source })?)
+        };
+        let buffered = BufReader::with_capacity(BUFFER_BYTES, Counted { inner, progress });
+        let (reader, bytes) = Reader::open(buffered).map_err(invalid(path))?;
+        let header = reader.header();
+        if bytes.is_empty() && header.first == 0 {
+            return Ok(Self { path, reader, state: None, level: LEVEL_MIN });
+        }
+        if bytes.is_empty() {
+            return Err(damaged(path, "it lacks the state that belongs to its records"));
+        }
+        let (saved, _) = checkpoint::check(&bytes).map_err(|why| damaged(path, why))?;
+        let level = saved.state.registry.level().max(LEVEL_MIN);
+        if level > FEATURE_LEVEL {
+            let why = format!("it is of feature level {level}, and this program supports only {FEATURE_LEVEL}");
+            return Err(damaged(path, why));
+        }
+        if saved.log_id != header.log_id {
+            return Err(damaged(path, "its state is of another log"));
+        }
+        Ok(Self { path, reader, state: Some(saved.state), level })
+    }
+}
+
+/// The entries of several files, in order. Nothing is verified until [`next_entry`](Self::next_entry) has returned `None`.
+pub(super) struct Chain<'a> {
+    progress: &'a dyn Fn(u64),
+    first: (&'a Path, Header),
+    /// `None` after the last file.
+    current: Option<Source<'a>>,
+    /// The files after `current`.
+    remaining: &'a [PathBuf],
+    /// The last file, if [`initial_level`](Self::initial_level) has opened it early.
+    last: Option<Source<'a>>,
+    /// False while only continuations without a state were read: their records cannot be replayed.
+    has_state: bool,
+    contents: Contents,
+    verified: Vec<Verified>,
+}
+
+impl<'a> Chain<'a> {
+    /// Opens the first of `files`. The others are opened in their turn, because they may be pipes that are fed one by one.
+    pub(super) fn open(files: &'a [PathBuf], progress: &'a dyn Fn(u64)) -> Result<Self, Unusable> {
+        let (path, remaining) = files.split_first().ok_or_else(|| damaged(Path::new(""), "no file was given"))?;
+        let source = Source::open(path, progress)?;
+        let header = source.reader.header().clone();
+        let mut chain = Self {
+            progress,
+            has_state: header.from == 0,
+            first: (path, header),
+            current: None,
+            remaining,
+            last: None,
+            contents: Contents::default(),
+            verified: Vec::new(),
+        };
+        chain.start(source);
+        Ok(chain)
+    }
+
+    pub(super) fn first_header(&self) -> &Header {
+        &self.first.1
+    }
+
+    /// Fails if the first file is a continuation.
+    pub(super) fn require_full_backup(&self) -> Result<(), Unusable> {
+        let (path, Header { first, from, .. }) = &self.first;
+        if from == first {
+            return Ok(());
+        }
+        Err(damaged(path, format!("it continues another backup, from offset {from}; give that one first")))
+    }
+
+    /// Returns the feature level that the new log starts at. It is [`LEVEL_MIN`] only if the last file has that level too, since
+    /// such a log has another layout. To find that out, the last file is opened early.
+    pub(super) fn initial_level(&mut self) -> Result<u32, Unusable> {
+        match self.remaining.last().filter(|_| self.contents.level == LEVEL_MIN) {
+            Some(path) => Ok(self.last.insert(Source::open(path, self.progress)?).level),
+            None => Ok(self.contents.level),
+        }
+    }
+
+    /// The lease clock in the newest state so far, in microseconds.
+    pub(super) fn running_us(&self) -> u64 {
+        self.contents.state.keep.running_us()
+    }
+
+    /// Returns the next entry, or `None` when all files are read and verified.
+    pub(super) fn next_entry(&mut self) -> Result<Option<Entry>, Unusable> {
+        while let Some(source) = &mut self.current {
+            let path = source.path;
+            if let Some(entry) = source.reader.next_entry().map_err(invalid(path))? {
+                self.replay(&entry).map_err(|why| damaged(path, format!("its records contradict its state: {why}")))?;
+                return Ok(Some(entry));
+            }
+            if let Some(source) = self.current.take() {
+                let next = self.finish(source)?;
+                self.open_next(next)?;
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) fn into_contents(self) -> Contents {
+        self.contents
+    }
+
+    fn start(&mut self, mut source: Source<'a>) {
+        let replayed = self.contents.state.log.next_offset();
+        if let Some(state) = source.state.take().filter(|state| state.log.next_offset() >= replayed) {
+            self.contents.state = state;
+            self.has_state = true;
+        }
+        self.contents.level = self.contents.level.max(source.level);
+        self.current = Some(source);
+    }
+
+    /// Applies an entry that the saved state does not include yet.
+    fn replay(&mut self, entry: &Entry) -> Result<(), String> {
+        let State { log, once, consumers, .. } = &mut self.contents.state;
+        if !self.has_state || entry.header().base_offset < log.next_offset() {
+            return Ok(());
+        }
+        let at = At { level: self.contents.level };
+        log.apply(&at, entry)?;
+        once.apply(&at, entry)?;
+        consumers.apply(&at, entry)
+    }
+
+    /// Verifies the end of a file, and returns the offset after its last record.
+    fn finish(&mut self, source: Source<'a>) -> Result<u64, Unusable> {
+        let Source { path, reader, level, .. } = source;
+        let header = reader.header().clone();
+        let (summary, facts) = reader.finish().map_err(invalid(path))?;
+        let (replayed, next) = (self.contents.state.log.next_offset(), summary.next);
+        if self.has_state && replayed != next {
+            return Err(damaged(path, format!("its state is of offset {replayed}, and its records end at {next}")));
+        }
+        let malformed = || damaged(path, "its facts are malformed");
+        let facts = header.facts_bytes.map(|_| decode_facts(&facts).ok_or_else(malformed)).transpose()?;
+        self.verified.push(Verified {
+            header,
+            summary,
+            level,
+            facts: facts.as_ref().map(|facts| facts.iter().count()),
+        });
+        self.contents.facts = facts.or(self.contents.facts.take());
+        Ok(next)
+    }
+
+    /// Starts the next file, if there is one. It must begin at offset `next`.
+    fn open_next(&mut self, next: u64) -> Result<(), Unusable> {
+        let Some((path, remaining)) = self.remaining.split_first() else { return Ok(()) };
+        self.remaining = remaining;
+        let opened = self.last.take_if(|_| remaining.is_empty());
+        let source = opened.map_or_else(|| Source::open(path, self.progress), Ok)?;
+        let Header { log_id, from, .. } = *source.reader.header();
+        if log_id != self.first_header().log_id {
+            return Err(damaged(path, "it is of another log than the file before"));
+        }
+        if from != next {
+            return Err(damaged(path, format!("it goes on at offset {from}, and the file before ends at {next}")));
+        }
+        self.start(source);
+        Ok(())
+    }
+}
+
+fn decode_facts(bytes: &[u8]) -> Option<Facts> {
+    let mut facts = Facts::default();
+    if bytes.is_empty() {
+        return Some(facts);
+    }
+    for (key, fact) in codec::decode::<Vec<(String, Fact)>>(bytes, "facts").ok()? {
+        if !shared_facts::is_legal(&key, &fact) {
+            return None;
+        }
+        facts.merge(&key, &fact);
+    }
+    Some(facts)
+}
