@@ -7,6 +7,7 @@ use super::output::{self, CliError, Exit, Ui, thousands};
 use crate::codec;
 use crate::limits::printable;
 use crate::machine::registry::Command;
+use crate::machine::service;
 use crate::node::Founding;
 use crate::record;
 use crate::server::{FORMATION, Unused};
@@ -117,6 +118,8 @@ fn nothing(data: &str) -> CliError {
 fn what_is_wrong_in(entry: &Entry) -> Option<String> {
     let (header, payload) = (entry.header(), entry.payload());
     match header.kind {
+        // An entry without records holds internal commands, such as the commits of consumers.
+        EntryKind::Normal if header.count == 0 => service::decode(&payload).err(),
         EntryKind::Normal => match record::decode_batch(&payload) {
             Ok(records) if records.len() == header.count as usize => None,
             Ok(records) => Some(format!("it contains {} records, but its header says {}", records.len(), header.count)),
