@@ -193,17 +193,23 @@ async fn explain(global: &Global, name: &str, ui: &Ui) -> Result<(), CliError> {
         };
         ui.line(&format!("{} is {}{wish}: {}", printable(name), printable(raft), printable(why)))?;
         ui.line(&format!(
-            "healthy {}, stable {}, flaps {}, zone {}, version {}",
+            "healthy {}, stable {}, flaps {}, zone {}, version {}, supports feature level {}",
             if member.healthy { "yes" } else { "no" },
             seconds(member.stable_ms),
             member.flaps,
             member.zone.as_deref().map_or_else(|| "-".into(), printable),
             printable(&member.version),
+            level(member.supports),
         ))?;
         decisions(&explained.decisions).iter().try_for_each(|line| ui.line(line))?;
     }
     client.close().await;
     Ok(())
+}
+
+/// The highest feature level that a member supports. It is unknown while the member is not connected.
+fn level(supports: Option<u32>) -> String {
+    supports.map_or_else(|| "-".into(), |level| level.to_string())
 }
 
 fn seconds(ms: u64) -> String {
@@ -227,7 +233,7 @@ fn screen(state: &AutopilotState) -> Vec<String> {
     lines.extend(state.step.as_ref().map(|step| format!("under way: {}", printable(step))));
     let mut table = Table::new();
     table.load_style(comfy_table::presets::NOTHING);
-    table.set_header(["NAME", "RAFT", "SHOULD", "HEALTHY", "STABLE", "FLAPS", "ZONE", "VERSION", "WHY"]);
+    table.set_header(["NAME", "RAFT", "SHOULD", "HEALTHY", "STABLE", "FLAPS", "ZONE", "VERSION", "LEVEL", "WHY"]);
     for m in &state.members {
         table.add_row([
             printable(&m.name),
@@ -238,6 +244,7 @@ fn screen(state: &AutopilotState) -> Vec<String> {
             m.flaps.to_string(),
             m.zone.as_deref().map_or_else(|| "-".into(), printable),
             printable(&m.version),
+            level(m.supports),
             printable(&m.why),
         ]);
     }

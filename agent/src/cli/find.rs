@@ -251,7 +251,9 @@ pub(crate) fn error(error: ClientError, writes: bool) -> CliError {
             plain(Exit::NotFound, "to go on without the records that are gone, use `quorate consumer seek NAME start`")
         }
         ClientError::Expired { .. } => plain(Exit::NotFound, "run the command again"),
-        ClientError::Protocol { .. } => plain(Exit::Error, "compare the versions with `quorate members`"),
+        ClientError::Protocol { .. } => {
+            plain(Exit::Error, "compare versions and feature levels with `quorate autopilot state`")
+        }
     };
     let outcome = match error.effect() {
         _ if !writes => Outcome::None,

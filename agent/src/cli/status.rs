@@ -13,7 +13,7 @@ use crate::api::{Holder, KeepAsk, QueueLoad};
 use crate::client::{Client, Status};
 use crate::diagnosis::Cause;
 use clap::Args;
-use object::{WithHolders, object};
+use object::{Report, object};
 use screen::screen;
 use std::time::Duration;
 
@@ -76,12 +76,18 @@ impl State {
 pub(crate) async fn run(global: &Global, args: &StatusArgs, ui: &Ui) -> Result<(), CliError> {
     let client = find::client(global, Whom::Any)?;
     let status = client.status().await.map_err(|e| find::error(e, false))?;
+    let level = client.supported_level().await;
     let held_by = held_by(&client, &status).await;
     if ui.is_json() {
-        ui.json(&WithHolders { status: object(&status), held_by })?;
+        ui.json(&Report {
+            status: object(&status),
+            held_by,
+            version: &status.version,
+            feature_level_supported: level,
+        })?;
     } else {
         let held = held_by.iter().flatten().map(|holder| format!("held by   {holder}"));
-        for line in screen(&status).into_iter().chain(held) {
+        for line in screen(&status, level).into_iter().chain(held) {
             ui.line(&line)?;
         }
     }
@@ -120,6 +126,10 @@ mod tests {
     use super::screen::place;
     use super::*;
     use crate::api::{AppendStages, DiskHealth, DiskSpace, Latency};
+
+    fn screen(status: &Status) -> Vec<String> {
+        super::screen(status, Some(4))
+    }
 
     fn status() -> Status {
         Status {
@@ -196,7 +206,7 @@ mod tests {
         let expected = "\
 cluster   c0ffee  healthy
 log id    10
-agent     a  (voter, version 0.1.0)
+agent     a  (voter, version 0.1.0, supports feature level 4)
 leader    b  (term 3)
 voters    a b c  (tolerates 1 failure)
 learners  none

@@ -25,8 +25,18 @@ impl Needed {
         Err(ClientError::Failed(Failure {
             code: Code::Refused,
             effect: Effect::NotApplied,
-            what: format!("the program of the answering agent is too old and cannot {what}"),
-            hint: "upgrade all agents".into(),
+            what: format!(
+                "the program of the answering agent is too old and cannot {what}: it supports feature level {level}, not {needed}"
+            ),
+            hint: "upgrade all agents, and start them without `feature_level_max`".into(),
         }))
+    }
+}
+
+#[cfg(feature = "cli")]
+impl super::Client {
+    /// The highest feature level that the connected agent supports, from its handshake. `None` without a connection.
+    pub(crate) async fn supported_level(&self) -> Option<u64> {
+        self.shared.session.lock().await.as_ref().map(|session| session.level())
     }
 }

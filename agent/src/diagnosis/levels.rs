@@ -38,8 +38,8 @@ fn too_old(view: &View<'_>, facts: &Facts) -> Finding {
 /// What is to be done with a program that is too old.
 pub(super) fn upgrade(finding: Finding) -> Finding {
     finding
-        .next("compare the versions: `quorate --version` on its machine, and VERSION in `quorate members`")
-        .next("install the version of the others, and start the agent with the same data directory: it continues where it stopped")
+        .next("compare versions and feature levels: `quorate status` shows those of one agent, `quorate autopilot state` those of all members")
+        .next("install the program of the others, and start the agent with the same data directory and without `feature_level_max`: it continues where it stopped")
 }
 
 /// Everybody has to understand a level before it is raised, and some do not.
@@ -78,13 +78,14 @@ fn held_back(view: &View<'_>, out: &mut Vec<Finding>) {
         finding = finding.evidence(format!("agents that support only level {level}: {}", list(&names)));
         finding =
             finding.next(format!("upgrade {}: the level rises by itself when all agents support it", list(&names)));
+        finding = finding.next("if an agent is upgraded already, start it without `feature_level_max`");
     }
     if !silent.is_empty() {
         finding = finding.evidence(format!("not connected, so their level is unknown: {}", list(&silent)));
         let names = list(&silent);
         finding = finding.next(format!("start {names}; if an agent is lost for good: `quorate remove NAME`"));
     }
-    out.push(finding.next("see which level each agent supports: `quorate autopilot state --format json` (`supports`)"));
+    out.push(finding.next("see which level each agent supports: `quorate autopilot state`"));
 }
 
 /// An agent without a log is about to belong to this one.

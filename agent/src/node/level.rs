@@ -10,8 +10,8 @@
 //! | 4 | marks in records, by which a repeated append is known; producers, consumers, facts and policies of streams |
 //! | 5 | a producer's progress includes a hash of its input; readers of filtered entries are sent their position |
 //!
-//! Every released program understands level 2. A new log begins at level 1 all the same, so that every cluster goes the way by
-//! which later levels come.
+//! Version 0.1.0 was released at level 2 and again at level 4; version 0.1.1 supports level 5. A new log begins at level 1
+//! all the same, so that every cluster goes the way by which later levels come.
 //!
 //! An entry or message that an older program would not understand is written or sent only where the level, or the peer,
 //! is known to be high enough. The level is in the registry, so it stands in checkpoints, and a program that is too old

@@ -7,12 +7,16 @@ use crate::api::{DiskHealth, Holder, Latency, QueueLoad, ScrubState};
 use crate::client::Status;
 use serde::Serialize;
 
+/// The whole output: the status, and what the command learns in addition to it.
 #[derive(Serialize)]
-pub(super) struct WithHolders<'a> {
+pub(super) struct Report<'a> {
     #[serde(flatten)]
     pub(super) status: StatusObject<'a>,
     /// Null if no leader has told.
     pub(super) held_by: Option<Vec<Holder>>,
+    pub(super) version: &'a str,
+    /// The highest feature level that the agent supports. It distinguishes releases that have the same version.
+    pub(super) feature_level_supported: Option<u64>,
 }
 
 #[derive(Serialize)]

@@ -84,7 +84,8 @@ pub(super) fn place(status: &Status) -> String {
     }
 }
 
-pub(super) fn screen(status: &Status) -> Vec<String> {
+/// The lines of the screen. `level` is the highest feature level that the agent supports.
+pub(super) fn screen(status: &Status, level: Option<u64>) -> Vec<String> {
     let names = |names: &[String]| match names {
         [] => "none".to_owned(),
         names => printable(&names.join(" ")),
@@ -114,13 +115,14 @@ pub(super) fn screen(status: &Status) -> Vec<String> {
         State::NoLeader => "  (no leader)".to_owned(),
         _ => format!("  (tolerates {failures})"),
     };
+    let level = level.map_or_else(String::new, |level| format!(", supports feature level {level}"));
     let mut lines = vec![
         row("cluster", format!("{}  {health}", printable(&status.cluster))),
         row("log id", status.log_id.as_deref().map_or_else(|| "none yet".into(), printable)),
         row(
             "agent",
             format!(
-                "{}  ({}, version {})",
+                "{}  ({}, version {}{level})",
                 printable(&status.name),
                 printable(&status.raft),
                 printable(&status.version)

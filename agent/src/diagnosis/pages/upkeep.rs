@@ -8,8 +8,8 @@ pub(in crate::diagnosis) const ProgramTooOld: Page = Page {
     means: "The log uses a feature level that this program does not support. The other agents refuse the program, or it stops applying the log at the first entry of that level. No data is lost.",
     seen: "The log names a higher feature level than the program supports, or another agent refused the program for that reason.",
     todo: &[
-        "Compare the versions: `quorate --version` on this machine, and VERSION in `quorate members`.",
-        "Install the version that the other agents run.",
+        "Compare versions and feature levels: `quorate status` shows those of one agent, `quorate autopilot state` those of all members. Two programs of one version can support different levels.",
+        "Install the program that the other agents run. If this agent has `feature_level_max`, remove it.",
         "Start the agent again with the same data directory. It continues where it stopped.",
     ],
     never: "Do not wipe the data directory: a new copy of the log has the same level. Do not downgrade the others: the level never falls.",
@@ -19,7 +19,7 @@ pub(in crate::diagnosis) const LevelHeldBack: Page = Page {
     means: "Some agents run a newer program, but its new features are not in use yet. The cluster raises the feature level by itself when all members support it. Some members do not support it, or are not connected.",
     seen: "Some agents support a higher level than the log has. Others do not support it, or have not said what they support.",
     todo: &[
-        "Upgrade the agents that the finding names, one at a time. Use `quorate drain` before you stop one.",
+        "Upgrade the agents that the finding names, one at a time. Use `quorate drain` before you stop one. An agent with `feature_level_max` holds the level until you remove that setting.",
         "Start those that are not connected. If one is lost for good: `quorate remove NAME`.",
         "`quorate autopilot state` shows the level. It rises within seconds after the last upgrade.",
     ],
