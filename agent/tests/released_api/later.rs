@@ -13,13 +13,6 @@ use quorate_transport::{DialError, Endpoint, Event, Events, ExchangeError, PeerI
 use std::net::SocketAddr;
 use std::time::Duration;
 
-macro_rules! later {
-    ($($call:expr => $type:ty;)*) => {{
-        fn gives<T>(_: impl Future<Output = T> + Send) {}
-        $(gives::<$type>($call);)*
-    }};
-}
-
 const _: fn(&Client, ConnectOptions, &mut Tail, &mut EntryTail, &mut Agent) =
     |client, options, tail, entries, agent| {
         later! {

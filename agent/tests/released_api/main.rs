@@ -1,10 +1,11 @@
-//! Programs written against the Rust API of the released program, commit `752f031`: they compile and work with every later one.
+//! Programs written against the Rust API of the releases: they compile and work with every later version. `b22d19c/` has what
+//! that release added, and the other files have the API of commit `752f031`.
 //!
 //! The files of the crates hold shapes. Each struct is taken apart and put together with the fields that it had, each enum is
 //! matched without a `_`, and each function has its type. `programs.rs` runs what users wrote.
 //!
 //! If something here no longer compiles, change the library, not the line: somebody's program says the same. What is
-//! `#[non_exhaustive]` may grow, and is not here.
+//! `#[non_exhaustive]` may grow, and must keep the fields and variants that it had.
 #![allow(clippy::unwrap_used, clippy::type_complexity)]
 
 /// `struct`: no field comes or goes. `enum`: no variant comes or goes. `input`: users only make it, so variants may come.
@@ -62,6 +63,15 @@ macro_rules! constants {
     };
 }
 
+/// Each call returns a `Send` future with this output.
+macro_rules! later {
+    ($($call:expr => $type:ty;)*) => {{
+        fn gives<T>(_: impl Future<Output = T> + Send) {}
+        $(gives::<$type>($call);)*
+    }};
+}
+
+mod b22d19c;
 mod certs;
 mod later;
 mod library;
