@@ -1,10 +1,14 @@
-//! Data directories of the released program: this one opens them whole, and goes on in them.
+//! Data directories of the releases: this program opens them whole, and goes on in them.
+
+mod level4;
 
 use crate::cluster::{Cluster, wait_until};
+use crate::said::Said;
 use crate::shape::{lines, missing};
 use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 /// One set of directories: agents of one cluster, and what they held.
 struct Exhibit {
@@ -17,8 +21,7 @@ impl Exhibit {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/museum/directories").join(name);
         let entries = fs::read_dir(&dir).unwrap().map(Result::unwrap);
         let mut agents: Vec<String> = entries
-            .filter(|entry| entry.path().is_dir())
-            .map(|entry| entry.file_name().into_string().unwrap())
+            .filter_map(|entry| Some(entry.file_name().to_str()?.strip_suffix(".dump.ndjson")?.to_owned()))
             .collect();
         agents.sort();
         Self { dir, agents }
@@ -32,10 +35,20 @@ impl Exhibit {
         serde_json::from_str(&self.text(file)).unwrap()
     }
 
+    /// A cluster of the same id, without any data.
+    fn cluster(&self) -> Cluster {
+        Cluster::within(self.text("cluster").trim().parse().unwrap())
+    }
+
     /// A cluster of the same id whose agents have copies of the directories, as long and as private as they were.
     fn unpacked(&self) -> Cluster {
-        let cluster = Cluster::within(self.text("cluster").trim().parse().unwrap());
+        let cluster = self.cluster();
         fs::create_dir_all(cluster.path("data")).unwrap();
+        let archive = self.dir.join("data.tar.gz");
+        if archive.exists() {
+            Said::by(Command::new("tar").arg("-xozf").arg(archive).arg("-C").arg(cluster.path("data"))).ok();
+            return cluster;
+        }
         for name in &self.agents {
             copy_private(&self.dir.join(name), &cluster.data(name));
         }
@@ -96,7 +109,7 @@ fn holds_all_and_goes_on(cluster: &Cluster, exhibit: &Exhibit) {
         }
     }
     let last = released.last().unwrap();
-    let (next, stream) = (released.len() as u64, last["stream"].as_str().unwrap());
+    let (next, stream) = (last["offset"].as_u64().unwrap() + 1, last["stream"].as_str().unwrap());
     let name = &exhibit.agents[0];
     let ack =
         cluster.ask(name, &["append", "and on", "--stream", stream, "--format", "json", "--timeout", "60s"]).json();
@@ -162,7 +175,7 @@ fn a_recovered_disk_goes_on() {
 /// What `log dump` and `verify` say of the same bytes: every entry with its kind, its time and its chain hash.
 #[test]
 fn every_entry_reads_as_it_did() {
-    for set in ["operated", "together", "damaged", "recovered"] {
+    for set in ["operated", "together", "damaged", "recovered", "trimmed", "indexed"] {
         let exhibit = Exhibit::named(set);
         let cluster = exhibit.unpacked();
         for name in &exhibit.agents {

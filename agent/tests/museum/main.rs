@@ -1,5 +1,5 @@
-//! The museum: what the released program wrote, said and was told, held against the program of this tree. README.md beside
-//! this file says which program that is and how each piece was made.
+//! The museum: what the releases wrote, said and were told, held against the program of this tree. README.md beside
+//! this file says which releases those are and how each piece was made.
 //!
 //! A failure here means that somebody's data, script or program would break. The pieces are never made anew to please a
 //! change: only another release adds to them.

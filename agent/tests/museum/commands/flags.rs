@@ -1,6 +1,6 @@
 //! Every command, argument, flag, allowed value and default, as `--help` lists them: none is taken away.
 
-use super::piece;
+use super::{RELEASES, being_written, piece};
 use crate::cluster::Cluster;
 use crate::programs::{Program, released, this};
 use crate::said::Said;
@@ -92,15 +92,16 @@ fn flag(command: &str, first: &str, words: &str) -> Vec<String> {
 
 #[test]
 fn no_released_flag_is_gone() {
-    let path = piece("flags.txt");
     let cluster = Cluster::new();
-    if std::env::var_os("QUORATE_MUSEUM").is_some_and(|word| word == "write") {
+    if let Some(release) = being_written() {
         let all: String = offered(&released(&cluster).unwrap()).into_iter().map(|line| line + "\n").collect();
-        return fs::write(path, all).unwrap();
+        return fs::write(piece(&release, "flags.txt"), all).unwrap();
     }
     let now = offered(&this(&cluster));
-    let then = fs::read_to_string(path).unwrap();
-    let gone: Vec<_> = then.lines().filter(|line| !now.contains(*line)).collect();
-    assert_eq!(gone, [""; 0]);
-    assert!(then.lines().count() > 200, "the page is read as it is written");
+    for release in RELEASES {
+        let then = fs::read_to_string(piece(release, "flags.txt")).unwrap();
+        let gone: Vec<_> = then.lines().filter(|line| !now.contains(*line)).collect();
+        assert_eq!(gone, [""; 0], "since {release}");
+        assert!(then.lines().count() > 200, "the page is read as it is written");
+    }
 }

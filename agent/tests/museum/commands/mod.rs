@@ -1,8 +1,9 @@
 //! The command line is a contract: what each released command printed as JSON, with which exit code, and each of its flags.
 //!
-//! `make-commands` writes `said.ndjson` and `flags.txt` by running all this with the released program.
+//! `make-commands` writes the folder of a release by running all this with its program.
 
 mod flags;
+mod level4;
 
 use crate::cluster::{Cluster, wait_until};
 use crate::programs::{Program, released, this};
@@ -13,6 +14,9 @@ use quorate_certs::Role;
 use serde_json::{Value, json};
 use std::fs;
 use std::path::{Path, PathBuf};
+
+/// The releases, oldest first. Each has a folder here.
+const RELEASES: [&str; 2] = ["752f031", "b22d19c"];
 
 /// One command of the released program.
 struct Told {
@@ -204,13 +208,18 @@ fn with_clusters(cluster: &mut Cluster, program: &Program) -> Vec<Told> {
     typist.told
 }
 
-fn piece(file: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/museum/commands").join(file)
+fn piece(release: &str, file: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/museum/commands").join(release).join(file)
+}
+
+/// The release whose files `make-commands` is writing, if any.
+fn being_written() -> Option<String> {
+    std::env::var("QUORATE_MUSEUM_RELEASE").ok()
 }
 
 /// What the released program told.
-fn told(file: &str) -> Vec<Told> {
-    lines(&fs::read_to_string(piece(file)).unwrap()).iter().map(Told::of_json).collect()
+fn told(release: &str, file: &str) -> Vec<Told> {
+    lines(&fs::read_to_string(piece(release, file)).unwrap()).iter().map(Told::of_json).collect()
 }
 
 /// The keys below it are names of what happened, which differ with the time that there was.
@@ -218,22 +227,34 @@ const HAPPENED: &str = ".blows.";
 
 type Story = fn(&mut Cluster, &Program) -> Vec<Told>;
 
-/// Runs `story` with this program and holds it against what the released one told; to write that down, QUORATE_MUSEUM=write.
+/// Runs `story` with this program and compares the output with that of each of `releases`.
 #[track_caller]
-fn holds(file: &str, story: Story) {
+fn holds(releases: &[&str], file: &str, story: Story) {
     let mut cluster = Cluster::new();
-    if std::env::var_os("QUORATE_MUSEUM").is_some_and(|word| word == "write") {
+    if let Some(release) = being_written() {
+        if !releases.contains(&&*release) {
+            return;
+        }
         let program = released(&cluster).unwrap();
         let told = story(&mut cluster, &program);
         let text: String = told.iter().map(|told| format!("{}\n", told.as_json())).collect();
-        return fs::write(piece(file), text.replace(cluster.path("").to_str().unwrap(), "DIR/")).unwrap();
+        let text = text.replace(cluster.path("").to_str().unwrap(), "DIR/");
+        return fs::write(piece(&release, file), text).unwrap();
     }
     let program = this(&cluster);
     let now = story(&mut cluster, &program);
-    let then = told(file);
+    for release in releases {
+        let wrong = differences(&told(release, file), &now);
+        assert!(wrong.is_empty(), "since {release}:\n{}", wrong.join("\n"));
+    }
+}
+
+/// The keys, types and error codes of `then` that `now` does not have.
+#[track_caller]
+fn differences(then: &[Told], now: &[Told]) -> Vec<String> {
     assert_eq!(now.len(), then.len(), "the commands that are typed are those that were typed");
     let mut wrong = Vec::new();
-    for (now, then) in now.iter().zip(&then) {
+    for (now, then) in now.iter().zip(then) {
         assert_eq!((&now.typed, now.code), (&then.typed, then.code));
         let out = reshaped(&then.out, &now.out).into_iter().filter(|what| !what.starts_with(HAPPENED));
         let err = reshaped(then.err.as_slice(), now.err.as_slice());
@@ -245,26 +266,34 @@ fn holds(file: &str, story: Story) {
             wrong.push(format!("{}: {:?} was {:?}", now.typed, word(now), word(then)));
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    wrong
 }
 
 /// Every key that a released command printed is there, with its type; every exit code and every word for an error is the same.
 #[test]
 fn commands_say_all_that_they_said() {
-    holds("said.ndjson", everyday);
+    holds(&RELEASES, "said.ndjson", everyday);
 }
 
 /// The same of those that take their time.
 #[test]
 fn long_commands_say_all_that_they_said() {
-    holds("long.ndjson", with_clusters);
+    holds(&RELEASES, "long.ndjson", with_clusters);
+}
+
+/// The commands of feature levels 3 and 4, and those for events and services.
+#[test]
+fn level_4_commands_say_all_that_they_said() {
+    holds(&RELEASES[1..], "level4.ndjson", level4::commands);
 }
 
 /// Each released command is among those.
 #[test]
 fn every_released_command_is_typed() {
-    let typed: Vec<Told> = ["said.ndjson", "long.ndjson"].into_iter().flat_map(told).collect();
-    let flags = fs::read_to_string(piece("flags.txt")).unwrap();
+    let latest = RELEASES[RELEASES.len() - 1];
+    let files = ["said.ndjson", "long.ndjson", "level4.ndjson"];
+    let typed: Vec<Told> = files.into_iter().flat_map(|file| told(latest, file)).collect();
+    let flags = fs::read_to_string(piece(latest, "flags.txt")).unwrap();
     let commands: Vec<&str> = flags.lines().filter_map(|line| line.strip_prefix("quorate ")).collect();
     let begins = |text: &str, name: &str| format!("{text} ").starts_with(&format!("{name} "));
     let is_group = |name: &str| commands.iter().any(|other| *other != name && begins(other, name));

@@ -1,6 +1,7 @@
-//! Frames of both wires and control entries of the log, as the released program wrote them.
+//! Frames of both wires and control entries of the log, as the releases wrote them.
 
 mod fill;
+mod level4;
 mod said;
 // The conversation itself was held by members of the released program.
 #[allow(dead_code)]
@@ -9,25 +10,43 @@ mod talk;
 use crate::frozen;
 use crate::shape::missing;
 use bytes::Bytes;
+use quorate::codec::{decode, encode};
+use quorate::machine::milestone::Milestone;
+use quorate::node::NewsMessage;
+use quorate::wire::peer::{decode_peer, encode_peer};
+use quorate::wire::rpc::{Request, Response};
 use quorate_membership::{Output, State};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// One line of `released.txt`: the kind of frame, its bytes, and what they mean to the released program.
+/// The frames of commit `752f031`.
+const FIRST: &str = include_str!("released.txt");
+/// The frames of commit `b22d19c` that differ from those, and its whole gossip conversation.
+const SECOND: &str = include_str!("b22d19c.txt");
+
+/// Enum variants that no release knows. Each is sent only to a peer that supports feature level 5, or written only at that level.
+const LEVEL_5: [&str; 0] = [];
+
+/// One line of these files: the kind of frame, its bytes, and what they mean to the released program.
 struct Released {
     kind: String,
     bytes: Bytes,
     meaning: Value,
 }
 
-fn released() -> Vec<Released> {
+fn released(file: &str) -> Vec<Released> {
     let line = |line: &str| {
         let mut parts = line.splitn(3, ' ');
         let mut part = || parts.next().unwrap();
         let (kind, bytes) = (part().to_owned(), hex::decode(part()).unwrap().into());
         Released { kind, bytes, meaning: serde_json::from_str(part()).unwrap() }
     };
-    include_str!("released.txt").lines().map(line).collect()
+    file.lines().map(line).collect()
+}
+
+/// The frames of both releases, without gossip.
+fn frames_of_both() -> impl Iterator<Item = Released> {
+    [FIRST, SECOND].into_iter().flat_map(released).filter(|frame| !GOSSIP.contains(&&*frame.kind))
 }
 
 /// Kinds of gossip; those are no frames with a meaning of their own.
@@ -36,13 +55,57 @@ const GOSSIP: [&str; 3] = ["datagram", "exchange", "reply"];
 /// This program reads whatever a released agent, client or log says, and takes it for the same.
 #[test]
 fn released_frames_mean_what_they_meant() {
-    for Released { kind, bytes, meaning } in released().into_iter().filter(|frame| !GOSSIP.contains(&&*frame.kind)) {
-        let now = said::meaning(&kind, bytes).unwrap_or_else(|e| panic!("{e}: {kind} {meaning}"));
+    for Released { kind, bytes, meaning } in frames_of_both() {
+        let now = level4::meaning(&kind, bytes).unwrap_or_else(|e| panic!("{e}: {kind} {meaning}"));
         assert_eq!(missing(&meaning, &now), [""; 0], "{kind} {meaning}");
     }
 }
 
-/// Whatever this program says, the released one reads, and takes for the same. What only later programs understand is listed
+/// Released decoders refuse an additional field in a positional struct and in a milestone, even one with a default. So this
+/// program must encode each of those with the bytes that it was decoded from.
+#[test]
+fn positional_frames_are_encoded_as_released() {
+    for Released { kind, bytes, meaning } in frames_of_both() {
+        let again = match (&*kind, bytes[0]) {
+            // These have field names, and their decoders skip unknown fields.
+            ("request", 4 | 5) | ("response", 72 | 74 | 76 | 77) | ("peer", 9 | 41) | ("service", _) => continue,
+            ("request", _) => Request::decode(bytes.clone()).map(|(id, it)| it.encode(id).concat()).unwrap(),
+            ("response", _) => Response::decode(bytes.clone()).map(|(id, it)| it.encode(id).concat()).unwrap(),
+            ("peer", _) => encode_peer(&decode_peer(bytes.clone()).unwrap()).concat(),
+            ("news", _) => encode(&decode::<NewsMessage>(&bytes, "news").unwrap()),
+            ("milestone", _) => Milestone::of(&bytes).unwrap().unwrap().encode(&decode(&bytes, "group").unwrap()),
+            // The other control entries are compared with the structs in `frozen`.
+            _ => continue,
+        };
+        assert_eq!(hex::encode(again), hex::encode(bytes), "{kind} {meaning}");
+    }
+}
+
+/// A released agent closes the connection at an unknown variant, so each new one must be gated and listed in [`LEVEL_5`].
+#[test]
+fn variants_that_no_release_knows_are_listed() {
+    fn collect(value: &Value, variants: &mut BTreeSet<String>) {
+        let is_variant =
+            |name: &&String| name.starts_with(char::is_uppercase) && name.chars().all(char::is_alphanumeric);
+        match value {
+            Value::String(name) => variants.extend(Some(name).filter(is_variant).cloned()),
+            Value::Array(all) => all.iter().for_each(|value| collect(value, variants)),
+            Value::Object(all) => {
+                variants.extend(all.keys().filter(is_variant).cloned());
+                all.values().for_each(|value| collect(value, variants));
+            }
+            _ => {}
+        }
+    }
+    let (mut known, mut now) = (BTreeSet::new(), BTreeSet::new());
+    frames_of_both().for_each(|frame| collect(&frame.meaning["body"], &mut known));
+    for frame in level4::all() {
+        collect(&level4::meaning(frame.kind, frame.bytes).unwrap()["body"], &mut now);
+    }
+    assert_eq!(now.difference(&known).collect::<Vec<_>>(), LEVEL_5);
+}
+
+/// Whatever this program says, the first release reads, and takes for the same. What only later programs understand is listed
 /// here, with what keeps it from the others.
 #[test]
 fn released_programs_understand_this_one() {
@@ -65,12 +128,13 @@ fn released_programs_understand_this_one() {
         "Consumers",
         "Streams",
     ];
-    let laid_by_hand: BTreeSet<_> = released().into_iter().map(|frame| (frame.kind, frame.bytes)).collect();
+    let laid_by_hand: BTreeSet<_> = released(FIRST).into_iter().map(|frame| (frame.kind, frame.bytes)).collect();
     for frame in said::all() {
         let meaning = said::meaning(frame.kind, frame.bytes.clone()).unwrap();
         match frozen::read(frame.kind, &frame.bytes) {
             Some(Ok(old)) => assert_eq!(missing(&old, &meaning["body"]), [""; 0], "{} {meaning}", frame.kind),
-            Some(Err(why)) if LATER.iter().any(|later| why.contains(&format!("unknown variant `{later}`"))) => {}
+            Some(Err(why))
+                if LATER.iter().chain(&LEVEL_5).any(|later| why.contains(&format!("unknown variant `{later}`"))) => {}
             Some(Err(why)) => panic!("the released program refuses it ({why}): {} {meaning}", frame.kind),
             None => {
                 let kept = laid_by_hand.contains(&(frame.kind.to_owned(), frame.bytes));
@@ -80,25 +144,29 @@ fn released_programs_understand_this_one() {
     }
 }
 
-/// Each kind of frame that the released program knows is here.
+/// Each kind of frame that a release knows is here.
 #[test]
 fn no_released_kind_is_missing() {
     let of = |kind: &str| -> BTreeSet<u8> {
-        released().iter().filter(|frame| frame.kind == kind).map(|frame| frame.bytes[0]).collect()
+        frames_of_both().filter(|frame| frame.kind == kind).map(|frame| frame.bytes[0]).collect()
     };
-    assert_eq!(of("request"), BTreeSet::from([1, 2, 3]));
-    assert_eq!(of("response"), BTreeSet::from([65, 66, 67, 68, 69]));
-    assert_eq!(of("peer"), BTreeSet::from([1, 2, 3, 4, 5, 6, 7, 8, 16, 17, 18, 32]));
+    assert_eq!(of("request"), (1..=5).collect());
+    assert_eq!(of("response"), (65..=77).collect());
+    assert_eq!(of("peer"), (1..=9).chain([16, 17, 18, 32, 40, 41]).collect());
 }
 
 /// A member of this program hears what released ones said to another one in its place: it believes every word, and knows of
 /// them what that one knew.
 #[test]
 fn released_gossip_is_understood() {
+    [FIRST, SECOND].into_iter().for_each(hears_conversation);
+}
+
+fn hears_conversation(file: &str) {
     let mut member = talk::member(1);
     let mut alarms = Vec::new();
     let mut heard = 0;
-    for Released { kind, bytes, meaning } in released() {
+    for Released { kind, bytes, meaning } in released(file) {
         let Some(kind) = GOSSIP.into_iter().find(|gossip| *gossip == kind) else { continue };
         if meaning["to"] != 1 {
             continue;

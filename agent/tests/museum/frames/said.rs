@@ -1,4 +1,4 @@
-//! Every frame that a program can say on the wires, every control entry that it can write, and what they mean to it.
+//! Every kind of frame and control entry of feature level 2, and what they mean to a program. `level4.rs` has the later kinds.
 //!
 //! The tests build this with the program of this tree, `make-frames` builds it with the released one.
 
@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 /// The id of each frame that has one.
-const ID: u64 = 0x0102_0304_0506_0708;
+pub(super) const ID: u64 = 0x0102_0304_0506_0708;
 
 /// One frame, or the payload of one control entry, or one line of a checkpoint.
 #[derive(Debug)]
@@ -127,17 +127,17 @@ fn positions(entries: &[Entry]) -> Value {
     entries.iter().map(Entry::header).map(|of| json!([of.index, of.term, of.chain, of.count])).collect()
 }
 
-struct Frames(Vec<Frame>);
+pub(super) struct Frames(pub(super) Vec<Frame>);
 
 impl Frames {
-    fn one(&mut self, kind: &'static str, parts: Vec<Bytes>) {
+    pub(super) fn one(&mut self, kind: &'static str, parts: Vec<Bytes>) {
         let bytes = Bytes::from(parts.concat());
         if !self.0.iter().any(|frame| frame.kind == kind && frame.bytes == bytes) {
             self.0.push(Frame { kind, bytes });
         }
     }
 
-    fn each<T: DeserializeOwned>(&mut self, kind: &'static str, frame: impl Fn(T) -> Vec<Bytes>) {
+    pub(super) fn each<T: DeserializeOwned>(&mut self, kind: &'static str, frame: impl Fn(T) -> Vec<Bytes>) {
         filled().into_iter().for_each(|value| self.one(kind, frame(value)));
     }
 }
@@ -146,7 +146,7 @@ fn appended() -> Appended {
     Appended { first: 1, last: 2, term: 3, time: -4, lamport: 5, deduped: false }
 }
 
-fn batch() -> Bytes {
+pub(super) fn batch() -> Bytes {
     let full = Record {
         key: "key".into(),
         kind: "type".into(),

@@ -1,4 +1,6 @@
-//! Configuration files and environments that were written for the released program.
+//! Configuration files and environments that were written for the releases.
+
+mod level4;
 
 use crate::cluster::Cluster;
 use crate::said::Said;
@@ -8,10 +10,11 @@ use quorate::config::{Config, GossipProfile, LogFormat};
 use quorate_certs::Role;
 use serde_json::json;
 
-/// The sample that came with it sets every default, and still does.
+/// The sample that came with each sets every default, and still does.
 #[test]
 fn the_released_sample_is_read() {
     assert_eq!(Config::parse(include_str!("config.toml"), "config.toml"), Ok(Config::default()));
+    assert_eq!(Config::parse(include_str!("b22d19c/config.toml"), "config.toml"), Ok(Config::default()));
 }
 
 /// Every key, each with a value of its own, in a file that an agent is started with.

@@ -1,12 +1,15 @@
-//! A cluster of the released program becomes one of this program, agent by agent, while people work with it. `.ci/upgrade`
-//! builds the released program and runs this; without it these tests say that they tried nothing.
+//! A cluster of a released program becomes one of this program, agent by agent, while people work with it. `.ci/upgrade`
+//! builds either release and runs this; without one these tests say that they tried nothing.
 
+mod features;
 mod load;
 
 use crate::cluster::{Cluster, wait_until};
 use crate::programs::{Program, released, this};
 use crate::shape::{lines, reshaped};
+use features::Script;
 use load::{Doors, Load};
+use quorate::node::level::FEATURE_LEVEL;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -30,12 +33,36 @@ fn exchange(cluster: &mut Cluster, name: &str, hand: &Program, program: &Program
     });
 }
 
+/// The highest feature level that the agent supports, as `status` of this program shows it.
+fn supported(cluster: &Cluster, name: &str) -> u64 {
+    let status = this(cluster).ask(cluster, name, &["status", "--format", "json", "--timeout", "30s"]).json();
+    status["feature_level_supported"].as_u64().unwrap()
+}
+
+/// The feature level of the log.
+fn level(cluster: &Cluster) -> u64 {
+    let state = cluster.ask("n1", &["autopilot", "state", "--format", "json", "--timeout", "60s"]).json();
+    state["feature_level"].as_u64().unwrap()
+}
+
+/// Stops an agent and starts it with `program`, until it knows the leader.
+#[track_caller]
+fn replace(cluster: &mut Cluster, name: &str, program: &Program, args: &[&str]) {
+    cluster.stop(name);
+    start_again_with(cluster, name, program, args).unwrap();
+    cluster.wait_status(name, "a leader", |status| status.leader.is_some());
+}
+
 /// At its former address; the exit code if it refuses to run.
 fn start_again(cluster: &mut Cluster, name: &str, program: &Program) -> Result<(), i32> {
+    start_again_with(cluster, name, program, &[])
+}
+
+fn start_again_with(cluster: &mut Cluster, name: &str, program: &Program, args: &[&str]) -> Result<(), i32> {
     let bind = cluster.addr(name).to_string();
     wait_until("the former port is free again", || {
         let before = cluster.log(name).len();
-        match program.start(cluster, name, &bind, &[]) {
+        match program.start(cluster, name, &bind, args) {
             // While it was down, another process may have been given its port.
             Err(_) if cluster.log(name)[before..].contains("is in use") => None,
             ended => Some(ended),
@@ -114,8 +141,8 @@ fn a_cluster_is_upgraded_agent_by_agent() {
     assert!(figures.acknowledged > 100, "the load was one: {figures}");
 }
 
-/// Agents of both programs in one cluster: events, queries and facts go from one new agent to the other, past the released ones,
-/// and nobody is cut off for them.
+/// Agents of both programs in one cluster: events, queries and facts go from one new agent to the other, and no agent is
+/// disconnected for them. Agents of the first release get none of them, and those of the second take part.
 #[test]
 fn events_flow_past_released_agents() {
     let mut cluster = Cluster::new();
@@ -141,7 +168,15 @@ fn events_flow_past_released_agents() {
     let mut answers: Vec<&str> = said.ok().lines().collect();
     answers.sort_unstable();
     assert_eq!(answers, ["n4  it is n4", "n5  it is n5"]);
-    assert!(said.err.contains("did not answer in time: n1, n2, n3"), "{}", said.err);
+    if supported(&cluster, "n1") == 2 {
+        assert!(said.err.contains("did not answer in time: n1, n2, n3"), "{}", said.err);
+    } else {
+        wait_until("a released agent has the fact", || {
+            old.ask(&cluster, "n1", &["facts"]).out.contains("limit  5").then_some(())
+        });
+        let said = old.ask(&cluster, "n1", &["query", "who", "--member", "n4", "--timeout", "30s"]);
+        assert_eq!(said.ok(), "n4  it is n4\n");
+    }
     old.ask(&cluster, "n1", &["append", "the log works as before", "--timeout", "30s"]).ok();
     for name in ["n1", "n2", "n3", "n4", "n5"] {
         let log = cluster.log(name);
@@ -160,6 +195,9 @@ fn an_upgraded_cluster_gives_up_old_records() {
     let Some(old) = released(&cluster) else { return };
     let (new, names) = (this(&cluster), ["n1", "n2", "n3", "n4"]);
     old.found(&mut cluster, &names);
+    if supported(&cluster, "n1") > 2 {
+        return println!("not tried: this release can trim its log already");
+    }
     for n in 0..30 {
         old.ask(&cluster, "n1", &["append", &format!("old {n}"), "--timeout", "30s"]).ok();
     }
@@ -205,27 +243,73 @@ fn an_upgraded_cluster_gives_up_old_records() {
     println!("figure: a log of the released program is upgraded under load ({figures}), and trimmed");
 }
 
-/// I2: as long as one agent claims no more than the released program supports, everybody can go back.
+/// Both command lines use ids, producers, consumers, trims and backups before, during and after an upgrade from level 4. Afterwards
+/// the released program refuses the log.
 #[test]
-fn whoever_holds_the_level_can_go_back() {
+fn features_of_level_4_continue_across_an_upgrade() {
     let mut cluster = Cluster::new();
     let Some(old) = released(&cluster) else { return };
-    let new = this(&cluster);
-    new.start(&mut cluster, "n1", "127.0.0.1:0", &["--bootstrap", "--feature-level-max", "2"]).unwrap();
-    let seed = cluster.addr("n1").to_string();
-    for name in ["n2", "n3"] {
-        new.start(&mut cluster, name, "127.0.0.1:0", &["--join", &seed]).unwrap();
+    let (new, mut script) = (this(&cluster), Script::default());
+    old.found(&mut cluster, &["n1", "n2", "n3"]);
+    if supported(&cluster, "n1") < 4 {
+        return println!("not tried: this release does not have these features");
     }
-    cluster.wait_group(3, 0);
-    new.ask(&cluster, "n1", &["append", "by the new one"]).ok();
+    script.round(&cluster, "n1", &old, &new);
+    script.round(&cluster, "n2", &new, &old);
+    // A new agent forwards to a released leader, and then a released agent to a new leader.
+    replace(&mut cluster, "n2", &new, &[]);
+    script.round(&cluster, "n2", &new, &old);
+    replace(&mut cluster, "n1", &new, &[]);
+    wait_until("a new agent leads", || (cluster.leader() != "n3").then_some(()));
+    script.round(&cluster, "n3", &old, &new);
+    script.round(&cluster, "n1", &new, &old);
+    assert_eq!(level(&cluster), 4);
+    replace(&mut cluster, "n3", &new, &[]);
+    wait_until("the level is raised", || (level(&cluster) == u64::from(FEATURE_LEVEL)).then_some(()));
+    for (name, program, other) in [("n1", &old, &new), ("n2", &new, &old), ("n3", &old, &new), ("n1", &new, &old)] {
+        script.round(&cluster, name, program, other);
+    }
+
+    cluster.stop("n3");
+    let before = cluster.log("n3").len();
+    let ended = start_again(&mut cluster, "n3", &old);
+    if ended.is_ok() {
+        wait_until("it names the cause", || cluster.log("n3")[before..].contains("upgrade").then_some(()));
+        cluster.kill("n3");
+    }
+    start_again(&mut cluster, "n3", &new).unwrap();
+    script.round(&cluster, "n3", &new, &old);
+    println!("figure: ids, producers, consumers and trims continue across an upgrade from feature level 4");
+}
+
+/// As long as one agent has `feature_level_max` at the level of the release, all agents can return to the release.
+#[test]
+fn a_cluster_with_a_held_level_can_go_back() {
+    let mut cluster = Cluster::new();
+    let Some(old) = released(&cluster) else { return };
+    let (new, mut script) = (this(&cluster), Script::default());
+    old.found(&mut cluster, &["n1", "n2", "n3"]);
+    let held = supported(&cluster, "n1");
+    replace(&mut cluster, "n1", &new, &["--feature-level-max", &held.to_string()]);
+    for name in ["n2", "n3"] {
+        replace(&mut cluster, name, &new, &[]);
+    }
+    assert_eq!([supported(&cluster, "n1"), supported(&cluster, "n2")], [held, FEATURE_LEVEL.into()]);
+    if held >= 4 {
+        script.round(&cluster, "n1", &new, &old);
+        script.round(&cluster, "n2", &new, &old);
+    }
+    new.ask(&cluster, "n1", &["append", "by the new one", "--timeout", "60s"]).ok();
+    assert_eq!(level(&cluster), held);
     for name in ["n2", "n3", "n1"] {
-        cluster.stop(name);
-        start_again(&mut cluster, name, &old).unwrap();
-        cluster.wait_status(name, "a leader", |status| status.leader.is_some());
+        replace(&mut cluster, name, &old, &[]);
     }
     let said = old.ask(&cluster, "n2", &["tail", "--read", "linear", "--timeout", "60s"]);
     assert!(said.ok().contains("by the new one"), "{}", said.out);
-    println!("figure: a cluster whose level was held goes back to the released program");
+    if held >= 4 {
+        script.round(&cluster, "n3", &old, &new);
+    }
+    println!("figure: a cluster that was held at feature level {held} goes back to the released program");
 }
 
 /// Somebody starts the released program on a directory of this one: it works, or it refuses and changes nothing.

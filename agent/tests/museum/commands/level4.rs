@@ -1,0 +1,116 @@
+//! The commands that commit `b22d19c` added.
+
+use super::{Told, Typist};
+use crate::cluster::{Cluster, wait_until};
+use crate::program;
+use crate::programs::Program;
+use crate::said::Said;
+use crate::shape::lines;
+use quorate_certs::Role;
+use std::fs;
+use std::net::TcpListener;
+
+impl Typist<'_> {
+    /// Records only the exit code of a command that prints no JSON lines.
+    #[track_caller]
+    fn types_for_text(&mut self, args: &str) {
+        let typed = args.replace("DIR", self.dir.to_str().unwrap());
+        Said::by(&mut self.program.alone(&typed.split(' ').collect::<Vec<_>>())).ok();
+        self.told.push(Told { typed: args.to_owned(), code: 0, out: Vec::new(), err: None });
+    }
+
+    /// Records the first line of a command that does not end. `provoke` is repeated until that line appears.
+    #[track_caller]
+    fn watches(&mut self, args: &str, more: &[&str], provoke: impl Fn()) {
+        let path = self.dir.join("watched");
+        let mut command = self.program.alone(&args.split(' ').collect::<Vec<_>>());
+        command.args(more).args(["--format", "json", "--timeout", "60s"]).stdout(fs::File::create(&path).unwrap());
+        let _running = program::Program::start(&mut command);
+        let first = wait_until(&format!("`{args}` prints a line"), || {
+            provoke();
+            Some(fs::read_to_string(&path).unwrap().split_once('\n')?.0.to_owned())
+        });
+        self.told.push(Told { typed: args.to_owned(), code: 0, out: lines(&first), err: None });
+    }
+}
+
+/// Each of them at least once, with the exit codes that scripts check.
+pub(super) fn commands(cluster: &mut Cluster, program: &Program) -> Vec<Told> {
+    let dir = cluster.path("typed");
+    fs::create_dir(&dir).unwrap();
+    let mut typist = Typist { program, dir, told: Vec::new() };
+    without_agent(&mut typist);
+
+    let web = TcpListener::bind("127.0.0.1:0").unwrap();
+    let service = format!("web={}", web.local_addr().unwrap());
+    let first = ["--bootstrap", "--event-handler", "query:load=echo 1", "--service", &service];
+    program.start(cluster, "n1", "127.0.0.1:0", &first).unwrap();
+    let addr = cluster.addr("n1").to_string();
+    program.start(cluster, "n2", "127.0.0.1:0", &["--join", &addr]).unwrap();
+    cluster.wait_group(1, 1);
+    let certs = cluster.client_certs("admin", Role::Admin);
+    let at = ["--addr", &addr, "--certs", certs.to_str().unwrap()];
+    records(&mut typist, &at);
+
+    let event = || drop(program.ask(cluster, "n1", &["event", "deploy", "v42"]));
+    typist.types(0, "event deploy v42 --coalesce", &at);
+    typist.types(0, "event billed 42 --durable", &at);
+    typist.watches("watch --type user:deploy", &at, event);
+    typist.watches("monitor --level debug", &at, event);
+    typist.types(0, "query load --member n1", &at);
+    typist.types(0, "facts set limit 5", &at);
+    typist.types(0, "facts", &at);
+    typist.types(0, "facts delete limit", &at);
+    typist.types(0, "services --all", &at);
+    typist.types(0, "rtt n2", &at);
+    typist.types(0, "reachability", &at);
+    typist.types(2, "top", &at);
+    typist.told
+}
+
+fn without_agent(typist: &mut Typist<'_>) {
+    typist.types(0, "certs init --out DIR/pki", &[]);
+    typist.types(0, "certs issue agent a --out DIR/pki", &[]);
+    typist.types(0, "certs renew a --out DIR/pki", &[]);
+    typist.types(0, "certs renew --authority --out DIR/pki", &[]);
+    for what in ["completions bash", "man DIR/man", "grafana", "alerts"] {
+        typist.types_for_text(&format!("generate {what}"));
+    }
+}
+
+/// Ids, conditions, consumers, backups and retention.
+fn records(typist: &mut Typist<'_>, at: &[&str]) {
+    typist.types(0, "append one --id order-1 --stream orders --key alice --type created -H a=1", at);
+    typist.types(0, "append one --id order-1 --stream orders", at);
+    typist.types(5, "append late --expect-next 0", at);
+    typist.types(5, "append late --stream orders --expect-stream-next 1", at);
+    typist.types_into(0, "append - --id feed --stream orders", at, b"two\nthree\n");
+    typist.types_into(5, "append - --id feed --stream orders", at, b"two\n");
+    typist.types(0, "tail --type created -H a=1", at);
+
+    typist.types(8, "consume mailer -n 1", at);
+    typist.types(0, "consume mailer -o start --stream orders -n 1 --hold-back", at);
+    typist.types(0, "consumer list", at);
+    typist.types(0, "consumer show mailer", at);
+    typist.types(8, "consumer show nobody", at);
+    typist.types(0, "consume mailer --until-end --exec", &[&["cat >/dev/null"], at].concat());
+    typist.types(0, "consumer seek mailer start", at);
+
+    typist.types(0, "backup DIR/full.backup", at);
+    typist.types(0, "export DIR/orders.ndjson --stream orders", at);
+    typist.types(0, "import DIR/orders.ndjson", at);
+    typist.types(0, "backup DIR/more.backup --since DIR/full.backup", at);
+    typist.types(0, "restore DIR/full.backup DIR/more.backup --data DIR/restored", &[]);
+
+    typist.types(0, "stream keep orders --records 1000 --age 7d --yes", at);
+    typist.types(0, "stream keep orders", at);
+    typist.types(0, "stream list", at);
+    typist.types(0, "log remember --ids 1h", at);
+    typist.types(0, "log keep --records 1000000 --age 30d --bytes 1GiB --yes", at);
+    typist.types(0, "log keep", at);
+    typist.types(0, "log keep --off --yes", at);
+    typist.types(0, "log trim --before 2 --yes", at);
+    typist.types(8, "tail -o 0", at);
+    typist.types(8, "consume mailer -n 1", at);
+    typist.types(0, "consumer drop mailer", at);
+}

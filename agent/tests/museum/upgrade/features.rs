@@ -1,0 +1,56 @@
+//! A script that uses the features of level 4, in rounds. Each round continues the ids, the producer and the consumer of the one
+//! before it, whichever program ran that.
+
+use crate::cluster::Cluster;
+use crate::programs::Program;
+use crate::said::Said;
+use crate::shape::lines;
+use serde_json::Value;
+
+/// Lines by which the input of `append - --id` grows in each round.
+const LINES: u64 = 3;
+
+#[derive(Default)]
+pub(super) struct Script {
+    round: u64,
+    /// The offset of the record that the first round appended with an id.
+    first_order: Option<Value>,
+}
+
+impl Script {
+    /// Runs one round with `program` through the agent `name`. `other` repeats its import.
+    pub(super) fn round(&mut self, cluster: &Cluster, name: &str, program: &Program, other: &Program) {
+        let addr = cluster.addr(name).to_string();
+        let run_with = |program: &Program, args: &str, input: &str| {
+            let args: Vec<&str> = args.split(' ').chain(["--format", "json", "--timeout", "60s"]).collect();
+            let said = Said::to(program.command(&addr, &args).current_dir(cluster.path("")), input.as_bytes());
+            assert_eq!(said.code, 0, "{} {args:?} at {name}: {}", program.word, said.err);
+            lines(&said.out)
+        };
+        let run = |args: &str| run_with(program, args, "");
+        let values = |records: Vec<Value>| records.iter().map(|it| it["value"].as_u64().unwrap()).collect::<Vec<_>>();
+        let round = self.round;
+        self.round += 1;
+
+        let offset = run(&format!("append {round} --id order-{round} --stream orders"))[0]["first"].clone();
+        let repeated = run("append again --id order-0").remove(0);
+        assert_eq!(&repeated["first"], self.first_order.get_or_insert(offset.clone()), "{repeated}");
+        run(&format!("log trim --before {offset} --yes"));
+        run(&format!("log keep --records {} --yes", 1_000_000 + round));
+        run(&format!("stream keep feed --records {} --yes", 1_000 + round));
+
+        let input: String = (0..self.round * LINES).map(|n| format!("{n}\n")).collect();
+        run_with(program, "append - --id feed --stream feed", &input);
+        let new_lines: Vec<u64> = (round * LINES..self.round * LINES).collect();
+        assert_eq!(values(run("tail --stream feed --read linear")), new_lines);
+        assert_eq!(values(run("consume reader -o start --stream feed --until-end")), new_lines);
+
+        run(&format!("export {round}.ndjson --stream orders"));
+        for importer in [program, other] {
+            run_with(importer, &format!("import {round}.ndjson"), "");
+        }
+        assert_eq!(values(run("tail --stream orders --read linear")), [round, round], "imported once");
+        run(&format!("backup {round}.backup"));
+        run(&format!("facts set round {round}"));
+    }
+}
