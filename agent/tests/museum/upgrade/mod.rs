@@ -312,7 +312,8 @@ fn a_cluster_with_a_held_level_can_go_back() {
     println!("figure: a cluster that was held at feature level {held} goes back to the released program");
 }
 
-/// Somebody starts the released program on a directory of this one: it works, or it refuses and changes nothing.
+/// A released program is started on a directory whose log has a higher level. It exits and changes nothing, or it runs without
+/// serving and names the cause. In both cases this program continues with the directory.
 #[test]
 fn an_old_program_on_a_new_directory() {
     let mut cluster = Cluster::new();
@@ -321,22 +322,25 @@ fn an_old_program_on_a_new_directory() {
     new.found(&mut cluster, &["n1", "n2", "n3"]);
     new.ask(&cluster, "n1", &["tags", "--set", "rack=r1"]).ok();
     new.ask(&cluster, "n1", &["append", "by the new one"]).ok();
+    wait_until("the level is raised", || (level(&cluster) == u64::from(FEATURE_LEVEL)).then_some(()));
     cluster.stop("n2");
     let before = files(&cluster.data("n2"));
     match start_again(&mut cluster, "n2", &old) {
         Ok(()) => {
-            cluster.wait_group(3, 0);
-            for program in [&old, &new] {
-                let said = program.ask(&cluster, "n2", &["tail", "--read", "linear", "--timeout", "60s"]);
-                assert!(said.ok().contains("by the new one"), "{}", said.out);
-            }
-            println!("figure: the released program works on a directory of this one");
+            cluster.wait_status("n2", "that it is too old", |status| {
+                status.problems.iter().any(|problem| problem.contains("this program supports only"))
+            });
+            cluster.kill("n2");
+            println!("figure: the released program runs on a directory of this one, and says that it is too old");
         }
         Err(code) => {
             assert!(files(&cluster.data("n2")) == before, "it refuses ({code}) and changes nothing");
             println!("figure: the released program refuses a directory of this one with exit code {code}");
         }
     }
+    start_again(&mut cluster, "n2", &new).unwrap();
+    let said = new.ask(&cluster, "n2", &["tail", "--read", "linear", "--timeout", "60s"]);
+    assert!(said.ok().contains("by the new one"), "{}", said.out);
 }
 
 /// Every file below `dir` with its content.
