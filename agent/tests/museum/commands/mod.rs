@@ -260,7 +260,9 @@ fn differences(then: &[Told], now: &[Told]) -> Vec<String> {
         let err = reshaped(then.err.as_slice(), now.err.as_slice());
         wrong.extend(out.chain(err).map(|what| format!("{}: {what}", now.typed)));
         let word = |told: &Told| {
-            told.err.as_ref().map(|err| [&err["error"]["code"], &err["error"]["outcome"]].map(Value::clone))
+            // A warning on stderr is an addition, and has no `error`.
+            let error = told.err.as_ref().and_then(|err| err.get("error"));
+            error.map(|error| [&error["code"], &error["outcome"]].map(Value::clone))
         };
         if word(now) != word(then) {
             wrong.push(format!("{}: {:?} was {:?}", now.typed, word(now), word(then)));
