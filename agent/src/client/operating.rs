@@ -3,13 +3,18 @@
 //! It never repeats what might be done twice.
 
 use super::error::ClientError;
-use super::{Client, RETRY_PAUSE_MAX, is_no_verdict, unexpected};
+use super::{Client, RETRY_PAUSE, RETRY_PAUSE_MAX, is_no_verdict, unexpected};
 use crate::api::{
-    Answer, Ask, AutopilotAnswer, AutopilotAsk, AutopilotExplained, AutopilotState, Operated, TagsChange, TagsOf,
-    Transferred, Verb,
+    Answer, Ask, AutopilotAnswer, AutopilotAsk, AutopilotExplained, AutopilotState, Code, Effect, Failure, Operated,
+    TagsChange, TagsOf, Transferred, Verb,
 };
 use crate::wire::rpc::{Request, Response};
+use bytes::Bytes;
+use std::time::Duration;
 use tokio::time::{Instant, sleep};
+
+/// The least time that is worth a retry. Agents answer up to half a second early when a request times out.
+const RETRY_TIME_MIN: Duration = Duration::from_secs(1);
 
 impl Client {
     /// Makes the answering agent leave the cluster for good. Use a pinned client: which agent answers matters here.
@@ -75,9 +80,33 @@ impl Client {
     async fn autopilot(&self, ask: AutopilotAsk) -> Result<AutopilotAnswer, ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
         let frame = |id: u64, timeout_ms: u32| Request::Ask(Ask::Autopilot { ask: ask.clone(), timeout_ms }).encode(id);
-        match self.request(frame, deadline, false).await? {
+        match self.request_across_leaders(frame, deadline).await? {
             Response::Answer(Answer::Autopilot(answer)) => Ok(*answer),
             _ => Err(unexpected("autopilot")),
+        }
+    }
+
+    /// Sends an idempotent request, and sends it again if the leader is lost before it answers.
+    async fn request_across_leaders(
+        &self,
+        frame: impl Fn(u64, u32) -> Vec<Bytes> + Copy,
+        deadline: Instant,
+    ) -> Result<Response, ClientError> {
+        let mut unknown = None;
+        loop {
+            match self.request(frame, deadline, false).await {
+                Err(error @ ClientError::Failed(Failure { code: Code::NoQuorum, effect: Effect::Unknown, .. }))
+                    if Instant::now() + RETRY_TIME_MIN < deadline =>
+                {
+                    unknown = Some(error);
+                    sleep(RETRY_PAUSE).await;
+                }
+                // The earlier attempt may have been applied, whatever became of this one.
+                Err(error) if is_no_verdict(&error) && error.is_safe_to_repeat() => {
+                    return Err(unknown.unwrap_or(error));
+                }
+                result => return result,
+            }
         }
     }
 
@@ -90,7 +119,7 @@ impl Client {
         let deadline = Instant::now() + self.shared.timeout;
         let frame =
             |id: u64, timeout_ms: u32| Request::Ask(Ask::Forget { name: name.to_owned(), timeout_ms }).encode(id);
-        match self.request(frame, deadline, false).await? {
+        match self.request_across_leaders(frame, deadline).await? {
             Response::Answer(Answer::Forgotten { nodes, .. }) => Ok(nodes),
             _ => Err(unexpected("forget")),
         }

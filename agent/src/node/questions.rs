@@ -4,7 +4,7 @@ use super::context::{Asker, Context, Timer};
 use super::failures::{not_applied, not_leading};
 use super::io::Class;
 use super::message::{LeaderAnswer, LeaderAsk, PeerMessage};
-use crate::api::{Answer, Code, Effect, Failure};
+use crate::api::{Answer, Code, ConsumeAsk, Effect, Failure, KeepAsk};
 use quorate_raft::{Input, LogIndex, Mono, Now, Ticket, mutant};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,11 +14,46 @@ const ANSWER_MARGIN_MAX: Duration = Duration::from_millis(250);
 /// Questions that may wait at once, and those of one other agent among them.
 const WAITING_MAX: usize = 16_384;
 const WAITING_PER_AGENT_MAX: usize = 4_096;
+/// How long a replaced leader has to answer. One that is alive does so as soon as it learns of its successor.
+const OLD_LEADER_TIMEOUT: Duration = Duration::from_millis(150);
+/// The timeout for a leadership transfer, which the old leader answers only after the change and which cannot be retried.
+const OLD_LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug)]
 struct Open {
     asker: Asker,
     deadline: Mono,
+}
+
+/// A request that was forwarded to the leader.
+#[derive(Clone, Copy, Debug)]
+struct Forwarded {
+    open: Open,
+    leader: u64,
+    class: RequestClass,
+    /// When this agent stops waiting for the answer. Set while another agent is known to lead.
+    abandon_at: Option<Mono>,
+}
+
+/// What a forwarded request may have done if its answer never arrives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RequestClass {
+    Read,
+    Write,
+    Transfer,
+}
+
+impl RequestClass {
+    fn of(ask: &LeaderAsk) -> Self {
+        match ask {
+            LeaderAsk::Barrier | LeaderAsk::Keep(KeepAsk::Show) | LeaderAsk::Consume(ConsumeAsk::List { .. }) => {
+                Self::Read
+            }
+            LeaderAsk::Autopilot(ask) if !ask.changes() => Self::Read,
+            LeaderAsk::Transfer { .. } => Self::Transfer,
+            _ => Self::Write,
+        }
+    }
 }
 
 /// See the module.
@@ -32,8 +67,8 @@ pub(crate) struct Questions {
     applying: BTreeMap<LogIndex, Vec<Open>>,
     /// Waits for an offset to be readable.
     awaiting: BTreeMap<u64, Vec<Open>>,
-    /// Questions to a leader, by our id, and who that is.
-    asked: BTreeMap<u64, (Open, u64)>,
+    /// Questions to a leader, by our id.
+    asked: BTreeMap<u64, Forwarded>,
     count: usize,
     /// How many of them each other agent asks.
     of_agents: BTreeMap<u64, usize>,
@@ -165,15 +200,15 @@ impl Questions {
         let left = open.deadline.since(now.mono);
         let left = left - (left / 4).min(ANSWER_MARGIN_MAX);
         let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1);
-        self.asked.insert(id, (open, leader));
+        self.asked.insert(id, Forwarded { open, leader, class: RequestClass::of(&ask), abandon_at: None });
         cx.send(leader, Class::Peer, PeerMessage::Ask { id, timeout_ms, ask });
     }
 
     pub(crate) fn answered(&mut self, cx: &mut Context, node: u64, id: u64, result: Result<LeaderAnswer, Failure>) {
-        if self.asked.get(&id).is_none_or(|(_, leader)| *leader != node) {
+        if self.asked.get(&id).is_none_or(|forwarded| forwarded.leader != node) {
             return;
         }
-        let Some((open, _)) = self.asked.remove(&id) else { return };
+        let Some(Forwarded { open, .. }) = self.asked.remove(&id) else { return };
         let may_retry = result.as_ref().is_err_and(|f| f.code == Code::NoQuorum && f.effect != Effect::Unknown);
         match open.asker {
             Asker::Client(_) if may_retry => self.leaderless.push(open),
@@ -183,12 +218,32 @@ impl Questions {
 
     /// The connection to an agent is gone. Reads of clients are asked of the next leader.
     pub(crate) fn peer_lost(&mut self, cx: &mut Context, node: u64) {
-        let lost: Vec<u64> = self.asked.iter().filter(|(_, (_, to))| *to == node).map(|(id, _)| *id).collect();
-        for id in lost {
-            let Some((open, _)) = self.asked.remove(&id) else { continue };
+        self.abandon(cx, "the connection to the leader was lost before it answered", |one| one.leader == node);
+    }
+
+    /// Limits the wait for answers of a former leader. If it crashed, its connection would take seconds to time out.
+    pub(crate) fn leader_changed(&mut self, cx: &mut Context, now: Now) {
+        let Some(leader) = cx.leader() else { return };
+        for forwarded in self.asked.values_mut() {
+            if forwarded.leader == leader {
+                forwarded.abandon_at = None;
+                continue;
+            }
+            let is_transfer = forwarded.class == RequestClass::Transfer;
+            let timeout = if is_transfer { OLD_LEADER_TRANSFER_TIMEOUT } else { OLD_LEADER_TIMEOUT };
+            cx.timers.wake(Timer::Questions, *forwarded.abandon_at.get_or_insert(now.mono.after(timeout)));
+        }
+    }
+
+    /// Stops waiting for the selected forwarded requests. Barriers are resent from here. The others fail with a temporary error,
+    /// because only their sender knows whether a retry is safe.
+    fn abandon(&mut self, cx: &mut Context, why: &str, selects: impl Fn(&Forwarded) -> bool) {
+        let ids: Vec<u64> = self.asked.iter().filter(|(_, forwarded)| selects(forwarded)).map(|(id, _)| *id).collect();
+        for id in ids {
+            let Some(Forwarded { open, class, .. }) = self.asked.remove(&id) else { continue };
             match open.asker {
                 Asker::Client(_) => self.leaderless.push(open),
-                Asker::Operator(_) | Asker::Errand(_) => self.end(cx, open, Err(leader_lost())),
+                Asker::Operator(_) | Asker::Errand(_) => self.end(cx, open, Err(unanswered(class, why))),
                 Asker::Agent { .. } | Asker::Leave => self.end(cx, open, Err(not_leading())),
             }
         }
@@ -200,6 +255,8 @@ impl Questions {
     pub(crate) fn turn(&mut self, cx: &mut Context, now: Now) {
         // Outside the group nothing is applied: the leader's views say how far the log is.
         self.end_awaits(cx);
+        let is_abandoned = |forwarded: &Forwarded| forwarded.abandon_at.is_some_and(|at| at <= now.mono);
+        self.abandon(cx, "the leader was replaced before it answered", is_abandoned);
         let is_late = |open: &Open| open.deadline <= now.mono;
         for open in std::mem::take(&mut self.leaderless) {
             if is_late(&open) { self.end_late(cx, open) } else { self.begin_read(cx, now, open) }
@@ -210,7 +267,7 @@ impl Questions {
             !is_late(open)
         };
         self.reading.retain(|_, open| take(open));
-        self.asked.retain(|_, (open, _)| take(open));
+        self.asked.retain(|_, forwarded| take(&forwarded.open));
         self.awaiting.values_mut().for_each(|waiting| waiting.retain(&mut take));
         self.awaiting.retain(|_, waiting| !waiting.is_empty());
         late.into_iter().for_each(|open| self.end_late(cx, open));
@@ -225,9 +282,9 @@ impl Questions {
 
     fn next_deadline(&self) -> Option<Mono> {
         let deep = self.applying.values().chain(self.awaiting.values()).flatten();
-        let asked = self.asked.values().map(|(open, _)| open);
+        let asked = self.asked.values().map(|forwarded| &forwarded.open);
         let all = self.leaderless.iter().chain(deep).chain(asked).chain(self.reading.values());
-        all.map(|open| open.deadline).min()
+        all.map(|open| open.deadline).chain(self.asked.values().filter_map(|forwarded| forwarded.abandon_at)).min()
     }
 
     /// The leader confirmed the read, and this agent does not hold everything that it must see.
@@ -263,12 +320,15 @@ fn readable(cx: &Context) -> u64 {
     cx.state.log.next_offset().max(of_leader)
 }
 
-/// The leader that was asked to change something is gone, and has not said whether it did.
-fn leader_lost() -> Failure {
+/// The failure of a forwarded request whose answer is not going to arrive.
+fn unanswered(class: RequestClass, why: &str) -> Failure {
+    if class == RequestClass::Read {
+        return not_applied(Code::NoQuorum, why, "retry when `quorate status` shows a leader");
+    }
     Failure {
         code: Code::NoQuorum,
         effect: Effect::Unknown,
-        what: "the connection to the leader was lost before it answered".into(),
+        what: why.into(),
         hint:
             "check with `quorate status` and `quorate members` whether it was done, then repeat the command if needed"
                 .into(),

@@ -50,7 +50,7 @@ impl Node {
                 }
             }
             Signal::RoleChanged => self.role_changed(now),
-            Signal::LeaderChanged => self.appends.leader_changed(cx, now),
+            Signal::LeaderChanged => self.leader_changed(now),
             Signal::Applied { control } => {
                 cx.gossip(now, quorate_membership::Input::Witness { lamport: cx.applied.lamport });
                 self.questions.applied(cx);
@@ -103,8 +103,13 @@ impl Node {
         if !change.leads {
             self.operations.leadership_lost(cx);
         }
-        self.appends.leader_changed(cx, now);
-        cx.hurry(now);
+        self.leader_changed(now);
+        self.cx.hurry(now);
+    }
+
+    fn leader_changed(&mut self, now: Now) {
+        self.appends.leader_changed(&mut self.cx, now);
+        self.questions.leader_changed(&mut self.cx, now);
     }
 
     // ---- other agents ----

@@ -3,7 +3,8 @@
 use crate::cluster::{Cluster, wait_until};
 use crate::history::{self, Load, Probe};
 use crate::program::Program;
-use quorate::client::TailFrom;
+use quorate::client::{Start, TailFrom};
+use quorate::record::Record;
 use quorate_certs::Role;
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -145,4 +146,25 @@ fn a_pipe_of_appends_survives_the_leader_or_says_so() {
         other => panic!("exit {other:?}: {said}"),
     }
     println!("figure: of 5000 lines {} were acked, {} stand, exit {:?}", acked.len(), log.len(), output.status.code());
+}
+
+/// A follower forwards each request to a leader that is paused, and is then replaced.
+#[test]
+fn idempotent_requests_follow_a_new_leader() {
+    let cluster = Cluster::of(3);
+    let leader = cluster.leader();
+    let client = cluster.pinned_for(&cluster.other_than(&leader), FAILOVER_CEILING);
+    let mut consumer = cluster.block_on(async {
+        client.append(&[Record::of("v")]).await.unwrap();
+        client.consumer("c").begin(Start::First).open().await.unwrap()
+    });
+    let item = cluster.block_on(consumer.next()).unwrap();
+    cluster.pause(&leader);
+    let setting = ("upgrade".to_owned(), "off".to_owned());
+    let (committed, state, settings) = cluster.block_on(async {
+        tokio::join!(consumer.commit(&item), client.autopilot_state(), client.autopilot_config(vec![setting.clone()]))
+    });
+    committed.unwrap();
+    state.unwrap();
+    assert!(settings.unwrap().contains(&setting));
 }

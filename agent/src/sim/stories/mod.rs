@@ -12,6 +12,7 @@ mod facts;
 mod flapping;
 mod forgetting;
 mod formation;
+mod forwarding;
 mod handing;
 mod holes;
 mod keeping;

@@ -1,0 +1,58 @@
+//! Requests that an agent has forwarded to a leader which then falls silent.
+
+use crate::api::{Code, Effect, Policy};
+use crate::sim::client::Kind;
+use crate::sim::plan::{Action, MS, SECOND};
+use crate::sim::program::{Name, Step};
+use crate::sim::world::World;
+
+/// Isolates the leader, sends each request to its agent, and returns once another leader has been known for half a second. The
+/// connections to the old leader have not timed out by then.
+fn ask_during_failover(w: &mut World, requests: &[(usize, Kind)]) -> Vec<Option<usize>> {
+    let old = w.leader().unwrap();
+    w.act(&Action::Isolate { agent: old });
+    let asked = requests.iter().map(|&(agent, kind)| w.ask(None, agent, kind, 10 * SECOND)).collect();
+    w.must("another agent leads", 2 * SECOND, |w| w.leader().is_some_and(|leader| leader != old));
+    w.run_to(w.at + 500 * MS);
+    asked
+}
+
+#[test]
+fn forwarded_requests_do_not_wait_for_a_replaced_leader() {
+    let mut w = World::formed(3);
+    let leader = w.leader().unwrap();
+    let consumer = w.takes(leader, Name::Consumer(1));
+    let kinds = [
+        (Kind::Program(Step::Commit { consumer }), Effect::Unknown),
+        (Kind::Program(Step::Open { name: Name::Producer(0), claim: 1, takes_over: true }), Effect::Unknown),
+        (Kind::Keep { policy: Policy::new(None, None, Some(1_000)) }, Effect::Unknown),
+        (Kind::Kept, Effect::NotApplied),
+        (Kind::Autopilot, Effect::NotApplied),
+    ];
+    // One of the two followers becomes the leader.
+    let requests: Vec<_> = [1, 2].iter().flat_map(|n| kinds.map(|(kind, _)| ((leader + n) % 3, kind))).collect();
+    let asked = ask_during_failover(&mut w, &requests);
+    for ((operation, (agent, kind)), (_, effect)) in asked.into_iter().zip(requests).zip(kinds.into_iter().cycle()) {
+        assert!(w.is_over(operation.unwrap()), "{kind:?} still waits for the old leader");
+        let failure = w.answer_to(operation).unwrap_err();
+        // Clients retry after this code.
+        assert_eq!((failure.code, failure.effect), (Code::NoQuorum, effect), "{kind:?}");
+        w.tries(agent, kind).unwrap();
+    }
+}
+
+#[test]
+fn reads_and_operator_commands_are_resent_to_the_new_leader() {
+    let mut w = World::formed(8);
+    let leader = w.leader().unwrap();
+    let outsider = (0..8).find(|agent| w.status(*agent).unwrap().raft == "none").unwrap();
+    let member = (0..8).find(|agent| ![leader, outsider].contains(agent)).unwrap();
+    let unpin = Kind::Unpin { agent: member };
+    let requests = [(outsider, Kind::Read), (member, Kind::Read), (outsider, unpin), (member, unpin)];
+    let asked = ask_during_failover(&mut w, &requests);
+    w.run_to(w.at + 500 * MS);
+    for (operation, request) in asked.into_iter().zip(requests) {
+        assert!(w.is_over(operation.unwrap()), "{request:?} still waits for the old leader");
+        w.answer_to(operation).unwrap();
+    }
+}
