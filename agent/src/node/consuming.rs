@@ -12,7 +12,7 @@ use crate::limits::{check_id, check_stream, printable};
 use crate::machine::consumers::{CONSUMERS_MAX, Consumer, LEASE_US, id_of};
 use crate::machine::service::{Committed, REQUESTS_MAX, Service};
 use crate::record::mark::Place;
-use quorate_raft::{LogIndex, Mono, Now};
+use quorate_raft::{LogIndex, Mono, Now, Term};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -22,6 +22,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 const REST: Duration = Duration::from_millis(20);
 /// Questions that may wait.
 const WAITING_MAX: usize = 65_536;
+/// How long owners have to reach a new leader before it treats their leases as expired, in microseconds of the lease clock.
+const GRACE_US: u64 = 3_000_000;
 
 #[derive(Debug)]
 struct Waiting {
@@ -39,6 +41,32 @@ pub(crate) struct Consuming {
     not_before: Mono,
     /// The entry that is not applied yet.
     under_way: Option<LogIndex>,
+    grace: Grace,
+}
+
+/// The grace period at the start of a leader's term.
+#[derive(Clone, Copy, Debug, Default)]
+struct Grace {
+    term: Term,
+    /// When it ends, on the lease clock.
+    until_us: u64,
+}
+
+impl Grace {
+    /// Starts the period if this agent has just begun to serve as the leader.
+    fn observe(&mut self, cx: &Context) {
+        if self.term != cx.raft.term() {
+            *self = Self { term: cx.raft.term(), until_us: cx.running.us() + GRACE_US };
+        }
+    }
+
+    /// Whether the lease of `consumer` is still valid. The extension counts from the stored expiry, so a series of leader changes
+    /// cannot keep the lease of a dead owner alive.
+    fn is_owned(self, cx: &Context, consumer: &Consumer) -> bool {
+        let is_released = consumer.until_us == 0;
+        let extended_us = self.until_us.min(consumer.until_us.saturating_add(GRACE_US));
+        !is_released && consumer.until_us.max(extended_us) > cx.running.us()
+    }
 }
 
 enum Judged {
@@ -54,12 +82,13 @@ impl Consuming {
         if !cx.is_ready_leader() {
             return cx.end(asker, Err(not_leading()));
         }
+        self.grace.observe(cx);
         let checked = cx.needs_level(LEVEL_ONCE).and_then(|()| check(&ask));
         if let Err(failure) = checked {
             return cx.end(asker, Err(failure));
         }
         if let ConsumeAsk::List { from } = &ask {
-            let page = page(cx, now, from);
+            let page = page(cx, now, self.grace, from);
             return cx.end(asker, Ok(LeaderAnswer::Consumers(page)));
         }
         if self.waiting.len() >= WAITING_MAX {
@@ -93,13 +122,14 @@ impl Consuming {
             }
             return Vec::new();
         }
+        self.grace.observe(cx);
         if self.waiting.is_empty() {
             return Vec::new();
         }
         let is_time = self.under_way.is_none() && now.mono >= self.not_before;
         let mut gathered = Gathered::default();
         for mut waiting in std::mem::take(&mut self.waiting) {
-            match judge(cx, &waiting.ask) {
+            match judge(cx, self.grace, &waiting.ask) {
                 Judged::Done(infos) => {
                     cx.end(waiting.asker, Ok(LeaderAnswer::Consumers(infos)));
                     continue;
@@ -202,7 +232,7 @@ fn check(ask: &ConsumeAsk) -> Result<(), Failure> {
 }
 
 /// Consumers from this name on.
-fn page(cx: &Context, now: Now, from: &str) -> Vec<ConsumerInfo> {
+fn page(cx: &Context, now: Now, grace: Grace, from: &str) -> Vec<ConsumerInfo> {
     let mut found: Vec<&Consumer> = cx.state.consumers.iter().filter(|consumer| *consumer.name >= *from).collect();
     if found.len() > CONSUMERS_TOLD_MAX {
         found.select_nth_unstable_by_key(CONSUMERS_TOLD_MAX, |consumer| &consumer.name);
@@ -214,13 +244,13 @@ fn page(cx: &Context, now: Now, from: &str) -> Vec<ConsumerInfo> {
     let told = |consumer: &Consumer| {
         let holds = consumer.holds_back && !consumer.is_idle(&cx.state.log);
         let holds_bytes = if holds { keep.bytes_between(consumer.position, by_policy) } else { 0 };
-        ConsumerInfo { holds_bytes, ..info(cx, consumer) }
+        ConsumerInfo { holds_bytes, ..info(cx, grace, consumer) }
     };
     found.into_iter().map(told).collect()
 }
 
-fn info(cx: &Context, consumer: &Consumer) -> ConsumerInfo {
-    let (log, is_owned) = (&cx.state.log, is_owned(cx, consumer));
+fn info(cx: &Context, grace: Grace, consumer: &Consumer) -> ConsumerInfo {
+    let (log, is_owned) = (&cx.state.log, grace.is_owned(cx, consumer));
     let number = Some(consumer.number).filter(|number| *number > 0 && consumer.stream.is_some());
     ConsumerInfo {
         name: consumer.name.to_string(),
@@ -239,12 +269,8 @@ fn info(cx: &Context, consumer: &Consumer) -> ConsumerInfo {
     }
 }
 
-fn is_owned(cx: &Context, consumer: &Consumer) -> bool {
-    consumer.until_us > cx.running.us()
-}
-
 /// Is it as it was wanted, may it be, or what has to happen first?
-fn judge(cx: &Context, ask: &ConsumeAsk) -> Judged {
+fn judge(cx: &Context, grace: Grace, ask: &ConsumeAsk) -> Judged {
     let all = &cx.state.consumers;
     let unknown = |name: &str| {
         let what = format!("there is no consumer {}", printable(name));
@@ -266,13 +292,13 @@ fn judge(cx: &Context, ask: &ConsumeAsk) -> Judged {
         // It was answered when it came.
         ConsumeAsk::List { .. } => Judged::Done(Vec::new()),
         ConsumeAsk::Open { name, stream, begin, claim, takes_over, .. } => match all.named(name) {
-            Some(consumer) if consumer.claim == *claim => Judged::Done(vec![info(cx, consumer)]),
+            Some(consumer) if consumer.claim == *claim => Judged::Done(vec![info(cx, grace, consumer)]),
             Some(consumer) if stream.is_some() && stream.as_deref() != consumer.stream.as_deref() => {
                 let reads = consumer.stream.as_deref().map_or("all records".into(), |s| format!("the stream {s}"));
                 let what = format!("the consumer {} reads {reads}", printable(name));
                 Judged::Refused(not_applied(Code::Conflict, what, "use another name for another stream"))
             }
-            Some(consumer) if is_owned(cx, consumer) && !takes_over => Judged::Wait,
+            Some(consumer) if grace.is_owned(cx, consumer) && !takes_over => Judged::Wait,
             None if all.has_heard_of(name) => Judged::Write,
             None if begin.is_none() => unknown(name),
             None if all.len() >= CONSUMERS_MAX => {
@@ -289,10 +315,10 @@ fn judge(cx: &Context, ask: &ConsumeAsk) -> Judged {
                 // This leader was deposed and does not know it yet.
                 Some(consumer) if consumer.token < *token => Judged::Wait,
                 Some(consumer) => {
-                    // Renewed often enough it is not written again for that alone.
+                    // A recent renewal is not written again. Clients rely on four fifths of the lease after each answer.
                     let is_renewed = consumer.until_us >= cx.running.us() + LEASE_US * 4 / 5;
-                    let is_done =
-                        consumer.position >= *position && if *releases { !is_owned(cx, consumer) } else { is_renewed };
+                    let is_done = consumer.position >= *position
+                        && if *releases { !grace.is_owned(cx, consumer) } else { is_renewed };
                     if is_done { Judged::Done(Vec::new()) } else { Judged::Write }
                 }
             }
@@ -300,14 +326,14 @@ fn judge(cx: &Context, ask: &ConsumeAsk) -> Judged {
         ConsumeAsk::Seek { name, position, number } => match all.named(name) {
             None => unknown(name),
             Some(consumer) if consumer.position == *position && (*number == 0 || consumer.number == *number) => {
-                Judged::Done(vec![info(cx, consumer)])
+                Judged::Done(vec![info(cx, grace, consumer)])
             }
-            Some(consumer) if is_owned(cx, consumer) => owned(name),
+            Some(consumer) if grace.is_owned(cx, consumer) => owned(name),
             Some(_) => Judged::Write,
         },
         ConsumeAsk::Move { name, token, claim, .. } => match all.named(name) {
             None => unknown(name),
-            Some(consumer) if consumer.claim == *claim => Judged::Done(vec![info(cx, consumer)]),
+            Some(consumer) if consumer.claim == *claim => Judged::Done(vec![info(cx, grace, consumer)]),
             Some(consumer) if consumer.token > *token => taken(name),
             Some(consumer) if consumer.token == 0 => restored(name),
             Some(consumer) if consumer.token < *token => Judged::Wait,
@@ -315,7 +341,7 @@ fn judge(cx: &Context, ask: &ConsumeAsk) -> Judged {
         },
         ConsumeAsk::Drop { name } => match all.named(name) {
             None => Judged::Done(Vec::new()),
-            Some(consumer) if is_owned(cx, consumer) => owned(name),
+            Some(consumer) if grace.is_owned(cx, consumer) => owned(name),
             Some(_) => Judged::Write,
         },
     }

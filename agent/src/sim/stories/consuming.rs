@@ -95,6 +95,57 @@ fn leases_do_not_run_out_under_a_leader_that_applies_nothing() {
     w.tries(0, commit(consumer)).unwrap();
 }
 
+impl World {
+    /// Runs until the lease clock of the leader reads `us`.
+    fn run_to_lease_clock(&mut self, us: u64) {
+        self.must("the lease clock advances", 20 * SECOND, |w| w.lease_clock() >= us);
+    }
+
+    fn lease_clock(&self) -> u64 {
+        self.leader().map_or(0, |leader| self.machines[leader].process.as_ref().unwrap().node.running_us())
+    }
+
+    fn change_leader(&mut self) {
+        self.tries(self.leader().unwrap(), Kind::Transfer { to: None }).unwrap();
+        self.appends(self.leader().unwrap());
+    }
+
+    /// Whether a standby gets the consumer without waiting.
+    fn standby_opens(&mut self, name: Name) -> bool {
+        let operation = self.ask(None, self.leader().unwrap(), open(name), 300 * MS);
+        self.answer_to(operation).is_ok()
+    }
+}
+
+#[test]
+fn new_leader_extends_expiring_leases_once() {
+    let mut w = World::formed(3);
+    let expired = w.takes(0, Name::Consumer(0)).name;
+    w.run_to(w.at + 5 * SECOND);
+    let (alive, dead) = (w.takes(0, Name::Consumer(1)), w.takes(0, Name::Consumer(2)).name);
+    let expiry = w.lease_clock() + 10 * SECOND;
+    w.run_to_lease_clock(expiry - 200 * MS);
+    w.change_leader();
+    assert!(w.standby_opens(expired), "a lease that expired long ago stays expired");
+    w.run_to_lease_clock(expiry + SECOND);
+    assert!(!w.standby_opens(alive.name) && !w.standby_opens(dead));
+    w.tries(0, commit(alive)).unwrap();
+
+    w.run_to_lease_clock(expiry + 2_500 * MS);
+    w.change_leader();
+    w.run_to_lease_clock(expiry + 3 * SECOND);
+    assert!(w.standby_opens(dead), "the next leader does not extend it again");
+    assert!(!w.standby_opens(alive.name));
+}
+
+#[test]
+fn established_leader_gives_no_grace() {
+    let mut w = World::formed(1);
+    w.takes(0, NAME);
+    w.run_to_lease_clock(w.lease_clock() + 10 * SECOND);
+    assert!(w.standby_opens(NAME));
+}
+
 /// A log that has half as much again as its policy keeps, since a consumer holds it back, and perhaps a backup. Then all disks fill.
 fn held_back_on_full_disks(has_backup: bool) -> (World, Owned) {
     let mut small = super::plan(3);
