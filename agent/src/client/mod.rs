@@ -61,6 +61,7 @@
 
 mod append;
 mod attempts;
+mod closing;
 mod consumer;
 mod contact;
 mod endurance;
@@ -189,6 +190,7 @@ struct Shared {
     addrs: Mutex<Vec<String>>,
     /// Held while connecting, so that callers that come together share one connection.
     session: tokio::sync::Mutex<Option<Arc<Session>>>,
+    closing: closing::Closing,
 }
 
 /// What opens connections.
@@ -231,6 +233,7 @@ impl Client {
             named: options.addrs.clone(),
             addrs: Mutex::new(options.addrs),
             session: tokio::sync::Mutex::new(None),
+            closing: closing::Closing::default(),
         };
         Ok(Self { shared: Arc::new(shared), log_id: None, reads_own_writes: false })
     }
@@ -312,11 +315,12 @@ impl Client {
     }
 
     /// Says good-bye, so that agents need not wait for the idle timeout. Requests on their way end as
-    /// [`ClientError::Unknown`].
+    /// [`ClientError::Unknown`]. Consumers that were dropped get two seconds to release their leases first; open ones fail.
     ///
     /// # Cancel safety
     /// If the future is dropped, the client may be closed in part. Call it again to finish.
     pub async fn close(&self) {
+        self.shared.closing.close().await;
         let former = self.shared.diallers().former.take();
         if let Some(former) = former {
             former.close().await;

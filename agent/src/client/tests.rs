@@ -11,6 +11,7 @@ use quorate_transport::{Endpoint, Event, Events, LocalNode, NodeKey, OpenGate, O
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+mod consumer;
 mod failover;
 mod persistent;
 

@@ -322,11 +322,13 @@ impl Producer {
         records: &[Record],
         commit: Commit,
     ) -> Result<Appended, ClientError> {
-        // Behind everything that was handed over before.
-        self.flush().await.map_err(behind)?;
+        // Behind everything that was handed over before. If this call repeats an unsettled request, the outcome of that is its own.
+        let is_retry = self.course.lock().unsettled.iter().any(|sent| sent.commit.as_ref() == Some(&commit));
+        let flushed = self.flush().await;
         if let Some((_, appended)) = self.course.lock().committed.as_ref().filter(|(last, _)| *last == commit) {
             return Ok(Appended { deduped: true, ..*appended });
         }
+        flushed.map_err(|error| if is_retry { error } else { behind(error) })?;
         let batch = encode(records, self.client.value_max(records).await)?;
         self.course.append(&self.client, Sent { batch, records: records.len(), commit: Some(commit) }).await
     }

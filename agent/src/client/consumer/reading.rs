@@ -3,7 +3,7 @@
 //! A consumer of one stream goes by the numbers in that stream. So a trim that took only records of other streams does not stop it,
 //! and records that the policy of its stream has hidden do.
 
-use crate::api::{Code, Effect, Failure, Start, TailFrom};
+use crate::api::{Code, Commit, ConsumerInfo, Effect, Failure, Start, TailFrom};
 use crate::client::Client;
 use crate::client::error::ClientError;
 use crate::client::item::Item;
@@ -14,7 +14,30 @@ use std::time::Duration;
 /// Between two looks behind a trim while no agent can help.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// See the module.
+/// A position in the log, with the sequence number that lets a consumer of one stream detect a gap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Cursor {
+    /// The next offset to read.
+    pub(super) position: u64,
+    /// The sequence number of the next record, if the consumer reads one stream and it is known.
+    pub(super) number: Option<u64>,
+}
+
+impl Cursor {
+    pub(super) fn of(info: &ConsumerInfo) -> Self {
+        Self { position: info.position, number: info.number }
+    }
+
+    pub(super) fn after(item: &Item, reads_one_stream: bool) -> Self {
+        Self { position: item.offset + 1, number: reads_one_stream.then_some(item.stored.seq + 1) }
+    }
+
+    pub(super) fn commit(self, consumer: &str, token: u64) -> Commit {
+        Commit { consumer: consumer.into(), token, position: self.position, number: self.number.unwrap_or(0) }
+    }
+}
+
+/// Reads the records of a consumer from a [`Cursor`] on.
 #[derive(Debug)]
 pub(super) struct Reading {
     client: Client,
@@ -22,7 +45,7 @@ pub(super) struct Reading {
     /// The offset behind the last record that was given out, and the number of the next one in the stream if that is known.
     position: u64,
     number: Option<u64>,
-    pub(super) until: Option<u64>,
+    until: Option<u64>,
     state: State,
 }
 
@@ -40,21 +63,27 @@ enum State {
 }
 
 impl Reading {
-    pub(super) fn new(client: Client, stream: Option<String>, position: u64, number: Option<u64>) -> Self {
-        Self { client, stream, position, number, until: None, state: State::Closed }
+    pub(super) fn new(client: Client, stream: Option<String>, from: Cursor, until: Option<u64>) -> Self {
+        Self { client, stream, position: from.position, number: from.number, until, state: State::Closed }
     }
 
-    pub(super) fn stream(&self) -> Option<&str> {
+    fn stream(&self) -> Option<&str> {
         self.stream.as_deref()
     }
 
-    /// It ends before this offset.
-    pub(super) fn stop_at(&mut self, end: u64) {
-        (self.until, self.state) = (Some(end), State::Closed);
+    /// Waits for the next record, and returns it with those that arrived in the same frame. Returns none at the end.
+    pub(super) async fn next_chunk(&mut self) -> Result<Vec<Item>, ClientError> {
+        let mut chunk = Vec::from_iter(self.next().await?);
+        // With a record at hand the only error is a gap, which the next call reports again.
+        while matches!(&self.state, State::Open(tail) if tail.is_ready())
+            && let Ok(Some(item)) = self.next().await
+        {
+            chunk.push(item);
+        }
+        Ok(chunk)
     }
 
-    /// Cancel-safe.
-    pub(super) async fn next(&mut self) -> Result<Option<Item>, ClientError> {
+    async fn next(&mut self) -> Result<Option<Item>, ClientError> {
         loop {
             self.state = match &mut self.state {
                 State::Closed => {
@@ -122,9 +151,8 @@ fn is_trimmed(error: &ClientError) -> bool {
     matches!(error, ClientError::Failed(Failure { code: Code::NotFound, .. }))
 }
 
-/// The offset that a place stands for at this moment, and the number of the first record of the stream from there on, or zero.
-/// A place before the end counts records of the stream.
-pub(super) async fn place_of(client: &Client, start: Start, stream: Option<&str>) -> Result<(u64, u64), ClientError> {
+/// Resolves `start` against the log as it is now. [`Start::BeforeEnd`] counts records of the stream.
+pub(super) async fn place_of(client: &Client, start: Start, stream: Option<&str>) -> Result<Cursor, ClientError> {
     let end = client.barrier().await?;
     let found = match (start, stream) {
         (Start::End, _) => None,
@@ -145,5 +173,6 @@ pub(super) async fn place_of(client: &Client, start: Start, stream: Option<&str>
         }
         _ => client.first_from(start, stream).await?,
     };
-    Ok(found.map_or((end, 0), |item| (item.offset, stream.map_or(0, |_| item.stored.seq))))
+    let position = found.as_ref().map_or(end, |item| item.offset);
+    Ok(Cursor { position, number: stream.and(found).map(|item| item.stored.seq) })
 }

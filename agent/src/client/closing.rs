@@ -1,0 +1,42 @@
+//! Coordinates `Client::close` with the client's background tasks.
+
+use super::error::ClientError;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// How long `close` waits for dropped consumers to release their leases. A lease that is not released expires by itself.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Whether a client is closed, and the work that should finish first.
+#[derive(Debug, Default)]
+pub(super) struct Closing {
+    is_closed: watch::Sender<bool>,
+    /// Each receiver is a [`CloseGuard`].
+    guards: watch::Sender<()>,
+}
+
+/// Delays the closing of the client while it exists, up to [`RELEASE_TIMEOUT`].
+#[derive(Clone, Debug)]
+pub(super) struct CloseGuard {
+    _receiver: watch::Receiver<()>,
+}
+
+impl Closing {
+    pub(super) fn guard(&self) -> CloseGuard {
+        CloseGuard { _receiver: self.guards.subscribe() }
+    }
+
+    /// Waits for the guards, then marks the client as closed.
+    pub(super) async fn close(&self) {
+        let _ = timeout(RELEASE_TIMEOUT, self.guards.closed()).await;
+        self.is_closed.send_replace(true);
+    }
+
+    /// Resolves when the client is closed, with the error for whatever still waits.
+    pub(super) async fn closed(&self) -> ClientError {
+        // The sender lives as long as `self`.
+        let _ = self.is_closed.subscribe().wait_for(|is_closed| *is_closed).await;
+        ClientError::Invalid { why: "the client is closed".into() }
+    }
+}

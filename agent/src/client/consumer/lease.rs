@@ -1,0 +1,297 @@
+//! The lease of a consumer, and the task that renews it.
+//!
+//! The owner only records what it wants: a position, a seek, the release. The task sends these one at a time and retries them, so a
+//! dropped future never leaves a request half done, and a commit never overtakes a seek.
+
+use super::reading::Cursor;
+use super::request::{for_owner, new_claim};
+use crate::api::{ConsumeAsk, ConsumerInfo};
+use crate::client::closing::CloseGuard;
+use crate::client::error::ClientError;
+use crate::client::{Client, unexpected};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+/// The interval between renewals while there is nothing to commit.
+const RENEW_EVERY: Duration = Duration::from_secs(3);
+/// How long the lease lasts at least after a confirmed request was sent. A lease lasts ten seconds, but the leader confirms a
+/// renewal without writing it while eight of them are left.
+const VALID_FOR: Duration = Duration::from_secs(8);
+/// How long the task tries to release the lease of a dropped consumer. The lease expires by itself in that time.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause after a failed attempt.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The owner's side of a lease. Dropping it commits what is done and releases the lease in the background.
+#[derive(Debug)]
+pub(super) struct Lease {
+    client: Client,
+    wanted: watch::Sender<Wanted>,
+    status: Watcher,
+}
+
+/// What the owner wants the log to hold.
+#[derive(Clone, Debug)]
+struct Wanted {
+    /// The position after the last record that is done.
+    done: Cursor,
+    /// The latest seek.
+    seek: Option<Seek>,
+    /// Set to release the lease. [`Client::close`] waits until the task has dropped this guard.
+    release: Option<CloseGuard>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Seek {
+    claim: u64,
+    to: Cursor,
+}
+
+/// What the leader has confirmed.
+#[derive(Clone, Debug)]
+struct Status {
+    token: u64,
+    /// Where the consumer was when `token` was issued.
+    start: Cursor,
+    /// The seek for which `token` was issued.
+    seek: Option<Seek>,
+    committed: u64,
+    /// When the last confirmed renewal was sent.
+    renewed: Instant,
+    /// Why the last attempt failed, if it did.
+    trouble: Option<ClientError>,
+    /// The lease was released, or is lost for this reason.
+    end: Option<Result<(), ClientError>>,
+}
+
+/// Observes a lease.
+#[derive(Clone, Debug)]
+pub(super) struct Watcher(watch::Receiver<Status>);
+
+impl Lease {
+    /// Starts to renew the lease that the leader has granted with `info`, for a request that was first sent at `requested`.
+    pub(super) fn start(client: Client, info: &ConsumerInfo, requested: Instant) -> Self {
+        let start = Cursor::of(info);
+        let (wanted, wants) = watch::channel(Wanted { done: start, seek: None, release: None });
+        let (reports, status) = watch::channel(Status {
+            token: info.token,
+            start,
+            seek: None,
+            committed: start.position,
+            renewed: requested,
+            trouble: None,
+            end: None,
+        });
+        tokio::spawn(Renewer { client: client.clone(), name: info.name.clone(), wants, reports }.run());
+        Self { client, wanted, status: Watcher(status) }
+    }
+
+    pub(super) fn token(&self) -> u64 {
+        self.status.0.borrow().token
+    }
+
+    pub(super) fn watcher(&self) -> &Watcher {
+        &self.status
+    }
+
+    /// The latest seek, confirmed or not.
+    pub(super) fn last_seek(&self) -> Option<Seek> {
+        self.wanted.borrow().seek
+    }
+
+    /// Schedules a commit, unless a later position is scheduled already.
+    pub(super) fn advance(&self, to: Cursor) {
+        self.wanted.send_if_modified(|wanted| {
+            let is_later = to.position > wanted.done.position;
+            if is_later {
+                wanted.done = to;
+            }
+            is_later
+        });
+    }
+
+    /// Schedules a seek, which replaces any commit that was not sent yet.
+    pub(super) fn seek(&self, to: Cursor) -> Result<(), ClientError> {
+        let seek = Some(Seek { claim: new_claim()?, to });
+        self.wanted.send_modify(|wanted| (wanted.seek, wanted.done) = (seek, to));
+        Ok(())
+    }
+
+    /// Waits until the leader has confirmed the latest seek, and a position of at least `position`.
+    pub(super) async fn committed(&self, position: u64) -> Result<(), ClientError> {
+        let seek = self.last_seek();
+        self.confirmed(|status| status.seek == seek && status.committed >= position).await
+    }
+
+    /// Waits for a renewal if one is due. After a long wait for another owner, it is not known when the lease began.
+    pub(super) async fn renewed(&self) -> Result<(), ClientError> {
+        let now = Instant::now();
+        self.confirmed(|status| status.renewed + RENEW_EVERY > now).await
+    }
+
+    /// Commits what is done and releases the lease.
+    pub(super) async fn release(&self) -> Result<(), ClientError> {
+        self.schedule_release();
+        self.confirmed(|_| false).await
+    }
+
+    fn schedule_release(&self) {
+        self.wanted.send_modify(|wanted| wanted.release = Some(self.client.shared.closing.guard()));
+    }
+
+    /// Waits for `condition` or the end of the lease, up to the client's timeout.
+    async fn confirmed(&self, condition: impl Fn(&Status) -> bool) -> Result<(), ClientError> {
+        match timeout(self.client.shared.timeout, self.status.wait(condition)).await {
+            Ok(status) => status.map(drop),
+            Err(_) => Err(self.status.unconfirmed("the cluster has not confirmed the position in time")),
+        }
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        self.schedule_release();
+    }
+}
+
+impl Seek {
+    pub(super) fn position(self) -> u64 {
+        self.to.position
+    }
+}
+
+impl Watcher {
+    /// Fails if the lease is lost for good.
+    pub(super) fn check(&self) -> Result<(), ClientError> {
+        self.0.borrow().end.clone().unwrap_or(Ok(()))
+    }
+
+    /// Resolves when the lease is lost for good.
+    pub(super) async fn ended(&self) -> ClientError {
+        match self.wait(|_| false).await {
+            Err(error) => error,
+            // Only a consumer that is closed or dropped releases its lease, and then nothing waits here.
+            Ok(_) => std::future::pending().await,
+        }
+    }
+
+    /// Resolves when the lease is lost for good, or may have expired.
+    pub(super) async fn in_doubt(&self) -> ClientError {
+        let expired = async {
+            loop {
+                let until = self.0.borrow().renewed + VALID_FOR;
+                if until <= Instant::now() {
+                    return self
+                        .unconfirmed("the lease was not renewed in time, so another program may own the consumer");
+                }
+                sleep_until(until).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            error = self.ended() => error,
+            error = expired => error,
+        }
+    }
+
+    /// Waits until `seek` is confirmed, and returns where reading starts.
+    pub(super) async fn start_of(&self, seek: Option<Seek>) -> Result<Cursor, ClientError> {
+        self.wait(|status| status.seek == seek).await
+    }
+
+    /// Waits for `condition` or the end of the lease. Returns where the consumer was when the current token was issued.
+    async fn wait(&self, condition: impl Fn(&Status) -> bool) -> Result<Cursor, ClientError> {
+        let mut receiver = self.0.clone();
+        let status = receiver.wait_for(|status| status.end.is_some() || condition(status)).await;
+        let status = status.map_err(|_| runtime_ended())?;
+        status.end.clone().unwrap_or(Ok(())).map(|()| status.start)
+    }
+
+    fn unconfirmed(&self, what: &str) -> ClientError {
+        let why = self.0.borrow().trouble.as_ref().map_or_else(|| what.to_owned(), |cause| format!("{what}: {cause}"));
+        ClientError::Unknown { why }
+    }
+}
+
+pub(super) fn runtime_ended() -> ClientError {
+    ClientError::Unknown { why: "the runtime of the consumer has ended".into() }
+}
+
+/// The task that sends commits, renewals, seeks and the release.
+struct Renewer {
+    client: Client,
+    name: String,
+    wants: watch::Receiver<Wanted>,
+    reports: watch::Sender<Status>,
+}
+
+impl Renewer {
+    async fn run(mut self) {
+        let (client, mut owner) = (self.client.clone(), self.wants.clone());
+        let abandoned = async {
+            while owner.changed().await.is_ok() {}
+            sleep(RELEASE_TIMEOUT).await;
+        };
+        let end = tokio::select! {
+            end = self.maintain() => end,
+            error = client.shared.closing.closed() => Err(error),
+            () = abandoned => return,
+        };
+        self.reports.send_modify(|status| status.end = Some(end));
+    }
+
+    /// Runs until the lease is released or lost.
+    async fn maintain(&mut self) -> Result<(), ClientError> {
+        loop {
+            let Wanted { done, seek, release } = self.wants.borrow_and_update().clone();
+            let Status { token, seek: confirmed, committed, renewed, .. } = *self.reports.borrow();
+            let (releases, now) = (release.is_some(), Instant::now());
+            if let Some(seek) = seek.filter(|seek| Some(*seek) != confirmed) {
+                self.move_to(token, seek).await?;
+            } else if releases || done.position > committed || now >= renewed + RENEW_EVERY {
+                let ask = ConsumeAsk::Commit { commit: done.commit(&self.name, token), releases };
+                if self.attempt(&ask).await?.is_some() {
+                    self.reports.send_modify(|status| (status.committed, status.renewed) = (done.position, now));
+                    if releases {
+                        return Ok(());
+                    }
+                }
+            } else {
+                // If the owner is gone, it has scheduled the release.
+                let _ = tokio::time::timeout_at(renewed + RENEW_EVERY, self.wants.changed()).await;
+            }
+        }
+    }
+
+    /// Retries a seek until it is confirmed. Until then it is not known which token is valid, so nothing else can be sent.
+    async fn move_to(&self, token: u64, seek: Seek) -> Result<(), ClientError> {
+        let Seek { claim, to: Cursor { position, number } } = seek;
+        let ask = ConsumeAsk::Move { name: self.name.clone(), token, claim, position, number: number.unwrap_or(0) };
+        loop {
+            let Some(mut answer) = self.attempt(&ask).await? else { continue };
+            let info = answer.pop().ok_or_else(|| unexpected("consumer"))?;
+            self.reports.send_modify(|status| {
+                (status.token, status.seek) = (info.token, Some(seek));
+                (status.start, status.committed) = (Cursor::of(&info), info.position);
+            });
+            return Ok(());
+        }
+    }
+
+    /// Sends one request. Returns `None`, after a pause, if it should be retried.
+    async fn attempt(&self, ask: &ConsumeAsk) -> Result<Option<Vec<ConsumerInfo>>, ClientError> {
+        let deadline = Instant::now() + self.client.shared.timeout;
+        let result = self.client.consume_attempt(ask, deadline).await.map_err(for_owner);
+        self.reports.send_modify(|status| status.trouble = result.as_ref().err().cloned());
+        match result {
+            Ok(answer) => Ok(Some(answer)),
+            Err(lost @ (ClientError::Fenced { .. } | ClientError::Expired { .. })) => Err(lost),
+            // Even a refused certificate or a full disk may be repaired while the lease lasts.
+            Err(_) => {
+                sleep(RETRY_PAUSE).await;
+                Ok(None)
+            }
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Sends requests about consumers to the leader, through an agent that can reach it.
+//!
+//! Every such request is idempotent, so it is retried freely.
+
+use crate::api::{Ask, Code, ConsumeAsk, ConsumerInfo, Effect, Failure};
+use crate::client::error::ClientError;
+use crate::client::level::Needed;
+use crate::client::{Client, unexpected};
+use crate::wire::rpc::{Request, Response};
+use std::time::Duration;
+use tokio::time::Instant;
+
+const NEEDED: Needed = Needed { level: 4, what: "have consumers" };
+/// How long one agent gets before the next is tried. An owner can then pass two agents that are cut off before its lease expires.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Client {
+    /// Retries `ask` until the client's timeout. An `Open` that waits for another owner returns after one attempt.
+    pub(super) async fn consume(&self, ask: ConsumeAsk) -> Result<Vec<ConsumerInfo>, ClientError> {
+        let deadline = Instant::now() + self.shared.timeout;
+        let mut earlier: Option<ClientError> = None;
+        loop {
+            let error = match self.consume_attempt(&ask, deadline).await {
+                Err(error) if is_late(&error) && matches!(ask, ConsumeAsk::Open { .. }) => return Err(error),
+                Err(error) if error.is_temporary() => error,
+                result => return result,
+            };
+            // Neither a failed connection nor a later refusal says what became of an earlier attempt.
+            let is_unreachable = matches!(error, ClientError::Unreachable { .. });
+            let error =
+                earlier.filter(|earlier| is_unreachable || earlier.effect() == Effect::Unknown).unwrap_or(error);
+            if Instant::now() + ATTEMPT_TIMEOUT / 2 >= deadline {
+                return Err(error);
+            }
+            earlier = Some(error);
+        }
+    }
+
+    /// Sends `ask` through one agent. If that agent cannot reach the leader, the next request goes to another one.
+    pub(super) async fn consume_attempt(
+        &self,
+        ask: &ConsumeAsk,
+        deadline: Instant,
+    ) -> Result<Vec<ConsumerInfo>, ClientError> {
+        let session = self.session(deadline).await?;
+        let now = Instant::now();
+        let deadline = if now + 2 * ATTEMPT_TIMEOUT < deadline { now + ATTEMPT_TIMEOUT } else { deadline };
+        let frame = |id: u64, timeout_ms: u32| Request::Ask(Ask::Consume { ask: ask.clone(), timeout_ms }).encode(id);
+        match self.request_of(NEEDED, frame, deadline, true).await {
+            Ok(Response::Consumers(consumers)) => Ok(consumers),
+            Ok(_) => Err(unexpected("consumers")),
+            Err(error) => {
+                if error.is_temporary() && !is_late(&error) {
+                    self.shared.leave(&session).await;
+                }
+                Err(error)
+            }
+        }
+    }
+}
+
+/// Whether the leader had the request and could not complete it in time.
+pub(super) fn is_late(error: &ClientError) -> bool {
+    matches!(error, ClientError::Failed(Failure { code: Code::Late, .. }))
+}
+
+/// A random number by which the leader recognises the retry of a request that issues a token.
+pub(super) fn new_claim() -> Result<u64, ClientError> {
+    let mut bytes = [0; 8];
+    getrandom::fill(&mut bytes)
+        .map_err(|e| ClientError::Invalid { why: format!("this system has no randomness: {e}") })?;
+    Ok(u64::from_le_bytes(bytes))
+}
+
+/// Translates a refusal into what it means for the owner of a consumer.
+pub(super) fn for_owner(error: ClientError) -> ClientError {
+    match error {
+        ClientError::Failed(Failure { code: Code::Conflict, what, .. }) => {
+            ClientError::Fenced { what, effect: Effect::NotApplied }
+        }
+        ClientError::Failed(Failure { code: Code::NotFound, what, .. }) | ClientError::Conflict { what } => {
+            ClientError::Expired { what, effect: Effect::NotApplied }
+        }
+        other => other,
+    }
+}

@@ -1,0 +1,207 @@
+//! The `Consumer` of the library: batches, `Stream`, its lease, and what dropped futures leave behind.
+
+use crate::cluster::Cluster;
+use crate::relay::Relay;
+use futures_core::Stream;
+use quorate::client::{Client, ClientError, ConnectOptions, Consumer, Effect, Item, Start};
+use quorate::record::Record;
+use quorate_certs::{Identity, Role};
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::Poll;
+use std::time::Duration;
+
+fn records(stream: &str, count: usize) -> Vec<Record> {
+    vec![Record { stream: stream.into(), ..Record::of("v") }; count]
+}
+
+async fn open(client: &Client, name: &str) -> Consumer {
+    client.consumer(name).stream("in").begin(Start::First).open().await.unwrap()
+}
+
+/// The committed position, and whether the consumer has an owner.
+async fn state(client: &Client, name: &str) -> (u64, bool) {
+    let info = client.consumer_info(name).await.unwrap().unwrap();
+    (info.position, info.is_owned)
+}
+
+async fn next_of_stream(consumer: &mut Consumer) -> Option<Result<Item, ClientError>> {
+    poll_fn(|context| Pin::new(&mut *consumer).poll_next(context)).await
+}
+
+/// Polls `future` up to `polls` times, each after a wake-up, and then drops it.
+async fn cancel_after<F: Future>(polls: usize, future: F) -> Option<F::Output> {
+    let (mut future, mut left) = (pin!(future), polls);
+    poll_fn(|context| match future.as_mut().poll(context) {
+        Poll::Ready(output) => Poll::Ready(Some(output)),
+        Poll::Pending if left == 1 => Poll::Ready(None),
+        Poll::Pending => {
+            left -= 1;
+            Poll::Pending
+        }
+    })
+    .await
+}
+
+#[test]
+fn batches_and_stream_return_each_record_once_and_move_the_position() {
+    let cluster = Cluster::of(1);
+    let client = cluster.client("n1");
+    cluster.block_on(async {
+        client.append(&[records("other", 2), records("in", 6)].concat()).await.unwrap();
+        let mut consumer = open(&client, "c").await.until_end().await.unwrap();
+        assert_eq!(consumer.position(), 2);
+        assert!(matches!(consumer.next_batch(0).await, Err(ClientError::Invalid { .. })));
+        let offsets = |batch: &[Item]| batch.iter().map(|item| item.offset).collect::<Vec<_>>();
+        assert_eq!(offsets(&consumer.next_batch(3).await.unwrap()), [2, 3, 4]);
+        assert_eq!(next_of_stream(&mut consumer).await.unwrap().unwrap().offset, 5);
+        assert_eq!(consumer.position(), 6);
+        let rest = consumer.next_batch(usize::MAX).await.unwrap();
+        assert_eq!(offsets(&rest), [6, 7]);
+        assert_eq!(consumer.next_batch(3).await.unwrap(), []);
+        assert_eq!(next_of_stream(&mut consumer).await, None);
+        consumer.commit(&rest[1]).await.unwrap();
+        assert_eq!(state(&client, "c").await, (8, true));
+
+        let _successor = client.consumer("c").take_over().await.unwrap();
+        assert!(matches!(consumer.seek(Start::First).await, Err(ClientError::Fenced { .. })));
+        assert!(matches!(next_of_stream(&mut consumer).await, Some(Err(ClientError::Fenced { .. }))));
+        assert_eq!(next_of_stream(&mut consumer).await, None, "the stream ends after an error");
+    });
+}
+
+#[test]
+fn record_read_before_a_seek_is_not_committed_after_it() {
+    let cluster = Cluster::of(1);
+    let client = cluster.client("n1");
+    cluster.block_on(async {
+        client.append(&[records("in", 5), records("other", 1)].concat()).await.unwrap();
+        let (mut consumer, mut producer) = (open(&client, "c").await, client.producer("p").await.unwrap());
+        let stale = consumer.next_batch(5).await.unwrap().pop().unwrap();
+        let foreign = client.consumer("all").begin(Start::Offset(5)).open().await.unwrap().next().await.unwrap();
+        assert!(matches!(consumer.commit(&foreign).await, Err(ClientError::Invalid { .. })));
+        consumer.seek(Start::First).await.unwrap();
+        let first = consumer.next().await.unwrap();
+        consumer.done(&stale);
+        assert!(matches!(consumer.commit(&stale).await, Err(ClientError::Invalid { .. })));
+        let refused = consumer.commit_with(&stale, &mut producer, &records("out", 1)).await;
+        assert!(matches!(refused, Err(ClientError::Invalid { .. })));
+        consumer.done(&first);
+        consumer.close().await.unwrap();
+        assert_eq!(state(&client, "c").await, (1, false));
+    });
+}
+
+#[test]
+fn dropping_releases_the_lease_and_closing_the_client_ends_every_wait() {
+    let cluster = Cluster::of(1);
+    let (observer, client) = (cluster.client("n1"), cluster.client("n1"));
+    cluster.block_on(async {
+        client.append(&records("in", 1)).await.unwrap();
+        let (mut dropped, mut reading) = (open(&client, "dropped").await, open(&client, "reading").await);
+        let mut at_end = open(&client, "at-end").await.until_end().await.unwrap();
+        let _owner = open(&observer, "taken").await;
+        reading.next().await.unwrap();
+        at_end.next().await.unwrap();
+        let item = dropped.next().await.unwrap();
+        let close = async {
+            dropped.done(&item);
+            drop(dropped);
+            client.close().await;
+        };
+        let (next, last, standby, ()) =
+            tokio::join!(reading.next(), at_end.next(), client.consumer("taken").open(), close);
+        for error in [next.unwrap_err(), last.unwrap_err(), standby.unwrap_err(), reading.lost().await] {
+            assert!(!error.is_temporary(), "{error:?}");
+        }
+        assert_eq!(state(&observer, "dropped").await, (1, false));
+    });
+}
+
+#[test]
+fn dropped_futures_lose_no_record_and_leak_no_lease() {
+    let cluster = Cluster::of(1);
+    let client = cluster.client("n1");
+    cluster.block_on(async {
+        let mut consumer = open(&client, "c").await;
+        for offset in 0..6 {
+            assert!(cancel_after(1, consumer.next()).await.is_none());
+            assert!(cancel_after(1, consumer.lost()).await.is_none());
+            client.append(&records("in", 1)).await.unwrap();
+            let item = loop {
+                let polled = match offset % 2 {
+                    0 => cancel_after(1, consumer.next_if_any()).await,
+                    _ => cancel_after(1, consumer.next_batch(9)).await.map(|batch| batch.map(|mut batch| batch.pop())),
+                };
+                match polled {
+                    Some(item) => break item.unwrap().unwrap(),
+                    None => tokio::task::yield_now().await,
+                }
+            };
+            assert_eq!(item.offset, offset);
+            cancel_after(1, consumer.commit(&item)).await;
+        }
+        while state(&client, "c").await != (6, true) {}
+
+        // A seek is dropped at each of its await points in turn.
+        for polls in 1.. {
+            let is_complete = cancel_after(polls, consumer.seek(Start::Offset(5))).await.is_some();
+            if consumer.position() == 5 {
+                let item = consumer.next().await.unwrap();
+                assert_eq!(item.offset, 5);
+                consumer.commit(&item).await.unwrap();
+            }
+            assert_eq!(consumer.token(), client.consumer_info("c").await.unwrap().unwrap().token);
+            if is_complete {
+                break;
+            }
+        }
+
+        // The leader grants the lease after the caller has stopped waiting. A take-over shows when: it changes the token.
+        let token = consumer.token();
+        cancel_after(1, client.consumer("c").take_over()).await;
+        while client.consumer_info("c").await.unwrap().unwrap().token == token {}
+        await_release(&client, "c").await;
+        cancel_after(1, open(&client, "c").await.close()).await;
+        await_release(&client, "c").await;
+        cancel_after(1, open(&client, "c").await.until_end()).await;
+        await_release(&client, "c").await;
+    });
+}
+
+/// Waits for the release of a new lease, and fails before the lease could expire.
+async fn await_release(client: &Client, name: &str) {
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(8);
+    while state(client, name).await.1 {
+        assert!(tokio::time::Instant::now() < deadline, "the lease was left to expire");
+    }
+}
+
+#[test]
+fn owner_without_answers_reports_unknown_outcomes_and_recovers() {
+    let cluster = Cluster::of(1);
+    let direct = cluster.client("n1");
+    let identity = Identity::load(&cluster.client_certs("app", Role::Append)).unwrap();
+    cluster.block_on(async {
+        direct.append(&records("in", 1)).await.unwrap();
+        let relay = Relay::to(cluster.addr("n1")).await;
+        let options = ConnectOptions::new([relay.addr.to_string()], identity);
+        let client = Client::new(options.pinned().timeout(Duration::from_secs(3))).unwrap();
+        let (mut consumer, mut producer) = (open(&client, "c").await, client.producer("p").await.unwrap());
+        let (item, results) = (consumer.next().await.unwrap(), records("out", 1));
+        relay.drop_replies(true);
+        for _ in 0..2 {
+            let error = consumer.commit_with(&item, &mut producer, &results).await.unwrap_err();
+            assert!(error.effect() == Effect::Unknown && error.is_temporary(), "{error:?}");
+        }
+        assert!(matches!(consumer.lost().await, ClientError::Unknown { .. }));
+
+        relay.drop_replies(false);
+        while let Err(error) = consumer.commit_with(&item, &mut producer, &results).await {
+            assert!(error.is_temporary(), "{error:?}");
+        }
+        assert_eq!(direct.stream_info("out").await.unwrap().unwrap().records, 1);
+        while consumer.commit(&item).await.is_err() {}
+        assert!(cancel_after(1, consumer.lost()).await.is_none(), "no other program opened it");
+    });
+}
