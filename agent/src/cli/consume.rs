@@ -2,28 +2,26 @@
 //!
 //! A record counts as done when it was printed, or when its command has succeeded.
 
+mod dead_letter;
+mod exec;
+
 use super::find::{self, Whom};
 use super::output::{CliError, Exit, Ui, now};
 use super::record::{RecordObject, line};
 use super::{Global, switch};
-use crate::client::{ClientError, Code, Consumer, Item};
+use crate::client::{Client, ClientError, Code, Consumer, Item};
 use crate::limits::{Illegal, check_id, check_stream};
 use crate::offsets::{self, Place};
-use crate::server::commands;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use std::io;
-use std::process::{ExitStatus, Stdio};
+use dead_letter::DeadLetters;
+use exec::{Exec, Stop};
 use std::time::Duration;
-use tokio::io::AsyncWriteExt;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 /// A batch waits so long for more records, and takes none beyond so many bytes.
 const LINGER: Duration = Duration::from_millis(10);
 const BATCH_BYTES_MAX: usize = 16 << 20;
-/// A command that fails is repeated so often. The pause before that doubles each time.
-const REPEATS: u32 = 5;
-const PAUSE: Duration = Duration::from_millis(200);
 
 /// Arguments of `consume`.
 #[derive(Debug, Args)]
@@ -37,9 +35,12 @@ pub(crate) struct ConsumeArgs {
     /// Where a new consumer begins, as in `quorate tail`; one that is there goes on where it was
     #[arg(short = 'o', long, env = "QUORATE_OFFSET", hide_env = true, value_name = "SPEC", allow_hyphen_values = true, value_parser = place)]
     offset: Option<Place>,
-    /// Run this for each batch, with one line of JSON for each record on stdin; exit code 0 means done, and a failure is repeated five times
+    /// Run this for each batch, with one line of JSON for each record on stdin; exit code 0 means done, and a batch that fails six times is split to find the failing record
     #[arg(long, env = "QUORATE_EXEC", hide_env = true, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
     exec: Option<String>,
+    /// Copy a record for which the command keeps failing to this stream, and continue with the next one
+    #[arg(long, env = "QUORATE_DEAD_LETTER", hide_env = true, value_name = "STREAM", requires = "exec")]
+    dead_letter: Option<String>,
     /// Most records in one batch
     #[arg(long, env = "QUORATE_BATCH", hide_env = true, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
     batch: u64,
@@ -65,8 +66,31 @@ pub(super) fn place(text: &str) -> Result<Place, String> {
 /// Reads until it is stopped, or so many records are done.
 pub(crate) async fn run(global: &Global, args: &ConsumeArgs, ui: &Ui) -> Result<(), CliError> {
     check_id("consumer name", &args.name).map_err(illegal)?;
-    args.stream.as_deref().map_or(Ok(()), check_stream).map_err(illegal)?;
+    args.stream.iter().chain(&args.dead_letter).try_for_each(|stream| check_stream(stream)).map_err(illegal)?;
+    check_dead_letter(args, args.stream.as_deref())?;
     let client = find::client(global, Whom::Any)?;
+    let ended = open_and_consume(&client, args, ui).await;
+    client.close().await;
+    ended
+}
+
+/// Refuses a dead-letter stream that is the one which the consumer `reads`.
+fn check_dead_letter(args: &ConsumeArgs, reads: Option<&str>) -> Result<(), CliError> {
+    match args.dead_letter.as_deref().filter(|stream| Some(*stream) == reads) {
+        Some(stream) => {
+            let what = format!("the consumer reads the stream {stream}, so its dead letters cannot go there");
+            Err(CliError::new(Exit::Usage, what, "give --dead-letter another stream"))
+        }
+        None => Ok(()),
+    }
+}
+
+async fn open_and_consume(client: &Client, args: &ConsumeArgs, ui: &Ui) -> Result<(), CliError> {
+    // Before opening, so that --take-over does not fence an owner for nothing.
+    if args.dead_letter.is_some() {
+        let existing = client.consumer_info(&args.name).await.map_err(|error| failed(error, false))?;
+        check_dead_letter(args, existing.and_then(|info| info.stream).as_deref())?;
+    }
     let mut wanted = client.consumer(&args.name);
     if let Some(stream) = &args.stream {
         wanted = wanted.stream(stream);
@@ -87,15 +111,15 @@ pub(crate) async fn run(global: &Global, args: &ConsumeArgs, ui: &Ui) -> Result<
     if args.until_end {
         consumer = consumer.until_end().await.map_err(|error| failed(error, false))?;
     }
+    let dead_letters = args.dead_letter.clone().map(|stream| DeadLetters { client: consumer.client().clone(), stream });
     let gone = ui.reader_gone();
     let ended = tokio::select! {
-        ended = consume(&mut consumer, args, ui) => ended,
+        ended = consume(&mut consumer, args, dead_letters.as_ref(), ui) => ended,
         () = gone => Ok(()),
         _ = &mut stopped => Err(interrupted()),
     };
     // What was done is kept, whatever ended it.
     let closed = consumer.close().await.map_err(|error| failed(error, false));
-    client.close().await;
     ended.and(closed)
 }
 
@@ -119,7 +143,7 @@ fn interrupted() -> CliError {
 }
 
 /// `lacks_place`: it was not said where a new one begins.
-fn failed(error: ClientError, lacks_place: bool) -> CliError {
+pub(super) fn failed(error: ClientError, lacks_place: bool) -> CliError {
     let is_new = matches!(&error, ClientError::Failed(failure) if failure.code == Code::NotFound);
     let is_lost = matches!(&error, ClientError::Fenced { .. });
     let said = find::error(error, false);
@@ -132,20 +156,31 @@ fn failed(error: ClientError, lacks_place: bool) -> CliError {
     }
 }
 
-async fn consume(consumer: &mut Consumer, args: &ConsumeArgs, ui: &Ui) -> Result<(), CliError> {
+async fn consume(
+    consumer: &mut Consumer,
+    args: &ConsumeArgs,
+    dead_letters: Option<&DeadLetters>,
+    ui: &Ui,
+) -> Result<(), CliError> {
     let mut left = args.number.unwrap_or(u64::MAX);
     while left > 0 {
-        let (batch, trouble) = gather(consumer, left.min(args.batch)).await;
-        if let Some(last) = batch.last() {
+        let (mut batch, trouble) = gather(consumer, left.min(args.batch)).await;
+        let last = batch.last().cloned();
+        batch.retain(|item| dead_letters.is_none_or(|dead_letters| !dead_letters.contains(item)));
+        if let Some(last) = &last {
             match &args.exec {
-                Some(command) => execute(command, consumer, &batch, ui).await?,
+                Some(command) => match (Exec { command, dead_letters, ui }).process(consumer, &batch).await {
+                    Ok(()) => {}
+                    Err(Stop::Client(error)) => return Err(failed(error, false)),
+                    Err(Stop::Command(error)) => return Err(error),
+                },
                 None => print(&batch, ui)?,
             }
             consumer.done(last);
         }
         match trouble {
             Some(error) => return Err(failed(error, false)),
-            None if batch.is_empty() => break,
+            None if last.is_none() => break,
             None => left -= batch.len() as u64,
         }
     }
@@ -175,51 +210,4 @@ fn print(batch: &[Item], ui: &Ui) -> Result<(), CliError> {
         .iter()
         .try_for_each(|item| if ui.is_json() { ui.json(&RecordObject::of(item)) } else { ui.line(&line(item)) })?;
     ui.flush()
-}
-
-/// Gives the batch to the command until that succeeds, or has failed too often.
-async fn execute(command: &str, consumer: &Consumer, batch: &[Item], ui: &Ui) -> Result<(), CliError> {
-    let not_run =
-        |error: io::Error| CliError::system("cannot run the command", &error, "check the limits of this process");
-    let mut input = Vec::new();
-    for item in batch {
-        serde_json::to_writer(&mut input, &RecordObject::of(item)).map_err(|error| not_run(error.into()))?;
-        input.push(b'\n');
-    }
-    let first = batch.first().map_or(0, |item| item.offset);
-    let mut pauses = (0..REPEATS).map(|n| PAUSE * (1 << n));
-    loop {
-        let status = run_once(command, consumer.token(), &input).await.map_err(not_run)?;
-        if status.success() {
-            return Ok(());
-        }
-        let what = format!("the command failed for the batch that begins at offset {first} ({status})");
-        let Some(pause) = pauses.next() else {
-            let error = CliError::new(Exit::Error, what, "correct it and run this again: it goes on with that batch");
-            return Err(CliError { status: code_of(status), ..error });
-        };
-        ui.note(&format!("{what}; repeating it in {}", crate::duration::written(pause)));
-        if let Ok(lost) = timeout(pause, consumer.lost()).await {
-            return Err(failed(lost, false));
-        }
-    }
-}
-
-async fn run_once(command: &str, token: u64, input: &[u8]) -> io::Result<ExitStatus> {
-    let mut shell = commands::plain(command);
-    // Whoever interrupts this stops the command too: the next run starts it again.
-    let mut child = shell.env("QUORATE_FENCE", token.to_string()).stdin(Stdio::piped()).kill_on_drop(true).spawn()?;
-    if let Some(mut stdin) = child.stdin.take() {
-        // A command need not read all of it.
-        let _ = stdin.write_all(input).await;
-    }
-    child.wait().await
-}
-
-/// As a shell tells it.
-fn code_of(status: ExitStatus) -> Option<u8> {
-    let code = status.code();
-    #[cfg(unix)]
-    let code = code.or_else(|| std::os::unix::process::ExitStatusExt::signal(&status).map(|signal| 128 + signal));
-    u8::try_from(code?).ok()
 }

@@ -1,11 +1,11 @@
-//! `quorate consumer`: how far the consumers are; moving and forgetting one.
+//! `quorate consumer`: how far the consumers are; moving one, skipping its next records, and deleting it.
 
-use super::consume::{illegal, place};
+use super::consume::{failed, illegal, place};
 use super::find::{self, Whom};
-use super::output::{CliError, Exit, Ui, bytes, now};
+use super::output::{CliError, Exit, Ui, bytes, now, records};
 use super::table::{cell, table};
 use super::{Global, confirm};
-use crate::client::{Client, ConsumerInfo, Start};
+use crate::client::{Client, ClientError, Code, ConsumerInfo, Start};
 use crate::limits::{check_id, printable};
 use crate::offsets::Place;
 use clap::Subcommand;
@@ -39,6 +39,18 @@ pub(crate) enum ConsumerCommand {
         /// The same as SPEC
         #[arg(short = 'o', long, env = "QUORATE_OFFSET", hide_env = true, value_name = "SPEC", allow_hyphen_values = true, value_parser = place)]
         offset: Option<Place>,
+        /// Do not ask
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Mark the next records of a consumer that nobody runs as done, without processing them
+    Skip {
+        /// Its name
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// How many records; a consumer of one stream counts only those of that stream
+        #[arg(value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
+        count: u64,
         /// Do not ask
         #[arg(long)]
         yes: bool,
@@ -97,6 +109,10 @@ async fn carry_out(client: &Client, command: &ConsumerCommand, ui: &Ui) -> Resul
             }
             vec![named(client, name).await?]
         }
+        ConsumerCommand::Skip { name, count, yes } => {
+            skip(client, name, *count, *yes, ui).await?;
+            vec![named(client, name).await?]
+        }
         ConsumerCommand::Drop { name, yes } => {
             let position = named(client, name).await?.position;
             confirm::go_on(
@@ -109,6 +125,44 @@ async fn carry_out(client: &Client, command: &ConsumerCommand, ui: &Ui) -> Resul
         }
     };
     show(with_ages(client, consumers).await, ui)
+}
+
+/// Skips up to `count` records. It holds the lease meanwhile, so that it skips exactly the records that it names.
+async fn skip(client: &Client, name: &str, count: u64, yes: bool, ui: &Ui) -> Result<(), CliError> {
+    let shown = printable(name);
+    let owned = || {
+        let hint = "stop that program first; if it was killed, wait for ten seconds";
+        CliError::new(Exit::Conflict, format!("another program owns the consumer {shown}"), hint)
+    };
+    if named(client, name).await?.is_owned {
+        return Err(owned());
+    }
+    let consumer = client.consumer(name).try_open().await.map_err(|error| match error {
+        ClientError::Failed(failure) if failure.code == Code::Late => owned(),
+        error => failed(error, false),
+    })?;
+    let mut consumer = consumer.until_end().await.map_err(|error| failed(error, false))?;
+    let Some(mut last) = consumer.next_if_any().await.map_err(|error| failed(error, false))? else {
+        let what = format!("the consumer {shown} has no record to skip");
+        return Err(CliError::new(Exit::NotFound, what, "see `quorate consumer list`"));
+    };
+    let (first, mut found) = (last.offset, 1);
+    while found < count
+        && let Some(item) = consumer.next_if_any().await.map_err(|error| failed(error, false))?
+    {
+        (last, found) = (item, found + 1);
+    }
+    let offsets = if found == 1 { format!("offset {first}") } else { format!("offsets {first} to {}", last.offset) };
+    let which = format!("{} ({offsets})", records(found));
+    confirm::go_on(&format!("the consumer {shown} skips {which}"), yes, ui)?;
+    consumer.done(&last);
+    consumer.close().await.map_err(|error| {
+        let hint = "check the position with `quorate consumer show` before you repeat it";
+        CliError { hint: hint.into(), ..find::error(error, true) }
+    })?;
+    let rest = if found < count { ", which is all that it had left" } else { "" };
+    ui.warn("records_skipped", &format!("the consumer {name} skipped {which}{rest}"));
+    Ok(())
 }
 
 async fn named(client: &Client, name: &str) -> Result<ConsumerInfo, CliError> {

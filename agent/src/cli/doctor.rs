@@ -2,9 +2,9 @@
 //!
 //! It gathers facts and shows what [`crate::diagnosis`] makes of them. It changes nothing, here or anywhere.
 
-use super::Global;
 use super::find::{self, Whom};
 use super::output::{self, CliError, Exit, Ui};
+use super::{Global, consumer_gaps};
 use crate::config::addresses::Addresses;
 use crate::descriptor::{self, Descriptor};
 use crate::diagnosis::{self, Case, Cause, Diagnosis, Finding, Severity};
@@ -121,11 +121,11 @@ async fn gather(global: &Global, args: &DoctorArgs, ui: &Ui) -> Result<Case, Cli
         let (facts, holder) = look(data, global.certs.clone().or(own).as_deref(), how);
         case.local = Some(facts);
         if let Some(agent) = holder {
-            ask_holder(global, &agent, &mut case).await;
+            ask_holder(global, &agent, &mut case, ui).await;
         }
     } else {
         let local = local_agent(global);
-        match ask(global).await {
+        match ask(global, ui).await {
             Ok(picture) => case.picture = Some(picture),
             Err(error) => {
                 // Its own files may say why it does not answer, or why nobody believes this identity.
@@ -153,25 +153,39 @@ fn local_agent(global: &Global) -> Option<Descriptor> {
     if alive.len() == 1 { alive.pop() } else { None }
 }
 
-async fn ask(global: &Global) -> Result<crate::facts::Picture, CliError> {
+async fn ask(global: &Global, ui: &Ui) -> Result<crate::facts::Picture, CliError> {
     let patience = global.timeout.saturating_sub(KEPT).max(global.timeout / 2);
+    let consumers_timeout = (global.timeout - patience) * 2 / 3;
     let global = Global { timeout: patience, ..global.clone() };
     let client =
         find::client(&global, if global.agent.is_some() || global.addr.is_some() { Whom::One } else { Whom::Any })?;
-    let answer = client.facts(true).await.map_err(|e| find::error(e, false));
+    let mut answer = client.facts(true).await.map_err(|e| find::error(e, false));
+    if let Ok(picture) = &mut answer
+        && picture.own.raft.leader.is_some()
+        && let Some(gaps) = consumer_gaps::find(&client, consumers_timeout).await
+    {
+        picture.own.problems.extend(gaps.problems);
+        if gaps.unchecked > 0 {
+            let count = gaps.unchecked;
+            ui.warn(
+                "consumers_unchecked",
+                &format!("the consumers of {count} streams were not checked for deleted records"),
+            );
+        }
+    }
     client.close().await;
     answer
 }
 
 /// The agent that holds the directory which was named.
-async fn ask_holder(global: &Global, agent: &Descriptor, case: &mut Case) {
+async fn ask_holder(global: &Global, agent: &Descriptor, case: &mut Case, ui: &Ui) {
     let asked = Global {
         addr: Some(agent.addr.clone()),
         certs: global.certs.clone().or_else(|| Some(agent.certs.clone())),
         agent: None,
         ..global.clone()
     };
-    match ask(&asked).await {
+    match ask(&asked, ui).await {
         Ok(picture) => case.picture = Some(picture),
         Err(error) => {
             case.unreachable = Some(Trouble { text: error.message, word: "failed".into(), detail: String::new() })

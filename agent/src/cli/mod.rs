@@ -14,6 +14,7 @@ mod cluster;
 mod confirm;
 mod consume;
 mod consumer;
+mod consumer_gaps;
 mod demo;
 mod dev;
 mod doctor;

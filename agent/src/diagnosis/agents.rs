@@ -260,7 +260,10 @@ pub(super) fn reported(view: &View<'_>, out: &mut Vec<Finding>) {
             cause => cause.title().to_owned(),
         };
         // What is about the log is the same at all of them.
-        let is_common = matches!(cause, Cause::LogTimeAhead | Cause::ConsumerBehind | Cause::RecordsOverdue);
+        let is_common = matches!(
+            cause,
+            Cause::LogTimeAhead | Cause::ConsumerBehind | Cause::ConsumerLostRecords | Cause::RecordsOverdue
+        );
         let about = if is_common { "log" } else { &facts.name };
         // "This agent" is the one that tells.
         let evidence =
@@ -272,6 +275,9 @@ pub(super) fn reported(view: &View<'_>, out: &mut Vec<Finding>) {
                 Cause::VoterBehind => finding
                     .next("wait until it has caught up: LAG in `quorate members`, asked of the leader, must fall"),
                 Cause::ConsumerBehind => finding.next("see whether its program runs: `quorate consumer list`"),
+                Cause::ConsumerLostRecords => {
+                    finding.next("to continue without those records: `quorate consumer seek NAME start`")
+                }
                 Cause::RecordsOverdue => finding.next("if the clocks are wrong, stop it: `quorate log keep --off`"),
                 _ => finding,
             }

@@ -165,6 +165,8 @@ causes! {
     ConsumerBehind = 164, Warning, "a consumer is about to lose records";
     /// The clocks are far ahead of the time for which the log had a leader.
     RecordsOverdue = 165, Warning, "old records are deleted faster than time passes";
+    /// The next record of a consumer was deleted.
+    ConsumerLostRecords = 166, Error, "records of a consumer were deleted before it read them";
     /// The agent tells of a problem that has no code of its own.
     Reported = 190, Warning, "an agent reports a problem";
 }

@@ -18,7 +18,7 @@ fn append_lines(cluster: &Cluster, stream: &str, count: usize) {
     crate::said::Said::to(&mut command, lines.as_bytes()).ok();
 }
 
-/// Each run goes on where the one before stopped; one whose command fails six times stops with that batch.
+/// Each run goes on where the one before stopped; one whose command fails six times stops at the failing record.
 #[test]
 fn a_consumer_goes_on_where_its_last_run_stopped() {
     let cluster = Cluster::of(1);
@@ -32,8 +32,8 @@ fn a_consumer_goes_on_where_its_last_run_stopped() {
     let next = consume(&["-o", "99", "-n", "3", "--batch", "2", "--exec", "grep -o '\"offset\":[0-9]*' | xargs"]);
     assert_eq!(next.ok(), "offset:3 offset:4\noffset:5\n");
     let failed = consume(&["--exec", "wc -l; exit 42"]);
-    assert_eq!((failed.code, failed.out.as_str()), (42, "4\n".repeat(6).as_str()));
-    assert!(failed.err.contains("error: the command failed for the batch that begins at offset 6"), "{}", failed.err);
+    assert_eq!((failed.code, failed.out.as_str()), (42, ("4\n".repeat(6) + "2\n1\n").as_str()));
+    assert!(failed.err.contains("error: the command failed for the record at offset 6"), "{}", failed.err);
     let mut listed = cluster.ask("n1", &["consumer", "list", "--format", "json"]).json();
     assert!(listed["consumers"][0]["age_s"].take().as_u64() >= Some(6), "the pauses alone took so long");
     let expected = serde_json::json!([{

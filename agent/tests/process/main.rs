@@ -26,6 +26,7 @@ mod containers;
 mod contract;
 mod copying_disk;
 mod damage;
+mod dead_letters;
 mod dev;
 mod doctor;
 mod events;

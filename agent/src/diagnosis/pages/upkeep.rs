@@ -57,6 +57,17 @@ pub(in crate::diagnosis) const ConsumerBehind: Page = Page {
     never: "Do not wait: what has gone comes back only from a backup.",
 };
 
+pub(in crate::diagnosis) const ConsumerLostRecords: Page = Page {
+    means: "A trim or a retention policy has deleted records that a consumer had not processed. A consumer never skips records by itself, so it is stuck: `quorate consume` ends with exit code 8.",
+    seen: "The position of the consumer is before the first record that can be read, in its stream or in the log.",
+    todo: &[
+        "If the records matter, restore a backup into a separate cluster and process them there.",
+        "Continue with the first record that is left: `quorate consumer seek NAME start`. If the consumer is no longer needed: `quorate consumer drop NAME`.",
+        "To prevent it, run the consumer with --hold-back, or retain more: `quorate log keep`, `quorate stream keep`.",
+    ],
+    never: "Do not restart the program in a loop: it fails in the same way until the consumer is moved.",
+};
+
 pub(in crate::diagnosis) const RecordsOverdue: Page = Page {
     means: "By the clocks, records are older than `quorate log keep --age` allows, although the cluster has not run for that long. Either it was off, or the clocks of most voters have jumped ahead. The records are deleted at up to a day's worth each hour.",
     seen: "Records are past the limit by an hour or more, and are not deleted yet.",

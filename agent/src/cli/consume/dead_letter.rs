@@ -1,0 +1,81 @@
+//! `consume --dead-letter`: copies a record that cannot be processed to another stream, and commits past it.
+
+use crate::client::{Client, ClientError, Consumer, Item};
+use crate::limits::{HEADERS_MAX, RECORD_BYTES_MAX_CEILING};
+use crate::record::Record;
+use std::process::ExitStatus;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The headers that are added to a copy: the consumer, the stream and offset of the original, and how the command ended.
+const CONSUMER_HEADER: &str = "dead-letter-consumer";
+const STREAM_HEADER: &str = "dead-letter-stream";
+const OFFSET_HEADER: &str = "dead-letter-offset";
+const REASON_HEADER: &str = "dead-letter-reason";
+/// The pause between attempts while the cluster does not serve.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The dead-letter stream of a consumer.
+pub(super) struct DeadLetters {
+    pub(super) client: Client,
+    pub(super) stream: String,
+}
+
+impl DeadLetters {
+    /// Whether `item` is a copy in this stream. A consumer of all records passes over these, or it would fail for them again.
+    pub(super) fn contains(&self, item: &Item) -> bool {
+        let record = &item.stored.record;
+        record.stream == self.stream && record.headers.iter().any(|(name, _)| name == CONSUMER_HEADER)
+    }
+
+    /// Copies `item` and commits the position after it. Returns what happened, for a warning.
+    pub(super) async fn add(
+        &self,
+        consumer: &mut Consumer,
+        item: &Item,
+        status: ExitStatus,
+    ) -> Result<String, ClientError> {
+        if item.stored.record.stream == self.stream {
+            consumer.done(item);
+            return Ok(format!("it is in the stream {} already, and was skipped", self.stream));
+        }
+        let copy = [self.copy_of(item, consumer.name(), &status.to_string())];
+        let appended = if copy[0].headers.len() < HEADERS_MAX {
+            // Consumer names may be as long as producer names, so a prefix would not always fit.
+            let name = format!("dead-letter/{:032x}", xxhash_rust::xxh3::xxh3_128(consumer.name().as_bytes()));
+            let mut producer = retry(async || self.client.producer(&name).await).await?;
+            retry(async || consumer.commit_with(item, &mut producer, &copy).await).await?
+        } else {
+            // An atomic commit needs one header. Without it, a crash or a lost answer may duplicate the copy.
+            let appended = retry(async || self.client.append(&copy).await).await?;
+            consumer.done(item);
+            appended
+        };
+        Ok(format!("it was copied to the stream {} (offset {}) and skipped", self.stream, appended.first))
+    }
+
+    /// The record for the dead-letter stream. The headers about its origin are left out if they would exceed a limit.
+    fn copy_of(&self, item: &Item, consumer: &str, reason: &str) -> Record {
+        let plain = Record { stream: self.stream.clone(), ..item.stored.record.clone() };
+        let origin = [
+            (CONSUMER_HEADER, consumer),
+            (STREAM_HEADER, &item.stored.record.stream),
+            (OFFSET_HEADER, &item.offset.to_string()),
+            (REASON_HEADER, reason),
+        ];
+        let mut copy = plain.clone();
+        copy.headers.extend(origin.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        let fits = copy.headers.len() < HEADERS_MAX && copy.check(RECORD_BYTES_MAX_CEILING).is_ok();
+        if fits { copy } else { plain }
+    }
+}
+
+/// Retries through an outage, as reading does.
+async fn retry<T>(mut request: impl AsyncFnMut() -> Result<T, ClientError>) -> Result<T, ClientError> {
+    loop {
+        match request().await {
+            Err(error) if error.is_temporary() => sleep(RETRY_PAUSE).await,
+            result => return result,
+        }
+    }
+}

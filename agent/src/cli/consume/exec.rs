@@ -1,0 +1,122 @@
+//! `consume --exec`: runs a command for each batch, and isolates the record for which it keeps failing.
+
+use super::dead_letter::DeadLetters;
+use crate::cli::output::{CliError, Exit, Ui};
+use crate::cli::record::RecordObject;
+use crate::client::{ClientError, Consumer, Item};
+use crate::server::commands;
+use std::io;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tokio::time::timeout;
+
+/// How often a failed command is retried. The pause before a retry doubles each time.
+const RETRIES: u32 = 5;
+const FIRST_PAUSE: Duration = Duration::from_millis(200);
+/// The exit codes with which a shell reports a command that it cannot execute or cannot find.
+const NOT_STARTED: [i32; 2] = [126, 127];
+
+/// Why a batch was not completed.
+pub(super) enum Stop {
+    Client(ClientError),
+    Command(CliError),
+}
+
+/// Runs the user's command.
+pub(super) struct Exec<'a> {
+    pub(super) command: &'a str,
+    pub(super) dead_letters: Option<&'a DeadLetters>,
+    pub(super) ui: &'a Ui,
+}
+
+impl Exec<'_> {
+    /// Processes `batch` in order, and marks each part as done when the command has succeeded for it.
+    ///
+    /// If the whole batch fails after all retries, it is bisected, with one attempt for each part.
+    pub(super) async fn process(&self, consumer: &mut Consumer, batch: &[Item]) -> Result<(), Stop> {
+        let mut parts = vec![batch];
+        while let Some(part) = parts.pop() {
+            let Some(last) = part.last() else { continue };
+            // A single failure, which may be a coincidence, is not enough to move a record to the dead-letter stream.
+            let is_retried = part.len() == batch.len() || part.len() == 1 && self.dead_letters.is_some();
+            let status = self.run(consumer, part, if is_retried { RETRIES } else { 0 }).await?;
+            if status.success() {
+                consumer.done(last);
+            } else if is_not_started(status) {
+                // No record is at fault, and a mistyped command must not move all of them to the dead-letter stream.
+                let hint = "the shell could not start a program; correct the command and run this again";
+                return Err(command_failed(part, status, hint));
+            } else if part.len() > 1 {
+                if is_retried {
+                    self.ui.note(&format!("{}; splitting it to find the record", describe(part, status)));
+                }
+                let (front, back) = part.split_at(part.len() / 2);
+                parts.extend([back, front]);
+            } else if let Some(dead_letters) = self.dead_letters {
+                let outcome = dead_letters.add(consumer, last, status).await.map_err(Stop::Client)?;
+                self.ui.warn("dead_letter", &format!("{}; {outcome}", describe(part, status)));
+            } else {
+                let hint = "correct it and run this again, or pass over the record with `quorate consumer skip` or --dead-letter STREAM";
+                return Err(command_failed(part, status, hint));
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs the command for `records` until it succeeds or has no retries left, and returns its last status.
+    async fn run(&self, consumer: &Consumer, records: &[Item], retries: u32) -> Result<ExitStatus, Stop> {
+        let not_run = |error: io::Error| {
+            Stop::Command(CliError::system("cannot run the command", &error, "check the limits of this process"))
+        };
+        let mut input = Vec::new();
+        for item in records {
+            serde_json::to_writer(&mut input, &RecordObject::of(item)).map_err(|error| not_run(error.into()))?;
+            input.push(b'\n');
+        }
+        let mut pauses = (0..retries).map(|n| FIRST_PAUSE * (1 << n));
+        loop {
+            consumer.check_lease().map_err(Stop::Client)?;
+            let status = run_once(self.command, consumer.token(), &input).await.map_err(not_run)?;
+            let Some(pause) = pauses.next().filter(|_| !status.success()) else { return Ok(status) };
+            let (what, when) = (describe(records, status), crate::duration::written(pause));
+            self.ui.note(&format!("{what}; repeating it in {when}"));
+            if let Ok(lost) = timeout(pause, consumer.ended()).await {
+                return Err(Stop::Client(lost));
+            }
+        }
+    }
+}
+
+fn is_not_started(status: ExitStatus) -> bool {
+    status.code().is_some_and(|code| NOT_STARTED.contains(&code))
+}
+
+fn describe(records: &[Item], status: ExitStatus) -> String {
+    let offset = records.first().map_or(0, |first| first.offset);
+    let which = if records.len() == 1 { "record" } else { "batch that begins" };
+    format!("the command failed for the {which} at offset {offset} ({status})")
+}
+
+fn command_failed(records: &[Item], status: ExitStatus, hint: &str) -> Stop {
+    Stop::Command(CliError { status: code_of(status), ..CliError::new(Exit::Error, describe(records, status), hint) })
+}
+
+async fn run_once(command: &str, token: u64, input: &[u8]) -> io::Result<ExitStatus> {
+    let mut shell = commands::plain(command);
+    // Whoever interrupts this stops the command too: the next run starts it again.
+    let mut child = shell.env("QUORATE_FENCE", token.to_string()).stdin(Stdio::piped()).kill_on_drop(true).spawn()?;
+    if let Some(mut stdin) = child.stdin.take() {
+        // A command need not read all of it.
+        let _ = stdin.write_all(input).await;
+    }
+    child.wait().await
+}
+
+/// As a shell tells it.
+fn code_of(status: ExitStatus) -> Option<u8> {
+    let code = status.code();
+    #[cfg(unix)]
+    let code = code.or_else(|| std::os::unix::process::ExitStatusExt::signal(&status).map(|signal| 128 + signal));
+    u8::try_from(code?).ok()
+}

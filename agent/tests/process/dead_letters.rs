@@ -1,0 +1,112 @@
+//! Records that block a consumer: narrowing a failed batch, `--dead-letter`, `consumer skip`, and the finding of `doctor`.
+
+use crate::cluster::{Cluster, wait_until};
+use crate::told::{finding, json};
+use quorate::client::{Start, TailFrom};
+use quorate::limits::HEADERS_MAX;
+use quorate::record::Record;
+
+/// Fails for input that contains `poison`, and otherwise prints its offsets.
+const WORKER: &str = r#"input=$(cat); case "$input" in *poison*) exit 42;; esac; echo "$input" | grep -o '^{"offset":[0-9]*' | cut -d: -f2"#;
+
+fn record(stream: &str, value: &str) -> Record {
+    Record { stream: stream.into(), key: "k".into(), ..Record::of(value.to_owned()) }
+}
+
+fn read(cluster: &Cluster, stream: &str) -> Vec<Record> {
+    cluster.block_on(async {
+        let mut tail = cluster.client("n1").tail(TailFrom { stream: Some(stream.into()), ..TailFrom::default() });
+        let mut all = Vec::new();
+        while let Some(item) = tail.next().await {
+            all.push(item.unwrap().stored.record);
+        }
+        all
+    })
+}
+
+/// Each failing command takes seconds of pauses, so the consumers run at the same time.
+#[test]
+fn failing_record_is_named_skipped_or_moved_to_the_dead_letter_stream() {
+    let cluster = Cluster::of(1);
+    let client = cluster.client("n1");
+    let mut records = ["a", "b", "c", "poison", "d", "e"].map(|value| record("in", value)).to_vec();
+    cluster.block_on(client.append(&records)).unwrap();
+    let certs = cluster.client_certs("app", quorate_certs::Role::Append);
+    let consume = |name: &str, args: &[&str]| {
+        let mut command = cluster.ask_command("n1", &certs, &[&["consume", name, "--until-end"], args].concat());
+        std::thread::spawn(move || crate::said::Said::by(&mut command))
+    };
+    // Its headers leave no room for those of a copy, nor for an atomic commit.
+    let crowded = Record { headers: vec![("h".into(), "v".into()); HEADERS_MAX], ..record("crowded", "poison") };
+    let all = cluster.block_on(client.consumer("all").begin(Start::Offset(3)).open()).unwrap();
+    cluster.block_on(all.close()).unwrap();
+    let moving =
+        consume("all", &["--batch", "1", "-n", "3", "--exec", WORKER, "--dead-letter", "dead", "--format", "json"]);
+    let stopping = consume("stops", &["-o", "start", "--stream", "in", "--exec", WORKER]);
+    let mistyped =
+        consume("typo", &["-o", "start", "--stream", "in", "--exec", "/no/such/program", "--dead-letter", "typos"]);
+    let offset = cluster.block_on(client.append(std::slice::from_ref(&crowded))).unwrap().first;
+    let copying =
+        consume("crowded", &["-o", "start", "--stream", "crowded", "--exec", WORKER, "--dead-letter", "full"]);
+
+    let stopped = stopping.join().unwrap();
+    assert_eq!((stopped.code, stopped.out.as_str()), (42, "0\n1\n2\n"));
+    assert!(stopped.err.contains("error: the command failed for the record at offset 3"), "{}", stopped.err);
+    let skipped = cluster.ask("n1", &["consumer", "skip", "stops"]);
+    assert!(skipped.code == 0 && skipped.err.contains("skipped 1 record (offset 3)"), "{}", skipped.err);
+    assert_eq!(consume("stops", &["--exec", WORKER]).join().unwrap().ok(), "4\n5\n");
+    assert!(cluster.ask("n1", &["consumer", "skip", "stops"]).one_error(8).contains("no record to skip"));
+    consume("stops", &["--exec", WORKER, "--dead-letter", "in"]).join().unwrap().one_error(2);
+
+    assert_eq!(mistyped.join().unwrap().code, 127);
+    assert_eq!(read(&cluster, "typos"), []);
+    let owner = cluster.block_on(client.consumer("typo").open()).unwrap();
+    cluster.ask("n1", &["consumer", "skip", "typo"]).one_error(5);
+    cluster.block_on(owner.close()).unwrap();
+    let skipped = cluster.ask("n1", &["consumer", "skip", "typo", "99"]);
+    assert!(skipped.err.contains("6 records (offsets 0 to 5), which is all"), "{}", skipped.err);
+
+    assert_eq!(copying.join().unwrap().code, 0);
+    assert_eq!(read(&cluster, "full"), [Record { stream: "full".into(), ..crowded }]);
+
+    let moved = moving.join().unwrap();
+    assert_eq!((moved.code, moved.out.as_str()), (0, "4\n5\n"), "{}", moved.err);
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&moved.err).unwrap()["warning"]["code"], "dead_letter");
+    let origin = [("consumer", "all"), ("stream", "in"), ("offset", "3"), ("reason", "exit status: 42")];
+    let headers = origin.map(|(name, value)| (format!("dead-letter-{name}"), value.to_owned())).to_vec();
+    assert_eq!(read(&cluster, "dead"), [Record { stream: "dead".into(), headers, ..records.remove(3) }]);
+    // A consumer of all records does not get its own dead letter back.
+    let rest = consume("all", &["--exec", "grep -o '\"stream\":\"[a-z]*'", "--dead-letter", "dead"]).join().unwrap();
+    assert_eq!((offset, rest.ok()), (6, "\"stream\":\"crowded\n\"stream\":\"full\n"));
+}
+
+#[test]
+fn doctor_reports_only_consumers_whose_records_are_gone() {
+    let cluster = Cluster::of(1);
+    let client = cluster.client("n1");
+    for stream in ["", "trimmed", "hidden", "quiet"] {
+        let name = if stream.is_empty() { "all" } else { stream };
+        let filter: &[&str] = if stream.is_empty() { &[] } else { &["--stream", stream] };
+        cluster.ask("n1", &[&["consume", name, "-o", "start", "--until-end"], filter].concat()).ok();
+    }
+    let streams = ["trimmed", "other", "trimmed", "quiet", "hidden", "hidden"];
+    cluster.block_on(client.append(&streams.map(|stream| record(stream, "v")))).unwrap();
+    let stuck = || {
+        let answer = json(&cluster.ask("n1", &["doctor", "--format", "json"]));
+        let evidence = finding(&answer, "E0166").map_or("", |finding| finding["evidence"].as_str().unwrap());
+        let mut names: Vec<String> =
+            evidence.split("the consumer ").skip(1).map(|rest| rest.split(' ').next().unwrap().into()).collect();
+        names.sort();
+        names
+    };
+    assert_eq!(stuck(), [""; 0]);
+    cluster.ask("n1", &["log", "trim", "--before", "2", "--yes"]).ok();
+    cluster.ask("n1", &["stream", "keep", "hidden", "--records", "1", "--yes"]).ok();
+    // The position of `quiet` is trimmed too, but it has missed nothing.
+    wait_until("three are reported", || (stuck() == ["all", "hidden", "trimmed"]).then_some(()));
+    cluster.ask("n1", &["consumer", "skip", "all"]).one_error(8);
+    for name in ["all", "hidden", "trimmed"] {
+        cluster.ask("n1", &["consumer", "seek", name, "start"]).ok();
+    }
+    assert_eq!(stuck(), [""; 0]);
+}
