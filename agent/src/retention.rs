@@ -63,7 +63,7 @@ impl Default for Memory {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum KeepAsk {
-    /// Only tell how things are.
+    /// Changes nothing. The answer is a linearizable read if the leader supports feature level 5.
     Show,
     /// Go by this policy from now on.
     Keep(Policy),

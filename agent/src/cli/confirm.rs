@@ -1,19 +1,31 @@
 //! Asking a person before something is replaced or deleted for good.
 //!
-//! It never asks a script: where standard input is no terminal, or JSON is wanted, what was typed is meant.
+//! It never asks a script: where standard input is not a terminal, what was typed is meant.
 
 use super::output::{CliError, Exit, Ui};
-use std::io::{self, BufRead, IsTerminal, Read};
+use crate::limits::printable;
+use std::io::{self, BufRead, IsTerminal, Read, Write};
 
 /// Longest line that is read as an answer, in bytes.
 const ANSWER_BYTES_MAX: u64 = 256;
 
-/// Says `what` will happen and waits for a yes, unless `yes` was given already.
+/// Says `what` will happen and waits for a yes, unless `yes` was given or JSON is wanted.
 pub(super) fn go_on(what: &str, yes: bool, ui: &Ui) -> Result<(), CliError> {
-    if yes || ui.is_json() || !io::stdin().is_terminal() {
+    deletion(what, yes || ui.is_json(), ui)
+}
+
+/// Returns whether [`deletion`] would ask.
+pub(super) fn would_ask(yes: bool) -> bool {
+    !yes && io::stdin().is_terminal()
+}
+
+/// Says `what` will be deleted and waits for a yes, in every output format, unless `yes` was given.
+pub(super) fn deletion(what: &str, yes: bool, ui: &Ui) -> Result<(), CliError> {
+    if !would_ask(yes) {
         return Ok(());
     }
-    ui.note(&format!("{what}. Continue? [y/N]"));
+    let _ = ui.flush();
+    let _ = writeln!(io::stderr(), "{}. Continue? [y/N]", printable(what));
     if is_yes(&mut io::stdin().lock())? {
         return Ok(());
     }

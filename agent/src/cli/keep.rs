@@ -1,27 +1,31 @@
-//! `quorate log keep` and `quorate log trim`: which old records stay.
-//!
-//! They delete nothing by themselves: the leader writes into the log what goes, and every agent follows.
+//! `quorate log keep`: shows or sets the retention policy of the log.
 
-use super::output::{CliError, Ui, bytes, now, thousands};
-use super::{Global, confirm, find};
-use crate::api::{KeepAsk, Kept, Policy, Start, TailFrom};
+use super::deletion::{self, Deletion, DeletionObject};
+use super::find::{self, Whom};
+use super::limit_sources::LimitSources;
+use super::output::{CliError, Exit, Outcome, Ui, bytes, thousands};
+use super::{Global, confirm};
+use crate::api::{KeepAsk, Kept, Policy};
 use crate::client::{Client, ClientError};
-use crate::offsets::{self, Place};
 use bytesize::ByteSize;
 use clap::Args;
-use find::Whom;
 use serde::Serialize;
 use std::time::Duration;
+
+/// The smallest `--bytes` that needs no unit. A smaller number is probably a size whose unit was forgotten.
+const PLAIN_BYTES_MIN: u64 = 65_536;
 
 /// Arguments of `log keep`.
 #[derive(Debug, Args)]
 pub(crate) struct KeepArgs {
+    #[command(flatten)]
+    sources: LimitSources,
     /// Delete records that are older, such as 30d
     #[arg(long, env = "QUORATE_AGE", hide_env = true, value_name = "SPAN", value_parser = age, conflicts_with = "off")]
     age: Option<Duration>,
     /// Delete the oldest records when the log has more bytes, such as 200GiB
     #[arg(long, env = "QUORATE_BYTES", hide_env = true, value_name = "SIZE", value_parser = size, conflicts_with = "off")]
-    bytes: Option<u64>,
+    bytes: Option<Size>,
     /// Delete the oldest records when there are more
     #[arg(long, env = "QUORATE_RECORDS", hide_env = true, value_name = "N", value_parser = clap::value_parser!(u64).range(1..),
         conflicts_with = "off")]
@@ -29,20 +33,41 @@ pub(crate) struct KeepArgs {
     /// Delete nothing any more
     #[arg(long, env = "QUORATE_OFF", hide_env = true, value_parser = super::switch())]
     off: bool,
+    /// Show what the policy would delete now, and change nothing
+    #[arg(long, env = "QUORATE_DRY_RUN", hide_env = true, value_parser = super::switch())]
+    dry_run: bool,
     /// Do not ask
     #[arg(long)]
     yes: bool,
 }
 
-/// Arguments of `log trim`.
-#[derive(Debug, Args)]
-pub(crate) struct TrimArgs {
-    /// The first record that stays: an offset, -N for the last N records, or a time such as @-30d
-    #[arg(long, env = "QUORATE_BEFORE", hide_env = true, value_name = "PLACE", value_parser = place, allow_hyphen_values = true)]
-    before: Place,
-    /// Do not ask
-    #[arg(long)]
-    yes: bool,
+impl KeepArgs {
+    /// Returns the policy to set, or `None` if the command only shows the current one.
+    fn policy(&self, ui: &Ui) -> Result<Option<Policy>, CliError> {
+        if !self.sources.set_policy(self.yes || self.dry_run, ui) {
+            return Ok(None);
+        }
+        let policy = Policy::new(self.age.map(micros), self.bytes.map(Size::checked).transpose()?, self.records);
+        Ok((self.off || !policy.is_off()).then_some(policy))
+    }
+}
+
+/// The value of `--bytes`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Size {
+    bytes: u64,
+    has_unit: bool,
+}
+
+impl Size {
+    fn checked(self) -> Result<u64, CliError> {
+        let Self { bytes, has_unit } = self;
+        if has_unit || bytes >= PLAIN_BYTES_MIN {
+            return Ok(bytes);
+        }
+        let what = format!("--bytes {bytes} has no unit, and would keep only {bytes} bytes of the log");
+        Err(CliError::new(Exit::Usage, what, format!("add one, such as {bytes}GiB, {bytes}MiB or {bytes}B")))
+    }
 }
 
 pub(super) fn age(text: &str) -> Result<Duration, String> {
@@ -52,17 +77,16 @@ pub(super) fn age(text: &str) -> Result<Duration, String> {
     }
 }
 
-fn size(text: &str) -> Result<u64, String> {
-    match text.parse::<ByteSize>() {
-        Ok(ByteSize(0)) => Err("that keeps nothing; give `quorate log trim --before end` for that".into()),
-        Ok(size) => Ok(size.as_u64()),
-        Err(_) => Err("a size is a number with a unit, such as 500MB, 200GiB or 2TiB".into()),
-    }
+pub(super) fn micros(age: Duration) -> u64 {
+    u64::try_from(age.as_micros()).unwrap_or(u64::MAX)
 }
 
-fn place(text: &str) -> Result<Place, String> {
-    let place = offsets::parse(text, now()).map_err(|error| error.to_string())?;
-    if place.until.is_some() { Err("give the first record that stays, not a range".into()) } else { Ok(place) }
+fn size(text: &str) -> Result<Size, String> {
+    match text.parse::<ByteSize>() {
+        Ok(ByteSize(0)) => Err("that keeps nothing; give `quorate log trim --before end` for that".into()),
+        Ok(size) => Ok(Size { bytes: size.as_u64(), has_unit: text.contains(|c: char| c.is_ascii_alphabetic()) }),
+        Err(_) => Err("a size is a number with a unit, such as 500MB, 200GiB or 2TiB".into()),
+    }
 }
 
 #[derive(Serialize)]
@@ -73,33 +97,117 @@ struct KeepObject {
     records: Option<u64>,
     first: u64,
     next: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    would_delete: Option<DeletionObject>,
 }
 
-#[derive(Serialize)]
-struct TrimObject {
-    v: u32,
-    first: u64,
+impl KeepObject {
+    fn new(policy: Policy, log: &Kept, would_delete: Option<DeletionObject>) -> Self {
+        let (Policy { age_us, bytes, records }, Kept { first, next, .. }) = (policy, log);
+        Self { v: 1, age_s: age_us.map(|us| us / 1_000_000), bytes, records, first: *first, next: *next, would_delete }
+    }
 }
 
-/// Shows the policy, or sets it.
-pub(super) async fn keep(global: &Global, args: &KeepArgs, ui: &Ui) -> Result<(), CliError> {
+/// Runs the command.
+pub(super) async fn run(global: &Global, args: &KeepArgs, ui: &Ui) -> Result<(), CliError> {
+    let policy = args.policy(ui)?;
     let client = find::client(global, Whom::Any)?;
-    let age_us = args.age.map(|age| u64::try_from(age.as_micros()).unwrap_or(u64::MAX));
-    let policy = Policy::new(age_us, args.bytes, args.records);
-    let ask = if policy.is_off() && !args.off { KeepAsk::Show } else { KeepAsk::Keep(policy) };
-    if !policy.is_off() {
-        let what = format!("from now on every agent deletes, for good, records beyond {}", words(policy).join(" or "));
-        confirm::go_on(&what, args.yes, ui)?;
+    let done = async {
+        let log = match policy {
+            Some(policy) if args.dry_run => return dry_run(&client, policy, ui).await,
+            Some(policy) if !policy.is_off() => set(&client, policy, args.yes, ui).await?,
+            policy => client.keep(policy.map_or(KeepAsk::Show, KeepAsk::Keep)).await.map_err(find::error_of_wish)?,
+        };
+        if ui.is_json() {
+            return ui.json(&KeepObject::new(log.policy, &log, None));
+        }
+        let Kept { policy, first, next, .. } = log;
+        ui.line(&format!("keeps     {}", limits(policy)))?;
+        ui.line(&format!("records   {}, from offset {first} to before {next}", thousands(next.saturating_sub(first))))
     }
-    let kept = client.keep(ask).await.map_err(find::error_of_wish)?;
-    let Kept { policy, first, next, .. } = kept;
+    .await;
+    client.close().await;
+    done
+}
+
+async fn dry_run(client: &Client, policy: Policy, ui: &Ui) -> Result<(), CliError> {
+    let failed = |error| find::error(error, false);
+    let (client, log) = deletion::inspect(client).await.map_err(failed)?;
+    let by_age = first_by_age(&client, &log, policy).await.map_err(failed)?;
+    let excess = Excess::read(&client, &log, policy, by_age).await.map_err(failed)?;
     if ui.is_json() {
-        let age_s = policy.age_us.map(|us| us / 1_000_000);
-        return ui.json(&KeepObject { v: 1, age_s, bytes: policy.bytes, records: policy.records, first, next });
+        return ui.json(&KeepObject::new(policy, &log, Some(excess.deletion.object())));
     }
-    let limits = if policy.is_off() { "all records".into() } else { format!("up to {}", words(policy).join(" or ")) };
-    ui.line(&format!("keeps     {limits}"))?;
-    ui.line(&format!("records   {}, from offset {first} to before {next}", thousands(next.saturating_sub(first))))
+    ui.line(&format!("would keep {}", limits(policy)))?;
+    ui.line(&format!("would delete {excess}"))
+}
+
+async fn set(client: &Client, policy: Policy, yes: bool, ui: &Ui) -> Result<Kept, CliError> {
+    let inspected = deletion::inspect(client).await;
+    let (client, old) = inspected.map_err(|error| find::error(error, false).outcome(Outcome::NotApplied))?;
+    let is_shorter = policy.age_us.is_some_and(|new| old.policy.age_us.is_none_or(|old| new < old));
+    let asks = confirm::would_ask(yes);
+    // Damaged records must not prevent a policy, so a failed read only makes the question less exact.
+    let by_age = if asks || is_shorter { first_by_age(&client, &old, policy).await } else { Ok(old.first) };
+    let aged = by_age.as_ref().map_or(old.first, |first| *first);
+    if asks {
+        let now = match async { Excess::read(&client, &old, policy, by_age?).await }.await {
+            Ok(excess) => format!("that is now {excess}"),
+            Err(error) => {
+                format!("that may be any number of its {} records ({error})", thousands(old.next - old.first))
+            }
+        };
+        let beyond = words(policy).join(" or ");
+        confirm::deletion(
+            &format!("from now on every agent deletes, for good, records beyond {beyond}; {now}"),
+            yes,
+            ui,
+        )?;
+    }
+    let log = client.keep(KeepAsk::Keep(policy)).await.map_err(find::error_of_wish)?;
+    // The leader limits how fast it deletes by age, in case its clock is wrong. What both its clock and this machine's call too
+    // old need not wait for that. If the trim fails, the policy deletes those records later.
+    let before = log.held_by.iter().filter_map(|holder| holder.from).fold(aged, u64::min);
+    if is_shorter && before > log.first {
+        return Ok(client.keep(KeepAsk::Trim { before }).await.unwrap_or(log));
+    }
+    Ok(log)
+}
+
+/// Returns the first offset that the age limit of `policy` retains.
+async fn first_by_age(client: &Client, log: &Kept, policy: Policy) -> Result<u64, ClientError> {
+    let Some(age_us) = policy.age_us.filter(|_| log.first < log.next) else { return Ok(log.first) };
+    let now = deletion::earlier_clock(client).await?;
+    deletion::offset_at(client, log, now.saturating_sub_unsigned(age_us)).await
+}
+
+/// The records that are beyond a policy now.
+struct Excess {
+    deletion: Deletion,
+    /// The limit in bytes decides, and its position was estimated.
+    is_estimate: bool,
+}
+
+impl Excess {
+    async fn read(client: &Client, log: &Kept, policy: Policy, by_age: u64) -> Result<Self, ClientError> {
+        let exact = policy.records.map_or(0, |records| log.next.saturating_sub(records)).max(by_age);
+        let by_bytes = match policy.bytes {
+            Some(bytes) => deletion::offset_within(client, log, bytes).await?,
+            None => 0,
+        };
+        Ok(Self { deletion: Deletion::read(client, log, exact.max(by_bytes)).await, is_estimate: by_bytes > exact })
+    }
+}
+
+impl std::fmt::Display for Excess {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let about = if self.is_estimate { "about " } else { "" };
+        write!(f, "{about}{}{}", self.deletion, self.deletion.holders_clause())
+    }
+}
+
+fn limits(policy: Policy) -> String {
+    if policy.is_off() { "all records".into() } else { format!("up to {}", words(policy).join(" or ")) }
 }
 
 /// The limits of a policy.
@@ -110,58 +218,25 @@ pub(super) fn words(policy: Policy) -> Vec<String> {
     age.into_iter().chain(size).chain(records).collect()
 }
 
-/// Gives up the records before a place.
-pub(super) async fn trim(global: &Global, args: &TrimArgs, ui: &Ui) -> Result<(), CliError> {
-    let client = find::client(global, Whom::Any)?;
-    let before = offset(&client, args.before.start).await.map_err(|error| find::error(error, false))?;
-    let now = client.keep(KeepAsk::Show).await.map_err(find::error_of_wish)?;
-    if before > now.first {
-        let count = thousands(before.min(now.next) - now.first);
-        let mut what = format!("this deletes {count} records, before offset {before}, on every agent and for good");
-        for holder in now.held_by.iter().filter(|holder| holder.from.is_some_and(|from| from < before)) {
-            what += &format!("; {holder} still needs some");
-        }
-        confirm::go_on(&what, args.yes, ui)?;
-    }
-    let kept = client.keep(KeepAsk::Trim { before }).await.map_err(find::error_of_wish)?;
-    if ui.is_json() {
-        return ui.json(&TrimObject { v: 1, first: kept.first });
-    }
-    ui.line(&format!("the first record is now that of offset {}", kept.first))
-}
-
-/// Which record that is at present.
-async fn offset(client: &Client, start: Start) -> Result<u64, ClientError> {
-    let status = client.keep(KeepAsk::Show).await?;
-    Ok(match start {
-        Start::Offset(offset) => offset,
-        Start::First => status.first,
-        Start::End => status.next,
-        Start::AfterFirst(more) => status.first.saturating_add(more),
-        Start::BeforeEnd(back) => status.next.saturating_sub(back),
-        Start::Time(_) => {
-            let mut tail = client.tail(TailFrom { start, ..TailFrom::default() });
-            tail.next().await.transpose()?.map_or(status.next, |item| item.offset)
-        }
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_read_as_people_write_them() {
-        for (text, is) in [("200GiB", 200 << 30), ("200 GiB", 200 << 30), ("1.5TiB", 3 << 39), ("500MB", 500_000_000)] {
-            assert_eq!(size(text), Ok(is), "{text}");
+    fn sizes_are_parsed_and_small_ones_need_a_unit() {
+        let checked = |text| size(text).ok().and_then(|size| size.checked().ok());
+        for (text, bytes) in [
+            ("200GiB", 200 << 30),
+            ("200 GiB", 200 << 30),
+            ("1.5TiB", 3 << 39),
+            ("500MB", 500_000_000),
+            ("200B", 200),
+            ("65536", 65_536),
+        ] {
+            assert_eq!(checked(text), Some(bytes), "{text}");
         }
-        for text in ["", "0", "much", "-5GiB", "10XB"] {
-            assert!(size(text).is_err(), "{text}");
+        for text in ["", "0", "much", "-5GiB", "10XB", "200", "1.5", "65535"] {
+            assert_eq!(checked(text), None, "{text}");
         }
-    }
-
-    #[test]
-    fn a_range_is_no_place_to_trim_to() {
-        assert!(place("5:7").is_err() && place("-5").is_ok() && place("@-30d").is_ok());
     }
 }

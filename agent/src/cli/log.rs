@@ -4,7 +4,7 @@
 //! judge; here it is only named.
 
 use super::output::{self, CliError, Exit, Ui, thousands, time};
-use super::{Global, keep, online};
+use super::{Global, keep, online, trim};
 use crate::limits::printable;
 use crate::server::Unused;
 use clap::{Args, Subcommand};
@@ -21,7 +21,7 @@ pub(crate) enum LogCommand {
     /// not given is none.
     Keep(keep::KeepArgs),
     /// Delete old records once, on all agents and for good
-    Trim(keep::TrimArgs),
+    Trim(trim::TrimArgs),
     /// Show how long the log recognises a repeated append, or change that
     Remember(super::remember::RememberArgs),
     /// List the segment files of a stopped agent; with --entries, list every entry too
@@ -116,9 +116,9 @@ struct DamageObject {
 pub(crate) fn run(global: &Global, command: LogCommand, ui: &Ui) -> Result<(), CliError> {
     match command {
         LogCommand::Dump(args) => dump(&args, ui),
-        LogCommand::Keep(args) => online::run(global, keep::keep(global, &args, ui)),
+        LogCommand::Keep(args) => online::run(global, keep::run(global, &args, ui)),
         LogCommand::Remember(args) => online::run(global, super::remember::run(global, &args, ui)),
-        LogCommand::Trim(args) => online::run(global, keep::trim(global, &args, ui)),
+        LogCommand::Trim(args) => online::run(global, trim::run(global, &args, ui)),
     }
 }
 

@@ -1,7 +1,8 @@
 //! `quorate stream`: which streams there are, and which of their old records readers still get.
 
 use super::find::{self, Whom};
-use super::keep::age;
+use super::keep::{age, micros};
+use super::limit_sources::LimitSources;
 use super::output::{self, CliError, Exit, Ui, bytes, thousands};
 use super::table::{cell, table};
 use super::{Global, confirm, switch};
@@ -12,7 +13,7 @@ use crate::streams::STREAMS_TOLD_MAX;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// Where old records are gone, only a read tells the first one of a stream. A list makes so many reads.
 const READS_MAX: usize = 100;
@@ -33,6 +34,8 @@ pub(crate) enum StreamCommand {
 /// Arguments of `stream keep`.
 #[derive(Debug, Args)]
 pub(crate) struct StreamKeepArgs {
+    #[command(flatten)]
+    sources: LimitSources,
     /// The stream
     #[arg(value_name = "STREAM", value_parser = stream)]
     stream: String,
@@ -46,6 +49,9 @@ pub(crate) struct StreamKeepArgs {
     /// Hide nothing any more
     #[arg(long, env = "QUORATE_OFF", hide_env = true, value_parser = switch())]
     off: bool,
+    /// Show what the policy would hide now, and change nothing
+    #[arg(long, env = "QUORATE_DRY_RUN", hide_env = true, value_parser = switch())]
+    dry_run: bool,
     /// Do not ask
     #[arg(long)]
     yes: bool,
@@ -87,6 +93,36 @@ struct PolicyObject<'a> {
     stream: &'a str,
     #[serde(flatten)]
     keep: KeepObject,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    would_hide: Option<Hiding>,
+}
+
+/// The readable records of a stream that a policy would hide now.
+#[derive(Default, Serialize)]
+struct Hiding {
+    records: u64,
+    oldest_time: Option<String>,
+}
+
+impl Hiding {
+    async fn read(client: &Client, stream: &str, policy: Policy) -> Result<Self, ClientError> {
+        let Some(oldest) = client.first_from(Start::First, Some(stream)).await? else { return Ok(Self::default()) };
+        let next = client.stream_info(stream).await?.map_or(0, |info| info.records) + 1;
+        let mut first = policy.records.map_or(0, |records| next.saturating_sub(records));
+        if let Some(age_us) = policy.age_us {
+            let since = Start::Time(output::now().saturating_sub_unsigned(age_us));
+            first = first.max(client.first_from(since, Some(stream)).await?.map_or(next, |item| item.stored.seq));
+        }
+        let records = first.saturating_sub(oldest.stored.seq);
+        Ok(Self { records, oldest_time: (records > 0).then(|| output::time(oldest.time, 6)) })
+    }
+}
+
+impl std::fmt::Display for Hiding {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}", output::records(self.records))?;
+        self.oldest_time.as_ref().map_or(Ok(()), |oldest| write!(f, " (the oldest was written at {oldest})"))
+    }
 }
 
 impl KeepObject {
@@ -175,14 +211,25 @@ fn words(policy: Policy) -> Vec<String> {
 }
 
 async fn keep(client: &Client, args: &StreamKeepArgs, ui: &Ui) -> Result<(), CliError> {
-    let age_us = args.age.map(|age| u64::try_from(age.as_micros()).unwrap_or(u64::MAX));
-    let policy = Policy::new(age_us, None, args.records);
-    if !policy.is_off() {
-        let what = format!("from now on readers of {} get {} only", args.stream, words(policy).join(" and "));
+    let policy = Policy::new(args.age.map(micros), None, args.records);
+    let sets = args.sources.set_policy(args.yes || args.dry_run, ui) && (args.off || !policy.is_off());
+    if sets && args.dry_run {
+        let hiding = Hiding::read(client, &args.stream, policy).await.map_err(|error| find::error(error, false))?;
+        if ui.is_json() {
+            let keep = KeepObject::of(policy);
+            return ui.json(&PolicyObject { v: 1, stream: &args.stream, keep, would_hide: Some(hiding) });
+        }
+        return ui.line(&format!("would hide {hiding}"));
+    }
+    if sets && !policy.is_off() && confirm::would_ask(args.yes || ui.is_json()) {
+        let mut what = format!("from now on readers of {} get {} only", args.stream, words(policy).join(" and "));
+        if let Ok(Ok(hiding)) = timeout(client.timeout(), Hiding::read(client, &args.stream, policy)).await {
+            what += &format!("; that now hides {hiding}");
+        }
         confirm::go_on(&what, args.yes, ui)?;
     }
     // It may be set before the first record.
-    let (ask, policy) = if !policy.is_off() || args.off {
+    let (ask, policy) = if sets {
         (KeepAsk::Stream { stream: args.stream.clone(), policy }, policy)
     } else {
         let none = || {
@@ -193,7 +240,7 @@ async fn keep(client: &Client, args: &StreamKeepArgs, ui: &Ui) -> Result<(), Cli
     };
     let of_log = client.keep(ask).await.map_err(find::error_of_wish)?.policy;
     if ui.is_json() {
-        return ui.json(&PolicyObject { v: 1, stream: &args.stream, keep: KeepObject::of(policy) });
+        return ui.json(&PolicyObject { v: 1, stream: &args.stream, keep: KeepObject::of(policy), would_hide: None });
     }
     if policy.is_off() {
         return ui.line("readers get all records that the log keeps");

@@ -24,4 +24,17 @@ impl Client {
             _ => Err(unexpected("keep")),
         }
     }
+
+    /// Sends later requests to the leader if it can be reached, and otherwise to any agent as before.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn prefer_leader(&self) {
+        let Ok(members) = self.members().await else { return };
+        let Some(leader) = members.iter().find(|member| member.raft == "leader" && !self.shared.pinned) else { return };
+        self.shared.remember(&members);
+        let mut session = self.shared.session.lock().await;
+        if self.shared.addrs().iter().skip(1).any(|addr| *addr == leader.addr) {
+            self.shared.put_first(&leader.addr);
+            *session = None;
+        }
+    }
 }

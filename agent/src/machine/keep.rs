@@ -26,25 +26,41 @@ pub const HOLDS_MAX: usize = 256;
 pub const STREAM_POLICIES_MAX: usize = 4096;
 /// Records go by the time of the log at most so many times as fast as time passes: a clock that jumps a year ahead then costs
 /// hours, in which somebody can react.
-const AGED_SPEED: u64 = 22;
+pub(crate) const AGED_SPEED: u64 = 22;
 /// That speed holds for so long after a milestone, so that it cannot be saved up for the moment of a jump. Both together give less
 /// than a day in any hour.
 const AGED_FAST_FOR_US: u64 = 5 * 60_000_000;
+/// Running time between two entries that record the clock of stream policies.
+const CLOCK_EVERY_US: u64 = 30_000_000;
+/// That clock may always be this far past its last entry. A restart loses the running time since then, and must not reveal records.
+const CLOCK_SLACK_US: u64 = CLOCK_EVERY_US + 5_000_000;
 
-/// How far records have gone by the time of the log, and when that was.
+/// A time that may advance only at a limited speed, and the running time at which it was recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Aged {
     until_us: i64,
     running_us: u64,
 }
 
-/// See the module.
+impl Aged {
+    /// Returns the latest value that the time may have at `running_us`.
+    fn limit(self, running_us: u64) -> i64 {
+        let passed = running_us.saturating_sub(self.running_us);
+        let moved = passed.saturating_add(passed.min(AGED_FAST_FOR_US) * (AGED_SPEED - 1));
+        self.until_us.saturating_add_unsigned(moved)
+    }
+}
+
+/// The retention state of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keep {
     policy: Policy,
     first: u64,
     running_us: u64,
+    /// Up to which time records have been deleted by age.
     aged: Option<Aged>,
+    /// The clock of stream policies. Only from feature level 5 on, and while a stream has an age limit.
+    clock: Option<Aged>,
     /// Of all entries since the first milestone.
     bytes: u64,
     places: Arc<VecDeque<Place>>,
@@ -64,6 +80,7 @@ enum Item {
     Place(Place),
     Hold(Hold),
     Stream(StreamKeep),
+    Clock(Aged),
 }
 
 impl Keep {
@@ -149,10 +166,25 @@ impl Keep {
     /// whatever the clocks say.
     #[must_use]
     pub fn aged_until(&self, now: Wall, running_us: u64) -> Option<i64> {
-        let aged = self.aged?;
-        let passed = running_us.saturating_sub(aged.running_us);
-        let moved = passed.saturating_add(passed.min(AGED_FAST_FOR_US) * (AGED_SPEED - 1));
-        Some(self.too_old(now)?.min(aged.until_us.saturating_add_unsigned(moved)))
+        Some(self.too_old(now)?.min(self.aged?.limit(running_us)))
+    }
+
+    /// Returns the time by which stream policies hide records: `now`, unless the clock has advanced faster than records may be deleted.
+    pub(crate) fn stream_time(&self, now: Wall, running_us: u64) -> Wall {
+        let limit = |clock: Aged| clock.limit(running_us).max(clock.until_us.saturating_add_unsigned(CLOCK_SLACK_US));
+        self.clock.map_or(now, |clock| now.min(Wall(limit(clock))))
+    }
+
+    /// Returns the time to record for stream policies, if an entry for it is due.
+    pub(crate) fn due_stream_time(&self, now: Wall, running_us: u64) -> Option<i64> {
+        let Some(clock) = self.clock else { return self.has_stream_age().then_some(now.0) };
+        let is_due = running_us.saturating_sub(clock.running_us) >= CLOCK_EVERY_US;
+        // It does not follow a clock backwards: it would have to return at the limited speed.
+        is_due.then(|| now.0.clamp(clock.until_us, clock.limit(running_us)))
+    }
+
+    fn has_stream_age(&self) -> bool {
+        self.streams.values().any(|policy| policy.age_us.is_some())
     }
 
     /// Up to which time records are past the limit, if the clocks are right.
@@ -177,7 +209,9 @@ impl Keep {
         let (policy, passed) = (self.policy, running_us.saturating_sub(newest.running_us));
         let is_over = |most: Option<u64>, is: u64| most.is_some_and(|most| is > most / PARTS);
         let is_behind = passed >= AGED_FAST_FOR_US && self.aged_until(now, running_us) < self.too_old(now);
-        is_behind || is_over(policy.bytes, bytes) || is_over(policy.records, records) || is_over(policy.age_us, passed)
+        // Without records, each milestone under a small size limit would call for the next one, and push all records out.
+        let by_bytes = records > 0 && is_over(policy.bytes, bytes);
+        is_behind || by_bytes || is_over(policy.records, records) || is_over(policy.age_us, passed)
     }
 
     /// The first record that stays by the policy, at this time of the log and after somebody has led it for so long; nothing if
@@ -185,12 +219,27 @@ impl Keep {
     /// keeps.
     #[must_use]
     pub fn expired(&self, now: Wall, running_us: u64, consumed: Option<u64>) -> Option<u64> {
-        let mut first = self.passed(now, running_us, 10)?;
+        self.unheld(self.passed(now, running_us, 10)?, now, running_us, consumed)
+    }
+
+    /// Lowers the first offset that the policy asks for to what consumers and backups allow. Returns `None` if no record goes.
+    pub(crate) fn unheld(&self, mut first: u64, now: Wall, running_us: u64, consumed: Option<u64>) -> Option<u64> {
         if let Some(consumed) = consumed.filter(|consumed| *consumed < first) {
             first = consumed.max(self.passed(now, running_us, 20).unwrap_or(0));
         }
         let first = first.min(self.held_back(running_us).unwrap_or(u64::MAX));
         (first > self.first).then_some(first)
+    }
+
+    /// Returns the bytes of log from `place` to the end.
+    pub(crate) fn bytes_since(&self, place: &Place) -> u64 {
+        self.bytes.saturating_sub(place.bytes)
+    }
+
+    /// Returns the places before and after the point that is `bytes` from the end of the log.
+    pub(crate) fn places_around(&self, bytes: u64) -> (Option<&Place>, Option<&Place>) {
+        let at = self.places.partition_point(|place| self.bytes_since(place) >= bytes);
+        (at.checked_sub(1).and_then(|before| self.places.get(before)), self.places.get(at))
     }
 
     /// About how many bytes of log hold these records: it is counted from milestone to milestone.
@@ -285,7 +334,16 @@ impl Keep {
                     } else if streams.len() < STREAM_POLICIES_MAX || streams.contains_key(&stream) {
                         streams.insert(stream, policy);
                     }
+                    self.clock = self.clock.filter(|_| self.has_stream_age());
                 }
+                Service::Expire(before) if before > self.last.next_offset => {
+                    return Err(format!(
+                        "it makes {before} the first offset, but {} is the next",
+                        self.last.next_offset
+                    ));
+                }
+                Service::Expire(before) => self.first = self.first.max(before),
+                Service::Clock(until_us) => self.clock = self.has_stream_age().then_some(Aged { until_us, running_us }),
                 Service::Open(_) | Service::Consume(_) | Service::Commits(_) | Service::Remember(_) => {}
             }
         }
@@ -320,7 +378,7 @@ impl Machine for Keep {
     }
 
     fn items(&self) -> usize {
-        let items = self.places.len() + self.holds.len() + self.streams.len();
+        let items = self.places.len() + self.holds.len() + self.streams.len() + usize::from(self.clock.is_some());
         if items > 0 || self.running_us > 0 { 2 + usize::from(self.aged.is_some()) + items } else { 0 }
     }
 
@@ -335,7 +393,7 @@ impl Machine for Keep {
         let streams = self.streams.iter();
         let streams = streams.map(|(stream, policy)| StreamKeep { stream: stream.clone(), policy: *policy });
         let all = numbers.into_iter().chain(self.aged.map(Item::Aged)).chain(places).chain(holds);
-        let mut all = all.chain(streams.map(Item::Stream));
+        let mut all = all.chain(streams.map(Item::Stream)).chain(self.clock.map(Item::Clock));
         all.try_for_each(|item| sink(&codec::encode(&item)))
     }
 
@@ -346,6 +404,7 @@ impl Machine for Keep {
                 (self.first, self.running_us, self.bytes) = (first, running_us, bytes);
             }
             Item::Aged(aged) => self.aged = Some(aged),
+            Item::Clock(clock) => self.clock = Some(clock),
             Item::Place(place) => {
                 let is_next =
                     self.places.back().is_none_or(|last| last.index() < place.index() && last.bytes <= place.bytes);

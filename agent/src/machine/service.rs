@@ -40,6 +40,9 @@ const CONSUME: u16 = 4;
 const STREAM: u16 = 5;
 const COMMITS: u16 = 6;
 const REMEMBER: u16 = 7;
+/// From feature level 5 on.
+const EXPIRE: u16 = 8;
+const CLOCK: u16 = 9;
 const COMMIT_BYTES: usize = 41;
 
 /// One thing that is decided.
@@ -59,6 +62,10 @@ pub enum Service {
     Commits(Vec<Committed>),
     /// Repeated appends are recognised for so long.
     Remember(Memory),
+    /// The retention policy deletes the records before this offset. Unlike a milestone, this causes no checkpoint.
+    Expire(u64),
+    /// The time by which stream policies hide records, in microseconds since the epoch.
+    Clock(i64),
 }
 
 /// How far one consumer is.
@@ -129,6 +136,8 @@ pub fn encode(running_us: u64, requests: &[Service]) -> Bytes {
             Service::Stream(keep) => (STREAM, codec::encode_named(keep)),
             Service::Commits(commits) => (COMMITS, encode_commits(commits)),
             Service::Remember(memory) => (REMEMBER, codec::encode_named(memory)),
+            Service::Expire(before) => (EXPIRE, codec::encode_named(before)),
+            Service::Clock(time) => (CLOCK, codec::encode_named(time)),
         };
         out.put_u16_le(kind);
         out.put_u16_le(0);
@@ -172,6 +181,8 @@ pub fn decode(mut payload: &[u8]) -> Result<(u64, Vec<Service>), String> {
             STREAM => Service::Stream(codec::decode(body, "policy of a stream").map_err(|e| e.to_string())?),
             COMMITS => Service::Commits(decode_commits(body).ok_or_else(broken)?),
             REMEMBER => Service::Remember(codec::decode(body, "setting").map_err(|e| e.to_string())?),
+            EXPIRE => Service::Expire(codec::decode(body, "first offset").map_err(|e| e.to_string())?),
+            CLOCK => Service::Clock(codec::decode(body, "time").map_err(|e| e.to_string())?),
             _ => return Err(format!("a service entry has a request of kind {kind}; upgrade this agent")),
         });
     }
@@ -194,6 +205,8 @@ mod tests {
             Service::Open(opening),
             Service::Commits(vec![commit(true), commit(false)]),
             Service::Remember(Memory::default()),
+            Service::Expire(7),
+            Service::Clock(-7),
         ];
         let payload = encode(5, &requests);
         assert_eq!(decode(&payload).unwrap(), (5, requests));

@@ -13,7 +13,7 @@ pub struct StreamsOf {
     pub ask: StreamsAsk,
     /// The state of the agent.
     pub state: State,
-    /// Its clock.
+    /// The time by which it hides records.
     pub now: Wall,
 }
 

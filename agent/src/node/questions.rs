@@ -3,6 +3,7 @@
 use super::context::{Asker, Context, Timer};
 use super::failures::{not_applied, not_leading};
 use super::io::Class;
+use super::log::retention_status;
 use super::message::{LeaderAnswer, LeaderAsk, PeerMessage};
 use crate::api::{Answer, Code, ConsumeAsk, Effect, Failure, KeepAsk};
 use quorate_raft::{Input, LogIndex, Mono, Now, Ticket, mutant};
@@ -23,6 +24,8 @@ const OLD_LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 struct Open {
     asker: Asker,
     deadline: Mono,
+    /// A read that is answered with the retention status instead of the readable offset.
+    is_for_retention: bool,
 }
 
 /// A request that was forwarded to the leader.
@@ -90,7 +93,7 @@ impl Questions {
             *self.of_agents.entry(node).or_default() += 1;
         }
         cx.timers.wake(Timer::Questions, deadline);
-        Some(Open { asker, deadline })
+        Some(Open { asker, deadline, is_for_retention: false })
     }
 
     fn end(&mut self, cx: &mut Context, open: Open, result: Result<LeaderAnswer, Failure>) {
@@ -115,7 +118,17 @@ impl Questions {
         }
     }
 
+    /// Answers with the retention status once a quorum has confirmed this leader: clients compute trims from it.
+    pub(crate) fn read_retention(&mut self, cx: &mut Context, now: Now, asker: Asker, deadline: Mono) {
+        if let Some(open) = self.open(cx, asker, deadline) {
+            self.begin_read(cx, now, Open { is_for_retention: true, ..open });
+        }
+    }
+
     fn begin_read(&mut self, cx: &mut Context, now: Now, open: Open) {
+        if open.is_for_retention && !cx.raft.is_leader() {
+            return self.end(cx, open, Err(not_leading()));
+        }
         let in_raft = cx.in_raft();
         if in_raft && cx.raft.leader().is_some() {
             let ticket = cx.token();
@@ -151,7 +164,8 @@ impl Questions {
             && (*entry.key() <= cx.applied.index || mutant!(ReadBeforeApplied))
         {
             for open in entry.remove() {
-                self.end(cx, open, Ok(LeaderAnswer::Readable { next }));
+                let answer = if open.is_for_retention { retention_status(cx) } else { LeaderAnswer::Readable { next } };
+                self.end(cx, open, Ok(answer));
             }
         }
         self.end_awaits(cx);
@@ -304,7 +318,7 @@ impl Questions {
     }
 
     fn end_late(&mut self, cx: &mut Context, open: Open) {
-        let changes = matches!(open.asker, Asker::Operator(_) | Asker::Errand(_));
+        let changes = matches!(open.asker, Asker::Operator(_) | Asker::Errand(_)) && !open.is_for_retention;
         let (effect, hint) = match changes {
             true => (Effect::Unknown, "repeat the command: that is safe, even if the first one was carried out"),
             false => (Effect::None, "retry when `quorate status` shows a leader"),

@@ -9,7 +9,7 @@ use super::message::{LeaderAnswer, LeaderAsk, PeerMessage};
 use super::news::Question;
 use super::state_message::StateMessage;
 use super::{Node, producer_lookup, report};
-use crate::api::{Answer, Ask, AutopilotAsk, Code, Effect, Failure};
+use crate::api::{Answer, Ask, AutopilotAsk, Code, Effect, Failure, KeepAsk};
 use crate::checkpoint::Checkpoint;
 use crate::events::UserEvent;
 use crate::machine::streams::StreamsOf;
@@ -271,8 +271,8 @@ impl Node {
             }
             // The state is copied in microseconds. The shell sorts or encodes it on another thread.
             Ask::Streams(ask) => {
-                let streams =
-                    |taken: Checkpoint| Reply::Streams(Box::new(StreamsOf { ask, state: taken.state, now: now.wall }));
+                let now = self.cx.stream_time(now);
+                let streams = |taken: Checkpoint| Reply::Streams(Box::new(StreamsOf { ask, state: taken.state, now }));
                 let result = self.log.checkpoints.present(&self.cx).map(streams);
                 self.cx.emit(Output::Answer { request: id, result });
             }
@@ -321,6 +321,9 @@ impl Node {
                 let answer =
                     if cx.is_ready_leader() { self.autopilot.answer(cx, now, &ask) } else { Err(not_leading()) };
                 cx.end(asker, answer.map(|answer| LeaderAnswer::Autopilot(Box::new(answer))));
+            }
+            LeaderAsk::Keep(show @ KeepAsk::Show) if cx.is_ready_leader() && cx.needs_level(show.level()).is_ok() => {
+                self.questions.read_retention(cx, now, asker, deadline);
             }
             LeaderAsk::Consume(ask) => self.consuming.ask(cx, now, (asker, deadline), ask),
             LeaderAsk::Producers(lookup) => {

@@ -317,9 +317,7 @@ impl Witness {
         {
             self.holders.extend(founding.founders().map(|founder| (founder.name.clone(), founder.node)));
         }
-        if header.kind == EntryKind::Configuration {
-            self.gives_up(entry);
-        }
+        self.gives_up(entry);
         match header.kind {
             // What members tell each other holds no records.
             EntryKind::Normal if header.count == 0 => {}

@@ -27,6 +27,7 @@ mod contract;
 mod copying_disk;
 mod damage;
 mod dead_letters;
+mod deleting;
 mod dev;
 mod doctor;
 mod events;

@@ -263,6 +263,60 @@ fn a_log_of_any_length_is_cut_where_its_policy_says() {
     }
 }
 
+impl Grown {
+    fn serve(&mut self, request: Service) -> Result<(), String> {
+        self.put(EntryKind::Normal, service::encode(self.running, &[request]), 0)
+    }
+
+    fn limit_stream(&mut self, age_us: Option<u64>) {
+        self.serve(Service::Stream(StreamKeep { stream: "s".into(), policy: Policy::new(age_us, None, None) }))
+            .unwrap();
+    }
+
+    /// Lets `us` pass while a leader records the clock of stream policies. Returns that clock.
+    fn stream_time_after(&mut self, us: u64) -> i64 {
+        for _ in 0..us / CLOCK_EVERY_US {
+            if let Some(time) = self.state.keep.due_stream_time(self.now(), self.running) {
+                self.serve(Service::Clock(time)).unwrap();
+            }
+            self.passes(CLOCK_EVERY_US);
+        }
+        self.state.keep.stream_time(self.now(), self.running).0
+    }
+}
+
+#[test]
+fn the_clock_of_stream_policies_advances_by_at_most_a_day_in_an_hour() {
+    let mut log = Grown::new();
+    log.limit_stream(Some(7 * DAY));
+    let before = log.stream_time_after(HOUR);
+    assert_eq!(before, log.time);
+    let restarted = log.state.keep.stream_time(log.now(), log.state.keep.running_us());
+    assert_eq!(restarted.0, before, "lost running time reveals no record");
+
+    log.time += YEAR as i64;
+    let moved = log.stream_time_after(HOUR).abs_diff(before);
+    assert!((20 * HOUR..=DAY).contains(&moved), "{} hours", moved / HOUR);
+    log.time -= 2 * YEAR as i64;
+    assert_eq!(log.stream_time_after(HOUR), log.time);
+    log.time += YEAR as i64;
+    assert_eq!(log.stream_time_after(0), log.time, "a clock that was behind leaves no delay");
+
+    log.limit_stream(None);
+    assert_eq!(log.state.keep.due_stream_time(log.now(), u64::MAX), None);
+}
+
+#[test]
+fn a_service_entry_only_advances_the_first_offset_within_the_log() {
+    let mut log = Grown::new();
+    log.records(10);
+    for before in [7, 3] {
+        log.serve(Service::Expire(before)).unwrap();
+        assert_eq!(log.state.keep.first(), 7);
+    }
+    assert!(log.serve(Service::Expire(11)).is_err());
+}
+
 struct Written(Vec<(u16, Vec<u8>)>, u16);
 
 impl Sections for Written {
@@ -299,5 +353,7 @@ fn it_comes_back_from_a_checkpoint_and_leaves_old_ones_as_they_were() {
         log.milestone(None, Some(Policy::new(Some(5 * HOUR), None, Some(20)))).unwrap();
         let hold = Hold { name: "x".into(), from: 1, until_us: 9 };
         log.put(EntryKind::Normal, service::encode(0, &[Service::Hold(hold)]), 0).unwrap();
+        log.limit_stream(Some(DAY));
+        log.stream_time_after(MINUTE);
     }
 }

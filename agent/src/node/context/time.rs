@@ -27,6 +27,16 @@ impl Context {
         self.median_clock(now).map(|median| now.wall.0.saturating_sub(median.0))
     }
 
+    /// Returns this agent's time, corrected by its offset from the leader or the voters.
+    pub(crate) fn cluster_time(&self, now: Now) -> Wall {
+        Wall(now.wall.0.saturating_sub(self.own_clock(now).unwrap_or(0)))
+    }
+
+    /// Returns the time by which stream policies hide records. Neither a wrong clock here nor a jump of all clocks hides them early.
+    pub(crate) fn stream_time(&self, now: Now) -> Wall {
+        self.state.keep.stream_time(self.cluster_time(now), self.running.us())
+    }
+
     /// How far the clock of this voter is from the voters' median, in words, if that is too far.
     pub(crate) fn clock_of(&self, now: Now, node: u64) -> Option<String> {
         let theirs = now.wall.0.saturating_add(self.clocks.ahead(node, now)?);

@@ -3,7 +3,8 @@
 //! Giving them up never deletes more than the policy says.
 
 use crate::node::context::Context;
-use crate::retention::{Holder, HolderKind};
+use crate::node::message::LeaderAnswer;
+use crate::retention::{Holder, HolderKind, Kept};
 use quorate_raft::{LogIndex, Now};
 use std::time::Duration;
 
@@ -23,8 +24,15 @@ pub(super) fn is_given_up(cx: &Context, now: Now, kind: HolderKind) -> bool {
     }
 }
 
+/// Returns the policy, the bounds of the log and its holders, as this leader has applied them.
+pub(crate) fn retention_status(cx: &Context) -> LeaderAnswer {
+    let (keep, next) = (&cx.state.keep, cx.state.log.next_offset());
+    let (held_by, memory) = (holders(cx), cx.state.once.memory);
+    LeaderAnswer::Kept(Kept { policy: keep.policy(), first: keep.first(), next, held_by, memory })
+}
+
 /// Those that this leader knows.
-pub(crate) fn holders(cx: &Context) -> Vec<Holder> {
+pub(super) fn holders(cx: &Context) -> Vec<Holder> {
     let (state, keep) = (&cx.state, &cx.state.keep);
     let holder = |kind, name: &str, from| Holder { kind, name: name.into(), from };
     let mut slowest: Vec<_> = state.consumers.holding(&state.log).collect();

@@ -4,6 +4,7 @@ mod apply;
 mod beginning;
 mod checkpoints;
 mod compare;
+mod expiry;
 mod holders;
 mod milestones;
 mod repair;
@@ -26,9 +27,9 @@ use beginning::Beginnings;
 use bytes::Bytes;
 use checkpoints::Checkpoints;
 use compare::Compare;
-pub(crate) use holders::holders;
-use milestones::Milestones;
+pub(crate) use holders::retention_status;
 pub(crate) use milestones::{Change, overdue};
+use milestones::{Due, Milestones};
 use quorate_raft::wal::{DamagedRange, Entry, EntryHeader, EntryKind, Repaired, Start};
 use quorate_raft::{Input, LogIndex, Now, Outcome, PersistTicket, Position};
 use repair::Repair;
@@ -137,6 +138,7 @@ impl Log {
 
     /// Entries were read: for a member that repairs itself, for one that is behind, or for the state machines.
     pub(crate) fn fetched(&mut self, cx: &mut Context, now: Now, token: u64, entries: Vec<Entry>) {
+        let Some(entries) = self.milestones.expiry.fetched(cx, now, token, entries) else { return };
         let Some(entries) = self.repair_server.fetched(cx, &self.repair, token, entries) else { return };
         let Some(entries) = self.replication.fetched(cx, now, token, entries) else { return };
         if self.apply.fetched(cx, now, &self.replication.tail, token, entries) {
@@ -168,12 +170,17 @@ impl Log {
         self.trimming.turn(cx, now, self.checkpoints.kept(), self.repair.gone());
     }
 
-    /// A leader that has nothing else to change writes a milestone if it is time for one.
+    /// A leader that has nothing else to change writes the milestone or the retention entry that is due.
     pub(crate) fn write_milestone(&mut self, cx: &mut Context, now: Now, wanted: Option<Change>) {
         let time = self.replication.time(cx, now);
         let is_state_due = self.checkpoints.is_due(cx, 1);
-        if let Some((ticket, milestone)) = self.milestones.next(cx, now, (time, is_state_due), wanted) {
-            self.replication.propose_milestone(cx, now, ticket, milestone);
+        self.milestones.expiry.turn(cx, now, time, self.trimming.before());
+        match self.milestones.next(cx, now, (time, is_state_due), wanted) {
+            Some((ticket, Due::Milestone(milestone))) => self.replication.propose_milestone(cx, now, ticket, milestone),
+            Some((ticket, Due::Service(payload))) => {
+                self.propose(cx, now, ticket, (EntryKind::Normal, payload, 0));
+            }
+            None => {}
         }
     }
 

@@ -6,7 +6,7 @@ use crate::node::admission::{Gate, Held};
 use crate::node::context::Context;
 use crate::node::io::{Output, Published};
 use quorate_membership::State;
-use quorate_raft::{LogIndex, Now, Wall, mutant};
+use quorate_raft::{LogIndex, Now, mutant};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,17 +56,19 @@ impl Publisher {
             next.is_short = cx.room.is_short();
             next.drained = cx.service.is_drained;
             next.replicas = replicas(cx).into();
-            // A wrong clock here must not hide what other members serve.
-            let wall = Wall(now.wall.0.saturating_sub(cx.own_clock(now).unwrap_or(0)));
-            let second = wall.0 / 1_000_000;
-            let (last, hidden) = &*self.last.hidden;
-            if *last != second && !(cx.state.keep.streams().is_empty() && hidden.is_empty()) {
-                next.hidden = Arc::new((second, Hidden::of(&cx.state, wall)));
-            }
             next.lost = log.repair.lost();
             let held = |holder| held(cx, now, holder).map(|left| Held { holder, left });
             let own = (cx.options.name.clone(), cx.me.get());
             next.gate = Gate::draw(own, &cx.boots, &cx.state.registry, held, |node| cx.is_in_force(node));
+        }
+        // Readers wait until the node is current, and must not get what was hidden after its checkpoint.
+        let became_current = next.current && !self.last.current;
+        if is_round || became_current {
+            let second = now.wall.0 / 1_000_000;
+            let (last, hidden) = &*self.last.hidden;
+            if (*last != second || became_current) && !(cx.state.keep.streams().is_empty() && hidden.is_empty()) {
+                next.hidden = Arc::new((second, Hidden::of(&cx.state, cx.stream_time(now))));
+            }
         }
         (has_moved || next != *self.last).then_some(next)
     }

@@ -8,6 +8,7 @@ mod damage;
 mod disks;
 mod draining;
 mod expecting;
+mod expiry;
 mod facts;
 mod flapping;
 mod forgetting;

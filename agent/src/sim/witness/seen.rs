@@ -55,6 +55,7 @@ pub(super) struct Kept {
     pub(super) least: Option<u64>,
     /// The same for bytes of log.
     pub(super) least_bytes: Option<u64>,
+    pub(super) least_age_us: Option<u64>,
 }
 
 /// Of producers and consumers.

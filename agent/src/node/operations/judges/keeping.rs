@@ -5,23 +5,14 @@ use crate::api::Code;
 use crate::limits::check_stream;
 use crate::machine::keep::STREAM_POLICIES_MAX;
 use crate::machine::service::{Hold, Service, StreamKeep};
-use crate::node::context::Context;
 use crate::node::failures::not_applied;
 use crate::node::group::Group;
-use crate::node::log::{Change, holders};
-use crate::node::message::LeaderAnswer;
-use crate::retention::{KeepAsk, Kept, Memory};
-
-/// How things are.
-fn answer(cx: &Context) -> LeaderAnswer {
-    let (keep, next) = (&cx.state.keep, cx.state.log.next_offset());
-    let (held_by, memory) = (holders(cx), cx.state.once.memory);
-    LeaderAnswer::Kept(Kept { policy: keep.policy(), first: keep.first(), next, held_by, memory })
-}
+use crate::node::log::{Change, retention_status};
+use crate::retention::{KeepAsk, Memory};
 
 pub(in super::super) fn keep(group: &Group<'_>, ask: &KeepAsk) -> Judged {
     let (keep, running) = (&group.state.keep, group.running.us());
-    let done = || Judged::Done(answer(group));
+    let done = || Judged::Done(retention_status(group));
     match ask {
         KeepAsk::Show => done(),
         KeepAsk::Keep(policy) if keep.policy() == *policy => done(),

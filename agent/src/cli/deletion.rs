@@ -1,0 +1,151 @@
+//! Determines which records a trim or a retention policy deletes, and describes them.
+//!
+//! All reads take whole entries, which stream policies do not filter. None needs an append, so they work on full disks.
+
+use super::output::{now, records, time};
+use crate::api::{Code, Holder, KeepAsk, Kept, ReadLevel, Start, TailFrom};
+use crate::client::{Client, ClientError};
+use quorate_raft::wal::EntryHeader;
+use serde::Serialize;
+use std::fmt;
+use tokio::time::timeout;
+
+/// Searches for a time before the command fails. A search is repeated only if the agent's disk was behind.
+const SEARCHES_MAX: usize = 8;
+
+/// Returns the log's bounds from a linearizable read, and a client to read its records with.
+///
+/// That client prefers the leader, which has nothing to catch up on, and refuses agents of any other log.
+pub(super) async fn inspect(client: &Client) -> Result<(Client, Kept), ClientError> {
+    let log = client.keep(KeepAsk::Show).await?;
+    let log_id = client.status().await?.log_id;
+    client.prefer_leader().await;
+    Ok((log_id.map_or_else(|| client.clone(), |id| client.of_log(&id)), log))
+}
+
+/// Returns the earlier of this machine's and the agent's time, so that one fast clock makes no record look older.
+pub(super) async fn earlier_clock(client: &Client) -> Result<i64, ClientError> {
+    Ok(client.facts(false).await?.own.clock.wall_us.min(now()))
+}
+
+/// Returns the offset of the first record written at or after `at`, or `log.next` if there is none.
+pub(super) async fn offset_at(client: &Client, log: &Kept, at: i64) -> Result<u64, ClientError> {
+    // Committed records never change and their times never decrease, so a record that any agent finds is the right one.
+    // Only the answer "none" needs a linearizable read, which an agent with a full disk may be unable to serve.
+    let mut read = ReadLevel::Committed;
+    for _ in 0..SEARCHES_MAX {
+        let mut entries = client.entries(TailFrom { start: Start::Time(at), read, ..TailFrom::default() });
+        let found = entries.next().await.transpose()?.map(|entry| entry.header().base_offset);
+        if found.is_none() && read == ReadLevel::Committed {
+            read = ReadLevel::Linear;
+            continue;
+        }
+        let offset = found.unwrap_or(log.next).min(log.next).max(log.first);
+        // An agent searches its disk, which may lack entries that are already committed. The last record to go is the proof.
+        if offset == log.first || entry_at(client, offset - 1).await?.is_none_or(|last| last.time.0 < at) {
+            return Ok(offset);
+        }
+    }
+    Err(ClientError::TimedOut { why: format!("no agent found the first record of {}", time(at, 0)) })
+}
+
+/// Estimates the offset from which the log holds `bytes`, from entries sampled backwards at growing distances.
+pub(super) async fn offset_within(client: &Client, log: &Kept, bytes: u64) -> Result<u64, ClientError> {
+    let (mut offset, mut left) = (log.next, bytes);
+    while offset > log.first && left > 0 {
+        let Some(entry) = entry_at(client, offset - 1).await? else { return Ok(log.first) };
+        let (count, size) = (u128::from(entry.count.max(1)), entry.encoded_len() as u128);
+        let stride = ((log.next - offset) / 4).max(entry.count.max(1).into()).min(offset - log.first);
+        let step = u128::from(stride).min((u128::from(left) * count).div_ceil(size));
+        left = u128::from(left).saturating_sub((step * size).div_ceil(count)) as u64;
+        offset -= step as u64;
+    }
+    Ok(offset)
+}
+
+/// Returns the header of the entry that holds the committed record `offset`, or `None` if that was trimmed.
+async fn entry_at(client: &Client, offset: u64) -> Result<Option<EntryHeader>, ClientError> {
+    let (start, until, read) = (Start::Offset(offset), Some(offset + 1), ReadLevel::After(offset));
+    match client.entries(TailFrom { start, until, read, ..TailFrom::default() }).next().await {
+        Some(Ok(entry)) => Ok(Some(*entry.header())),
+        Some(Err(ClientError::Failed(failure))) if failure.code == Code::NotFound => Ok(None),
+        Some(Err(error)) => Err(error),
+        None => Err(ClientError::Protocol { why: format!("the agent sent no entry for offset {offset}") }),
+    }
+}
+
+/// The oldest records of the log, which are about to be deleted.
+#[derive(Debug)]
+pub(super) struct Deletion {
+    from: u64,
+    before: u64,
+    /// The times of the oldest and the newest record, if they could be read.
+    oldest: Option<i64>,
+    newest: Option<i64>,
+    /// The consumers and backups that need some of the records.
+    holders: Vec<Holder>,
+}
+
+/// A [`Deletion`] in JSON.
+#[derive(Serialize)]
+pub(super) struct DeletionObject {
+    records: u64,
+    from: u64,
+    before: u64,
+    oldest_time: Option<String>,
+    newest_time: Option<String>,
+    held_by: Vec<String>,
+}
+
+impl Deletion {
+    /// Describes the records before offset `before`. It cannot fail, because damaged records must remain deletable.
+    pub(super) async fn read(client: &Client, log: &Kept, before: u64) -> Self {
+        let (from, before) = (log.first, before.max(log.first));
+        let time_of = async |offset| {
+            let entry = timeout(client.timeout() / 2, entry_at(client, offset)).await;
+            Some(entry.ok()?.ok()??.time.0)
+        };
+        if from == before {
+            return Self { from, before, oldest: None, newest: None, holders: Vec::new() };
+        }
+        let (oldest, newest) = tokio::join!(time_of(from), time_of(before - 1));
+        let holders = log.held_by.iter().filter(|holder| holder.from.is_some_and(|from| from < before));
+        Self { from, before, oldest, newest, holders: holders.cloned().collect() }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.from == self.before
+    }
+
+    pub(super) fn holders(&self) -> &[Holder] {
+        &self.holders
+    }
+
+    /// Names the holders, as a continuation of a sentence.
+    pub(super) fn holders_clause(&self) -> String {
+        self.holders.iter().map(|holder| format!("; {holder} still needs some")).collect()
+    }
+
+    pub(super) fn object(&self) -> DeletionObject {
+        DeletionObject {
+            records: self.before - self.from,
+            from: self.from,
+            before: self.before,
+            oldest_time: self.oldest.map(|at| time(at, 6)),
+            newest_time: self.newest.map(|at| time(at, 6)),
+            held_by: self.holders.iter().map(|holder| holder.name.clone()).collect(),
+        }
+    }
+}
+
+impl fmt::Display for Deletion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", records(self.before - self.from))?;
+        if self.is_empty() {
+            return Ok(());
+        }
+        let shown = |at: Option<i64>| at.map_or_else(|| "an unknown time".to_owned(), |at| time(at, 0));
+        let (oldest, newest) = (shown(self.oldest), shown(self.newest));
+        write!(f, " (offsets {} to {}, written from {oldest} to {newest})", self.from, self.before - 1)
+    }
+}

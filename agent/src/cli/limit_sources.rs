@@ -1,0 +1,60 @@
+//! Whether the limits of `log keep` and `stream keep` were typed or came from the environment.
+//!
+//! Both commands show the policy when they have no limit, and they read the same variables. A variable that was exported for
+//! one of them must not turn a look at the other's policy into a change.
+
+use super::output::Ui;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, Command, FromArgMatches};
+
+/// The ids of the flags that make up a policy.
+const LIMITS: [&str; 4] = ["age", "bytes", "records", "off"];
+
+/// The sources of a command's limits. Flatten it as the first field: clap removes each value that it has read.
+#[derive(Debug)]
+pub(super) struct LimitSources {
+    is_any_typed: bool,
+    variables: Vec<String>,
+}
+
+impl LimitSources {
+    /// Returns whether the limits are meant as a new policy. `is_explicit`: `--yes` or `--dry-run` was given.
+    pub(super) fn set_policy(&self, is_explicit: bool, ui: &Ui) -> bool {
+        let variables = self.variables.join(" and ");
+        match (self.is_any_typed, variables.is_empty()) {
+            (is_typed, true) => return is_typed,
+            (true, false) => ui.note(&format!("the policy includes {variables} from the environment")),
+            (false, false) if is_explicit => {}
+            (false, false) => ui.note(&format!("the policy is unchanged; add --yes to set it from {variables}")),
+        }
+        self.is_any_typed || is_explicit
+    }
+}
+
+impl FromArgMatches for LimitSources {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let from = |source| {
+            let ids = matches.ids().map(clap::Id::as_str).filter(|id| LIMITS.contains(id));
+            ids.filter(move |id| matches.value_source(id) == Some(source))
+        };
+        Ok(Self {
+            is_any_typed: from(ValueSource::CommandLine).next().is_some(),
+            variables: from(ValueSource::EnvVariable).map(|id| format!("QUORATE_{}", id.to_uppercase())).collect(),
+        })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+impl Args for LimitSources {
+    fn augment_args(command: Command) -> Command {
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        command
+    }
+}
