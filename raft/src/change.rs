@@ -7,6 +7,7 @@ use alloc::collections::BTreeSet;
 
 use crate::progress::Progress;
 use crate::role::RoleState;
+use crate::window::Window;
 use crate::{EntryKind, LogIndex, NodeId, Raft, Reject, Ticket, mutant};
 
 impl Raft {
@@ -67,7 +68,8 @@ impl Raft {
             let known = leader.peers.get(&member).is_some_and(|peer| peer.admitted == admitted);
             if !known {
                 // Nothing of an earlier membership is carried over: the peer may have lost its disk in between.
-                leader.peers.insert(member, Progress::new(admitted, next));
+                let window = self.has_adaptive_windows.then(Window::new);
+                leader.peers.insert(member, Progress { window, ..Progress::new(admitted, next) });
             }
         }
         for (member, progress) in &mut leader.peers {

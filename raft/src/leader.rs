@@ -183,6 +183,9 @@ impl Raft {
         if let Some(progress) = self.answering(from, fence, round) {
             let (before, was_probed) = (progress.matched, matches!(progress.mode, Mode::Probe { .. }));
             progress.accepted(matched, verified);
+            if let Some(window) = &mut progress.window {
+                window.received(now, verified);
+            }
             progress.set_full(full, verified);
             // What it may take goes with heartbeats: the first one at once, now that it is known what it lacks.
             progress.beat |= full && was_probed;
@@ -208,7 +211,7 @@ impl Raft {
         round: u64,
     ) {
         let point = self.log.match_point(last, runs).min(prev.prev());
-        let start = self.log.start().index;
+        let (start, now) = (self.log.start().index, self.now);
         let Some(progress) = self.answering(from, fence, round) else { return };
         // A late refusal of something since accepted, or of something older than what is asked now, says nothing new.
         let is_late = prev <= progress.matched || prev >= progress.next;
@@ -220,6 +223,9 @@ impl Raft {
         let is_news = promised.is_some() && !progress.has_lost;
         progress.has_lost |= promised.is_some();
         progress.probe_after(point);
+        if let Some(window) = &mut progress.window {
+            window.abandon(now);
+        }
         if progress.next <= start {
             progress.next = start.next();
             progress.mode = Mode::Behind;

@@ -128,6 +128,7 @@ mod status;
 mod transfer;
 mod types;
 mod voting;
+mod window;
 
 pub use configuration::Configuration;
 pub use io::*;
@@ -137,6 +138,7 @@ pub use options::Options;
 pub use raft::Raft;
 pub use status::{PeerStatus, Role, Status};
 pub use types::*;
+pub use window::SendLimits;
 
 #[cfg(feature = "wal")]
 pub mod wal;

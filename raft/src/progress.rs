@@ -5,6 +5,7 @@
 use alloc::collections::VecDeque;
 use core::time::Duration;
 
+use crate::window::{SendLimits, Window};
 use crate::{LogIndex, Mono};
 
 /// How many appends may be unanswered before more must wait, unless enough bytes have gathered: one on the wire while
@@ -54,6 +55,8 @@ pub(crate) struct Progress {
     pub(crate) batches: VecDeque<LogIndex>,
     /// Since when the first of them has been on its way, as far as answers tell.
     pub(crate) batch_sent: Mono,
+    /// `None` if the window is fixed.
+    pub(crate) window: Option<Window>,
     /// Its disk takes only what the group itself needs.
     pub(crate) full: bool,
     /// It is no longer a member: it still receives the log until it knows, or until this moment.
@@ -119,9 +122,14 @@ impl Progress {
             stuttered: None,
             batches: VecDeque::new(),
             batch_sent: Mono::default(),
+            window: None,
             full: false,
             departing: None,
         }
+    }
+
+    pub(crate) fn limits(&self) -> SendLimits {
+        self.window.as_ref().map_or(SendLimits::NONE, Window::limits)
     }
 
     /// The peer has `matched` durable, and has seen up to `verified`.
@@ -151,7 +159,7 @@ impl Progress {
         self.full = full;
         if full {
             self.next = self.matched.max(verified).next();
-            self.batches.clear();
+            self.drop_batches();
         }
     }
 
@@ -188,8 +196,16 @@ impl Progress {
             self.next = self.matched.next();
         }
         self.mode = Mode::Probe { sent: !link_is_up };
-        self.batches.clear();
+        self.drop_batches();
         self.beat |= link_is_up;
+    }
+
+    /// Forgets the appends in flight. They were lost for a reason that says nothing about the speed of the path.
+    fn drop_batches(&mut self) {
+        self.batches.clear();
+        if let Some(window) = &mut self.window {
+            window.discard_sample();
+        }
     }
 }
 

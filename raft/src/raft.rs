@@ -42,6 +42,8 @@ pub struct Raft {
     pub(crate) reluctant: bool,
     /// The disk takes entries.
     pub(crate) has_room: bool,
+    /// Send windows follow the measured delay.
+    pub(crate) has_adaptive_windows: bool,
     /// When the leader of this term was last heard.
     pub(crate) leader_heard: Option<Mono>,
     /// The life of each peer, as its link has proven it.

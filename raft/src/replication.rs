@@ -36,8 +36,12 @@ impl Raft {
         }
         self.log.weigh(bytes / (last.0 - first.0 + 1));
         let RoleState::Leader(leader) = &mut self.role else { return };
-        if let Some(progress) = leader.peers.get_mut(&to).filter(|_| last < planned) {
+        let Some(progress) = leader.peers.get_mut(&to) else { return };
+        if last < planned {
             progress.shorten(planned, last);
+        }
+        if let Some(window) = &mut progress.window {
+            window.read_from_disk(self.now, planned, last, bytes);
         }
     }
 
@@ -89,14 +93,15 @@ impl Plan<'_> {
         let mut reaches = LogIndex::ZERO;
         match progress.mode {
             Mode::Probe { sent: false } => {
-                let to = self.end_of_batch(progress.next);
+                // The next heartbeat would overtake an oversized entry, and its reply would have the entry sent twice.
+                let to = if self.is_oversized(progress) { progress.next.prev() } else { self.end_of_batch(progress) };
                 send(self.append(progress, to_boot, progress.next.prev(), to, false));
                 progress.mode = Mode::Probe { sent: true };
                 sent = true;
             }
             Mode::Replicate => {
                 while self.may_send_more(progress) {
-                    let to = self.end_of_batch(progress.next);
+                    let to = self.end_of_batch(progress);
                     send(self.append(progress, to_boot, progress.next.prev(), to, false));
                     progress.next = to.next();
                     if progress.batches.is_empty() {
@@ -105,6 +110,9 @@ impl Plan<'_> {
                     progress.batches.push_back(to);
                     reaches = to;
                     sent = true;
+                }
+                if let Some(window) = progress.window.as_mut().filter(|_| sent) {
+                    window.sent(self.now, reaches, || self.log.bytes(progress.matched, reaches));
                 }
             }
             Mode::Probe { sent: true } | Mode::Behind => {}
@@ -141,29 +149,43 @@ impl Plan<'_> {
     /// One batch on the wire while the one before is being fsynced; more only when enough bytes have gathered; never
     /// more than a few, nor more than the window, except a single entry that is larger.
     fn may_send_more(&self, progress: &Progress) -> bool {
-        let last = self.log.last().index;
+        let (last, on_way) = (self.log.last().index, progress.batches.len());
+        if progress.next > last || on_way == 0 {
+            return progress.next <= last;
+        }
+        let limits = progress.limits();
         let in_flight = self.log.bytes(progress.matched, progress.next.prev());
         let waiting = self.log.bytes(progress.next.prev(), last);
-        let on_way = progress.batches.len();
-        let is_worth_it = on_way < BATCHES_MAX || waiting >= u64::from(self.options.append_bytes_max / 4);
-        let fits = on_way < BATCHES_ON_WAY_MAX && in_flight < u64::from(self.options.window_bytes);
-        progress.next <= last && is_worth_it && (fits || on_way == 0)
+        let enough = limits.append_bytes.min(u64::from(self.options.append_bytes_max / 4));
+        let is_worth_it = on_way < BATCHES_MAX || waiting >= enough;
+        let window = limits.window_bytes.min(u64::from(self.options.window_bytes));
+        is_worth_it && on_way < BATCHES_ON_WAY_MAX && in_flight < window && !self.is_oversized(progress)
     }
 
-    fn end_of_batch(&self, first: LogIndex) -> LogIndex {
-        if first > self.log.last().index {
-            return first.prev();
+    /// Whether the next entry is larger than the adaptive window. It may travel on another connection, so it is sent alone.
+    fn is_oversized(&self, progress: &Progress) -> bool {
+        self.log.bytes(progress.next.prev(), progress.next) > progress.limits().window_bytes
+    }
+
+    fn end_of_batch(&self, progress: &Progress) -> LogIndex {
+        if progress.next > self.log.last().index {
+            return progress.next.prev();
         }
-        self.log.batch(first, self.options.append_bytes_max, self.options.append_entries_max)
+        let adaptive = u32::try_from(progress.limits().append_bytes).unwrap_or(u32::MAX);
+        self.log.batch(progress.next, self.options.append_bytes_max.min(adaptive), self.options.append_entries_max)
     }
 
     /// Where a heartbeat claims that the logs agree. In `Replicate` that is the last entry sent: if a window was lost,
     /// the answer says so. But large batches travel on a connection of their own, and a heartbeat that overtakes one
     /// would have it sent again; so while a batch may still be on its way it is the last entry known to be there.
     fn beat_at(&self, progress: &Progress) -> LogIndex {
-        let on_its_way = self.now.since(progress.batch_sent) < self.options.election_timeout_min;
-        if progress.mode == Mode::Replicate && !progress.batches.is_empty() && on_its_way {
-            return progress.matched;
+        if progress.mode == Mode::Replicate && !progress.batches.is_empty() {
+            let in_flight = self.log.bytes(progress.matched, progress.next.prev());
+            let transfer = progress.window.as_ref().map(|window| window.transfer_timeout(in_flight));
+            if self.now.since(progress.batch_sent) < self.options.election_timeout_min.max(transfer.unwrap_or_default())
+            {
+                return progress.matched;
+            }
         }
         progress.next.prev()
     }

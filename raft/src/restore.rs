@@ -65,6 +65,7 @@ impl Raft {
             taught: BTreeMap::new(),
             told: false,
             unplanned: false,
+            has_adaptive_windows: false,
         };
         if let Some(why) = halted {
             raft.halt(why);

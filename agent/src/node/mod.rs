@@ -119,7 +119,8 @@ impl Node {
             committed: boot.checkpoints.checkpoint.as_ref().map_or(LogIndex::ZERO, Checkpoint::index),
             suspect: boot.recovered.suspect,
         };
-        let raft = Raft::restore(options.raft.clone(), me, options.boot, saved, options.seed, now);
+        let mut raft = Raft::restore(options.raft.clone(), me, options.boot, saved, options.seed, now);
+        raft.enable_adaptive_windows();
         let (own_tags, tags, fit) = OwnTags::begin(&options.tags, boot.tags.clone());
         let options = Options { tags, ..options };
         let local = options.local_member(me.get(), boot.meta.boot_epoch)?;

@@ -14,7 +14,7 @@ use crate::checkpoint::Checkpoint;
 use crate::events::UserEvent;
 use crate::machine::streams::StreamsOf;
 use crate::progress::LEVEL_PROGRESS;
-use quorate_raft::{Mono, NodeId, Now, Outcome};
+use quorate_raft::{BootId, Mono, NodeId, Now, Outcome};
 use std::time::Duration;
 
 impl Node {
@@ -138,6 +138,10 @@ impl Node {
     /// repeated, so its client learns at once that the outcome is unknown.
     pub(super) fn frames_lost(&mut self, now: Now, node: u64) {
         self.links.frames_lost(node);
+        // The leader would otherwise wait for a lost large entry as long as its transfer may take.
+        if let (Some(peer), Some(known)) = (NodeId::new(node), self.cx.peers.get(node)) {
+            self.cx.raft.handle(now, quorate_raft::Input::PeerUp { peer, boot: BootId(known.boot) });
+        }
         self.log.frames_lost(&self.cx, node);
         self.answers_lost(now, node);
     }

@@ -10,7 +10,7 @@ use bytes::BytesMut;
 use quorate_raft::Mono;
 use std::collections::VecDeque;
 
-/// A batch of so many bytes is proposed at once, however many entries are on their way: its fixed costs hardly count.
+/// A batch of so many bytes is full: its fixed costs hardly count. On slow links a smaller one is.
 const ENTRY_BYTES: usize = 256 << 10;
 
 /// Appends that travel in one entry.
@@ -65,17 +65,51 @@ impl Batch {
     }
 }
 
-/// See the module.
-#[derive(Debug, Default)]
+/// The appends that the leader has accepted and not yet proposed.
+#[derive(Debug)]
 pub(super) struct Gathered {
     /// Full batches, and those that must be tried alone.
     full: VecDeque<Batch>,
+    /// Their payload.
+    full_bytes: usize,
     open: Batch,
+    /// The size at which a batch is full.
+    entry_bytes: usize,
+}
+
+impl Default for Gathered {
+    fn default() -> Self {
+        Self { full: VecDeque::new(), full_bytes: 0, open: Batch::default(), entry_bytes: ENTRY_BYTES }
+    }
 }
 
 impl Gathered {
     pub(super) fn is_empty(&self) -> bool {
         self.full.is_empty() && self.open.parts.is_empty()
+    }
+
+    pub(super) fn has_full_batch(&self) -> bool {
+        !self.full.is_empty()
+    }
+
+    /// The payload of the full batches, in bytes.
+    pub(super) fn full_bytes(&self) -> usize {
+        self.full_bytes
+    }
+
+    /// Limits the size of the batches that are completed from now on.
+    pub(super) fn limit_entries(&mut self, bytes: u64) {
+        self.entry_bytes = usize::try_from(bytes).map_or(ENTRY_BYTES, |bytes| bytes.min(ENTRY_BYTES));
+    }
+
+    fn close_open_batch(&mut self) {
+        self.full_bytes += self.open.payload.len();
+        self.full.push_back(self.open.replace());
+    }
+
+    fn push_front(&mut self, batch: Batch) {
+        self.full_bytes += batch.payload.len();
+        self.full.push_front(batch);
     }
 
     /// Adds an append whose batch has been checked.
@@ -88,11 +122,11 @@ impl Gathered {
         // What is expected of the log must hold where the entry begins.
         let is_alone = pending.expects();
         if !self.open.parts.is_empty() && (is_alone || !self.open.fits(records, batch.len())) {
-            self.full.push_back(self.open.replace());
+            self.close_open_batch();
         }
         self.open.add(pending)?;
-        if is_alone || self.open.payload.len() >= ENTRY_BYTES {
-            self.full.push_back(self.open.replace());
+        if is_alone || self.open.payload.len() >= self.entry_bytes {
+            self.close_open_batch();
         }
         Ok(())
     }
@@ -100,24 +134,26 @@ impl Gathered {
     /// The next batch to propose: a full one, or the open one if `is_free`.
     pub(super) fn next(&mut self, is_free: bool) -> Option<Batch> {
         let open = (is_free && !self.open.parts.is_empty()).then_some(());
-        self.full.pop_front().or_else(|| open.map(|()| self.open.replace()))
+        let full = self.full.pop_front().inspect(|batch| self.full_bytes -= batch.payload.len());
+        full.or_else(|| open.map(|()| self.open.replace()))
     }
 
     /// These were refused together. Each is proposed alone, before everything else.
     pub(super) fn put_back_singly(&mut self, parts: Vec<Part>) {
         for part in parts.into_iter().rev() {
-            self.full.push_front(Batch::again([part]));
+            self.push_front(Batch::again([part]));
         }
     }
 
     /// Others fell out of their batch: these go on without them.
     pub(super) fn put_back(&mut self, parts: Vec<Part>) {
         if !parts.is_empty() {
-            self.full.push_front(Batch::again(parts));
+            self.push_front(Batch::again(parts));
         }
     }
 
     pub(super) fn take_all(&mut self) -> Vec<Pending> {
+        self.full_bytes = 0;
         let batches = self.full.drain(..).chain([std::mem::take(&mut self.open)]);
         batches.flat_map(|batch| batch.parts).map(|part| part.pending).collect()
     }
@@ -126,15 +162,19 @@ impl Gathered {
         self.full.iter().chain([&self.open]).flat_map(|batch| &batch.parts).map(|part| part.pending.deadline)
     }
 
-    /// Takes out appends whose deadline has passed. The others are put together anew.
+    /// Removes and returns the appends whose deadline has passed. Only the batches that held one are rebuilt.
     pub(super) fn take_late(&mut self, now: Mono) -> Vec<Pending> {
-        if self.deadlines().all(|deadline| deadline > now) {
-            return Vec::new();
+        let mut late = Vec::new();
+        for batch in self.full.iter_mut().chain([&mut self.open]) {
+            let before = late.len();
+            late.extend(batch.parts.extract_if(.., |part| part.pending.deadline <= now).map(|part| part.pending));
+            if late.len() > before {
+                *batch = Batch::again(std::mem::take(&mut batch.parts));
+            }
         }
-        let (late, rest): (Vec<_>, Vec<_>) = self.take_all().into_iter().partition(|pending| pending.deadline <= now);
-        for pending in rest {
-            // It was added once, so it decodes.
-            let _ = self.add(pending);
+        if !late.is_empty() {
+            self.full.retain(|batch| !batch.parts.is_empty());
+            self.full_bytes = self.full.iter().map(|batch| batch.payload.len()).sum();
         }
         late
     }

@@ -23,7 +23,7 @@ use gather::{Batch, Gathered};
 use judge::{Judge, Verdict, code_of};
 use pending::{OnTerms, Origin, Part, Pending, check_terms};
 use quorate_raft::wal::EntryHeader;
-use quorate_raft::{Input, LogIndex, Mono, Now, Outcome, Reject, Ticket, mutant};
+use quorate_raft::{Input, LogIndex, Mono, Now, Outcome, Reject, SendLimits, Ticket, mutant};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -37,6 +37,9 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// Entries on their way to a commit before the next appends are gathered: one travels while the one before it is synced. More
 /// would only make more and smaller entries.
 const ENTRIES_IN_FLIGHT_MAX: usize = 2;
+/// Beyond those entries, appends wait while so many send windows are uncommitted. More would commit no sooner. It would delay
+/// internal commands, and might not fit into the reserve of a disk that runs full meanwhile.
+const UNCOMMITTED_WINDOWS_MAX: u64 = 4;
 /// After a change of leader the old one has so long to answer for what was forwarded to it.
 const OLD_LEADER_PATIENCE: Duration = Duration::from_millis(150);
 /// The same if it has said that it transfers its leadership or was deposed: it is alive, and answers when it knows who leads,
@@ -183,6 +186,9 @@ impl Appends {
                 let count = record::count(&pending.append.batch).unwrap_or(0);
                 pending.make_mark(count, cx.running.us(), cx.state.registry.level());
             }
+            if self.gathered.full_bytes() >= WAITING_BYTES_MAX {
+                return fail(cx, &pending, too_many_uncommitted());
+            }
             if let Err((origin, why)) = self.gathered.add(pending) {
                 end(cx, origin, Err(not_applied(Code::Invalid, why.to_string(), "")));
             }
@@ -233,8 +239,8 @@ impl Appends {
         if self.gathered.is_empty() {
             return None;
         }
-        if !may_judge(cx) {
-            // Nothing of this was proposed, so each append finds its own way to the new leader.
+        if !may_judge(cx) || cx.leading.no_room.is_some() || cx.room.is_short() {
+            // Nothing of this was proposed, so each append goes to the new leader, waits, or is refused.
             for pending in self.gathered.take_all() {
                 self.submit(cx, now, pending);
             }
@@ -242,6 +248,13 @@ impl Appends {
         }
         loop {
             let is_free = self.proposed.len() < ENTRIES_IN_FLIGHT_MAX;
+            if self.gathered.has_full_batch() {
+                let limits = cx.raft.quorum_send_limits();
+                self.gathered.limit_entries(limits.append_bytes);
+                if !is_free && is_pipeline_full(cx, limits) {
+                    return None;
+                }
+            }
             let batch = self.gathered.next(is_free)?;
             let Some(batch) = self.judged(cx, now, batch) else { continue };
             match self.judge.number(&cx.state.log, batch) {
@@ -363,9 +376,7 @@ impl Appends {
     /// The entry is certainly not in the log: an append of a client is tried again, a forwarded one goes back.
     fn not_appended(&mut self, cx: &mut Context, now: Now, proposed: Proposed, reject: Option<Reject>) {
         let failure = match reject {
-            Some(Reject::Overloaded) => {
-                not_applied(Code::Busy, "too many records wait for their commit", "retry later")
-            }
+            Some(Reject::Overloaded) => too_many_uncommitted(),
             Some(Reject::Halted) => {
                 not_applied(Code::Unavailable, "this agent has stopped taking part in Raft", "ask another agent")
             }
@@ -433,6 +444,7 @@ impl Appends {
     /// Term, role or leader of this node changed.
     pub(crate) fn role_changed(&mut self, cx: &mut Context, lost_leadership: bool) {
         self.judge.forget();
+        self.gathered.limit_entries(cx.raft.quorum_send_limits().append_bytes);
         if lost_leadership && !self.is_empty() {
             tell_forwarders(cx);
         }
@@ -476,6 +488,7 @@ impl Appends {
         for latency in [&mut self.queue, &mut self.replicate, &mut self.total] {
             latency.turn(now.mono);
         }
+        self.gathered.limit_entries(cx.raft.quorum_send_limits().append_bytes);
         self.expire(cx, now);
         cx.timers.wake_again(Timer::Appends, self.next_deadline());
     }
@@ -494,6 +507,9 @@ impl Appends {
         self.retry(cx, now);
         let is_late = |deadline: Mono| deadline <= now.mono;
         let mut not_proposed = self.gathered.take_late(now.mono);
+        if !not_proposed.is_empty() && cx.is_ready_leader() && is_pipeline_full(cx, cx.raft.quorum_send_limits()) {
+            not_proposed.drain(..).for_each(|pending| fail(cx, &pending, too_many_uncommitted()));
+        }
         for _ in 0..self.waiting.len() {
             match self.waiting.pop_front() {
                 Some((_, pending)) if is_late(pending.deadline) => {
@@ -557,6 +573,16 @@ impl Appends {
 #[inline]
 fn may_judge(cx: &Context) -> bool {
     cx.is_ready_leader() || cx.raft.is_leader() && mutant!(JudgedBeforeOwnEntry)
+}
+
+fn is_pipeline_full(cx: &Context, limits: SendLimits) -> bool {
+    let window = limits.window_bytes.min(cx.options.raft.window_bytes.into());
+    cx.raft.bytes_after(cx.raft.committed()) >= UNCOMMITTED_WINDOWS_MAX * window
+}
+
+fn too_many_uncommitted() -> Failure {
+    let hint = "retry later; appends arrive faster than the links or disks of the voters accept them";
+    not_applied(Code::Busy, "too many records wait for their commit", hint)
 }
 
 /// Agents that forward to this one must not take their appends for lost as soon as they hear of another leader: this one is

@@ -357,7 +357,10 @@ impl Replication {
                 None => return self.fetch(cx, to, message, first, last),
             },
         };
-        self.send_with(cx, now, to, Class::Peer, message, entries);
+        // Heartbeats must not wait behind an entry that takes longer than the send window allows.
+        let is_oversized =
+            matches!(&entries[..], [entry] if entry.bytes().len() as u64 > cx.raft.send_limits(to).window_bytes);
+        self.send_with(cx, now, to, if is_oversized { Class::Bulk } else { Class::Peer }, message, entries);
     }
 
     fn send_with(&self, cx: &mut Context, now: Now, to: NodeId, class: Class, message: Message, entries: Vec<Entry>) {

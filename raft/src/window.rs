@@ -1,0 +1,232 @@
+//! The send window for one peer, sized by measured delay.
+//!
+//! Heartbeats and their replies wait behind the entries that were sent before them. With a fixed window that queue can be longer
+//! than an election timeout on a slow link. So the leader times one append per round trip, and keeps about as many bytes in flight
+//! as the path delivers in its base delay plus [`QUEUE_TARGET`]. A window grows only while it is used, and at most doubles in a
+//! round trip: a token bucket makes a slow link look fast for one burst.
+//!
+//! An append is timed until the peer reports it as received, not as durable. A peer with a slow disk reports that in its reply to
+//! the next heartbeat, so a slow disk does not look like a full link.
+
+use core::time::Duration;
+
+use crate::role::RoleState;
+use crate::{LogIndex, Mono, NodeId, Raft};
+
+/// The queueing delay that the window aims for.
+const QUEUE_TARGET: Duration = Duration::from_millis(50);
+/// The window shrinks at this queueing delay. It is well below the shortest default election timeout of 250 ms.
+const QUEUE_MAX: Duration = Duration::from_millis(100);
+/// The window before any measurement, in bytes: 130 ms of a link of 1 Mbit/s.
+const INITIAL_BYTES: u64 = 16 << 10;
+/// The smallest window, in bytes: a few packets.
+const MIN_BYTES: u64 = 4 << 10;
+/// The largest estimate, in bytes. It is above the size of any entry, so that none is oversized on a fast path.
+const MAX_BYTES: u64 = 64 << 20;
+/// An oversized append may take this many times its expected transfer time before it counts as lost.
+const TRANSFER_MARGIN: u32 = 4;
+/// Upper bound for that time.
+const TRANSFER_TIMEOUT_MAX: Duration = Duration::from_secs(60);
+
+/// How much a leader sends to a peer, or to a quorum, at the present speed of the links.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct SendLimits {
+    /// Bytes that the path delivers without a delay that endangers heartbeats. [`Options::window_bytes`] applies in addition.
+    ///
+    /// An entry that is larger is sent alone. The caller should send it on another connection than the heartbeats.
+    ///
+    /// [`Options::window_bytes`]: crate::Options::window_bytes
+    pub window_bytes: u64,
+    /// Bytes of one append, unless a single entry is larger. A caller that batches records should not build larger entries.
+    pub append_bytes: u64,
+}
+
+impl SendLimits {
+    pub(crate) const NONE: Self = Self { window_bytes: u64::MAX, append_bytes: u64::MAX };
+}
+
+/// The adaptive window for one peer.
+#[derive(Clone, Debug)]
+pub(crate) struct Window {
+    limits: SendLimits,
+    /// The round trip of the path without our own queue.
+    base_delay: Option<Duration>,
+    sample: Option<Sample>,
+}
+
+/// The append that is being timed.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    last: LogIndex,
+    sent: Mono,
+    /// Unacknowledged bytes up to and including this append.
+    in_flight: u64,
+}
+
+impl Window {
+    pub(crate) fn new() -> Self {
+        let limits = SendLimits { window_bytes: INITIAL_BYTES, append_bytes: INITIAL_BYTES / 2 };
+        Self { limits, base_delay: None, sample: None }
+    }
+
+    pub(crate) fn limits(&self) -> SendLimits {
+        self.limits
+    }
+
+    /// Starts to time the append that ends at `last`, unless another one is being timed.
+    pub(crate) fn sent(&mut self, now: Mono, last: LogIndex, in_flight: impl FnOnce() -> u64) {
+        self.sample.get_or_insert_with(|| Sample { last, sent: now, in_flight: in_flight() });
+    }
+
+    /// Restarts the timing of an append that was read from disk first, and that may end earlier than planned.
+    pub(crate) fn read_from_disk(&mut self, now: Mono, planned: LogIndex, last: LogIndex, bytes: u64) {
+        match &mut self.sample {
+            Some(sample) if sample.last == planned => {
+                *sample = Sample { last, sent: now, in_flight: sample.in_flight.max(bytes) };
+            }
+            // The appends after a shortened one are planned again.
+            Some(sample) if last < planned && sample.last > planned => self.sample = None,
+            _ => {}
+        }
+    }
+
+    /// Adjusts the window if the peer has received the append that is being timed.
+    pub(crate) fn received(&mut self, now: Mono, verified: LogIndex) {
+        let Some(Sample { sent, in_flight, .. }) = self.sample.take_if(|sample| sample.last <= verified) else {
+            return;
+        };
+        let (delay, window) = (now.since(sent), self.limits.window_bytes);
+        // Only a sample with little in flight can show that the path has become longer. Any other one includes our own queue.
+        let is_unloaded = in_flight <= 2 * MIN_BYTES && window <= 2 * MIN_BYTES;
+        let base = self.base_delay.filter(|_| !is_unloaded).map_or(delay, |base| base.min(delay));
+        self.base_delay = Some(base);
+        if delay <= base + QUEUE_MAX && in_flight.saturating_mul(2) <= window {
+            return;
+        }
+        let target = scale(in_flight, base + QUEUE_TARGET, delay);
+        if delay > base + QUEUE_MAX {
+            self.resize(target.clamp(window / 2, window));
+        } else if delay <= base + QUEUE_TARGET / 2 {
+            // Without a queue the path is not full. On a long path the target would be only a small step.
+            self.resize(in_flight.saturating_mul(2));
+        } else {
+            self.resize(target.min(in_flight.saturating_mul(2)).max(window));
+        }
+    }
+
+    pub(crate) fn discard_sample(&mut self) {
+        self.sample = None;
+    }
+
+    /// The peer has not received the appends in flight. If the timed one is overdue, the path may be slower than estimated.
+    pub(crate) fn abandon(&mut self, now: Mono) {
+        if self.sample.take().is_some_and(|sample| now.since(sample.sent) > self.round_trip() + QUEUE_MAX) {
+            self.resize(self.limits.window_bytes / 2);
+        }
+    }
+
+    /// How long `in_flight` bytes may take to arrive before they count as lost.
+    pub(crate) fn transfer_timeout(&self, in_flight: u64) -> Duration {
+        let windows = u32::try_from(in_flight / self.limits.window_bytes).unwrap_or(u32::MAX);
+        (self.round_trip() * TRANSFER_MARGIN).saturating_mul(windows).min(TRANSFER_TIMEOUT_MAX)
+    }
+
+    /// The time in which the path delivers one window.
+    fn round_trip(&self) -> Duration {
+        self.base_delay.unwrap_or_default() + QUEUE_TARGET
+    }
+
+    fn resize(&mut self, bytes: u64) {
+        let window_bytes = bytes.clamp(MIN_BYTES, MAX_BYTES);
+        // The peer hears nothing while one append is in transit, so that must be short on a long path too.
+        let append_bytes = scale(window_bytes, QUEUE_TARGET, self.round_trip()).min(window_bytes / 2);
+        self.limits = SendLimits { window_bytes, append_bytes };
+    }
+}
+
+/// `bytes * numerator / denominator`.
+fn scale(bytes: u64, numerator: Duration, denominator: Duration) -> u64 {
+    u64::try_from(u128::from(bytes) * numerator.as_micros() / denominator.as_micros().max(1)).unwrap_or(u64::MAX)
+}
+
+impl Raft {
+    /// Sizes the send window for each peer by measured delay, so that heartbeats are not held up on a saturated link.
+    ///
+    /// Call it before this node leads. Without it every window is [`Options::window_bytes`](crate::Options::window_bytes).
+    pub fn enable_adaptive_windows(&mut self) {
+        self.has_adaptive_windows = true;
+    }
+
+    /// The limits for `peer`. They are unlimited unless this node leads with adaptive windows.
+    #[must_use]
+    pub fn send_limits(&self, peer: NodeId) -> SendLimits {
+        let RoleState::Leader(leader) = &self.role else { return SendLimits::NONE };
+        leader.peers.get(&peer).map_or(SendLimits::NONE, |progress| progress.limits())
+    }
+
+    /// The largest limits that a quorum of the voters reaches. A slow minority does not lower them.
+    #[must_use]
+    pub fn quorum_send_limits(&self) -> SendLimits {
+        let configuration = &self.configurations.current().configuration;
+        configuration.agreed(|voter| self.send_limits(voter)).unwrap_or(SendLimits::NONE)
+    }
+
+    /// The size of the entries after `index`, in bytes. It is an estimate for entries that were written before the last start.
+    #[must_use]
+    pub fn bytes_after(&self, index: LogIndex) -> u64 {
+        self.log.bytes(index, self.log.last().index)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Sends `load` bytes, or a full window if that is less, for `rounds` round trips. Returns the longest delay.
+    fn run(window: &mut Window, (bytes_per_ms, base_ms): (u64, u64), load: u64, rounds: u32) -> u64 {
+        let round = |_| {
+            let in_flight = window.limits.window_bytes.min(load);
+            let delay_ms = base_ms.max(in_flight / bytes_per_ms);
+            window.sent(Mono(0), LogIndex(1), || in_flight);
+            window.received(Mono(delay_ms * 1_000), LogIndex(1));
+            delay_ms
+        };
+        (0..rounds).map(round).max().unwrap()
+    }
+
+    #[test]
+    fn window_fills_the_path_with_a_short_queue() {
+        for (bytes_per_ms, base_ms) in [(600, 1), (600, 200), (12_000, 40), (100_000, 1)] {
+            let mut window = Window::new();
+            assert!(run(&mut window, (bytes_per_ms, base_ms), u64::MAX, 10) <= 2 * base_ms + 50);
+            let longest = run(&mut window, (bytes_per_ms, base_ms), u64::MAX, 1_000);
+            assert!(longest <= base_ms + 100, "{longest} ms at {bytes_per_ms} bytes/ms");
+            assert!(window.limits.window_bytes >= bytes_per_ms * base_ms);
+            assert!(window.limits.append_bytes <= bytes_per_ms * 75);
+        }
+    }
+
+    #[test]
+    fn unused_window_does_not_grow() {
+        let mut window = Window::new();
+        run(&mut window, (100_000, 1), 300, 1_000);
+        assert_eq!(window.limits.window_bytes, INITIAL_BYTES);
+    }
+
+    #[test]
+    fn window_shrinks_when_the_link_slows_down() {
+        let mut window = Window::new();
+        run(&mut window, (20_000, 1), u64::MAX, 20);
+        run(&mut window, (600, 1), u64::MAX, 6);
+        assert!(run(&mut window, (600, 1), u64::MAX, 100) <= 101);
+    }
+
+    #[test]
+    fn window_recovers_when_the_path_becomes_longer() {
+        let mut window = Window::new();
+        run(&mut window, (10_000, 1), u64::MAX, 20);
+        run(&mut window, (10_000, 200), u64::MAX, 30);
+        assert!(window.limits.window_bytes >= 10_000 * 200);
+    }
+}
