@@ -129,7 +129,7 @@ pub(super) fn send(endpoint: &Endpoint, node: u64, class: Class, message: &PeerM
         Class::Peer => endpoint.send_parts(node, &parts),
     };
     match (sent, message) {
-        (Err(_), PeerMessage::Forward { id, .. }) => Some(Input::Peer {
+        (Err(_), PeerMessage::Forward { id, .. } | PeerMessage::ForwardOnTerms { id, .. }) => Some(Input::Peer {
             node,
             message: PeerMessage::Forwarded { id: *id, result: Err(crate::node::never_sent()) },
         }),
