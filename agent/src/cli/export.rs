@@ -1,6 +1,6 @@
 //! `quorate export`: records as lines of JSON, without the loss of a byte.
 
-use super::new_file::NewFile;
+use super::new_file::{self, NewFile};
 use super::output::{self, CliError, Exit, Ui, now};
 use super::record::RecordObject;
 use super::tail::last;
@@ -65,7 +65,10 @@ pub(super) async fn run(global: &Global, args: &ExportArgs, ui: &Ui) -> Result<(
         }
         records += 1;
     }
-    file.finish().map_err(unwritten)?;
+    file.finish().map_err(|error| match error.kind() {
+        io::ErrorKind::AlreadyExists => new_file::exists(&args.file),
+        _ => unwritten(error),
+    })?;
     let said = output::records(records);
     match (args.file == Path::new("-"), ui.is_json()) {
         (true, _) => ui.note(&said),

@@ -252,7 +252,7 @@ async fn say_what_is_missing(client: &Client, ui: &Ui) {
     if let Ok(status) = client.status().await
         && status.leader.is_none()
     {
-        ui.note(&format!(
+        ui.warn("incomplete", &format!(
             "{} has no leader: only records that it knows to be committed are shown, up to offset {}; there may be more",
             crate::limits::printable(&status.name),
             status.next
