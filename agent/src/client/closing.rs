@@ -33,10 +33,19 @@ impl Closing {
         self.is_closed.send_replace(true);
     }
 
+    /// The error for whatever would retry, if the client is closed.
+    pub(super) fn error(&self) -> Option<ClientError> {
+        self.is_closed.borrow().then(closed_error)
+    }
+
     /// Resolves when the client is closed, with the error for whatever still waits.
     pub(super) async fn closed(&self) -> ClientError {
         // The sender lives as long as `self`.
         let _ = self.is_closed.subscribe().wait_for(|is_closed| *is_closed).await;
-        ClientError::Invalid { why: "the client is closed".into() }
+        closed_error()
     }
+}
+
+fn closed_error() -> ClientError {
+    ClientError::Invalid { why: "the client is closed".into() }
 }

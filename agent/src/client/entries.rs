@@ -215,7 +215,14 @@ impl EntryTail {
                     self.ended = true;
                     self.disconnect();
                 }
-                Ok(Step::Again(error)) if persistent => self.endure(error),
+                Ok(Step::Again(error)) if persistent => match self.client.shared.closing.error() {
+                    Some(closed) => {
+                        self.ended = true;
+                        self.disconnect();
+                        return Some(Err(closed));
+                    }
+                    None => self.endure(error),
+                },
                 Ok(Step::Again(error)) => {
                     self.disconnect();
                     let patience = Instant::now() + self.client.shared.timeout;

@@ -153,3 +153,18 @@ fn watch_takes_the_words_of_the_command_line_and_refuses_others() {
         assert!(matches!(named.next().await, Some(Ok(Event::Record(record))) if record.offset == 1));
     });
 }
+
+#[test]
+fn persistent_tail_ends_when_its_client_is_closed() {
+    let cluster = Cluster::new();
+    let agent = Agent::from_config(&config(&cluster)).unwrap();
+    cluster.block_on(async {
+        let client = connect(&cluster, &agent, Duration::from_secs(30)).await;
+        client.append_once("first", &record("s")).await.unwrap();
+        let mut tail = client.tail(TailFrom { follow: true, ..TailFrom::default() }).persistent();
+        tail.next().await.unwrap().unwrap();
+        client.close().await;
+        let drained = async { while tail.next().await.is_some() {} };
+        tokio::time::timeout(Duration::from_secs(60), drained).await.expect("the tail ends");
+    });
+}
