@@ -97,7 +97,7 @@ impl Node {
 
     fn role_changed(&mut self, now: Now) {
         let cx = &mut self.cx;
-        let Some(change) = self.leadership.role_changed(cx) else { return };
+        let Some(change) = self.leadership.role_changed(cx, now) else { return };
         self.recent.term_is(now.mono, cx.raft.term(), cx.me, cx.patience());
         self.appends.role_changed(cx, change.is_deposed);
         if !change.leads {

@@ -101,7 +101,11 @@ impl Data {
             let meta = Meta::new(cluster.to_bytes(), node);
             wal::create(&disk, meta).map_err(|e| Error::of_log(&path, e))?;
         }
-        let options = wal::Options { seed, ..wal::Options::default() };
+        let mut options = wal::Options { seed, ..wal::Options::default() };
+        // A trim deletes whole segments, so a small file system must hold several.
+        if let Ok(space) = disk.space() {
+            options.segment_bytes = options.segment_bytes.min((space.total / 8).max(options.prepare_bytes));
+        }
         let opened = wal::open(disk, options).map_err(|e| Error::of_log(&path, e))?;
         if opened.meta.node != node {
             return Err(Error::Foreign {
@@ -145,7 +149,7 @@ impl Data {
     /// Refuses to start on damage that nobody could repair: without another member there is no other copy. Of a log that
     /// is opened without being read as a whole, as much is read as costs a start next to nothing.
     pub(super) fn refuse_unrepairable(&self, found: &Found) -> Result<(), Error> {
-        let Found { opened, checkpoints, control } = found;
+        let Found { opened, checkpoints, control, .. } = found;
         let begun = checkpoints.checkpoint.as_ref().map(|checkpoint| &checkpoint.configuration.1);
         let others = crate::node::others_in(begun, control, opened.meta.node);
         // Who is in the group may be what is damaged; whoever was met before is remembered.

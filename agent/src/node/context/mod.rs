@@ -131,6 +131,8 @@ pub(crate) struct Leading {
     pub(crate) no_room: Option<Failure>,
     /// Since when that is so.
     pub(crate) no_room_since: Option<Mono>,
+    /// Full voters that were asked to accept entries into their reserve, and until when they count as full whatever they report.
+    pub(crate) using_reserve: BTreeMap<NodeId, Mono>,
     /// Voters that were asked to take over and did not, and when that showed.
     pub(crate) declined: BTreeMap<NodeId, Mono>,
     /// Why connected agents are not in the group.

@@ -2,7 +2,7 @@
 //!
 //! Two marks keep a disk near its limit from changing its state all the time: below the low one this agent takes no entries,
 //! and it takes them again above the high one. The reserve below the low mark holds what is under way when the mark is
-//! passed: the bytes in flight (64 MiB), the next segment (64 MiB), checkpoints and side files, and what a fast disk writes
+//! passed: the bytes in flight (a few MiB), the next segment (64 MiB), checkpoints and side files, and what a fast disk writes
 //! between two looks (100 ms).
 
 use crate::api::DiskSpace;
@@ -14,7 +14,10 @@ use quorate_raft::wal::Space;
 /// At most one part in so many of the file system is kept free, so that a small one is of use too.
 const RESERVE_SHARE: u64 = 10;
 
-/// See the module.
+/// Stays free when entries are accepted into the reserve, for the trim and the checkpoints that follow it.
+const TRIM_BYTES: u64 = 1 << 20;
+
+/// The free space of this agent's disk, and whether it accepts entries.
 #[derive(Debug, Default)]
 pub(crate) struct Room {
     space: Option<Space>,
@@ -32,16 +35,16 @@ impl Room {
         self.is_short
     }
 
-    /// Does the disk take entries up to this one, which weigh so much, although it is short? Twice as much must be free.
+    /// Decides whether the disk accepts the entries up to `until`, of `bytes` in total, into its reserve.
     pub(crate) fn take(&mut self, until: LogIndex, bytes: u64) -> bool {
-        let may = self.is_short && !self.waits && self.free() / 2 >= bytes;
+        let may = self.is_short && !self.waits && bytes.saturating_add(bytes.min(TRIM_BYTES)) <= self.free();
         if may {
             self.takes_until = Some(until);
         }
         may
     }
 
-    /// Has it all that it was to take? Then it takes nothing more.
+    /// Stops accepting entries into the reserve if the requested ones are `durable`. Returns whether it stopped.
     pub(crate) fn has_taken(&mut self, durable: LogIndex) -> bool {
         self.takes_until.take_if(|until| durable >= *until).is_some()
     }
@@ -69,6 +72,11 @@ impl Room {
         low.saturating_add(low / 2)
     }
 
+    /// The size of the file system, if it reports one.
+    pub(crate) fn total(&self) -> Option<u64> {
+        self.space.map(|space| space.total)
+    }
+
     fn free(&self) -> u64 {
         self.space.map_or(0, |space| space.free)
     }
@@ -91,7 +99,7 @@ impl Room {
         let high = amount(self.high(options.disk_reserve_bytes));
         self.is_short.then(|| {
             format!(
-                "{}; the agent accepts no entries until {high} are free: free space on that disk",
+                "{}; the agent accepts no entries until {high} are free: free space on that disk, or delete old records with `quorate log trim`",
                 self.shortage(options)
             )
         })

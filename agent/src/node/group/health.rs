@@ -136,6 +136,7 @@ impl Group<'_> {
             self.room.is_short()
         } else {
             self.status().peers.get(&node).is_some_and(|peer| peer.full)
+                || self.leading.using_reserve.contains_key(&node)
         }
     }
 }

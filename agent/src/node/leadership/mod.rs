@@ -40,13 +40,17 @@ impl Leadership {
     }
 
     /// Notes who leads, if that or the term or the own role has changed.
-    pub(crate) fn role_changed(&mut self, cx: &mut Context) -> Option<RoleChange> {
+    pub(crate) fn role_changed(&mut self, cx: &mut Context, now: Now) -> Option<RoleChange> {
         let picture = (cx.raft.term(), cx.raft.leader(), cx.raft.role());
         if picture == self.noted {
             return None;
         }
         let (old_term, old_leader, old_role) = std::mem::replace(&mut self.noted, picture);
         let (term, leader, role) = picture;
+        // A new leader does not know that this disk is using its reserve.
+        if cx.room.has_taken(LogIndex(u64::MAX)) {
+            cx.raft.handle(now, Input::Room(!cx.room.is_short()));
+        }
         match (leader, role) {
             (_, Role::Leader) if old_role != Role::Leader || old_term != term => {
                 let topic = Topic { leader: Some(cx.options.name.clone()), term: Some(term.0), ..Topic::default() };

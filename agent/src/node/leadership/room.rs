@@ -44,6 +44,6 @@ fn shortages(cx: &Context, mut full: BTreeSet<NodeId>) -> String {
 }
 
 fn refusal(why: &str, more: &str) -> Failure {
-    let hint = "the record was not appended; free space on that machine, or add an agent with a larger disk; the cluster then accepts appends again by itself";
+    let hint = "the record was not appended; delete old records with `quorate log trim`, free space on that machine, or add an agent with a larger disk; the cluster then accepts appends again by itself";
     not_applied(Code::NoSpace, format!("the cluster accepts no appends ({why}; {more})"), hint)
 }

@@ -25,6 +25,9 @@ use std::time::Duration;
 const GROWTH_MIN: u64 = 2;
 /// Without a milestone for so many times as long a member saves its state by itself.
 const ALONE: u64 = 4;
+/// A trim frees space only up to a saved state, so on a small disk one is due after this share of it, but at least so many bytes.
+const DISK_SHARE: u64 = 16;
+const DISK_SHARE_BYTES_MIN: u64 = 4 << 20;
 /// Files that are kept.
 const KEPT: usize = 2;
 /// All members save at the same entry, one after the other: each waits for those before it, so long for one of them at most, and so
@@ -156,8 +159,10 @@ impl Checkpoints {
     /// Was so much written since the last state that there should be another one?
     pub(crate) fn is_due(&self, cx: &Context, times: u64) -> bool {
         let Options { checkpoint_entries, checkpoint_bytes, .. } = &cx.options;
+        let of_disk = cx.room.total().map_or(u64::MAX, |total| (total / DISK_SHARE).max(DISK_SHARE_BYTES_MIN));
+        let checkpoint_bytes = of_disk.min(*checkpoint_bytes);
         let is_over = |is: u64, least: u64| is >= least.saturating_mul(times);
-        let enough = is_over(self.entries, *checkpoint_entries) || is_over(self.bytes, *checkpoint_bytes);
+        let enough = is_over(self.entries, *checkpoint_entries) || is_over(self.bytes, checkpoint_bytes);
         enough && self.bytes >= self.saved_bytes.saturating_mul(GROWTH_MIN)
     }
 

@@ -186,7 +186,11 @@ pub(crate) fn overdue(cx: &Context, time: Wall) -> Option<String> {
 /// the newest milestone: until then all would save their states for nothing.
 fn is_needed(cx: &Context) -> bool {
     let keep = &cx.state.keep;
-    let goes_on = keep.first() > 0 && keep.places().count() == 1;
+    // The records before the newest milestone are all trimmed, and their files go only with a state after it.
+    let mut offsets = keep.places().rev().map(|place| place.next_offset);
+    let (newest, previous) = (offsets.next(), offsets.next());
+    let frees_space = keep.first() > 0 && newest.is_some_and(|offset| offset <= keep.first()) && previous != newest;
+    let goes_on = keep.first() > 0 && previous.is_none() && newest.is_some() || frees_space;
     let (since, index) = keep.places().next_back().map_or((0, LogIndex::ZERO), |last| (last.running_us, last.index()));
     let waits = |(node, peer): (&NodeId, &PeerStatus)| {
         cx.stateless.contains(&node.get()) && cx.peers.is_up(node.get()) && peer.matched >= index

@@ -187,7 +187,7 @@ impl Wishes {
                 }
                 None => None,
             };
-            match end.or_else(|| (wish.deadline <= now.mono).then(|| Err(late(&wish)))) {
+            match end.or_else(|| (wish.deadline <= now.mono).then(|| Err(late(cx, &wish)))) {
                 Some(result) => cx.end(wish.asker, result),
                 None => self.all.push(wish),
             }
@@ -328,13 +328,32 @@ fn operated(group: &Group<'_>, wish: &Wish, name: &str, node: u64) -> Operated {
     }
 }
 
-fn late(wish: &Wish) -> Failure {
-    let Wanted::Operate { name, .. } = &wish.wanted else { return still_pending() };
+fn late(cx: &Context, wish: &Wish) -> Failure {
+    let name = match &wish.wanted {
+        Wanted::Operate { name, .. } => name,
+        Wanted::Leave { .. } | Wanted::Forget { .. } => return still_pending(),
+        Wanted::Configure { .. } => return not_committed(cx, "the change of the settings"),
+        Wanted::Open { .. } => return not_committed(cx, "the registration of the producer"),
+        Wanted::Keep { ask: KeepAsk::Trim { .. } } => return not_committed(cx, "the trim"),
+        Wanted::Keep { ask: KeepAsk::Hold { .. } | KeepAsk::Release { .. } } => {
+            return not_committed(cx, "the change of a backup's hold on the records");
+        }
+        Wanted::Keep { .. } => return not_committed(cx, "the retention request"),
+    };
     let what = match wish.waits.as_str() {
         "" => "the leader did not begin with it in time".to_owned(),
         waits => format!("still waiting for {waits}"),
     };
     if wish.is_begun { unfinished(name, &what) } else { not_applied(Code::Late, what, "wait longer with --timeout") }
+}
+
+/// The timeout of a request whose entry may still be committed.
+fn not_committed(cx: &Context, subject: &str) -> Failure {
+    let (cause, hint) = match &cx.leading.no_room {
+        Some(refusal) => (refusal.what.as_str(), "free some space on the full disks, then repeat the command"),
+        None => ("no majority of the voters has stored it", "check `quorate status`, then repeat the command"),
+    };
+    unknown(&format!("{subject} was not committed in time: {cause}"), hint)
 }
 
 /// Its command may be in the log, and whoever asked waits no longer.
