@@ -17,6 +17,8 @@ pub(crate) struct Found {
     pub(crate) checkpoints: Loaded,
     /// The control entries after the checkpoint, in order.
     pub(crate) control: Vec<Entry>,
+    /// The checkpoints descend from a copy that no majority has confirmed.
+    is_unconfirmed: bool,
 }
 
 /// What an agent keeps beside its log.
@@ -47,7 +49,7 @@ impl Found {
         };
         let known = checkpoints.checkpoint.as_ref().map_or(LogIndex::ZERO, Checkpoint::index);
         let control = opened.control(known)?;
-        Ok(Self { opened, checkpoints, control })
+        Ok(Self { opened, checkpoints, control, is_unconfirmed: store.is_ok_and(Store::is_unconfirmed) })
     }
 
     /// The node as it was, and the two ways to its log.
@@ -60,11 +62,15 @@ impl Found {
         options: Options,
         now: Now,
     ) -> Result<(Node, Writer, Reader), quorate_membership::Error> {
-        let Self { opened: Opened { meta, recovered, writer, reader }, checkpoints, control } = self;
+        let Self { opened: Opened { meta, recovered, writer, reader }, checkpoints, control, is_unconfirmed } = self;
         let Remembered { known, tags, record, facts } = remembered;
         // What was found since the log was opened counts as found by the start: nobody tells of it again.
         let recovered = Recovered { damaged: reader.damaged(), ..recovered };
         let boot = Boot { meta, recovered, checkpoints, control, known, tags, record, facts };
-        Ok((Node::restore(options, boot, now)?, writer, reader))
+        let mut node = Node::restore(options, boot, now)?;
+        if is_unconfirmed {
+            node.resume_unconfirmed_state();
+        }
+        Ok((node, writer, reader))
     }
 }

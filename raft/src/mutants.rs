@@ -152,6 +152,12 @@ mutants! {
     LogIdKeptByRestore,
     /// One member's word is enough for another one to give up its log.
     BegunOnOneWord,
+    /// A member behind the trim waits for a majority to confirm the new start of its log, although voters are down.
+    NewStartWaitsForDeadVoter,
+    /// A member without a state waits for a majority to report one, although voters are down.
+    StateWaitsForDeadVoter,
+    /// An unconfirmed copy of a state votes in comparisons.
+    CopiedStateVotes,
     /// A log that begins anew forgets for whom its node voted.
     VoteLostAtNewBeginning,
     /// A state is taken from whoever gives one.

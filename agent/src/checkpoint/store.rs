@@ -23,6 +23,9 @@ const DIRTY_BYTES_MAX: u64 = 2 << 20;
 const SUFFIX: &str = ".ckpt";
 const NEW: &str = ".new";
 const BROKEN: &str = ".broken";
+/// An empty file that exists while the checkpoints descend from a copy that no majority has confirmed.
+#[cfg(any(feature = "agent", feature = "sim"))]
+const UNCONFIRMED: &str = "unconfirmed";
 
 /// The checkpoints of one node.
 #[derive(Clone)]
@@ -261,6 +264,22 @@ impl Store {
             self.disk.rename(name, &format!("{name}{BROKEN}"))?;
         }
         self.disk.sync_dir()
+    }
+
+    /// Records durably whether a majority has confirmed the state in the checkpoints.
+    #[cfg(any(feature = "agent", feature = "sim"))]
+    pub(crate) fn mark(&self, is_confirmed: bool) -> io::Result<()> {
+        match (self.is_unconfirmed(), is_confirmed) {
+            (true, true) => self.remove_if_any(UNCONFIRMED)?,
+            (false, false) => self.disk.create(UNCONFIRMED)?.sync_all()?,
+            _ => return Ok(()),
+        }
+        self.disk.sync_dir()
+    }
+
+    #[cfg(any(feature = "agent", feature = "sim"))]
+    pub(crate) fn is_unconfirmed(&self) -> bool {
+        self.disk.list().is_ok_and(|names| names.iter().any(|name| name == UNCONFIRMED))
     }
 
     fn remove_if_any(&self, name: &str) -> io::Result<()> {

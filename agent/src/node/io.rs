@@ -495,6 +495,11 @@ pub enum Output {
     },
     /// The saved states are wrong: no later start may use them.
     ForgetStates,
+    /// Record on disk whether a majority has confirmed this agent's state, before any later checkpoint is saved.
+    MarkState {
+        /// `false` for a copy that only its source vouches for.
+        is_confirmed: bool,
+    },
     /// Stop at once, give up the log, and start again with an empty one that begins there.
     BeginAnew(Anew),
     /// A request has ended; exactly once each.

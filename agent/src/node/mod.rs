@@ -182,6 +182,12 @@ impl Node {
         Ok(node)
     }
 
+    /// Marks the restored state as unconfirmed, as [`Output::MarkState`] recorded it. Must precede the first input.
+    #[cfg(any(feature = "agent", feature = "sim"))]
+    pub(crate) fn resume_unconfirmed_state(&mut self) {
+        self.log.states.resumed_unconfirmed();
+    }
+
     /// Something has happened. The consequences are worked out when the outputs are taken: so inputs that come together cost one turn
     /// of the cores, and appends among them travel in one entry.
     pub fn handle(&mut self, now: Now, input: Input) {

@@ -55,7 +55,8 @@ pub enum StateMessage {
         #[serde(with = "serde_bytes")]
         bytes: Vec<u8>,
     },
-    /// The leader says that the receiver needs entries which its log does not have any more, and where another log may begin.
+    /// The leader says that the receiver needs entries which its log does not have any more, and where another log may begin. A member
+    /// with a full disk gets it too, and deletes its entries before that point.
     Behind(Beginning),
     /// Is this a place where the log may begin?
     Confirm {
@@ -76,6 +77,14 @@ pub enum StateMessage {
         until: LogIndex,
         /// What they weigh.
         bytes: u64,
+    },
+    /// Like [`Saved`](Self::Saved), for a state that descends from a copy which no majority has confirmed. The hash has no vote in
+    /// comparisons. Sent only to agents that support feature level 5.
+    SavedUnconfirmed {
+        /// The checkpoint marker.
+        index: LogIndex,
+        /// The hash of the state.
+        hash: StateHash,
     },
 }
 

@@ -344,6 +344,7 @@ impl EventLoop {
             }
             Output::CheckState { id, bytes } => self.disk.state(StateOrder::Check { id, bytes }),
             Output::ForgetStates => self.disk.state(StateOrder::Forget),
+            Output::MarkState { is_confirmed } => self.disk.state(StateOrder::Mark { is_confirmed }),
             Output::Begin(start) => self.disk.begin(start),
             Output::ForbidOlder => self.disk.forbid_older(),
             Output::BeginAnew(anew) => self.ended = Some(Ended::Anew(anew)),

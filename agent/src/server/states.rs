@@ -22,6 +22,8 @@ pub(super) enum StateOrder {
     Check { id: u64, bytes: Vec<u8> },
     /// What is saved is wrong.
     Forget,
+    /// Record whether a majority has confirmed the state.
+    Mark { is_confirmed: bool },
 }
 
 /// How often all saved states are read to look for damage.
@@ -71,6 +73,13 @@ pub(super) fn serve(
                 Done::StateRead { token, found }
             }
             StateOrder::Check { id, bytes } => Done::StateChecked { id, result: check(&bytes) },
+            StateOrder::Mark { is_confirmed } => {
+                if let Err(error) = store.and_then(|store| store.mark(is_confirmed).map_err(|error| error.to_string()))
+                {
+                    tracing::warn!("cannot record whether the copied state is confirmed: {error}; check the disk");
+                }
+                continue;
+            }
             StateOrder::Forget => {
                 if let Err(error) = store.and_then(|store| store.set_aside().map_err(|error| error.to_string())) {
                     tracing::error!("cannot set the checkpoints aside: {error}; remove them before the next start");

@@ -76,7 +76,8 @@ pub fn harness(mutant: Mutant) -> Harness {
         // It starts again within the tenth of a second that admission takes, and nobody else may be up.
         Mutant::MetLogForgotten => Harness::Tales("formation::a_founder_that_has_met"),
         // In drawn worlds nobody lies about its log or its state.
-        Mutant::BegunOnOneWord => Harness::Tales("lying::a_leader_alone"),
+        Mutant::BegunOnOneWord => Harness::Tales("lying::contradicted_leader"),
+        Mutant::CopiedStateVotes => Harness::Tales("majority::unconfirmed_state_has_no_vote"),
         Mutant::StateFromAnyone => Harness::Tales("trimming::a_wrong_state"),
         // Whoever lacks a state has one within seconds: a world would have to lose its voters just then.
         Mutant::StatelessPromoted => Harness::Tales("trimming::a_member_without_a_state"),

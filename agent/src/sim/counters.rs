@@ -97,6 +97,8 @@ pub const FAULTS: [&[&str]; 7] = [
         "keep",
         "trim",
         "lose-states",
+        "outages after the storm",
+        "outages for good",
         "logs begun later",
         "logs begun anew",
         "segments removed",

@@ -103,6 +103,8 @@ invariants! {
     Converges = "converges",
     /// After healing, every agent serves.
     Serves = "serves",
+    /// A connected majority of the voters serves while the others are down.
+    MajorityServes = "majority-serves",
     /// In the end all replicas are equal.
     ReplicasEqual = "replicas-equal",
     /// After healing, no replica is left with entries that it cannot read.

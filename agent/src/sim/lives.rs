@@ -17,7 +17,7 @@ const SUPERVISOR_US: u64 = 300 * MS;
 impl World {
     pub(super) fn start(&mut self, machine: usize) {
         self.machines[machine].starting = false;
-        if self.machines[machine].is_up() || self.machines[machine].retired {
+        if self.machines[machine].is_up() || self.machines[machine].retired || self.held_down.contains(&machine) {
             return;
         }
         if self.machines[machine].departed {

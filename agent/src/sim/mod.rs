@@ -68,6 +68,7 @@ mod names;
 mod network;
 mod news;
 mod operator;
+mod outage;
 mod outputs;
 mod plan;
 mod pledge_file;

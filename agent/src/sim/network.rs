@@ -3,7 +3,7 @@
 //! Like QUIC: the frames of one lane of one connection arrive in order or not at all, datagrams as they like; what
 //! cannot get through waits, until the connection has been silent for too long. It knows no meaning of any byte.
 
-use super::plan::Knobs;
+use super::plan::{Knobs, SECOND};
 use super::random::Random;
 use crate::node::Class;
 use bytes::Bytes;
@@ -61,6 +61,8 @@ pub(super) struct Network {
     pub(super) reorder: u64,
     pub(super) delay_us_min: u64,
     pub(super) delay_us_max: u64,
+    /// The speed of each lane of each connection; unlimited if `None`.
+    pub(super) bytes_per_second: Option<u64>,
 }
 
 /// After a lost packet, until it is sent again.
@@ -103,6 +105,7 @@ impl Network {
             reorder: knobs.reorder,
             delay_us_min: knobs.delay_us_min,
             delay_us_max: knobs.delay_us_max,
+            bytes_per_second: None,
         }
     }
 
@@ -147,7 +150,14 @@ impl Network {
     }
 
     /// How a frame sent now gets to this end.
-    pub(super) fn arrival(&mut self, link: u64, to: usize, class: Class, at: u64, random: &mut Random) -> Passage {
+    pub(super) fn arrival(
+        &mut self,
+        link: u64,
+        to: usize,
+        (class, bytes): (Class, usize),
+        at: u64,
+        random: &mut Random,
+    ) -> Passage {
         let detour = self.detour(random);
         let (mut arrives, late) = (at + self.delay(random) + detour, detour > 0);
         let mut lost = 0;
@@ -157,7 +167,8 @@ impl Network {
         }
         let Some(link) = self.links.get_mut(&link) else { return Passage { arrives, lost, late } };
         let last = &mut link.last[to][lane(class)];
-        *last = arrives.max(*last + 1);
+        let transmission = self.bytes_per_second.map_or(0, |rate| bytes as u64 * SECOND / rate);
+        *last = arrives.max(*last + 1) + transmission;
         Passage { arrives: *last, lost, late }
     }
 

@@ -33,7 +33,8 @@ impl World {
             Output::Exchange { node, bytes, .. } => {
                 let Some((link, to)) = self.network.route(machine, life, node) else { return };
                 self.network.say(link, to, at);
-                let passage = self.network.arrival(link, to, Class::Peer, at, &mut self.noise.network[machine]);
+                let passage =
+                    self.network.arrival(link, to, (Class::Peer, bytes.len()), at, &mut self.noise.network[machine]);
                 let end = self.network.links[&link].ends[to].clone();
                 if self.network.is_open(machine, end.machine) && !self.is_gossip_lost(machine) {
                     let from_node = self.machines[machine].node.get();
@@ -78,6 +79,7 @@ impl World {
             }
             Output::CheckState { id, bytes } => self.check_state(machine, id, &bytes),
             Output::ForgetStates => self.forget_states(machine),
+            Output::MarkState { is_confirmed } => self.mark_state(machine, is_confirmed),
             Output::BeginAnew(anew) => self.begin_anew(machine, &anew),
             Output::Answer { request, result } => self.answered(machine, request, OpEnd::Answered(result)),
             Output::Told { .. } => {}
@@ -191,7 +193,7 @@ impl World {
         }
         let bytes = Bytes::from(encode_peer(message).concat());
         self.network.say(link, to, self.at);
-        let passage = self.network.arrival(link, to, class, self.at, &mut self.noise.network[machine]);
+        let passage = self.network.arrival(link, to, (class, bytes.len()), self.at, &mut self.noise.network[machine]);
         self.counters.add("packets lost", passage.lost);
         self.counters.add("frames late", u64::from(passage.late));
         let (bulk_epoch, other) = self.network.links.get(&link).map_or((0, 0), |l| (l.bulk_epoch, l.ends[to].machine));
@@ -278,7 +280,8 @@ impl World {
         }
         for (link, to, class, bytes, bulk_epoch) in going {
             let Some(from) = self.network.links.get(&link).map(|l| l.ends[1 - to].machine) else { continue };
-            let arrives = self.network.arrival(link, to, class, self.at, &mut self.noise.network[from]).arrives;
+            let arrives =
+                self.network.arrival(link, to, (class, bytes.len()), self.at, &mut self.noise.network[from]).arrives;
             self.push(arrives, Event::Frame { link, to, class, bytes, bulk_epoch });
         }
     }

@@ -100,6 +100,13 @@ impl World {
         self.witness.blame(Invariant::CheckpointTrue, what);
     }
 
+    /// Records whether a copied state is confirmed. As in the shell, a failure does not stop the agent.
+    pub(super) fn mark_state(&mut self, machine: usize, is_confirmed: bool) {
+        let Some(process) = &self.machines[machine].process else { return };
+        let _ = process.store.mark(is_confirmed);
+        self.counters.add("states copied unconfirmed", u64::from(!is_confirmed));
+    }
+
     fn tell_later(&mut self, machine: usize, input: Input) {
         let Some(process) = &self.machines[machine].process else { return };
         let (life, later) = (process.life, self.noise.pace[machine].between(STATE_US.0, STATE_US.1));

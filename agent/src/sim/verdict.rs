@@ -53,12 +53,14 @@ impl World {
             return;
         }
         self.calm();
+        self.progress_after_storm();
         self.converge();
         self.catch_up();
         self.serve();
         self.settle();
         self.be_whole();
         self.events_arrive();
+        self.progress_without_minority();
     }
 
     /// How long it may take until all are of one mind: what the autopilot is told to wait for comes on top.
@@ -335,7 +337,7 @@ impl World {
         }
     }
 
-    fn is_served(&mut self, machine: usize, kind: Kind) -> bool {
+    pub(super) fn is_served(&mut self, machine: usize, kind: Kind) -> bool {
         let Some(number) = self.ask(None, machine, kind, SERVE_WITHIN_US) else { return false };
         self.run_until(SERVE_WITHIN_US + SECOND, |w| w.operations[number].end.is_some());
         let end = &self.operations[number].end;

@@ -59,6 +59,8 @@ pub(super) struct World {
     pub(super) next_token: u64,
     /// Machines whose calls of the disk end in a power loss, and how long they are down.
     pub(super) tearing: BTreeMap<usize, u64>,
+    /// Machines that do not start until a progress check releases them.
+    pub(super) held_down: BTreeSet<usize>,
     /// How often a step has looked for a moment at which this agent may be harmed.
     pub(super) waits: BTreeMap<usize, u64>,
     /// Its disk gives other entries than those that stood there, well-formed.
@@ -110,6 +112,7 @@ impl World {
             exchanges: BTreeMap::new(),
             next_token: 0,
             tearing: BTreeMap::new(),
+            held_down: BTreeSet::new(),
             waits: BTreeMap::new(),
             #[cfg(test)]
             forger: None,

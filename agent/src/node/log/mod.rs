@@ -10,6 +10,7 @@ mod milestones;
 mod repair;
 mod repair_server;
 mod replication;
+mod state_hashes;
 mod states;
 mod tail_cache;
 mod trimming;
@@ -35,6 +36,7 @@ use quorate_raft::{Input, LogIndex, Now, Outcome, PersistTicket, Position};
 use repair::Repair;
 use repair_server::RepairServer;
 use replication::Replication;
+use state_hashes::Report;
 use states::States;
 use trimming::Trimming;
 
@@ -90,6 +92,11 @@ impl Log {
         }
         cx.applied.halted = cx.why_too_old();
         self.repair.damage_told(cx, now, damaged);
+    }
+
+    /// The first offset that readers of this agent may request.
+    pub(crate) fn first_offset(&self, cx: &Context) -> u64 {
+        self.trimming.first_offset(cx)
     }
 
     /// Carries out what the Raft core wants.
@@ -197,7 +204,7 @@ impl Log {
         result: Result<Written, String>,
     ) {
         if let Ok(written) = &result {
-            self.states.saved(cx, index, written.state);
+            self.states.saved(cx, now, index, written.state);
         }
         self.checkpoints.saved(cx, now, index, result);
     }
@@ -226,11 +233,19 @@ impl Log {
             StateMessage::Running { us } if cx.raft.leader().is_some_and(|leader| leader.get() == node) => {
                 cx.running.told(us);
             }
-            StateMessage::Saved { index, hash } => self.states.told(cx, node, index, hash),
+            StateMessage::Saved { index, hash } => {
+                self.states.reported(cx, now, node, index, Report { hash, is_confirmed: true });
+            }
+            StateMessage::SavedUnconfirmed { index, hash } => {
+                self.states.reported(cx, now, node, index, Report { hash, is_confirmed: false });
+            }
             StateMessage::Lacks => self.states.wanted(cx, node),
             StateMessage::Ask { id, index, at } => self.states.asked(cx, node, id, index, at),
             StateMessage::Piece { id, len, bytes } => self.states.piece(cx, now, node, (id, len), &bytes),
-            StateMessage::Behind(beginning) => self.beginnings.told(cx, now, node, beginning),
+            StateMessage::Behind(beginning) => {
+                self.trimming.announced(cx, node, &beginning.place);
+                self.beginnings.told(cx, now, node, beginning);
+            }
             StateMessage::Confirm { place } => Beginnings::asked(cx, node, place),
             StateMessage::Confirmed { index, holds } => self.beginnings.confirmed(cx, now, node, index, holds),
             // The word of somebody who does not lead; and what `leadership` hears.

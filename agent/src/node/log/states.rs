@@ -1,8 +1,11 @@
 //! The state that all members compute: they compare it at milestones, and give it to whoever has none.
 //!
-//! A member whose log does not begin with its founding cannot compute the state from its log alone. It takes the state of another
-//! member, if most voters have told the same hash for it. Until then it votes and stores, and serves nothing.
+//! A member whose log does not start with the first entry cannot compute the state from its log alone. It copies the state of another
+//! member, preferably one whose hash a majority of the voters has reported. If voters are silent, it copies the leader's, and that copy
+//! is unconfirmed until they return (see `state_hashes`). Without a state a member votes and stores entries, and serves nothing.
 
+use super::beginning::SILENCE_TIMEOUT;
+use super::state_hashes::{Report, Reports, StateHashes};
 use crate::checkpoint::{Checkpoint, FILE_BYTES_MAX};
 use crate::node::context::Context;
 use crate::node::io::{Class, Level, Output};
@@ -11,30 +14,30 @@ use crate::node::message::PeerMessage;
 use crate::node::state_message::{PIECE_BYTES_MAX, StateHash, StateMessage};
 use quorate_raft::{LogIndex, Mono, NodeId, Now, mutant};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// Milestones whose hashes are remembered.
-const KNOWN_MAX: usize = 16;
 /// Between two words about running time, and about a state that is missing.
 const TELL_EVERY: Duration = Duration::from_secs(1);
 /// A giver that is silent for so long is passed over.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(10);
 /// The same once a mebibyte has come. The state is large then: the giver may be saving its next one, and decoding takes as long.
 const LARGE_PATIENCE: Duration = Duration::from_secs(120);
-/// When most voters have told nothing for so long, all who have told something are enough if they agree: two voters of three may be
-/// gone for good.
-const MAJORITY_PATIENCE: Duration = Duration::from_secs(60);
-/// Fewer voters have no majority against one.
-const VOTERS_MIN: usize = 3;
+/// If the leader has a state and reports none for so long, an uncontradicted state of any other member is copied.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Agents of this feature level understand [`StateMessage::SavedUnconfirmed`].
+const LEVEL_UNCONFIRMED: u32 = 5;
 
-/// See the module.
+/// The comparison and transfer of states.
 #[derive(Debug, Default)]
 pub(crate) struct States {
-    /// What members have told, this one among them.
-    known: BTreeMap<LogIndex, BTreeMap<u64, StateHash>>,
+    hashes: StateHashes,
+    /// This agent's state descends from a copy that no majority has confirmed.
+    is_unconfirmed: bool,
     tell_at: Mono,
-    /// Since when this agent has had no state.
-    lacks: Option<Mono>,
+    /// Since when a member has offered a state that fits this agent's log. The silence of other voters counts from then: a long
+    /// catch-up before it says nothing about them.
+    offered_since: Option<Mono>,
     /// Who was told so. One that has left the group stays until it hears of a saved state.
     told_lacks: BTreeSet<u64>,
     taking: Option<Taking>,
@@ -51,6 +54,7 @@ struct Taking {
     index: LogIndex,
     hash: StateHash,
     giver: u64,
+    is_confirmed: bool,
     id: u64,
     /// When it is given up.
     deadline: Mono,
@@ -89,10 +93,9 @@ impl States {
         let members = cx.raft.configuration().members();
         cx.stateless.retain(|node| NodeId::new(*node).is_some_and(|node| members.contains(&node)));
         if !cx.applied.lacks_state {
-            self.lacks = None;
+            self.offered_since = None;
             return;
         }
-        let since = *self.lacks.get_or_insert(now.mono);
         if is_time {
             // Whoever has just left the group may be the last one that has a state.
             let others = cx.peers.up().map(|peer| peer.node).filter(|node| !cx.is_of_another_log(*node));
@@ -104,12 +107,17 @@ impl States {
             self.pass_over();
         }
         if self.taking.is_none() {
-            let is_patient = now.mono.since(since) < MAJORITY_PATIENCE;
-            if let Some((index, hash, giver)) = self.choose(cx, begins_behind, is_patient) {
+            // A state is never ahead of this disk, and the log continues where the state ends.
+            let fitting = begins_behind..=cx.raft.durable().min(cx.raft.committed());
+            if self.hashes.within(fitting.clone()).any(|(_, reports)| !reports.hashes_of_others(cx.me).is_empty()) {
+                self.offered_since.get_or_insert(now.mono);
+            }
+            let waited = self.offered_since.map_or(Duration::ZERO, |since| now.mono.since(since));
+            if let Some((index, Report { hash, is_confirmed }, giver)) = self.choose(cx, fitting, waited) {
                 let (id, deadline) = (cx.token(), now.mono.after(ANSWER_PATIENCE));
-                self.taking = Some(Taking { index, hash, giver, id, deadline, bytes: Vec::new() });
+                self.taking = Some(Taking { index, hash, giver, is_confirmed, id, deadline, bytes: Vec::new() });
                 say(cx, giver, Class::Peer, StateMessage::Ask { id, index, at: 0 });
-            } else if self.known.values().flatten().next().is_some() {
+            } else {
                 // Whoever failed may be asked again when there is nobody else.
                 self.refused.clear();
             }
@@ -121,20 +129,34 @@ impl States {
         say(cx, node, Class::Peer, StateMessage::Lacks);
     }
 
-    /// The newest milestone whose state can be believed, and who gives it: the leader last, since all commits pass through it.
-    fn choose(&self, cx: &Context, begins_behind: LogIndex, is_patient: bool) -> Option<(LogIndex, StateHash, u64)> {
-        // A state is never ahead of the own disk, and the log goes on where it ends.
-        let held = cx.raft.durable().min(cx.raft.committed());
-        let leader = cx.leader();
-        self.known.iter().rev().filter(|(index, _)| (begins_behind..=held).contains(*index)).find_map(
-            |(index, told)| {
-                let hash = believed(cx, told, is_patient)?;
-                let gives = |node: &&u64| cx.peers.is_up(**node) && !self.refused.contains(&(**node, *index));
-                let givers = told.iter().filter(|(_, theirs)| **theirs == hash).map(|(node, _)| node).filter(gives);
-                let giver = givers.min_by_key(|node| (Some(**node) == leader, **node))?;
-                Some((*index, hash, *giver))
-            },
-        )
+    /// The state to copy and the member to copy it from: the newest confirmed one, else the newest that is acceptable unconfirmed.
+    fn choose(
+        &self,
+        cx: &Context,
+        fitting: RangeInclusive<LogIndex>,
+        waited: Duration,
+    ) -> Option<(LogIndex, Report, u64)> {
+        let (voters, leader) = (&cx.raft.configuration().voters, cx.leader());
+        let newest = |is_confirmed: bool, accepts: &dyn Fn(&Reports, StateHash) -> bool| {
+            self.hashes.within(fitting.clone()).find_map(|(index, reports)| {
+                let hash = reports.hashes_of_others(cx.me).into_iter().find(|hash| accepts(reports, *hash))?;
+                let gives = |node: &u64| cx.peers.is_up(*node) && !self.refused.contains(&(*node, index));
+                // The leader last, since all commits pass through it.
+                let giver = reports.holders(hash).filter(gives).min_by_key(|node| (Some(*node) == leader, *node))?;
+                Some((index, Report { hash, is_confirmed }, giver))
+            })
+        };
+        let is_disputed = self.hashes.is_disputed(cx.me);
+        let is_sole_voter = voters.iter().all(|voter| *voter == cx.me);
+        let confirmed = newest(true, &|reports, hash| {
+            reports.confirms(hash, cx.me, voters) && !(is_sole_voter && is_disputed) || mutant!(StateFromAnyone)
+        });
+        if confirmed.is_some() || is_disputed || waited < SILENCE_TIMEOUT || mutant!(StateWaitsForDeadVoter) {
+            return confirmed;
+        }
+        let leader_lacks_state = leader.is_some_and(|leader| leader == cx.me.get() || cx.stateless.contains(&leader));
+        let accepts_any = leader_lacks_state || waited >= LEADER_TIMEOUT;
+        newest(false, &|reports, hash| accepts_any || leader.and_then(|leader| reports.of(leader)) == Some(hash))
     }
 
     /// Its state is not to be had, or is not the right one: another member is asked.
@@ -150,12 +172,26 @@ impl States {
         self.tell_own(cx, node);
     }
 
+    /// Reports the two states that this agent has on disk.
     fn tell_own(&self, cx: &mut Context, node: u64) {
-        let me = cx.me.get();
-        let own = self.known.iter().rev().filter_map(|(index, told)| Some((*index, *told.get(&me)?)));
-        for (index, hash) in own.take(2).collect::<Vec<_>>() {
-            say(cx, node, Class::Peer, StateMessage::Saved { index, hash });
+        for (index, hash) in self.hashes.of(cx.me.get()).take(2) {
+            self.report(cx, node, index, hash);
         }
+    }
+
+    fn report(&self, cx: &mut Context, node: u64, index: LogIndex, hash: StateHash) {
+        let message = if !self.is_unconfirmed {
+            StateMessage::Saved { index, hash }
+        } else if cx.supports(node) >= Some(LEVEL_UNCONFIRMED) {
+            StateMessage::SavedUnconfirmed { index, hash }
+        } else if cx.stateless.contains(&node) {
+            // It has no state to be outvoted, and this one may be the last.
+            StateMessage::Saved { index, hash }
+        } else {
+            // An older agent counts every hash as a vote. No member has a state at index 0, so this only says that there is one here.
+            StateMessage::Saved { index: LogIndex::ZERO, hash }
+        };
+        say(cx, node, Class::Peer, message);
     }
 
     /// A member is connected: it has missed what was told before.
@@ -176,40 +212,46 @@ impl States {
 
     /// This agent has started with the state after a milestone.
     pub(crate) fn resumed(&mut self, me: u64, index: LogIndex, state: u128) {
-        self.known.entry(index).or_default().insert(me, StateHash::from(state));
+        self.hashes.insert(index, me, Report { hash: state.into(), is_confirmed: true });
+    }
+
+    /// The state that this agent has started with was unconfirmed when it stopped.
+    #[cfg(any(feature = "agent", feature = "sim"))]
+    pub(crate) fn resumed_unconfirmed(&mut self) {
+        self.is_unconfirmed = true;
     }
 
     /// This agent has saved the state after an entry.
-    pub(crate) fn saved(&mut self, cx: &mut Context, index: LogIndex, state: u128) {
+    pub(crate) fn saved(&mut self, cx: &mut Context, now: Now, index: LogIndex, state: u128) {
         // Only milestones are compared: other states are saved at different entries.
         if cx.state.keep.place_at(index).is_some() {
             let hash = StateHash::from(state);
-            self.know(cx, cx.me.get(), index, hash);
-            tell(cx, &StateMessage::Saved { index, hash });
-            for node in std::mem::take(&mut self.told_lacks) {
-                if !cx.is_in_force(node) {
-                    say(cx, node, Class::Peer, StateMessage::Saved { index, hash });
-                }
+            self.hashes.insert(index, cx.me.get(), Report { hash, is_confirmed: !self.is_unconfirmed });
+            self.compare(cx, now, index);
+            let mut recipients = std::mem::take(&mut self.told_lacks);
+            recipients.extend(cx.raft.configuration().members().into_iter().map(NodeId::get));
+            recipients.into_iter().for_each(|node| self.report(cx, node, index, hash));
+        }
+    }
+
+    /// Compares this agent's state at `index` with those of the voters: they may confirm or outvote it.
+    fn compare(&mut self, cx: &mut Context, now: Now, index: LogIndex) {
+        let Some(reports) = self.hashes.at(index) else { return };
+        let Some(own) = reports.of(cx.me.get()) else { return };
+        let voters = cx.raft.configuration().voters.clone();
+        if self.is_unconfirmed && !cx.applied.lacks_state && reports.confirms(own, cx.me, &voters) {
+            self.is_unconfirmed = false;
+            cx.emit(Output::MarkState { is_confirmed: true });
+            cx.note(Level::Info, "the other voters have confirmed the state that this agent copied");
+            return cx.raft.configuration().members().into_iter().for_each(|node| self.tell_own(cx, node.get()));
+        }
+        if self.is_unconfirmed {
+            for voter in voters.iter().filter(|voter| reports.of(voter.get()).is_some_and(|hash| hash != own)) {
+                let what = "its state differs from the one that this agent copied while voters were down; one of them is faulty";
+                cx.note_about(now, voter.get(), what);
             }
         }
-    }
-
-    fn know(&mut self, cx: &mut Context, node: u64, index: LogIndex, hash: StateHash) {
-        self.known.entry(index).or_default().insert(node, hash);
-        while self.known.len() > KNOWN_MAX {
-            self.known.pop_first();
-        }
-        self.judge(cx, index);
-    }
-
-    /// Do most voters have another state than this agent?
-    fn judge(&mut self, cx: &mut Context, index: LogIndex) {
-        let Some(told) = self.known.get(&index) else { return };
-        let Some(own) = told.get(&cx.me.get()) else { return };
-        let voters = &cx.raft.configuration().voters;
-        let theirs = |hash: &StateHash| voters.iter().filter(|v| told.get(&v.get()) == Some(hash)).count();
-        let against = told.values().filter(|hash| *hash != own).map(theirs).max().unwrap_or(0);
-        if self.is_outvoted || voters.len() < VOTERS_MIN || against <= voters.len() / 2 {
+        if self.is_outvoted || !reports.outvotes(cx.me, &voters) {
             return;
         }
         self.is_outvoted = true;
@@ -224,10 +266,12 @@ impl States {
     // ---- what others say ----
 
     /// A member has saved the state after a milestone.
-    pub(crate) fn told(&mut self, cx: &mut Context, node: u64, index: LogIndex, hash: StateHash) {
+    pub(super) fn reported(&mut self, cx: &mut Context, now: Now, node: u64, index: LogIndex, report: Report) {
         cx.stateless.remove(&node);
-        if cx.applied.lacks_state || NodeId::new(node).is_some_and(|node| cx.raft.configuration().is_member(node)) {
-            self.know(cx, node, index, hash);
+        let is_member = NodeId::new(node).is_some_and(|node| cx.raft.configuration().is_member(node));
+        if index > LogIndex::ZERO && (cx.applied.lacks_state || is_member) {
+            self.hashes.insert(index, node, report);
+            self.compare(cx, now, index);
         }
     }
 
@@ -269,7 +313,7 @@ impl States {
         cx.emit(Output::CheckState { id, bytes });
     }
 
-    /// A state was decoded. Gives it if it is the one that most voters have.
+    /// A state was decoded. Returns it if it has the hash that was expected.
     pub(crate) fn checked(
         &mut self,
         cx: &mut Context,
@@ -278,7 +322,7 @@ impl States {
         result: Result<(Box<Checkpoint>, u128), String>,
     ) -> Option<Box<Checkpoint>> {
         let taking = self.taking.as_ref().filter(|taking| taking.id == id && cx.applied.lacks_state)?;
-        let (index, hash, giver) = (taking.index, taking.hash, taking.giver);
+        let &Taking { index, hash, giver, is_confirmed, .. } = taking;
         let fits = result.and_then(|(checkpoint, state)| {
             let is_meant = checkpoint.index() == index && Some(checkpoint.log_id) == cx.log_id;
             let is_right = StateHash::from(state) == hash || mutant!(StateFromAnyone);
@@ -291,7 +335,10 @@ impl States {
         match fits {
             Ok(checkpoint) => {
                 let name = cx.name_of(giver);
-                cx.note(Level::Info, format!("took the state after entry {index} from {name}"));
+                let caveat = if is_confirmed { "" } else { "; it is compared with the other voters' when they answer" };
+                cx.note(Level::Info, format!("took the state after entry {index} from {name}{caveat}"));
+                self.is_unconfirmed = !is_confirmed;
+                cx.emit(Output::MarkState { is_confirmed });
                 self.taking = None;
                 Some(checkpoint)
             }
@@ -310,23 +357,10 @@ impl States {
             Some(taking) => {
                 format!("this agent takes the state after entry {} from {}", taking.index, cx.name_of(taking.giver))
             }
-            None => "this agent waits until most voters have saved a state that it can take".to_owned(),
+            None => "this agent waits until the other voters have saved a state that it can take".to_owned(),
         };
         cx.applied.lacks_state.then(|| {
             format!("this agent has the log, but not yet the state that belongs to it, so it serves nothing: {text}")
         })
     }
-}
-
-/// The hash that most voters have told, this agent not being one of them.
-fn believed(cx: &Context, told: &BTreeMap<u64, StateHash>, is_patient: bool) -> Option<StateHash> {
-    let voters = &cx.raft.configuration().voters;
-    let others = voters.iter().filter(|v| **v != cx.me).count();
-    let needed = (voters.len() / 2 + 1).min(others).max(1);
-    let count = |hash: &StateHash| voters.iter().filter(|v| **v != cx.me && told.get(&v.get()) == Some(hash)).count();
-    let most = told.values().copied().max_by_key(|hash| count(hash))?;
-    let is_unanimous = || told.iter().all(|(node, hash)| *node == cx.me.get() || *hash == most);
-    // Without another voter there is nobody to wait for.
-    let is_patient = is_patient && others > 0;
-    (count(&most) >= needed || (!is_patient && is_unanimous()) || mutant!(StateFromAnyone)).then_some(most)
 }

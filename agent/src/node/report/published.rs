@@ -38,7 +38,7 @@ impl Publisher {
         if !is_held_back {
             next.readable = cx.state.log.next_offset() + u64::from(mutant!(Canary));
             next.readable_index = cx.applied.index;
-            next.first = cx.state.keep.first();
+            next.first = log.first_offset(cx);
         }
         if is_round || !next.current {
             let was_told = cx.raft.knows_commit() || cx.raft.committed() > self.begun_at;

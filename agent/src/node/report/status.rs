@@ -29,7 +29,7 @@ pub(crate) fn status(parts: Parts<'_>, tolerance: &Tolerance) -> Status {
         voters: names(cx, &voters),
         learners: names(cx, &learners),
         tolerates: tolerance.tolerates(&Group::new(cx, now)),
-        first: cx.state.keep.first(),
+        first: parts.log.first_offset(cx),
         next: outside.map_or(cx.state.log.next_offset(), |v| v.next),
         committed_index: outside.map_or(cx.raft.committed().0, |v| v.committed),
         applied_index: cx.applied.index.0,

@@ -11,7 +11,7 @@ const LONG: usize = 300;
 
 impl World {
     /// Three voters, of which this one has begun a new log and copies it slowly: some twenty entries a second.
-    fn copies_slowly(agents: usize) -> (Self, usize) {
+    pub(super) fn copies_slowly(agents: usize) -> (Self, usize) {
         let mut slow = plan(agents);
         for late in slow.agents.iter_mut().skip(3) {
             late.start_us = 36_000 * SECOND;

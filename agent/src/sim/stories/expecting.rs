@@ -208,7 +208,7 @@ fn of_seven_founders_a_dead_one_gives_its_seat_to_the_eighth() {
     let eighth = votes.iter().position(|votes| !votes).expect("seven of eight vote");
     let dead = (0..8).find(|agent| votes[*agent] && Some(*agent) != leader).expect("a follower");
     w.act(&Action::Kill { agent: dead, down_us: 3_600 * SECOND });
-    w.must("the eighth votes", 90 * SECOND, |w| w.votes(eighth));
+    w.must("the eighth votes", 90 * SECOND, |w| w.votes(eighth) && w.voters() > 0);
     let members = w.witness.configuration().map_or(0, |c| c.members().len());
     assert_eq!((w.voters(), members), (7, 7));
     w.appends(eighth);

@@ -1,11 +1,11 @@
 //! One agent of the group says what is not so, under its own proven name: the others do not act on its word alone.
 
-use crate::checkpoint::seed;
 use crate::machine::keep::Place;
 use crate::node::{Beginning, Input, LeaderAsk, PeerMessage, StateMessage, View};
 use crate::sim::plan::{MS, SECOND};
 use crate::sim::world::World;
 use quorate_raft::{LogIndex, Position, Term, Wall};
+use std::collections::BTreeSet;
 
 /// Every agent that joins is a learner. One that tells the others, as if it led, that they have left for good, or that it
 /// leads in the last of all terms, sends nobody away and gets no append: whoever hears a leader hears such things in the
@@ -48,15 +48,16 @@ fn a_learner_sends_nobody_away() {
     w.converges(15 * SECOND);
 }
 
-/// A leader says that its log begins far behind the end of everybody else's. Nobody gives up a log on the word of one: the other
-/// voters do not know that place. It does not help to name no other voters.
+/// A leader announces a trim point that is not in the history of the other voter. The member keeps its log as long as that voter
+/// contradicts, also if the leader names no other voters.
 #[test]
-fn a_leader_alone_takes_nobodys_log_away() {
+fn contradicted_leader_takes_no_log_away() {
     let mut w = World::formed(3);
     w.fill(0, 30);
     let leader = w.leader().expect("one leads");
+    let (member, witness) = ((leader + 1) % 3, (leader + 2) % 3);
     let log_id = w.machines[leader].process.as_ref().and_then(|p| p.log_id).expect("it leads a log");
-    let place = Place {
+    let mut place = Place {
         before: Position { index: LogIndex(1_000_000), term: Term(1_000) },
         before_chain: 1,
         next_offset: 1_000_000,
@@ -66,17 +67,21 @@ fn a_leader_alone_takes_nobodys_log_away() {
         running_us: 0,
         bytes: 0,
     };
-    let node = w.machines[leader].node;
-    for voters in [w.machines.iter().map(|machine| machine.node).collect(), [node].into(), [].into()] {
-        let message = Box::new(StateMessage::Behind(Beginning { log_id, place, voters }));
-        let told = PeerMessage::State { seed: seed(&log_id), message };
-        let message = Box::new(StateMessage::Confirmed { index: place.index(), holds: true });
-        let confirmed = PeerMessage::State { seed: seed(&log_id), message };
-        for machine in (0..3).filter(|machine| *machine != leader) {
-            w.feed(machine, Input::Peer { node: node.get(), message: told.clone() });
-            w.feed(machine, Input::Peer { node: node.get(), message: confirmed.clone() });
+    let all: BTreeSet<_> = w.machines.iter().map(|machine| machine.node).collect();
+    for voters in [all, [w.machines[leader].node].into(), [].into()] {
+        for _ in 0..10 {
+            // The contradiction arrives after the trim point has moved on.
+            let previous = place.index();
+            place.before.index = place.before.index.next();
+            w.send_state_message(
+                leader,
+                member,
+                StateMessage::Behind(Beginning { log_id, place, voters: voters.clone() }),
+            );
+            w.send_state_message(leader, member, StateMessage::Confirmed { index: place.index(), holds: true });
+            w.run_to(w.at + SECOND);
+            w.send_state_message(witness, member, StateMessage::Confirmed { index: previous, holds: false });
         }
-        w.run_to(w.at + 30 * SECOND);
         assert_eq!(w.counters.get("logs begun anew"), 0);
     }
     w.converges(15 * SECOND);

@@ -14,11 +14,13 @@ mod flapping;
 mod forgetting;
 mod formation;
 mod forwarding;
+mod full_disks;
 mod handing;
 mod holes;
 mod keeping;
 mod leaving;
 mod lying;
+mod majority;
 mod naming;
 mod operating;
 mod pausing;
@@ -28,6 +30,7 @@ mod replacing;
 mod returning;
 mod services;
 mod serving;
+mod slow_links;
 mod storming;
 mod telling;
 mod trimming;
@@ -100,9 +103,14 @@ impl World {
 
     /// Asks for an append of one record.
     fn begin_append(&mut self, agent: usize, timeout_us: u64) -> usize {
+        self.begin_sized_append(agent, timeout_us, 0)
+    }
+
+    /// Requests an append of one record with a value of at least `bytes`.
+    fn begin_sized_append(&mut self, agent: usize, timeout_us: u64, bytes: usize) -> usize {
         let first = self.next_value;
         self.next_value += 1;
-        self.ask(None, agent, Kind::Append { first, count: 1 }, timeout_us).expect("the agent is up")
+        self.ask_with(None, agent, Kind::Append { first, count: 1 }, timeout_us, bytes).expect("the agent is up")
     }
 
     fn is_over(&self, operation: usize) -> bool {

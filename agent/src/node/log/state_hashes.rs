@@ -1,0 +1,125 @@
+//! The hashes that members report for their saved states, and what may be concluded from them.
+//!
+//! A state that was copied from one member without a majority behind it is *unconfirmed*. It repeats any mistake of its source, so
+//! its hash is no vote: two such hashes could otherwise outvote a correct state.
+
+use crate::node::state_message::StateHash;
+use quorate_raft::{LogIndex, NodeId, mutant};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+/// Checkpoint markers whose hashes are remembered.
+const MARKERS_MAX: usize = 16;
+/// Fewer voters have no majority against one.
+const VOTERS_MIN: usize = 3;
+
+/// What one member reports for its state at one checkpoint marker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Report {
+    pub(super) hash: StateHash,
+    pub(super) is_confirmed: bool,
+}
+
+/// The reports for the latest checkpoint markers, including those of this agent.
+#[derive(Debug, Default)]
+pub(super) struct StateHashes(BTreeMap<LogIndex, Reports>);
+
+/// The reports for one checkpoint marker, by node.
+#[derive(Debug, Default)]
+pub(super) struct Reports(BTreeMap<u64, Report>);
+
+impl StateHashes {
+    pub(super) fn insert(&mut self, index: LogIndex, node: u64, report: Report) {
+        self.0.entry(index).or_default().0.insert(node, report);
+        while self.0.len() > MARKERS_MAX {
+            self.0.pop_first();
+        }
+    }
+
+    pub(super) fn at(&self, index: LogIndex) -> Option<&Reports> {
+        self.0.get(&index)
+    }
+
+    /// The reports for the markers in `range`, newest first.
+    pub(super) fn within(&self, range: RangeInclusive<LogIndex>) -> impl Iterator<Item = (LogIndex, &Reports)> {
+        self.0.iter().rev().filter(move |(index, _)| range.contains(index)).map(|(index, reports)| (*index, reports))
+    }
+
+    /// The hashes that `node` reported, newest first.
+    pub(super) fn of(&self, node: u64) -> impl Iterator<Item = (LogIndex, StateHash)> {
+        self.0.iter().rev().filter_map(move |(index, reports)| Some((*index, reports.of(node)?)))
+    }
+
+    /// Whether two members other than `me` disagree at any marker.
+    pub(super) fn is_disputed(&self, me: NodeId) -> bool {
+        self.0.values().any(|reports| reports.hashes_of_others(me).len() > 1)
+    }
+}
+
+impl Reports {
+    pub(super) fn of(&self, node: u64) -> Option<StateHash> {
+        self.0.get(&node).map(|report| report.hash)
+    }
+
+    /// The members that reported `hash`.
+    pub(super) fn holders(&self, hash: StateHash) -> impl Iterator<Item = u64> {
+        self.0.iter().filter(move |(_, report)| report.hash == hash).map(|(node, _)| *node)
+    }
+
+    pub(super) fn hashes_of_others(&self, me: NodeId) -> BTreeSet<StateHash> {
+        self.0.iter().filter(|(node, _)| **node != me.get()).map(|(_, report)| report.hash).collect()
+    }
+
+    /// The hash that a majority of `voters` votes for, not counting `me`.
+    pub(super) fn majority(&self, me: NodeId, voters: &BTreeSet<NodeId>) -> Option<StateHash> {
+        let votes = |hash: StateHash| {
+            let reports = voters.iter().filter(|voter| **voter != me).filter_map(|voter| self.0.get(&voter.get()));
+            reports.filter(|report| report.hash == hash && (report.is_confirmed || mutant!(CopiedStateVotes))).count()
+        };
+        self.hashes_of_others(me).into_iter().find(|hash| votes(*hash) > voters.len() / 2)
+    }
+
+    /// Whether a majority votes for `hash`, or every other voter has it. In the second case there is no other state to outvote, so
+    /// unconfirmed copies count too.
+    pub(super) fn confirms(&self, hash: StateHash, me: NodeId, voters: &BTreeSet<NodeId>) -> bool {
+        let mut others = voters.iter().filter(|voter| **voter != me);
+        others.all(|voter| self.of(voter.get()) == Some(hash)) || self.majority(me, voters) == Some(hash)
+    }
+
+    /// Whether a majority of at least three voters has another state than `me`.
+    pub(super) fn outvotes(&self, me: NodeId, voters: &BTreeSet<NodeId>) -> bool {
+        let (Some(own), Some(majority)) = (self.of(me.get()), self.majority(me, voters)) else { return false };
+        voters.len() >= VOTERS_MIN && own != majority
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(id: u64) -> NodeId {
+        NodeId::new(id).unwrap()
+    }
+
+    fn reports(all: &[(u64, u128, bool)]) -> Reports {
+        Reports(
+            all.iter().map(|&(node, hash, is_confirmed)| (node, Report { hash: hash.into(), is_confirmed })).collect(),
+        )
+    }
+
+    #[test]
+    fn only_confirmed_states_outvote() {
+        let voters = [1, 2, 3].map(node).into();
+        assert!(reports(&[(1, 7, true), (2, 8, true), (3, 8, true)]).outvotes(node(1), &voters));
+        assert!(!reports(&[(1, 7, true), (2, 8, true), (3, 8, false)]).outvotes(node(1), &voters));
+    }
+
+    #[test]
+    fn copies_confirm_a_state_only_when_every_other_voter_has_it() {
+        let voters = [1, 2, 3, 4, 5].map(node).into();
+        let confirms = |all| reports(all).confirms(7.into(), node(1), &voters);
+        assert!(confirms(&[(2, 7, true), (3, 7, true), (4, 7, true)]));
+        assert!(!confirms(&[(2, 7, true), (3, 7, true), (4, 7, false)]));
+        assert!(confirms(&[(2, 7, true), (3, 7, false), (4, 7, false), (5, 7, false)]));
+    }
+}

@@ -1,0 +1,166 @@
+//! Progress checks: a majority of the voters must serve while the others are down.
+//!
+//! The verdict heals everything, so it cannot see a safety check that waits for a dead voter. These checks can.
+
+use super::client::Kind;
+use super::invariant::Invariant;
+use super::plan::{Action, MS, SECOND, letter};
+use super::random::Random;
+use super::world::World;
+use quorate_raft::NodeId;
+use std::collections::BTreeSet;
+
+/// Worlds in a thousand that run each check.
+const SHARE: u64 = 250;
+/// Time for dead connections to end, for an election, and for a member to replace its log and fetch a state.
+const PROGRESS_WITHIN_US: u64 = 45 * SECOND;
+/// Upper bound for the trims that put a stopped member behind the start of the log.
+const TRIMS_MAX: usize = 12;
+
+impl World {
+    /// Keeps a minority down directly after the storm, whatever that left behind, and expects the rest to commit an append.
+    pub(super) fn progress_after_storm(&mut self) {
+        let mut random = Random::of(self.plan.seed, "outage after the storm", 0);
+        if !random.chance(SHARE) {
+            return;
+        }
+        let down = self.draw_minority(&mut random, &[]);
+        let running: Vec<usize> = self.voter_machines().into_iter().filter(|m| !down.contains(m)).collect();
+        if down.is_empty() || !self.can_serve_alone(&running) {
+            return;
+        }
+        self.counters.count("outages after the storm");
+        down.iter().for_each(|machine| self.hold_down(*machine));
+        let deadline = self.at + PROGRESS_WITHIN_US;
+        let mut served = false;
+        while !served && self.at < deadline && self.witness.violation().is_none() {
+            self.look_after();
+            served = running.iter().any(|machine| self.is_appended(*machine));
+            self.run_to(self.at + 200 * MS);
+        }
+        // An operator's command from the storm may have removed one of them meanwhile.
+        if !served && self.can_serve_alone(&running) {
+            self.blame_majority(running[0], &down);
+        }
+        down.iter().for_each(|machine| self.release_held(*machine));
+    }
+
+    /// Ends a run: a minority falls behind the trim, another one dies for good, and the first returns. Every voter that runs must
+    /// then serve appends and reads.
+    pub(super) fn progress_without_minority(&mut self) {
+        let mut random = Random::of(self.plan.seed, "outage for good", 0);
+        if !random.chance(SHARE) || self.witness.violation().is_some() || self.is_of_one_mind().is_err() {
+            return;
+        }
+        let behind = self.draw_minority(&mut random, &[]);
+        if behind.is_empty() || !self.can_serve_alone(&self.voters_except(&behind)) {
+            return;
+        }
+        behind.iter().for_each(|machine| self.hold_down(*machine));
+        let is_behind = self.trim_past(&behind);
+        // A learner may have replaced one of them, so the minority is drawn from the present voters.
+        let dead = self.draw_minority(&mut random, &behind);
+        let running = self.voters_except(&dead);
+        self.run_to(self.at + random.below(3 * SECOND));
+        if !is_behind || dead.is_empty() || !self.can_serve_alone(&running) {
+            return;
+        }
+        self.counters.count("outages for good");
+        dead.iter().for_each(|machine| self.hold_down(*machine));
+        if random.chance(400) {
+            // A restarted leader knows only the commit index of its last checkpoint.
+            for &agent in &running {
+                self.act(&Action::Kill { agent, down_us: random.between(50, 2_000) * MS });
+            }
+        }
+        behind.iter().for_each(|machine| self.release_held(*machine));
+        let deadline = self.at + PROGRESS_WITHIN_US;
+        for machine in running {
+            while !(self.is_appended(machine) && self.is_served(machine, Kind::Read)) {
+                if self.at >= deadline || self.witness.violation().is_some() {
+                    return self.blame_majority(machine, &dead);
+                }
+                self.run_to(self.at + 200 * MS);
+            }
+        }
+        self.witness.all_acked_stand();
+    }
+
+    /// Kills the process. The machine does not start again until it is released.
+    pub(super) fn hold_down(&mut self, machine: usize) {
+        self.say(format_args!("{} is held down", letter(machine)));
+        self.end_process(machine);
+        self.machines[machine].disk.kill();
+        self.held_down.insert(machine);
+    }
+
+    pub(super) fn release_held(&mut self, machine: usize) {
+        self.held_down.remove(&machine);
+        self.machines[machine].starting = false;
+        self.start_at(machine, self.at);
+    }
+
+    /// Appends and trims until the leader's log starts after the logs of these machines. Returns whether it does.
+    pub(super) fn trim_past(&mut self, behind: &[usize]) -> bool {
+        let end = behind.iter().map(|machine| self.machines[*machine].durable.log.len() as u64).max().unwrap_or(0);
+        for _ in 0..TRIMS_MAX {
+            if let Some(leader) = self.leader() {
+                if self.machines[leader].process.as_ref().is_some_and(|p| p.reader.first_index().0 > end + 1) {
+                    return true;
+                }
+                self.is_appended(leader);
+                self.act(&Action::Trim { behind: 0 });
+            }
+            self.run_to(self.at + 1_500 * MS);
+        }
+        false
+    }
+
+    fn is_appended(&mut self, machine: usize) -> bool {
+        let first = self.next_value;
+        self.next_value += 1;
+        self.is_served(machine, Kind::Append { first, count: 1 })
+    }
+
+    fn blame_majority(&mut self, machine: usize, down: &[usize]) {
+        let down: String = down.iter().map(|machine| letter(*machine)).collect();
+        let end = self.operations.last().and_then(|operation| operation.end.clone());
+        let what = format!("{} does not serve while only [{down}] is down: {end:?}", letter(machine));
+        self.witness.blame(Invariant::MajorityServes, what);
+    }
+
+    fn voter_machines(&self) -> Vec<usize> {
+        let votes = |node| self.witness.configuration().is_some_and(|c| c.voters.contains(&node));
+        (0..self.machines.len()).filter(|m| self.machines[*m].counts() && votes(self.machines[*m].node)).collect()
+    }
+
+    fn voters_except(&self, excluded: &[usize]) -> Vec<usize> {
+        self.voter_machines().into_iter().filter(|machine| !excluded.contains(machine)).collect()
+    }
+
+    /// The largest minority of the voters, drawn from those that are not `excluded`.
+    fn draw_minority(&self, random: &mut Random, excluded: &[usize]) -> Vec<usize> {
+        let size = self.voter_machines().len().saturating_sub(1) / 2;
+        let mut voters = self.voters_except(excluded);
+        while voters.len() > size {
+            voters.remove(random.below(voters.len() as u64) as usize);
+        }
+        voters
+    }
+
+    /// Whether these machines are an undamaged quorum of every configuration that may be in force, and one of them has a state
+    /// and every committed entry. Without that no protocol could serve.
+    fn can_serve_alone(&self, running: &[usize]) -> bool {
+        let machines = || running.iter().map(|machine| &self.machines[*machine]);
+        let is_intact = |m: &&super::machine::Machine| {
+            !m.harmed && !m.copied && m.refuses.is_none() && !self.witness.has_departed(m.node.get())
+        };
+        let intact: BTreeSet<NodeId> = machines().filter(is_intact).map(|m| m.node).collect();
+        let in_force = self.in_force();
+        let committed = self.witness.standing();
+        let chain = self.witness.chain(committed).unwrap_or(0);
+        !in_force.is_empty()
+            && in_force.iter().all(|c| c.is_true_of_a_quorum(|node| intact.contains(&node)))
+            && machines().filter(is_intact).any(|m| m.has_state() && m.durable.holds(committed, chain))
+    }
+}

@@ -1,0 +1,125 @@
+//! A connected majority serves, although some of it is behind the trim and the other voters never return.
+
+use crate::checkpoint::{Written, seed};
+use crate::node::{Input, PeerMessage, StateHash, StateMessage};
+use crate::sim::plan::{Action, MS, SECOND};
+use crate::sim::world::World;
+use quorate_raft::LogIndex;
+
+impl World {
+    /// Three voters: the leader, one that has just returned behind the trim, and one that is down.
+    fn one_behind_and_one_down() -> (Self, [usize; 3]) {
+        let mut w = Self::formed(3);
+        w.fill(0, 20);
+        let leader = w.leader().unwrap();
+        let (behind, down) = ((leader + 1) % 3, (leader + 2) % 3);
+        w.hold_down(behind);
+        assert!(w.trim_past(&[behind]));
+        w.hold_down(down);
+        w.release_held(behind);
+        (w, [leader, behind, down])
+    }
+
+    pub(super) fn send_state_message(&mut self, from: usize, to: usize, message: StateMessage) {
+        let log_id = self.machines[to].process.as_ref().and_then(|process| process.log_id).unwrap();
+        let message = PeerMessage::State { seed: seed(&log_id), message: Box::new(message) };
+        self.feed(to, Input::Peer { node: self.machines[from].node.get(), message });
+    }
+
+    fn has_new_log_and_state(&self, agent: usize) -> bool {
+        self.given_up(agent) > 0 && self.machines[agent].has_state()
+    }
+
+    fn is_state_unconfirmed(&self, agent: usize) -> bool {
+        self.machines[agent].disk.names().iter().any(|name| name == "unconfirmed")
+    }
+
+    /// Makes all members that run save a state at a new checkpoint marker, and returns its index.
+    fn save_states(&mut self, agent: usize) -> LogIndex {
+        self.fill(agent, 25);
+        self.run_to(self.at + 3 * SECOND);
+        *self.machines[agent].process.as_ref().unwrap().store.list().unwrap().last().unwrap()
+    }
+}
+
+#[test]
+fn two_of_three_voters_serve_when_one_of_them_is_behind_the_trim() {
+    let (mut w, [leader, behind, _]) = World::one_behind_and_one_down();
+    w.must("the member has a new log and a state", 20 * SECOND, |w| w.has_new_log_and_state(behind));
+    w.appends(leader);
+    w.appends(behind);
+    w.reads(behind);
+}
+
+/// The trim moves faster than the wait for a silent voter lasts.
+#[test]
+fn two_members_behind_the_trim_both_catch_up_under_load() {
+    for dead in [0, 2] {
+        let mut w = World::formed(5);
+        w.fill(0, 20);
+        let leader = w.leader().unwrap();
+        let others: Vec<usize> = (0..5).filter(|agent| *agent != leader).collect();
+        let behind = &others[..2];
+        behind.iter().for_each(|agent| w.hold_down(*agent));
+        w.act(&Action::Keep { records: 10 });
+        assert!(w.trim_past(behind));
+        others[2..2 + dead].iter().for_each(|agent| w.hold_down(*agent));
+        behind.iter().for_each(|agent| w.release_held(*agent));
+        w.must("both have a new log and a state", 20 * SECOND, |w| {
+            w.begin_append(leader, SECOND);
+            w.run_to(w.at + 50 * MS);
+            behind.iter().all(|agent| w.has_new_log_and_state(*agent))
+        });
+        assert_eq!(w.counters.get("logs begun anew"), 2, "each needs one attempt");
+        behind.iter().for_each(|agent| w.reads(*agent));
+    }
+}
+
+/// A copy repeats the mistakes of its source, so it is no independent vote.
+#[test]
+fn unconfirmed_state_has_no_vote_in_comparisons() {
+    for restarts in [false, true] {
+        let (mut w, [leader, behind, down]) = World::one_behind_and_one_down();
+        w.must("the member has a state", 20 * SECOND, |w| w.has_new_log_and_state(behind));
+        w.save_states(leader);
+        if restarts {
+            w.act(&Action::Kill { agent: behind, down_us: 100 * MS });
+            w.run_to(w.at + 5 * SECOND);
+        }
+        let index = w.save_states(leader);
+        assert!(w.is_state_unconfirmed(behind));
+        // The copy and the third voter report the same wrong hash. As a majority they would stop the leader.
+        w.feed(behind, Input::Checkpointed { index, result: Ok(Written { bytes: 1, state: 7 }) });
+        w.send_state_message(down, leader, StateMessage::Saved { index, hash: StateHash::from(7) });
+        w.run_to(w.at + 3 * SECOND);
+        w.keeps_promises();
+    }
+}
+
+#[test]
+fn unconfirmed_state_is_confirmed_when_the_other_voter_returns() {
+    let (mut w, [leader, behind, down]) = World::one_behind_and_one_down();
+    w.must("the member has a state", 20 * SECOND, |w| w.has_new_log_and_state(behind));
+    w.save_states(leader);
+    assert!(w.is_state_unconfirmed(behind));
+    w.release_held(down);
+    w.converges(30 * SECOND);
+    w.save_states(leader);
+    assert!(!w.is_state_unconfirmed(behind));
+}
+
+/// The member lacks a state for minutes while it copies the log. The other voters were not silent for that long.
+#[test]
+fn long_catch_up_does_not_make_the_first_reported_state_trusted() {
+    let (mut w, member) = World::copies_slowly(3);
+    w.run_to(w.at + SECOND);
+    w.act(&Action::HangDisk { agent: member, for_us: 100 * SECOND });
+    w.run_to(w.at + 70 * SECOND);
+    assert!(!w.machines[member].has_state());
+    let leader = w.leader().unwrap();
+    let (index, hash) = (LogIndex(w.given_up(member) + 1), StateHash::from(7));
+    let requests = w.counters.get("pieces of states read");
+    w.send_state_message(leader, member, StateMessage::Saved { index, hash });
+    w.run_to(w.at + SECOND);
+    assert_eq!(w.counters.get("pieces of states read"), requests, "it asked for a state that one voter reported");
+}
