@@ -58,6 +58,18 @@ pub trait Machine: Clone + Default + PartialEq {
     fn load(&mut self, item: &[u8]) -> Option<()>;
 }
 
+/// A second section of a machine, which older programs skip.
+trait OptionalSection {
+    /// The kind of the section, 0x8000 or above.
+    const KIND: u16;
+
+    /// Writes the section, unless it is empty.
+    fn save_section<S: Sections>(&self, to: &mut S) -> Result<(), S::Error>;
+
+    /// Loads one item, after the machine's own section. Returns `None` if the item is invalid.
+    fn load_item(&mut self, item: &[u8]) -> Option<()>;
+}
+
 /// The last section that the first released program knows.
 const RELEASED_SECTION: u16 = 6;
 
@@ -79,9 +91,10 @@ pub trait Sections {
     fn item(&mut self, item: &[u8]) -> Result<(), Self::Error>;
 }
 
-/// Declares the state: a line for each machine, in the order of their sections.
+/// Declares the state: a line for each machine, in the order of their sections, and then one for each
+/// [`OptionalSection`].
 macro_rules! machines {
-    ($($(#[$doc:meta])* $name:ident: $machine:ty,)*) => {
+    ($($(#[$doc:meta])* $name:ident: $machine:ty,)* $(@optional $owner:ident: $optional:ty,)*) => {
         /// What every member computes from the log. Two members that have applied the same entries have equal states. A clone
         /// costs microseconds.
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -113,6 +126,7 @@ macro_rules! machines {
                         $crate::machine::Machine::save(&self.$name, &mut |item| to.item(item))?;
                     }
                 )*
+                $($crate::machine::OptionalSection::save_section(&self.$owner, to)?;)*
                 Ok(())
             }
 
@@ -120,6 +134,7 @@ macro_rules! machines {
             #[must_use]
             pub fn has_section(kind: u16) -> bool {
                 [$(<$machine as $crate::machine::Machine>::SECTION,)*].contains(&kind)
+                    $(|| kind == <$optional as $crate::machine::OptionalSection>::KIND)*
             }
 
             /// Takes back one item of a section; `None` if it is not one.
@@ -127,6 +142,11 @@ macro_rules! machines {
                 $(
                     if kind == <$machine as $crate::machine::Machine>::SECTION {
                         return $crate::machine::Machine::load(&mut self.$name, item);
+                    }
+                )*
+                $(
+                    if kind == <$optional as $crate::machine::OptionalSection>::KIND {
+                        return $crate::machine::OptionalSection::load_item(&mut self.$owner, item);
                     }
                 )*
                 None
@@ -146,6 +166,7 @@ machines! {
     once: Once,
     /// Where consumers are.
     consumers: Consumers,
+    @optional once: Once,
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ mod producers;
 use super::service::Service;
 pub(crate) use super::told::LEVEL_ONCE;
 use super::told::{self, Told};
-use super::{At, Machine};
+use super::{At, Machine, OptionalSection, Sections};
 use crate::codec;
 use crate::progress::StoredProgress;
 use crate::record::{self, mark::By};
@@ -39,6 +39,25 @@ impl Once {
     }
 }
 
+/// From feature level 5 on: the id and the progress of each producer that has one. Released clients decode the state when they make
+/// a backup, so this cannot be an item of section 8.
+impl OptionalSection for Once {
+    const KIND: u16 = 0x8008;
+
+    fn save_section<S: Sections>(&self, to: &mut S) -> Result<(), S::Error> {
+        let items = self.producers.progress().count();
+        if items > 0 {
+            to.section(Self::KIND, items)?;
+        }
+        self.producers.progress().try_for_each(|item| to.item(&codec::encode(&item)))
+    }
+
+    fn load_item(&mut self, item: &[u8]) -> Option<()> {
+        let (id, stored): (u128, StoredProgress) = codec::decode(item, "progress of a producer").ok()?;
+        self.producers.load_progress(id, stored)
+    }
+}
+
 /// One item of its section in a checkpoint.
 #[derive(Serialize, Deserialize)]
 enum Item {
@@ -46,8 +65,6 @@ enum Item {
     Newest(u64),
     Producer(Producer),
     Memory(Memory),
-    /// From feature level 5 on: the progress of the producer with this id. It follows all producers.
-    Progress(u128, StoredProgress),
 }
 
 impl Machine for Once {
@@ -87,8 +104,7 @@ impl Machine for Once {
     fn items(&self) -> usize {
         let producers = self.producers.len();
         let ids = if mutant!(CheckpointWithoutIds) { 0 } else { self.ids.len() };
-        let progress = self.producers.progress().count();
-        ids + producers + progress + usize::from(producers > 0) + usize::from(self.memory != Memory::default())
+        ids + producers + usize::from(producers > 0) + usize::from(self.memory != Memory::default())
     }
 
     fn save<E>(&self, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
@@ -101,8 +117,7 @@ impl Machine for Once {
         if self.producers.len() > 0 {
             sink(&codec::encode(&Item::Newest(self.producers.newest())))?;
         }
-        self.producers.iter().try_for_each(|one| sink(&codec::encode(&Item::Producer(*one))))?;
-        self.producers.progress().try_for_each(|(id, stored)| sink(&codec::encode(&Item::Progress(id, stored))))
+        self.producers.iter().try_for_each(|one| sink(&codec::encode(&Item::Producer(*one))))
     }
 
     fn load(&mut self, item: &[u8]) -> Option<()> {
@@ -111,7 +126,6 @@ impl Machine for Once {
             Item::Memory(memory) => self.memory = memory,
             Item::Newest(token) => self.producers.set_newest(token),
             Item::Producer(producer) => self.producers.load(producer)?,
-            Item::Progress(id, stored) => self.producers.load_progress(id, stored)?,
         }
         Some(())
     }

@@ -73,7 +73,12 @@ fn a_repetition_finds_its_place_also_after_a_checkpoint() {
             loaded.load(item).ok_or("an item that it wrote itself")
         })
         .unwrap();
+    assert_eq!(loaded.producers.progress().count(), 0, "released clients refuse progress in section 8");
+    for item in log.0.once.producers.progress() {
+        loaded.load_item(&codec::encode(&item)).unwrap();
+    }
     assert_eq!((&loaded, items), (&log.0.once, log.0.once.items()));
+    assert!(State::has_section(0x8008));
     assert_eq!(loaded.producers.progress().map(|(id, stored)| (id, stored.first_offset)).collect::<Vec<_>>(), [(9, 4)]);
 
     let mut doubled = Grown(log.0.clone(), log.1);
