@@ -54,6 +54,7 @@
 //! | 5 | a fact of the registry, MessagePack | any |
 //! | 6 | a stream: next number 8, name | any |
 //! | 7 and above | of other machines, see `State`: MessagePack | any, and none if the machine was never used |
+//! | 0x8007 | the clock of stream policies, MessagePack | 1, or no section |
 //! | 0x8008 | the id and the progress of a producer, MessagePack | any |
 //!
 //! # What is not protected

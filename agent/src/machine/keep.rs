@@ -8,7 +8,7 @@ pub use places::Place;
 
 use super::milestone::Milestone;
 use super::service::{self, Hold, Service, StreamKeep};
-use super::{At, Machine};
+use super::{At, Machine, OptionalSection, Sections};
 use crate::codec;
 use crate::retention::Policy;
 use places::{PLACES_MAX, thin};
@@ -80,7 +80,6 @@ enum Item {
     Place(Place),
     Hold(Hold),
     Stream(StreamKeep),
-    Clock(Aged),
 }
 
 impl Keep {
@@ -355,6 +354,22 @@ fn start_of(last: &EntryHeader) -> Start {
     Start { position: last.position(), chain: last.chain, next_offset: last.next_offset() }
 }
 
+/// From feature level 5 on: the clock of stream policies. Released clients would refuse it as an item of section 7.
+impl OptionalSection for Keep {
+    const KIND: u16 = 0x8007;
+
+    fn save_section<S: Sections>(&self, to: &mut S) -> Result<(), S::Error> {
+        let Some(clock) = self.clock else { return Ok(()) };
+        to.section(Self::KIND, 1)?;
+        to.item(&codec::encode(&clock))
+    }
+
+    fn load_item(&mut self, item: &[u8]) -> Option<()> {
+        self.clock = Some(codec::decode(item, "clock of stream policies").ok()?);
+        Some(())
+    }
+}
+
 impl Machine for Keep {
     const SECTION: u16 = 7;
 
@@ -378,7 +393,7 @@ impl Machine for Keep {
     }
 
     fn items(&self) -> usize {
-        let items = self.places.len() + self.holds.len() + self.streams.len() + usize::from(self.clock.is_some());
+        let items = self.places.len() + self.holds.len() + self.streams.len();
         if items > 0 || self.running_us > 0 { 2 + usize::from(self.aged.is_some()) + items } else { 0 }
     }
 
@@ -393,7 +408,7 @@ impl Machine for Keep {
         let streams = self.streams.iter();
         let streams = streams.map(|(stream, policy)| StreamKeep { stream: stream.clone(), policy: *policy });
         let all = numbers.into_iter().chain(self.aged.map(Item::Aged)).chain(places).chain(holds);
-        let mut all = all.chain(streams.map(Item::Stream)).chain(self.clock.map(Item::Clock));
+        let mut all = all.chain(streams.map(Item::Stream));
         all.try_for_each(|item| sink(&codec::encode(&item)))
     }
 
@@ -404,7 +419,6 @@ impl Machine for Keep {
                 (self.first, self.running_us, self.bytes) = (first, running_us, bytes);
             }
             Item::Aged(aged) => self.aged = Some(aged),
-            Item::Clock(clock) => self.clock = Some(clock),
             Item::Place(place) => {
                 let is_next =
                     self.places.back().is_none_or(|last| last.index() < place.index() && last.bytes <= place.bytes);

@@ -166,6 +166,7 @@ machines! {
     once: Once,
     /// Where consumers are.
     consumers: Consumers,
+    @optional keep: Keep,
     @optional once: Once,
 }
 

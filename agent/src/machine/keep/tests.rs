@@ -341,7 +341,8 @@ fn it_comes_back_from_a_checkpoint_and_leaves_old_ones_as_they_were() {
         let mut written = Written(Vec::new(), 0);
         log.records(3);
         log.state.save(&mut written).unwrap();
-        assert_eq!(written.1 == Keep::SECTION, is_used);
+        assert_eq!(written.0.iter().any(|(kind, _)| *kind == Keep::SECTION), is_used);
+        assert_eq!(written.1 == Keep::KIND, is_used, "the clock is in a section that released clients skip");
         let last = log.last.unwrap();
         let mut loaded = State {
             keep: Keep::after(&last),

@@ -37,7 +37,7 @@ impl Script {
         assert_eq!(&repeated["first"], self.first_order.get_or_insert(offset.clone()), "{repeated}");
         run(&format!("log trim --before {offset} --yes"));
         run(&format!("log keep --records {} --yes", 1_000_000 + round));
-        run(&format!("stream keep feed --records {} --yes", 1_000 + round));
+        run(&format!("stream keep feed --age 30d --records {} --yes", 1_000 + round));
 
         let input: String = (0..self.round * LINES).map(|n| format!("{n}\n")).collect();
         run_with(program, "append - --id feed --stream feed", &input);
