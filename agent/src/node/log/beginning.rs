@@ -158,8 +158,8 @@ fn announce(cx: &mut Context, begins_behind: LogIndex) {
     }
     // The latest trim point that keeps every readable record. After a restart the state may be older than the trim that cut this
     // disk, and it cannot advance without a majority.
-    let from = cx.state.keep.begin().map_or(begins_behind, |place| place.before.index.max(begins_behind));
-    let place = cx.state.keep.places().find(|place| place.before.index >= from).copied();
+    let latest = cx.state.keep.begin().filter(|place| place.before.index >= begins_behind);
+    let place = latest.or_else(|| cx.state.keep.places().find(|place| place.before.index == begins_behind)).copied();
     let (Some(place), Some(log_id)) = (place, cx.log_id) else { return };
     let configuration = cx.raft.configuration();
     let message =
