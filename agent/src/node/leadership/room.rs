@@ -12,9 +12,13 @@ use std::collections::BTreeSet;
 /// Why this leader takes no appends, if neither a quorum of disks nor another leader has room.
 pub(super) fn why_no_room(cx: &Context, now: Now) -> Option<Failure> {
     let group = Group::new(cx, now);
-    // A voter that a new leader has not heard yet is not taken for silent while it is connected.
+    // A connected voter gets one election timeout to answer a new leader. The connection to a dead one lasts for seconds, and
+    // appends that counted on its disk would use up the reserve of the others.
+    let is_new_leader =
+        cx.leading.since.is_none_or(|(_, since)| now.mono.since(since) < cx.options.raft.election_timeout_max);
     let is_new = |voter: &NodeId| {
-        cx.peers.is_up(voter.get()) && group.status().peers.get(voter).is_some_and(|peer| peer.last_heard.is_none())
+        let is_unheard = group.status().peers.get(voter).is_some_and(|peer| peer.last_heard.is_none());
+        is_new_leader && is_unheard && cx.peers.is_up(voter.get())
     };
     let is_heard = |voter: &NodeId| group.is_healthy(*voter) || is_new(voter);
     // Without a quorum that is heard, room is not what is missing.
