@@ -192,7 +192,7 @@ mod tests {
             window.received(Mono(delay_ms * 1_000), LogIndex(1));
             delay_ms
         };
-        (0..rounds).map(round).max().unwrap()
+        (0..rounds).map(round).max().expect("at least one round")
     }
 
     #[test]
