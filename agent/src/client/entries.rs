@@ -28,6 +28,8 @@ const ENTRIES_PER_FRAME_MAX: usize = 65_536;
 const CALM: Duration = Duration::from_secs(10);
 /// Between two attempts to continue. A persistent tail doubles it up to [`PAUSE_MAX`].
 const PAUSE: Duration = Duration::from_millis(50);
+/// An attempt this close to the deadline may time out for lack of time alone. The error before it is reported then.
+const LAST_ATTEMPTS: Duration = Duration::from_secs(2);
 /// The longest pause of a persistent tail: so soon it goes on after hours without any agent.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The time that a tail needs at least to try another agent. With less, it would report that none answers instead of the refusal.
@@ -54,6 +56,8 @@ pub struct EntryTail {
     only: Option<Only>,
     /// When the present trouble ends the tail; `None` while all is well.
     give_up_at: Option<Instant>,
+    /// The error of an attempt within [`LAST_ATTEMPTS`] of that deadline.
+    last_failure: Option<ClientError>,
     /// Whether trouble ends it, and the present trouble.
     endurance: Arc<Endurance>,
     /// The next pause of a persistent tail, and the end of the present one.
@@ -121,6 +125,7 @@ impl EntryTail {
             ready: VecDeque::new(),
             only,
             give_up_at: None,
+            last_failure: None,
             endurance: Arc::default(),
             pause: PAUSE,
             resume_at: None,
@@ -226,9 +231,11 @@ impl EntryTail {
                 Ok(Step::Again(error)) => {
                     self.disconnect();
                     let patience = Instant::now() + self.client.shared.timeout;
-                    if Instant::now() + PAUSE >= *self.give_up_at.get_or_insert(patience) {
+                    let left = self.give_up_at.get_or_insert(patience).saturating_duration_since(Instant::now());
+                    if left <= PAUSE {
                         self.failed = Some(error);
                     } else {
+                        self.last_failure = (left < LAST_ATTEMPTS).then_some(error);
                         sleep(PAUSE).await;
                     }
                 }
@@ -239,6 +246,7 @@ impl EntryTail {
                     }
                     self.endure(error);
                 }
+                Err(error @ ClientError::TimedOut { .. }) => self.failed = self.last_failure.take().or(Some(error)),
                 Err(error) => self.failed = Some(error),
             }
         }
@@ -246,6 +254,7 @@ impl EntryTail {
 
     fn is_well(&mut self) {
         self.give_up_at = None;
+        self.last_failure = None;
         self.pause = PAUSE;
         self.endurance.is_well();
     }
