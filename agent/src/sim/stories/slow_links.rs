@@ -5,7 +5,7 @@ use crate::sim::plan::{MS, SECOND};
 use crate::sim::world::World;
 
 /// Three voters whose links carry `bytes_per_second` with this one-way delay. `in_flight` appends of `bytes` each are kept pending
-/// for five seconds. Returns the bytes that were acknowledged, and fails on an election or a failed append.
+/// for six seconds. Returns the percentage of the link that was used in the last four, and fails on an election or a failed append.
 fn saturate(bytes_per_second: u64, delay_us: u64, in_flight: usize, bytes: usize) -> u64 {
     let mut plan = plan(3);
     plan.knobs.segment_bytes = 1 << 20;
@@ -14,37 +14,39 @@ fn saturate(bytes_per_second: u64, delay_us: u64, in_flight: usize, bytes: usize
     w.converges(15 * SECOND);
     (w.network.delay_us_min, w.network.delay_us_max) = (delay_us, delay_us);
     w.network.bytes_per_second = Some(bytes_per_second);
-    let (leader, term, end) = (w.leader().unwrap(), w.witness.term(), w.at + 5 * SECOND);
+    let (leader, term, end) = (w.leader().unwrap(), w.witness.term(), w.at + 6 * SECOND);
     let (mut pending, mut acknowledged) = (Vec::new(), 0);
     while w.at < end {
         pending.resize_with(in_flight, || w.begin_sized_append(leader, 30 * SECOND, bytes));
         w.run_to(w.at + 5 * MS);
         for operation in pending.extract_if(.., |operation| w.is_over(*operation)) {
             assert_eq!(w.end(operation).word(), "ok", "{:?}", w.end(operation));
-            acknowledged += bytes as u64;
+            if w.at + 4 * SECOND > end {
+                acknowledged += bytes as u64;
+            }
         }
     }
     w.keeps_promises();
     assert_eq!((w.leader(), w.witness.term()), (Some(leader), term), "there was an election");
-    acknowledged
+    acknowledged * 100 / (4 * bytes_per_second)
 }
 
 #[test]
 fn saturated_link_causes_no_election() {
-    let rate = 200_000;
-    assert!(saturate(rate, MS, 500, 1_000) > 5 * rate * 7 / 10);
+    let used = saturate(200_000, MS, 500, 1_000);
+    assert!(used >= 70, "{used} % of the link");
 }
 
 /// One record occupies the link for longer than an election timeout.
 #[test]
 fn record_larger_than_the_send_window_causes_no_election() {
-    let rate = 80_000;
-    assert!(saturate(rate, MS, 8, 60_000) > 5 * rate * 7 / 10);
+    let used = saturate(80_000, MS, 8, 60_000);
+    assert!(used >= 70, "{used} % of the link");
 }
 
 /// The window must grow far beyond its initial size to fill a path with a round trip of 160 ms.
 #[test]
 fn send_window_grows_to_fill_a_long_path() {
-    let rate = 1_000_000;
-    assert!(saturate(rate, 80 * MS, 100, 8_000) > 5 * rate * 7 / 10);
+    let used = saturate(1_000_000, 80 * MS, 100, 8_000);
+    assert!(used >= 70, "{used} % of the link");
 }
