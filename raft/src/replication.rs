@@ -7,6 +7,7 @@ use crate::message::{Body, Fence, Message};
 use crate::missing::unreadable_from;
 use crate::progress::{BATCHES_MAX, BATCHES_ON_WAY_MAX, Mode, Progress};
 use crate::role::RoleState;
+use crate::window::SendLimits;
 use crate::{BootId, Log, LogIndex, Mono, NodeId, Options, Output, Position, Raft, Term, mutant};
 
 /// Bytes of entries that a heartbeat to a peer without room carries at most: a configuration of many members fits, and
@@ -29,6 +30,33 @@ struct Plan<'a> {
 }
 
 impl Raft {
+    /// Sizes the send window for each peer by measured delay, so that heartbeats are not held up on a saturated link.
+    ///
+    /// Call it before this node leads. Without it every window is [`Options::window_bytes`](crate::Options::window_bytes).
+    pub fn enable_adaptive_windows(&mut self) {
+        self.has_adaptive_windows = true;
+    }
+
+    /// The limits for `peer`. They are unlimited unless this node leads with adaptive windows.
+    #[must_use]
+    pub fn send_limits(&self, peer: NodeId) -> SendLimits {
+        let RoleState::Leader(leader) = &self.role else { return SendLimits::NONE };
+        leader.peers.get(&peer).map_or(SendLimits::NONE, |progress| progress.limits())
+    }
+
+    /// The largest limits that a quorum of the voters reaches. A slow minority does not lower them.
+    #[must_use]
+    pub fn quorum_send_limits(&self) -> SendLimits {
+        let configuration = &self.configurations.current().configuration;
+        configuration.agreed(|voter| self.send_limits(voter)).unwrap_or(SendLimits::NONE)
+    }
+
+    /// The size of the entries after `index`, in bytes. It is an estimate for entries that were written before the last start.
+    #[must_use]
+    pub fn bytes_after(&self, index: LogIndex) -> u64 {
+        self.log.bytes(index, self.log.last().index)
+    }
+
     /// See [`Input::Carried`](crate::Input::Carried).
     pub(crate) fn on_carried(&mut self, to: NodeId, planned: LogIndex, first: LogIndex, last: LogIndex, bytes: u64) {
         if first > last || last > planned || planned > self.log.last().index {

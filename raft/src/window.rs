@@ -10,8 +10,7 @@
 
 use core::time::Duration;
 
-use crate::role::RoleState;
-use crate::{LogIndex, Mono, NodeId, Raft};
+use crate::{LogIndex, Mono};
 
 /// The queueing delay that the window aims for.
 const QUEUE_TARGET: Duration = Duration::from_millis(50);
@@ -148,35 +147,6 @@ impl Window {
 /// `bytes * numerator / denominator`.
 fn scale(bytes: u64, numerator: Duration, denominator: Duration) -> u64 {
     u64::try_from(u128::from(bytes) * numerator.as_micros() / denominator.as_micros().max(1)).unwrap_or(u64::MAX)
-}
-
-impl Raft {
-    /// Sizes the send window for each peer by measured delay, so that heartbeats are not held up on a saturated link.
-    ///
-    /// Call it before this node leads. Without it every window is [`Options::window_bytes`](crate::Options::window_bytes).
-    pub fn enable_adaptive_windows(&mut self) {
-        self.has_adaptive_windows = true;
-    }
-
-    /// The limits for `peer`. They are unlimited unless this node leads with adaptive windows.
-    #[must_use]
-    pub fn send_limits(&self, peer: NodeId) -> SendLimits {
-        let RoleState::Leader(leader) = &self.role else { return SendLimits::NONE };
-        leader.peers.get(&peer).map_or(SendLimits::NONE, |progress| progress.limits())
-    }
-
-    /// The largest limits that a quorum of the voters reaches. A slow minority does not lower them.
-    #[must_use]
-    pub fn quorum_send_limits(&self) -> SendLimits {
-        let configuration = &self.configurations.current().configuration;
-        configuration.agreed(|voter| self.send_limits(voter)).unwrap_or(SendLimits::NONE)
-    }
-
-    /// The size of the entries after `index`, in bytes. It is an estimate for entries that were written before the last start.
-    #[must_use]
-    pub fn bytes_after(&self, index: LogIndex) -> u64 {
-        self.log.bytes(index, self.log.last().index)
-    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! What older agents cannot do.
 
-use super::ClientError;
+use super::error::ClientError;
 use crate::api::{Code, Effect, Failure};
 
 /// What a request asks of the agent that gets it.
@@ -30,13 +30,5 @@ impl Needed {
             ),
             hint: "upgrade all agents, and start them without `feature_level_max`".into(),
         }))
-    }
-}
-
-#[cfg(feature = "cli")]
-impl super::Client {
-    /// The highest feature level that the connected agent supports, from its handshake. `None` without a connection.
-    pub(crate) async fn supported_level(&self) -> Option<u64> {
-        self.shared.session.lock().await.as_ref().map(|session| session.level())
     }
 }

@@ -17,6 +17,12 @@ use tokio::time::{Instant, sleep};
 const RETRY_TIME_MIN: Duration = Duration::from_secs(1);
 
 impl Client {
+    /// The highest feature level that the connected agent supports, from its handshake. `None` without a connection.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn supported_level(&self) -> Option<u64> {
+        self.shared.session.lock().await.as_ref().map(|session| session.level())
+    }
+
     /// Makes the answering agent leave the cluster for good. Use a pinned client: which agent answers matters here.
     ///
     /// # Cancel safety

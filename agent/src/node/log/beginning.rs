@@ -7,7 +7,7 @@
 //!
 //! The trim point is committed, so a log that is still empty after it cannot win an election.
 
-use super::states::say;
+use super::states::{SILENCE_TIMEOUT, say};
 use crate::checkpoint::seed;
 use crate::machine::keep::Place;
 use crate::node::context::Context;
@@ -21,8 +21,6 @@ use std::time::Duration;
 
 /// Between two words to a member that is behind, and between two questions about a place.
 const TELL_EVERY: Duration = Duration::from_secs(1);
-/// A member that has not answered for so long is not waited for.
-pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The leader's announcements of trim points, and this agent's confirmation of one.
 #[derive(Debug, Default)]

@@ -4,7 +4,6 @@
 //! member, preferably one whose hash a majority of the voters has reported. If voters are silent, it copies the leader's, and that copy
 //! is unconfirmed until they return (see `state_hashes`). Without a state a member votes and stores entries, and serves nothing.
 
-use super::beginning::SILENCE_TIMEOUT;
 use super::state_hashes::{Report, Reports, StateHashes};
 use crate::checkpoint::{Checkpoint, FILE_BYTES_MAX};
 use crate::node::context::Context;
@@ -23,6 +22,8 @@ const TELL_EVERY: Duration = Duration::from_secs(1);
 const ANSWER_PATIENCE: Duration = Duration::from_secs(10);
 /// The same once a mebibyte has come. The state is large then: the giver may be saving its next one, and decoding takes as long.
 const LARGE_PATIENCE: Duration = Duration::from_secs(120);
+/// A member that has not answered for so long is not waited for.
+pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// If the leader has a state and reports none for so long, an uncontradicted state of any other member is copied.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Agents of this feature level understand [`StateMessage::SavedUnconfirmed`].
