@@ -124,6 +124,10 @@ impl Plan<'_> {
                 // The next heartbeat would overtake an oversized entry, and its reply would have the entry sent twice.
                 let to = if self.is_oversized(progress) { progress.next.prev() } else { self.end_of_batch(progress) };
                 send(self.append(progress, to_boot, progress.next.prev(), to, false));
+                // A new leader's first entry is tiny, so it measures the path alone.
+                if let Some(window) = progress.window.as_mut().filter(|_| to >= progress.next) {
+                    window.sent(self.now, to, || self.log.bytes(progress.next.prev(), to));
+                }
                 progress.mode = Mode::Probe { sent: true };
                 sent = true;
             }

@@ -97,7 +97,7 @@ impl Window {
         };
         let (delay, window) = (now.since(sent), self.limits.window_bytes);
         // Only a sample with little in flight can show that the path has become longer. Any other one includes our own queue.
-        let is_unloaded = in_flight <= 2 * MIN_BYTES && window <= 2 * MIN_BYTES;
+        let is_unloaded = in_flight <= INITIAL_BYTES && window <= 2 * MIN_BYTES;
         let base = self.base_delay.filter(|_| !is_unloaded).map_or(delay, |base| base.min(delay));
         self.base_delay = Some(base);
         if delay <= base + QUEUE_MAX && in_flight.saturating_mul(2) <= window {
