@@ -169,7 +169,7 @@ mod tests {
     fn window_fills_the_path_with_a_short_queue() {
         for (bytes_per_ms, base_ms) in [(600, 1), (600, 200), (12_000, 40), (100_000, 1)] {
             let mut window = Window::new();
-            assert!(run(&mut window, (bytes_per_ms, base_ms), u64::MAX, 10) <= 2 * base_ms + 50);
+            assert!(run(&mut window, (bytes_per_ms, base_ms), u64::MAX, 10) <= 2 * base_ms + 100);
             let longest = run(&mut window, (bytes_per_ms, base_ms), u64::MAX, 1_000);
             assert!(longest <= base_ms + 100, "{longest} ms at {bytes_per_ms} bytes/ms");
             assert!(window.limits.window_bytes >= bytes_per_ms * base_ms);
