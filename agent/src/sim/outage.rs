@@ -26,7 +26,9 @@ impl World {
         }
         let down = self.draw_minority(&mut random, &[]);
         let running: Vec<usize> = self.voter_machines().into_iter().filter(|m| !down.contains(m)).collect();
-        if down.is_empty() || !self.can_serve_alone(&running) {
+        // If all of them have new addresses, they may have no way to find each other.
+        let are_reachable = running.iter().any(|machine| self.moves.get(*machine).is_none_or(|moves| *moves == 0));
+        if down.is_empty() || !are_reachable || !self.can_serve_alone(&running) {
             return;
         }
         self.counters.count("outages after the storm");
