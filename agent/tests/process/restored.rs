@@ -27,6 +27,8 @@ fn a_restored_log_and_the_old_one_share_nothing() {
     let seed = cluster.addr("n1").to_string();
     cluster.stop("n3");
     cluster.restart("n3", &["--join", &seed]);
+    // `doctor` must not run while the old log is still electing.
+    cluster.wait_status("n3", "it knows its leader", |s| s.leader.is_some());
 
     let which = format!("log {new} was restored from a backup of log {old}");
     for name in ["n1", "n3"] {
