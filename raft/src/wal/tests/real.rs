@@ -142,39 +142,37 @@ fn files_belong_to_their_owner() {
     assert_eq!(files, 4);
 }
 
-/// A scrub must not find in the cache what has rotted on the disk. Linux forgets whole pages only, and pieces of many pages as a
-/// whole: wherever the bytes lie that are to be forgotten, none of them may stay.
+/// A scrub must read from the disk, not from the page cache. Linux evicts a large folio only if the whole of it is requested, so
+/// the test tries ranges of many alignments.
 #[cfg(target_os = "linux")]
 #[test]
-fn what_is_forgotten_is_not_cached_any_more() {
-    use std::io::IoSliceMut;
+fn forget_cached_evicts_every_byte_of_the_range() {
     let dir = tempfile::tempdir().unwrap();
     let disk = OsDisk::open(dir.path()).unwrap();
     let file = disk.create("f").unwrap();
     let bytes = vec![7; 8 << 20];
     file.write_at(&bytes, 0).unwrap();
     file.sync_all().unwrap();
-    let same = std::fs::File::open(dir.path().join("f")).unwrap();
+    let read_from_disk = || {
+        let counters = std::fs::read_to_string("/proc/thread-self/io").ok()?;
+        counters.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse::<u64>().ok())
+    };
+    // `RWF_NOWAIT` is no test for the cache: a miss starts a readahead, and the call succeeds if that finishes in time.
     let is_cached = |at: u64| {
-        let mut byte = [0];
-        let flags = rustix::io::ReadWriteFlags::NOWAIT;
-        match rustix::io::preadv2(&same, &mut [IoSliceMut::new(&mut byte)], at, flags) {
-            Ok(read) => read == 1,
-            Err(rustix::io::Errno::AGAIN) => false,
-            Err(error) => panic!("{error}"),
-        }
+        let before = read_from_disk();
+        file.read_at(&mut [0], at).unwrap();
+        read_from_disk() == before
     };
     file.forget_cached(0, 0);
     if is_cached(5000) {
-        return println!("skipped: the file system of {} does not tell what it has cached", dir.path().display());
+        return println!("skipped: disk reads in {} are not counted", dir.path().display());
     }
     for (from, len) in [(3_000_000, 10), (4096, 1 << 20), (5_000_001, 100_000), ((8 << 20) - 3, 3), (100, 0)] {
         let end = if len == 0 { bytes.len() as u64 } else { from + len };
-        // One look at a time: whoever asks for a page that is not cached makes the system read it, and others around it.
+        // One probe for each eviction, because a probe loads the pages around it.
         for eighth in 0..=8 {
             let at = from + (end - 1 - from) * eighth / 8;
             file.read_at(&mut vec![0; bytes.len()], 0).unwrap();
-            assert!(is_cached(at));
             file.forget_cached(from, len);
             assert!(!is_cached(at), "byte {at} of {len} bytes from {from}");
         }
