@@ -115,7 +115,11 @@ async fn run(id: u64, wanted: Wanted, send: &mut RpcSend, context: &mut Context)
     };
     let end = context.published.borrow_and_update().readable.max(fresh.unwrap_or(0));
     let first = context.published.borrow().first;
-    let mut next = start(&from, (first, end), context).await?;
+    let mut next = tokio::select! {
+        biased;
+        next = start(&from, (first, end), context) => next?,
+        () = send.stopped() => return Ok(()),
+    };
     if next > end && !from.follow {
         let what = format!("offset {next} does not exist yet; the next record will get {end}");
         return Err(if settled { failure(Code::NotFound, what, "use -f to wait for it") } else { unsettled(end) });
@@ -299,16 +303,30 @@ async fn start(from: &TailFrom, (first, end): (u64, u64), context: &Context) -> 
         Start::AfterFirst(more) => first.saturating_add(more),
         Start::BeforeEnd(back) => end.saturating_sub(back).max(first),
         // What is younger may stand on this disk already, and be uncommitted.
-        Start::Time(time) => offset_at(context, Wall(time)).await?.map_or(end, |next| next.min(end).max(first)),
+        Start::Time(time) => offset_at(context, Wall(time), end).await?.map_or(end, |next| next.min(end).max(first)),
     })
 }
 
-async fn offset_at(context: &Context, time: Wall) -> Result<Option<u64>, Failure> {
-    let offset = move |reader: &wal::Reader| {
-        let Some(index) = reader.seek_time(time)? else { return Ok(None) };
-        Ok(reader.header(index)?.map(|h| h.base_offset))
-    };
-    context.disk.query(offset).await.map_err(|e| unreadable(&e))
+/// Returns the offset of the first entry that is not older than `time`, or `None` if all records before `end` are older.
+///
+/// Other members can commit an entry before it is on this agent's disk, so a search that finds nothing waits for those entries.
+async fn offset_at(context: &Context, time: Wall, end: u64) -> Result<Option<u64>, Failure> {
+    loop {
+        let published = Arc::clone(&context.published.borrow());
+        let search = move |reader: &wal::Reader| {
+            // Checked before the search, which would miss an entry that is written between the two.
+            let is_complete = published.readable >= end
+                && (end <= published.first
+                    || reader.last_index() >= published.readable_index
+                    || reader.seek_offset(end - 1).is_ok_and(|index| index.is_some()));
+            let header = reader.seek_time(time)?.map_or(Ok(None), |index| reader.header(index))?;
+            Ok((header.map(|header| header.base_offset), is_complete))
+        };
+        match context.disk.query(search).await.map_err(|error| unreadable(&error))? {
+            (None, false) => tokio::time::sleep(DISK_PAUSE).await,
+            (offset, _) => return Ok(offset),
+        }
+    }
 }
 
 /// The log has given up this record.

@@ -2,13 +2,15 @@
 //!
 #![cfg(target_os = "linux")]
 
-use crate::cluster::{Cluster, wait_until};
+use crate::cluster::{Cluster, PATIENCE, wait_until};
 use crate::history::{self, Load};
 use crate::shim::{self, NO_SHIM};
 use crate::told;
+use quorate::client::{ReadLevel, Start, TailFrom};
+use quorate::record::Record;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// While the file `SICK` exists every sync fails with EIO if its first byte is `f`, and hangs if it is `h`; if it is `w`, those
 /// of segments hang, and what a node votes gets through. The path of each file whose sync failed is a line of `SICK.seen`.
@@ -147,6 +149,27 @@ fn a_failed_sync_ends_the_agent() {
     load.wait_ack_after(Instant::now());
     let history = load.stop(&sick.cluster);
     println!("figure: {:?}", history::verify(&sick.cluster, &sick.cluster.running(), &history));
+}
+
+#[test]
+fn tail_from_a_time_waits_for_committed_entries_that_are_not_on_disk() {
+    let Some(sick) = Sick::new() else { return println!("{NO_SHIM}") };
+    let leader = sick.cluster.leader();
+    let follower = sick.cluster.other_than(&leader);
+    let (writer, reader) = (sick.cluster.client(&leader), sick.cluster.pinned_for(&follower, PATIENCE));
+    sick.tell(&follower, "w");
+    sick.cluster.block_on(async {
+        // The sync of the first record hangs, so the second one is not written.
+        let first = writer.append(&[Record::of("a")]).await.unwrap();
+        let second = writer.append(&[Record::of("b")]).await.unwrap();
+        let (start, read) = (Start::Time(second.time), ReadLevel::After(second.last));
+        let mut tail = reader.tail(TailFrom { start, read, ..TailFrom::default() });
+        let early = tokio::time::timeout(Duration::from_millis(300), tail.next()).await;
+        sick.cure(&follower);
+        let item = if let Ok(item) = early { item } else { tail.next().await };
+        let expected = if first.time == second.time { first.first } else { second.first };
+        assert_eq!(item.map(|item| item.unwrap().offset), Some(expected));
+    });
 }
 
 /// The sync of the leader hangs: another one leads, and appends go on. When it returns, the former leader follows; nothing
