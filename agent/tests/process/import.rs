@@ -64,7 +64,7 @@ fn file_without_an_id_is_imported_once_however_it_changes() {
     run("b1 b2 b3").ok();
     assert_eq!(counts(&run("b1 b4 b5")), (3, 0));
     // Its parts are imported as files of their own.
-    for part in ["c1 c2 c3", "c4 c5", "c6 c7"] {
+    for part in ["c1 c2", "c3", "c4 c5", "c6", "c7"] {
         run(part).ok();
     }
     assert_eq!(counts(&run("c1 c2 c3 c4 c5 c6 c7 c8")), (1, 7));
@@ -157,8 +157,13 @@ fn invalid_line_is_found_before_its_file_or_batch_is_appended() {
 #[test]
 fn pipe_is_imported_without_waiting_and_losses_are_reported() {
     let cluster = Cluster::of(1);
-    let foreign = "{\"sensor\":\"roof\",\"value\":1}\n{\"stream\":\"quorate/events\",\"value\":2}\n";
+    let foreign = concat!(
+        "{\"sensor\":\"roof\",\"key\":null,\"type\":null,\"headers\":null,\"value\":1}\n",
+        "{\"stream\":\"quorate/events\",\"value\":2}\n"
+    );
     assert_eq!(warnings(&import(&cluster, foreign, &[])), ["dropped_fields", "excluded"]);
+    let array = import(&cluster, "\u{feff}[\r\n{\"value\":1}\r\n]\r\n", &[]).json_error(1);
+    assert!(array["message"].as_str().unwrap().contains("a JSON array"), "{array}");
     let exported = cluster.ask("n1", &["export", "-"]);
     assert_eq!(warnings(&import(&cluster, exported.ok(), &[])), [""; 0]);
 

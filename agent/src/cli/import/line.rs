@@ -41,7 +41,7 @@ pub(super) fn decode(line: &[u8]) -> Result<Decoded, String> {
         let present = REASSIGNED.iter().zip(fields.reassigned).filter(|(_, is_present)| *is_present);
         dropped.extend(present.map(|(name, _)| (*name).to_owned()));
     }
-    let mut by_name = fields.headers.unwrap_or_default().0;
+    let mut by_name = fields.headers.flatten().unwrap_or_default().0;
     // Of the values of a repeated name the last one counts, as for other readers of JSON.
     let written = by_name.len();
     by_name.reverse();
@@ -49,8 +49,8 @@ pub(super) fn decode(line: &[u8]) -> Result<Decoded, String> {
     by_name.dedup_by(|a, b| a.0 == b.0);
     let record = Record {
         stream: fields.stream.flatten().unwrap_or_else(|| STREAM_DEFAULT.into()),
-        key: fields.key.unwrap_or_default(),
-        kind: fields.kind.unwrap_or_default(),
+        key: fields.key.flatten().unwrap_or_default(),
+        kind: fields.kind.flatten().unwrap_or_default(),
         headers: fields.headers_all.flatten().unwrap_or_else(|| by_name.clone()),
         correlation: fields.correlation.flatten().unwrap_or_default(),
         causation: fields.causation.flatten().unwrap_or_default(),
@@ -70,9 +70,9 @@ pub(super) fn decode(line: &[u8]) -> Result<Decoded, String> {
 #[derive(Default)]
 struct Fields<'a> {
     stream: Option<Option<String>>,
-    key: Option<String>,
-    kind: Option<String>,
-    headers: Option<Pairs>,
+    key: Option<Option<String>>,
+    kind: Option<Option<String>>,
+    headers: Option<Option<Pairs>>,
     /// All headers in order, where a name repeats or the order is not alphabetical.
     headers_all: Option<Option<Vec<(String, String)>>>,
     correlation: Option<Option<String>>,

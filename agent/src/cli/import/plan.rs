@@ -13,12 +13,13 @@
 
 use super::file::{CheckedFile, HEAD_RECORDS, blocking};
 use super::imported::{Imported, conflict};
-use super::source::Selection;
+use super::source::{Selection, Source};
 use crate::cli::find::error_of_wish;
 use crate::cli::output::{CliError, Exit, Outcome};
 use crate::client::{Client, Resumed};
 use crate::progress::{ProducerState, Progress};
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
+use std::io::Read;
 use std::slice;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -38,6 +39,36 @@ fn name_of(base: &str, selection: &Selection) -> String {
 
 fn head_name(head: Progress) -> String {
     format!("import.head.{:032x}", head.hash)
+}
+
+/// Reads the first records of possible parts of a file, in ascending order of their start.
+struct Heads<R> {
+    source: Source<R>,
+    /// The number of records that were read.
+    position: u64,
+    /// The last of those. The next part begins among them if this one has a single record.
+    lines: VecDeque<Vec<u8>>,
+}
+
+impl<R: Read> Heads<R> {
+    /// Returns the names that a file which begins after `start` records would have, with one record and with more.
+    fn names_at(&mut self, start: u64) -> Result<Vec<String>, CliError> {
+        while self.position < start + HEAD_RECORDS && self.source.next_of(&Selection(None))?.is_some() {
+            if self.position >= start {
+                self.lines.push_back(self.source.text().to_vec());
+            }
+            self.position += 1;
+        }
+        while self.lines.len() as u64 > self.position.saturating_sub(start) {
+            self.lines.pop_front();
+        }
+        let mut head = Progress::default();
+        let names = self.lines.iter().map(|line| {
+            head.advance(line);
+            head_name(head)
+        });
+        Ok(names.collect())
+    }
 }
 
 /// Plans an import. At least one of `id` and `file` is given.
@@ -74,7 +105,7 @@ impl Planner<'_> {
         let (base, tail) = (head_name(file.head), format!("import.tail.{:032x}", file.tail.hash));
         let names = [base.clone(), tail.clone()];
         let found = self.client.look_up_producers(&names, 0).await.map_err(error_of_wish)?;
-        // Without stored hashes, only the hash of the whole file tells two files apart.
+        // Without stored hashes, only the hash of the whole file distinguishes two files.
         let Some([known, known_tail]) = found.as_deref() else { return self.by_id(&whole).await };
         if known.is_none() && known_tail.is_some() && self.overlaps_whole() {
             let what = format!("the file differs from one that was imported only in its first {HEAD_RECORDS} records");
@@ -93,7 +124,7 @@ impl Planner<'_> {
             let scope = self.selection.scope();
             others.push((name_of(&head_name(file.first), &scope), scope));
         }
-        self.add_existing(others).await?;
+        self.add_existing(0, others).await?;
         if self.overlaps_whole() {
             self.add_following_parts(file).await?;
         }
@@ -128,18 +159,18 @@ impl Planner<'_> {
                 return Err(CliError::new(Exit::Conflict, what, hint).outcome(Outcome::NotApplied));
             };
             let streams = file.streams.iter().map(|stream| Selection(Some(stream.clone())));
-            self.add_existing(streams.map(|stream| (name_of(base, &stream), stream)).collect()).await?;
+            self.add_existing(0, streams.map(|stream| (name_of(base, &stream), stream)).collect()).await?;
         }
         Ok(producer)
     }
 
-    /// Adds the parts of those producers that exist.
-    async fn add_existing(&mut self, all: Vec<(String, Selection)>) -> Result<(), CliError> {
+    /// Adds the parts of those producers that exist. Each begins after `start` records of its selection.
+    async fn add_existing(&mut self, start: u64, all: Vec<(String, Selection)>) -> Result<(), CliError> {
         let (names, selections): (Vec<_>, Vec<_>) = all.into_iter().unzip();
         let found = self.look_up(&names).await?;
         for ((name, selection), _) in names.iter().zip(selections).zip(found).filter(|(_, state)| state.is_some()) {
             let state = self.take(name).await?.state;
-            self.imported.add(&selection, 0, state.into());
+            self.imported.add(&selection, start, state.into());
         }
         Ok(())
     }
@@ -148,28 +179,16 @@ impl Planner<'_> {
     async fn add_following_parts(&mut self, file: &CheckedFile) -> Result<(), CliError> {
         // A file that repeats its own records must not take them for another part.
         let mut seen = BTreeSet::from([head_name(file.first), head_name(file.head)]);
-        let (mut source, mut position, all) = (file.pass()?, 0, Selection(None));
+        let mut heads = Heads { source: file.pass()?, position: 0, lines: VecDeque::new() };
         let mut start = self.imported.end();
-        while start > 0 && start < file.head.lines + file.tail.lines && start >= position {
-            let read;
-            (source, read) = blocking(move || {
-                let (mut head, mut at) = (Progress::default(), position);
-                while head.lines < HEAD_RECORDS && source.next_of(&Selection(None))?.is_some() {
-                    if at >= start {
-                        head.advance(source.text());
-                    }
-                    at += 1;
-                }
-                Ok((source, head))
-            })
-            .await?;
-            position = start + read.lines;
-            let name = head_name(read);
-            if !seen.insert(name.clone()) || self.look_up(slice::from_ref(&name)).await?.iter().all(Option::is_none) {
+        while start > 0 && start < file.head.lines + file.tail.lines {
+            let mut names;
+            (heads, names) = blocking(move || heads.names_at(start).map(|names| (heads, names))).await?;
+            names.retain(|name| seen.insert(name.clone()));
+            self.add_existing(start, names.into_iter().map(|name| (name, Selection(None))).collect()).await?;
+            if self.imported.end() == start {
                 break;
             }
-            let state = self.take(&name).await?.state;
-            self.imported.add(&all, start, state.into());
             start = self.imported.end();
         }
         Ok(())

@@ -95,7 +95,8 @@ impl<R: Read> Source<R> {
     }
 
     fn explain(&self, why: &str) -> CliError {
-        let is_other = |(start, ..): &&(&[u8], &str, &str)| self.number == 1 && self.line.starts_with(start);
+        let line = self.line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&self.line);
+        let is_other = |(start, ..): &&(&[u8], &str, &str)| self.number == 1 && line.starts_with(start);
         if let Some((_, what, hint)) = OTHER_FILES.iter().find(is_other) {
             return self.invalid(what, hint);
         }
