@@ -43,7 +43,7 @@ pub(crate) enum ConsumerCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Mark the next records of a consumer that nobody runs as done, without processing them
+    /// Mark the next records of a stopped consumer as done, without processing them
     Skip {
         /// Its name
         #[arg(value_name = "NAME")]
@@ -154,7 +154,7 @@ async fn skip(client: &Client, name: &str, count: u64, yes: bool, ui: &Ui) -> Re
     }
     let offsets = if found == 1 { format!("offset {first}") } else { format!("offsets {first} to {}", last.offset) };
     let which = format!("{} ({offsets})", records(found));
-    confirm::go_on(&format!("the consumer {shown} skips {which}"), yes, ui)?;
+    confirm::deletion(&format!("the consumer {shown} skips {which}"), yes, ui)?;
     consumer.done(&last);
     consumer.close().await.map_err(|error| {
         let hint = "check the position with `quorate consumer show` before you repeat it";

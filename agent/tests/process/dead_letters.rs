@@ -1,10 +1,12 @@
 //! Records that block a consumer: narrowing a failed batch, `--dead-letter`, `consumer skip`, and the finding of `doctor`.
 
 use crate::cluster::{Cluster, wait_until};
+use crate::said::Said;
 use crate::told::{finding, json};
 use quorate::client::{Start, TailFrom};
 use quorate::limits::HEADERS_MAX;
 use quorate::record::Record;
+use std::process::Command;
 
 /// Fails for input that contains `poison`, and otherwise prints its offsets.
 const WORKER: &str = r#"input=$(cat); case "$input" in *poison*) exit 42;; esac; echo "$input" | grep -o '^{"offset":[0-9]*' | cut -d: -f2"#;
@@ -34,9 +36,9 @@ fn failing_record_is_named_skipped_or_moved_to_the_dead_letter_stream() {
     let certs = cluster.client_certs("app", quorate_certs::Role::Append);
     let consume = |name: &str, args: &[&str]| {
         let mut command = cluster.ask_command("n1", &certs, &[&["consume", name, "--until-end"], args].concat());
-        std::thread::spawn(move || crate::said::Said::by(&mut command))
+        std::thread::spawn(move || Said::by(&mut command))
     };
-    // Its headers leave no room for those of a copy, nor for an atomic commit.
+    // Its headers leave no space for those of a copy, nor for an atomic commit.
     let crowded = Record { headers: vec![("h".into(), "v".into()); HEADERS_MAX], ..record("crowded", "poison") };
     let all = cluster.block_on(client.consumer("all").begin(Start::Offset(3)).open()).unwrap();
     cluster.block_on(all.close()).unwrap();
@@ -52,6 +54,11 @@ fn failing_record_is_named_skipped_or_moved_to_the_dead_letter_stream() {
     let stopped = stopping.join().unwrap();
     assert_eq!((stopped.code, stopped.out.as_str()), (42, "0\n1\n2\n"));
     assert!(stopped.err.contains("error: the command failed for the record at offset 3"), "{}", stopped.err);
+    // On a terminal it asks in every format.
+    let (program, addr) = (env!("CARGO_BIN_EXE_quorate"), cluster.addr("n1"));
+    let skip = format!("'{program}' --addr {addr} --certs '{}' consumer skip stops --format json", certs.display());
+    let declined = Said::to(Command::new("script").args(["-qec", &skip, "/dev/null"]), b"n\n");
+    assert!(declined.code == 10 && declined.out.contains("skips 1 record (offset 3)"), "{}", declined.out);
     let skipped = cluster.ask("n1", &["consumer", "skip", "stops"]);
     assert!(skipped.code == 0 && skipped.err.contains("skipped 1 record (offset 3)"), "{}", skipped.err);
     assert_eq!(consume("stops", &["--exec", WORKER]).join().unwrap().ok(), "4\n5\n");
