@@ -83,8 +83,8 @@ use output::{CliError, Exit, Format, Ui};
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-const AFTER_HELP: &str =
-    "Every flag has an environment variable: --addr is QUORATE_ADDR, --log-format is QUORATE_LOG_FORMAT.
+const AFTER_HELP: &str = "Flags have environment variables: --addr is QUORATE_ADDR, --log-format is QUORATE_LOG_FORMAT.
+These have none: --yes, --verify of backup, and --type, --header and --correlation of tail.
 Without --addr a command asks an agent that you run on this machine.
 
 Exit codes:
