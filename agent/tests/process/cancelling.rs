@@ -10,7 +10,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 /// Polls a future at most `polls` times, once per wake-up, and drops it if it is still pending.
-async fn poll_at_most<F: Future>(mut polls: usize, future: F) -> Option<F::Output> {
+pub(crate) async fn poll_at_most<F: Future>(mut polls: usize, future: F) -> Option<F::Output> {
     let mut future = pin!(future);
     poll_fn(|context| match future.as_mut().poll(context) {
         Poll::Ready(output) => Poll::Ready(Some(output)),

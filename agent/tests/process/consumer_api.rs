@@ -1,5 +1,6 @@
 //! The `Consumer` of the library: batches, `Stream`, its lease, and what dropped futures leave behind.
 
+use crate::cancelling::poll_at_most;
 use crate::cluster::Cluster;
 use crate::relay::Relay;
 use futures_core::Stream;
@@ -7,8 +8,7 @@ use quorate::client::{Client, ClientError, ConnectOptions, Consumer, Effect, Ite
 use quorate::record::Record;
 use quorate_certs::{Identity, Role};
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
-use std::task::Poll;
+use std::pin::Pin;
 use std::time::Duration;
 
 fn records(stream: &str, count: usize) -> Vec<Record> {
@@ -27,20 +27,6 @@ async fn state(client: &Client, name: &str) -> (u64, bool) {
 
 async fn next_of_stream(consumer: &mut Consumer) -> Option<Result<Item, ClientError>> {
     poll_fn(|context| Pin::new(&mut *consumer).poll_next(context)).await
-}
-
-/// Polls `future` up to `polls` times, each after a wake-up, and then drops it.
-async fn cancel_after<F: Future>(polls: usize, future: F) -> Option<F::Output> {
-    let (mut future, mut left) = (pin!(future), polls);
-    poll_fn(|context| match future.as_mut().poll(context) {
-        Poll::Ready(output) => Poll::Ready(Some(output)),
-        Poll::Pending if left == 1 => Poll::Ready(None),
-        Poll::Pending => {
-            left -= 1;
-            Poll::Pending
-        }
-    })
-    .await
 }
 
 #[test]
@@ -125,13 +111,13 @@ fn dropped_futures_lose_no_record_and_leak_no_lease() {
     cluster.block_on(async {
         let mut consumer = open(&client, "c").await;
         for offset in 0..6 {
-            assert!(cancel_after(1, consumer.next()).await.is_none());
-            assert!(cancel_after(1, consumer.lost()).await.is_none());
+            assert!(poll_at_most(1, consumer.next()).await.is_none());
+            assert!(poll_at_most(1, consumer.lost()).await.is_none());
             client.append(&records("in", 1)).await.unwrap();
             let item = loop {
                 let polled = match offset % 2 {
-                    0 => cancel_after(1, consumer.next_if_any()).await,
-                    _ => cancel_after(1, consumer.next_batch(9)).await.map(|batch| batch.map(|mut batch| batch.pop())),
+                    0 => poll_at_most(1, consumer.next_if_any()).await,
+                    _ => poll_at_most(1, consumer.next_batch(9)).await.map(|batch| batch.map(|mut batch| batch.pop())),
                 };
                 match polled {
                     Some(item) => break item.unwrap().unwrap(),
@@ -139,13 +125,13 @@ fn dropped_futures_lose_no_record_and_leak_no_lease() {
                 }
             };
             assert_eq!(item.offset, offset);
-            cancel_after(1, consumer.commit(&item)).await;
+            poll_at_most(1, consumer.commit(&item)).await;
         }
         while state(&client, "c").await != (6, true) {}
 
         // A seek is dropped at each of its await points in turn.
         for polls in 1.. {
-            let is_complete = cancel_after(polls, consumer.seek(Start::Offset(5))).await.is_some();
+            let is_complete = poll_at_most(polls, consumer.seek(Start::Offset(5))).await.is_some();
             if consumer.position() == 5 {
                 let item = consumer.next().await.unwrap();
                 assert_eq!(item.offset, 5);
@@ -159,12 +145,12 @@ fn dropped_futures_lose_no_record_and_leak_no_lease() {
 
         // The leader grants the lease after the caller has stopped waiting. A take-over shows when: it changes the token.
         let token = consumer.token();
-        cancel_after(1, client.consumer("c").take_over()).await;
+        poll_at_most(1, client.consumer("c").take_over()).await;
         while client.consumer_info("c").await.unwrap().unwrap().token == token {}
         await_release(&client, "c").await;
-        cancel_after(1, open(&client, "c").await.close()).await;
+        poll_at_most(1, open(&client, "c").await.close()).await;
         await_release(&client, "c").await;
-        cancel_after(1, open(&client, "c").await.until_end()).await;
+        poll_at_most(1, open(&client, "c").await.until_end()).await;
         await_release(&client, "c").await;
     });
 }
@@ -202,6 +188,6 @@ fn owner_without_answers_reports_unknown_outcomes_and_recovers() {
         }
         assert_eq!(direct.stream_info("out").await.unwrap().unwrap().records, 1);
         while consumer.commit(&item).await.is_err() {}
-        assert!(cancel_after(1, consumer.lost()).await.is_none(), "no other program opened it");
+        assert!(poll_at_most(1, consumer.lost()).await.is_none(), "no other program opened it");
     });
 }

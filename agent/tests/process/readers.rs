@@ -139,12 +139,8 @@ fn tail_does_not_cross_into_a_restored_log() {
 #[cfg(target_os = "linux")]
 #[test]
 fn readers_leave_an_agent_with_a_full_disk() {
-    use crate::small_disk::{NO_DISK, SmallDisk, start};
-    let mut cluster = Cluster::of(2);
-    let Some(disk) = SmallDisk::on(cluster.data("n3")) else { return println!("{NO_DISK}") };
-    let seed = cluster.addr("n1").to_string();
-    start(&mut cluster, &disk, "n3", "127.0.0.1:0", &["--join", &seed]);
-    cluster.wait_group(3, 0);
+    use crate::small_disk::{NO_DISK, three_voters};
+    let Some((cluster, disk)) = three_voters() else { return println!("{NO_DISK}") };
     let (writer, pinned) = (cluster.client("n1"), cluster.pinned("n3"));
     let mut tail = cluster.client("n3").tail(following("a", Start::First));
     let (lagging, fresh) = (cluster.client("n3"), [(); 2].map(|()| cluster.client("n3").read_your_writes()));

@@ -170,3 +170,13 @@ fn command_again(command: &Command) -> Command {
     }
     again
 }
+
+/// Starts three voters, of which `n3` has a small disk. Returns `None` if no file system can be mounted.
+pub(crate) fn three_voters() -> Option<(Cluster, SmallDisk)> {
+    let mut cluster = Cluster::of(2);
+    let disk = SmallDisk::on(cluster.data("n3"))?;
+    let seed = cluster.addr("n1").to_string();
+    start(&mut cluster, &disk, "n3", "127.0.0.1:0", &["--join", &seed]);
+    cluster.wait_group(3, 0);
+    Some((cluster, disk))
+}

@@ -21,12 +21,8 @@ fn doctor(cluster: &Cluster, name: &str) -> (i32, Value) {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_full_disk_is_no_spare_whoever_is_asked() {
-    use crate::small_disk::{NO_DISK, SmallDisk, start};
-    let mut cluster = Cluster::of(2);
-    let Some(disk) = SmallDisk::on(cluster.data("n3")) else { return println!("{NO_DISK}") };
-    let seed = cluster.addr("n1").to_string();
-    start(&mut cluster, &disk, "n3", "127.0.0.1:0", &["--join", &seed]);
-    cluster.wait_group(3, 0);
+    use crate::small_disk::{NO_DISK, three_voters};
+    let Some((cluster, disk)) = three_voters() else { return println!("{NO_DISK}") };
     for name in ["n1", "n2", "n3"] {
         cluster.wait_status(name, "one failure is borne", |s| s.healthy && s.tolerates == 1);
         assert_eq!(status(&cluster, name)["state"], "healthy");
