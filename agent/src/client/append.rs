@@ -33,7 +33,7 @@ impl Client {
         self.append_within(records, self.shared.timeout).await
     }
 
-    /// The same with another patience.
+    /// Like [`append`](Self::append), with `timeout` instead of the client's timeout.
     ///
     /// # Cancel safety
     /// If the future is dropped, the append may still be committed.

@@ -104,7 +104,7 @@ fn command_failed(records: &[Item], status: ExitStatus, hint: &str) -> Stop {
 
 async fn run_once(command: &str, token: u64, input: &[u8]) -> io::Result<ExitStatus> {
     let mut shell = commands::plain(command);
-    // Whoever interrupts this stops the command too: the next run starts it again.
+    // An interrupt kills the command too. The next run starts it again.
     let mut child = shell.env("QUORATE_FENCE", token.to_string()).stdin(Stdio::piped()).kill_on_drop(true).spawn()?;
     if let Some(mut stdin) = child.stdin.take() {
         // A command need not read all of it.
@@ -113,7 +113,7 @@ async fn run_once(command: &str, token: u64, input: &[u8]) -> io::Result<ExitSta
     child.wait().await
 }
 
-/// As a shell tells it.
+/// Returns the exit code as a shell reports it: 128 plus the number of a fatal signal.
 fn code_of(status: ExitStatus) -> Option<u8> {
     let code = status.code();
     #[cfg(unix)]

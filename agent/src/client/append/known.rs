@@ -63,7 +63,7 @@ impl Client {
         self.append_on_within(terms, records, self.shared.timeout).await
     }
 
-    /// The same with another patience.
+    /// Like [`append_on`](Self::append_on), with `timeout` instead of the client's timeout.
     ///
     /// # Errors
     /// As [`append_on`](Self::append_on).
