@@ -140,8 +140,10 @@ impl World {
         let holders = self.machines.iter().filter(|m| m.counts());
         let mut all = holders.filter_map(|m| Some((m.name.as_str(), m.process.as_ref()?.node.facts())));
         let (first, facts) = all.next()?;
-        let (other, _) = all.find(|(_, theirs)| *theirs != facts)?;
-        Some(format!("{first} and {other} hold other facts"))
+        let (other, theirs) = all.find(|(_, theirs)| *theirs != facts)?;
+        let mut keys = facts.all().chain(theirs.all()).map(|(key, _)| key);
+        let key = keys.find(|key| facts.get(key) != theirs.get(key))?;
+        Some(format!("{first} and {other} disagree about fact {key}: {:?}, {:?}", facts.get(key), theirs.get(key)))
     }
 
     /// Two agents that know of other services.

@@ -40,6 +40,8 @@ pub(super) struct Services {
     working: BTreeMap<(String, u64, String), Service>,
     /// Something may be other than it is listed.
     is_changed: bool,
+    /// A peer has connected since the last tick.
+    has_new_peer: bool,
     changed_at: Mono,
     compare_at: Mono,
 }
@@ -106,6 +108,8 @@ impl Services {
     /// Another agent is connected.
     pub(super) fn peer_up(&mut self, cx: &mut Context, node: u64) {
         self.members_changed();
+        // This comparison is lost if both agents dialled and its connection is superseded, so more follow soon.
+        self.has_new_peer = true;
         let hash = self.hash();
         say(cx, node, NewsMessage::ServicesHash { hash });
     }
@@ -183,9 +187,13 @@ impl Services {
     pub(super) fn turn(&mut self, cx: &mut Context, spread: &mut Spread, now: Now) {
         self.is_changed |= self.boards.iter().any(|(node, board)| cx.members.is_alive(*node) != board.was_here);
         let must_list = std::mem::take(&mut self.is_changed) || self.listed.is_none();
+        let mut compares_soon = std::mem::take(&mut self.has_new_peer);
         if !spread.has_looked() {
             self.is_changed = must_list;
-        } else if must_list && self.list(cx) {
+        } else if must_list {
+            compares_soon |= self.list(cx);
+        }
+        if compares_soon {
             (self.changed_at, self.compare_at) = (now.mono, self.compare_at.min(now.mono.after(COMPARE_SOON)));
         }
         if self.boards.is_empty() || now.mono < self.compare_at {

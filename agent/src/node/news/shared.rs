@@ -127,6 +127,8 @@ impl Shared {
 
     /// Another agent is connected.
     pub(super) fn peer_up(&mut self, cx: &mut Context, node: u64) {
+        // This comparison is lost if both agents dialled and its connection is superseded, so more follow soon.
+        self.is_changed = true;
         let hash = self.hash();
         say(cx, node, NewsMessage::FactsHash { hash });
     }
