@@ -5,18 +5,19 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
 struct Registry {
     /// Keyed by the order of registration.
     actions: BTreeMap<u64, Box<dyn FnOnce() + Send>>,
     /// The number of actions ever registered.
     registered: u64,
-    is_terminating: bool,
 }
 
-static REGISTRY: Mutex<Registry> =
-    Mutex::new(Registry { actions: BTreeMap::new(), registered: 0, is_terminating: false });
+static REGISTRY: Mutex<Registry> = Mutex::new(Registry { actions: BTreeMap::new(), registered: 0 });
+/// Set by the signal handler itself, because the command may notice a side effect of the signal before the thread wakes up.
+static IS_TERMINATING: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
 fn registry() -> MutexGuard<'static, Registry> {
     REGISTRY.lock().unwrap_or_else(PoisonError::into_inner)
@@ -47,22 +48,26 @@ pub(super) fn on_signal(action: impl FnOnce() + Send + 'static) -> io::Result<Cl
     Ok(Cleanup(id))
 }
 
-/// Never returns if a signal is being handled. The command may have failed only because its files were cleaned up.
+/// Never returns if a signal has arrived. The command may have failed only because its files were cleaned up, or because the same
+/// Ctrl-C ended the program at the other end of its pipe.
 pub(super) fn yield_to_signal() {
-    while registry().is_terminating {
+    while IS_TERMINATING.load(Ordering::SeqCst) {
         std::thread::park();
     }
 }
 
 #[cfg(unix)]
 mod unix {
-    use super::registry;
+    use super::{Arc, IS_TERMINATING, Ordering, registry};
     use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
     use signal_hook::iterator::Signals;
 
     pub(super) fn listen() -> std::io::Result<()> {
-        let hangup = is_hangup_fatal().then_some(SIGHUP);
-        let mut signals = Signals::new([SIGINT, SIGTERM, SIGXFSZ].into_iter().chain(hangup))?;
+        let fatal = [SIGINT, SIGTERM].into_iter().chain(is_hangup_fatal().then_some(SIGHUP));
+        let mut signals = Signals::new(fatal.clone().chain([SIGXFSZ]))?;
+        for signal in fatal {
+            signal_hook::flag::register(signal, Arc::clone(&IS_TERMINATING))?;
+        }
         let wait = move || {
             // With SIGXFSZ caught, a write beyond `ulimit -f` fails like one to a full disk, and the command cleans up itself.
             if let Some(signal) = signals.forever().find(|signal| *signal != SIGXFSZ) {
@@ -81,10 +86,10 @@ mod unix {
     }
 
     fn terminate(signal: i32) -> ! {
+        IS_TERMINATING.store(true, Ordering::SeqCst);
         // The lock is held to the end, so that the command starts nothing that would need another clean-up.
         let _registry = loop {
             let mut registry = registry();
-            registry.is_terminating = true;
             let Some((_, action)) = registry.actions.pop_first() else { break registry };
             drop(registry);
             action();

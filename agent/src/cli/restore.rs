@@ -71,6 +71,11 @@ pub(super) fn run(global: &Global, args: &RestoreArgs, ui: &Ui) -> Result<(), Cl
     let bar = input::progress_bar(&args.files);
     let restored = restored::restore(&target, &args.files, cluster, entropy, &|read| bar.inc(read));
     bar.finish_and_clear();
+    if restored.is_err() {
+        // Ctrl-C also ends the program that feeds the pipe. A rollback would leave an empty directory, on which an agent starts.
+        interrupt::yield_to_signal();
+        target.roll_back();
+    }
     let restored = restored.map_err(|error| match error {
         RestoreError::Backup(error @ Unusable::Unopened { .. }) => {
             CliError { exit: Exit::Config, ..input::error(error, None) }

@@ -120,12 +120,14 @@ fn an_interrupted_restore_cannot_be_started_and_can_be_repeated() {
     assert!(cut.one_error(11).contains("standard input"), "{}", cut.err);
     assert_eq!(names(&volume), ["lost+found"]);
 
-    for signal in [Signal::TERM, Signal::KILL] {
+    for signal in [Signal::INT, Signal::TERM, Signal::KILL] {
         let mut stalled = Program::start(cluster.command(&restore).stdin(Stdio::piped()).stderr(Stdio::null()));
         stalled.stdin.as_mut().unwrap().write_all(&bytes[..bytes.len() - 1]).unwrap();
         wait_until("the log is begun", || volume.join("log.recovering").exists().then_some(()));
         cluster.run(&restore).one_error(75);
         stalled.signal(signal);
+        // Ctrl-C reaches the whole pipeline, so the input ends at the same moment.
+        drop(stalled.stdin.take_if(|_| signal == Signal::INT));
         assert_eq!(stalled.wait().signal(), Some(signal.as_raw()));
         assert_eq!(volume.join("log.recovering").exists(), signal == Signal::KILL);
 

@@ -60,25 +60,11 @@ impl From<Error> for RestoreError {
     }
 }
 
-/// Restores `files`, a backup followed by its continuations, into `target`. On failure, removes what it has written.
+/// Restores `files`, a backup followed by its continuations, into `target`. On failure, the caller rolls `target` back.
 ///
 /// `cluster` overrides the trust domain of the backup. `entropy` gives the new log its id and seed. `progress` is called with the
 /// number of bytes of each read.
 pub(crate) fn restore(
-    target: &Target,
-    files: &[PathBuf],
-    cluster: Option<ClusterId>,
-    entropy: ([u8; 16], u64),
-    progress: &dyn Fn(u64),
-) -> Result<Restored, RestoreError> {
-    let restored = write(target, files, cluster, entropy, progress);
-    if restored.is_err() {
-        target.roll_back();
-    }
-    restored
-}
-
-fn write(
     target: &Target,
     files: &[PathBuf],
     cluster: Option<ClusterId>,
