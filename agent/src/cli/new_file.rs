@@ -154,7 +154,16 @@ impl Temporary {
             io::ErrorKind::AlreadyExists => io::Error::new(error.kind(), exists(&self.target).message),
             _ => error,
         })?;
-        if cfg!(unix) { File::open(directory(&self.target))?.sync_all() } else { Ok(()) }
+        let synced =
+            if cfg!(unix) { File::open(directory(&self.target)).and_then(|dir| dir.sync_all()) } else { Ok(()) };
+        match synced.as_ref().map_err(io::Error::kind) {
+            // A write-only directory cannot be opened, and some network file systems cannot sync one. Syncing the renamed file is
+            // the closest substitute.
+            Err(io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported) => {
+                self.file.sync_all()
+            }
+            _ => synced,
+        }
     }
 }
 

@@ -251,3 +251,26 @@ fn a_backup_is_neither_written_to_a_terminal_nor_read_from_one() {
     assert_eq!(exit(cluster.command(&["restore", "-", "--data", text(&data)]).stdin(terminal())), (Some(2), true));
     assert!(!data.exists());
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_backup_succeeds_where_directories_cannot_be_synced() {
+    const NO_DIRECTORY_SYNC: &str = r"
+#include <errno.h>
+#include <sys/stat.h>
+
+int fsync(int fd) {
+    struct stat found;
+    if (fstat(fd, &found) == 0 && !S_ISDIR(found.st_mode)) return 0;
+    errno = EINVAL;
+    return -1;
+}
+";
+    let cluster = Cluster::of(1);
+    let Some(shim) = crate::shim::make(&cluster, NO_DIRECTORY_SYNC) else {
+        return println!("{}", crate::shim::NO_SHIM);
+    };
+    let (certs, file) = (cluster.client_certs("admin", Role::Admin), cluster.path("all"));
+    Said::by(cluster.ask_command("n1", &certs, &["backup", text(&file)]).env("LD_PRELOAD", shim)).ok();
+    cluster.run(&["backup", "--verify", text(&file)]).ok();
+}
