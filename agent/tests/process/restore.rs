@@ -221,7 +221,8 @@ fn verify_accepts_what_restore_accepts() {
     assert_eq!((&piped["sha256"], &piped["records"], &piped["facts"]), (&made["sha256"], &1.into(), &1.into()));
     let both = cluster.run(&["backup", "--verify", text(&full), text(&more)]);
     assert_eq!((both.ok().lines().count(), both.err.as_str()), (2, ""));
-    let alone = cluster.run(&["backup", "--verify", text(&more)]);
+    cluster.run(&["backup", "--verify", text(&more), "--since", text(&full)]).one_error(2);
+    let alone = Said::by(cluster.command(&["backup", "--verify", text(&more)]).env("QUORATE_SINCE", &full));
     assert!(alone.code == 0 && alone.err.contains("only after the backup that ends before offset 1"), "{}", alone.err);
     assert_eq!(cluster.run(&["backup", text(&bad), text(&more)]).code, 2);
 

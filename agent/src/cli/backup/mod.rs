@@ -42,7 +42,7 @@ pub(crate) struct BackupArgs {
     since: Option<PathBuf>,
     /// Make no backup, but check that FILE can be restored; needs no agent
     // No environment variable: QUORATE_VERIFY is that of `doctor --verify`, and would turn a nightly backup into a check.
-    #[arg(long, conflicts_with = "since")]
+    #[arg(long)]
     pub(super) verify: bool,
 }
 
@@ -84,6 +84,11 @@ struct VerifiedObject {
 
 /// Checks backups as a restore does, and prints a line for each.
 pub(super) fn verify(args: &BackupArgs, ui: &Ui) -> Result<(), CliError> {
+    // clap's `conflicts_with` would also refuse a variable that a script has exported for making the backup.
+    if args.since.is_some() && args.since != std::env::var_os("QUORATE_SINCE").map(PathBuf::from) {
+        let hint = "list the files in order: `quorate backup --verify FIRST NEXT`";
+        return Err(CliError::new(Exit::Usage, "--verify cannot be used with --since", hint));
+    }
     let files = [std::slice::from_ref(&args.file), &args.more].concat();
     let verified = input::verify(&files, Some("quorate backup --verify -"))?;
     for (n, (file, Verified { header, summary, level, facts })) in files.iter().zip(verified).enumerate() {
