@@ -46,22 +46,16 @@ impl Expiry {
         }
     }
 
-    /// Takes the result of a read. Returns the entries if the read was not started here.
-    pub(super) fn fetched(
-        &mut self,
-        cx: &mut Context,
-        now: Now,
-        token: u64,
-        entries: Vec<Entry>,
-    ) -> Option<Vec<Entry>> {
+    /// Handles the result of a read, and returns whether that read was started here.
+    pub(super) fn fetched(&mut self, cx: &mut Context, now: Now, token: u64, entries: &[Entry]) -> bool {
         if let Some(probe) = self.age.probe.take_if(|probe| probe.token == token) {
             self.age.probed(cx, now, probe, entries.first().map(Entry::header));
         } else if let Some(scan) = self.size.as_mut().filter(|scan| scan.read == Some(token)) {
-            scan.fetched(cx, now, &entries);
+            scan.fetched(cx, now, entries);
         } else {
-            return Some(entries);
+            return false;
         }
-        None
+        true
     }
 
     /// Returns the offset before which all records are known to be beyond the policy in force.

@@ -145,7 +145,9 @@ impl Log {
 
     /// Entries were read: for a member that repairs itself, for one that is behind, or for the state machines.
     pub(crate) fn fetched(&mut self, cx: &mut Context, now: Now, token: u64, entries: Vec<Entry>) {
-        let Some(entries) = self.milestones.expiry.fetched(cx, now, token, entries) else { return };
+        if self.milestones.expiry.fetched(cx, now, token, &entries) {
+            return;
+        }
         let Some(entries) = self.repair_server.fetched(cx, &self.repair, token, entries) else { return };
         let Some(entries) = self.replication.fetched(cx, now, token, entries) else { return };
         if self.apply.fetched(cx, now, &self.replication.tail, token, entries) {
