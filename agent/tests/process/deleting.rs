@@ -68,12 +68,7 @@ fn deleting_commands_ask_on_a_terminal_in_every_format() {
         let line: Vec<String> = words.map(|word| format!("'{}'", word.display())).collect();
         let mut script = Command::new("script");
         script.args(["-qec", &line.join(" "), "/dev/null"]);
-        for (key, value) in inner.get_envs() {
-            match value {
-                Some(value) => script.env(key, value),
-                None => script.env_remove(key),
-            };
-        }
+        crate::environment::copy(&inner, &mut script);
         Said::to(&mut script, answer.as_bytes())
     };
     let question = format!("90 records (offsets 0 to 89, written from {0}Z to {0}Z)", &written[..19]);
@@ -126,11 +121,7 @@ fn a_trim_through_an_agent_with_a_full_disk_retains_newer_records() {
     use crate::small_disk::{self, NO_DISK, SmallDisk};
     let mut cluster = Cluster::new();
     let Some(disk) = SmallDisk::on(cluster.data("n3")) else { return println!("{NO_DISK}") };
-    cluster.start("n1", &["--bootstrap"]);
-    let seed = cluster.addr("n1").to_string();
-    cluster.start("n2", &["--join", &seed]);
-    small_disk::start(&mut cluster, &disk, "n3", "127.0.0.1:0", &["--join", &seed]);
-    cluster.wait_group(3, 0);
+    small_disk::start_three(&mut cluster, &disk);
     append(&cluster, "old", 10);
     cluster.wait_status("n3", "the old records", |status| status.next == 10);
     disk.leave_free(1 << 20);

@@ -30,6 +30,7 @@ mod dead_letters;
 mod deleting;
 mod dev;
 mod doctor;
+mod environment;
 mod events;
 mod expecting;
 mod failover;

@@ -53,12 +53,7 @@ fn a_development_agent_makes_its_directory_private() {
             .args(["-c", &format!("umask {umask}; exec \"$0\" \"$@\"")])
             .arg(agent.get_program())
             .args(agent.get_args());
-        for (key, value) in agent.get_envs() {
-            match value {
-                Some(value) => shell.env(key, value),
-                None => shell.env_remove(key),
-            };
-        }
+        crate::environment::copy(&agent, &mut shell);
         cluster.spawn("a", shell).unwrap();
         cluster.stop("a");
         assert!(!cluster.log("a").contains("WARN"), "umask {umask}: {}", cluster.log("a"));

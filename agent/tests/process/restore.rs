@@ -43,12 +43,7 @@ fn after(prelude: &str, command: &Command) -> Command {
         .arg("sh")
         .arg(command.get_program())
         .args(command.get_args());
-    for (key, value) in command.get_envs() {
-        match value {
-            Some(value) => shell.env(key, value),
-            None => shell.env_remove(key),
-        };
-    }
+    crate::environment::copy(command, &mut shell);
     shell
 }
 

@@ -87,11 +87,8 @@ const HALF_MIB: usize = 36;
 fn an_agent_begins_a_new_log_where_only_one_has_room() {
     let mut cluster = Cluster::new();
     let Some(disk) = SmallDisk::on(cluster.data("n3")) else { return println!("{NO_DISK}") };
-    cluster.start("n1", &["--bootstrap"]);
+    small_disk::start_three(&mut cluster, &disk);
     let seed = cluster.addr("n1").to_string();
-    cluster.start("n2", &["--join", &seed]);
-    small_disk::start(&mut cluster, &disk, "n3", "127.0.0.1:0", &["--join", &seed]);
-    cluster.wait_group(3, 0);
     fill(&cluster, "n1", HALF_MIB, 256 << 10);
     let half = HALF_MIB as u64 * 4;
     cluster.wait_status("n3", "all records", |status| status.next == half);

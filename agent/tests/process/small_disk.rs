@@ -65,12 +65,7 @@ impl SmallDisk {
             inside.args(["--user", "--preserve-credentials"]);
         }
         inside.arg("--").arg(command.get_program()).args(command.get_args()).stdin(Stdio::null());
-        for (key, value) in command.get_envs() {
-            match value {
-                Some(value) => inside.env(key, value),
-                None => inside.env_remove(key),
-            };
-        }
+        crate::environment::copy(command, &mut inside);
         inside
     }
 
@@ -159,15 +154,19 @@ pub(crate) fn start(cluster: &mut Cluster, disk: &SmallDisk, name: &str, bind: &
     });
 }
 
+/// Starts three voters, of which `n3` is on this file system.
+pub(crate) fn start_three(cluster: &mut Cluster, disk: &SmallDisk) {
+    cluster.start("n1", &["--bootstrap"]);
+    let seed = cluster.addr("n1").to_string();
+    cluster.start("n2", &["--join", &seed]);
+    start(cluster, disk, "n3", "127.0.0.1:0", &["--join", &seed]);
+    cluster.wait_group(3, 0);
+}
+
 fn command_again(command: &Command) -> Command {
     let mut again = Command::new(command.get_program());
     again.args(command.get_args()).stdin(Stdio::null());
-    for (key, value) in command.get_envs() {
-        match value {
-            Some(value) => again.env(key, value),
-            None => again.env_remove(key),
-        };
-    }
+    crate::environment::copy(command, &mut again);
     again
 }
 
