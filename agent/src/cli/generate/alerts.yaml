@@ -1,8 +1,60 @@
-# Alert rules for Prometheus, made by `quorate generate alerts`. They need the metrics of all agents of a cluster under one job; the
-# job tells several clusters apart. `quorate explain CODE` and docs/monitoring.md say what to do about each.
+# Alert rules for Prometheus, made by `quorate generate alerts`. The labels job, namespace and cluster tell clusters apart: the
+# agents of one cluster must agree in all three, and two clusters must differ in one. The job may have any name.
+# `quorate explain CODE` and docs/monitoring.md say what to do about each alert.
 groups:
   - name: quorate
     rules:
+      # An agent that is down exports nothing, so these four rules use what Prometheus remembers.
+      # QuorateAgentDown keeps this one firing for longer than a day, as long as the targets exist.
+      - alert: QuorateClusterDown
+        expr: |
+          group by (job, namespace, cluster) (
+            last_over_time(quorate_agent_info[1d]) or ALERTS{alertname="QuorateAgentDown"}
+          )
+          unless on (job, namespace, cluster) quorate_agent_info
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "No agent of {{ $labels.job }} reports metrics"
+          description: "All agents are down, unreachable, or gone from service discovery. Run `quorate doctor --data DIR` on their machines."
+      # A target is an agent if it was one within a day, if this alert says so, or if its job has the name from the manual.
+      - alert: QuorateAgentDown
+        expr: |
+          up == 0 and on (job, namespace, cluster, instance) (
+            last_over_time(quorate_agent_info[1d])
+            or last_over_time(ALERTS{alertname="QuorateAgentDown"}[1d])
+            or up{job="quorate"}
+          )
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Prometheus cannot scrape the agent at {{ $labels.instance }}"
+          description: "It is down, or its HTTP port is unreachable. Run `quorate doctor --data DIR` on its machine."
+      # By name, because a restarted pod has a new address. An agent that has left the cluster is not missed.
+      - alert: QuorateAgentMissing
+        expr: |
+          group by (job, namespace, cluster, agent) (
+            last_over_time(quorate_agent_info[1d]) unless on (job, namespace, cluster, instance) up
+          )
+          unless on (job, namespace, cluster, agent) quorate_agent_info
+          and on (job, namespace, cluster) (
+            max by (job, namespace, cluster) (sum without (state) (quorate_members{state!="left"}))
+            > count by (job, namespace, cluster) (
+              up and on (job, namespace, cluster, instance) last_over_time(quorate_agent_info[1d])
+            )
+          )
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The agent {{ $labels.agent }} of {{ $labels.job }} is gone from service discovery"
+          description: "The cluster has more members than Prometheus has targets. `quorate members` shows whether it runs."
+      - alert: QuorateMetricsAbsent
+        expr: absent_over_time(quorate_agent_info[1d])
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: "This Prometheus has no metrics of any Quorate agent"
+          description: "All agents are down, they run without --http, or no job scrapes them."
       - alert: QuorateNoLeader
         expr: quorate_raft_has_leader == 0
         for: 1m
@@ -10,47 +62,52 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} knows no leader: nothing can be appended there"
           description: "Run `quorate doctor` there: it says what is missing."
+      # A member is unseen if it has been down since the reporting agent started.
       - alert: QuorateMembersDown
-        expr: max by (job) (quorate_members{state="failed"}) > 0
+        expr: max by (job, namespace, cluster) (sum without (state) (quorate_members{state=~"failed|unseen"})) > 0
         for: 2m
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} agents of {{ $labels.job }} have failed"
-          description: "`quorate members --state failed` names them. Start them again, or remove them with `quorate remove`."
+          description: "`quorate members` names them. Start them again, or remove them with `quorate remove`."
+      # An agent without a leader reports 0 whatever the others can tolerate; QuorateNoLeader covers it.
       - alert: QuorateNoFailureTolerated
-        expr: min by (job) (quorate_raft_tolerates) < 1 and max by (job) (quorate_raft_voters) > 1
+        expr: |
+          min by (job, namespace, cluster) (quorate_raft_tolerates unless quorate_raft_has_leader == 0) < 1
+          and max by (job, namespace, cluster) (quorate_raft_voters) > 1
         for: 5m
         labels: { severity: critical }
         annotations:
           summary: "If one more voter of {{ $labels.job }} fails, nothing can be appended"
           description: "Bring the failed voters back, or start another agent: it takes over a vote by itself."
       - alert: QuorateLeaderChanges
-        expr: max by (job) (increase(quorate_raft_leader_changes_total[15m])) > 4
+        expr: max by (job, namespace, cluster) (increase(quorate_raft_leader_changes_total[15m])) > 4
         labels: { severity: warning }
         annotations:
           summary: "The leader of {{ $labels.job }} has changed {{ $value | humanize }} times in 15 minutes"
           description: "Agents or the network between them stall. `quorate doctor` names who starts the elections."
       - alert: QuorateSlowDisk
-        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(quorate_fsync_seconds_bucket[5m]))) > 0.1
+        expr: histogram_quantile(0.99, sum by (job, namespace, cluster, instance, le) (rate(quorate_fsync_seconds_bucket[5m]))) > 0.1
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "One of a hundred writes takes {{ $value | humanizeDuration }} on the disk of {{ $labels.instance }}"
           description: "Appends wait for it. Move the log to a faster disk, or find out what else loads this one."
       - alert: QuorateSlowAppends
-        expr: histogram_quantile(0.99, sum by (job, le) (rate(quorate_append_seconds_bucket{stage="total"}[5m]))) > 0.5
+        expr: histogram_quantile(0.99, sum by (job, namespace, cluster, le) (rate(quorate_append_seconds_bucket{stage="total"}[5m]))) > 0.5
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "One of a hundred appends to {{ $labels.job }} takes {{ $value | humanizeDuration }}"
           description: "`quorate status` shows whether they wait for the disk, the network or their turn."
+      # Only the leader reports the lag. Without its labels, the alert continues when the leader changes.
       - alert: QuorateMemberLags
-        expr: quorate_peer_lag_entries > 1000
+        expr: max by (job, namespace, cluster, peer) (quorate_peer_lag_entries) > 1000
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.peer }} is {{ $value }} entries behind"
-          description: "It is down, slow, or cut off from the leader {{ $labels.instance }}."
+          description: "It is down, slow, or cut off from the leader of {{ $labels.job }}."
       - alert: QuorateDiskLow
         expr: quorate_disk_free_bytes < 0.1 * quorate_disk_bytes or quorate_disk_full == 1
         for: 5m
@@ -66,7 +123,7 @@ groups:
           summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
           description: "Renew it with `quorate certs renew`, and send the agent SIGHUP."
       - alert: QuorateServiceDown
-        expr: max by (job, service) (quorate_services{state="healthy"}) == 0
+        expr: max by (job, namespace, cluster, service) (quorate_services{state="healthy"}) == 0
         for: 1m
         labels: { severity: critical }
         annotations:
