@@ -1,4 +1,4 @@
-//! Clean-up when SIGINT, SIGTERM or SIGHUP ends a command.
+//! Clean-up when a signal ends a command.
 //!
 //! A dedicated thread runs the registered actions, so they run even while the command is blocked on a pipe or a disk. The process
 //! then dies of the signal, as it would without a handler: a shell stops its loop, and a supervisor sees the cause.
@@ -59,13 +59,16 @@ pub(super) fn yield_to_signal() {
 #[cfg(unix)]
 mod unix {
     use super::{Arc, IS_TERMINATING, Ordering, registry};
-    use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
+    use signal_hook::consts::{
+        FORBIDDEN, SIGCHLD, SIGCONT, SIGINT, SIGTERM, SIGTSTP, SIGTTIN, SIGTTOU, SIGURG, SIGWINCH, SIGXFSZ,
+    };
     use signal_hook::iterator::Signals;
 
     pub(super) fn listen() -> std::io::Result<()> {
-        let fatal = [SIGINT, SIGTERM].into_iter().chain(is_hangup_fatal().then_some(SIGHUP));
-        let mut signals = Signals::new(fatal.clone().chain([SIGXFSZ]))?;
-        for signal in fatal {
+        let mut signals = Signals::new([SIGINT, SIGTERM, SIGXFSZ])?;
+        // The C library reserves a few numbers, and refuses handlers for them.
+        let others = fatal_signals().filter(|signal| signals.add_signal(*signal).is_ok());
+        for signal in [SIGINT, SIGTERM].into_iter().chain(others) {
             signal_hook::flag::register(signal, Arc::clone(&IS_TERMINATING))?;
         }
         let wait = move || {
@@ -77,12 +80,19 @@ mod unix {
         std::thread::Builder::new().name("signals".into()).spawn(wait).map(drop)
     }
 
-    /// Returns whether SIGHUP is known to end this process. A handler would undo `nohup`, which ignores it.
-    fn is_hangup_fatal() -> bool {
+    /// Returns the catchable signals that are known to end this process. It omits those that are ignored or handled already: a
+    /// handler for SIGHUP would undo `nohup`.
+    fn fatal_signals() -> impl Iterator<Item = i32> {
+        const NOT_FATAL: [i32; 7] = [SIGCHLD, SIGCONT, SIGTSTP, SIGTTIN, SIGTTOU, SIGURG, SIGWINCH];
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let ignored =
-            status.lines().find_map(|line| u128::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-        ignored.is_some_and(|mask| mask & (1 << (SIGHUP - 1)) == 0)
+        let mask = |name: &str| {
+            let found = status.lines().find_map(|line| u128::from_str_radix(line.strip_prefix(name)?.trim(), 16).ok());
+            found.unwrap_or(u128::MAX)
+        };
+        let taken = mask("SigIgn:") | mask("SigCgt:");
+        (1..=64).filter(move |signal| {
+            taken & (1 << (signal - 1)) == 0 && !NOT_FATAL.contains(signal) && !FORBIDDEN.contains(signal)
+        })
     }
 
     fn terminate(signal: i32) -> ! {
