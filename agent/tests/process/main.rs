@@ -70,6 +70,7 @@ mod streams;
 mod surroundings;
 mod tags;
 mod tells;
+mod top;
 mod transfer;
 mod trust;
 mod typed;

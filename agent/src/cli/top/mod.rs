@@ -1,6 +1,7 @@
 //! `quorate top`: the cluster live in a terminal.
 
 mod screen;
+mod terminal;
 mod view;
 
 use super::Global;
@@ -17,6 +18,7 @@ use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 use std::sync::Arc;
 use std::time::Duration;
+use terminal::{Access, Canvas, Terminal};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
@@ -61,29 +63,27 @@ pub(crate) async fn run(global: &Global, args: &TopArgs, ui: &Ui) -> Result<(), 
     if std::env::var_os("NO_COLOR").is_some_and(|set| !set.is_empty()) {
         force_color_output(false);
     }
-    let mut terminal =
-        ratatui::try_init().map_err(|error| CliError::system("cannot use the terminal", &error, "try another one"))?;
-    let shown =
-        show(&mut terminal, args.interval, Cluster { client, identity, others: BTreeMap::new() }, first, events).await;
-    ratatui::restore();
+    let canvas =
+        Canvas::open().map_err(|error| CliError::system("cannot use the terminal", &error, "try another one"))?;
+    let shown = show(canvas, args.interval, Cluster { client, identity, others: BTreeMap::new() }, first, events).await;
     shown.map_err(|error| CliError::system("cannot draw on the terminal", &error, "try another one"))
 }
 
 async fn show(
-    terminal: &mut ratatui::DefaultTerminal,
+    mut canvas: Canvas,
     every: Duration,
     mut cluster: Cluster,
     first: Overview,
     mut events: Option<Watch>,
 ) -> io::Result<()> {
-    let mut keys = keyboard();
+    let mut keys = keyboard(canvas.terminal());
     let mut view = View::new(first);
     let mut ticks = interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        terminal.draw(|frame| screen::draw(frame, &view))?;
+        canvas.draw(|frame| screen::draw(frame, &view))?;
         tokio::select! {
-            key = keys.recv() => match key {
+            key = keys.recv() => match key.transpose()? {
                 Some(Key::Quit) | None => return Ok(()),
                 Some(Key::Redraw) => {}
             },
@@ -112,30 +112,42 @@ enum Key {
     Redraw,
 }
 
-/// The keyboard has a thread of its own, since reading it waits.
-fn keyboard() -> mpsc::Receiver<Key> {
+/// Reads the keyboard on a thread of its own, because reading blocks.
+fn keyboard(terminal: Arc<Terminal>) -> mpsc::Receiver<io::Result<Key>> {
     let (keys, pressed) = mpsc::channel(8);
     std::thread::spawn(move || {
         while !keys.is_closed() {
-            if !matches!(event::poll(KEYS_EVERY), Ok(true)) {
-                continue;
-            }
-            let key = match event::read() {
-                Ok(Event::Key(key)) => {
-                    let is_stop = key.modifiers.contains(KeyModifiers::CONTROL) && key.code == KeyCode::Char('c');
-                    let quits = is_stop || matches!(key.code, KeyCode::Char('q') | KeyCode::Esc);
-                    if quits { Key::Quit } else { continue }
-                }
-                Ok(Event::Resize(..)) => Key::Redraw,
-                Ok(_) => continue,
-                Err(_) => Key::Quit,
-            };
-            if keys.blocking_send(key).is_err() {
-                return;
+            if let Some(key) = poll_key(&terminal).transpose() {
+                let _ = keys.blocking_send(key);
             }
         }
     });
     pressed
+}
+
+/// Waits up to [`KEYS_EVERY`] for a key. It also polls for the foreground, since `fg` sends no signal to a running job.
+fn poll_key(terminal: &Arc<Terminal>) -> io::Result<Option<Key>> {
+    match terminal.acquire()? {
+        Access::Acquired => return Ok(Some(Key::Redraw)),
+        Access::Held if event::poll(KEYS_EVERY)? => {}
+        Access::Held => return Ok(None),
+        Access::Unavailable => {
+            std::thread::sleep(KEYS_EVERY);
+            return Ok(None);
+        }
+    }
+    Ok(match event::read()? {
+        Event::Key(key) => match (key.code, key.modifiers.contains(KeyModifiers::CONTROL)) {
+            (KeyCode::Char('q') | KeyCode::Esc, _) | (KeyCode::Char('c'), true) => Some(Key::Quit),
+            (KeyCode::Char('z'), true) => {
+                terminal.suspend_job();
+                None
+            }
+            _ => None,
+        },
+        Event::Resize(..) => Some(Key::Redraw),
+        _ => None,
+    })
 }
 
 /// A client of any agent, and one of each that is asked about itself.
