@@ -121,7 +121,10 @@ impl From<Profile> for GossipProfile {
 
 /// Runs an agent until it is told to stop. Why it ends stands where its log is, in the same format.
 pub(crate) fn run(global: &Global, args: &AgentArgs) -> Result<(), CliError> {
-    let mut format = if args.log_format == Some(Format::Json) { LogFormat::Json } else { LogFormat::Text };
+    // The format of errors that occur before the configuration is known.
+    let is_json =
+        args.log_format.map_or_else(|| args.config.as_deref().is_some_and(wants_json), |it| it == Format::Json);
+    let mut format = if is_json { LogFormat::Json } else { LogFormat::Text };
     let ended = serve(global, args, &mut format);
     logging::end(&Ui::new(global.format), format, ended)
 }
@@ -131,12 +134,7 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
         let what = "--bootstrap and --expect cannot be used together (the first founds a log alone, the second with other agents)";
         return Err(CliError::new(Exit::Usage, what.to_owned(), "use only one of them"));
     }
-    let mut config = resolve(global, args).map_err(|error| {
-        if args.log_format.is_none() && args.config.as_deref().is_some_and(wants_json) {
-            *format = LogFormat::Json;
-        }
-        unread(error, args.config.as_deref())
-    })?;
+    let mut config = resolve(global, args).map_err(|error| unread(error, args.config.as_deref()))?;
     *format = config.log_format;
     let level = logging::start_agent(&config.log, config.log_format)?;
     // Remarks for people are no lines of JSON.
@@ -231,7 +229,7 @@ fn load(path: &Path) -> Result<Config, ConfigError> {
 /// Does a file that is refused ask for a log of JSON? It may be no TOML at all.
 fn wants_json(file: &Path) -> bool {
     let text = if file.is_file() { std::fs::read(file).unwrap_or_default() } else { Vec::new() };
-    let says = |line: &str| line.trim_start().strip_prefix("log_format").map(str::to_ascii_lowercase);
+    let says = |line: &str| Some(line.trim_start().strip_prefix("log_format")?.split('#').next()?.to_ascii_lowercase());
     String::from_utf8_lossy(&text).lines().filter_map(says).any(|format| format.contains("json"))
 }
 

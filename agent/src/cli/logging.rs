@@ -7,14 +7,14 @@ mod filter;
 mod lines;
 mod monitored;
 
-use super::output::{CliError, Ui};
+use super::output::{CliError, Ui, json_for_terminals};
 use crate::config::{LogFormat, paths};
 use crate::limits::printable;
 use filter::parse;
 use monitored::{Monitored, Wanted};
 use serde_json::{Map, Value};
 use std::io::{self, Write};
-use tracing::Level;
+use tracing::{Level, Metadata};
 use tracing_subscriber::filter::{FilterExt, filter_fn};
 use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
@@ -49,13 +49,15 @@ pub(crate) fn start_agent(filter: &str, format: LogFormat) -> Result<LogLevel, C
         lines::flush();
     }));
     crate::server::monitor::LINES.feed();
-    start(filter, format, || Guarded(lines::Lines))
+    start(filter, format, move || Guarded(lines::Lines, format))
 }
 
 /// For a client command.
 pub(crate) fn start_client(filter: Option<&str>) -> Result<(), CliError> {
-    start(parse(filter.filter(is_given).unwrap_or(CLIENT_FILTER))?, LogFormat::Text, || Guarded(io::stderr()))
-        .map(|_| ())
+    start(parse(filter.filter(is_given).unwrap_or(CLIENT_FILTER))?, LogFormat::Text, || {
+        Guarded(io::stderr(), LogFormat::Text)
+    })
+    .map(|_| ())
 }
 
 fn start<W: Write>(
@@ -64,8 +66,7 @@ fn start<W: Write>(
     writer: impl Fn() -> W + Send + Sync + 'static,
 ) -> Result<LogLevel, CliError> {
     let (filter, handle) = reload::Layer::new(filter);
-    // The DNS server tells of each query at the level of rare events.
-    let filter = filter.and(filter_fn(|meta| *meta.level() != Level::INFO || !meta.target().starts_with("hickory_")));
+    let filter = filter.and(filter_fn(|meta| !is_noise(meta)));
     let registry = tracing_subscriber::registry();
     let layer = fmt::layer().with_ansi(false).with_writer(writer);
     let started = match format {
@@ -80,6 +81,11 @@ fn start<W: Write>(
     };
     started.map_err(|e| CliError::system("cannot start logging", &e, "report this"))?;
     Ok(LogLevel(handle))
+}
+
+/// Returns whether an event is omitted from both the log and `monitor`. The DNS server logs each query at the level `info`.
+fn is_noise(meta: &Metadata<'_>) -> bool {
+    *meta.level() == Level::INFO && meta.target().starts_with("hickory_")
 }
 
 /// An empty filter comes from a variable that is not set, as in `--log "$LEVEL"`: it would hide warnings.
@@ -120,11 +126,11 @@ pub(crate) fn end(ui: &Ui, format: LogFormat, ended: Result<(), CliError>) -> Re
 }
 
 fn say(format: LogFormat, message: &str, more: Map<String, Value>) {
-    let _ = Guarded(lines::Lines).write_all(lines::compose(format, "ERROR", message, more).as_bytes());
+    let _ = Guarded(lines::Lines, format).write_all(lines::compose(format, "ERROR", message, more).as_bytes());
 }
 
-/// Writes events so that remote text in them stays text. Each event arrives in one write.
-struct Guarded<W>(W);
+/// Escapes what a terminal would interpret, with the escapes of the log's format. Each event arrives in one write.
+struct Guarded<W>(W, LogFormat);
 
 impl<W: Write> Write for Guarded<W> {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
@@ -132,7 +138,11 @@ impl<W: Write> Write for Guarded<W> {
         if line.iter().all(|b| (0x20..0x7f).contains(b)) {
             self.0.write_all(event)?;
         } else {
-            let mut safe = printable(&String::from_utf8_lossy(line));
+            let text = String::from_utf8_lossy(line);
+            let mut safe = match self.1 {
+                LogFormat::Text => printable(&text),
+                LogFormat::Json => json_for_terminals(text.into_owned()),
+            };
             safe.push('\n');
             self.0.write_all(safe.as_bytes())?;
         }
@@ -151,7 +161,7 @@ mod tests {
     #[test]
     fn an_event_stays_one_line_and_obeys_nobody() {
         let mut out = Vec::new();
-        Guarded(&mut out).write_all(b"seen a\x1b[31m\nb\xff\n").unwrap();
+        Guarded(&mut out, LogFormat::Text).write_all(b"seen a\x1b[31m\nb\xff\n").unwrap();
         assert_eq!(String::from_utf8(out).unwrap(), "seen a\\u{1b}[31m\\nb\u{fffd}\n");
     }
 }

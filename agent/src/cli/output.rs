@@ -347,7 +347,7 @@ impl Ui {
 ///
 /// Values that are JSON go out as they were written, so they may hold line breaks (between tokens only) and raw control
 /// characters beyond ASCII (within strings only): the first are dropped, the second escaped. The meaning is unchanged.
-fn json_for_terminals(text: String) -> String {
+pub(super) fn json_for_terminals(text: String) -> String {
     let plain = |b: u8| (0x20..0x7f).contains(&b);
     if text.bytes().all(plain) {
         return text;

@@ -65,8 +65,9 @@ impl Lines {
         let mut levels = self.levels.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut levels);
         let most = levels.iter().max().copied().unwrap_or(LevelFilter::OFF);
-        drop(levels);
+        // Stored under the lock, or a monitor that ends could overwrite the level of one that starts.
         self.most.store(LEVELS.iter().position(|level| *level == most).unwrap_or(0), Ordering::Relaxed);
+        drop(levels);
         // Each place that logs remembers whether anybody wants its lines.
         tracing::callsite::rebuild_interest_cache();
     }

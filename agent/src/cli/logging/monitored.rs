@@ -1,6 +1,7 @@
 //! Lines of the log for whoever monitors this agent: of a level of their own, and made only while somebody does.
 
 use super::fields::Unsaid;
+use super::is_noise;
 use crate::cli::output;
 use crate::events::LogLine;
 use crate::server::monitor::LINES;
@@ -27,13 +28,17 @@ impl<S: Subscriber> Layer<S> for Monitored {
     }
 }
 
+fn is_wanted(meta: &Metadata<'_>) -> bool {
+    *meta.level() <= LINES.level() && !is_noise(meta)
+}
+
 impl<S> Filter<S> for Wanted {
     fn enabled(&self, meta: &Metadata<'_>, _context: &Context<'_, S>) -> bool {
-        *meta.level() <= LINES.level()
+        is_wanted(meta)
     }
 
     fn callsite_enabled(&self, meta: &'static Metadata<'static>) -> Interest {
-        if *meta.level() <= LINES.level() { Interest::always() } else { Interest::never() }
+        if is_wanted(meta) { Interest::always() } else { Interest::never() }
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
