@@ -6,7 +6,7 @@ use super::case::View;
 use super::links::proof_of_life;
 use super::words::{list, path, span};
 use super::{Cause, Finding, Severity};
-use crate::facts::{Facts, MemberFacts};
+use crate::facts::{Facts, MemberFacts, Trouble};
 use std::collections::BTreeSet;
 
 /// An election takes less, in milliseconds; a longer absence of a leader has a cause.
@@ -18,8 +18,10 @@ const FIRST_ENTRY_TIMEOUTS: u64 = 4;
 struct Voter<'a> {
     node: u64,
     name: String,
-    /// Connected and not found dead, or the agent itself.
+    /// Connected, not found dead and not unresponsive; or the agent itself.
     reached: bool,
+    /// Why it did not answer this command. A connection outlives a killed process by seconds, so this is the first evidence.
+    unanswered: Option<&'a Trouble>,
     member: Option<&'a MemberFacts>,
 }
 
@@ -27,11 +29,21 @@ fn is_reached(member: &MemberFacts) -> bool {
     member.connected && member.state != "failed"
 }
 
-fn voters<'a>(view: &View<'_>, own: &'a Facts, of: &[u64]) -> Vec<Voter<'a>> {
+/// Returns why `member` did not answer this command, if it was asked at the address at which `own` knows it.
+fn unanswered<'a>(view: &View<'a>, own: &Facts, member: &MemberFacts) -> Option<&'a Trouble> {
+    // The requests of one agent say nothing about whom another one reaches.
+    if view.own.is_some_and(|asker| !std::ptr::eq(asker, own)) || view.facts_of(member.node).is_some() {
+        return None;
+    }
+    view.silent.iter().find(|heard| heard.node == Some(member.node) && heard.addr == member.addr)?.trouble.as_ref()
+}
+
+fn voters<'a>(view: &View<'a>, own: &'a Facts, of: &[u64]) -> Vec<Voter<'a>> {
     let voter = |node: &u64| {
         let member = own.members.iter().find(|m| m.node == *node);
-        let reached = *node == own.node || member.is_some_and(is_reached);
-        Voter { node: *node, name: view.name_of(*node), reached, member }
+        let unanswered = member.and_then(|member| unanswered(view, own, member));
+        let reached = *node == own.node || (member.is_some_and(is_reached) && unanswered.is_none());
+        Voter { node: *node, name: view.name_of(*node), reached, unanswered, member }
     };
     of.iter().map(voter).collect()
 }
@@ -50,7 +62,9 @@ pub(super) fn look(view: &View<'_>, out: &mut Vec<Finding>) {
     let mut dead: Vec<&Voter<'_>> = missing.iter().copied().filter(|voter| !explained.contains(&voter.node)).collect();
     dead.sort_by(|a, b| a.name.cmp(&b.name));
     if !view.is_leaderless() {
-        return out.extend(missing_voters(view, own, &dead));
+        out.extend(missing_voters(view, own, &dead));
+        let running = all.iter().filter(|voter| voter.reached && !explained.contains(&voter.node));
+        return out.extend(running.filter_map(|voter| suspected(own, voter)));
     }
     let needed = needed(view, own);
     if !has_quorum(&needed) {
@@ -58,9 +72,14 @@ pub(super) fn look(view: &View<'_>, out: &mut Vec<Finding>) {
         if !dead.is_empty() {
             out.push(quorum_down(view, own, &needed, &dead));
         }
-    } else if own.raft.leaderless_ms.unwrap_or(u64::MAX) > ELECTION_MS && !is_explained(out) {
+        return;
+    }
+    if own.raft.leaderless_ms.unwrap_or(u64::MAX) > ELECTION_MS && !is_explained(out) {
         out.push(no_leader(view, own, &all));
     }
+    // The others may be electing a successor to one of these.
+    dead.retain(|voter| voter.unanswered.is_some());
+    out.extend(missing_voters(view, own, &dead));
 }
 
 fn has_quorum(voters: &[Voter<'_>]) -> bool {
@@ -68,7 +87,7 @@ fn has_quorum(voters: &[Voter<'_>]) -> bool {
 }
 
 /// The voters of whom a majority is needed. While seats change that goes for the former voters, too: these, if they lack one.
-fn needed<'a>(view: &View<'_>, own: &'a Facts) -> Vec<Voter<'a>> {
+fn needed<'a>(view: &View<'a>, own: &'a Facts) -> Vec<Voter<'a>> {
     let outgoing = voters(view, own, &own.raft.outgoing);
     if has_quorum(&outgoing) { voters(view, own, &own.raft.voters) } else { outgoing }
 }
@@ -106,8 +125,11 @@ fn line(view: &View<'_>, own: &Facts, voter: &Voter<'_>) -> String {
         state => format!("gossip says {state} for {}, ", span(member.since_ms)),
     };
     let at = if member.addr.is_empty() { String::new() } else { format!(" at {}", member.addr) };
-    let why = member.trouble.as_ref().map_or_else(String::new, |trouble| format!("; {}", trouble.text));
-    let alive = proof_of_life(view, own, member).map_or_else(String::new, |proof| format!("; {proof}"));
+    let why = member.trouble.as_ref().or(voter.unanswered);
+    let why = why.map_or_else(String::new, |trouble| format!("; {}", trouble.text));
+    // If this agent has not noticed the failure yet, the connections of the others prove nothing either.
+    let alive = proof_of_life(view, own, member).filter(|_| !is_reached(member));
+    let alive = alive.map_or_else(String::new, |proof| format!("; {proof}"));
     format!("{}{at}: {state}{last}{why}{alive}", voter.name)
 }
 
@@ -162,23 +184,48 @@ fn no_leader(view: &View<'_>, own: &Facts, all: &[Voter<'_>]) -> Finding {
         .next("keep the log output of each voter, and report this as a bug")
 }
 
-/// There is a leader: a voter that is down costs tolerance.
+/// Reports voters that are down while a quorum remains: each costs tolerance.
 fn missing_voters(view: &View<'_>, own: &Facts, dead: &[&Voter<'_>]) -> Vec<Finding> {
     let leader = view.leads().map(|(_, leader)| leader);
     let reached_by_leader = |node: u64| {
         let of_leader = view.said_of(node).find(|(facts, _)| Some(facts.node) == leader);
         of_leader.is_some_and(|(_, member)| is_reached(member))
     };
-    let down = dead.iter().filter(|voter| !reached_by_leader(voter.node));
+    let down = dead.iter().filter(|voter| voter.unanswered.is_some() || !reached_by_leader(voter.node));
     let finding = |voter: &&Voter<'_>| {
-        Finding::new(Cause::VoterDown, voter.name.clone(), format!("voter {} is down", voter.name))
+        let is_confirmed = !voter.member.is_some_and(is_reached) && !reached_by_leader(voter.node);
+        let title = format!("voter {} {}", voter.name, if is_confirmed { "is down" } else { "does not answer" });
+        let check =
+            (!is_confirmed).then(|| format!("check whether {} runs: `quorate doctor` on its machine", voter.name));
+        let finding = Finding::new(Cause::VoterDown, voter.name.clone(), title)
             .severity(Severity::Warning)
             .evidence(line(view, own, voter))
-            .explains(voter.node)
+            .explains(voter.node);
+        check
+            .into_iter()
+            .fold(finding, Finding::next)
             .next(format!("start {} again with its data directory: `quorate agent --data DIR --certs DIR`", voter.name))
             .next(format!("if it is lost for good: `quorate forget {}`", voter.name))
     };
     down.map(finding).collect()
+}
+
+/// Reports a voter that is reached although gossip suspects it, because `status` calls that a problem.
+fn suspected(own: &Facts, voter: &Voter<'_>) -> Option<Finding> {
+    let (name, member) = (&voter.name, voter.member.filter(|member| member.state == "suspect")?);
+    let evidence = format!(
+        "{name} at {} is connected, but {} has suspected it for {}",
+        member.addr,
+        own.name,
+        span(member.since_ms)
+    );
+    let finding = Finding::new(Cause::VoterDown, name.clone(), format!("voter {name} is suspect"))
+        .severity(Severity::Warning)
+        .evidence(evidence)
+        .explains(voter.node)
+        .next("ask again in some seconds: an agent that runs refutes the suspicion")
+        .next(format!("if it recurs: check the load of {name}, and the network with `quorate reachability`"));
+    Some(finding)
 }
 
 /// Elected, and not acknowledged by a quorum since.

@@ -221,6 +221,27 @@ fn one_dead_voter_of_three_is_a_warning() {
     assert!(!diagnosis.no_leader);
 }
 
+/// Right after a voter is killed, its connections are still open and gossip calls it alive or suspect.
+#[test]
+fn a_voter_that_does_not_answer_is_reported_before_gossip_notices() {
+    let diagnosed = |own: Facts, others: Vec<Facts>, node: u64| {
+        let (mut case, MemberFacts { name, addr, .. }) = (case(own, others), member(node));
+        let silent = Heard { node: Some(node), name, addr, facts: None, trouble: Some(trouble("no_answer", "")) };
+        case.picture.as_mut().unwrap().others.push(silent);
+        let diagnosis = diagnose(&case);
+        let [finding] = &diagnosis.findings[..] else { panic!("{diagnosis:?}") };
+        assert_eq!((finding.cause, &finding.title), (Cause::VoterDown, &format!("voter n{node} does not answer")));
+        assert!(diagnosis.headline[1].ends_with("n1 reaches 2"), "{diagnosis:?}");
+    };
+    let leader = Facts { name: "n2".into(), node: 2, members: vec![member(1), member(3)], ..healthy() };
+    diagnosed(healthy(), vec![leader], 3);
+    diagnosed(healthy(), vec![], 2);
+    let mut electing = healthy();
+    (electing.raft.leader, electing.raft.leaderless_ms) = (None, Some(100));
+    diagnosed(electing, vec![], 2);
+    assert_eq!(with(|f| f.members[1].state = "suspect".into()), [Cause::VoterDown]);
+}
+
 /// An expired certificate explains that nobody answers, and that explains that there is no quorum.
 #[test]
 fn an_expired_certificate_is_the_only_cause() {

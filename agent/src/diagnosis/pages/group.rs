@@ -164,7 +164,7 @@ pub(in crate::diagnosis) const VoterBehind: Page = Page {
 
 pub(in crate::diagnosis) const VoterDown: Page = Page {
     means: "A voter cannot be reached. The cluster serves as long as a quorum of voters remains, but tolerates fewer failures. If no quorum remains, E0130 is reported too.",
-    seen: "Gossip calls the voter failed, or neither the asked agent nor the leader is connected with it.",
+    seen: "The voter does not answer `quorate doctor` within two seconds, gossip calls it suspect or failed, or neither the asked agent nor the leader is connected with it.",
     todo: &[
         "Start the agent again with its data directory. It catches up by itself.",
         "If its disk is lost for good: `quorate forget NAME`, then start a new agent in its place.",
