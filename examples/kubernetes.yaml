@@ -95,6 +95,7 @@ spec:
             periodSeconds: 30
             failureThreshold: 4
           # Does the agent know everything that was acknowledged? It takes a quorum. An upgrade goes on with the next pod only then.
+          # /readyz would not do: it also passes while the agent lags. The Service lists pods that are not ready, so clients lose nothing.
           readinessProbe:
             exec:
               command: [quorate, tail, --offset=end, --read=linear, --timeout=5s]
