@@ -45,6 +45,7 @@ mod leave;
 mod library;
 mod limits;
 mod manual;
+mod monitoring;
 mod names;
 mod once;
 mod operate;
