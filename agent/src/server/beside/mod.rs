@@ -1,6 +1,8 @@
 //! What must hold up no heartbeat: checks of services, metrics and health over HTTP, and DNS. It has a thread of its own.
 
 mod checks;
+mod coalesced;
+mod connections;
 mod dns;
 mod health;
 mod http;
