@@ -63,7 +63,7 @@ impl Ports {
                     tokio::spawn(http::serve(listener, context.clone()));
                 }
                 if let Some(sockets) = self.dns {
-                    tokio::spawn(dns::serve(sockets, context.services.clone()));
+                    tokio::spawn(dns::serve(sockets, context.clone()));
                 }
                 tokio::spawn(checks::run(services, inputs));
                 stopped(&mut stop).await;
