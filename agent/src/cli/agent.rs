@@ -12,6 +12,7 @@ use crate::config::{
 use crate::server::{self, Error, Extras};
 use clap::builder::{EnumValueParser, StringValueParser};
 use clap::{Args, ValueEnum, value_parser};
+use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -224,6 +225,22 @@ fn load(path: &Path) -> Result<Config, ConfigError> {
         }
     }
     Ok(config)
+}
+
+/// Returns whether the invalid command line `args` starts an agent that is to log JSON. `commands` is the tree of all commands.
+pub(super) fn logs_json(args: &[OsString], commands: &clap::Command) -> bool {
+    let command = args.iter().skip(1).find_map(|arg| commands.find_subcommand(arg));
+    let setting = |flag: &str, variable: &str| {
+        let separate = args.windows(2).find(|pair| pair[0] == flag).map(|pair| pair[1].clone());
+        let joined = || args.iter().find_map(|arg| Some(arg.to_str()?.strip_prefix(flag)?.strip_prefix('=')?.into()));
+        let value = separate.or_else(joined).or_else(|| std::env::var_os(variable))?;
+        Some(paths::unquoted(value.to_str()?).trim().to_owned()).filter(|value| !value.is_empty())
+    };
+    command.is_some_and(|command| command.get_name() == "agent")
+        && match setting("--log-format", "QUORATE_LOG_FORMAT") {
+            Some(format) => format.eq_ignore_ascii_case("json"),
+            None => setting("--config", "QUORATE_CONFIG").is_some_and(|file| wants_json(Path::new(&file))),
+        }
 }
 
 /// Does a file that is refused ask for a log of JSON? It may be no TOML at all.

@@ -315,12 +315,15 @@ fn usage(args: &[OsString], error: clap::Error) -> ExitCode {
     let json = args.windows(2).any(|w| w[0] == "--format" && w[1] == "json")
         || args.iter().any(|a| a == "--format=json")
         || std::env::var_os("QUORATE_FORMAT").is_some_and(|f| f == "json");
-    if json {
+    if json || agent::logs_json(args, &Cli::command()) {
         let text = error.to_string();
         // What is wrong may take several lines; what stands behind an empty one is help.
         let lines: Vec<&str> = text.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();
         let line = lines.join(" ").trim_start_matches("error: ").to_owned();
-        Ui::new(Format::Json).fail(&CliError::new(Exit::Usage, line, "see `quorate --help`"))
+        let ui = Ui::new(if json { Format::Json } else { Format::Text });
+        let error = CliError::new(Exit::Usage, line, "see `quorate --help`");
+        logging::end(&ui, crate::config::LogFormat::Json, Err(error))
+            .map_or_else(|error| ui.fail(&error), |()| ExitCode::SUCCESS)
     } else {
         let _ = error.print();
         Exit::Usage.into()

@@ -46,6 +46,10 @@ fn every_line_of_a_json_log_is_json() {
     let config = cluster.path("config.toml");
     fs::write(&config, "log_format = \"json\"\n").unwrap();
     last_line(&["--config", config.to_str().unwrap(), "--bootstrap", "--expect", "3"], 2);
+    last_line(&["--config", config.to_str().unwrap(), "--bnid"], 2);
+    last_line(&["--bind", HIDDEN, "--log-format=JSON"], 2);
+    let other = Said::by(cluster.command(&["certs", "issue", "agent"]).env("QUORATE_LOG_FORMAT", "json"));
+    assert!(other.code == 2 && other.err.starts_with("error: "), "{}", other.err);
 }
 
 #[test]
