@@ -2,11 +2,12 @@
 
 use super::Global;
 use super::find::{self, Whom};
-use super::output::{CliError, Ui};
-use crate::limits::printable;
+use super::output::{CliError, Exit, Ui};
+use crate::limits::{printable, shown};
 use crate::shared_facts::{Fact, check_key};
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use std::io::IsTerminal;
 
 /// Its arguments.
 #[derive(Debug, Args)]
@@ -17,6 +18,12 @@ pub(crate) struct FactsArgs {
 
 #[derive(Debug, Subcommand)]
 enum FactsCommand {
+    /// Print the value of one fact; exits with 8 if there is none
+    Get {
+        /// The key
+        #[arg(value_name = "KEY", value_parser = key)]
+        key: String,
+    },
     /// Write a fact
     Set {
         /// The key, such as limits/rate
@@ -44,6 +51,14 @@ struct FactsObject<'a> {
     facts: Vec<FactObject<'a>>,
 }
 
+#[derive(Serialize)]
+struct ValueObject<'a> {
+    v: u32,
+    value: &'a str,
+    #[serde(flatten)]
+    fact: FactObject<'a>,
+}
+
 /// The values of a conflict come latest first; one that is null was deleted.
 #[derive(Serialize)]
 struct FactObject<'a> {
@@ -59,15 +74,44 @@ pub(crate) async fn run(global: &Global, args: FactsArgs, ui: &Ui) -> Result<(),
     let (key, value) = match args.command {
         Some(FactsCommand::Set { key, value }) => (key, Some(value)),
         Some(FactsCommand::Delete { key }) => (key, None),
-        None => {
+        reading => {
             let facts = client.shared_facts().await.map_err(|error| find::error(error, false))?;
             client.close().await;
-            return show(ui, &facts);
+            return if let Some(FactsCommand::Get { key }) = reading {
+                get(ui, &facts, &key)
+            } else {
+                show(ui, &facts)
+            };
         }
     };
     let fact = client.write_fact(&key, value.as_deref()).await.map_err(find::error_of_wish)?;
     client.close().await;
     if ui.is_json() { show(ui, &[(key, fact)]) } else { Ok(()) }
+}
+
+/// Prints the latest value as it is, for scripts. Only a terminal gets it escaped.
+fn get(ui: &Ui, facts: &[(String, Fact)], key: &str) -> Result<(), CliError> {
+    let found = facts.iter().find(|(its, _)| its == key);
+    if found.is_some_and(|(_, fact)| fact.is_conflict()) {
+        ui.warn(
+            "conflict",
+            &format!("the fact {key} has concurrent values, and the latest counts; write it again to end the conflict"),
+        );
+    }
+    let Some((found, value)) = found.and_then(|found| Some((found, found.1.value()?))) else {
+        return Err(CliError::new(
+            Exit::NotFound,
+            format!("there is no fact {}", shown(key)),
+            "list them with `quorate facts`",
+        ));
+    };
+    if ui.is_json() {
+        ui.json(&ValueObject { v: 1, value, fact: object(found) })
+    } else if std::io::stdout().is_terminal() {
+        value.split('\n').try_for_each(|line| ui.line(&printable(line)))
+    } else {
+        ui.data(format!("{value}\n").as_bytes())
+    }
 }
 
 fn object((key, fact): &(String, Fact)) -> FactObject<'_> {
