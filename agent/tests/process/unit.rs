@@ -32,6 +32,7 @@ fn the_unit_starts_an_agent_again_for_ever() {
         ("StartLimitIntervalSec", "0"),
         ("RestartPreventExitStatus", "78"),
         ("TimeoutStartSec", "infinity"),
+        ("KillMode", "mixed"),
     ] {
         assert_eq!(value(UNIT, key), wanted, "{key}");
     }
