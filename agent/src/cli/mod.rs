@@ -31,6 +31,8 @@ mod global;
 mod home;
 mod import;
 mod inherited;
+#[cfg(unix)]
+mod init;
 mod interrupt;
 mod keep;
 mod leave;
@@ -199,6 +201,10 @@ enum Command {
 /// Parses the arguments of this process, runs the command and answers with the contract's exit code.
 #[must_use]
 pub fn main() -> ExitCode {
+    #[cfg(unix)]
+    if let Some(code) = init::supervise() {
+        return code;
+    }
     run(std::env::args_os().collect())
 }
 

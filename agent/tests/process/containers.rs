@@ -217,6 +217,12 @@ impl Host {
 }
 
 impl Container {
+    /// Suspends the agent, which is the child of process 1.
+    fn hang(&self) {
+        let agent = fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.pid)).unwrap();
+        assert!(Command::new("kill").args(["-s", "STOP", agent.trim()]).status().unwrap().success());
+    }
+
     fn signal(&self, signal: &str) -> bool {
         let mut kill = Command::new("kill");
         kill.args(["-s", signal.trim_start_matches("SIG"), &self.pid.to_string()]);
@@ -488,7 +494,7 @@ fn the_pods_of_the_manifest_are_one_cluster() {
     assert_eq!(pods.quorate(1, &["append", "kept"]).ok(), "0\n");
 
     // A pod that hangs is found, and one without a quorum goes on.
-    assert!(pods.running[2].as_ref().unwrap().signal("STOP"));
+    pods.running[2].as_ref().unwrap().hang();
     assert_ne!(pods.probe(2, "startupProbe"), 0, "it hangs");
     pods.running[2] = None;
     wait_until("two of three serve", || (pods.probe(0, "readinessProbe") == 0).then_some(()));
