@@ -179,6 +179,27 @@ pub enum Ask {
         /// How long the client will wait, in milliseconds.
         timeout_ms: u32,
     },
+    /// [`Query`](Self::Query), whose answers also report failed handlers; only to agents that support feature level 5.
+    #[doc(hidden)]
+    QueryWithFailures {
+        /// The name of the query.
+        name: String,
+        /// Its payload.
+        #[serde(with = "serde_bytes")]
+        payload: Vec<u8>,
+        /// The names of the members to ask; all if it is empty.
+        members: Vec<String>,
+        /// How long the client will wait, in milliseconds.
+        timeout_ms: u32,
+    },
+    /// Change the services of the answering agent, on a stream of its own; only to agents that support feature level 5. Answered with
+    /// [`Told::Services`](crate::events::Told).
+    #[doc(hidden)]
+    ChangeServices {
+        /// A `ServiceRequest` in MessagePack with field names.
+        #[serde(with = "serde_bytes")]
+        request: Vec<u8>,
+    },
 }
 
 /// A change of the tags of one agent; nothing changes if it is empty.

@@ -20,6 +20,8 @@ pub use handlers::{Handler, HandlerFormat};
 #[cfg(feature = "cli")]
 pub(crate) use options::refuse_neighbour;
 pub use options::{AgentHooks, AgentOptions, is_loopback};
+#[cfg(feature = "cli")]
+pub(crate) use services::split_service;
 pub use services::{Check, CheckedService};
 
 use crate::limits;

@@ -2,6 +2,14 @@
 //!
 //! An agent tells only of services beside itself. Each agent knows those of all others, with a quorum or without one.
 
+mod definition;
+mod request;
+
+pub use definition::ServiceDefinition;
+pub use request::Instances;
+#[cfg(feature = "client")]
+pub(crate) use request::{LEVEL_SERVICE_REQUESTS, ServiceRequest};
+
 use crate::limits::{Illegal, check_dns_label};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -44,7 +52,7 @@ pub enum ServiceState {
     Starting,
     /// It passes its check.
     Healthy,
-    /// It fails its check.
+    /// It fails its check, or is in maintenance.
     Failing,
     /// Its agent has failed, so nobody knows.
     Lost,
@@ -95,6 +103,15 @@ impl Offer {
     #[must_use]
     pub fn bytes(&self) -> usize {
         64 + self.name.len() + self.address.len() + self.reason.len() + tags_bytes(&self.tags)
+    }
+}
+
+/// Returns the port of an address that means the agent's own machine: `:PORT`, `0.0.0.0:PORT` or `[::]:PORT`.
+#[cfg(feature = "node")]
+pub(crate) fn own_port(address: &str) -> Option<u16> {
+    match address.parse::<std::net::SocketAddr>() {
+        Ok(address) => address.ip().to_canonical().is_unspecified().then_some(address.port()),
+        Err(_) => address.strip_prefix(':')?.parse().ok(),
     }
 }
 

@@ -12,6 +12,7 @@ use super::{Global, switch};
 use crate::client::{Client, ClientError, Code, Consumer, Item};
 use crate::limits::{Illegal, check_id, check_stream};
 use crate::offsets::{self, Place};
+use crate::server::children::{Child, GRACE};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use dead_letter::DeadLetters;
@@ -113,11 +114,18 @@ async fn open_and_consume(client: &Client, args: &ConsumeArgs, ui: &Ui) -> Resul
     }
     let dead_letters = args.dead_letter.clone().map(|stream| DeadLetters { client: consumer.client().clone(), stream });
     let gone = ui.reader_gone();
+    let mut child = None;
     let ended = tokio::select! {
-        ended = consume(&mut consumer, args, dead_letters.as_ref(), ui) => ended,
-        () = gone => Ok(()),
+        // The command may have got the same signal, and then its exit status means nothing.
+        biased;
         _ = &mut stopped => Err(interrupted()),
+        ended = consume(&mut consumer, args, dead_letters.as_ref(), &mut child, ui) => ended,
+        () = gone => Ok(()),
     };
+    // The lease is held until the command has exited, so the next owner does not run beside it.
+    if let Some(child) = &mut child {
+        child.terminate(GRACE).await;
+    }
     // What was done is kept, whatever ended it.
     let closed = consumer.close().await.map_err(|error| failed(error, false));
     ended.and(closed)
@@ -160,6 +168,7 @@ async fn consume(
     consumer: &mut Consumer,
     args: &ConsumeArgs,
     dead_letters: Option<&DeadLetters>,
+    child: &mut Option<Child>,
     ui: &Ui,
 ) -> Result<(), CliError> {
     let mut left = args.number.unwrap_or(u64::MAX);
@@ -169,7 +178,7 @@ async fn consume(
         batch.retain(|item| dead_letters.is_none_or(|dead_letters| !dead_letters.contains(item)));
         if let Some(last) = &last {
             match &args.exec {
-                Some(command) => match (Exec { command, dead_letters, ui }).process(consumer, &batch).await {
+                Some(command) => match (Exec { command, dead_letters, ui, child }).process(consumer, &batch).await {
                     Ok(()) => {}
                     Err(Stop::Client(error)) => return Err(failed(error, false)),
                     Err(Stop::Command(error)) => return Err(error),

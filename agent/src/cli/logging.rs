@@ -14,8 +14,6 @@ use filter::parse;
 use monitored::{Monitored, Wanted};
 use serde_json::{Map, Value};
 use std::io::{self, Write};
-use tracing::{Level, Metadata};
-use tracing_subscriber::filter::{FilterExt, filter_fn};
 use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
@@ -66,7 +64,6 @@ fn start<W: Write>(
     writer: impl Fn() -> W + Send + Sync + 'static,
 ) -> Result<LogLevel, CliError> {
     let (filter, handle) = reload::Layer::new(filter);
-    let filter = filter.and(filter_fn(|meta| !is_noise(meta)));
     let registry = tracing_subscriber::registry();
     let layer = fmt::layer().with_ansi(false).with_writer(writer);
     let started = match format {
@@ -81,11 +78,6 @@ fn start<W: Write>(
     };
     started.map_err(|e| CliError::system("cannot start logging", &e, "report this"))?;
     Ok(LogLevel(handle))
-}
-
-/// Returns whether an event is omitted from both the log and `monitor`. The DNS server logs each query at the level `info`.
-fn is_noise(meta: &Metadata<'_>) -> bool {
-    *meta.level() == Level::INFO && meta.target().starts_with("hickory_")
 }
 
 /// An empty filter comes from a variable that is not set, as in `--log "$LEVEL"`: it would hide warnings.

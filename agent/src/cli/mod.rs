@@ -59,6 +59,7 @@ mod restore;
 mod resume;
 mod rtt;
 mod seat;
+mod service;
 mod services;
 mod starting;
 mod status;
@@ -86,7 +87,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 const AFTER_HELP: &str = "Flags have environment variables: --addr is QUORATE_ADDR, --log-format is QUORATE_LOG_FORMAT.
-These have none: --yes, --verify of backup, and --type, --header and --correlation of tail.
+These have none: --yes, --verify of backup, the flags of service, and --type, --header and --correlation of tail.
 Without --addr a command asks an agent that you run on this machine.
 
 Exit codes:
@@ -145,6 +146,9 @@ enum Command {
     Facts(facts::FactsArgs),
     /// Show where services work at the moment
     Services(services::ServicesArgs),
+    /// Add or remove a service of one agent, put it into maintenance, or renew its TTL check
+    #[command(subcommand)]
+    Service(service::ServiceCommand),
     /// Show the cluster live: members, rates, latencies, services and events
     Top(top::TopArgs),
     /// Show the log of an agent at any level, without changing what the agent itself writes
@@ -278,6 +282,7 @@ fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
                 Command::Watch(args) => watch::run(&global, &args, ui).await,
                 Command::Facts(args) => facts::run(&global, args, ui).await,
                 Command::Services(args) => services::run(&global, &args, ui).await,
+                Command::Service(command) => service::run(&global, command, ui).await,
                 Command::Top(args) => top::run(&global, &args, ui).await,
                 Command::Monitor(args) => monitor::run(&global, &args, ui).await,
                 Command::Reachability(args) => reachability::run(&global, &args, ui).await,
@@ -386,7 +391,7 @@ mod tests {
                 let is_of_append = command.get_name() == "tail" && ["type", "header", "correlation"].contains(&long);
                 assert_eq!(found, (!is_of_append).then_some(variable), "--{long} of {}", command.get_name());
             }
-            command.get_subcommands().for_each(walk);
+            command.get_subcommands().filter(|command| command.get_name() != "service").for_each(walk);
         }
         walk(&Cli::command());
     }
@@ -414,6 +419,7 @@ mod tests {
                 "watch",
                 "facts",
                 "services",
+                "service",
                 "top",
                 "monitor",
                 "reachability",

@@ -6,7 +6,7 @@ use super::find::{self, Whom};
 use super::matching::{self, Pattern};
 use super::output::{CliError, Exit, Ui};
 use crate::client::{Client, Query};
-use crate::events::PayloadObject;
+use crate::events::{PAYLOAD_BYTES_MAX, PayloadObject, QueryEnd, QueryFailure, QueryReply};
 use crate::limits::{printable, push_printable};
 use clap::Args;
 use serde::Serialize;
@@ -27,22 +27,39 @@ pub(crate) struct QueryArgs {
     /// Ask only members with a tag that matches all of this regular expression; may be repeated
     #[arg(long = "match", env = "QUORATE_MATCH", hide_env = true, value_name = "KEY=REGEX", value_parser = matching::parse)]
     matching: Vec<Pattern>,
+    /// Exit with 9 if fewer than this many members answer; a handler that fails gives no answer
+    #[arg(long, env = "QUORATE_REQUIRE", hide_env = true, value_name = "N")]
+    require: Option<u32>,
 }
 
 #[derive(Serialize)]
 struct ReplyObject<'a> {
-    v: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    v: Option<u32>,
     from: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<&'a str>,
     #[serde(flatten)]
     payload: PayloadObject<'a>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    truncated: bool,
 }
 
+impl<'a> From<&'a QueryReply> for ReplyObject<'a> {
+    fn from(reply: &'a QueryReply) -> Self {
+        let payload = reply.payload.as_slice().into();
+        Self { v: None, from: &reply.from, error: None, payload, truncated: reply.is_truncated }
+    }
+}
+
+/// Failures are part of the last object, because programs take every earlier one for an answer.
 #[derive(Serialize)]
 struct EndObject<'a> {
     v: u32,
     answered: u32,
     silent: &'a [String],
     unhandled: &'a [String],
+    failed: Vec<ReplyObject<'a>>,
 }
 
 /// Asks, and shows each answer as it comes.
@@ -55,30 +72,59 @@ pub(crate) async fn run(global: &Global, args: QueryArgs, ui: &Ui) -> Result<(),
     while let Some(reply) = replies.next().await {
         let reply = reply.map_err(failed)?;
         if ui.is_json() {
-            ui.json(&ReplyObject { v: 1, from: &reply.from, payload: reply.payload.as_slice().into() })?;
+            ui.json(&ReplyObject { v: Some(1), ..(&reply).into() })?;
         } else {
-            let text = String::from_utf8_lossy(&reply.payload);
-            // A line feed at the end is how programs end what they print.
-            for line in text.trim_end_matches('\n').split('\n') {
-                let mut shown = format!("{}  ", printable(&reply.from));
-                push_printable(&mut shown, line);
-                ui.line(shown.trim_end())?;
-            }
+            lines(&reply).iter().try_for_each(|line| ui.line(line))?;
         }
         ui.flush()?;
+        if reply.is_truncated {
+            ui.warn("truncated", &format!("the answer of {} was cut after {PAYLOAD_BYTES_MAX} bytes", reply.from));
+        }
     }
     let end = replies.end().cloned().unwrap_or_default();
     client.close().await;
-    if ui.is_json() {
-        return ui.json(&EndObject { v: 1, answered: end.answered, silent: &end.silent, unhandled: &end.unhandled });
+    summarize(&end, replies.failures(), ui)?;
+    match args.require {
+        Some(required) if end.answered < required => {
+            let what = format!("{} of the {required} required members answered", end.answered);
+            Err(CliError::new(Exit::Unhealthy, what, "see the logs of the others, or wait longer with --timeout"))
+        }
+        _ => Ok(()),
     }
-    let tell = |names: &[String], what: &str| {
+}
+
+/// Returns each line of an answer behind the name of its member.
+fn lines(reply: &QueryReply) -> Vec<String> {
+    let line = |line: &str| {
+        let mut shown = format!("{}  ", printable(&reply.from));
+        push_printable(&mut shown, line);
+        shown.trim_end().to_owned()
+    };
+    // A line feed at the end is how programs end what they print.
+    String::from_utf8_lossy(&reply.payload).trim_end_matches('\n').split('\n').map(line).collect()
+}
+
+/// Names the members that gave no answer.
+fn summarize(end: &QueryEnd, failures: &[QueryFailure], ui: &Ui) -> Result<(), CliError> {
+    let QueryEnd { answered, silent, unhandled } = end;
+    if ui.is_json() {
+        let failed = failures.iter().map(|it| ReplyObject { error: Some(&it.error), ..(&it.reply).into() }).collect();
+        ui.json(&EndObject { v: 1, answered: *answered, silent, unhandled, failed })?;
+        return ui.flush();
+    }
+    for QueryFailure { reply, error } in failures {
+        ui.note(&format!("the handler of {} failed ({})", printable(&reply.from), printable(error)));
+        lines(reply).iter().filter(|_| !reply.payload.is_empty()).for_each(|line| ui.note(line));
+    }
+    let has_failed = |name: &&String| failures.iter().any(|failure| failure.reply.from == **name);
+    let unhandled: Vec<String> = unhandled.iter().filter(|name| !has_failed(name)).cloned().collect();
+    for (names, what) in
+        [(silent, "did not answer in time"), (&unhandled, "have no handler for it, or one that failed")]
+    {
         if !names.is_empty() {
             ui.note(&format!("{what}: {}", printable(&names.join(", "))));
         }
-    };
-    tell(&end.silent, "did not answer in time");
-    tell(&end.unhandled, "have no handler for it, or one that failed");
+    }
     Ok(())
 }
 

@@ -20,7 +20,7 @@ pub(crate) struct ServicesArgs {
     all: bool,
 }
 
-fn name(text: &str) -> Result<String, crate::limits::Illegal> {
+pub(super) fn name(text: &str) -> Result<String, crate::limits::Illegal> {
     check_name(text).map(|()| text.to_owned())
 }
 
@@ -45,7 +45,7 @@ pub(crate) async fn run(global: &Global, args: &ServicesArgs, ui: &Ui) -> Result
         return Err(CliError::new(Exit::NotFound, format!("the service {} works nowhere ({why})", shown(name)), next));
     }
     if ui.is_json() {
-        return ui.json(&ServicesObject { v: 1, services: chosen.into_iter().map(Into::into).collect() });
+        return print_json(ui, chosen.into_iter());
     }
     if chosen.is_empty() {
         let hidden =
@@ -54,6 +54,10 @@ pub(crate) async fn run(global: &Global, args: &ServicesArgs, ui: &Ui) -> Result
         return Ok(());
     }
     ui.line(&table(&chosen))
+}
+
+pub(super) fn print_json<'a>(ui: &Ui, services: impl Iterator<Item = &'a Service>) -> Result<(), CliError> {
+    ui.json(&ServicesObject { v: 1, services: services.map(Into::into).collect() })
 }
 
 fn table(services: &[&Service]) -> String {

@@ -10,7 +10,7 @@ use clap::Args;
 /// Its arguments.
 #[derive(Debug, Args)]
 pub(crate) struct WatchArgs {
-    /// Only events of these types, separated by commas: member, user, query, leader, service, or one of them as handlers name it, such as member-failed or user:deploy
+    /// Only events of these types, separated by commas: member, user, query, leader, service, or one of them as handlers name it, such as member-failed, user:deploy, record:orders or fact
     #[arg(long, env = "QUORATE_TYPE", hide_env = true, value_name = "TYPE", value_parser = Filter::with_groups)]
     r#type: Option<Filter>,
     /// End after this many events
@@ -23,7 +23,7 @@ pub(crate) async fn run(global: &Global, args: &WatchArgs, ui: &Ui) -> Result<()
     let filter = args.r#type.clone().unwrap_or_default();
     let client = find::client(global, Whom::Any)?;
     let failed = |error| find::error(error, false);
-    let mut watch = client.watch(&filter.kinds()).await.map_err(failed)?;
+    let mut watch = client.watch(&[&filter.to_string()]).await.map_err(failed)?;
     ui.note("watching; end with Ctrl-C");
     let gone = ui.reader_gone();
     tokio::pin!(gone);
@@ -76,6 +76,7 @@ pub(super) fn told(event: &Event) -> String {
         Event::QuorumBack { leader } => (leader.as_str(), String::new()),
         Event::Record(record) => (record.stream.as_str(), String::from_utf8_lossy(&record.value).into_owned()),
         Event::Service { service, .. } => (service.name.as_str(), format!("{} {}", service.address, service.reason)),
+        Event::Fact(fact) => (fact.key.as_str(), fact.value.clone().unwrap_or_else(|| "(deleted)".into())),
         Event::QuorumLost | Event::Missed { .. } => ("-", String::new()),
     };
     let text = format!("{}  {}  {}", event.kind(), printable(name), printable(&detail));

@@ -78,6 +78,7 @@ mod retention;
 #[cfg(feature = "cli")]
 mod saved_state;
 mod selection;
+mod services;
 mod session;
 mod source;
 mod streams;

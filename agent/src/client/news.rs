@@ -2,11 +2,12 @@
 
 use super::error::ClientError;
 use super::item::Item;
+use super::level::Needed;
 use super::selection::Selection;
 use super::tail::Tail;
 use super::{Client, RETRY_PAUSE_MAX, answer_within, of_failure, unexpected};
 use crate::api::{Ask, Code, Overview, Start, TailFrom};
-use crate::events::{EVENTS_STREAM, Event, LogLine, QueryEnd, QueryReply, RecordEvent, Told};
+use crate::events::{EVENTS_STREAM, Event, FACT, LogLine, QueryEnd, QueryFailure, QueryReply, RecordEvent, Told};
 use crate::record::Record;
 use crate::services::Service;
 use crate::shared_facts::Fact;
@@ -21,6 +22,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 /// Events that wait for a program that reads them slowly; after that the agent keeps them, and then drops some.
 const WAITING_MAX: usize = 1024;
+/// Agents from this feature level on report failed query handlers, and changes of facts.
+const LEVEL_FAILURES_AND_FACTS: u64 = 5;
 
 /// A question to the members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,6 +43,7 @@ pub struct Replies {
     _send: RpcSend,
     deadline: Instant,
     end: Option<QueryEnd>,
+    failures: Vec<QueryFailure>,
 }
 
 /// What an agent notices and is told, from the moment on at which it began: with [`next`](Self::next), or as a [`Stream`].
@@ -92,14 +96,18 @@ impl Client {
         let deadline = Instant::now() + self.shared.timeout;
         let Query { name, payload, members } = query;
         let timeout_ms = answer_within(self.shared.timeout);
-        let (recv, send) = self.stream(Ask::Query { name, payload, members, timeout_ms }, deadline).await?;
-        Ok(Replies { recv, _send: send, deadline, end: None })
+        let ask = |level| match level {
+            LEVEL_FAILURES_AND_FACTS.. => Ok(Ask::QueryWithFailures { name, payload, members, timeout_ms }),
+            _ => Ok(Ask::Query { name, payload, members, timeout_ms }),
+        };
+        let (recv, send) = self.stream_by_level(ask, deadline).await?;
+        Ok(Replies { recv, _send: send, deadline, end: None, failures: Vec::new() })
     }
 
     /// Watches the events that `kinds` select, or all events if it is empty.
     ///
     /// The words are those of `quorate watch --type` and of handlers: a kind (`member-failed`), a kind with a name (`user:deploy`,
-    /// `record:orders`), a group (`member`, `leader`, `service`), or `*`.
+    /// `record:orders`), a group (`member`, `leader`, `service`), or `*`. Changes of facts are selected only by `fact` or `fact:KEY`.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for any other word.
@@ -219,7 +227,23 @@ impl Client {
 
     /// A stream of its own, on which this was asked.
     async fn stream(&self, ask: Ask, deadline: Instant) -> Result<(RpcRecv, RpcSend), ClientError> {
+        let checked = |level| {
+            if matches!(&ask, Ask::Watch { kinds } if kinds.iter().any(|kind| kind == FACT)) {
+                Needed { level: LEVEL_FAILURES_AND_FACTS, what: "report changes of facts" }.check(level)?;
+            }
+            Ok(ask)
+        };
+        self.stream_by_level(checked, deadline).await
+    }
+
+    /// Opens a stream with the request that `ask` builds for the feature level of the answering agent.
+    pub(super) async fn stream_by_level(
+        &self,
+        ask: impl FnOnce(u64) -> Result<Ask, ClientError>,
+        deadline: Instant,
+    ) -> Result<(RpcRecv, RpcSend), ClientError> {
         let session = self.shared.session(deadline).await?;
+        let ask = ask(session.level())?;
         let lost = |why: String| ClientError::TimedOut { why };
         let opened = timeout_at(deadline, session.connection().open()).await;
         let opened = opened.map_err(|_| lost("the agent accepts no more streams".into()))?;
@@ -290,7 +314,7 @@ impl Stream for ServiceWatch {
 }
 
 /// One whole list.
-async fn next_services(recv: &mut RpcRecv, deadline: Option<Instant>) -> Result<Vec<Service>, ClientError> {
+pub(super) async fn next_services(recv: &mut RpcRecv, deadline: Option<Instant>) -> Result<Vec<Service>, ClientError> {
     let mut all = Vec::new();
     loop {
         match next(recv, deadline).await? {
@@ -385,18 +409,32 @@ impl Replies {
         if self.end.is_some() {
             return None;
         }
-        match next(&mut self.recv, Some(self.deadline)).await {
-            Ok(Told::Reply(reply)) => Some(Ok(reply)),
-            Ok(Told::Asked(end)) => {
-                self.end = Some(end);
-                None
-            }
-            Ok(_) => Some(Err(unexpected("query"))),
-            Err(error) => {
-                self.end = Some(QueryEnd::default());
-                Some(Err(error))
-            }
+        loop {
+            return match next(&mut self.recv, Some(self.deadline)).await {
+                Ok(Told::Reply(reply)) => Some(Ok(reply)),
+                Ok(Told::PartialReply { reply, error, is_truncated }) => {
+                    let reply = QueryReply { is_truncated, ..reply };
+                    let Some(error) = error else { return Some(Ok(reply)) };
+                    self.failures.push(QueryFailure { reply, error });
+                    continue;
+                }
+                Ok(Told::Asked(end)) => {
+                    self.end = Some(end);
+                    None
+                }
+                Ok(_) => Some(Err(unexpected("query"))),
+                Err(error) => {
+                    self.end = Some(QueryEnd::default());
+                    Some(Err(error))
+                }
+            };
         }
+    }
+
+    /// Returns the members whose handlers have failed so far, with their output. They are among [`QueryEnd::unhandled`] too.
+    #[must_use]
+    pub fn failures(&self) -> &[QueryFailure] {
+        &self.failures
     }
 
     /// Who has answered and who has not, once [`next`](Self::next) has given `None`.

@@ -1,7 +1,7 @@
 //! The events that a watch selects, from the words of `quorate watch --type` and of handlers.
 
 use super::error::ClientError;
-use crate::events::{Event, Filter};
+use crate::events::{Event, FACT, Filter, KINDS};
 use crate::limits::check_stream;
 use std::collections::BTreeSet;
 
@@ -41,10 +41,11 @@ impl Selection {
 
     /// The kinds to request from an agent. An empty list requests all.
     pub(super) fn kinds(&self) -> Vec<String> {
-        if self.everything {
+        if self.everything && !self.filters.iter().any(|filter| filter.wants_kind(FACT)) {
             return Vec::new();
         }
-        let kinds = self.filters.iter().flat_map(Filter::kinds);
+        let all = KINDS.into_iter().filter(|_| self.everything);
+        let kinds = self.filters.iter().flat_map(Filter::kinds).chain(all);
         kinds.chain(self.handled_records.then_some(RECORD)).chain([MISSED]).map(str::to_owned).collect()
     }
 
@@ -55,7 +56,7 @@ impl Selection {
             Event::Record(record) => {
                 (self.everything || self.handled_records) && !self.streams.contains(&record.stream)
             }
-            event => self.everything || self.filters.iter().any(|filter| filter.wants(event)),
+            event => (self.everything && event.kind() != FACT) || self.filters.iter().any(|filter| filter.wants(event)),
         }
     }
 }

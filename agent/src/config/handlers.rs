@@ -3,7 +3,7 @@
 
 use super::paths::unquoted;
 use crate::duration;
-use crate::events::{Filter, KINDS};
+use crate::events::{FACT, Filter, KINDS};
 use crate::limits::shown;
 use crate::spelling::nearest;
 use serde::{Deserialize, Serialize};
@@ -39,6 +39,10 @@ pub struct Handler {
     pub format: HandlerFormat,
     /// How long one run may take.
     pub timeout: Duration,
+    /// Whether it has a queue of its own, and so may overtake the other handlers.
+    pub parallel: bool,
+    /// The start of the command, if that looks like a filter and is none.
+    suspected_filter: Option<String>,
 }
 
 /// The same as it stands in a file.
@@ -52,6 +56,8 @@ struct Written {
     format: HandlerFormat,
     #[serde(default = "timeout")]
     timeout: String,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    parallel: bool,
 }
 
 fn everything() -> String {
@@ -74,14 +80,21 @@ impl TryFrom<Written> for Handler {
             return Err("timeout: a handler needs some time".into());
         }
         let on = written.on.parse().map_err(|why| format!("on: {why}"))?;
-        Ok(Self { on, command: written.command, format: written.format, timeout })
+        Ok(Self {
+            on,
+            command: written.command,
+            format: written.format,
+            timeout,
+            parallel: written.parallel,
+            suspected_filter: None,
+        })
     }
 }
 
 impl From<Handler> for Written {
     fn from(handler: Handler) -> Self {
-        let Handler { on, command, format, timeout } = handler;
-        Self { on: on.to_string(), command, format, timeout: duration::written(timeout) }
+        let Handler { on, command, format, timeout, parallel, .. } = handler;
+        Self { on: on.to_string(), command, format, timeout: duration::written(timeout), parallel }
     }
 }
 
@@ -91,18 +104,29 @@ impl FromStr for Handler {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let text = unquoted(text);
-        let (on, command) = match text.split_once('=') {
-            Some((left, right)) if is_filter(left) => (left.to_owned(), right),
-            _ => (everything(), text),
-        };
-        Written { on, command: command.to_owned(), format: HandlerFormat::Serf, timeout: timeout() }.try_into()
+        match text.split_once('=') {
+            Some((left, right)) if is_filter(left) => Self::new(left, right),
+            parts => {
+                let suspected_filter =
+                    parts.filter(|(left, right)| resembles_filter(left, right)).map(|(left, _)| left.into());
+                Ok(Self { suspected_filter, ..Self::new("*", text)? })
+            }
+        }
     }
 }
 
 /// Is this meant to say which events, rightly or with a slip?
 fn is_filter(text: &str) -> bool {
     let first = text.split([',', ':']).next().unwrap_or_default().trim();
-    first == "*" || (first.chars().all(|c| c.is_ascii_lowercase() || c == '-') && nearest(first, KINDS).is_some())
+    let is_word = first.chars().all(|c| c.is_ascii_lowercase() || c == '-');
+    first == "*" || first == FACT || (is_word && nearest(first, KINDS).is_some())
+}
+
+/// Returns whether `left=right` is more likely a filter and a command than a command that starts with a variable, as in `ROLE=web ./x`.
+fn resembles_filter(left: &str, right: &str) -> bool {
+    let is_word = left.split(',').all(|word| !word.trim().contains([' ', '\t']) && !word.starts_with(['/', '.']));
+    let is_variable = left.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_');
+    is_word && !(is_variable && right.trim().contains(char::is_whitespace))
 }
 
 impl Handler {
@@ -111,9 +135,26 @@ impl Handler {
     /// # Errors
     /// What is wrong with them.
     pub fn new(on: &str, command: &str) -> Result<Self, String> {
-        let written =
-            Written { on: on.to_owned(), command: command.to_owned(), format: HandlerFormat::Serf, timeout: timeout() };
-        written.try_into()
+        let (on, command) = (on.to_owned(), command.to_owned());
+        Written { on, command, format: HandlerFormat::Serf, timeout: timeout(), parallel: false }.try_into()
+    }
+
+    /// Returns the probable mistakes that do not keep an agent from starting.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let name = self.shown();
+        let suspected = self.suspected_filter.iter().map(|text| {
+            format!(
+                "the handler {name} runs for all events as a whole, because {} is no type of event; write a filter such as user:deploy=COMMAND, or put *= in front if it is meant",
+                shown(text)
+            )
+        });
+        suspected
+            .chain(
+                self.on
+                    .mistakes()
+                    .map(|why| format!("the filter of the handler {name} has a part that never matches: {why}")),
+            )
+            .collect()
     }
 
     /// As an operator recognises it.
@@ -157,6 +198,27 @@ mod tests {
         ] {
             let said = text.parse::<Handler>().unwrap_err();
             assert!(said.contains(why), "{text}: {said}");
+        }
+    }
+
+    #[test]
+    fn probable_mistakes_give_a_warning() {
+        let warnings = |text: &str| text.parse::<Handler>().unwrap().warnings().len();
+        for text in [
+            "deploy=./x.sh",
+            "member=echo hi",
+            "MEMBER-JOIN=./x",
+            "a, b=./x",
+            "*,recrod:a=./x",
+            "service-back:Web=./x",
+            "user:dep*=./x",
+        ] {
+            assert_eq!(warnings(text), 1, "{text}");
+        }
+        for text in
+            ["ROLE=web ./x.sh", "*=role=web ./x.sh", "./x.sh --to=a", "env A=1 x", "*,record:a=./x", "fact:a/*=./x"]
+        {
+            assert_eq!(warnings(text), 0, "{text}");
         }
     }
 

@@ -3,9 +3,11 @@
 use super::paths::unquoted;
 use crate::duration;
 use crate::limits::{check_tags, shown};
-use crate::services::{ADDRESS_BYTES_MAX, TAGS_BYTES_MAX, check_name, tags_bytes};
+use crate::services::{ADDRESS_BYTES_MAX, ServiceDefinition, TAGS_BYTES_MAX, check_name, tags_bytes};
+use hyper::header::{HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -17,10 +19,12 @@ const EVERY_MIN: Duration = Duration::from_millis(100);
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
 /// So many failures in a row count unless said otherwise.
 const FAILURES_DEFAULT: u32 = 2;
+/// Bytes of the headers of one check together. Servers refuse requests that are much larger.
+const HEADERS_BYTES_MAX: usize = 8 << 10;
 
 /// A service beside this agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Written", into = "Written")]
+#[serde(try_from = "ServiceDefinition", into = "ServiceDefinition")]
 #[non_exhaustive]
 pub struct CheckedService {
     /// Its name.
@@ -37,6 +41,12 @@ pub struct CheckedService {
     pub failures: u32,
     /// What else others should know of it.
     pub tags: BTreeMap<String, String>,
+    /// The request headers of an HTTP or HTTPS check.
+    pub headers: BTreeMap<String, String>,
+    /// The PEM file with the certificates that an HTTPS check trusts; by default those of the system.
+    pub ca_file: Option<PathBuf>,
+    /// The name that an HTTPS check expects in the certificate; by default the host of the request.
+    pub server_name: Option<String>,
 }
 
 /// How it is found out whether a service works.
@@ -49,53 +59,24 @@ pub enum Check {
     Http(String),
     /// This command for the shell ends with 0.
     Command(String),
+    /// It answers like [`Http`](Self::Http), over TLS.
+    Https(String),
+    /// A program has renewed it within this time.
+    Ttl(Duration),
 }
 
-/// The same as it stands in a file.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Written {
-    name: String,
-    address: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    http: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    command: Option<String>,
-    #[serde(default = "every")]
-    every: String,
-    #[serde(default = "timeout")]
-    timeout: String,
-    #[serde(default = "failures")]
-    failures: u32,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    tags: BTreeMap<String, String>,
-}
-
-fn every() -> String {
-    duration::written(EVERY_DEFAULT)
-}
-
-fn timeout() -> String {
-    duration::written(TIMEOUT_DEFAULT)
-}
-
-fn failures() -> u32 {
-    FAILURES_DEFAULT
-}
-
-impl TryFrom<Written> for CheckedService {
+impl TryFrom<ServiceDefinition> for CheckedService {
     type Error = String;
 
-    fn try_from(written: Written) -> Result<Self, String> {
-        let Written { name, address, http, command, every, timeout, failures, tags } = written;
-        check_name(&name).map_err(|error| error.to_string())?;
-        check_address(&address)?;
-        let span = |key: &str, text: &str, least: Duration| match duration::parse(text) {
-            Ok(span) if span < least => Err(format!("{key}: at least {} is needed", duration::written(least))),
-            read => read.map_err(|error| format!("{key}: {error}")),
-        };
-        let every = span("every", &every, EVERY_MIN)?;
-        let timeout = span("timeout", &timeout, Duration::from_millis(1))?;
+    fn try_from(definition: ServiceDefinition) -> Result<Self, String> {
+        check_name(&definition.name).map_err(|error| error.to_string())?;
+        check_address(&definition.address)?;
+        let check = check_of(&definition)?;
+        let ServiceDefinition { name, address, every, timeout, failures, ca_file, server_name, headers, tags, .. } =
+            definition;
+        let every = every.map_or(Ok(EVERY_DEFAULT), |text| span("every", &text, EVERY_MIN))?;
+        let timeout = timeout.map_or(Ok(TIMEOUT_DEFAULT), |text| span("timeout", &text, Duration::from_millis(1)))?;
+        let failures = failures.unwrap_or(FAILURES_DEFAULT);
         if failures == 0 {
             return Err("failures: at least one failure is needed".into());
         }
@@ -103,60 +84,103 @@ impl TryFrom<Written> for CheckedService {
         if tags_bytes(&tags) > TAGS_BYTES_MAX {
             return Err(format!("tags: a service may have at most {TAGS_BYTES_MAX} bytes of them"));
         }
-        let check = match (http, command) {
-            (Some(_), Some(_)) => return Err("a service has one check: http or command, not both".into()),
-            (Some(path), None) if !is_path(&path) => {
-                return Err(format!("http: {} is no path; write it as /health", shown(&path)));
-            }
-            (Some(path), None) => Check::Http(path),
-            (None, Some(command)) if command.trim().is_empty() => return Err("command: it is empty".into()),
-            (None, Some(command)) => Check::Command(command),
-            (None, None) => Check::Tcp,
-        };
-        Ok(Self { name, address, check, every, timeout, failures, tags })
+        if !headers.is_empty() && !matches!(check, Check::Http(_) | Check::Https(_)) {
+            return Err("headers: only an HTTP or HTTPS check sends them".into());
+        }
+        check_headers(&headers)?;
+        if (ca_file.is_some() || server_name.is_some()) && !matches!(check, Check::Https(_)) {
+            return Err("only an HTTPS check uses a CA file or a server name".into());
+        }
+        let is_name = |name: &&String| tokio_rustls::rustls::pki_types::ServerName::try_from(name.as_str()).is_ok();
+        if let Some(name) = server_name.as_ref().filter(|name| !is_name(name)) {
+            return Err(format!("server_name: {} is neither a host name nor an IP address", shown(name)));
+        }
+        Ok(Self { name, address, check, every, timeout, failures, tags, headers, ca_file, server_name })
     }
 }
 
-impl From<CheckedService> for Written {
+fn span(key: &str, text: &str, least: Duration) -> Result<Duration, String> {
+    match duration::parse(text) {
+        Ok(span) if span < least => Err(format!("{key}: at least {} is needed", duration::written(least))),
+        read => read.map_err(|error| format!("{key}: {error}")),
+    }
+}
+
+fn check_of(definition: &ServiceDefinition) -> Result<Check, String> {
+    let path = |key: &str, path: &String| match is_path(path) {
+        true => Ok(path.clone()),
+        false => Err(format!("{key}: {} is no path; write it as /health", shown(path))),
+    };
+    match (&definition.http, &definition.https, &definition.command, &definition.ttl) {
+        (None, None, None, None) => Ok(Check::Tcp),
+        (Some(http), None, None, None) => path("http", http).map(Check::Http),
+        (None, Some(https), None, None) => path("https", https).map(Check::Https),
+        (None, None, Some(command), None) if command.trim().is_empty() => Err("command: it is empty".into()),
+        (None, None, Some(command), None) => Ok(Check::Command(command.clone())),
+        (None, None, None, Some(ttl)) => span("ttl", ttl, EVERY_MIN).map(Check::Ttl),
+        _ => Err("a service has only one check: http, https, command or ttl".into()),
+    }
+}
+
+/// An error never shows a value, which may be a secret.
+fn check_headers(headers: &BTreeMap<String, String>) -> Result<(), String> {
+    if tags_bytes(headers) > HEADERS_BYTES_MAX {
+        return Err(format!("headers: a check may have at most {HEADERS_BYTES_MAX} bytes of them"));
+    }
+    headers.iter().try_for_each(|(name, value)| {
+        HeaderName::from_str(name).map_err(|_| format!("headers: {} is not the name of a header", shown(name)))?;
+        HeaderValue::from_str(value)
+            .map(drop)
+            .map_err(|_| format!("headers: the value of {name} has a control character"))
+    })
+}
+
+impl From<CheckedService> for ServiceDefinition {
     fn from(service: CheckedService) -> Self {
-        let CheckedService { name, address, check, every, timeout, failures, tags } = service;
-        let (http, command) = match check {
-            Check::Tcp => (None, None),
-            Check::Http(path) => (Some(path), None),
-            Check::Command(command) => (None, Some(command)),
-        };
-        let (every, timeout) = (duration::written(every), duration::written(timeout));
-        Self { name, address, http, command, every, timeout, failures, tags }
+        let CheckedService { name, address, check, every, timeout, failures, tags, headers, ca_file, server_name } =
+            service;
+        let definition = Self { ca_file, server_name, headers, tags, ..Self::new(name, address) };
+        let definition = definition.every(every).timeout(timeout).failures(failures);
+        match check {
+            Check::Tcp => definition,
+            Check::Http(path) => definition.http(path),
+            Check::Https(path) => definition.https(path),
+            Check::Ttl(ttl) => definition.ttl(ttl),
+            Check::Command(command) => Self { command: Some(command), ..definition },
+        }
     }
 }
 
-/// `NAME=:PORT`, `NAME=HOST:PORT`, or the same with a path that must answer.
+/// `NAME=:PORT` or `NAME=HOST:PORT`. A path behind it makes an HTTP check, and `https://` in front an HTTPS check.
 impl FromStr for CheckedService {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let text = unquoted(text).trim();
-        let Some((name, place)) = text.split_once('=') else {
-            return Err("write it as NAME=:PORT, such as web=:8080, or web=:8080/health to check it with HTTP".into());
-        };
-        let place = place.strip_prefix("http://").unwrap_or(place);
-        let (address, http) = match place.find('/') {
-            Some(at) if !place.contains("://") => (&place[..at], Some(place[at..].to_owned())),
-            _ => (place, None),
-        };
-        let (name, address, tags) = (name.to_owned(), address.to_owned(), BTreeMap::new());
-        let written = Written {
-            name,
-            address,
-            http,
-            command: None,
-            every: every(),
-            timeout: timeout(),
-            failures: failures(),
-            tags,
-        };
-        written.try_into()
+        split_service(unquoted(text).trim())?.try_into()
     }
+}
+
+/// Splits `NAME=ADDRESS` into its parts, without validating them.
+pub(crate) fn split_service(text: &str) -> Result<ServiceDefinition, String> {
+    let Some((name, target)) = text.split_once('=') else {
+        return Err("write it as NAME=:PORT, such as web=:8080, or web=:8080/health to check it with HTTP".into());
+    };
+    let secure = target.strip_prefix("https://");
+    let url = secure.map(|rest| (rest, 443)).or(target.strip_prefix("http://").map(|rest| (rest, 80)));
+    let target = url.map_or(target, |(rest, _)| rest);
+    let (address, path) = match target.find('/') {
+        // Another scheme is left to the validation of the address.
+        Some(at) if !target[..at].ends_with(':') => (&target[..at], Some(&target[at..])),
+        _ => (target, None),
+    };
+    let default_port = url.filter(|_| !address.contains(':') || address.ends_with(']')).map(|(_, port)| port);
+    let definition =
+        ServiceDefinition::new(name, default_port.map_or(address.into(), |port| format!("{address}:{port}")));
+    Ok(match (secure, path) {
+        (Some(_), path) => definition.https(path.unwrap_or("/")),
+        (None, Some(path)) => definition.http(path),
+        (None, None) => definition,
+    })
 }
 
 /// A port alone is one of this machine.
@@ -186,6 +210,8 @@ mod tests {
             ("web=:8080", "web", ":8080", Check::Tcp),
             ("web=:8080/health?deep=1", "web", ":8080", Check::Http("/health?deep=1".into())),
             ("web=http://10.0.0.7:80/", "web", "10.0.0.7:80", Check::Http("/".into())),
+            ("web=https://:8443", "web", ":8443", Check::Https("/".into())),
+            ("web=https://shop.example/up", "web", "shop.example:443", Check::Https("/up".into())),
             ("db=db.local:5432", "db", "db.local:5432", Check::Tcp),
             ("\"db=[::1]:5432\"", "db", "[::1]:5432", Check::Tcp),
         ] {
@@ -204,7 +230,7 @@ mod tests {
             ("web=:http", "no valid port"),
             ("web=:0", "no valid port"),
             ("web=localhost", "no port"),
-            ("web=https://h:443/", "URL"),
+            ("web=ftp://h:21/", "URL"),
         ] {
             let said = text.parse::<CheckedService>().unwrap_err();
             assert!(said.contains(why), "{text}: {said}");
@@ -224,7 +250,13 @@ mod tests {
             ("timeout = \"0s\"", "timeout"),
             ("failures = 0", "failures"),
             ("http = \"health\"", "no path"),
-            ("http = \"/\"\ncommand = \"x\"", "not both"),
+            ("http = \"/\"\ncommand = \"x\"", "only one check"),
+            ("https = \"/\"\nttl = \"5s\"", "only one check"),
+            ("ttl = \"0s\"", "ttl"),
+            ("headers = { a = \"b\" }", "only an HTTP"),
+            ("http = \"/\"\nheaders = { a = \"b\\r\\nc: d\" }", "control character"),
+            ("http = \"/\"\nca_file = \"ca.pem\"", "only an HTTPS"),
+            ("https = \"/\"\nserver_name = \"a b\"", "server_name"),
             ("port = 5432", "unknown field"),
         ] {
             let said = read(text).unwrap_err().to_string();

@@ -5,7 +5,7 @@ use crate::spelling::nearest;
 use std::fmt;
 use std::str::FromStr;
 
-/// All types that can be asked for. Those of Serf come first.
+/// The types that a filter can name, except `fact`. Those of Serf come first.
 pub const KINDS: [&str; 13] = [
     "member-join",
     "member-leave",
@@ -21,8 +21,14 @@ pub const KINDS: [&str; 13] = [
     "service-failed",
     "service-back",
 ];
+/// The type of [`Event::Fact`].
+pub(crate) const FACT: &str = "fact";
+/// Selects all types but [`OPT_IN`].
+const STAR: &str = "*";
+/// The types that only a filter which names them selects.
+const OPT_IN: [&str; 2] = ["record", FACT];
 /// Those whose events have a name.
-const NAMED: [&str; 5] = ["user", "query", "record", "service-failed", "service-back"];
+const NAMED: [&str; 6] = ["user", "query", "record", "service-failed", "service-back", FACT];
 /// Words of a watch that select several types.
 #[cfg(feature = "client")]
 const GROUPS: [(&str, &str); 5] = [
@@ -38,15 +44,19 @@ const GROUPS: [(&str, &str); 5] = [
 pub struct Filter {
     /// Type, and name if only one is wanted; everything if there is none.
     wanted: Vec<(String, Option<String>)>,
+    /// Invalid words behind a `*`. Version 0.1.0 accepted them.
+    ignored: Vec<String>,
 }
 
 impl Filter {
-    /// Parses a filter that may also name groups of types, such as `member`.
+    /// Parses a filter that may also name groups of types, such as `member`. A part that never matches is an error.
     #[cfg(feature = "client")]
     pub(crate) fn with_groups(text: &str) -> Result<Self, String> {
         let types_of = |word: &str| GROUPS.iter().find(|(group, _)| *group == word).map(|(_, types)| *types);
         let words: Vec<&str> = text.split(',').map(str::trim).map(|word| types_of(word).unwrap_or(word)).collect();
-        words.join(",").parse()
+        let filter: Self = words.join(",").parse()?;
+        let mistake = filter.mistakes().next();
+        mistake.map_or(Ok(filter), Err)
     }
 
     /// Does it want this one?
@@ -58,15 +68,41 @@ impl Filter {
     /// The same by the type of an event, and its name if it has one.
     #[must_use]
     pub fn wants_such(&self, kind: &str, name: Option<&str>) -> bool {
-        let fits = |(its, only): &(String, Option<String>)| its == kind && (only.is_none() || only.as_deref() == name);
-        // A record is for whoever names its stream.
-        if self.wanted.is_empty() { kind != "record" } else { self.wanted.iter().any(fits) }
+        let is_named = |only: &String| match only.strip_suffix(STAR).filter(|_| kind == FACT) {
+            Some(prefix) => name.is_some_and(|name| name.starts_with(prefix)),
+            None => name == Some(only),
+        };
+        let fits = |(its, only): &(String, Option<String>)| its == kind && only.as_ref().is_none_or(is_named);
+        (self.has_star() && !OPT_IN.contains(&kind)) || self.wanted.iter().any(fits)
     }
 
     /// Does it want any events of this type?
     #[must_use]
     pub fn wants_kind(&self, kind: &str) -> bool {
-        self.wanted.is_empty() || self.wanted.iter().any(|(its, _)| its == kind)
+        (self.has_star() && kind != FACT) || self.wanted.iter().any(|(its, _)| its == kind)
+    }
+
+    fn has_star(&self) -> bool {
+        self.wanted.first().is_none_or(|(kind, _)| kind == STAR)
+    }
+
+    /// Describes the parts that can match no event.
+    #[cfg(feature = "client")]
+    pub(crate) fn mistakes(&self) -> impl Iterator<Item = String> {
+        let illegal = self.wanted.iter().filter_map(|(kind, name)| {
+            let name = name.as_deref()?;
+            if kind != FACT && name.ends_with(STAR) {
+                return Some(format!("{kind}:{name} is compared letter by letter; only fact takes a prefix"));
+            }
+            let checked = match kind.as_str() {
+                "record" => crate::limits::check_stream(name),
+                "service-failed" | "service-back" => crate::services::check_name(name),
+                FACT if name != STAR => crate::shared_facts::check_key(name.strip_suffix(STAR).unwrap_or(name)),
+                _ => Ok(()),
+            };
+            checked.err().map(|illegal| illegal.to_string())
+        });
+        self.ignored.iter().filter_map(|word| parse_word(word).err()).chain(illegal)
     }
 
     /// The names that it gives with this type.
@@ -77,7 +113,10 @@ impl Filter {
     /// The types that it wants, for an agent that sends only those; empty for all.
     #[must_use]
     pub fn kinds(&self) -> Vec<&str> {
-        self.wanted.iter().map(|(kind, _)| kind.as_str()).collect()
+        match self.wanted.first() {
+            Some((kind, _)) if kind == STAR => KINDS.into_iter().chain(self.wants_kind(FACT).then_some(FACT)).collect(),
+            _ => self.wanted.iter().map(|(kind, _)| kind.as_str()).collect(),
+        }
     }
 }
 
@@ -85,42 +124,50 @@ impl FromStr for Filter {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let mut wanted = Vec::new();
-        for part in text.split(',').map(str::trim) {
-            if part == "*" {
-                return Ok(Self::default());
-            }
-            let (kind, name) = part.split_once(':').map_or((part, None), |(kind, name)| (kind, Some(name)));
-            if !KINDS.contains(&kind) {
-                let meant = nearest(kind, KINDS).map_or(String::new(), |kind| format!("; did you mean {kind}?"));
-                return Err(format!("{} is no type of event{meant}", crate::limits::shown(kind)));
-            }
-            match name {
-                Some("") => return Err(format!("{kind}: needs a name behind the colon")),
-                Some(_) if !NAMED.contains(&kind) => {
-                    return Err(format!("only {} can have a name, as in user:deploy", NAMED.join(", ")));
-                }
-                None if kind == "record" => return Err("record needs the name of a stream, as in record:orders".into()),
-                _ => wanted.push((kind.to_owned(), name.map(str::to_owned))),
+        let (mut filter, mut has_star) = (Self::default(), false);
+        for word in text.split(',').map(str::trim) {
+            match parse_word(word) {
+                _ if word == STAR => has_star = true,
+                Ok(wanted) => filter.wanted.push(wanted),
+                Err(_) if has_star => filter.ignored.push(word.into()),
+                Err(why) => return Err(why),
             }
         }
-        Ok(Self { wanted })
+        if has_star {
+            filter.wanted.retain(|(kind, _)| OPT_IN.contains(&kind.as_str()));
+            if !filter.wanted.is_empty() {
+                filter.wanted.insert(0, (STAR.into(), None));
+            }
+        }
+        Ok(filter)
+    }
+}
+
+/// Parses `TYPE` or `TYPE:NAME`.
+fn parse_word(word: &str) -> Result<(String, Option<String>), String> {
+    let (kind, name) = word.split_once(':').map_or((word, None), |(kind, name)| (kind, Some(name)));
+    if !KINDS.contains(&kind) && kind != FACT {
+        let meant = nearest(kind, KINDS.into_iter().chain([FACT]));
+        let meant = meant.map_or(String::new(), |kind| format!("; did you mean {kind}?"));
+        return Err(format!("{} is no type of event{meant}", crate::limits::shown(kind)));
+    }
+    match name {
+        Some("") => Err(format!("{kind}: needs a name behind the colon")),
+        Some(_) if !NAMED.contains(&kind) => {
+            Err(format!("only {} can have a name, as in user:deploy", NAMED.join(", ")))
+        }
+        None if kind == "record" => Err("record needs the name of a stream, as in record:orders".into()),
+        _ => Ok((kind.to_owned(), name.map(str::to_owned))),
     }
 }
 
 impl fmt::Display for Filter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.wanted.is_empty() {
-            return f.write_str("*");
-        }
-        for (i, (kind, name)) in self.wanted.iter().enumerate() {
-            let comma = if i > 0 { "," } else { "" };
-            match name {
-                Some(name) => write!(f, "{comma}{kind}:{name}")?,
-                None => write!(f, "{comma}{kind}")?,
-            }
-        }
-        Ok(())
+        let word = |(kind, name): &(String, Option<String>)| {
+            name.as_ref().map_or_else(|| kind.clone(), |name| format!("{kind}:{name}"))
+        };
+        let words = self.wanted.iter().map(word).chain(self.wanted.is_empty().then(|| STAR.to_owned()));
+        f.write_str(&words.chain(self.ignored.iter().cloned()).collect::<Vec<_>>().join(","))
     }
 }
 
@@ -145,6 +192,22 @@ mod tests {
             let all = [user("deploy"), user("other"), query.clone()];
             assert_eq!(all.each_ref().map(|event| read.wants(event)), wants, "{filter}");
             assert_eq!(read.to_string().parse(), Ok(read), "{filter}");
+        }
+    }
+
+    #[test]
+    fn records_and_facts_are_selected_only_by_name() {
+        let events = [("user", "a"), ("record", "orders"), (FACT, "limits/rate"), (FACT, "limits")];
+        for (text, wanted) in [
+            ("*", [true, false, false, false]),
+            ("*,record:orders", [true, true, false, false]),
+            ("fact,*,moon", [true, false, true, true]),
+            ("fact:limits", [false, false, false, true]),
+            ("fact:limits/*", [false, false, true, false]),
+        ] {
+            let filter: Filter = text.parse().unwrap();
+            assert_eq!(events.map(|(kind, name)| filter.wants_such(kind, Some(name))), wanted, "{text}");
+            assert_eq!(filter.to_string().parse(), Ok(filter), "{text}");
         }
     }
 

@@ -5,6 +5,7 @@
 mod filter;
 mod object;
 
+pub(crate) use filter::FACT;
 pub use filter::{Filter, KINDS};
 pub use object::{EventObject, PayloadObject, ServiceObject};
 
@@ -61,6 +62,22 @@ pub enum Event {
         /// How many; zero if that is not known.
         count: u64,
     },
+    /// A fact has changed at this agent. Only filters that name the type `fact` select it.
+    Fact(FactEvent),
+}
+
+/// The new state of a fact.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FactEvent {
+    /// The key.
+    pub key: String,
+    /// The latest value; `None` if the fact was deleted.
+    pub value: Option<String>,
+    /// The agent through which that value was written.
+    pub writer: String,
+    /// Whether the fact also has other values, from concurrent writes.
+    pub is_conflict: bool,
 }
 
 /// What became of a member. The words are those of Serf.
@@ -210,6 +227,16 @@ pub enum Told {
         /// What.
         event: Event,
     },
+    /// A member's handler failed for a query, or its answer was cut. Sent only for `Ask::QueryWithFailures`.
+    #[doc(hidden)]
+    PartialReply {
+        /// The member, and the output of its handler.
+        reply: QueryReply,
+        /// Why the handler failed.
+        error: Option<String>,
+        /// Whether the output was cut.
+        is_truncated: bool,
+    },
 }
 
 /// The answer of one member.
@@ -221,6 +248,19 @@ pub struct QueryReply {
     /// What.
     #[serde(with = "serde_bytes")]
     pub payload: Vec<u8>,
+    /// Whether the handler printed more than [`PAYLOAD_BYTES_MAX`] bytes. Agents of version 0.1.0 do not report it.
+    #[serde(skip)]
+    pub is_truncated: bool,
+}
+
+/// A member whose handler failed for a query.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct QueryFailure {
+    /// The member, and what its handler printed.
+    pub reply: QueryReply,
+    /// How the handler failed, such as `exit status: 1`.
+    pub error: String,
 }
 
 /// Who has answered a query, and who has not.
@@ -312,10 +352,11 @@ impl Event {
             Self::Record(_) => "record",
             Self::Service { change, .. } => change.word(),
             Self::Missed { .. } => "missed",
+            Self::Fact(_) => FACT,
         }
     }
 
-    /// The name that its sender gave it, if it has one; the stream of a record; the name of a service.
+    /// The name that its sender gave it, if it has one; the stream of a record; the name of a service; the key of a fact.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
         match self {
@@ -323,6 +364,7 @@ impl Event {
             Self::Query(query) => Some(&query.name),
             Self::Record(record) => Some(&record.stream),
             Self::Service { service, .. } => Some(&service.name),
+            Self::Fact(fact) => Some(&fact.key),
             _ => None,
         }
     }

@@ -1,6 +1,6 @@
 //! An event as one JSON object: what `quorate watch` prints, and what handlers with `format = "json"` read.
 
-use super::{Event, EventMember};
+use super::{Event, EventMember, FactEvent};
 use crate::codec::base64;
 use crate::services::Service;
 use serde::Serialize;
@@ -23,6 +23,8 @@ pub struct EventObject<'a> {
     said: Option<SaidObject<'a>>,
     #[serde(flatten)]
     record: Option<RecordObject<'a>>,
+    #[serde(flatten)]
+    fact: Option<FactObject<'a>>,
     #[serde(flatten)]
     service: Option<ServiceObject<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -89,6 +91,15 @@ struct RecordObject<'a> {
     payload: PayloadObject<'a>,
 }
 
+/// A fact. Its value is null if it was deleted.
+#[derive(Debug, Serialize)]
+struct FactObject<'a> {
+    key: &'a str,
+    value: Option<&'a str>,
+    writer: &'a str,
+    conflict: bool,
+}
+
 /// Bytes as text if they are text, else as base64 under another name.
 #[derive(Debug, Serialize)]
 pub struct PayloadObject<'a> {
@@ -141,6 +152,10 @@ impl<'a> EventObject<'a> {
                     RecordObject { offset, stream: &record.stream, key: &record.key, kind: &record.kind, payload };
                 Self { record: Some(record), ..object }
             }
+            Event::Fact(FactEvent { key, value, writer, is_conflict }) => Self {
+                fact: Some(FactObject { key, value: value.as_deref(), writer, conflict: *is_conflict }),
+                ..object
+            },
             Event::Missed { count } => Self { count: Some(*count), ..object },
             Event::Service { service, .. } => Self { service: Some(service.into()), ..object },
         }

@@ -201,6 +201,19 @@ pub enum Input {
         /// The answer; nothing if there is no handler for it.
         answer: Option<Vec<u8>>,
     },
+    /// The end of an `Output::Asked` whose handler failed, or printed too much.
+    QueryAnsweredInPart {
+        /// The query.
+        id: QueryId,
+        /// The start of the handler's output.
+        output: Vec<u8>,
+        /// Why the handler failed.
+        error: Option<String>,
+        /// Whether the output was cut.
+        is_truncated: bool,
+    },
+    /// The address of this machine, for an agent that listens on all addresses. It is used until a peer reports what it sees.
+    LocalAddress(std::net::IpAddr),
     /// A service beside this agent is like this now.
     Offered(Offer),
     /// The end of a `SaveFacts`: durable, or why not.
@@ -527,6 +540,8 @@ pub enum Output {
     },
     /// These are the services of the cluster now: all of them, by name.
     Services(Arc<[Service]>),
+    /// Services of this agent that are given as `:PORT` are published at this address from now on.
+    ServiceAddress(std::net::IpAddr),
     /// What others in this process may know has changed.
     Published(Arc<Published>),
     /// This node now belongs to this log: say so in every later Hello.

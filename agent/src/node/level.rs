@@ -8,7 +8,7 @@
 //! | 2 | in the registry: what operators want of single agents, settings of the autopilot; a member tells its leader whom it misses |
 //! | 3 | milestones and service entries in the log, retention, logs that begin later, states that members give each other |
 //! | 4 | marks in records, by which a repeated append is known; producers, consumers, facts and policies of streams |
-//! | 5 | a producer's progress includes a hash of its input; readers of filtered entries are sent their position; unconfirmed states have no vote; service entries that delete expired records and record the clock of stream policies |
+//! | 5 | a producer's progress includes a hash of its input; readers of filtered entries are sent their position; unconfirmed states have no vote; service entries that delete expired records and record the clock of stream policies; replies of failed query handlers; changes to services at run time; events of facts |
 //!
 //! Version 0.1.0 was released at level 2 and again at level 4; version 0.1.1 supports level 5. A new log begins at level 1
 //! all the same, so that every cluster goes the way by which later levels come.
@@ -35,6 +35,8 @@ pub(super) const LEVEL_MISSED: u32 = 2;
 pub(super) const LEVEL_MILESTONES: u32 = 3;
 /// From this level on service entries delete expired records and record the clock of stream policies.
 pub(super) const LEVEL_EXPIRY: u32 = 5;
+/// Agents that support this level understand the reply of a handler that failed or printed too much.
+pub(super) const LEVEL_PARTIAL_REPLIES: u32 = 5;
 
 pub(super) use crate::machine::once::LEVEL_ONCE;
 

@@ -148,6 +148,7 @@ impl Node {
             room: Room::default(),
             running: Running::default(),
             stateless: Default::default(),
+            local_address: None,
             leading: Leading::default(),
             service: Service::default(),
             effects: Effects::new(options.boot.0),
@@ -231,12 +232,19 @@ impl Node {
             Input::StateChecked { id, result } => self.log.state_checked(cx, now, id, result),
             Input::StatesDamaged { kept, damaged } => self.log.checkpoints.damaged(cx, kept, &damaged),
             Input::FactsSaved { id, result } => self.news.facts_saved(cx, id, result),
-            Input::QueryAnswered { id, answer } => self.news.answer(cx, id, answer),
+            Input::QueryAnswered { id, answer } => self.news.answer(cx, id, answer.into()),
+            Input::QueryAnsweredInPart { id, output, error, is_truncated } => {
+                self.news.answer(cx, id, news::Response::Partial { output, error, is_truncated });
+            }
+            Input::LocalAddress(ip) => cx.local_address = Some(ip),
             Input::Offered(offer) => self.news.offered(cx, offer),
             Input::Request(request) => self.request(now, request),
             Input::DialFailed { node } => self.links.dial_failed(now, node),
             Input::TagsSaved { id, result } => self.operations.tags_saved(cx, id, result),
-            Input::Stop => self.operations.stop(cx, now),
+            Input::Stop => {
+                self.news.withdraw_services(cx, now);
+                self.operations.stop(cx, now);
+            }
         }
     }
 
@@ -299,6 +307,12 @@ impl Node {
     #[must_use]
     pub fn services(&self) -> &[crate::services::Service] {
         self.news.services()
+    }
+
+    /// Returns whether it has published its first list of services.
+    #[cfg(test)]
+    pub(crate) fn lists_services(&self) -> bool {
+        self.news.lists_services()
     }
 
     /// What this node has pledged itself to found, if anything.

@@ -73,6 +73,20 @@ pub enum NewsMessage {
         /// As in `Carry`.
         pass_on: bool,
     },
+    /// [`Reply`](Self::Reply) from a handler that failed or printed too much; only to agents that support feature level 5.
+    PartialReply {
+        /// The boot id of the receiver when it asked.
+        boot: u64,
+        /// The number of the query.
+        seq: u64,
+        /// The start of the handler's output.
+        #[serde(with = "serde_bytes")]
+        output: Vec<u8>,
+        /// Why the handler failed.
+        error: Option<String>,
+        /// Whether the output was cut.
+        is_truncated: bool,
+    },
 }
 
 /// A life of an agent: how often its disk was started, and the boot id of the process. Of a disk that was set back the first may come
@@ -165,6 +179,9 @@ impl NewsMessage {
             Self::Carry { items, .. } => items.iter().all(is_legal),
             Self::Compare(progress) => progress.next.iter().all(|(node, ..)| *node != 0),
             Self::Reply { answer, .. } => fits(answer),
+            Self::PartialReply { output, error, .. } => {
+                output.len().max(error.as_ref().map_or(0, String::len)) <= events::PAYLOAD_BYTES_MAX
+            }
             Self::Facts { facts, .. } => facts.iter().all(|(key, fact)| shared_facts::is_legal(key, fact)),
             Self::Services { changes, .. } => {
                 let is_new = |at: u64| at > changes.after && at <= changes.version;

@@ -257,12 +257,25 @@ impl Node {
                 self.cx.emit(Output::Answer { request: id, result: Ok(Reply::Overview(Box::new(overview))) });
             }
             // It has a stream of its own, which never comes here.
-            Ask::Watch { .. } | Ask::Monitor { .. } | Ask::Services { .. } => {
+            Ask::Watch { .. } | Ask::Monitor { .. } | Ask::Services { .. } | Ask::ChangeServices { .. } => {
                 let what = "watching needs a stream of its own";
                 self.cx.answer(id, Err(not_applied(Code::Invalid, what, "")));
             }
             Ask::Query { name, payload, members, .. } => {
-                self.news.ask(&mut self.cx, now, (id, deadline), Question { name, payload, members });
+                self.news.ask(
+                    &mut self.cx,
+                    now,
+                    (id, deadline),
+                    Question { name, payload, members, takes_failures: false },
+                );
+            }
+            Ask::QueryWithFailures { name, payload, members, .. } => {
+                self.news.ask(
+                    &mut self.cx,
+                    now,
+                    (id, deadline),
+                    Question { name, payload, members, takes_failures: true },
+                );
             }
             Ask::Barrier => self.questions.read(&mut self.cx, now, Asker::Client(id), deadline),
             Ask::Await { next } => self.questions.await_offset(&mut self.cx, id, deadline, next),

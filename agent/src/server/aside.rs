@@ -20,6 +20,8 @@ pub(super) const CHECKPOINTS: &str = "checkpoints";
 pub(super) const STREAMS: &str = "streams";
 /// What this node has promised about founding a log.
 pub(crate) const FORMATION: &str = "formation";
+/// Services that were added, or put into maintenance, at run time.
+pub(super) const SERVICES: &str = "services.json";
 /// Written when a node has left.
 pub(super) const LEFT: &str = "LEFT";
 /// A new history while it is made.
@@ -114,7 +116,7 @@ pub(super) fn finish_leaving(path: &Path, time: &str) -> Result<PathBuf, Error> 
     let is_plain = !time.is_empty() && time.bytes().all(|b| b.is_ascii_alphanumeric());
     let target = path.join(format!("left-{}", if is_plain { time } else { "unknown" }));
     create_dir(&target).map_err(at("create", &target))?;
-    for name in [LOG, CHECKPOINTS, STREAMS, FORMATION, PEERS, TAGS, QUIC_KEY, NODE_KEY_COPY, NODE_KEY] {
+    for name in [LOG, CHECKPOINTS, STREAMS, FORMATION, PEERS, TAGS, SERVICES, QUIC_KEY, NODE_KEY_COPY, NODE_KEY] {
         let from = path.join(name);
         match fs::rename(&from, target.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(at("move", &from)(error)),

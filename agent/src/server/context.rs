@@ -3,7 +3,9 @@
 //! It never looks into a request.
 
 use super::backlog::{Backlog, Purse};
+use super::checks::Checks;
 use super::disk::Disk;
+pub(super) use super::stop::stopped;
 use crate::api::Ask;
 use crate::events::Event;
 use crate::node::{Published, What};
@@ -30,6 +32,9 @@ pub(super) struct Context {
     pub(super) events: broadcast::Sender<Arc<Happened>>,
     /// The services of the cluster; nothing before this agent has met the others.
     pub(super) services: watch::Receiver<Option<Arc<[Service]>>>,
+    /// The name of this agent.
+    pub(super) name: Arc<str>,
+    pub(super) checks: Checks,
     /// Somebody has begun to watch this agent, or has ended that.
     pub(super) watched: Arc<Notify>,
 }
@@ -124,11 +129,6 @@ impl Replies {
     pub(super) fn send(&self, id: u64, cost: usize, response: Response) {
         let _ = self.out.send(Reply { id, response, cost, is_last: true });
     }
-}
-
-/// Resolves when the agent stops.
-pub(super) async fn stopped(stop: &mut watch::Receiver<bool>) {
-    let _ = stop.wait_for(|stop| *stop).await;
 }
 
 /// Ends a stream, and waits until its client has all of it: an agent that stops waits for its streams, and takes back what

@@ -31,7 +31,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
@@ -62,8 +62,7 @@ impl Clock {
 
     pub(super) fn now(self) -> Now {
         let mono = Mono(u64::try_from(self.origin.elapsed().as_micros()).unwrap_or(u64::MAX));
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_micros());
-        Now { mono, wall: Wall(i64::try_from(wall).unwrap_or(i64::MAX)) }
+        Now { mono, wall: Wall(super::wall_clock::now_us()) }
     }
 
     fn instant(self, mono: Mono) -> tokio::time::Instant {
@@ -368,9 +367,10 @@ impl EventLoop {
             }
             Output::Asked { id, query } => {
                 self.happened(Event::Query(query.clone()));
-                self.handlers.asked(id, query);
+                self.handlers.asked(id, query, self.inputs.clone());
             }
             Output::Services(services) => drop(self.services.send_replace(Some(services))),
+            Output::ServiceAddress(ip) => self.context.checks.set_address(ip),
             Output::Published(published) => network::publish(&self.gate, &self.published, published),
             Output::JoinedLog { log_id } => {
                 self.endpoint.set_log_id(log_id);

@@ -8,9 +8,9 @@ use super::event_loop::Face;
 use super::extras::Handlers;
 use super::files;
 use super::handlers::Dispatch;
-use super::reads::Read;
 use super::tail;
-use crate::api::{Start, TailFrom};
+use super::wall_clock::now_us;
+use crate::api::{Code, Start, TailFrom};
 use crate::config::Handler;
 use crate::events::{EVENTS_STREAM, Event, RecordEvent, UserEvent};
 use crate::record::{Stored, decode_batch};
@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -52,6 +52,8 @@ pub(super) struct Follower {
     data: PathBuf,
     next: Option<u64>,
     kept: Instant,
+    /// Another agent has refused `next` as trimmed, so the next tail starts at its first record.
+    is_behind_trim: bool,
 }
 
 /// The streams that are wanted, and whether handlers want them.
@@ -79,7 +81,16 @@ impl Follower {
         face: watch::Receiver<Face>,
         data: PathBuf,
     ) -> Self {
-        Self { context, dispatch, handlers: handlers.subscribe(), face, data, next: None, kept: Instant::now() }
+        Self {
+            context,
+            dispatch,
+            handlers: handlers.subscribe(),
+            face,
+            data,
+            next: None,
+            kept: Instant::now(),
+            is_behind_trim: false,
+        }
     }
 
     fn wish(&mut self) -> Wish {
@@ -139,12 +150,21 @@ impl Follower {
         if !published.borrow().has_log {
             return self.follow_another(wish).await;
         }
-        let mut next = self.begin(wish, published.borrow().readable);
+        let end = published.borrow().readable;
+        let mut next = self.begin(wish, end).await;
         loop {
             if self.wish() != *wish {
                 return Ended::Changed;
             }
             let now = Arc::clone(&published.borrow_and_update());
+            if !now.has_log {
+                return Ended::Changed;
+            }
+            if next < now.first {
+                self.report_trim(wish, next).await;
+                next = now.first;
+                self.advance(wish, next, true).await;
+            }
             if next >= now.readable {
                 tokio::select! {
                     changed = published.changed() => if changed.is_err() { return Ended::Stopped },
@@ -157,10 +177,12 @@ impl Follower {
             match tail::read(&self.context, next, u64::MAX, &now).await {
                 Ok(Some((entries, after))) => {
                     for entry in &entries {
-                        self.tell(wish, entry, next).await;
+                        if !self.tell(wish, entry, next).await {
+                            return Ended::Stopped;
+                        }
                     }
                     next = after;
-                    self.advance(wish, next, false);
+                    self.advance(wish, next, false).await;
                 }
                 Ok(None) => sleep(DISK_PAUSE).await,
                 Err(failure) => return Ended::Trouble(failure.what),
@@ -182,7 +204,9 @@ impl Follower {
             Ok(stream) => stream,
             Err(error) => return trouble(error.to_string()),
         };
-        let start = match self.position(wish) {
+        self.next = self.position(wish);
+        let start = match self.next {
+            Some(_) if std::mem::take(&mut self.is_behind_trim) => Start::First,
             Some(next) => Start::Offset(next),
             None => Start::End,
         };
@@ -204,16 +228,24 @@ impl Follower {
                 Ok(None) => return trouble("the other agent ended the tail".into()),
                 Err(error) => return trouble(error.to_string()),
             };
-            let Ok((_, Response::Entries { entries, .. })) = response else {
-                return trouble("the other agent cannot serve its log".into());
+            let entries = match (response, self.next) {
+                (Ok((_, Response::Entries { entries, .. })), _) => entries,
+                (Ok((_, Response::Failed(failure))), Some(next)) if failure.code == Code::NotFound => {
+                    self.warn_of_trim(wish, next, wish.streams.iter().map(String::as_str).collect());
+                    self.is_behind_trim = true;
+                    return trouble(failure.what);
+                }
+                _ => return trouble("the other agent cannot serve its log".into()),
             };
             let Ok(entries) = Entry::decode_many(entries, ENTRIES_MAX) else {
                 return trouble("damaged entries".into());
             };
             for entry in &entries {
                 let next = self.next.unwrap_or(entry.header().base_offset);
-                self.tell(wish, entry, next).await;
-                self.advance(wish, entry.header().next_offset(), false);
+                if !self.tell(wish, entry, next).await {
+                    return Ended::Stopped;
+                }
+                self.advance(wish, entry.header().next_offset().max(next), false).await;
             }
             if self.wish() != *wish {
                 return Ended::Changed;
@@ -221,12 +253,36 @@ impl Follower {
         }
     }
 
+    /// Reports the streams whose records from `next` on were trimmed before they were handled.
+    async fn report_trim(&self, wish: &Wish, next: u64) {
+        let mut streams = Vec::new();
+        for stream in &wish.streams {
+            if !tail::has_ended_before(&self.context, Some(stream), next).await {
+                streams.push(stream.as_str());
+            }
+        }
+        self.warn_of_trim(wish, next, streams);
+    }
+
+    fn warn_of_trim(&self, wish: &Wish, next: u64, streams: Vec<&str>) {
+        if streams.is_empty() {
+            return;
+        }
+        let _ = self.context.events.send(Arc::new(Happened { time: now_us(), event: Event::Missed { count: 0 } }));
+        if wish.of_handlers {
+            tracing::warn!(
+                "handlers may have missed events of {} from offset {next} on, which were trimmed; they continue with the first available record",
+                crate::limits::printable(&streams.join(", "))
+            );
+        }
+    }
+
     /// Where to begin: where the handlers have come to, or with what comes now.
-    fn begin(&mut self, wish: &Wish, end: u64) -> u64 {
+    async fn begin(&mut self, wish: &Wish, end: u64) -> u64 {
         let next = self.position(wish).unwrap_or(end);
         self.next = Some(next);
         if wish.of_handlers {
-            self.keep(next);
+            self.keep(next).await;
         }
         next
     }
@@ -245,43 +301,40 @@ impl Follower {
     }
 
     /// All before `next` is done with. `now`: that must be on the disk.
-    fn advance(&mut self, wish: &Wish, next: u64, now: bool) {
+    async fn advance(&mut self, wish: &Wish, next: u64, now: bool) {
         self.next = Some(next);
         if wish.of_handlers && (now || self.kept.elapsed() >= KEEP_EVERY) {
-            self.keep(next);
+            self.keep(next).await;
         }
     }
 
-    fn keep(&mut self, next: u64) {
+    async fn keep(&mut self, next: u64) {
         self.kept = Instant::now();
         let Some(log_id) = self.log_id() else { return };
         let (path, position) = (self.data.clone(), Position { v: 1, log_id, next });
-        // In order, and never on the way of a write.
-        self.context.disk.read(Read::Query(Box::new(move |_| {
-            let bytes = serde_json::to_vec(&position).unwrap_or_default();
-            if let Err(error) = files::write(&path, POSITION, &bytes) {
-                tracing::warn!("cannot store how far the handlers are: {error}");
-            }
-        })));
+        let bytes = serde_json::to_vec(&position).unwrap_or_default();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || files::write(&path, POSITION, &bytes)).await {
+            tracing::warn!("cannot store how far the handlers are: {error}");
+        }
     }
 
-    /// Tells of the records of one entry from `next` on, and waits until the handlers have ended.
-    async fn tell(&mut self, wish: &Wish, entry: &Entry, next: u64) {
+    /// Reports the records of one entry from `next` on, and waits for their handlers. Returns `false` if a stop came first.
+    async fn tell(&mut self, wish: &Wish, entry: &Entry, next: u64) -> bool {
         let header = *entry.header();
-        let Ok(records) = decode_batch(&entry.payload()) else { return };
+        let Ok(records) = decode_batch(&entry.payload()) else { return true };
         for (offset, stored) in (header.base_offset..).zip(records) {
             if offset < next || !wish.streams.contains(&stored.record.stream) {
                 continue;
             }
             let event = event(offset, header.lamport, header.time.0, stored);
-            let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_micros());
-            let time = i64::try_from(now).unwrap_or(i64::MAX);
-            let _ = self.context.events.send(Arc::new(Happened { time, event: event.clone() }));
-            while wish.of_handlers && !self.dispatch.followed(event.clone()).await {
-                sleep(PAUSE).await;
+            let _ = self.context.events.send(Arc::new(Happened { time: now_us(), event: event.clone() }));
+            let is_wanted = self.handlers.borrow().iter().any(|handler| handler.on.wants(&event));
+            if is_wanted && !self.dispatch.handle_durable(event).await {
+                return false;
             }
-            self.advance(wish, offset + 1, true);
+            self.advance(wish, offset + 1, is_wanted).await;
         }
+        true
     }
 }
 

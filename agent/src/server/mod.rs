@@ -5,7 +5,8 @@
 mod aside;
 mod backlog;
 mod beside;
-pub(crate) mod commands;
+mod checks;
+pub(crate) mod children;
 mod context;
 mod data;
 mod described;
@@ -22,6 +23,7 @@ mod handlers;
 mod identity;
 mod identity_files;
 mod index;
+mod interfaces;
 mod keys;
 mod leader_says;
 #[cfg(feature = "cli")]
@@ -50,16 +52,20 @@ mod rpc;
 mod running;
 mod saved_state;
 mod scrub;
+mod sealed;
 mod search;
 mod services;
 #[cfg(unix)]
 mod sharing;
 mod signals;
 mod states;
+mod stop;
+mod supervisor;
 mod tail;
 #[cfg(feature = "cli")]
 mod unused;
 mod waiting;
+mod wall_clock;
 mod watching;
 
 #[cfg(feature = "cli")]
@@ -135,8 +141,9 @@ impl Agent {
         let (ending, ended) = oneshot::channel();
         let name = options.name.clone();
         let body = move || {
-            let lasting = Lasting::new(stopped, identities);
-            let outside = match live(options.clone(), &extras, &lasting, |outside| drop(started.send(Ok(outside)))) {
+            let mut lasting = Lasting::new(stopped, identities);
+            let first = live(options.clone(), &extras, &mut lasting, |outside| drop(started.send(Ok(outside))));
+            let outside = match first {
                 Ok((outside, Ending::Anew)) => outside,
                 Ok(_) => return drop(ending.send(Ok(()))),
                 Err((error, true)) => return drop(ending.send(Err(error))),
@@ -146,11 +153,12 @@ impl Agent {
             let options = AgentOptions { bind: outside.addr, ..options };
             (extras.http, extras.dns) = (outside.http, outside.dns);
             let ended = loop {
-                match live(options.clone(), &extras, &lasting, |_| {}) {
+                match live(options.clone(), &extras, &mut lasting, |_| {}) {
                     Ok((_, Ending::Anew)) => {}
                     ended => break ended.map(drop).map_err(|(error, _)| error),
                 }
             };
+            drop(lasting);
             let _ = ending.send(ended);
         };
         let thread = thread::Builder::new().name("agent".into()).spawn(body);
@@ -195,7 +203,7 @@ impl Agent {
         &self.name
     }
 
-    /// What it notices and is told from now on.
+    /// What it notices and is told from now on, except for [changes of facts](crate::events::Event::Fact).
     #[must_use]
     pub fn events(&self) -> Events {
         // Of an agent that has ended nothing comes any more.
@@ -203,7 +211,7 @@ impl Agent {
     }
 
     /// Tells it to stop: it hands leadership over, finishes what was begun, and closes its connections. That takes an
-    /// election timeout at most.
+    /// election timeout at most. Running handlers and checks get SIGTERM, and SIGKILL if they still run after 5 s.
     pub fn stop(&self) {
         self.stop.send_replace(true);
     }
@@ -248,7 +256,7 @@ fn blame_owner(error: Error, _data: &Path) -> Error {
 fn live(
     options: AgentOptions,
     extras: &Extras,
-    lasting: &Lasting,
+    lasting: &mut Lasting,
     started: impl FnOnce(Outside),
 ) -> Result<(Outside, Ending), (Error, bool)> {
     let system = |what| move |source| (Error::System { what, source }, false);

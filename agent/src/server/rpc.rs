@@ -10,10 +10,12 @@ use super::services;
 use super::tail;
 use super::watching;
 use crate::api::{Append, Ask, Code, ConsumeAsk, Effect, Failure, KeepAsk, Opening};
+use crate::codec::Malformed;
 use crate::events::EVENTS_STREAM;
 use crate::node::What;
 use crate::progress::{LOOKUP_NAMES_MAX, ProducerLookup};
 use crate::record::{Outline, outlines};
+use crate::services::ServiceRequest;
 use crate::wire::rpc::{Request, Response};
 use bytes::{Bytes, BytesMut};
 use quorate_certs::{Role, Subject};
@@ -75,6 +77,18 @@ pub(super) async fn serve(stream: RpcStream, context: Context) {
     if let Read { id, what: Request::Ask(Ask::Services { name, follow }), .. } = first {
         let Some(_place) = context.backlog.tail(&who) else { return refuse(&mut send, too_many_tails()).await };
         return services::serve(id, name, follow, send, context).await;
+    }
+    if let Read { id, what: Request::Ask(Ask::ChangeServices { request }), .. } = first {
+        let request = match crate::codec::decode(&request, "request about services") {
+            Ok(request) => request,
+            Err(error) => return refuse(&mut send, malformed(error)).await,
+        };
+        let needs = if matches!(request, ServiceRequest::Renew { .. }) { Role::Append } else { Role::Admin };
+        if who.role() < needs {
+            return refuse(&mut send, forbidden(&who, needs)).await;
+        }
+        let Some(_place) = context.backlog.tail(&who) else { return refuse(&mut send, too_many_tails()).await };
+        return services::change(id, request, send, context).await;
     }
     if let Read { id, what: Request::Ask(Ask::SavedState), .. } = first {
         if who.role() < Role::Admin {
@@ -168,12 +182,16 @@ fn decode(frame: Bytes) -> Result<Read, Failure> {
     let bytes = frame.len();
     match Request::decode(frame) {
         Ok((id, what)) => Ok(Read { id, cost: bytes + answer_bytes(&what), what }),
-        Err(e) => Err(Failure {
-            code: Code::Invalid,
-            effect: Effect::NotApplied,
-            what: e.to_string(),
-            hint: "upgrade the older program; `quorate --version` shows the version".into(),
-        }),
+        Err(error) => Err(malformed(error)),
+    }
+}
+
+fn malformed(error: Malformed) -> Failure {
+    Failure {
+        code: Code::Invalid,
+        effect: Effect::NotApplied,
+        what: error.to_string(),
+        hint: "upgrade the older program; `quorate --version` shows the version".into(),
     }
 }
 
@@ -272,6 +290,7 @@ fn admit(who: &Subject, name: &Arc<str>, request: Request) -> Result<(What, Dura
                 | Ask::Watch { .. } => (Role::Read, ASK_PATIENCE),
                 Ask::Event { .. } | Ask::Monitor { .. } => (Role::Admin, ASK_PATIENCE),
                 Ask::SavedState => return Err(needs_a_stream("a state")),
+                Ask::ChangeServices { .. } => return Err(needs_a_stream("a change of services")),
                 Ask::SharedFacts { ref change } => {
                     (if change.is_some() { Role::Append } else { Role::Read }, ASK_PATIENCE)
                 }
@@ -291,6 +310,7 @@ fn admit(who: &Subject, name: &Arc<str>, request: Request) -> Result<(What, Dura
                     (Role::Append, Duration::from_millis(timeout_ms.into()))
                 }
                 Ask::Query { timeout_ms, .. }
+                | Ask::QueryWithFailures { timeout_ms, .. }
                 | Ask::Leave { timeout_ms }
                 | Ask::Transfer { timeout_ms, .. }
                 | Ask::Forget { timeout_ms, .. }

@@ -5,14 +5,18 @@ use super::data::Data;
 use super::error::Error;
 use super::event_loop::{self, Clock, Ended, EventLoop, Face, Sources};
 use super::extras::Extras;
+use super::handlers::Dispatch;
 use super::network::{self, SharedGate};
-use super::{backlog, beside, described, disk, facts, followed, handlers, identity, keys, leader_says, paths};
+use super::supervisor::Supervisor;
+use super::{backlog, beside, described, disk, facts, followed, identity, interfaces, keys, leader_says, paths};
+use crate::api::{Answer, Ask};
 use crate::config::{AgentOptions, GossipProfile};
 use crate::machine::settings::Settings;
 use crate::node::{self, Formation};
 use crate::pledge::{Keys, Record};
 use crate::services::Service;
 use crate::start::Remembered;
+use crate::wire::rpc::Response;
 use quorate_certs::Identity;
 use quorate_raft::BootId;
 use quorate_transport::{Code, Endpoint, Limits, LocalNode, Options as TransportOptions, Refused};
@@ -28,6 +32,8 @@ use tokio::sync::{broadcast, mpsc, watch};
 const REQUESTS_MAX: usize = 4096;
 /// How long a stopping agent waits for its clients to hear their last answer.
 const LAST_WORDS: Duration = Duration::from_secs(1);
+/// How long after it has met the others a node has reported all members and services.
+const SETTLE: Duration = Duration::from_secs(5);
 
 /// What the program around an agent may use of it.
 #[derive(Clone, Debug)]
@@ -46,12 +52,14 @@ pub(super) struct Lasting {
     identity: watch::Receiver<Option<Arc<Identity>>>,
     events: broadcast::Sender<Arc<Happened>>,
     services: watch::Sender<Option<Arc<[Service]>>>,
+    /// Started by the first node.
+    supervisor: Option<Supervisor>,
 }
 
 impl Lasting {
     pub(super) fn new(stop: watch::Receiver<bool>, identity: watch::Receiver<Option<Arc<Identity>>>) -> Self {
         let events = broadcast::channel(context::EVENTS_WAITING_MAX).0;
-        Self { stop, identity, events, services: watch::channel(None).0 }
+        Self { stop, identity, events, services: watch::channel(None).0, supervisor: None }
     }
 }
 
@@ -82,7 +90,11 @@ pub(super) struct Running {
 
 impl Running {
     /// Opens the data directory, listens, and restores the node.
-    pub(super) fn start(options: AgentOptions, extras: &Extras, lasting: &Lasting) -> Result<(Self, Outside), Error> {
+    pub(super) fn start(
+        options: AgentOptions,
+        extras: &Extras,
+        lasting: &mut Lasting,
+    ) -> Result<(Self, Outside), Error> {
         let mut identities = lasting.identity.clone();
         let identity = identities.borrow_and_update().clone();
         let identity = identity.map_or_else(|| Identity::load(&options.certs).map(Arc::new), Ok)?;
@@ -140,7 +152,10 @@ impl Running {
         let node_options = node_options(&options, advertise.unwrap_or(addr), &random, (boot_id, level), keys);
         let remembered = Remembered { known: data.known(), tags: data.tags(), record, facts: data.facts() };
         let restored = found.restore(remembered, node_options, clock.now());
-        let (node, writer, log_reader) = restored.map_err(|e| Error::Options(e.to_string()))?;
+        let (mut node, writer, log_reader) = restored.map_err(|e| Error::Options(e.to_string()))?;
+        if advertise.unwrap_or(addr).ip().is_unspecified() {
+            node.handle(clock.now(), node::Input::LocalAddress(interfaces::primary_address(addr.is_ipv6())));
+        }
 
         let (done_sender, done) = mpsc::unbounded_channel();
         let (requests, request_queue) = mpsc::channel(REQUESTS_MAX);
@@ -152,17 +167,6 @@ impl Running {
         let (disk, mut threads) =
             disk::Disk::start(writer, log_reader, options.scrub_bytes_per_second, store, data.index(), done_sender)
                 .map_err(|source| Error::System { what: "a thread", source })?;
-        let context = Context {
-            requests,
-            published: published_receiver,
-            disk: disk.clone(),
-            endpoint: endpoint.clone(),
-            backlog: backlog::Backlog::default(),
-            stop: stop_streams,
-            events: lasting.events.clone(),
-            services: lasting.services.subscribe(),
-            watched: Arc::default(),
-        };
         let descriptor = described::Described::new(described::descriptor(
             &options,
             &identity,
@@ -180,8 +184,26 @@ impl Running {
             endpoint.node(),
             identity.cluster()
         );
-        let dispatch =
-            handlers::Dispatch::start(&extras.handlers, options.name.clone(), options.tags.clone(), inputs.clone());
+        let supervisor =
+            lasting.supervisor.take().map_or_else(|| Supervisor::start(&options, extras, &lasting.stop), Ok);
+        let supervisor =
+            lasting.supervisor.insert(supervisor.map_err(|source| Error::System { what: "a thread", source })?);
+        supervisor.handlers.node_started();
+        supervisor.checks.node_started(inputs.clone());
+        let dispatch = supervisor.handlers.clone();
+        let context = Context {
+            requests,
+            published: published_receiver,
+            disk: disk.clone(),
+            endpoint: endpoint.clone(),
+            backlog: backlog::Backlog::default(),
+            stop: stop_streams,
+            events: lasting.events.clone(),
+            services: lasting.services.subscribe(),
+            name: options.name.as_str().into(),
+            checks: supervisor.checks.clone(),
+            watched: Arc::default(),
+        };
         let follower = followed::Follower::new(
             context.clone(),
             dispatch.clone(),
@@ -190,7 +212,7 @@ impl Running {
             data.path().to_path_buf(),
         );
         let (http, dns) = (ports.http(), ports.dns());
-        let beside = ports.serve(extras.services.subscribe(), context.clone(), inputs.clone());
+        let beside = ports.serve(context.clone());
         threads.push(beside.map_err(|source| Error::System { what: "a thread", source })?);
         let outside =
             Outside { addr, http, dns, events: lasting.events.downgrade(), services: context.services.clone() };
@@ -255,16 +277,29 @@ impl Running {
             follower,
             ..
         } = self;
+        let (handlers, checks) = (event_loop.handlers.clone(), event_loop.context.checks.clone());
+        let mut follower = tokio::spawn(follower.run());
         let companions = [
             tokio::spawn(identity::keep(endpoint.clone(), identity, identities, seen)),
             tokio::spawn(descriptor.keep(face)),
-            tokio::spawn(follower.run()),
+            tokio::spawn(announce_settled(event_loop.context.clone(), handlers.clone())),
         ];
         let (ended, mut streams) = event_loop.run(sources).await;
         stopping.send_replace(true);
         let last_words = async { while streams.join_next().await.is_some() {} };
         let _ = tokio::time::timeout(LAST_WORDS, last_words).await;
         endpoint.close(&Refused::new(Code::GoingAway, "the agent stops")).await;
+        // The data directory stays locked until the children have exited, so that the next agent cannot run beside them.
+        match ended {
+            Ended::Anew(_) => {}
+            Ended::Departed => checks.stop().await,
+            Ended::Stopped | Ended::Broken(_) => drop(tokio::join!(handlers.stop(), checks.stop())),
+        }
+        // It may be storing the position of the last handled event.
+        if tokio::time::timeout(LAST_WORDS, &mut follower).await.is_err() {
+            follower.abort();
+            let _ = follower.await;
+        }
         for companion in companions {
             companion.abort();
             let _ = companion.await;
@@ -276,9 +311,24 @@ impl Running {
         }
         match ended {
             Ended::Stopped => Ok(Ending::Final),
-            Ended::Departed => set_aside(data).map(|()| Ending::Final),
+            Ended::Departed => {
+                let moved = set_aside(data);
+                handlers.leave().await;
+                moved.map(|()| Ending::Final)
+            }
             Ended::Anew(anew) => data.begin_anew(&anew).map(|()| Ending::Anew),
             Ended::Broken(why) => Err(Error::Stopped(why)),
+        }
+    }
+}
+
+/// Lets the handlers know when the node has had time to report all members and services.
+async fn announce_settled(mut context: Context, handlers: Dispatch) {
+    let _ = context.services.wait_for(Option::is_some).await.map(drop);
+    loop {
+        tokio::time::sleep(SETTLE).await;
+        if let Some(Response::Answer(Answer::Members(members))) = context.ask(Ask::Members, SETTLE).await {
+            return handlers.node_settled(members);
         }
     }
 }

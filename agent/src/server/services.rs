@@ -4,10 +4,10 @@ use super::context::{Context, end, stopped};
 use super::pulled::Pulled;
 use crate::api::{Code, Effect, Failure};
 use crate::events::Told;
-use crate::services::Service;
+use crate::services::{Offer, Service, ServiceRequest, own_port};
 use crate::wire::rpc::Response;
 use futures_core::Stream;
-use quorate_transport::rpc::RpcSend;
+use quorate_transport::rpc::{RpcError, RpcSend};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{self, Poll};
@@ -15,6 +15,8 @@ use tokio::sync::watch;
 
 /// Services in one frame.
 const TOGETHER: usize = 1024;
+/// How long the answer to a change waits for the list. An agent that starts alone has none for 3 s.
+const LISTED_WITHIN: std::time::Duration = std::time::Duration::from_secs(4);
 
 /// All services, as the node tells of them.
 pub(super) type Listed = watch::Receiver<Option<Arc<[Service]>>>;
@@ -47,26 +49,64 @@ pub(super) async fn serve(id: u64, name: Option<String>, follow: bool, mut send:
             () = send.stopped() => return,
         };
         let Some(services) = next else { break };
-        let mut parts = services.chunks(TOGETHER).peekable();
-        loop {
-            let services = parts.next().map(<[Service]>::to_vec).unwrap_or_default();
-            let is_last = parts.peek().is_none();
-            if send.send(Response::Told(Told::Services { services, is_last }).encode(id)).await.is_err() {
-                return;
-            }
-            if is_last {
-                break;
-            }
+        if send_list(id, &services, &mut send).await.is_err() {
+            return;
         }
         last = Some(services);
         if !follow {
             return end(&mut send).await;
         }
     }
-    let what = "this agent is stopping".to_owned();
-    let failure = Failure { code: Code::Unavailable, effect: Effect::None, what, hint: "ask another agent".into() };
-    let _ = send.send(Response::Failed(failure).encode(id)).await;
+    let _ = send.send(Response::Failed(stopping(Effect::None)).encode(id)).await;
     end(&mut send).await;
+}
+
+/// Changes the services of this agent, and answers with the affected ones as soon as its list shows the change.
+pub(super) async fn change(id: u64, request: ServiceRequest, mut send: RpcSend, mut context: Context) {
+    match context.checks.request(request).await.unwrap_or_else(|| Err(stopping(Effect::NotApplied))) {
+        Ok(offers) => {
+            let agent = context.name;
+            let listed = |all: &[Service], offer: &Offer| {
+                let port = own_port(&offer.address).map(|port| format!(":{port}"));
+                let is_at = |its: &str| port.as_ref().map_or(its == offer.address, |port| its.ends_with(port));
+                let named = all.iter().skip(all.partition_point(|its| its.name < offer.name));
+                named
+                    .take_while(|its| its.name == offer.name)
+                    .find(|its| *its.agent == *agent && is_at(&its.address))
+                    .cloned()
+            };
+            let shows = |all: &[Service], offer: &Offer| match listed(all, offer) {
+                Some(its) => {
+                    its.tags == offer.tags
+                        && (its.since > offer.since || (Some(its.state), &its.reason) == (offer.state, &offer.reason))
+                }
+                None => offer.state.is_none(),
+            };
+            let shown = context
+                .services
+                .wait_for(|all| all.as_ref().is_some_and(|all| offers.iter().all(|offer| shows(all, offer))));
+            let _ = tokio::time::timeout(LISTED_WITHIN, shown).await.map(drop);
+            let all = context.services.borrow().clone().unwrap_or_default();
+            let affected: Vec<Service> = offers.iter().filter_map(|offer| listed(&all, offer)).collect();
+            let _ = send_list(id, &affected, &mut send).await;
+        }
+        Err(failure) => drop(send.send(Response::Failed(failure).encode(id)).await),
+    }
+    end(&mut send).await;
+}
+
+async fn send_list(id: u64, services: &[Service], send: &mut RpcSend) -> Result<(), RpcError> {
+    let frames = services.len().div_ceil(TOGETHER).max(1);
+    let mut parts = services.chunks(TOGETHER);
+    for number in 1..=frames {
+        let services = parts.next().map(<[Service]>::to_vec).unwrap_or_default();
+        send.send(Response::Told(Told::Services { services, is_last: number == frames }).encode(id)).await?;
+    }
+    Ok(())
+}
+
+fn stopping(effect: Effect) -> Failure {
+    Failure { code: Code::Unavailable, effect, what: "this agent is stopping".into(), hint: "ask another agent".into() }
 }
 
 /// Where services are, as an agent in this process sees it: the whole list now, and again whenever it changes. With

@@ -167,7 +167,7 @@ async fn run(id: u64, wanted: Wanted, send: &mut RpcSend, context: &mut Context)
         if next < published.first {
             // What was read before comes before the refusal.
             let _ = give(send, &mut ready).await;
-            if !has_ended_before(context, &from, next).await {
+            if !has_ended_before(context, from.stream.as_deref(), next).await {
                 return Err(trimmed(next, published.first));
             }
             (next, search) = (published.first, new_search(context));
@@ -217,10 +217,10 @@ fn progress(committed: u64, next: u64) -> Response {
 }
 
 /// Returns whether the reader wants one stream, and that stream is known to have no record from `offset` on.
-async fn has_ended_before(context: &Context, from: &TailFrom, offset: u64) -> bool {
-    let Some(stream) = &from.stream else { return false };
+pub(super) async fn has_ended_before(context: &Context, stream: Option<&str>, offset: u64) -> bool {
+    let Some(stream) = stream else { return false };
     match context.ask(Ask::Streams(StreamsAsk::named(stream)), READ_PATIENCE).await {
-        Some(Response::Streams(page)) => page.iter().all(|info| info.name != *stream || info.ends_before(offset)),
+        Some(Response::Streams(page)) => page.iter().all(|info| info.name != stream || info.ends_before(offset)),
         _ => false,
     }
 }

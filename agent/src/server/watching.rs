@@ -3,7 +3,7 @@
 use super::context::{Context, Happened, end, stopped};
 use super::pulled::Pulled;
 use crate::api::{Code, Effect, Failure};
-use crate::events::{Event, Told};
+use crate::events::{Event, FACT, Told};
 use crate::wire::rpc::Response;
 use futures_core::Stream;
 use quorate_transport::rpc::RpcSend;
@@ -30,7 +30,10 @@ pub(super) async fn serve(id: u64, kinds: Vec<String>, mut send: RpcSend, contex
         let told = match next {
             Ok(happened) => {
                 let Happened { time, event } = Arc::unwrap_or_clone(happened);
-                if !kinds.is_empty() && !kinds.iter().any(|kind| kind == event.kind()) {
+                // Clients of version 0.1.0 cannot decode the event of a fact, and never name it.
+                let is_wanted =
+                    if kinds.is_empty() { event.kind() != FACT } else { kinds.iter().any(|kind| kind == event.kind()) };
+                if !is_wanted {
                     continue;
                 }
                 Told::Happened { time, event }
@@ -80,10 +83,13 @@ impl Events {
 
     fn poll(&mut self, context: &mut task::Context<'_>) -> Poll<Option<Event>> {
         self.0.poll(context, |mut receiver| async {
-            let event = match receiver.recv().await {
-                Ok(happened) => Some(Arc::unwrap_or_clone(happened).event),
-                Err(RecvError::Lagged(count)) => Some(Event::Missed { count }),
-                Err(RecvError::Closed) => None,
+            let event = loop {
+                break match receiver.recv().await {
+                    Ok(happened) if happened.event.kind() == FACT => continue,
+                    Ok(happened) => Some(Arc::unwrap_or_clone(happened).event),
+                    Err(RecvError::Lagged(count)) => Some(Event::Missed { count }),
+                    Err(RecvError::Closed) => None,
+                };
             };
             (receiver, event)
         })

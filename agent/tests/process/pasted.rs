@@ -27,7 +27,7 @@ const CONTAINERS: Tried =
     Elsewhere("it needs a container engine: `containers.rs` runs the image and the pods in namespaces");
 
 /// Each block by its page and its beginning.
-const BLOCKS: [(&str, &str, Tried); 32] = [
+const BLOCKS: [(&str, &str, Tried); 33] = [
     ("README.md", "cargo install", BUILDS),
     ("README.md", "quorate agent --dev &", ALONE),
     ("README.md", "quorate agent --dev --name a", ALONE),
@@ -79,6 +79,11 @@ const BLOCKS: [(&str, &str, Tried); 32] = [
         "docs/services.md",
         "quorate agent --dev",
         Pasted { before: "", after: "until quorate services --all | grep failing; do sleep 0.1; done" },
+    ),
+    (
+        "docs/services.md",
+        "quorate service add",
+        Pasted { before: "quorate agent --dev &", after: "quorate services worker" },
     ),
     ("docs/services.md", "quorate services", Pasted { before: OFFERS, after: "" }),
     ("docs/troubleshooting.md", "quorate status", WITH_AGENT),

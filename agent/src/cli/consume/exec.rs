@@ -4,11 +4,10 @@ use super::dead_letter::DeadLetters;
 use crate::cli::output::{CliError, Exit, Ui};
 use crate::cli::record::RecordObject;
 use crate::client::{ClientError, Consumer, Item};
-use crate::server::commands;
+use crate::server::children::{self, Child, Group};
 use std::io;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
-use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
 /// How often a failed command is retried. The pause before a retry doubles each time.
@@ -28,13 +27,15 @@ pub(super) struct Exec<'a> {
     pub(super) command: &'a str,
     pub(super) dead_letters: Option<&'a DeadLetters>,
     pub(super) ui: &'a Ui,
+    /// The latest process. It outlives a dropped future, so that the caller can terminate it gracefully.
+    pub(super) child: &'a mut Option<Child>,
 }
 
 impl Exec<'_> {
     /// Processes `batch` in order, and marks each part as done when the command has succeeded for it.
     ///
     /// If the whole batch fails after all retries, it is bisected, with one attempt for each part.
-    pub(super) async fn process(&self, consumer: &mut Consumer, batch: &[Item]) -> Result<(), Stop> {
+    pub(super) async fn process(&mut self, consumer: &mut Consumer, batch: &[Item]) -> Result<(), Stop> {
         let mut parts = vec![batch];
         while let Some(part) = parts.pop() {
             let Some(last) = part.last() else { continue };
@@ -65,7 +66,7 @@ impl Exec<'_> {
     }
 
     /// Runs the command for `records` until it succeeds or has no retries left, and returns its last status.
-    async fn run(&self, consumer: &Consumer, records: &[Item], retries: u32) -> Result<ExitStatus, Stop> {
+    async fn run(&mut self, consumer: &Consumer, records: &[Item], retries: u32) -> Result<ExitStatus, Stop> {
         let not_run = |error: io::Error| {
             Stop::Command(CliError::system("cannot run the command", &error, "check the limits of this process"))
         };
@@ -77,7 +78,7 @@ impl Exec<'_> {
         let mut pauses = (0..retries).map(|n| FIRST_PAUSE * (1 << n));
         loop {
             consumer.check_lease().map_err(Stop::Client)?;
-            let status = run_once(self.command, consumer.token(), &input).await.map_err(not_run)?;
+            let status = self.run_once(consumer.token(), &input).await.map_err(not_run)?;
             let Some(pause) = pauses.next().filter(|_| !status.success()) else { return Ok(status) };
             let (what, when) = (describe(records, status), crate::duration::written(pause));
             self.ui.note(&format!("{what}; repeating it in {when}"));
@@ -85,6 +86,12 @@ impl Exec<'_> {
                 return Err(Stop::Client(lost));
             }
         }
+    }
+
+    async fn run_once(&mut self, token: u64, input: &[u8]) -> io::Result<ExitStatus> {
+        let mut shell = children::shell(self.command);
+        let child = Child::spawn(shell.env("QUORATE_FENCE", token.to_string()).stdin(Stdio::piped()), Group::Shared)?;
+        self.child.insert(child).feed_and_wait(input).await
     }
 }
 
@@ -100,17 +107,6 @@ fn describe(records: &[Item], status: ExitStatus) -> String {
 
 fn command_failed(records: &[Item], status: ExitStatus, hint: &str) -> Stop {
     Stop::Command(CliError { status: code_of(status), ..CliError::new(Exit::Error, describe(records, status), hint) })
-}
-
-async fn run_once(command: &str, token: u64, input: &[u8]) -> io::Result<ExitStatus> {
-    let mut shell = commands::plain(command);
-    // An interrupt kills the command too. The next run starts it again.
-    let mut child = shell.env("QUORATE_FENCE", token.to_string()).stdin(Stdio::piped()).kill_on_drop(true).spawn()?;
-    if let Some(mut stdin) = child.stdin.take() {
-        // A command need not read all of it.
-        let _ = stdin.write_all(input).await;
-    }
-    child.wait().await
 }
 
 /// Returns the exit code as a shell reports it: 128 plus the number of a fatal signal.

@@ -1,7 +1,6 @@
 //! Lines of the log for whoever monitors this agent: of a level of their own, and made only while somebody does.
 
 use super::fields::Unsaid;
-use super::is_noise;
 use crate::cli::output;
 use crate::events::LogLine;
 use crate::server::monitor::LINES;
@@ -29,7 +28,7 @@ impl<S: Subscriber> Layer<S> for Monitored {
 }
 
 fn is_wanted(meta: &Metadata<'_>) -> bool {
-    *meta.level() <= LINES.level() && !is_noise(meta)
+    *meta.level() <= LINES.level()
 }
 
 impl<S> Filter<S> for Wanted {

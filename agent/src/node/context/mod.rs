@@ -82,6 +82,8 @@ pub(crate) struct Context {
     pub(crate) running: Running,
     /// Members that hold the log and have said that they have no state for it. Written by `log`.
     pub(crate) stateless: BTreeSet<u64>,
+    /// The address of this machine, for as long as no better one is known.
+    pub(crate) local_address: Option<std::net::IpAddr>,
     /// Written by `autopilot` and `leadership`.
     pub(crate) leading: Leading,
     /// Written by `operations`.

@@ -44,8 +44,10 @@ impl Context {
             return addr;
         }
         // This agent listens on all its addresses. Others see it at one of them.
-        let seen = self.peers.up().find_map(|peer| peer.observed).map(|addr| addr.ip().to_canonical());
-        SocketAddr::new(seen.unwrap_or(addr.ip()), addr.port())
+        let seen = self.peers.up().filter_map(|peer| peer.observed).map(|addr| addr.ip().to_canonical());
+        // A neighbour on the same machine sees loopback, which is of no use to others.
+        let best = seen.chain(self.local_address).min_by_key(std::net::IpAddr::is_loopback);
+        SocketAddr::new(best.unwrap_or(addr.ip()), addr.port())
     }
 
     /// The same, or where it was before this agent started.

@@ -2,20 +2,23 @@
 //!
 //! Nothing of it needs a leader or a quorum. Facts are on each agent's disk, the rest is on none.
 
+mod board;
 mod group_watch;
 mod heard;
 mod in_order;
 mod kept;
 mod queries;
+mod service_list;
 mod services;
 mod shared;
 mod spread;
 
-pub(crate) use queries::Question;
+pub(crate) use queries::{Question, Response};
 
 use super::context::{Context, Signal};
 use super::failures::not_applied;
 use super::io::{Output, QueryId, Reply};
+use super::level::LEVEL_PARTIAL_REPLIES;
 use super::message::PeerMessage;
 use super::news_message::{Carried, CarriedKind, NewsMessage};
 use crate::api::Code;
@@ -29,7 +32,8 @@ use quorate_raft::{Mono, Now};
 use services::Services;
 use shared::Shared;
 use spread::Spread;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 /// See the module.
 #[derive(Debug)]
@@ -41,8 +45,11 @@ pub(crate) struct News {
     group: GroupWatch,
     /// Members of which it was told that they have gone.
     gone: BTreeSet<u64>,
-    /// It was told that this agent is there.
-    has_begun: bool,
+    /// The address with which each present member was last reported.
+    addresses: BTreeMap<u64, SocketAddr>,
+    has_ticked: bool,
+    /// What this agent advertised when it last reported itself; `None` before it has.
+    advertised: Option<SocketAddr>,
 }
 
 impl News {
@@ -54,7 +61,9 @@ impl News {
             services: Services::default(),
             group: GroupWatch::default(),
             gone: BTreeSet::new(),
-            has_begun: false,
+            addresses: BTreeMap::new(),
+            has_ticked: false,
+            advertised: None,
         }
     }
 
@@ -95,9 +104,24 @@ impl News {
             _ => drop(self.gone.remove(&member.node)),
         }
         // The first turn tells of this agent itself, and a member without a name cannot be told of yet.
-        if (member.node != cx.me.get() || self.has_begun) && !member.name.is_empty() {
-            cx.happened(member_event(change, member));
+        if (member.node != cx.me.get() || self.advertised.is_some()) && !member.name.is_empty() {
+            self.report_member(cx, change, member);
         }
+    }
+
+    /// A member at a new address also joins, because scripts that list members often ignore updates.
+    fn report_member(&mut self, cx: &mut Context, change: MemberChange, mut member: quorate_membership::Member) {
+        if member.addr.ip().is_unspecified() {
+            member.addr = cx.place_of(&member);
+        }
+        let before = match change {
+            MemberChange::Joined | MemberChange::Updated => self.addresses.insert(member.node, member.addr),
+            _ => self.addresses.remove(&member.node),
+        };
+        if change == MemberChange::Updated && before.is_some_and(|before| before != member.addr) {
+            cx.happened(member_event(MemberChange::Joined, member.clone()));
+        }
+        cx.happened(member_event(change, member));
     }
 
     /// Another agent says this.
@@ -111,13 +135,18 @@ impl News {
             NewsMessage::Compare(progress) => self.spread.compared(cx, now, from, &progress),
             NewsMessage::Reply { boot, seq, answer } => {
                 if boot == cx.boot() {
-                    self.queries.replied(cx, from, seq, answer);
+                    self.queries.replied(cx, from, seq, answer.into());
+                }
+            }
+            NewsMessage::PartialReply { boot, seq, output, error, is_truncated } => {
+                if boot == cx.boot() {
+                    self.queries.replied(cx, from, seq, Response::Partial { output, error, is_truncated });
                 }
             }
             NewsMessage::FactsHash { hash } => self.shared.compared(cx, from, hash),
             NewsMessage::FactsHeld { keys } => self.shared.held(cx, from, &keys),
             NewsMessage::FactsWanted { keys } => self.shared.give(cx, &[from], keys, true),
-            NewsMessage::Facts { facts, pass_on } => self.shared.given(from, facts, pass_on),
+            NewsMessage::Facts { facts, pass_on } => self.shared.given(cx, from, facts, pass_on),
             NewsMessage::ServicesHash { hash } => self.services.compared(cx, from, hash),
             NewsMessage::ServicesHeld { asks, next } => self.services.told(cx, from, asks, &next),
             NewsMessage::Services { changes, pass_on } => self.services.given(cx, from, changes, pass_on),
@@ -172,27 +201,39 @@ impl News {
         self.services.offered(cx, offer);
     }
 
+    #[cfg(test)]
+    pub(crate) fn lists_services(&self) -> bool {
+        self.services.list.services().is_some()
+    }
+
+    /// Withdraws the services of this agent, which is stopping.
+    pub(crate) fn withdraw_services(&mut self, cx: &Context, now: Now) {
+        self.services.withdraw_all(cx, now);
+    }
+
     /// The services of the cluster, as this agent sees them.
     pub(crate) fn services(&self) -> &[Service] {
         self.services.listed()
     }
 
     /// What this agent says to a query; nothing if it has no handler for it.
-    pub(crate) fn answer(&mut self, cx: &mut Context, id: QueryId, answer: Option<Vec<u8>>) {
+    pub(crate) fn answer(&mut self, cx: &mut Context, id: QueryId, response: Response) {
         if id.node == cx.me.get() {
-            return self.queries.replied(cx, id.node, id.seq, answer);
+            return self.queries.replied(cx, id.node, id.seq, response);
         }
-        let message = NewsMessage::Reply { boot: id.boot, seq: id.seq, answer };
+        let takes_partial = cx.peers.get(id.node).is_some_and(|peer| peer.supports >= LEVEL_PARTIAL_REPLIES);
+        let message = match response {
+            Response::Partial { output, error, is_truncated } if takes_partial => {
+                NewsMessage::PartialReply { boot: id.boot, seq: id.seq, output, error, is_truncated }
+            }
+            response => NewsMessage::Reply { boot: id.boot, seq: id.seq, answer: response.into_answer() },
+        };
         cx.signal(Signal::Tell { node: id.node, message: PeerMessage::News(Box::new(message)) });
     }
 
     /// One round of the policies.
     pub(crate) fn turn(&mut self, cx: &mut Context, now: Now) {
-        if !std::mem::replace(&mut self.has_begun, true)
-            && let Some(me) = cx.members.member(cx.me.get())
-        {
-            cx.happened(member_event(MemberChange::Joined, me));
-        }
+        self.report_self(cx);
         self.group.turn(cx, now);
         for item in self.spread.turn(cx, now) {
             tell(cx, item);
@@ -200,6 +241,24 @@ impl News {
         self.shared.turn(cx, &mut self.spread, now);
         self.services.turn(cx, &mut self.spread, now);
         self.queries.turn(cx, now);
+    }
+
+    /// Reports that this agent has joined, and each new address of it.
+    fn report_self(&mut self, cx: &mut Context) {
+        let advertised = cx.options.advertise;
+        // The first tick precedes all inputs, so an agent that listens on all addresses does not know one yet.
+        let is_too_early = !std::mem::replace(&mut self.has_ticked, true) && advertised.ip().is_unspecified();
+        if is_too_early || self.advertised == Some(advertised) {
+            return;
+        }
+        let Some(me) = cx.members.member(cx.me.get()) else { return };
+        match self.advertised.replace(advertised) {
+            None => self.report_member(cx, MemberChange::Joined, me),
+            Some(_) if self.addresses.get(&me.node) != Some(&me.addr) => {
+                self.report_member(cx, MemberChange::Updated, me)
+            }
+            Some(_) => {}
+        }
     }
 
     /// The end of a turn.

@@ -20,6 +20,33 @@ pub(crate) struct Question {
     pub(crate) payload: Vec<u8>,
     /// Their names; all of them if it is empty.
     pub(crate) members: Vec<String>,
+    /// The client understands [`Told::PartialReply`].
+    pub(crate) takes_failures: bool,
+}
+
+/// What a member says to a query.
+#[derive(Debug)]
+pub(crate) enum Response {
+    /// The whole answer, or `None` if the member has no handler.
+    Whole(Option<Vec<u8>>),
+    /// The handler failed, or its output was cut.
+    Partial { output: Vec<u8>, error: Option<String>, is_truncated: bool },
+}
+
+impl From<Option<Vec<u8>>> for Response {
+    fn from(answer: Option<Vec<u8>>) -> Self {
+        Self::Whole(answer)
+    }
+}
+
+impl Response {
+    /// Returns what programs of version 0.1.0 get: the output of a failed handler is no answer.
+    pub(super) fn into_answer(self) -> Option<Vec<u8>> {
+        match self {
+            Self::Whole(answer) => answer,
+            Self::Partial { output, error, .. } => error.is_none().then_some(output),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -30,6 +57,7 @@ struct Open {
     silent: BTreeSet<u64>,
     unhandled: Vec<String>,
     answered: u32,
+    takes_failures: bool,
 }
 
 /// See the module.
@@ -64,7 +92,14 @@ impl Queries {
                 let only = if question.members.is_empty() { Vec::new() } else { silent.iter().copied().collect() };
                 let kind = CarriedKind::Query { timeout_ms, only };
                 let item = spread.send(cx, now, question.name, question.payload, kind);
-                let open = Open { request, deadline, silent, unhandled: Vec::new(), answered: 0 };
+                let open = Open {
+                    request,
+                    deadline,
+                    silent,
+                    unhandled: Vec::new(),
+                    answered: 0,
+                    takes_failures: question.takes_failures,
+                };
                 self.open.insert(item.seq, open);
                 cx.timers.wake(Timer::Queries, deadline);
                 Some(item)
@@ -73,19 +108,25 @@ impl Queries {
     }
 
     /// A member has answered, or has no handler for the query.
-    pub(super) fn replied(&mut self, cx: &mut Context, from: u64, seq: u64, answer: Option<Vec<u8>>) {
+    pub(super) fn replied(&mut self, cx: &mut Context, from: u64, seq: u64, response: Response) {
         let Some(open) = self.open.get_mut(&seq) else { return };
         if !open.silent.remove(&from) {
             return;
         }
         let name = cx.name_of(from);
-        match answer {
-            Some(payload) => {
-                open.answered += 1;
-                let told = Told::Reply(QueryReply { from: name, payload });
-                cx.emit(Output::Told { request: open.request, told });
+        let reply = |payload| QueryReply { from: name.clone(), payload, is_truncated: false };
+        let told = match response {
+            Response::Partial { output, error, is_truncated } if open.takes_failures => {
+                Some(Told::PartialReply { reply: reply(output), error, is_truncated })
             }
-            None => open.unhandled.push(name),
+            response => response.into_answer().map(|payload| Told::Reply(reply(payload))),
+        };
+        match told {
+            None | Some(Told::PartialReply { error: Some(_), .. }) => open.unhandled.push(name),
+            Some(_) => open.answered += 1,
+        }
+        if let Some(told) = told {
+            cx.emit(Output::Told { request: open.request, told });
         }
         if open.silent.is_empty() {
             self.end(cx, seq);

@@ -2,18 +2,17 @@
 //!
 //! Each agent numbers the changes of its own services and tells them. Whoever has missed some is given all that has changed since.
 
+use super::board::{Board, TOMBSTONE_CHANGES};
+use super::service_list::{ServiceList, is_over};
 use super::spread::{Spread, say};
 use crate::codec::encode;
-use crate::events::{Event, ServiceChange};
 use crate::node::context::Context;
-use crate::node::io::{Class, Output};
+use crate::node::io::Class;
 use crate::node::message::PeerMessage;
 use crate::node::news_message::{Changes, Life, NewsMessage};
-use crate::services::{Offer, SERVICES_MAX, Service, ServiceState};
-use quorate_membership::State;
+use crate::services::{Offer, Service};
 use quorate_raft::{Mono, Now, mutant};
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Between two comparisons with another agent, if there are any services: soon after a change, since it may have been lost on its way,
@@ -23,6 +22,8 @@ const COMPARE_AT_REST: Duration = Duration::from_secs(30);
 /// Bytes of one frame, about. Larger ones than the second go where they hold up no heartbeat.
 const FRAME_BYTES: usize = 64 << 10;
 const SMALL_BYTES: usize = 16 << 10;
+/// The first list waits at most this long for what the peers have announced.
+const FIRST_LIST_WITHIN: Duration = Duration::from_secs(2);
 /// Agents whose services are held: many times the largest cluster.
 const BOARDS_MAX: usize = 4096;
 
@@ -34,10 +35,10 @@ pub(super) struct Services {
     hash: Option<u64>,
     /// Agents of whose services something is to be told when this turn ends, by whom it came; and from which change on.
     news: BTreeMap<(Option<u64>, u64), u64>,
-    /// What this agent says of them to whoever asks; nothing before it has met the others.
-    listed: Option<Arc<[Service]>>,
-    /// Services that were told to work, by name, node and address.
-    working: BTreeMap<(String, u64, String), Service>,
+    pub(super) list: ServiceList,
+    first_list: FirstList,
+    /// This agent is stopping, and offers nothing any more.
+    is_withdrawn: bool,
     /// Something may be other than it is listed.
     is_changed: bool,
     /// A peer has connected since the last tick.
@@ -46,22 +47,20 @@ pub(super) struct Services {
     compare_at: Mono,
 }
 
-/// The services beside one agent.
+/// What the first list waits for. An incomplete one would deny services that exist.
 #[derive(Debug, Default)]
-struct Board {
-    life: Life,
-    /// The number of its last change in that life.
-    version: u64,
-    /// That agent was there when this was last listed. Gossip tells nobody of a member that fails before it is known by name.
-    was_here: bool,
-    /// By name and address: the last change, and what it is since then.
-    offers: BTreeMap<(String, String), (u64, Offer)>,
+struct FirstList {
+    /// Peers that have not said yet how far their boards are.
+    uncompared: BTreeSet<u64>,
+    /// The latest life and version that a peer has announced of each board.
+    announced: BTreeMap<u64, (Life, u64)>,
+    deadline: Option<Mono>,
 }
 
 impl Services {
     /// As this agent sees them.
     pub(super) fn listed(&self) -> &[Service] {
-        self.listed.as_deref().unwrap_or_default()
+        self.list.services().unwrap_or_default()
     }
 
     /// Members or their names have changed, and with them perhaps where services are.
@@ -71,16 +70,27 @@ impl Services {
 
     /// A service beside this agent is like this now.
     pub(super) fn offered(&mut self, cx: &Context, offer: Offer) {
-        let board = self.boards.entry(cx.me.get()).or_default();
-        board.life = (cx.epoch, cx.boot());
-        let key = (offer.name.clone(), offer.address.clone());
-        if board.offers.get(&key).is_some_and(|(_, held)| *held == offer) || !offer.is_legal() {
+        if self.is_withdrawn || !offer.is_legal() {
             return;
         }
-        board.version += 1;
-        board.offers.insert(key, (board.version, offer));
-        let before = board.version - 1;
-        self.changed(None, cx.me.get(), before);
+        let board = self.boards.entry(cx.me.get()).or_default();
+        board.life = (cx.epoch, cx.boot());
+        let before = board.version;
+        if board.change(offer) {
+            self.changed(None, cx.me.get(), before);
+        }
+    }
+
+    /// Withdraws all services of this agent for good.
+    pub(super) fn withdraw_all(&mut self, cx: &Context, now: Now) {
+        let own =
+            self.boards.get(&cx.me.get()).into_iter().flat_map(Board::offers).filter(|offer| offer.state.is_some());
+        let own: Vec<(String, String)> = own.map(|offer| (offer.name.clone(), offer.address.clone())).collect();
+        for (name, address) in own {
+            let reason = format!("agent {} has stopped", cx.options.name);
+            self.offered(cx, Offer { name, address, since: now.wall.0, reason, ..Offer::default() });
+        }
+        self.is_withdrawn = true;
     }
 
     /// The services of this agent have changed since `before`.
@@ -110,13 +120,16 @@ impl Services {
         self.members_changed();
         // This comparison is lost if both agents dialled and its connection is superseded, so more follow soon.
         self.has_new_peer = true;
+        self.first_list.uncompared.extend(self.list.services().is_none().then_some(node));
         let hash = self.hash();
         say(cx, node, NewsMessage::ServicesHash { hash });
     }
 
     /// Another agent knows of services with this hash.
     pub(super) fn compared(&mut self, cx: &mut Context, node: u64, hash: u64) {
-        if self.hash() != hash && !mutant!(ServicesStayApart) {
+        if self.hash() == hash {
+            self.first_list.uncompared.remove(&node);
+        } else if !mutant!(ServicesStayApart) {
             say(cx, node, self.held(true));
         }
     }
@@ -131,16 +144,43 @@ impl Services {
                 if life == board.life { board.version > version } else { follows(cx, *node, board.life, life) };
             if is_ahead && *node != with {
                 let after = if life == board.life { version } else { 0 };
-                give(cx, &[with], *node, board, after, true);
+                // Withdrawals that old may be forgotten, so the peer gets everything. It could not pass that on as a difference.
+                let is_too_old = after > 0 && board.version - after >= TOMBSTONE_CHANGES;
+                give(cx, &[with], *node, board, if is_too_old { 0 } else { after }, !is_too_old);
             }
         }
-        let lacks = |(node, (life, version)): (&u64, &(Life, u64))| {
-            let (mine, held) = self.boards.get(node).map_or_else(Default::default, |board| (board.life, board.version));
-            *node != cx.me.get() && if mine == *life { held < *version } else { follows(cx, *node, *life, mine) }
-        };
-        if asks && theirs.iter().any(lacks) {
+        if asks && theirs.iter().any(|(node, state)| self.lacks(cx, *node, *state)) {
             say(cx, with, self.held(false));
         }
+        if self.list.services().is_none() {
+            self.first_list.uncompared.remove(&with);
+            for (node, state) in theirs.into_iter().take(BOARDS_MAX) {
+                let announced = self.first_list.announced.entry(node).or_default();
+                *announced = state.max(*announced);
+            }
+        }
+    }
+
+    /// Returns whether another agent's board is known here only up to an earlier life or version.
+    fn lacks(&self, cx: &Context, node: u64, (life, version): (Life, u64)) -> bool {
+        let (mine, held) = self.boards.get(&node).map_or_else(Default::default, |board| (board.life, board.version));
+        node != cx.me.get() && if mine == life { held < version } else { follows(cx, node, life, mine) }
+    }
+
+    /// Returns whether the services can be listed: once the peers' boards and their owners are known, or that takes too long.
+    fn may_list(&mut self, cx: &Context, spread: &Spread, now: Mono) -> bool {
+        if self.list.services().is_some() || !spread.has_looked() {
+            return self.list.services().is_some();
+        }
+        let deadline = *self.first_list.deadline.get_or_insert(now.after(FIRST_LIST_WITHIN));
+        let FirstList { uncompared, announced, .. } = &self.first_list;
+        let is_complete = !uncompared.iter().any(|node| cx.peers.is_up(*node))
+            && !announced.iter().any(|(node, state)| !is_over(cx, *node, state.0) && self.lacks(cx, *node, *state))
+            && self.boards.keys().all(|node| cx.members.member(*node).is_some());
+        if is_complete || now >= deadline {
+            self.first_list = FirstList::default();
+        }
+        is_complete || now >= deadline
     }
 
     /// Another agent tells of changes.
@@ -155,7 +195,7 @@ impl Services {
         let board = self.boards.entry(node).or_default();
         let is_next = life != board.life && follows(cx, node, life, board.life);
         if is_next && after == 0 {
-            *board = Board { life, ..Board::default() };
+            *board = Board::new(life);
         }
         if life != board.life || after > board.version {
             // Something is missing in between, or this is of another life.
@@ -164,17 +204,11 @@ impl Services {
             }
             return;
         }
-        if version <= board.version {
+        let before = board.version;
+        if !board.merge(after, version, offers) {
             return;
         }
-        let before = std::mem::replace(&mut board.version, version);
-        for (changed, offer) in offers.into_iter().filter(|(changed, _)| *changed > before) {
-            let key = (offer.name.clone(), offer.address.clone());
-            if board.offers.len() < SERVICES_MAX || board.offers.contains_key(&key) {
-                board.offers.insert(key, (changed, offer));
-            }
-        }
-        if pass_on {
+        if pass_on && board.version > before {
             self.changed(Some(from), node, before);
         } else {
             (self.hash, self.is_changed) = (None, true);
@@ -186,12 +220,16 @@ impl Services {
     /// One round of the policies.
     pub(super) fn turn(&mut self, cx: &mut Context, spread: &mut Spread, now: Now) {
         self.is_changed |= self.boards.iter().any(|(node, board)| cx.members.is_alive(*node) != board.was_here);
-        let must_list = std::mem::take(&mut self.is_changed) || self.listed.is_none();
+        if self.boards.contains_key(&cx.me.get()) {
+            self.is_changed |= self.list.update_own_address(cx);
+        }
+        let must_list = std::mem::take(&mut self.is_changed) || self.list.services().is_none();
         let mut compares_soon = std::mem::take(&mut self.has_new_peer);
-        if !spread.has_looked() {
+        if !self.may_list(cx, spread, now.mono) {
             self.is_changed = must_list;
         } else if must_list {
-            compares_soon |= self.list(cx);
+            self.boards.iter_mut().for_each(|(node, board)| board.was_here = cx.members.is_alive(*node));
+            compares_soon |= self.list.update(cx, &self.boards);
         }
         if compares_soon {
             (self.changed_at, self.compare_at) = (now.mono, self.compare_at.min(now.mono.after(COMPARE_SOON)));
@@ -212,74 +250,6 @@ impl Services {
         }
     }
 
-    /// Works out what this agent says of all services, and tells what has changed in it; says whether anything has.
-    fn list(&mut self, cx: &mut Context) -> bool {
-        let mut listed = Vec::new();
-        let mut working = BTreeMap::new();
-        for (node, board) in &mut self.boards {
-            board.was_here = cx.members.is_alive(*node);
-            let Some(member) = cx.members.member(*node).filter(|member| member.state != State::Left) else { continue };
-            if is_over(cx, *node, board.life) {
-                continue;
-            }
-            let (agent, place) = (cx.name_of(*node), cx.place_of(&member));
-            // A former disk: gossip cannot ask it at an address that the next one has by now, and takes long to give it up.
-            if is_former(cx, *node, &agent) {
-                continue;
-            }
-            for (_, offer) in board.offers.values() {
-                let Some(state) = offer.state else { continue };
-                let address = match offer.address.strip_prefix(':') {
-                    Some(port) if place.is_ipv6() => format!("[{}]:{port}", place.ip()),
-                    Some(port) => format!("{}:{port}", place.ip()),
-                    None => offer.address.clone(),
-                };
-                let (name, agent, tags) = (offer.name.clone(), agent.clone(), offer.tags.clone());
-                let mut service =
-                    Service { name, address, agent, state, since: offer.since, reason: offer.reason.clone(), tags };
-                if !member.state.is_present() {
-                    let reason = format!("agent {} has failed", service.agent);
-                    (service.state, service.since, service.reason) = (ServiceState::Lost, member.since_wall_us, reason);
-                }
-                if service.state == ServiceState::Healthy {
-                    working.insert((service.name.clone(), *node, offer.address.clone()), service.clone());
-                }
-                listed.push(service);
-            }
-        }
-        listed.sort_by(|a, b| (&a.name, &a.agent, &a.address).cmp(&(&b.name, &b.agent, &b.address)));
-        let before = std::mem::replace(&mut self.working, working);
-        for (key, service) in before.iter().filter(|(key, _)| !self.working.contains_key(key)) {
-            let is_it = |now: &&Service| {
-                (&now.name, &now.agent, &now.address) == (&service.name, &service.agent, &service.address)
-            };
-            let gone = || Service { reason: self.why_gone(cx, key.1), ..service.clone() };
-            let service = listed.iter().find(is_it).cloned().unwrap_or_else(gone);
-            cx.happened(Event::Service { change: ServiceChange::Failed, service });
-        }
-        for (_, service) in self.working.iter().filter(|(key, _)| !before.contains_key(key)) {
-            cx.happened(Event::Service { change: ServiceChange::Back, service: service.clone() });
-        }
-        let is_other = self.listed.as_deref() != Some(&listed[..]);
-        if is_other {
-            let listed: Arc<[Service]> = listed.into();
-            self.listed = Some(listed.clone());
-            cx.emit(Output::Services(listed));
-        }
-        is_other
-    }
-
-    /// Why a service is not listed any more.
-    fn why_gone(&self, cx: &Context, node: u64) -> String {
-        let is_here = cx.members.member(node).is_some_and(|member| member.state.is_present());
-        let is_offered = self.boards.get(&node).is_some_and(|board| !is_over(cx, node, board.life));
-        match (is_here, is_offered) {
-            (true, true) => "it is not offered any more".into(),
-            (true, false) => format!("agent {} has started again", cx.name_of(node)),
-            _ => format!("agent {} has left", cx.name_of(node)),
-        }
-    }
-
     /// The end of a turn: what is new is told.
     pub(super) fn flush(&mut self, cx: &mut Context, spread: &mut Spread) {
         if self.news.is_empty() {
@@ -295,23 +265,6 @@ impl Services {
     }
 }
 
-/// Has another disk the name of this one by now? An agent outside the group has no registry, and goes by who is connected.
-fn is_former(cx: &Context, node: u64, name: &str) -> bool {
-    let is_another_here = || !cx.peers.is_up(node) && cx.peers.up().any(|peer| peer.name == name);
-    match cx.state.registry.holder(name) {
-        _ if name == cx.options.name && node != cx.me.get() => true,
-        Some(holder) => holder.node != node,
-        None => node != cx.me.get() && is_another_here(),
-    }
-}
-
-/// Has that agent been started again since?
-fn is_over(cx: &Context, node: u64, life: Life) -> bool {
-    // Of itself an agent may have read about a former life only.
-    node != cx.me.get()
-        && cx.boots.of(node).is_some_and(|known| life.0 < known.0 || (life.0 == known.0 && life != known))
-}
-
 /// Is this life of an agent a later one than the other?
 fn follows(cx: &Context, node: u64, life: Life, other: Life) -> bool {
     life.0 > other.0 || (life.0 == other.0 && cx.boots.of(node) == Some(life))
@@ -319,9 +272,7 @@ fn follows(cx: &Context, node: u64, life: Life, other: Life) -> bool {
 
 /// Gives others all that has changed on this board since `after`, in frames that hold up nobody for long.
 fn give(cx: &mut Context, to: &[u64], node: u64, board: &Board, mut after: u64, pass_on: bool) {
-    let mut changed: Vec<&(u64, Offer)> = board.offers.values().filter(|(at, _)| *at > after).collect();
-    changed.sort_by_key(|(at, _)| *at);
-    let mut changed = changed.into_iter().peekable();
+    let mut changed = board.changes_after(after).into_iter().peekable();
     loop {
         let (mut bytes, mut offers) = (0, Vec::new());
         while let Some((at, offer)) = changed.next_if(|(_, offer)| bytes == 0 || bytes + offer.bytes() <= FRAME_BYTES) {

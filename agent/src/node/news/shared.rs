@@ -3,7 +3,7 @@
 use super::spread::{Spread, say};
 use crate::api::{Code, Failure};
 use crate::codec::encode;
-use crate::events::Told;
+use crate::events::{Event, FactEvent, Told};
 use crate::limits::shown;
 use crate::node::context::Context;
 use crate::node::failures::not_applied;
@@ -85,7 +85,9 @@ impl Shared {
         let write = (cx.epoch << EPOCH_SHIFT) + self.written;
         let ltime = spread.next_ltime(self.facts.ltime());
         let (node, writer) = (cx.me.get(), cx.options.name.clone());
+        let before = self.values_of(&key);
         self.facts.write(&key, FactValue { node, write, ltime, writer, time: now.wall.0, value });
+        self.report_change(cx, &key, &before);
         self.changed(Some(None), key.clone());
         self.waiting.push((request, key));
     }
@@ -118,6 +120,19 @@ impl Shared {
         if let Some(from) = tell {
             self.news.entry(from).or_default().insert(key);
         }
+    }
+
+    /// Returns the current values of a fact; a single `None` if it does not exist.
+    fn values_of(&self, key: &str) -> Vec<Option<String>> {
+        let values = |fact: &Fact| fact.values().iter().map(|value| value.value.clone()).collect();
+        self.facts.get(key).map_or_else(|| vec![None], values)
+    }
+
+    /// Emits an event unless the fact still has the values `before`.
+    fn report_change(&self, cx: &mut Context, key: &str, before: &[Option<String>]) {
+        let Some(fact) = self.facts.get(key).filter(|_| self.values_of(key) != before) else { return };
+        let Some(FactValue { value, writer, .. }) = fact.values().first().cloned() else { return };
+        cx.happened(Event::Fact(FactEvent { key: key.into(), value, writer, is_conflict: fact.is_conflict() }));
     }
 
     fn hash(&mut self) -> u64 {
@@ -176,13 +191,15 @@ impl Shared {
     }
 
     /// Another agent gives some of its facts.
-    pub(super) fn given(&mut self, from: u64, facts: Vec<(String, Fact)>, pass_on: bool) {
+    pub(super) fn given(&mut self, cx: &mut Context, from: u64, facts: Vec<(String, Fact)>, pass_on: bool) {
         // Two halves may each have filled their room. Whoever gives far more has made it up.
         if self.facts.bytes() > 4 * FACTS_BYTES_MAX {
             return;
         }
         for (key, fact) in facts {
+            let before = self.values_of(&key);
             if self.facts.merge(&key, &fact) {
+                self.report_change(cx, &key, &before);
                 self.changed(Some(from).filter(|_| pass_on).map(Some), key);
             }
         }

@@ -1,23 +1,18 @@
-//! What must hold up no heartbeat: checks of services, metrics and health over HTTP, and DNS. It has a thread of its own.
+//! What must hold up no heartbeat: metrics and health over HTTP, and DNS. It has a thread of its own.
 
-mod checks;
 mod coalesced;
 mod connections;
 mod dns;
 mod health;
 mod http;
 mod metrics;
-mod probe;
 
 use super::context::{Context, stopped};
 use super::error::Error;
 use super::extras::Extras;
-use crate::config::CheckedService;
-use crate::node::Input;
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::thread;
-use tokio::sync::{mpsc, watch};
 
 /// Its ports, taken before anything else begins.
 #[derive(Debug)]
@@ -43,12 +38,7 @@ impl Ports {
     }
 
     /// Begins, until the agent stops.
-    pub(super) fn serve(
-        self,
-        services: watch::Receiver<Vec<CheckedService>>,
-        context: Context,
-        inputs: mpsc::UnboundedSender<Input>,
-    ) -> io::Result<thread::JoinHandle<()>> {
+    pub(super) fn serve(self, context: Context) -> io::Result<thread::JoinHandle<()>> {
         if let Some(addr) = self.http() {
             tracing::info!(%addr, "metrics and health are served at http://{addr}");
         }
@@ -65,7 +55,6 @@ impl Ports {
                 if let Some(sockets) = self.dns {
                     tokio::spawn(dns::serve(sockets, context.clone()));
                 }
-                tokio::spawn(checks::run(services, inputs));
                 stopped(&mut stop).await;
             });
             // A resolver may still wait for name servers that do not answer.

@@ -42,6 +42,36 @@ impl Call {
         }
     }
 
+    /// Returns the type and the name, for the log.
+    pub(super) fn title(&self) -> String {
+        let kind = self.kind();
+        self.name().map_or_else(|| kind.to_owned(), |name| format!("{kind}:{}", crate::limits::printable(name)))
+    }
+
+    pub(super) fn is_query(&self) -> bool {
+        matches!(self, Self::Event(Event::Query(_)))
+    }
+
+    /// Returns whether the event comes from the log.
+    pub(super) fn is_durable(&self) -> bool {
+        matches!(self, Self::Event(Event::Record(_) | Event::User(UserEvent { offset: Some(_), .. })))
+    }
+
+    /// Returns whether the event goes through the queue that all handlers share. Queries have a deadline, and a backlog of records
+    /// must not delay the reaction to a failure.
+    pub(super) fn is_serial(&self) -> bool {
+        !matches!(self, Self::Event(Event::Query(_) | Event::Record(_)))
+    }
+
+    /// Returns whether no later start reports the event again.
+    pub(super) fn is_lost_at_a_stop(&self) -> bool {
+        match self {
+            Self::Members { change, .. } => matches!(change, MemberChange::Updated | MemberChange::Reaped),
+            Self::Services { .. } | Self::Event(Event::LeaderChanged { .. }) => false,
+            Self::Event(_) => !self.is_durable(),
+        }
+    }
+
     /// What a handler is told of it; nothing if it wants none of it.
     pub(super) fn for_handler(self: &Arc<Self>, handler: &Handler) -> Option<Arc<Self>> {
         let Self::Services { change, services } = &**self else {
@@ -84,6 +114,10 @@ impl Call {
                 add("RECORD_TYPE", record.kind.clone());
                 add("RECORD_OFFSET", record.offset.to_string());
             }
+            Self::Event(Event::Fact(fact)) => {
+                add("FACT_KEY", fact.key.clone());
+                add("FACT_DELETED", fact.value.is_none().to_string());
+            }
             _ => {}
         }
         // No value of a variable can hold a zero byte.
@@ -113,16 +147,16 @@ impl Call {
                 Event::User(UserEvent { payload, .. })
                 | Event::Query(QueryEvent { payload, .. })
                 | Event::Record(RecordEvent { value: payload, .. }),
-            ) => {
-                let mut payload = payload.clone();
-                if payload.last().is_some_and(|last| *last != b'\n') {
-                    payload.push(b'\n');
-                }
-                payload
-            }
+            ) => with_line_feed(payload),
+            Self::Event(Event::Fact(fact)) => with_line_feed(fact.value.as_deref().unwrap_or_default().as_bytes()),
             Self::Event(_) => Vec::new(),
         }
     }
+}
+
+fn with_line_feed(payload: &[u8]) -> Vec<u8> {
+    let is_open = payload.last().is_some_and(|last| *last != b'\n');
+    [payload, if is_open { b"\n" } else { b"" }].concat()
 }
 
 /// Name, address without its port, role and tags, separated by tabs.

@@ -31,20 +31,30 @@ fn more(group: &mut Option<Group>, now: Instant) {
     group.get_or_insert(Group { began: now, last: now }).last = now;
 }
 
-/// A service by its name, agent and address.
-type Place = (String, String, String);
+/// Failed instances that are remembered. Beyond that all are forgotten, and a failure may be reported once more.
+const FAILED_MAX: usize = 65_536;
 
-/// See the module.
+/// The name, agent and address of a service.
+pub(super) type Instance = (String, String, String);
+
+pub(super) fn instance(service: &Service) -> Instance {
+    (service.name.clone(), service.agent.clone(), service.address.clone())
+}
+
+/// Holds events back, and drops those that change nothing.
 #[derive(Debug, Default)]
 pub(super) struct Coalescer {
     members: BTreeMap<u64, (MemberChange, EventMember)>,
     members_group: Option<Group>,
-    /// What was told of each member last; whoever is there has joined.
-    told: BTreeMap<u64, MemberChange>,
-    services: BTreeMap<Place, (ServiceChange, Service)>,
+    /// The members that were last reported as present.
+    present: BTreeMap<u64, EventMember>,
+    /// The others, with the way in which they went.
+    departed: BTreeMap<u64, MemberChange>,
+    services: BTreeMap<Instance, (ServiceChange, Service)>,
     services_group: Option<Group>,
-    /// Services that were told to work.
-    working: BTreeSet<Place>,
+    /// The services that were last reported as healthy, and as failed.
+    healthy: BTreeSet<Instance>,
+    failed: BTreeSet<Instance>,
     users: BTreeMap<String, UserEvent>,
     users_group: Option<Group>,
 }
@@ -54,20 +64,12 @@ impl Coalescer {
     pub(super) fn take(&mut self, now: Instant, event: Event) -> Option<Call> {
         match event {
             Event::Member { change, member } => {
-                // Who has just come and says more of itself has come.
-                let is_known = match self.members.get(&member.id) {
-                    Some((held, _)) => *held == MemberChange::Updated,
-                    None => self.told.get(&member.id) == Some(&MemberChange::Joined),
-                };
-                let is_new = change == MemberChange::Updated && !is_known;
-                let change = if is_new { MemberChange::Joined } else { change };
                 self.members.insert(member.id, (change, member));
                 more(&mut self.members_group, now);
                 None
             }
             Event::Service { change, service } => {
-                let place = (service.name.clone(), service.agent.clone(), service.address.clone());
-                self.services.insert(place, (change, service));
+                self.services.insert(instance(&service), (change, service));
                 more(&mut self.services_group, now);
                 None
             }
@@ -92,32 +94,10 @@ impl Coalescer {
     pub(super) fn ended(&mut self, now: Instant) -> Vec<Call> {
         let mut calls = Vec::new();
         if self.members_group.take_if(|group| group.due() <= now).is_some() {
-            let mut changes: BTreeMap<MemberChange, Vec<EventMember>> = BTreeMap::new();
-            for (id, (change, member)) in std::mem::take(&mut self.members) {
-                let is_update = change == MemberChange::Updated;
-                let stands = if is_update { MemberChange::Joined } else { change };
-                // It went and came back meanwhile, so nothing has changed. An update is always news.
-                if self.told.insert(id, stands) != Some(stands) || is_update {
-                    changes.entry(change).or_default().push(member);
-                }
-                if change == MemberChange::Reaped {
-                    self.told.remove(&id);
-                }
-            }
-            calls.extend(changes.into_iter().map(|(change, members)| Call::Members { change, members }));
+            calls.extend(self.member_calls());
         }
         if self.services_group.take_if(|group| group.due() <= now).is_some() {
-            let mut changes: BTreeMap<ServiceChange, Vec<Service>> = BTreeMap::new();
-            for (place, (change, service)) in std::mem::take(&mut self.services) {
-                let is_news = match change {
-                    ServiceChange::Failed => self.working.remove(&place),
-                    _ => self.working.insert(place),
-                };
-                if is_news {
-                    changes.entry(change).or_default().push(service);
-                }
-            }
-            calls.extend(changes.into_iter().map(|(change, services)| Call::Services { change, services }));
+            calls.extend(self.service_calls());
         }
         if self.users_group.take_if(|group| group.due() <= now).is_some() {
             let mut users: Vec<UserEvent> = std::mem::take(&mut self.users).into_values().collect();
@@ -126,6 +106,67 @@ impl Coalescer {
         }
         calls
     }
+
+    pub(super) fn is_present(&self, member: u64) -> bool {
+        self.present.contains_key(&member)
+    }
+
+    pub(super) fn is_healthy(&self, service: &Instance) -> bool {
+        self.healthy.contains(service)
+    }
+
+    /// Departures come first, so that a script which goes by names ends with the members that are present.
+    fn member_calls(&mut self) -> impl Iterator<Item = Call> + use<> {
+        use MemberChange::{Failed, Joined, Left, Reaped, Updated};
+        let mut changes: BTreeMap<MemberChange, BTreeMap<u64, EventMember>> = BTreeMap::new();
+        let mut report =
+            |change, member: &EventMember| changes.entry(change).or_default().insert(member.id, member.clone());
+        let mut vacated = BTreeSet::new();
+        for (id, (change, member)) in std::mem::take(&mut self.members) {
+            if let Joined | Updated = change {
+                self.departed.remove(&id);
+                let before = self.present.insert(id, member.clone());
+                if before.as_ref().is_none_or(|before| before.addr != member.addr) {
+                    report(Joined, &member);
+                }
+                if before.is_some_and(|before| before != member || change == Updated) {
+                    report(Updated, &member);
+                }
+            } else if self.departed.insert(id, change) != Some(change) {
+                self.present.remove(&id);
+                if change == Reaped {
+                    self.departed.remove(&id);
+                }
+                report(change, &member);
+                vacated.insert(member.name);
+            }
+        }
+        // An agent whose disk was replaced is a new member with the old name, and may have joined before the old one failed.
+        for successor in self.present.values().filter(|member| vacated.contains(&member.name)) {
+            report(Joined, successor);
+        }
+        [Left, Failed, Reaped, Joined, Updated].into_iter().filter_map(move |change| {
+            Some(Call::Members { change, members: changes.remove(&change)?.into_values().collect() })
+        })
+    }
+
+    fn service_calls(&mut self) -> impl Iterator<Item = Call> + use<> {
+        if self.failed.len() > FAILED_MAX {
+            self.failed.clear();
+        }
+        let mut changes: BTreeMap<ServiceChange, Vec<Service>> = BTreeMap::new();
+        for (key, (change, service)) in std::mem::take(&mut self.services) {
+            let (from, to) = match change {
+                ServiceChange::Failed => (&mut self.healthy, &mut self.failed),
+                ServiceChange::Back => (&mut self.failed, &mut self.healthy),
+            };
+            from.remove(&key);
+            if to.insert(key) {
+                changes.entry(change).or_default().push(service);
+            }
+        }
+        changes.into_iter().map(|(change, services)| Call::Services { change, services })
+    }
 }
 
 #[cfg(test)]
@@ -133,7 +174,7 @@ mod tests {
     use super::*;
 
     fn member(id: u64, change: MemberChange) -> Event {
-        Event::Member { change, member: EventMember { id, ..EventMember::default() } }
+        Event::Member { change, member: EventMember { id, name: format!("a{id}"), ..EventMember::default() } }
     }
 
     fn user(name: &str, ltime: u64, coalesce: bool) -> Event {
@@ -190,6 +231,20 @@ mod tests {
         service(ServiceChange::Failed, 2);
         service(ServiceChange::Back, 1);
         assert_eq!(told(coalescer.ended(begun + QUIET)), [("service-failed", vec![2])]);
+    }
+
+    #[test]
+    fn member_at_a_new_address_or_with_a_new_disk_joins_again() {
+        let (mut coalescer, now) = (Coalescer::default(), Instant::now());
+        let mut after = |id, change, addr: &str| {
+            let member = EventMember { id, name: "web".into(), addr: addr.into(), ..EventMember::default() };
+            coalescer.take(now, Event::Member { change, member });
+            told(coalescer.ended(now + QUIET))
+        };
+        assert_eq!(after(1, MemberChange::Joined, "h:1"), [("member-join", vec![1])]);
+        assert_eq!(after(1, MemberChange::Updated, "h:2"), [("member-join", vec![1]), ("member-update", vec![1])]);
+        assert_eq!(after(2, MemberChange::Joined, "h:3"), [("member-join", vec![2])]);
+        assert_eq!(after(1, MemberChange::Failed, "h:2"), [("member-failed", vec![1]), ("member-join", vec![2])]);
     }
 
     #[test]

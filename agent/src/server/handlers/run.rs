@@ -1,104 +1,162 @@
-//! Runs one command: with a time limit, a bounded answer, and its complaints in the agent's log.
+//! Runs one handler for one event, and logs its standard error and its failure.
 
 use super::call::{Call, Me};
 use crate::config::Handler;
 use crate::events::PAYLOAD_BYTES_MAX;
-use crate::server::commands;
+use crate::server::children::{self, Child, Exit, GRACE, Group, Limits, Prefix};
+use crate::server::stop::{is_terminating, stopped};
 use std::io;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::process::Child;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// Lines of one run that are logged.
 const LINES_MAX: usize = 100;
 /// Bytes of one such line.
-const LINE_BYTES_MAX: u64 = 4096;
-/// What a command has left behind may hold its output open. Nobody waits for that.
-const LEFT_BEHIND: Duration = Duration::from_secs(1);
+const LINE_BYTES_MAX: usize = 4096;
+/// How long output of background programs is still read after the handler has exited.
+const LINGER: Duration = Duration::from_secs(1);
+/// Linux's limit for one `NAME=value` with its terminator (`MAX_ARG_STRLEN`, see execve(2)).
+const VARIABLE_BYTES_MAX: usize = 128 << 10;
+/// The limit that is tried if the environment as a whole is too large.
+const SMALL_VARIABLE_BYTES_MAX: usize = 1 << 10;
+/// A failed run for an event from the log counts only if no stop follows within this time, which is longer if a signal ended it.
+const STOP_RACE: Duration = Duration::from_millis(50);
+const STOP_RACE_AFTER_SIGNAL: Duration = Duration::from_secs(1);
 
-/// Runs the command; gives what it wrote to stdout, or nothing if it failed without a word.
-pub(super) async fn run(handler: &Handler, call: &Call, me: &Me) -> Option<Vec<u8>> {
-    let name = handler.shown();
-    let event = call.kind();
-    let mut child = match start(handler, call, me) {
-        Ok(child) => child,
-        Err(error) => {
-            tracing::error!("cannot run the handler {name} for {event} ({error}); check its command");
-            return None;
-        }
-    };
-    let group = child.id();
-    let Ok((output, status)) = timeout(handler.timeout, follow(&mut child, handler, call)).await else {
-        commands::stop(group, &mut child).await;
-        let limit = crate::duration::written(handler.timeout);
-        tracing::error!(
-            "the handler {name} was stopped, because it took longer than {limit} for {event}; raise its timeout if it needs longer"
-        );
-        return None;
-    };
-    match status {
-        Ok(status) if status.success() => return Some(output),
-        Ok(status) => tracing::warn!("the handler {name} failed for {event} ({status})"),
-        Err(error) => tracing::warn!("the handler {name} was lost ({error})"),
+/// The result of one run.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Outcome {
+    /// The first [`PAYLOAD_BYTES_MAX`] bytes of standard output.
+    pub(super) output: Vec<u8>,
+    pub(super) is_truncated: bool,
+    /// Why the run failed.
+    pub(super) error: Option<String>,
+    /// A stop ended the run, so its event is not handled.
+    pub(super) is_interrupted: bool,
+}
+
+impl Outcome {
+    pub(super) fn failed(error: String) -> Self {
+        Self { error: Some(error), ..Self::default() }
     }
-    Some(output).filter(|output| !output.is_empty())
+
+    /// Returns whether the run succeeded and printed something.
+    pub(super) fn is_answer(&self) -> bool {
+        self.error.is_none() && !self.output.is_empty()
+    }
+
+    /// Chooses among two handlers of one query: an answer, else a failure, else a silent success. A tie goes to the earlier one.
+    pub(super) fn better(earlier: Option<Self>, later: Option<Self>) -> Option<Self> {
+        later.into_iter().chain(earlier).max_by_key(|outcome| (outcome.is_answer(), outcome.error.is_some()))
+    }
 }
 
-fn start(handler: &Handler, call: &Call, me: &Me) -> io::Result<Child> {
-    let mut command = commands::shell(&handler.command);
-    command.envs(call.variables(me));
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()
-}
-
-/// Feeds the command and hears it until it has ended.
-async fn follow(child: &mut Child, handler: &Handler, call: &Call) -> (Vec<u8>, io::Result<ExitStatus>) {
-    let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
-    let input = call.input(handler.format);
-    let feed = async move {
-        if let Some(mut stdin) = stdin {
-            // A command need not read what it is told.
-            let _ = stdin.write_all(&input).await;
+/// Runs the handler until it exits, times out, or `cancel` becomes true.
+pub(super) async fn run(handler: &Handler, call: &Call, me: &Me, mut cancel: watch::Receiver<bool>) -> Outcome {
+    let (name, event) = (handler.shown(), call.title());
+    let (mut output, mut log) = (Prefix::new(PAYLOAD_BYTES_MAX), Log { handler: &name, line: Vec::new(), lines: 0 });
+    let exit = async {
+        let child = spawn(handler, call, me)?;
+        let sinks = (|bytes: &[u8]| output.push(bytes), |bytes: &[u8]| log.push(bytes));
+        let limits = Limits { timeout: handler.timeout, grace: GRACE, linger: LINGER };
+        child.capture(&call.input(handler.format), sinks, limits, stopped(&mut cancel)).await
+    };
+    let mut exit = exit.await;
+    log.end_line();
+    if let Ok(Exit::Status(status)) = exit
+        && was_stopped(status, call, &mut cancel).await
+    {
+        exit = Ok(Exit::Cancelled);
+    }
+    let error = match &exit {
+        Ok(Exit::Status(status)) if status.success() => None,
+        Ok(Exit::Status(status)) => {
+            tracing::warn!("the handler {name} failed for {event} ({status})");
+            Some(status.to_string())
+        }
+        Ok(Exit::TimedOut) => {
+            let limit = crate::duration::written(handler.timeout);
+            tracing::error!(
+                "the handler {name} was stopped, because it took longer than {limit} for {event}; raise its timeout if it needs longer"
+            );
+            Some(format!("stopped after {limit}"))
+        }
+        Ok(Exit::Cancelled) => {
+            let again = if call.is_lost_at_a_stop() { "does not run again" } else { "runs again after the next start" };
+            tracing::warn!("the handler {name} was interrupted for {event}, because the agent stops; it {again}");
+            Some("the agent stops".into())
+        }
+        Err(error) => {
+            tracing::error!("cannot run the handler {name} for {event} ({error}); check the limits of this process");
+            Some(format!("cannot run the handler ({error})"))
         }
     };
-    let mut output = Vec::new();
-    let status = {
-        let hear = async { tokio::join!(feed, read(stdout, &mut output), log(stderr, handler)) };
-        tokio::pin!(hear);
-        tokio::select! {
-            status = child.wait() => {
-                let _ = timeout(LEFT_BEHIND, &mut hear).await;
-                status
+    if output.is_truncated && call.is_query() {
+        tracing::warn!("the output of the handler {name} for {event} was cut after {PAYLOAD_BYTES_MAX} bytes");
+    }
+    let is_interrupted = matches!(exit, Ok(Exit::Cancelled));
+    Outcome { output: output.bytes, is_truncated: output.is_truncated, error, is_interrupted }
+}
+
+/// Returns whether a stop may have ended the handler. A supervisor can signal it together with the agent, in either order.
+async fn was_stopped(status: ExitStatus, call: &Call, cancel: &mut watch::Receiver<bool>) -> bool {
+    // A shell reports the signal that ended its last command as an exit code above 128.
+    let race = if status.code().is_none_or(|code| code > 128) { STOP_RACE_AFTER_SIGNAL } else { STOP_RACE };
+    is_terminating() || (!status.success() && call.is_durable() && timeout(race, stopped(cancel)).await.is_ok())
+}
+
+fn spawn(handler: &Handler, call: &Call, me: &Me) -> io::Result<Child> {
+    let variables = call.variables(me);
+    let attempt = |bytes_max: usize| {
+        let mut command = children::shell(&handler.command);
+        for (name, value) in &variables {
+            if name.len() + value.len() + 2 <= bytes_max {
+                command.env(name, value);
+            } else {
+                command.env_remove(name);
+                let (shown, event) = (handler.shown(), call.title());
+                tracing::warn!(
+                    "the handler {shown} runs for {event} without {name}, which is too large for the environment"
+                );
             }
-            _ = &mut hear => child.wait().await,
         }
+        Child::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()), Group::Own)
     };
-    (output, status)
+    match attempt(VARIABLE_BYTES_MAX) {
+        Err(error) if error.kind() == io::ErrorKind::ArgumentListTooLong => attempt(SMALL_VARIABLE_BYTES_MAX),
+        spawned => spawned,
+    }
 }
 
-/// As much as an answer may have. The rest is read and forgotten, so that the command can end.
-async fn read(from: Option<impl AsyncRead + Unpin>, output: &mut Vec<u8>) {
-    let Some(mut from) = from else { return };
-    let _ = (&mut from).take(PAYLOAD_BYTES_MAX as u64).read_to_end(output).await;
-    let _ = tokio::io::copy(&mut from, &mut tokio::io::sink()).await;
+/// Writes a handler's standard error to the agent's log, line by line.
+struct Log<'a> {
+    handler: &'a str,
+    line: Vec<u8>,
+    lines: usize,
 }
 
-async fn log(from: Option<impl AsyncRead + Unpin>, handler: &Handler) {
-    let Some(from) = from else { return };
-    let (name, mut from, mut lines) = (handler.shown(), BufReader::new(from), 0);
-    let mut line = Vec::new();
-    loop {
-        line.clear();
-        match (&mut from).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await {
-            Ok(0) | Err(_) => return,
-            Ok(_) => lines += 1,
+impl Log<'_> {
+    fn push(&mut self, bytes: &[u8]) {
+        for &byte in bytes {
+            if self.lines > LINES_MAX {
+                return;
+            }
+            self.line.extend((byte != b'\n').then_some(byte));
+            if byte == b'\n' || self.line.len() == LINE_BYTES_MAX {
+                self.end_line();
+            }
         }
-        let text = String::from_utf8_lossy(line.strip_suffix(b"\n").unwrap_or(&line)).into_owned();
-        match lines {
-            ..=LINES_MAX => tracing::info!("handler {name}: {text}"),
-            _ if lines == LINES_MAX + 1 => tracing::info!("handler {name}: more lines are not logged"),
-            _ => {}
+    }
+
+    fn end_line(&mut self) {
+        if self.line.is_empty() {
+            return;
         }
+        self.lines += 1;
+        let text = if self.lines > LINES_MAX { b"more lines are not logged" } else { &self.line[..] };
+        tracing::info!("handler {}: {}", self.handler, String::from_utf8_lossy(text));
+        self.line.clear();
     }
 }

@@ -1,86 +1,194 @@
 //! Handlers, run for real.
 
 use super::*;
-use crate::events::UserEvent;
-use std::path::Path;
+use crate::config::Handler;
+use crate::events::{EventMember, MemberChange, PAYLOAD_BYTES_MAX, ServiceChange, UserEvent};
+use crate::services::Service;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
 
-fn user(name: &str, payload: &str) -> Event {
-    Event::User(UserEvent { name: name.into(), payload: payload.into(), ..UserEvent::default() })
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// A dispatcher whose commands run in its data directory.
+struct Rig<'a> {
+    dir: &'a Path,
+    dispatch: Dispatch,
+    handlers: Handlers,
+    _stop: watch::Sender<bool>,
 }
 
-fn query(name: &str) -> QueryEvent {
-    QueryEvent { name: name.into(), payload: b"?".to_vec(), timeout_ms: 60_000, ..QueryEvent::default() }
-}
+impl<'a> Rig<'a> {
+    fn start(dir: &'a Path, handlers: Vec<Handler>) -> Self {
+        let (handlers, stop) = (Handlers::new(handlers), watch::Sender::new(false));
+        let (dispatch, dispatcher) = start(&handlers, "a1".into(), BTreeMap::new(), dir, stop.subscribe());
+        tokio::spawn(dispatcher);
+        dispatch.node_started();
+        Self { dir, dispatch, handlers, _stop: stop }
+    }
 
-fn started(handlers: &[(&str, &str)]) -> (Dispatch, mpsc::UnboundedReceiver<Input>, Handlers) {
-    let handlers = handlers.iter().map(|(on, command)| Handler::new(on, command).unwrap()).collect();
-    let (answers, answered) = mpsc::unbounded_channel();
-    let handlers = Handlers::new(handlers);
-    (Dispatch::start(&handlers, "a1".into(), BTreeMap::new(), answers), answered, handlers)
-}
+    fn ask(&self, name: &str, timeout_ms: u32) -> mpsc::UnboundedReceiver<Input> {
+        let (node, answers) = mpsc::unbounded_channel();
+        let query = QueryEvent { name: name.into(), payload: b"?".to_vec(), timeout_ms, ..QueryEvent::default() };
+        self.dispatch.asked(QueryId { node: 1, boot: 1, seq: 1 }, query, node);
+        answers
+    }
 
-async fn answer(dispatch: &Dispatch, answered: &mut mpsc::UnboundedReceiver<Input>, name: &str) -> Option<String> {
-    dispatch.asked(QueryId { node: 1, boot: 1, seq: 1 }, query(name));
-    let said = tokio::time::timeout(Duration::from_secs(60), answered.recv()).await;
-    match said.expect("an answer in time") {
-        Some(Input::QueryAnswered { answer, .. }) => answer.map(|answer| String::from_utf8(answer).unwrap()),
-        other => panic!("{other:?}"),
+    /// Returns the answer to a query as text, with its failure or truncation.
+    async fn answer(&self, name: &str) -> Option<String> {
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        match timeout(PATIENCE, self.ask(name, 60_000).recv()).await.unwrap().unwrap() {
+            Input::QueryAnswered { answer, .. } => answer.map(text),
+            Input::QueryAnsweredInPart { output, error: Some(error), .. } => Some(format!("{error}: {}", text(output))),
+            Input::QueryAnsweredInPart { output, is_truncated: true, .. } => Some(format!("cut at {}", output.len())),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Waits until the file `runs` has `count` lines, and returns all of them.
+    async fn runs(&self, count: usize) -> Vec<String> {
+        let polling = async {
+            loop {
+                let text = std::fs::read_to_string(self.dir.join("runs")).unwrap_or_default();
+                if text.lines().count() >= count {
+                    return text.lines().map(str::to_owned).collect();
+                }
+                sleep(Duration::from_millis(5)).await;
+            }
+        };
+        timeout(PATIENCE, polling).await.expect("the handlers run in time")
+    }
+
+    fn release(&self) {
+        std::fs::write(self.dir.join("go"), "").unwrap();
     }
 }
 
+/// Blocks a command until [`Rig::release`].
+const BLOCK: &str = "until [ -e go ]; do sleep 0.01; done";
+
+fn handler(dir: &Path, on: &str, command: &str) -> Handler {
+    Handler::new(on, &format!("cd {}; {command}", dir.display())).unwrap()
+}
+
+fn user(name: &str, payload: &str) -> UserEvent {
+    UserEvent { name: name.into(), payload: payload.into(), ..UserEvent::default() }
+}
+
+fn joined(id: u64) -> Event {
+    let member = EventMember { id, name: format!("a{id}"), ..EventMember::default() };
+    Event::Member { change: MemberChange::Joined, member }
+}
+
+fn back(name: &str) -> Event {
+    Event::Service { change: ServiceChange::Back, service: Service { name: name.into(), ..Service::default() } }
+}
+
 #[tokio::test]
-async fn a_query_gets_what_its_handler_prints() {
-    let (dispatch, mut answered, _handlers) = started(&[
+async fn query_gets_the_output_or_the_failure_of_its_handler() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut handlers = [
+        ("query:hang", "echo begun; sleep 1000 | cat"),
         ("query:echo", "read it; echo \"$SERF_QUERY_NAME $it\""),
         ("query:large", "head -c 200000 /dev/zero | tr '\\0' x"),
-        ("query:mute", "true"),
-        ("query:broken", "exit 3"),
-        ("query:daemon", "sleep 60 & echo left one behind"),
-        ("query:two", "true"),
+        ("query:mute,query:broken,query:two", "true"),
+        ("query:broken,query:two", "echo half; exit 3"),
+        ("query:daemon", "sleep 5 & echo left one behind"),
         ("query:two", "echo second"),
-    ]);
-    assert_eq!(answer(&dispatch, &mut answered, "echo").await.as_deref(), Some("echo ?\n"));
-    assert_eq!(answer(&dispatch, &mut answered, "large").await.unwrap().len(), crate::events::PAYLOAD_BYTES_MAX);
-    assert_eq!(answer(&dispatch, &mut answered, "mute").await.as_deref(), Some(""));
-    assert_eq!(answer(&dispatch, &mut answered, "broken").await, None);
-    assert_eq!(answer(&dispatch, &mut answered, "daemon").await.as_deref(), Some("left one behind\n"));
-    assert_eq!(answer(&dispatch, &mut answered, "two").await.as_deref(), Some("second\n"));
-    assert_eq!(answer(&dispatch, &mut answered, "unknown").await, None);
+    ]
+    .map(|(on, command)| handler(dir.path(), on, command));
+    handlers[0].timeout = Duration::from_millis(100);
+    let rig = Rig::start(dir.path(), handlers.into());
+    for (name, expected) in [
+        ("echo", "echo ?\n"),
+        ("large", &format!("cut at {PAYLOAD_BYTES_MAX}")),
+        ("mute", ""),
+        ("broken", "exit status: 3: half\n"),
+        ("daemon", "left one behind\n"),
+        ("two", "second\n"),
+    ] {
+        assert_eq!(rig.answer(name).await.as_deref(), Some(expected), "{name}");
+    }
+    assert!(rig.answer("hang").await.unwrap().starts_with("stopped after 100ms"));
+    assert_eq!(rig.answer("unknown").await, None);
 }
 
 #[tokio::test]
-async fn events_are_handled_one_after_another_and_new_handlers_take_over() {
-    let home = tempfile::tempdir().unwrap();
-    let seen = home.path().join("seen");
-    let command = |mark: &str| format!("read it; sleep 0.01; echo \"{mark}$it\" >> {}", seen.display());
-    let (dispatch, mut answered, handlers) = started(&[("user:n", &command("")), ("query:end", "true")]);
-    for n in 0..20 {
-        dispatch.happened(user("n", &n.to_string()));
-        dispatch.happened(user("other", "never"));
-    }
-    wait_for_lines(&seen, 20).await;
-    let lines = std::fs::read_to_string(&seen).unwrap();
-    assert_eq!(lines, (0..20).map(|n| format!("{n}\n")).collect::<String>());
-    handlers.set(vec![Handler::new("user:n", &command("new ")).unwrap(), Handler::new("query:end", "true").unwrap()]);
-    // The dispatcher learns of it by itself, so events are sent until one shows.
-    while !std::fs::read_to_string(&seen).unwrap().contains("new ") {
-        dispatch.happened(user("n", "20"));
-        answer(&dispatch, &mut answered, "end").await;
-    }
-}
-
-async fn wait_for_lines(file: &Path, count: usize) {
-    while std::fs::read_to_string(file).unwrap_or_default().lines().count() < count {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+async fn expired_query_does_not_run() {
+    let dir = tempfile::tempdir().unwrap();
+    let rig =
+        Rig::start(dir.path(), vec![handler(dir.path(), "query", &format!("echo $SERF_QUERY_NAME >> runs; {BLOCK}"))]);
+    rig.ask("slow", 60_000);
+    rig.ask("expires", 1);
+    rig.runs(1).await;
+    sleep(Duration::from_millis(2)).await;
+    rig.release();
+    rig.answer("last").await;
+    assert_eq!(rig.runs(2).await, ["slow", "last"]);
 }
 
 #[tokio::test]
-async fn a_handler_that_hangs_is_stopped_with_all_that_it_started() {
-    let mut handler = Handler::new("query:hang", "sleep 1000 | cat").unwrap();
-    handler.timeout = Duration::from_millis(100);
-    let (answers, mut answered) = mpsc::unbounded_channel();
-    let handlers = Handlers::new(vec![handler]);
-    let dispatch = Dispatch::start(&handlers, "a1".into(), BTreeMap::new(), answers);
-    assert_eq!(answer(&dispatch, &mut answered, "hang").await, None);
+async fn handlers_share_one_queue_also_across_a_reload() {
+    let dir = tempfile::tempdir().unwrap();
+    let slow = handler(dir.path(), "user:slow", &format!("echo begin >> runs; {BLOCK}; echo end >> runs"));
+    let mut own = handler(dir.path(), "user:own", "echo own >> runs");
+    own.parallel = true;
+    let rig = Rig::start(dir.path(), vec![slow]);
+    rig.dispatch.happened(Event::User(user("slow", "")));
+    rig.runs(1).await;
+    rig.handlers.set(vec![handler(dir.path(), "user:next", "cat >> runs"), own]);
+    for (name, payload) in [("next", "1"), ("slow", ""), ("next", "2"), ("own", "")] {
+        rig.dispatch.happened(Event::User(user(name, payload)));
+    }
+    assert_eq!(rig.runs(2).await, ["begin", "own"]);
+    rig.release();
+    assert_eq!(rig.runs(5).await[2..], ["end", "1", "2"]);
+}
+
+#[tokio::test]
+async fn interrupted_run_is_not_handled_even_if_it_exits_with_zero() {
+    let dir = tempfile::tempdir().unwrap();
+    let command = format!("trap 'echo trap >> runs; exit 0' TERM; echo begin >> runs; {BLOCK}");
+    let rig = Rig::start(dir.path(), vec![handler(dir.path(), "user", &command)]);
+    let handled = rig.dispatch.handle_durable(Event::User(UserEvent { offset: Some(1), ..user("bill", "") }));
+    let stopped = async {
+        rig.runs(1).await;
+        rig.dispatch.stop().await;
+    };
+    assert!(!tokio::join!(handled, stopped).0);
+    assert_eq!(rig.runs(0).await, ["begin", "trap"]);
+}
+
+#[tokio::test]
+async fn variable_that_is_too_large_is_left_out() {
+    let dir = tempfile::tempdir().unwrap();
+    let command = "echo $(wc -l) ${QUORATE_SERVICE_NAMES-unset} >> runs";
+    let rig = Rig::start(dir.path(), vec![handler(dir.path(), "service-back", command)]);
+    (0..2100).for_each(|n| rig.dispatch.happened(back(&format!("s{n:062}"))));
+    rig.dispatch.leave().await;
+    assert_eq!(rig.runs(1).await, ["2100 unset"]);
+}
+
+#[tokio::test]
+async fn departures_while_the_agent_was_stopped_are_reported_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let on = "member-leave,member-failed,service-failed";
+    let handlers = || vec![handler(dir.path(), on, "echo $SERF_EVENT $(cut -f1) >> runs")];
+    let rig = Rig::start(dir.path(), handlers());
+    [joined(1), joined(2), back("web"), back("db")].into_iter().for_each(|event| rig.dispatch.happened(event));
+    rig.dispatch.stop().await;
+
+    let rig = Rig::start(dir.path(), handlers());
+    [joined(1), back("db")].into_iter().for_each(|event| rig.dispatch.happened(event));
+    rig.dispatch.node_settled(Vec::new());
+    rig.runs(2).await;
+    // This waits in the shared queue until the runs before it have finished.
+    rig.handlers.set([handlers(), vec![handler(dir.path(), "user", "true")]].concat());
+    assert!(rig.dispatch.handle_durable(Event::User(user("barrier", ""))).await);
+    rig.dispatch.stop().await;
+
+    let rig = Rig::start(dir.path(), handlers());
+    [joined(1), back("db")].into_iter().for_each(|event| rig.dispatch.happened(event));
+    rig.dispatch.node_settled(Vec::new());
+    rig.dispatch.leave().await;
+    assert_eq!(rig.runs(0).await, ["member-failed a2", "service-failed web", "member-leave a1"]);
 }

@@ -69,3 +69,56 @@ fn services_of_a_new_disk_are_listed_when_it_gets_its_name() {
     w.must("all know of its service", SECOND, |w| all_see(w, &[0, 1, 2], "s2", 2, ServiceState::Healthy));
     w.keeps_promises();
 }
+
+/// A clean stop withdraws the services before gossip notices anything.
+#[test]
+fn stopping_agent_withdraws_its_services() {
+    let mut w = World::formed(3);
+    w.run_to(w.at + 5 * SECOND);
+    w.offers(1, 2);
+    w.must("all list it", SECOND, |w| all_see(w, &[0, 1, 2], "s2", 1, ServiceState::Healthy));
+    w.feed(1, crate::node::Input::Stop);
+    w.must("it is gone", 300 * MS, |w| [0, 2].iter().all(|agent| seen(w, *agent, "s2").is_empty()));
+}
+
+/// The owner has dropped the tombstone of the first service by the time the partition heals.
+#[test]
+fn agent_far_behind_learns_of_a_withdrawal() {
+    use crate::services::{Offer, SERVICES_MAX};
+    let mut w = World::formed(3);
+    w.run_to(w.at + 5 * SECOND);
+    let offer = |port: usize, state| {
+        crate::node::Input::Offered(Offer {
+            name: "web".into(),
+            address: format!("h:{port}"),
+            state,
+            ..Offer::default()
+        })
+    };
+    w.feed(0, offer(0, Some(ServiceState::Healthy)));
+    w.must("all list it", SECOND, |w| all_see(w, &[0, 1, 2], "web", 0, ServiceState::Healthy));
+    w.act(&Action::Halves { left: vec![0] });
+    w.run_to(w.at + 15 * SECOND);
+    (0..=3 * SERVICES_MAX).for_each(|port| w.feed(0, offer(port, None)));
+    w.feed(0, offer(1, Some(ServiceState::Failing)));
+    w.act(&Action::Heal);
+    w.must("all list only the new one", 30 * SECOND, |w| all_see(w, &[0, 1, 2], "web", 0, ServiceState::Failing));
+}
+
+/// DNS would deny the services that an incomplete list lacks.
+#[test]
+fn first_list_after_a_restart_is_complete() {
+    let mut w = World::formed(3);
+    w.run_to(w.at + 5 * SECOND);
+    w.offers(1, 2);
+    for _ in 0..5 {
+        w.act(&Action::Kill { agent: 2, down_us: 100 * MS });
+        let is_listing =
+            |w: &World| w.machines[2].process.as_ref().is_some_and(|process| process.node.lists_services());
+        w.must("it is down", SECOND, |w| !is_listing(w));
+        while !is_listing(&w) {
+            w.run_to(w.at + 100);
+        }
+        assert!(all_see(&w, &[2], "s2", 1, ServiceState::Healthy));
+    }
+}

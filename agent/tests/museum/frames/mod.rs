@@ -25,7 +25,8 @@ const FIRST: &str = include_str!("released.txt");
 const SECOND: &str = include_str!("b22d19c.txt");
 
 /// Enum variants that no release knows. Each is sent only to a peer that supports feature level 5, or written only at that level.
-const LEVEL_5: [&str; 2] = ["Producers", "SavedUnconfirmed"];
+const LEVEL_5: [&str; 6] =
+    ["ChangeServices", "Fact", "PartialReply", "Producers", "QueryWithFailures", "SavedUnconfirmed"];
 
 /// One line of these files: the kind of frame, its bytes, and what they mean to the released program.
 struct Released {

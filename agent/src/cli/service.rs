@@ -1,0 +1,159 @@
+//! `quorate service`: changes the services of one agent at run time.
+//!
+//! Its flags read no environment variables, because `agent` and `append` use the same names for other things.
+
+use super::find::{self, Whom};
+use super::output::{CliError, Exit, Ui};
+use super::{Global, pair, services};
+use crate::config::{CheckedService, split_service};
+use crate::duration;
+use crate::services::{Instances, ServiceDefinition};
+use clap::{Args, Subcommand};
+use std::io::Read;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// More than the headers of a check may take.
+const HEADER_FILE_BYTES_MAX: u64 = 64 << 10;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ServiceCommand {
+    /// Add a service to an agent, or replace the one with this name and address; it is kept over restarts
+    Add(Box<AddArgs>),
+    /// Remove a service that was added with `service add`
+    Remove {
+        #[command(flatten)]
+        which: Which,
+    },
+    /// Take a service out of lists and DNS, whatever its check says, until --undo; this is kept over restarts
+    Maintenance {
+        /// The name of the service
+        #[arg(value_name = "NAME", value_parser = services::name, required_unless_present = "all")]
+        name: Option<String>,
+        /// Only the instance at this address
+        #[arg(value_name = "ADDRESS")]
+        address: Option<String>,
+        /// All services that the agent has now
+        #[arg(long, conflicts_with = "name")]
+        all: bool,
+        /// Why; all members show it
+        #[arg(long, value_name = "TEXT", conflicts_with = "undo")]
+        reason: Option<String>,
+        /// End the maintenance
+        #[arg(long)]
+        undo: bool,
+    },
+    /// Report that a service with a TTL check is healthy
+    Renew {
+        #[command(flatten)]
+        which: Which,
+        /// Report instead that it is failing, for this reason
+        #[arg(long, value_name = "REASON")]
+        fail: Option<String>,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Which {
+    /// The name of the service
+    #[arg(value_name = "NAME", value_parser = services::name)]
+    name: String,
+    /// Only the instance at this address
+    #[arg(value_name = "ADDRESS")]
+    address: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AddArgs {
+    /// The name of the service, or NAME=ADDRESS as in `agent --service`
+    #[arg(value_name = "NAME")]
+    name: String,
+    /// :8080 or HOST:8080 is checked by a connection, :8080/health with HTTP, and https://:8443/health with HTTPS
+    #[arg(value_name = "ADDRESS")]
+    address: Option<String>,
+    /// Do not check it: it is healthy for this long after each `service renew`
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, conflicts_with_all = ["every", "check_timeout", "failures"])]
+    ttl: Option<Duration>,
+    /// The interval between checks [default: 5s]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    every: Option<Duration>,
+    /// The timeout of one check [default: 2s]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    check_timeout: Option<Duration>,
+    /// How many checks in a row must fail [default: 2]
+    #[arg(long, value_name = "N")]
+    failures: Option<u32>,
+    /// A request header, 'NAME: VALUE', or @FILE with one on each line, which keeps secrets out of the process list; may be repeated
+    #[arg(long, value_name = "HEADER")]
+    header: Vec<String>,
+    /// The PEM file, on the agent's machine, with the certificates that HTTPS trusts [default: those of the system]
+    #[arg(long, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+    /// The name that HTTPS expects in the certificate [default: the host of the request]
+    #[arg(long, value_name = "NAME")]
+    server_name: Option<String>,
+    /// A tag that all members see; may be repeated
+    #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
+    tag: Vec<(String, String)>,
+}
+
+/// Makes the change. It prints the affected services only as JSON.
+pub(crate) async fn run(global: &Global, command: ServiceCommand, ui: &Ui) -> Result<(), CliError> {
+    let definition =
+        if let ServiceCommand::Add(args) = &command { definition(args)? } else { ServiceDefinition::default() };
+    let client = find::client(global, Whom::One)?;
+    let changed = match command {
+        ServiceCommand::Add(_) => client.add_service(definition).await,
+        ServiceCommand::Remove { which } => client.remove_service(which).await.map(|()| Vec::new()),
+        ServiceCommand::Maintenance { name, address, reason, undo, .. } => {
+            let reason = (!undo).then(|| reason.unwrap_or_default());
+            client.set_maintenance(Instances { name, address }, reason.as_deref()).await
+        }
+        ServiceCommand::Renew { which, fail: Some(reason) } => client.fail_service(which, &reason).await,
+        ServiceCommand::Renew { which, fail: None } => client.renew_service(which).await,
+    };
+    client.close().await;
+    let changed = changed.map_err(find::error_of_wish)?;
+    if ui.is_json() { services::print_json(ui, changed.iter()) } else { Ok(()) }
+}
+
+impl From<Which> for Instances {
+    fn from(which: Which) -> Self {
+        Self { name: Some(which.name), address: which.address }
+    }
+}
+
+/// Builds the definition and validates it as the agent will.
+fn definition(args: &AddArgs) -> Result<ServiceDefinition, CliError> {
+    let invalid = |why: String| CliError::new(Exit::Usage, why, "see `quorate service add --help`");
+    let text = args.address.as_ref().map_or_else(|| args.name.clone(), |address| format!("{}={address}", args.name));
+    let ca_file = args.ca_file.as_deref().map(std::path::absolute).transpose();
+    let mut definition = ServiceDefinition {
+        ttl: args.ttl.map(duration::written),
+        every: args.every.map(duration::written),
+        timeout: args.check_timeout.map(duration::written),
+        failures: args.failures,
+        ca_file: ca_file.map_err(|error| invalid(format!("--ca-file: {error}")))?,
+        server_name: args.server_name.clone(),
+        tags: args.tag.iter().cloned().collect(),
+        ..split_service(&text).map_err(invalid)?
+    };
+    for header in &args.header {
+        let lines = header.strip_prefix('@').map_or_else(|| Ok(header.clone()), read_headers)?;
+        for line in lines.trim_start_matches('\u{feff}').lines().filter(|line| !line.trim().is_empty()) {
+            // The line is not shown, because it may hold a secret.
+            let (name, value) =
+                line.split_once([':', '=']).ok_or_else(|| invalid("write a header as 'NAME: VALUE'".into()))?;
+            definition = definition.header(name.trim(), value.trim());
+        }
+    }
+    CheckedService::try_from(definition.clone()).map_err(invalid)?;
+    Ok(definition)
+}
+
+fn read_headers(path: &str) -> Result<String, CliError> {
+    let mut text = String::new();
+    let read = std::fs::File::open(path).and_then(|file| file.take(HEADER_FILE_BYTES_MAX).read_to_string(&mut text));
+    let what = format!("cannot read the headers in {}", crate::limits::shown(path));
+    read.map(|_| text).map_err(|error| CliError::system(&what, &error, "name a text file in UTF-8"))
+}

@@ -1,0 +1,85 @@
+//! Changes to the services of one agent: registration, maintenance and TTL checks.
+
+use super::Client;
+use super::error::ClientError;
+use super::level::Needed;
+use super::news::next_services;
+use crate::api::Ask;
+use crate::codec::encode_named;
+use crate::services::{Instances, LEVEL_SERVICE_REQUESTS, Service, ServiceDefinition, ServiceRequest};
+use tokio::time::Instant;
+
+/// Services belong to one agent, so these methods need a [pinned](super::ConnectOptions::pinned) client of that agent, and fail with
+/// [`ClientError::Invalid`] otherwise. They need no quorum, and are safe to repeat. Those that return services return the affected
+/// ones, as the agent lists them.
+impl Client {
+    /// Registers a service, or replaces the one with the same name and address. The agent keeps it over restarts.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the service may still be added.
+    pub async fn add_service(&self, service: ServiceDefinition) -> Result<Vec<Service>, ClientError> {
+        if service.ca_file.as_ref().is_some_and(|path| path.to_str().is_none()) {
+            return Err(ClientError::Invalid { why: "the path of the CA file is not UTF-8".into() });
+        }
+        self.change_services(ServiceRequest::Add(Box::new(service))).await
+    }
+
+    /// Removes services that were added at run time.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the services may still be removed.
+    pub async fn remove_service(&self, instances: impl Into<Instances>) -> Result<(), ClientError> {
+        self.change_services(ServiceRequest::Remove(instances.into())).await.map(drop)
+    }
+
+    /// Puts services into maintenance with a reason, which may be empty, or ends their maintenance with `None`.
+    ///
+    /// A service in maintenance is failing, whatever its check says, also after a restart of the agent.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may still be made.
+    pub async fn set_maintenance(
+        &self,
+        instances: impl Into<Instances>,
+        reason: Option<&str>,
+    ) -> Result<Vec<Service>, ClientError> {
+        let (instances, reason) = (instances.into(), reason.map(str::to_owned));
+        self.change_services(ServiceRequest::Maintenance { instances, reason }).await
+    }
+
+    /// Makes services with a [TTL check](ServiceDefinition::ttl) healthy for their TTL.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the services may still be renewed.
+    pub async fn renew_service(&self, instances: impl Into<Instances>) -> Result<Vec<Service>, ClientError> {
+        self.change_services(ServiceRequest::Renew { instances: instances.into(), failure: None }).await
+    }
+
+    /// Makes services with a TTL check fail until they are renewed.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the services may still be marked as failing.
+    pub async fn fail_service(
+        &self,
+        instances: impl Into<Instances>,
+        reason: &str,
+    ) -> Result<Vec<Service>, ClientError> {
+        self.change_services(ServiceRequest::Renew { instances: instances.into(), failure: Some(reason.into()) }).await
+    }
+
+    async fn change_services(&self, request: ServiceRequest) -> Result<Vec<Service>, ClientError> {
+        if !self.shared.pinned {
+            return Err(ClientError::Invalid {
+                why: "services belong to one agent, so the client must be pinned".into(),
+            });
+        }
+        let deadline = Instant::now() + self.shared.timeout;
+        let needed = Needed { level: LEVEL_SERVICE_REQUESTS, what: "change services at run time" };
+        let ask = |level| needed.check(level).map(|()| Ask::ChangeServices { request: encode_named(&request) });
+        let (mut recv, _send) = self.stream_by_level(ask, deadline).await?;
+        next_services(&mut recv, Some(deadline)).await.map_err(|error| match error {
+            ClientError::TimedOut { why } => ClientError::Unknown { why },
+            error => error,
+        })
+    }
+}

@@ -1,0 +1,119 @@
+//! The services of one agent, as a replicated map in which each entry has the number of its last change.
+
+use crate::node::news_message::Life;
+use crate::services::{Offer, SERVICES_MAX};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A withdrawn service is remembered for this many changes. A peer that is further behind gets the whole board.
+pub(super) const TOMBSTONE_CHANGES: u64 = SERVICES_MAX as u64;
+/// The most entries of a board: its services, and tombstones, which are dropped in batches.
+const ENTRIES_MAX: usize = 3 * SERVICES_MAX;
+
+#[derive(Debug, Default)]
+pub(super) struct Board {
+    pub(super) life: Life,
+    /// The number of the last change in that life.
+    pub(super) version: u64,
+    /// The agent was alive when this was last listed. Gossip reports no member that fails before it is known by name.
+    pub(super) was_here: bool,
+    /// By name and address.
+    entries: BTreeMap<(String, String), (u64, Offer)>,
+}
+
+fn key(offer: &Offer) -> (String, String) {
+    (offer.name.clone(), offer.address.clone())
+}
+
+impl Board {
+    pub(super) fn new(life: Life) -> Self {
+        Self { life, ..Self::default() }
+    }
+
+    /// Returns all entries, tombstones too.
+    pub(super) fn offers(&self) -> impl Iterator<Item = &Offer> {
+        self.entries.values().map(|(_, offer)| offer)
+    }
+
+    pub(super) fn get(&self, name: &str, address: &str) -> Option<&Offer> {
+        self.entries.get(&(name.to_owned(), address.to_owned())).map(|(_, offer)| offer)
+    }
+
+    /// Makes a change to this agent's own board. Returns `false` if it changes nothing.
+    pub(super) fn change(&mut self, offer: Offer) -> bool {
+        if self.get(&offer.name, &offer.address) == Some(&offer) {
+            return false;
+        }
+        self.version += 1;
+        self.insert(self.version, offer);
+        true
+    }
+
+    /// Returns the entries that changed after change `after`, in the order of their changes.
+    pub(super) fn changes_after(&self, after: u64) -> Vec<&(u64, Offer)> {
+        let mut changes: Vec<&(u64, Offer)> = self.entries.values().filter(|(at, _)| *at > after).collect();
+        changes.sort_by_key(|(at, _)| *at);
+        changes
+    }
+
+    /// Applies all of a peer's entries whose last change is after `after` and at most `version`. `after` must not exceed this board's
+    /// version. Returns whether the board has changed.
+    pub(super) fn merge(&mut self, after: u64, version: u64, offers: Vec<(u64, Offer)>) -> bool {
+        let (before, count) = (self.version, self.entries.len());
+        if after < before {
+            // The peer has replaced the entries of that range which it does not send, perhaps by tombstones that it has dropped.
+            let sent: BTreeSet<u64> = offers.iter().map(|(at, _)| *at).collect();
+            self.entries.retain(|_, (at, _)| *at <= after || *at > version || sent.contains(at));
+        }
+        let has_shrunk = self.entries.len() < count;
+        self.version = before.max(version);
+        offers.into_iter().filter(|(at, _)| *at > before).for_each(|(at, offer)| self.insert(at, offer));
+        has_shrunk || version > before
+    }
+
+    fn insert(&mut self, at: u64, offer: Offer) {
+        if self.entries.len() >= ENTRIES_MAX {
+            let forgotten = at.saturating_sub(TOMBSTONE_CHANGES);
+            self.entries.retain(|_, (at, offer)| offer.state.is_some() || *at > forgotten);
+        }
+        let key = key(&offer);
+        if self.entries.len() < ENTRIES_MAX || self.entries.contains_key(&key) {
+            self.entries.insert(key, (at, offer));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::services::ServiceState;
+
+    fn offer(port: u32, is_offered: bool) -> Offer {
+        let state = is_offered.then_some(ServiceState::Healthy);
+        Offer { name: "web".into(), address: format!(":{port}"), state, ..Offer::default() }
+    }
+
+    fn send(from: &Board, after: u64, to: &mut Board) {
+        to.merge(after, from.version, from.changes_after(after).into_iter().cloned().collect());
+    }
+
+    #[test]
+    fn services_that_come_and_go_fill_no_board_and_leave_no_stale_entry() {
+        let (mut own, mut near, mut far) = (Board::default(), Board::default(), Board::default());
+        own.change(offer(0, true));
+        send(&own, 0, &mut far);
+        let last = 4 * SERVICES_MAX as u32;
+        for port in 1..=last {
+            own.change(offer(port - 1, false));
+            own.change(offer(port, true));
+            if port % 1024 == 0 {
+                send(&own, near.version, &mut near);
+            }
+        }
+        assert_eq!(near.get("web", ":0"), None, "the tombstone is dropped");
+        send(&near, 0, &mut far);
+        for board in [&own, &near, &far] {
+            assert_eq!(board.offers().filter(|offer| offer.state.is_some()).collect::<Vec<_>>(), [&offer(last, true)]);
+            assert!(board.entries.len() <= ENTRIES_MAX);
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! The list of all services as this agent sees it, derived from the boards and from gossip, and the events of its changes.
+
+use super::board::Board;
+use crate::events::{Event, ServiceChange};
+use crate::limits::printable;
+use crate::node::context::Context;
+use crate::node::io::{Level, Output};
+use crate::node::news_message::Life;
+use crate::services::{Service, ServiceState, own_port};
+use quorate_membership::{Member, State};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+/// The name of a service, its node, and its address as that node offers it.
+type Key = (String, u64, String);
+
+#[derive(Debug, Default)]
+pub(super) struct ServiceList {
+    /// `None` before this agent has met the others.
+    services: Option<Arc<[Service]>>,
+    /// The services whose state an event has reported, as they were then or later.
+    reported: BTreeMap<Key, Service>,
+    /// The services at loopback that a warning has named.
+    warned: BTreeSet<Key>,
+    own_address: Option<IpAddr>,
+}
+
+impl ServiceList {
+    pub(super) fn services(&self) -> Option<&[Service]> {
+        self.services.as_deref()
+    }
+
+    /// Emits the address at which this agent's services are published, and returns `true`, if it has changed.
+    pub(super) fn update_own_address(&mut self, cx: &mut Context) -> bool {
+        let Some(ip) = cx.members.member(cx.me.get()).map(|me| published_ip(cx, &me)) else { return false };
+        let has_changed = self.own_address.replace(ip) != Some(ip);
+        if has_changed {
+            cx.emit(Output::ServiceAddress(ip));
+        }
+        has_changed
+    }
+
+    /// Derives the list anew and emits its changes. Returns whether there are any.
+    pub(super) fn update(&mut self, cx: &mut Context, boards: &BTreeMap<u64, Board>) -> bool {
+        let (mut current, mut at_loopback) = (BTreeMap::new(), BTreeSet::new());
+        let has_remote_peer = cx.peers.up().any(|peer| !peer.addr.ip().to_canonical().is_loopback());
+        for (node, board) in boards {
+            let Some(member) = cx.members.member(*node).filter(|member| member.state != State::Left) else { continue };
+            let (agent, ip) = (cx.name_of(*node), published_ip(cx, &member));
+            // A former disk: gossip cannot probe it at an address that its successor has taken, and is slow to declare it failed.
+            if is_over(cx, *node, board.life) || is_former(cx, *node, &agent) {
+                continue;
+            }
+            let is_seen_from_afar = !ip.is_loopback() || (*node == cx.me.get() && has_remote_peer);
+            for offer in board.offers() {
+                let Some(state) = offer.state else { continue };
+                let own = own_port(&offer.address).map(|port| SocketAddr::new(ip, port).to_string());
+                let (name, address) = (offer.name.clone(), own.unwrap_or_else(|| offer.address.clone()));
+                let (agent, reason, tags) = (agent.clone(), offer.reason.clone(), offer.tags.clone());
+                let mut service = Service { name, address, agent, state, since: offer.since, reason, tags };
+                if !member.state.is_present() {
+                    let reason = format!("agent {} has failed", service.agent);
+                    (service.state, service.since, service.reason) = (ServiceState::Lost, member.since_wall_us, reason);
+                }
+                let key = (offer.name.clone(), *node, offer.address.clone());
+                if is_seen_from_afar && is_loopback(&service.address) {
+                    at_loopback.insert(key.clone());
+                }
+                current.insert(key, service);
+            }
+        }
+        self.warn_of_loopback(cx, at_loopback, &current);
+        self.report(cx, boards, &current);
+        let mut services: Vec<Service> = current.into_values().collect();
+        services.sort_by(|a, b| (&a.name, &a.agent, &a.address).cmp(&(&b.name, &b.agent, &b.address)));
+        let has_changed = self.services() != Some(&services[..]);
+        if has_changed {
+            cx.emit(Output::Services(Arc::clone(self.services.insert(services.into()))));
+        }
+        has_changed
+    }
+
+    /// Emits the failures, and then the recoveries. A service that moves fails at its old address.
+    fn report(&mut self, cx: &mut Context, boards: &BTreeMap<u64, Board>, current: &BTreeMap<Key, Service>) {
+        let is_healthy = |service: &Service| service.state == ServiceState::Healthy;
+        self.reported.retain(|key, before| {
+            let remains = current.get(key).is_some_and(|now| now.address == before.address || !is_healthy(now));
+            if !remains && is_healthy(before) {
+                let reason =
+                    if current.contains_key(key) { "it has another address".into() } else { why_gone(cx, boards, key) };
+                cx.happened(Event::Service {
+                    change: ServiceChange::Failed,
+                    service: Service { reason, ..before.clone() },
+                });
+            }
+            remains
+        });
+        for (key, service) in current {
+            let was_healthy = self.reported.get(key).map(is_healthy);
+            if service.state == ServiceState::Starting && was_healthy != Some(true) {
+                continue;
+            }
+            let mut service = service.clone();
+            // Handlers know it by the address that they were given. That of a failed agent may come from another source.
+            if let Some(before) = self.reported.get(key).filter(|_| !is_healthy(&service)) {
+                service.address.clone_from(&before.address);
+            }
+            if was_healthy != Some(is_healthy(&service)) {
+                let change = if is_healthy(&service) { ServiceChange::Back } else { ServiceChange::Failed };
+                cx.happened(Event::Service { change, service: service.clone() });
+            }
+            self.reported.insert(key.clone(), service);
+        }
+    }
+
+    fn warn_of_loopback(&mut self, cx: &mut Context, at_loopback: BTreeSet<Key>, current: &BTreeMap<Key, Service>) {
+        let mut new = at_loopback.difference(&self.warned).filter_map(|key| current.get(key));
+        if let Some(Service { name, address, agent, .. }) = new.next() {
+            let more = match new.count() {
+                0 => String::new(),
+                count => format!(" (and so are {count} more)"),
+            };
+            let address = printable(address);
+            let what = format!(
+                "service {name} of agent {agent} is published at {address}{more}, which other machines cannot reach"
+            );
+            cx.note(Level::Warn, format!("{what}; give its address as :PORT"));
+        }
+        self.warned = at_loopback;
+    }
+}
+
+/// Returns the address for a member's services. A neighbour may be connected through loopback, which others cannot use.
+fn published_ip(cx: &Context, member: &Member) -> IpAddr {
+    let (connected, advertised) = (cx.place_of(member).ip().to_canonical(), member.addr.ip().to_canonical());
+    let is_public = !advertised.is_loopback() && !advertised.is_unspecified();
+    if connected.is_loopback() && is_public { advertised } else { connected }
+}
+
+fn is_loopback(address: &str) -> bool {
+    match address.parse::<SocketAddr>() {
+        Ok(address) => address.ip().to_canonical().is_loopback(),
+        Err(_) => address.rsplit_once(':').is_some_and(|(host, _)| host.eq_ignore_ascii_case("localhost")),
+    }
+}
+
+/// Returns why a service is not listed any more.
+fn why_gone(cx: &Context, boards: &BTreeMap<u64, Board>, (name, node, address): &Key) -> String {
+    let is_here = cx.members.member(*node).is_some_and(|member| member.state.is_present());
+    let board = boards.get(node).filter(|board| !is_over(cx, *node, board.life));
+    match (is_here, board.map(|board| board.get(name, address))) {
+        (true, Some(Some(offer))) if offer.state.is_none() && !offer.reason.is_empty() => offer.reason.clone(),
+        (true, Some(_)) => "it is not offered any more".into(),
+        (true, None) => format!("agent {} has started again", cx.name_of(*node)),
+        (false, _) => format!("agent {} has left", cx.name_of(*node)),
+    }
+}
+
+/// Returns whether another disk has this node's name by now. An agent outside the group has no registry, and goes by its connections.
+fn is_former(cx: &Context, node: u64, name: &str) -> bool {
+    let is_another_here = || !cx.peers.is_up(node) && cx.peers.up().any(|peer| peer.name == name);
+    match cx.state.registry.holder(name) {
+        _ if name == cx.options.name && node != cx.me.get() => true,
+        Some(holder) => holder.node != node,
+        None => node != cx.me.get() && is_another_here(),
+    }
+}
+
+/// Returns whether the agent has restarted since `life`.
+pub(super) fn is_over(cx: &Context, node: u64, life: Life) -> bool {
+    // Of itself an agent may have read about a former life only.
+    node != cx.me.get()
+        && cx.boots.of(node).is_some_and(|known| life.0 < known.0 || (life.0 == known.0 && life != known))
+}

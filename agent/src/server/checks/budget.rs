@@ -1,0 +1,50 @@
+//! Bounds the file descriptors that running checks hold, so that the log always gets its own.
+
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+/// Checks may hold a quarter of the process's limit, within this range.
+const DESCRIPTORS: std::ops::RangeInclusive<u64> = 16..=2048;
+
+#[derive(Debug)]
+pub(super) struct Budget {
+    all: Semaphore,
+    /// Half of the budget: checks that were slow last time hold these too, and so cannot delay the others for long.
+    slow: Semaphore,
+}
+
+impl Budget {
+    pub(super) fn of_this_process() -> Self {
+        #[cfg(unix)]
+        let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+        #[cfg(not(unix))]
+        let limit: Option<u64> = None;
+        Self::new((limit.unwrap_or(u64::MAX) / 4).clamp(*DESCRIPTORS.start(), *DESCRIPTORS.end()) as usize)
+    }
+
+    fn new(descriptors: usize) -> Self {
+        Self { all: Semaphore::new(descriptors), slow: Semaphore::new(descriptors / 2) }
+    }
+
+    /// Waits until a check may open `descriptors` files.
+    pub(super) async fn acquire(&self, descriptors: u32, was_slow: bool) -> [Option<SemaphorePermit<'_>>; 2] {
+        let slow = if was_slow { self.slow.acquire_many(descriptors).await.ok() } else { None };
+        [slow, self.all.acquire_many(descriptors).await.ok()]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+    use tokio::time::timeout;
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_checks_leave_half_of_the_budget_to_the_others() {
+        let budget = Budget::new(4);
+        let acquire = |was_slow| timeout(Duration::from_secs(1), budget.acquire(2, was_slow));
+        let _slow = acquire(true).await.unwrap();
+        assert!(acquire(true).await.is_err());
+        let _quick = acquire(false).await.unwrap();
+        assert!(acquire(false).await.is_err());
+    }
+}

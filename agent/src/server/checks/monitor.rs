@@ -1,0 +1,109 @@
+//! Repeats the check of one service, and reports when its health changes.
+
+use super::budget::Budget;
+use super::probe::{self, ProbeError, Reached};
+use super::tls::Trust;
+use crate::config::{Check, CheckedService};
+use crate::duration::DURATION_MAX;
+use crate::server::stop::stopped;
+use crate::services::{ServiceState, own_port};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, sleep_until};
+
+/// The interval between checks after a failure, until enough have failed in a row.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// A failing service reports its latest reason at most this often, because every change is sent to all members.
+const REASON_INTERVAL: Duration = Duration::from_secs(10);
+/// The descriptors of a command: two pipes, its pidfd, and one more while it starts.
+const COMMAND_DESCRIPTORS: u32 = 4;
+
+/// What the checks of all services use.
+#[derive(Debug)]
+pub(super) struct Shared {
+    pub(super) budget: Budget,
+    pub(super) trust: Trust,
+    /// The address at which `:PORT` is published.
+    pub(super) address: watch::Sender<Option<IpAddr>>,
+}
+
+/// The check of one service.
+pub(super) struct Monitor {
+    pub(super) service: CheckedService,
+    pub(super) state: ServiceState,
+    /// The time between the first two checks, which spreads the checks of many services over their interval.
+    pub(super) first_interval: Duration,
+    pub(super) shared: Arc<Shared>,
+    /// Held while it runs, so that a changed check starts only after its predecessor has ended.
+    pub(super) turn: Arc<Mutex<()>>,
+}
+
+impl Monitor {
+    /// Runs until the sender of `cancel` is dropped. `report` gets each new state with its reason.
+    pub(super) async fn run(self, mut cancel: watch::Receiver<bool>, report: impl Fn(ServiceState, String)) {
+        let Self { service, mut state, first_interval, shared, turn } = self;
+        let CheckedService { name, address, .. } = &service;
+        let _turn = turn.lock().await;
+        let descriptors = |ip: IpAddr| match service.check {
+            Check::Command(_) => COMMAND_DESCRIPTORS,
+            // The attempts at the published address and at loopback may overlap.
+            _ if own_port(address).is_some() && !ip.is_loopback() => 2,
+            _ => 1,
+        };
+        let (mut failures, mut was_slow, mut was_skipped, mut reached) = (0, false, false, Reached::Published);
+        let (mut next, mut interval) = (Instant::now(), first_interval);
+        let mut reported: Option<Instant> = None;
+        let mut published = shared.address.subscribe();
+        loop {
+            let ready = async {
+                sleep_until(next).await;
+                let ip = published.wait_for(Option::is_some).await.ok().and_then(|ip| *ip)?;
+                Some((ip, shared.budget.acquire(descriptors(ip), was_slow).await))
+            };
+            let ready = tokio::select! {
+                biased;
+                () = stopped(&mut cancel) => None,
+                ready = ready => ready,
+            };
+            let Some((ip, _permits)) = ready else { return };
+            let begun = Instant::now();
+            // Boxed, so that an idle task is small.
+            let result = Box::pin(probe::probe(&service, ip, &shared.trust, stopped(&mut cancel))).await;
+            was_slow = begun.elapsed() >= service.timeout / 2;
+            let was_skipped = std::mem::replace(&mut was_skipped, matches!(result, Err(ProbeError::Skipped(_))));
+            let (new_state, reason) = match result {
+                Ok(now) => {
+                    if std::mem::replace(&mut reached, now) != now && now == Reached::OnlyLoopback {
+                        tracing::warn!(
+                            "service {name} at {address} passes its check only at loopback, but is published at {ip}; make it listen there"
+                        );
+                    }
+                    failures = 0;
+                    (ServiceState::Healthy, String::new())
+                }
+                Err(ProbeError::Failed(reason)) => {
+                    failures = service.failures.min(failures + 1);
+                    (if failures == service.failures { ServiceState::Failing } else { state }, reason)
+                }
+                Err(ProbeError::Skipped(error)) => {
+                    if !was_skipped {
+                        tracing::warn!("cannot check service {name} at {address} ({error}); it stays {}", state.word());
+                    }
+                    (state, String::new())
+                }
+                Err(ProbeError::Cancelled) => return,
+            };
+            let is_still_failing = state == ServiceState::Failing && !reason.is_empty();
+            let is_due = is_still_failing && reported.is_none_or(|at| at.elapsed() >= REASON_INTERVAL);
+            if std::mem::replace(&mut state, new_state) != new_state || is_due {
+                reported = Some(Instant::now());
+                report(state, reason);
+            }
+            let is_in_doubt = failures > 0 && state != ServiceState::Failing;
+            next = begun + if is_in_doubt { RETRY_INTERVAL.min(service.every) } else { interval };
+            interval = service.every.min(DURATION_MAX);
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Performs the check of one service once.
+
+use super::http::{self, Request};
+use super::tls::Trust;
+use crate::config::{Check, CheckedService};
+use crate::duration::{DURATION_MAX, written};
+use crate::server::children::{self, Child, Exit, Group, Limits, Prefix};
+use crate::services::own_port;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::pin::pin;
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::net::{TcpStream, ToSocketAddrs};
+use tokio::time::{Instant, timeout, timeout_at};
+
+/// Bytes of each output of a command that are searched for the reason.
+const OUTPUT_BYTES_MAX: usize = 4096;
+/// The time between SIGTERM and SIGKILL. It is short, because the verdict waits for it.
+const GRACE: Duration = Duration::from_secs(1);
+/// How long output of background programs is still read after a command has exited.
+const LINGER: Duration = Duration::from_millis(50);
+
+/// Where a check passed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reached {
+    Published,
+    OnlyLoopback,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum ProbeError {
+    /// The service failed the check for this reason.
+    Failed(String),
+    /// The agent lacks the resources for the check, which says nothing about the service.
+    Skipped(String),
+    Cancelled,
+}
+
+/// Checks `service`, whose `:PORT` is published at `ip`.
+pub(super) async fn probe(
+    service: &CheckedService,
+    ip: IpAddr,
+    trust: &Trust,
+    cancelled: impl Future<Output = ()>,
+) -> Result<Reached, ProbeError> {
+    let request = match &service.check {
+        Check::Command(command) => return run(command, service.timeout, cancelled).await.map(|()| Reached::Published),
+        Check::Tcp | Check::Ttl(_) => None,
+        Check::Http(path) => Some(Request { service, path, tls: None }),
+        Check::Https(path) => {
+            let tls = trust.connector(service.ca_file.as_deref()).map_err(ProbeError::Failed)?;
+            Some(Request { service, path, tls: Some(tls) })
+        }
+    };
+    let attempt = Attempt { request: request.as_ref(), timeout: service.timeout.min(DURATION_MAX) };
+    let checked = async {
+        match own_port(&service.address) {
+            Some(port) => attempt.at_own_port(SocketAddr::new(ip, port)).await,
+            None => attempt.at(&service.address).await.map(|()| Reached::Published),
+        }
+    };
+    tokio::select! {
+        checked = checked => checked.map_err(|miss| miss.into_error(service.timeout)),
+        () = cancelled => Err(ProbeError::Cancelled),
+    }
+}
+
+/// Why an attempt at one address failed.
+enum Miss {
+    NotConnected(io::Error),
+    ConnectTimeout,
+    ResponseTimeout,
+    BadResponse(String),
+}
+
+impl Miss {
+    fn into_error(self, timeout: Duration) -> ProbeError {
+        match self {
+            Self::NotConnected(error) if is_exhaustion(&error) => ProbeError::Skipped(error.to_string()),
+            Self::NotConnected(error) => ProbeError::Failed(format!("cannot connect ({error})")),
+            Self::ConnectTimeout | Self::ResponseTimeout => {
+                ProbeError::Failed(format!("no answer within {}", written(timeout)))
+            }
+            Self::BadResponse(reason) => ProbeError::Failed(reason),
+        }
+    }
+
+    fn was_connected(&self) -> bool {
+        matches!(self, Self::ResponseTimeout | Self::BadResponse(_))
+    }
+}
+
+/// A connection, and the request on it if there is one.
+struct Attempt<'a> {
+    request: Option<&'a Request<'a>>,
+    timeout: Duration,
+}
+
+impl Attempt<'_> {
+    /// Tries the published address, and then loopback.
+    async fn at_own_port(&self, published: SocketAddr) -> Result<Reached, Miss> {
+        let loopback =
+            [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()].map(|ip| SocketAddr::new(ip, published.port()));
+        if published.ip().is_loopback() {
+            let others = loopback.into_iter().filter(|addr| *addr != published);
+            let all: Vec<SocketAddr> = [published].into_iter().chain(others).collect();
+            return self.at_any(&all).await.map(|()| Reached::Published);
+        }
+        let mut first = pin!(self.at(published));
+        // Also after a bad response: a server may show its health page only to loopback.
+        let second = pin!(self.at_any(&loopback));
+        let (first, second) = match timeout(self.timeout / 2, &mut first).await {
+            Ok(Ok(())) => return Ok(Reached::Published),
+            Ok(Err(miss)) => (miss, second.await),
+            // Behind NAT the published address may be silent. The attempts overlap, so that a hung service is not noticed much later.
+            Err(_) => match tokio::join!(first, second) {
+                (Ok(()), _) => return Ok(Reached::Published),
+                (Err(miss), second) => (miss, second),
+            },
+        };
+        match second {
+            Ok(()) => Ok(Reached::OnlyLoopback),
+            Err(second) if second.was_connected() && !first.was_connected() => Err(second),
+            Err(_) => Err(first),
+        }
+    }
+
+    /// Uses the first of `addresses` that does not refuse the connection.
+    async fn at_any(&self, addresses: &[SocketAddr]) -> Result<(), Miss> {
+        let mut first = None;
+        for address in addresses {
+            match self.at(address).await {
+                Err(refused @ Miss::NotConnected(_)) => drop(first.get_or_insert(refused)),
+                result => return result,
+            }
+        }
+        Err(first.unwrap_or(Miss::ConnectTimeout))
+    }
+
+    async fn at(&self, address: impl ToSocketAddrs) -> Result<(), Miss> {
+        let deadline = Instant::now() + self.timeout;
+        let connected = timeout_at(deadline, connect(address)).await;
+        let stream = connected.map_err(|_| Miss::ConnectTimeout)?.map_err(Miss::NotConnected)?;
+        let Some(request) = self.request else { return Ok(()) };
+        match http::get(stream, request, deadline).await {
+            Some(verdict) => verdict.map_err(Miss::BadResponse),
+            None => Err(Miss::ResponseTimeout),
+        }
+    }
+}
+
+async fn connect(address: impl ToSocketAddrs) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect(address).await?;
+    // If nothing listens on an ephemeral port, the kernel may pick that port as the source, and the socket connects to itself.
+    if stream.peer_addr().is_ok_and(|peer| stream.local_addr().is_ok_and(|local| local == peer)) {
+        // TIME_WAIT would keep the service from binding its port.
+        let _ = stream.set_zero_linger();
+        return Err(io::ErrorKind::ConnectionRefused.into());
+    }
+    Ok(stream)
+}
+
+/// Returns whether this process, or the machine, is out of files, processes or memory.
+fn is_exhaustion(error: &io::Error) -> bool {
+    #[cfg(unix)]
+    if let Some(errno) = rustix::io::Errno::from_io_error(error) {
+        use rustix::io::Errno;
+        return [Errno::MFILE, Errno::NFILE, Errno::AGAIN, Errno::NOMEM].contains(&errno);
+    }
+    error.kind() == io::ErrorKind::OutOfMemory
+}
+
+/// Judges a command by its exit status. The first line that it prints is the reason for a failure.
+async fn run(line: &str, timeout: Duration, cancelled: impl Future<Output = ()>) -> Result<(), ProbeError> {
+    let (mut stdout, mut stderr) = (Prefix::new(OUTPUT_BYTES_MAX), Prefix::new(OUTPUT_BYTES_MAX));
+    let exit = async {
+        let mut command = children::shell(line);
+        let child =
+            Child::spawn(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()), Group::Own)?;
+        let sinks = (|bytes: &[u8]| stdout.push(bytes), |bytes: &[u8]| stderr.push(bytes));
+        child.capture(b"", sinks, Limits { timeout, grace: GRACE, linger: LINGER }, cancelled).await
+    };
+    let exit = exit.await;
+    Err(match exit {
+        Ok(Exit::Status(status)) if status.success() => return Ok(()),
+        Ok(Exit::Status(status)) => {
+            let outputs = [&stdout, &stderr].map(|output| String::from_utf8_lossy(&output.bytes));
+            let first = outputs.iter().flat_map(|text| text.lines()).map(str::trim).find(|line| !line.is_empty());
+            ProbeError::Failed(first.map_or_else(|| format!("the check ended with {status}"), str::to_owned))
+        }
+        Ok(Exit::TimedOut) => ProbeError::Failed(format!("the check was stopped after {}", written(timeout))),
+        Ok(Exit::Cancelled) => ProbeError::Cancelled,
+        Err(error) if is_exhaustion(&error) => ProbeError::Skipped(error.to_string()),
+        Err(error) => ProbeError::Failed(format!("cannot run the check ({error})")),
+    })
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests;

@@ -1,0 +1,73 @@
+//! What was changed about services at run time, stored in `services.json`.
+
+use crate::config::CheckedService;
+use crate::server::aside::SERVICES;
+use crate::server::error::Error;
+use crate::server::sealed::SealedFile;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// The name and the address of a service.
+pub(super) type Key = (String, String);
+
+pub(super) fn key_of(service: &CheckedService) -> Key {
+    (service.name.clone(), service.address.clone())
+}
+
+/// Version 1 of the file.
+#[derive(Default, Serialize, Deserialize)]
+struct Content {
+    added: Vec<CheckedService>,
+    maintenance: Vec<(Key, String)>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Stored {
+    /// The services that were added at run time.
+    pub(super) added: BTreeMap<Key, CheckedService>,
+    /// The reasons of the services that are in maintenance.
+    pub(super) maintenance: BTreeMap<Key, String>,
+}
+
+#[derive(Debug)]
+pub(super) struct Store {
+    file: SealedFile,
+    saved: Stored,
+}
+
+impl Store {
+    /// Reads the file. A damaged one stops no start, and is kept under another name.
+    pub(super) fn open(data: &Path) -> Self {
+        let file = SealedFile::new(data, SERVICES);
+        let Content { added, maintenance } = file.read().unwrap_or_else(|why| {
+            let aside = file.path().with_extension("json.damaged");
+            let _ = std::fs::rename(file.path(), &aside);
+            tracing::error!(
+                "{why}; it was moved to {}; repeat `quorate service add` and `maintenance`",
+                aside.display()
+            );
+            Content::default()
+        });
+        let added = added.into_iter().map(|service| (key_of(&service), service)).collect();
+        Self { file, saved: Stored { added, maintenance: maintenance.into_iter().collect() } }
+    }
+
+    pub(super) fn get(&self) -> &Stored {
+        &self.saved
+    }
+
+    /// Applies `change` durably, or not at all.
+    pub(super) fn update(&mut self, change: impl FnOnce(&mut Stored)) -> Result<(), Error> {
+        let mut next = self.saved.clone();
+        change(&mut next);
+        if next != self.saved {
+            self.file.write(&Content {
+                added: next.added.values().cloned().collect(),
+                maintenance: next.maintenance.clone().into_iter().collect(),
+            })?;
+            self.saved = next;
+        }
+        Ok(())
+    }
+}

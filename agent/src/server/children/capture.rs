@@ -1,0 +1,115 @@
+//! Runs a child to its end, with a timeout, and passes its output on.
+
+use super::{Child, shell};
+use std::io;
+use std::pin::pin;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::time::{sleep, timeout};
+
+const READ_BYTES: usize = 8 << 10;
+
+/// The time limits of one run.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::server) struct Limits {
+    /// How long the command may run.
+    pub(in crate::server) timeout: Duration,
+    /// The time between SIGTERM and SIGKILL.
+    pub(in crate::server) grace: Duration,
+    /// How long output is still read after the shell has exited, if another process holds the pipe open.
+    pub(in crate::server) linger: Duration,
+}
+
+/// How a run ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::server) enum Exit {
+    Status(ExitStatus),
+    TimedOut,
+    Cancelled,
+}
+
+/// The first bytes of an output.
+#[derive(Debug)]
+pub(in crate::server) struct Prefix {
+    pub(in crate::server) bytes: Vec<u8>,
+    pub(in crate::server) is_truncated: bool,
+    limit: usize,
+}
+
+impl Prefix {
+    pub(in crate::server) fn new(limit: usize) -> Self {
+        Self { bytes: Vec::new(), is_truncated: false, limit }
+    }
+
+    pub(in crate::server) fn push(&mut self, bytes: &[u8]) {
+        let fitting = bytes.len().min(self.limit - self.bytes.len());
+        self.bytes.extend(&bytes[..fitting]);
+        self.is_truncated |= fitting < bytes.len();
+    }
+}
+
+impl Child {
+    /// Feeds the command `input`, and passes what it prints to `stdout` and `stderr`. It is terminated at the timeout, or when
+    /// `cancelled` resolves.
+    pub(in crate::server) async fn capture(
+        mut self,
+        input: &[u8],
+        (stdout, stderr): (impl FnMut(&[u8]), impl FnMut(&[u8])),
+        limits: Limits,
+        cancelled: impl Future<Output = ()>,
+    ) -> io::Result<Exit> {
+        let (mut out, mut err) = (self.shell.stdout.take(), self.shell.stderr.take());
+        let exit = {
+            let mut reading = pin!(async { tokio::join!(read(&mut out, stdout), read(&mut err, stderr)) });
+            let mut running = pin!(async {
+                let exit = tokio::select! {
+                    // A supervisor may have signalled the command too, so its status means nothing after a cancellation.
+                    biased;
+                    () = cancelled => Exit::Cancelled,
+                    status = self.feed_and_wait(input) => return status.map(Exit::Status),
+                    () = sleep(limits.timeout) => Exit::TimedOut,
+                };
+                self.terminate(limits.grace).await;
+                Ok(exit)
+            });
+            tokio::select! {
+                exit = &mut running => {
+                    let _ = timeout(limits.linger, reading).await;
+                    exit
+                }
+                _ = &mut reading => running.await,
+            }
+        };
+        let open = out.map(TryInto::try_into).into_iter().chain(err.map(TryInto::try_into));
+        open.flatten().for_each(discard);
+        exit
+    }
+}
+
+/// Reads `pipe` to its end, and then closes it.
+async fn read(pipe: &mut Option<impl AsyncRead + Unpin>, mut sink: impl FnMut(&[u8])) {
+    let mut buffer = vec![0; READ_BYTES];
+    while let Some(open) = pipe {
+        match open.read(&mut buffer).await {
+            Ok(0) | Err(_) => *pipe = None,
+            Ok(len) => sink(&buffer[..len]),
+        }
+    }
+}
+
+/// Hands a pipe that a background program still holds to a `cat`, which exits with that program.
+///
+/// Closing the pipe would kill the program with SIGPIPE at its next write. So would this process's exit, if it kept reading.
+fn discard(pipe: Stdio) {
+    #[cfg(unix)]
+    {
+        let mut cat = shell("exec cat");
+        cat.stdin(pipe).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0).kill_on_drop(false);
+        if let Err(error) = cat.spawn() {
+            tracing::warn!("a program that a command left running may die when it prints something ({error})");
+        }
+    }
+    #[cfg(not(unix))]
+    let _ = (pipe, shell);
+}

@@ -1,0 +1,307 @@
+//! The task that turns events into runs of handlers, and their results into answers.
+
+use super::call::{Call, Me};
+use super::coalesce::Coalescer;
+use super::queue::{Queue, Ticket};
+use super::reported::Reported;
+use super::run::{self, Outcome};
+use crate::api::Member;
+use crate::config::Handler;
+use crate::duration::DURATION_MAX;
+use crate::events::{Event, EventMember, MemberChange, QueryEvent};
+use crate::node::{Input, QueryId};
+use crate::server::stop::stopped;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
+
+/// Events that may wait for one command. Events from the log are exempt, because they come one at a time.
+const WAITING_MAX: usize = 1024;
+/// The interval between two warnings about the dropped events of one command.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(super) enum Message {
+    Event(Event),
+    Durable(Event, oneshot::Sender<()>),
+    Query(QueryId, QueryEvent, mpsc::UnboundedSender<Input>),
+    NodeStarted,
+    NodeSettled(Vec<Member>),
+    Leave,
+    Stop,
+}
+
+/// One run of one handler.
+struct Job {
+    /// The key in [`Dispatcher::pending`].
+    event: u64,
+    handler: Arc<Handler>,
+    call: Arc<Call>,
+    me: Arc<Me>,
+}
+
+/// An event whose handlers have not all finished.
+struct Pending {
+    jobs_left: usize,
+    waiter: Waiter,
+}
+
+enum Waiter {
+    /// The event may be a departure, which is remembered until it is handled.
+    Reported(Arc<Call>),
+    Durable(oneshot::Sender<()>),
+    Query {
+        id: QueryId,
+        node: mpsc::UnboundedSender<Input>,
+        deadline: Instant,
+        best: Option<Outcome>,
+    },
+}
+
+/// The events that were dropped for one command.
+#[derive(Default)]
+struct Dropped {
+    count: u64,
+    warned: Option<Instant>,
+}
+
+pub(super) struct Dispatcher {
+    me: Arc<Me>,
+    /// This agent as a member, for its own leave.
+    member: Option<EventMember>,
+    handlers: Vec<Arc<Handler>>,
+    coalescer: Coalescer,
+    reported: Reported,
+    queue: Queue<Job>,
+    running: JoinSet<(Ticket, u64, Outcome)>,
+    pending: BTreeMap<u64, Pending>,
+    next_event: u64,
+    dropped: BTreeMap<String, Dropped>,
+    cancel: watch::Sender<bool>,
+    /// Set once the agent has left: the time until which handlers may still run.
+    leave_deadline: Option<Instant>,
+}
+
+impl Dispatcher {
+    pub(super) fn new(me: Me, data: &Path) -> Self {
+        Self {
+            me: Arc::new(me),
+            member: None,
+            handlers: Vec::new(),
+            coalescer: Coalescer::default(),
+            reported: Reported::load(data),
+            queue: Queue::new(),
+            running: JoinSet::new(),
+            pending: BTreeMap::new(),
+            next_event: 0,
+            dropped: BTreeMap::new(),
+            cancel: watch::Sender::new(false),
+            leave_deadline: None,
+        }
+    }
+
+    pub(super) async fn run(
+        mut self,
+        mut messages: mpsc::UnboundedReceiver<Message>,
+        mut handlers: watch::Receiver<Vec<Handler>>,
+        mut stop: watch::Receiver<bool>,
+    ) {
+        self.configure(&handlers.borrow_and_update());
+        while self.leave_deadline.is_none() || !self.queue.is_idle() {
+            tokio::select! {
+                biased;
+                () = stopped(&mut stop) => break,
+                () = at(self.leave_deadline) => break,
+                Ok(()) = handlers.changed() => self.configure(&handlers.borrow_and_update()),
+                Some(Ok((ticket, event, outcome))) = self.running.join_next() => {
+                    if outcome.is_interrupted {
+                        break;
+                    }
+                    self.queue.finish(&ticket);
+                    self.finish(event, Some(outcome));
+                }
+                () = at(self.coalescer.due()) => self.flush(Instant::now()),
+                message = messages.recv() => match message {
+                    Some(Message::Event(event)) => self.happened(event),
+                    Some(Message::Durable(event, done)) => self.enqueue(&Arc::new(Call::Event(event)), Waiter::Durable(done)),
+                    Some(Message::Query(id, query, node)) => {
+                        let deadline = Instant::now() + Duration::from_millis(query.timeout_ms.into());
+                        let waiter = Waiter::Query { id, node, deadline, best: None };
+                        self.enqueue(&Arc::new(Call::Event(Event::Query(query))), waiter);
+                    }
+                    Some(Message::NodeStarted) => self.reported.await_confirmation(),
+                    Some(Message::NodeSettled(members)) => {
+                        self.reported.take_unconfirmed(&members).into_iter().for_each(|event| self.happened(event));
+                    }
+                    Some(Message::Leave) => self.leave(),
+                    Some(Message::Stop) | None => break,
+                },
+            }
+            self.reported.save(&self.handlers);
+            self.start_ready();
+        }
+        self.shut_down().await;
+    }
+
+    /// Replaces the handlers. Runs that are waiting or in progress are not affected.
+    fn configure(&mut self, handlers: &[Handler]) {
+        let added = handlers.iter().filter(|handler| !self.handlers.iter().any(|known| **known == **handler));
+        for warning in added.flat_map(Handler::warnings) {
+            tracing::warn!("{warning}");
+        }
+        self.handlers = handlers.iter().cloned().map(Arc::new).collect();
+        self.dropped.retain(|command, _| handlers.iter().any(|handler| handler.command == *command));
+    }
+
+    /// Events are tracked without handlers too, because a reload may add one.
+    fn happened(&mut self, event: Event) {
+        if let Event::Member { change: MemberChange::Joined | MemberChange::Updated, member } = &event
+            && member.name == self.me.name
+            && self.member.as_ref().is_none_or(|me| me.id == member.id)
+        {
+            Arc::make_mut(&mut self.me).tags.clone_from(&member.tags);
+            self.member = Some(member.clone());
+        }
+        self.reported.confirm(&event);
+        if let Some(call) = self.coalescer.take(Instant::now(), event) {
+            self.report(call);
+        }
+    }
+
+    fn flush(&mut self, now: Instant) {
+        self.coalescer.ended(now).into_iter().for_each(|call| self.report(call));
+    }
+
+    fn report(&mut self, call: Call) {
+        let call = Arc::new(call);
+        self.reported.add_arrivals(&call);
+        self.enqueue(&call, Waiter::Reported(Arc::clone(&call)));
+    }
+
+    fn leave(&mut self) {
+        self.reported.delete();
+        if let Some(member) = self.member.clone() {
+            self.happened(Event::Member { change: MemberChange::Left, member });
+        }
+        while let Some(due) = self.coalescer.due() {
+            self.flush(due);
+        }
+        // Enough for a run in progress, and one of each handler.
+        let timeouts = self.handlers.iter().map(|handler| handler.timeout.min(DURATION_MAX));
+        self.leave_deadline = Some(Instant::now() + timeouts.clone().max().unwrap_or_default() + timeouts.sum());
+    }
+
+    fn enqueue(&mut self, call: &Arc<Call>, waiter: Waiter) {
+        let event = self.next_event;
+        self.next_event += 1;
+        // The extra job keeps the event pending until all real ones are queued.
+        let mut pending = Pending { jobs_left: 1, waiter };
+        let mut refusal = None;
+        for handler in &self.handlers {
+            let Some(call) = call.for_handler(handler) else { continue };
+            if self.queue.len_of(&handler.command) >= WAITING_MAX && !matches!(pending.waiter, Waiter::Durable(_)) {
+                self.dropped.entry(handler.command.clone()).or_default().add(handler, &call);
+                refusal = Some(Outcome::failed(format!("{WAITING_MAX} events are waiting for the handler")));
+                continue;
+            }
+            let is_serial = call.is_serial() && !handler.parallel;
+            let job = Job { event, handler: Arc::clone(handler), call, me: Arc::clone(&self.me) };
+            self.queue.push(&handler.command, is_serial, job);
+            pending.jobs_left += 1;
+        }
+        self.pending.insert(event, pending);
+        self.finish(event, refusal);
+    }
+
+    fn start_ready(&mut self) {
+        while let Some((ticket, Job { event, handler, call, me })) = self.queue.pop() {
+            if let Some(Pending { waiter: Waiter::Query { deadline, .. }, .. }) = self.pending.get(&event)
+                && *deadline <= Instant::now()
+            {
+                tracing::debug!("the handler {} is not run for {}, which has expired", handler.shown(), call.title());
+                self.queue.finish(&ticket);
+                self.finish(event, Some(Outcome::failed("the query expired before the handler could run".into())));
+                continue;
+            }
+            let cancel = self.cancel.subscribe();
+            self.running.spawn(async move { (ticket, event, run::run(&handler, &call, &me, cancel).await) });
+        }
+    }
+
+    /// Records the end of one job of `event`.
+    fn finish(&mut self, event: u64, outcome: Option<Outcome>) {
+        let Some(pending) = self.pending.get_mut(&event) else { return };
+        pending.jobs_left -= 1;
+        if let Waiter::Query { id, node, best, .. } = &mut pending.waiter {
+            let was_answered = best.as_ref().is_some_and(Outcome::is_answer);
+            *best = Outcome::better(best.take(), outcome);
+            if !was_answered && (pending.jobs_left == 0 || best.as_ref().is_some_and(Outcome::is_answer)) {
+                let _ = node.send(answer(*id, best.clone()));
+            }
+        }
+        if pending.jobs_left > 0 {
+            return;
+        }
+        match self.pending.remove(&event).map(|pending| pending.waiter) {
+            Some(Waiter::Reported(call)) => self.reported.remove_departures(&call, &self.coalescer),
+            Some(Waiter::Durable(done)) => drop(done.send(())),
+            Some(Waiter::Query { .. }) | None => {}
+        }
+    }
+
+    /// Terminates the running handlers, and logs the events that no handler will see.
+    async fn shut_down(mut self) {
+        self.cancel.send_replace(true);
+        while let Some(joined) = self.running.join_next().await {
+            if let Ok((_, event, outcome)) = joined
+                && !outcome.is_interrupted
+            {
+                self.finish(event, Some(outcome));
+            }
+        }
+        while let Some(due) = self.coalescer.due() {
+            self.flush(due);
+        }
+        self.reported.save(&self.handlers);
+        let mut missed: BTreeMap<String, usize> = BTreeMap::new();
+        for job in self.queue.waiting().filter(|job| job.call.is_lost_at_a_stop()) {
+            *missed.entry(job.call.kind().to_owned()).or_default() += 1;
+        }
+        if !missed.is_empty() {
+            let kinds: Vec<String> = missed.iter().map(|(kind, count)| format!("{count} for {kind}")).collect();
+            tracing::warn!("the agent stops, so waiting runs of handlers are dropped: {}", kinds.join(", "));
+        }
+    }
+}
+
+impl Dropped {
+    fn add(&mut self, handler: &Handler, call: &Call) {
+        self.count += 1;
+        if self.warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL) {
+            self.warned = Some(Instant::now());
+            let (name, count, last) = (handler.shown(), self.count, call.title());
+            tracing::warn!(
+                "the handler {name} is too slow: {WAITING_MAX} events wait for it, and {count} were dropped, {last} last"
+            );
+        }
+    }
+}
+
+fn answer(id: QueryId, outcome: Option<Outcome>) -> Input {
+    match outcome {
+        Some(Outcome { output, error, is_truncated, .. }) if error.is_some() || is_truncated => {
+            Input::QueryAnsweredInPart { id, output, error, is_truncated }
+        }
+        outcome => Input::QueryAnswered { id, answer: outcome.map(|outcome| outcome.output) },
+    }
+}
+
+async fn at(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => std::future::pending().await,
+    }
+}

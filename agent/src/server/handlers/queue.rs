@@ -1,0 +1,115 @@
+//! Decides which runs of handlers may start.
+//!
+//! Each command runs once at a time. It is identified by its text, so this also holds across a reload. *Serial* runs start one after
+//! another, whatever their commands. The runs of a command keep their order, except that others pass a serial run which waits its turn.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// The permission to run, to be returned with [`Queue::finish`].
+#[derive(Debug)]
+pub(super) struct Ticket {
+    command: String,
+    number: u64,
+}
+
+#[derive(Debug)]
+struct Lane<T> {
+    is_running: bool,
+    serial: VecDeque<(u64, T)>,
+    others: VecDeque<(u64, T)>,
+}
+
+impl<T> Lane<T> {
+    /// Removes the oldest run that may start, if `turn` is the number of the oldest serial run.
+    fn pop(&mut self, turn: Option<u64>) -> Option<(u64, T)> {
+        if self.is_running {
+            return None;
+        }
+        let is_next = |(number, _): &(u64, T)| {
+            Some(*number) == turn && self.others.front().is_none_or(|(other, _)| other > number)
+        };
+        let run =
+            if self.serial.front().is_some_and(is_next) { self.serial.pop_front() } else { self.others.pop_front() };
+        self.is_running = run.is_some();
+        run
+    }
+
+    fn len(&self) -> usize {
+        self.serial.len() + self.others.len()
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Queue<T> {
+    lanes: BTreeMap<String, Lane<T>>,
+    /// The numbers of the serial runs that are waiting or running.
+    serial: BTreeSet<u64>,
+    next_number: u64,
+}
+
+impl<T> Queue<T> {
+    pub(super) fn new() -> Self {
+        Self { lanes: BTreeMap::new(), serial: BTreeSet::new(), next_number: 0 }
+    }
+
+    pub(super) fn push(&mut self, command: &str, is_serial: bool, run: T) {
+        let new = || Lane { is_running: false, serial: VecDeque::new(), others: VecDeque::new() };
+        let lane = self.lanes.entry(command.to_owned()).or_insert_with(new);
+        let runs = if is_serial { &mut lane.serial } else { &mut lane.others };
+        runs.push_back((self.next_number, run));
+        self.serial.extend(is_serial.then_some(self.next_number));
+        self.next_number += 1;
+    }
+
+    /// Removes a run that may start now.
+    pub(super) fn pop(&mut self) -> Option<(Ticket, T)> {
+        let turn = self.serial.first().copied();
+        self.lanes.iter_mut().find_map(|(command, lane)| {
+            lane.pop(turn).map(|(number, run)| (Ticket { command: command.clone(), number }, run))
+        })
+    }
+
+    pub(super) fn finish(&mut self, ticket: &Ticket) {
+        self.serial.remove(&ticket.number);
+        match self.lanes.get_mut(&ticket.command) {
+            Some(lane) if lane.len() > 0 => lane.is_running = false,
+            _ => drop(self.lanes.remove(&ticket.command)),
+        }
+    }
+
+    /// Returns how many runs of `command` are waiting.
+    pub(super) fn len_of(&self, command: &str) -> usize {
+        self.lanes.get(command).map_or(0, Lane::len)
+    }
+
+    pub(super) fn waiting(&self) -> impl Iterator<Item = &T> {
+        self.lanes.values().flat_map(|lane| lane.serial.iter().chain(&lane.others)).map(|(_, run)| run)
+    }
+
+    /// Returns whether nothing is waiting or running.
+    pub(super) fn is_idle(&self) -> bool {
+        self.lanes.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn serial_runs_keep_their_order_and_others_pass_them() {
+        let mut queue = Queue::new();
+        for (command, is_serial, run) in
+            [("drop", true, 1), ("add", true, 2), ("add", false, 3), ("drop", false, 4), ("drop", true, 5)]
+        {
+            queue.push(command, is_serial, run);
+        }
+        let mut rounds = Vec::new();
+        while !queue.is_idle() {
+            let (tickets, runs): (Vec<_>, Vec<_>) = std::iter::from_fn(|| queue.pop()).unzip();
+            tickets.iter().for_each(|ticket| queue.finish(ticket));
+            rounds.push(runs);
+        }
+        assert_eq!(rounds, [vec![3, 1], vec![2, 4], vec![5]]);
+    }
+}

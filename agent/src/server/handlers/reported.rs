@@ -1,0 +1,139 @@
+//! The members and services that handlers believe to be present, stored in `reported.json`.
+//!
+//! A node that starts reports only what exists. Whatever is in this set and is not reported again has disappeared meanwhile.
+
+use super::call::Call;
+use super::coalesce::{Coalescer, Instance, instance};
+use crate::api::Member;
+use crate::config::Handler;
+use crate::events::{Event, EventMember, MemberChange, ServiceChange};
+use crate::server::sealed::SealedFile;
+use crate::services::{Service, ServiceState};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+
+const FILE: &str = "reported.json";
+/// The event types that this set produces.
+const DEPARTURES: [&str; 3] = ["member-failed", "member-leave", "service-failed"];
+
+/// Version 1 of the file.
+#[derive(Default, Serialize, Deserialize)]
+struct Content {
+    members: Vec<EventMember>,
+    services: Vec<Service>,
+}
+
+#[derive(Debug)]
+pub(super) struct Reported {
+    /// `None` after the agent has left.
+    file: Option<SealedFile>,
+    members: BTreeMap<u64, EventMember>,
+    services: BTreeMap<Instance, Service>,
+    /// Those that the current node has not mentioned.
+    unconfirmed_members: BTreeSet<u64>,
+    unconfirmed_services: BTreeSet<Instance>,
+    is_unsaved: bool,
+}
+
+impl Reported {
+    pub(super) fn load(data: &Path) -> Self {
+        let file = SealedFile::new(data, FILE);
+        let Content { members, services } = file.read().unwrap_or_else(|why| {
+            tracing::warn!("{why}; handlers will not hear of failures that happened while this agent was stopped");
+            Content::default()
+        });
+        Self {
+            file: Some(file),
+            members: members.into_iter().map(|member| (member.id, member)).collect(),
+            services: services.into_iter().map(|service| (instance(&service), service)).collect(),
+            unconfirmed_members: BTreeSet::new(),
+            unconfirmed_services: BTreeSet::new(),
+            is_unsaved: false,
+        }
+    }
+
+    /// Marks everything as unconfirmed.
+    pub(super) fn await_confirmation(&mut self) {
+        self.unconfirmed_members = self.members.keys().copied().collect();
+        self.unconfirmed_services = self.services.keys().cloned().collect();
+    }
+
+    /// Notes that the node knows the subject of `event`, and so reports its changes.
+    pub(super) fn confirm(&mut self, event: &Event) {
+        match event {
+            Event::Member { member, .. } => drop(self.unconfirmed_members.remove(&member.id)),
+            Event::Service { service, .. } => drop(self.unconfirmed_services.remove(&instance(service))),
+            _ => {}
+        }
+    }
+
+    /// Returns the departures of everything that is still unconfirmed. `known` is the node's list of members.
+    pub(super) fn take_unconfirmed(&mut self, known: &[Member]) -> Vec<Event> {
+        let states: BTreeMap<u64, &str> = known.iter().map(|member| (member.id, member.state.as_str())).collect();
+        let members = std::mem::take(&mut self.unconfirmed_members).into_iter().filter_map(|id| {
+            let change = match states.get(&id).copied() {
+                Some("alive" | "suspect" | "leaving") => return None,
+                Some("left") => MemberChange::Left,
+                _ => MemberChange::Failed,
+            };
+            Some(Event::Member { change, member: self.members.get(&id)?.clone() })
+        });
+        let services = std::mem::take(&mut self.unconfirmed_services).into_iter().filter_map(|key| {
+            let reason = "it has not been healthy since this agent started".into();
+            let service = Service { state: ServiceState::Lost, reason, ..self.services.get(&key)?.clone() };
+            Some(Event::Service { change: ServiceChange::Failed, service })
+        });
+        members.chain(services).collect()
+    }
+
+    /// Adds what `call` reports as present. This must precede its handlers.
+    pub(super) fn add_arrivals(&mut self, call: &Call) {
+        match call {
+            Call::Members { change: MemberChange::Joined | MemberChange::Updated, members } => {
+                self.members.extend(members.iter().map(|member| (member.id, member.clone())));
+            }
+            Call::Services { change: ServiceChange::Back, services } => {
+                self.services.extend(services.iter().map(|service| (instance(service), service.clone())));
+            }
+            _ => return,
+        }
+        self.is_unsaved = true;
+    }
+
+    /// Removes what `call` reported as gone, unless it has returned. This must follow its handlers.
+    pub(super) fn remove_departures(&mut self, call: &Call, latest: &Coalescer) {
+        match call {
+            Call::Members { members, .. } => {
+                for member in members.iter().filter(|member| !latest.is_present(member.id)) {
+                    self.is_unsaved |= self.members.remove(&member.id).is_some();
+                }
+            }
+            Call::Services { change: ServiceChange::Failed, services } => {
+                for key in services.iter().map(instance).filter(|key| !latest.is_healthy(key)) {
+                    self.is_unsaved |= self.services.remove(&key).is_some();
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Writes the file if the set has changed and one of `handlers` needs it.
+    pub(super) fn save(&mut self, handlers: &[Arc<Handler>]) {
+        let is_needed = || handlers.iter().any(|handler| DEPARTURES.iter().any(|kind| handler.on.wants_kind(kind)));
+        let Some(file) = self.file.as_ref().filter(|_| self.is_unsaved && is_needed()) else { return };
+        self.is_unsaved = false;
+        let (members, services) = (self.members.values().cloned().collect(), self.services.values().cloned().collect());
+        if let Err(error) = file.write(&Content { members, services }) {
+            tracing::warn!("handlers may miss failures that happen while this agent is stopped: {error}");
+        }
+    }
+
+    /// Deletes the file for good.
+    pub(super) fn delete(&mut self) {
+        if let Some(file) = self.file.take() {
+            let _ = std::fs::remove_file(file.path());
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! The definition of a service, as the configuration, a request and `services.json` spell it.
+
+use crate::duration::written;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// A service to register with `Client::add_service`. The agent validates it.
+///
+/// Without [`http`](Self::http), [`https`](Self::https) or [`ttl`](Self::ttl), the service is healthy while its port accepts
+/// connections.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+#[must_use]
+pub struct ServiceDefinition {
+    pub(crate) name: String,
+    pub(crate) address: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) http: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) https: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) command: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ttl: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) every: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) timeout: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) failures: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ca_file: Option<PathBuf>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) server_name: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) headers: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) tags: BTreeMap<String, String>,
+}
+
+impl ServiceDefinition {
+    /// Defines the service `name` at `address`: `HOST:PORT`, or `:PORT` on the agent's machine.
+    pub fn new(name: impl Into<String>, address: impl Into<String>) -> Self {
+        Self { name: name.into(), address: address.into(), ..Self::default() }
+    }
+
+    /// Checks that `GET path` answers with a status from 200 to 399.
+    pub fn http(self, path: impl Into<String>) -> Self {
+        Self { http: Some(path.into()), ..self }
+    }
+
+    /// Checks like [`http`](Self::http), over TLS.
+    pub fn https(self, path: impl Into<String>) -> Self {
+        Self { https: Some(path.into()), ..self }
+    }
+
+    /// Makes the service healthy for `ttl` after each `Client::renew_service`.
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Self { ttl: Some(written(ttl)), ..self }
+    }
+
+    /// Sets the interval between checks. The default is 5 s.
+    pub fn every(self, interval: Duration) -> Self {
+        Self { every: Some(written(interval)), ..self }
+    }
+
+    /// Sets the timeout of one check. The default is 2 s.
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout: Some(written(timeout)), ..self }
+    }
+
+    /// Sets how many checks in a row must fail before the service is failing. The default is 2.
+    pub fn failures(self, count: u32) -> Self {
+        Self { failures: Some(count), ..self }
+    }
+
+    /// Makes an HTTPS check trust the certificates in this PEM file on the agent's machine, instead of the system's.
+    pub fn ca_file(self, path: impl Into<PathBuf>) -> Self {
+        Self { ca_file: Some(path.into()), ..self }
+    }
+
+    /// Sets the name that an HTTPS check expects in the certificate. The default is the host of the request.
+    pub fn server_name(self, name: impl Into<String>) -> Self {
+        Self { server_name: Some(name.into()), ..self }
+    }
+
+    /// Adds a header to the requests of an HTTP or HTTPS check. The values of a repeated name are joined with commas.
+    pub fn header(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        let (name, value) = (name.into(), value.into());
+        match self.headers.iter_mut().find(|(its, _)| its.eq_ignore_ascii_case(&name)) {
+            Some((_, values)) => *values = format!("{values}, {value}"),
+            None => drop(self.headers.insert(name, value)),
+        }
+        self
+    }
+
+    /// Adds a tag, which all members see.
+    pub fn tag(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
+        self.tags.insert(key.into(), value.into());
+        self
+    }
+}

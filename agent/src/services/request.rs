@@ -1,0 +1,56 @@
+//! Requests that change the services of one agent. They are encoded with field names, so they may gain optional fields.
+
+#[cfg(feature = "client")]
+use super::definition::ServiceDefinition;
+use serde::{Deserialize, Serialize};
+
+/// Agents from this feature level on understand these requests.
+#[cfg(feature = "client")]
+pub(crate) const LEVEL_SERVICE_REQUESTS: u64 = 5;
+
+/// Selects services of one agent.
+///
+/// A name converts to all instances of that name, and `(name, address)` to one instance.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Instances {
+    pub(crate) name: Option<String>,
+    pub(crate) address: Option<String>,
+}
+
+impl Instances {
+    /// Selects all services of the agent.
+    #[must_use]
+    pub fn all() -> Self {
+        Self { name: None, address: None }
+    }
+}
+
+impl From<&str> for Instances {
+    fn from(name: &str) -> Self {
+        Self { name: Some(name.into()), address: None }
+    }
+}
+
+impl From<(&str, &str)> for Instances {
+    fn from((name, address): (&str, &str)) -> Self {
+        Self { name: Some(name.into()), address: Some(address.into()) }
+    }
+}
+
+#[cfg(feature = "client")]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum ServiceRequest {
+    Add(Box<ServiceDefinition>),
+    Remove(Instances),
+    /// Begins maintenance with this reason, or ends it.
+    Maintenance {
+        instances: Instances,
+        reason: Option<String>,
+    },
+    /// Renews a TTL check, or reports this failure.
+    Renew {
+        instances: Instances,
+        failure: Option<String>,
+    },
+}

@@ -1,0 +1,128 @@
+//! A real HAProxy finds two instances of a service by DNS, and balances a steady load while they go away.
+#![cfg(unix)]
+
+use crate::cluster::{Cluster, PATIENCE, wait_until};
+use crate::program::Program;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+/// So many answers in a row from one instance show that the other one gets no traffic.
+const IN_A_ROW: usize = 50;
+
+/// A thread that repeats a step until it is dropped.
+struct Repeating(Arc<AtomicBool>, Option<JoinHandle<()>>);
+
+impl Repeating {
+    fn start(mut step: impl FnMut() + Send + 'static) -> Self {
+        let is_over = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&is_over);
+        let thread = thread::spawn(move || {
+            while !flag.load(SeqCst) {
+                step();
+                thread::sleep(Duration::from_millis(2));
+            }
+        });
+        Self(is_over, Some(thread))
+    }
+}
+
+impl Drop for Repeating {
+    fn drop(&mut self) {
+        self.0.store(true, SeqCst);
+        let _ = self.1.take().unwrap().join();
+    }
+}
+
+/// Starts a web server that answers with `name`.
+fn instance(name: &'static str) -> (Repeating, SocketAddr) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let addr = listener.local_addr().unwrap();
+    let respond = move |mut stream: TcpStream| {
+        stream.set_nonblocking(false)?;
+        BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+        write!(stream, "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 1\r\n\r\n{name}")
+    };
+    (Repeating::start(move || drop(listener.accept().and_then(|(stream, _)| respond(stream)))), addr)
+}
+
+/// Returns the name of the instance that answered, or `None` if the request failed.
+fn request(socket: &Path) -> Option<char> {
+    let mut stream = UnixStream::connect(socket).ok()?;
+    stream.set_read_timeout(Some(PATIENCE)).ok()?;
+    stream.write_all(b"GET / HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n").ok()?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).ok()?;
+    response.strip_prefix("HTTP/1.1 200")?.chars().last()
+}
+
+/// HAProxy has no checks and no retries here, so it knows only what DNS says.
+#[test]
+fn haproxy_loses_no_request_to_maintenance() {
+    if Command::new("haproxy").arg("-v").output().is_err() {
+        return println!("skipped: there is no haproxy");
+    }
+    let mut cluster = Cluster::new();
+    cluster.start("n1", &["--bootstrap", "--dns", "127.0.0.1:0"]);
+    cluster.start("n2", &["--join", &cluster.addr("n1").to_string()]);
+    let add = |agent: &str, addr: SocketAddr| {
+        let args = ["service", "add", "web", &format!("{addr}/"), "--every", "500ms", "--check-timeout", "60s"];
+        cluster.ask(agent, &args).ok();
+    };
+    let ((first, at_first), (second, at_second)) = (instance("a"), instance("b"));
+    add("n1", at_first);
+    add("n2", at_second);
+    let words = "DNS queries for services are answered at ";
+    let log = cluster.wait_log("n1", &[words]);
+    let dns = log.split_once(words).unwrap().1.split_whitespace().next().unwrap();
+    let (config, socket) = (cluster.path("haproxy.cfg"), cluster.path("web.sock"));
+    let text = format!(
+        "global\n maxconn 100\n nbthread 1\n\
+         defaults\n mode http\n retries 0\n timeout connect 60s\n timeout client 60s\n timeout server 60s\n\
+         resolvers agent\n nameserver n1 {dns}\n timeout resolve 200ms\n\
+         listen web\n bind {}\n balance roundrobin\n\
+          server-template web 4 _web._tcp.service.quorate resolvers agent resolve-prefer ipv4 resolve-opts allow-dup-ip init-addr none\n",
+        socket.display()
+    );
+    std::fs::write(&config, text).unwrap();
+    let _haproxy = Program::start(Command::new("haproxy").args(["-db", "-f"]).arg(&config).stderr(Stdio::null()));
+    let answers = Arc::new(Mutex::new(Vec::new()));
+    let recorded = Arc::clone(&answers);
+    let _load = Repeating::start(move || {
+        let answer = request(&socket);
+        recorded.lock().unwrap().push(answer);
+    });
+    // Waits until the latest answers come from exactly these instances. Returns the requests and the failures since the last call.
+    let until_served_by = |names: &[char]| {
+        wait_until(&format!("the traffic goes to {names:?}"), || {
+            let mut answers = answers.lock().unwrap();
+            let latest = answers.last_chunk::<IN_A_ROW>()?;
+            let is_so = names.iter().all(|name| latest.contains(&Some(*name)))
+                && latest.iter().all(|answer| answer.is_some_and(|name| names.contains(&name)));
+            is_so.then(|| (answers.len(), answers.drain(..).filter(Option::is_none).count()))
+        })
+    };
+    until_served_by(&['a', 'b']);
+
+    cluster.ask("n2", &["service", "maintenance", "web", "--reason", "upgrade"]).ok();
+    let drained = until_served_by(&['a']);
+    drop(second);
+    let upgraded = until_served_by(&['a']);
+    let (_third, at_third) = instance("c");
+    add("n2", at_third);
+    let returned = until_served_by(&['a', 'c']);
+    let (requests, failed) = (drained.0 + upgraded.0 + returned.0, drained.1 + upgraded.1 + returned.1);
+    println!("figure: maintenance and replacement of an instance: {failed} of {requests} requests failed");
+    assert_eq!(failed, 0);
+
+    drop(first);
+    let (requests, failed) = until_served_by(&['c']);
+    println!("figure: an instance stops without notice, checked every 500 ms: {failed} of {requests} requests failed");
+}
