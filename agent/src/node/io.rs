@@ -542,6 +542,8 @@ pub enum Output {
     Services(Arc<[Service]>),
     /// Services of this agent that are given as `:PORT` are published at this address from now on.
     ServiceAddress(std::net::IpAddr),
+    /// The names of the services that are not listed because their agents have stopped.
+    StoppedServices(Arc<[String]>),
     /// What others in this process may know has changed.
     Published(Arc<Published>),
     /// This node now belongs to this log: say so in every later Hello.

@@ -32,6 +32,8 @@ pub(super) struct Context {
     pub(super) events: broadcast::Sender<Arc<Happened>>,
     /// The services of the cluster; nothing before this agent has met the others.
     pub(super) services: watch::Receiver<Option<Arc<[Service]>>>,
+    /// The names of the services that are not listed because their agents have stopped.
+    pub(super) stopped_services: watch::Sender<Arc<[String]>>,
     /// The name of this agent.
     pub(super) name: Arc<str>,
     pub(super) checks: Checks,

@@ -371,6 +371,7 @@ impl EventLoop {
             }
             Output::Services(services) => drop(self.services.send_replace(Some(services))),
             Output::ServiceAddress(ip) => self.context.checks.set_address(ip),
+            Output::StoppedServices(names) => drop(self.context.stopped_services.send_replace(names)),
             Output::Published(published) => network::publish(&self.gate, &self.published, published),
             Output::JoinedLog { log_id } => {
                 self.endpoint.set_log_id(log_id);

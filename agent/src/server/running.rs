@@ -200,6 +200,7 @@ impl Running {
             stop: stop_streams,
             events: lasting.events.clone(),
             services: lasting.services.subscribe(),
+            stopped_services: watch::Sender::default(),
             name: options.name.as_str().into(),
             checks: supervisor.checks.clone(),
             watched: Arc::default(),

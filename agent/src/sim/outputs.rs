@@ -88,7 +88,7 @@ impl World {
                 self.queried(machine, life, id);
                 self.feed(machine, Input::QueryAnswered { id, answer: Some(query.payload) });
             }
-            Output::Services(_) | Output::ServiceAddress(_) => {}
+            Output::Services(_) | Output::ServiceAddress(_) | Output::StoppedServices(_) => {}
             Output::Published(published) => self.published(machine, &published),
             Output::JoinedLog { log_id } => {
                 process.log_id = Some(log_id);

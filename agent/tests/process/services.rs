@@ -147,7 +147,7 @@ fn http_tells_health_and_metrics_and_nothing_else() {
     let mut cluster = Cluster::new();
     cluster.start("n1", &["--bootstrap", "--http", "127.0.0.1:0"]);
     let seed = cluster.addr("n1").to_string();
-    cluster.start("n2", &["--join", &seed]);
+    cluster.start("n2", &["--join", &seed, "--service", "web=:1"]);
     cluster.start("n3", &["--join", &seed]);
     cluster.wait_group(3, 0);
     cluster.ask("n1", &["append", "x"]).ok();
@@ -169,8 +169,12 @@ fn http_tells_health_and_metrics_and_nothing_else() {
     assert!(kind.starts_with("application/openmetrics-text") && page.ends_with("# EOF\n"), "{kind}");
     assert_eq!(health("/v1/log").0, 404);
     assert_eq!(get(http, "POST", "/metrics", "*/*").0, 405);
+    // A clean stop withdraws a service, but its series stays, so that an alert can fire.
+    let series = || health("/metrics").2.lines().filter(|line| line.starts_with("quorate_services{")).count();
+    wait_until("the service is listed", || (series() == 2).then_some(()));
+    cluster.stop("n2");
+    wait_until("only the healthy count of 0 remains", || (series() == 1).then_some(()));
     // Without a quorum it lives and takes nothing.
-    cluster.kill("n2");
     cluster.kill("n3");
     let why = wait_until("nothing can be appended", || Some(health("/writez")).filter(|(status, ..)| *status == 503));
     assert!(why.2.contains("leader") || why.2.contains("quorum"), "{}", why.2);

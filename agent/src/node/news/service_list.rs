@@ -23,6 +23,8 @@ pub(super) struct ServiceList {
     reported: BTreeMap<Key, Service>,
     /// The services at loopback that a warning has named.
     warned: BTreeSet<Key>,
+    /// The names of the services that a stopped agent has withdrawn.
+    stopped: BTreeSet<String>,
     own_address: Option<IpAddr>,
 }
 
@@ -43,7 +45,7 @@ impl ServiceList {
 
     /// Derives the list anew and emits its changes. Returns whether there are any.
     pub(super) fn update(&mut self, cx: &mut Context, boards: &BTreeMap<u64, Board>) -> bool {
-        let (mut current, mut at_loopback) = (BTreeMap::new(), BTreeSet::new());
+        let (mut current, mut at_loopback, mut stopped) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
         let has_remote_peer = cx.peers.up().any(|peer| !peer.addr.ip().to_canonical().is_loopback());
         for (node, board) in boards {
             let Some(member) = cx.members.member(*node).filter(|member| member.state != State::Left) else { continue };
@@ -54,7 +56,11 @@ impl ServiceList {
             }
             let is_seen_from_afar = !ip.is_loopback() || (*node == cx.me.get() && has_remote_peer);
             for offer in board.offers() {
-                let Some(state) = offer.state else { continue };
+                let Some(state) = offer.state else {
+                    // Only a stop gives a reason for a withdrawal.
+                    stopped.extend((!offer.reason.is_empty()).then(|| offer.name.clone()));
+                    continue;
+                };
                 let own = own_port(&offer.address).map(|port| SocketAddr::new(ip, port).to_string());
                 let (name, address) = (offer.name.clone(), own.unwrap_or_else(|| offer.address.clone()));
                 let (agent, reason, tags) = (agent.clone(), offer.reason.clone(), offer.tags.clone());
@@ -69,6 +75,10 @@ impl ServiceList {
                 }
                 current.insert(key, service);
             }
+        }
+        if stopped != self.stopped {
+            cx.emit(Output::StoppedServices(stopped.iter().cloned().collect()));
+            self.stopped = stopped;
         }
         self.warn_of_loopback(cx, at_loopback, &current);
         self.report(cx, boards, &current);

@@ -10,6 +10,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A scrape gives up after some seconds too.
@@ -42,14 +43,17 @@ impl Format {
 /// All metrics now; nothing if the agent does not answer.
 pub(super) async fn scrape(context: &Context, format: Format) -> Option<String> {
     match context.ask(Ask::Overview, PATIENCE).await {
-        Some(Response::Overview(overview)) => Some(written(*overview, format)),
+        Some(Response::Overview(overview)) => {
+            let stopped = Arc::clone(&context.stopped_services.borrow());
+            Some(written(Metrics { overview: *overview, stopped }, format))
+        }
         _ => None,
     }
 }
 
-fn written(overview: Overview, format: Format) -> String {
+fn written(metrics: Metrics, format: Format) -> String {
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(Metrics(overview)));
+    registry.register_collector(Box::new(metrics));
     let mut page = String::new();
     // Writing to a string cannot fail.
     let _ = match format {
@@ -60,7 +64,11 @@ fn written(overview: Overview, format: Format) -> String {
 }
 
 #[derive(Debug)]
-struct Metrics(Overview);
+struct Metrics {
+    overview: Overview,
+    /// The services that stopped agents have withdrawn.
+    stopped: Arc<[String]>,
+}
 
 /// Writes one metric after another.
 struct Page<'a>(DescriptorEncoder<'a>);
@@ -133,7 +141,7 @@ fn flag(is: bool) -> f64 {
 
 impl Collector for Metrics {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let Overview { status, members, services, counts, .. } = &self.0;
+        let Overview { status, members, services, counts, .. } = &self.overview;
         let mut page = Page(encoder);
         let of_agent = vec![("agent", status.name.clone()), ("version", status.version.clone())];
         page.gauges("quorate_agent_info", "The agent and its version", [(1.0, of_agent)])?;
@@ -182,13 +190,14 @@ impl Collector for Metrics {
             [("acked", counts.appends_acked), ("refused", counts.appends_refused), ("unknown", counts.appends_unknown)];
         let appends = appends.map(|(result, count)| (count, vec![("result", result.to_owned())]));
         page.counters("quorate_appends", "Appends of clients of this agent, by how they ended", appends)?;
-        let stages = [("queue", &self.0.queue), ("replicate", &self.0.replicate), ("total", &self.0.total)];
+        let stages =
+            [("queue", &self.overview.queue), ("replicate", &self.overview.replicate), ("total", &self.overview.total)];
         let stages = stages.map(|(stage, histogram)| (histogram, vec![("stage", stage.to_owned())]));
         page.histograms("quorate_append_seconds", "How long appends take; only the leader knows", stages)?;
         page.histograms(
             "quorate_fsync_seconds",
             "How long writes to the log take until they are on the disk",
-            [(&self.0.fsync, Vec::new())],
+            [(&self.overview.fsync, Vec::new())],
         )?;
 
         let known = status.space.free.zip(status.space.total);
@@ -216,8 +225,9 @@ impl Collector for Metrics {
         let rtts = others().filter_map(|member| Some((member.rtt_ms? / 1e3, of_peer(&member.name))));
         page.gauges("quorate_peer_rtt_seconds", "The round trip to a member", rtts)?;
 
-        // That none is healthy must be told too.
-        let mut by_name: BTreeMap<(&str, &str), u32> = BTreeMap::new();
+        // An alert needs a series with the value 0, also when the only agent of a service has stopped.
+        let stopped = self.stopped.iter().map(|name| ((name.as_str(), ServiceState::Healthy.word()), 0));
+        let mut by_name: BTreeMap<(&str, &str), u32> = stopped.collect();
         for service in services {
             by_name.entry((&service.name, ServiceState::Healthy.word())).or_default();
             *by_name.entry((&service.name, service.state.word())).or_default() += 1;
@@ -226,7 +236,7 @@ impl Collector for Metrics {
             (f64::from(count), vec![("service", name.to_owned()), ("state", state.to_owned())])
         };
         page.gauges("quorate_services", "Instances of services by their state", by_name.into_iter().map(labelled))?;
-        if let Some(ends) = self.0.certificate_ends {
+        if let Some(ends) = self.overview.certificate_ends {
             page.gauge(
                 "quorate_tls_not_after_seconds",
                 "When the certificate of the agent ends, since the epoch",
