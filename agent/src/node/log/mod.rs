@@ -148,7 +148,9 @@ impl Log {
         if self.milestones.expiry.fetched(cx, now, token, &entries) {
             return;
         }
-        let Some(entries) = self.repair_server.fetched(cx, &self.repair, token, entries) else { return };
+        let Some(entries) = self.repair_server.fetched(cx, &self.repair, self.trimming.before(), token, entries) else {
+            return;
+        };
         let Some(entries) = self.replication.fetched(cx, now, token, entries) else { return };
         if self.apply.fetched(cx, now, &self.replication.tail, token, entries) {
             self.apply(cx, now);

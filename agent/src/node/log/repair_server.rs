@@ -95,11 +95,12 @@ impl RepairServer {
         }
     }
 
-    /// Entries were read. Gives them back if they are for somebody else.
+    /// Entries were read. Gives them back if they are for somebody else. `begins_behind` is the last trimmed entry.
     pub(crate) fn fetched(
         &mut self,
         cx: &mut Context,
         repair: &Repair,
+        begins_behind: LogIndex,
         token: u64,
         entries: Vec<Entry>,
     ) -> Option<Vec<Entry>> {
@@ -112,7 +113,7 @@ impl RepairServer {
                 let understands = cx.peers.get(node).is_some_and(|peer| peer.supports >= LEVEL_MILESTONES);
                 let has = if repair.touches(first, last) {
                     Spare::Damaged
-                } else if understands && cx.raft.term_at(first).is_none() && first < cx.raft.committed() {
+                } else if understands && first <= begins_behind {
                     Spare::Trimmed
                 } else {
                     Spare::Absent
