@@ -43,6 +43,11 @@ impl Directory {
         self.context.services.borrow().clone().ok_or(ResponseCode::ServFail)
     }
 
+    /// Returns whether this agent has no peer and has heard no leader since its start, so that it cannot know what does not exist.
+    pub(super) fn is_isolated(&self) -> bool {
+        !self.context.published.borrow().current && self.context.endpoint.peers().is_empty()
+    }
+
     /// Returns the address of the agent `name`.
     pub(super) async fn node(&self, name: &str) -> Result<IpAddr, ResponseCode> {
         // The service list appears when this agent has met the others. Before that the members are incomplete too.

@@ -99,11 +99,12 @@ async fn refresh(host: String, entry: watch::Sender<Entry>, lookups: Arc<Semapho
 pub(super) struct Lookup(watch::Receiver<Entry>);
 
 impl Lookup {
-    /// Waits briefly for the running lookup, unless the cache has addresses.
+    /// Waits briefly for the running lookup, unless the cache has recent addresses, or old ones and lookups are failing.
     pub(super) async fn wait(&mut self) {
         let started = {
             let entry = self.0.borrow();
-            entry.running.filter(|_| entry.addresses().is_none())
+            let is_usable = entry.addresses().is_some() && (entry.is_failing || entry.has_ended_within(2 * REFRESH));
+            entry.running.filter(|_| !is_usable)
         };
         if let Some(started) = started {
             let _ = timeout_at(started + WAIT, self.0.wait_for(|entry| entry.running.is_none())).await;

@@ -42,6 +42,10 @@ pub(super) async fn respond(
     let Ok(request) = Message::from_vec(bytes) else {
         let is_query = header.metadata.op_code == OpCode::Query;
         message.metadata.response_code = if is_query { ResponseCode::FormErr } else { ResponseCode::NotImp };
+        if header.counts.additionals > 0 {
+            // Without an OPT record the client would conclude that this server has no EDNS (RFC 6891, section 7).
+            message.edns.get_or_insert_with(Edns::new).set_max_payload(UNFRAGMENTED_BYTES);
+        }
         return Some(Response { message, transport, accepted: 512 });
     };
     if let [query] = &request.queries[..] {

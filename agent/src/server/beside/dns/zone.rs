@@ -42,7 +42,7 @@ pub(super) async fn lookup(owner: &Name, kind: RecordType, local: IpAddr, direct
     let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
     let question = Question { owner, kind, directory };
     let [labels @ .., ZONE] = &labels[..] else { return Err(ResponseCode::Refused) };
-    match labels {
+    let found = match labels {
         [] => Ok(question.apex(local)),
         ["ns"] => Ok(question.addresses(usable(local))),
         ["service" | "node" | "addr" | "host"] | ["_tcp", "service"] => Ok(Records::default()),
@@ -51,6 +51,12 @@ pub(super) async fn lookup(owner: &Name, kind: RecordType, local: IpAddr, direct
         [digits, "addr"] => Ok(question.addresses([parse_addr_label(digits).ok_or(ResponseCode::NXDomain)?])),
         [labels @ .., "host"] => question.host(&labels.join(".")).await,
         _ => Err(ResponseCode::NXDomain),
+    };
+    match (found, labels.last()) {
+        (Err(ResponseCode::NXDomain), Some(&("service" | "node" | "host"))) if directory.is_isolated() => {
+            Err(ResponseCode::ServFail)
+        }
+        (found, _) => found,
     }
 }
 
