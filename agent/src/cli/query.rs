@@ -69,21 +69,21 @@ pub(crate) async fn run(global: &Global, args: QueryArgs, ui: &Ui) -> Result<(),
     let members = whom(&client, args.member, &args.matching).await?;
     let failed = |error| find::error(error, false);
     let mut replies = client.query(Query { name: args.name, payload, members }).await.map_err(failed)?;
+    // The exit code of --require must not depend on whether anything reads the answers.
+    let printed = |result: Result<(), CliError>| match result {
+        Err(closed) if closed.exit == Exit::Ok && args.require.is_some() => Ok(()),
+        result => result,
+    };
     while let Some(reply) = replies.next().await {
         let reply = reply.map_err(failed)?;
-        if ui.is_json() {
-            ui.json(&ReplyObject { v: Some(1), ..(&reply).into() })?;
-        } else {
-            lines(&reply).iter().try_for_each(|line| ui.line(line))?;
-        }
-        ui.flush()?;
+        printed(print(&reply, ui))?;
         if reply.is_truncated {
             ui.warn("truncated", &format!("the answer of {} was cut after {PAYLOAD_BYTES_MAX} bytes", reply.from));
         }
     }
     let end = replies.end().cloned().unwrap_or_default();
     client.close().await;
-    summarize(&end, replies.failures(), ui)?;
+    printed(summarize(&end, replies.failures(), ui))?;
     match args.require {
         Some(required) if end.answered < required => {
             let what = format!("{} of the {required} required members answered", end.answered);
@@ -91,6 +91,15 @@ pub(crate) async fn run(global: &Global, args: QueryArgs, ui: &Ui) -> Result<(),
         }
         _ => Ok(()),
     }
+}
+
+fn print(reply: &QueryReply, ui: &Ui) -> Result<(), CliError> {
+    if ui.is_json() {
+        ui.json(&ReplyObject { v: Some(1), ..reply.into() })?;
+    } else {
+        lines(reply).iter().try_for_each(|line| ui.line(line))?;
+    }
+    ui.flush()
 }
 
 /// Returns each line of an answer behind the name of its member.

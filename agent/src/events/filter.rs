@@ -1,6 +1,6 @@
 //! Which events somebody wants: `member-join,member-failed`, `user:deploy`, `*`.
 
-use super::Event;
+use super::{Event, FACT};
 use crate::spelling::nearest;
 use std::fmt;
 use std::str::FromStr;
@@ -21,8 +21,6 @@ pub const KINDS: [&str; 13] = [
     "service-failed",
     "service-back",
 ];
-/// The type of [`Event::Fact`].
-pub(crate) const FACT: &str = "fact";
 /// Selects all types but [`OPT_IN`].
 const STAR: &str = "*";
 /// The types that only a filter which names them selects.
@@ -82,7 +80,8 @@ impl Filter {
         (self.has_star() && kind != FACT) || self.wanted.iter().any(|(its, _)| its == kind)
     }
 
-    fn has_star(&self) -> bool {
+    /// Returns whether it selects the ordinary types by `*`, and not by their names.
+    pub(crate) fn has_star(&self) -> bool {
         self.wanted.first().is_none_or(|(kind, _)| kind == STAR)
     }
 

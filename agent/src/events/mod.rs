@@ -5,7 +5,6 @@
 mod filter;
 mod object;
 
-pub(crate) use filter::FACT;
 pub use filter::{Filter, KINDS};
 pub use object::{EventObject, PayloadObject, ServiceObject};
 
@@ -14,6 +13,8 @@ use crate::shared_facts::Fact;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// The type of [`Event::Fact`].
+pub(crate) const FACT: &str = "fact";
 /// Most bytes of the name of an event or a query.
 pub const NAME_BYTES_MAX: usize = 128;
 /// Most bytes of the payload of an event or a query, and of one answer.

@@ -118,6 +118,12 @@ fn asker_sees_failures_and_truncation_and_handlers_see_facts() {
     let said = cluster.ask("n1", &["query", "load", "--require", "2", "--timeout", "60s"]);
     assert!(said.code == 9 && said.err.contains("n2  half") && said.err.contains("1 of the 2"), "{}", said.err);
 
+    let (reader, closed) = std::io::pipe().unwrap();
+    drop(reader);
+    let admin = cluster.client_certs("admin", Role::Admin);
+    let mut unread = cluster.ask_command("n1", &admin, &["query", "load", "--require", "2", "--timeout", "60s"]);
+    assert_eq!(Program::start(unread.stdout(closed).stderr(Stdio::null())).wait().code(), Some(9));
+
     let client = cluster.client("n1");
     let [mut all, mut named] = [&["*"][..], &["*", "fact"]].map(|kinds| cluster.block_on(client.watch(kinds)).unwrap());
     for (key, value) in [("other", "a\tb"), ("limits/rate", "5"), ("limits/rate", "5")] {

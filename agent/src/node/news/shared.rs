@@ -122,10 +122,12 @@ impl Shared {
         }
     }
 
-    /// Returns the current values of a fact; a single `None` if it does not exist.
+    /// Returns the current values of a fact, the latest first and without repetitions; a single `None` if it does not exist.
     fn values_of(&self, key: &str) -> Vec<Option<String>> {
         let values = |fact: &Fact| fact.values().iter().map(|value| value.value.clone()).collect();
-        self.facts.get(key).map_or_else(|| vec![None], values)
+        let mut values: Vec<Option<String>> = self.facts.get(key).map_or_else(|| vec![None], values);
+        values.dedup();
+        values
     }
 
     /// Emits an event unless the fact still has the values `before`.

@@ -121,7 +121,7 @@ impl Dispatcher {
                         break;
                     }
                     self.queue.finish(&ticket);
-                    self.finish(event, Some(outcome));
+                    self.finish(event, Some(outcome).filter(|outcome| !outcome.is_bystander));
                 }
                 () = at(self.coalescer.due()) => self.flush(Instant::now()),
                 message = messages.recv() => match message {
@@ -259,7 +259,7 @@ impl Dispatcher {
             if let Ok((_, event, outcome)) = joined
                 && !outcome.is_interrupted
             {
-                self.finish(event, Some(outcome));
+                self.finish(event, Some(outcome).filter(|outcome| !outcome.is_bystander));
             }
         }
         while let Some(due) = self.coalescer.due() {

@@ -35,6 +35,8 @@ pub(super) struct Outcome {
     pub(super) error: Option<String>,
     /// A stop ended the run, so its event is not handled.
     pub(super) is_interrupted: bool,
+    /// A handler of all events succeeded and printed nothing, which does not answer a query.
+    pub(super) is_bystander: bool,
 }
 
 impl Outcome {
@@ -97,7 +99,8 @@ pub(super) async fn run(handler: &Handler, call: &Call, me: &Me, mut cancel: wat
         tracing::warn!("the output of the handler {name} for {event} was cut after {PAYLOAD_BYTES_MAX} bytes");
     }
     let is_interrupted = matches!(exit, Ok(Exit::Cancelled));
-    Outcome { output: output.bytes, is_truncated: output.is_truncated, error, is_interrupted }
+    let is_bystander = error.is_none() && output.bytes.is_empty() && handler.on.has_star();
+    Outcome { output: output.bytes, is_truncated: output.is_truncated, error, is_interrupted, is_bystander }
 }
 
 /// Returns whether a stop may have ended the handler. A supervisor can signal it together with the agent, in either order.

@@ -94,6 +94,7 @@ async fn query_gets_the_output_or_the_failure_of_its_handler() {
         ("query:broken,query:two", "echo half; exit 3"),
         ("query:daemon", "sleep 5 & echo left one behind"),
         ("query:two", "echo second"),
+        ("*", "cat > /dev/null"),
     ]
     .map(|(on, command)| handler(dir.path(), on, command));
     handlers[0].timeout = Duration::from_millis(100);
