@@ -46,7 +46,7 @@ impl Context {
         // This agent listens on all its addresses. Others see it at one of them.
         let seen = self.peers.up().filter_map(|peer| peer.observed).map(|addr| addr.ip().to_canonical());
         // A neighbour on the same machine sees loopback, which is of no use to others.
-        let best = seen.chain(self.local_address).min_by_key(std::net::IpAddr::is_loopback);
+        let best = seen.min_by_key(std::net::IpAddr::is_loopback).or(self.local_address);
         SocketAddr::new(best.unwrap_or(addr.ip()), addr.port())
     }
 

@@ -144,8 +144,9 @@ impl ServiceList {
 /// Returns the address for a member's services. A neighbour may be connected through loopback, which others cannot use.
 fn published_ip(cx: &Context, member: &Member) -> IpAddr {
     let (connected, advertised) = (cx.place_of(member).ip().to_canonical(), member.addr.ip().to_canonical());
-    let is_public = !advertised.is_loopback() && !advertised.is_unspecified();
-    if connected.is_loopback() && is_public { advertised } else { connected }
+    let fallback = cx.local_address.filter(|_| member.node == cx.me.get());
+    let public = if advertised.is_unspecified() { fallback } else { Some(advertised) };
+    public.filter(|public| connected.is_loopback() && !public.is_loopback()).unwrap_or(connected)
 }
 
 fn is_loopback(address: &str) -> bool {
