@@ -94,8 +94,17 @@ impl World {
     /// Was its disk copied, or is it an older copy, and does anybody refuse it for that? Its disk may be whole, if the
     /// leader is not the one who does; to them it is lost.
     fn is_shut_out(&self, machine: usize) -> bool {
-        let mut others = (0..self.machines.len()).filter(|at| *at != machine && self.machines[*at].can_be_asked());
-        self.machines[machine].copied && others.any(|at| self.admits(at, machine).is_err())
+        let copy = &self.machines[machine];
+        let Some(process) = copy.process.as_ref().filter(|_| copy.copied) else { return false };
+        // An agent that is down refuses it after its start, if it remembers another boot.
+        let will_refuse = |other: &Machine| {
+            let mut boots = other.known.iter().filter(|known| known.node == copy.node.get());
+            other.counts() && boots.any(|known| known.epoch >= process.epoch && known.boot != process.boot)
+        };
+        let mut others = self.machines.iter().enumerate().filter(|(at, _)| *at != machine);
+        others.any(
+            |(at, other)| if other.can_be_asked() { self.admits(at, machine).is_err() } else { will_refuse(other) },
+        )
     }
 
     /// All configurations that may decide anything now.
