@@ -266,6 +266,6 @@ fn agent_that_has_met_nobody_denies_nothing() {
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     cluster.start("n1", &["--join", &silent.local_addr().unwrap().to_string(), "--dns", "127.0.0.1:0"]);
     let code = |name| exchange(dns_address(&cluster), &query(name, A)).response_code;
-    wait_until("it answers for itself", || (code("n1.node.quorate.") == NoError).then_some(()));
-    assert_eq!(["n2.node.quorate.", "web.service.quorate."].map(code), [ServFail; 2]);
+    wait_until("it answers for itself", || (code("n1.node.quorate") == NoError).then_some(()));
+    assert_eq!(["n2.node.quorate", "web.service.quorate"].map(code), [ServFail; 2]);
 }

@@ -47,7 +47,7 @@ pub(super) async fn lookup(owner: &Name, kind: RecordType, local: IpAddr, direct
         ["ns"] => Ok(question.addresses(usable(local))),
         ["service" | "node" | "addr" | "host"] | ["_tcp", "service"] => Ok(Records::default()),
         [labels @ .., "service"] => question.service(labels).await,
-        [name, "node"] => Ok(question.addresses([directory.node(name).await?])),
+        [name, "node"] => directory.node(name).await.map(|ip| question.addresses([ip])),
         [digits, "addr"] => Ok(question.addresses([parse_addr_label(digits).ok_or(ResponseCode::NXDomain)?])),
         [labels @ .., "host"] => question.host(&labels.join(".")).await,
         _ => Err(ResponseCode::NXDomain),
