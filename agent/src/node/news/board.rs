@@ -18,6 +18,8 @@ pub(super) struct Board {
     pub(super) was_here: bool,
     /// By name and address.
     entries: BTreeMap<(String, String), (u64, Offer)>,
+    /// Insertions since tombstones were last dropped.
+    insertions: usize,
 }
 
 fn key(offer: &Offer) -> (String, String) {
@@ -71,7 +73,10 @@ impl Board {
     }
 
     fn insert(&mut self, at: u64, offer: Offer) {
-        if self.entries.len() >= ENTRIES_MAX {
+        self.insertions += 1;
+        // A faulty peer can fill a board with live entries, and must not cause a scan for each further one.
+        if self.entries.len() >= ENTRIES_MAX && self.insertions >= SERVICES_MAX {
+            self.insertions = 0;
             let forgotten = at.saturating_sub(TOMBSTONE_CHANGES);
             self.entries.retain(|_, (at, offer)| offer.state.is_some() || *at > forgotten);
         }
