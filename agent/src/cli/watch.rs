@@ -94,6 +94,7 @@ mod tests {
             Filter::with_groups("leader, user:deploy").unwrap().kinds(),
             ["leader-changed", "quorum-lost", "quorum-back", "user"]
         );
+        assert!(Filter::with_groups("user:a*").unwrap().wants_such("user", Some("a*")));
         assert!(Filter::with_groups("moon").unwrap_err().contains("no type of event"));
     }
 

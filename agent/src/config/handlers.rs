@@ -148,13 +148,15 @@ impl Handler {
                 shown(text)
             )
         });
-        suspected
-            .chain(
-                self.on
-                    .mistakes()
-                    .map(|why| format!("the filter of the handler {name} has a part that never matches: {why}")),
-            )
-            .collect()
+        let mistakes = self
+            .on
+            .mistakes()
+            .map(|why| format!("the filter of the handler {name} has a part that never matches: {why}"));
+        let stars = self
+            .on
+            .literal_stars()
+            .map(|part| format!("the handler {name} runs only for exactly {}; only fact takes a prefix", shown(&part)));
+        suspected.chain(mistakes).chain(stars).collect()
     }
 
     /// As an operator recognises it.

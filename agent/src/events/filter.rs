@@ -90,9 +90,6 @@ impl Filter {
     pub(crate) fn mistakes(&self) -> impl Iterator<Item = String> {
         let illegal = self.wanted.iter().filter_map(|(kind, name)| {
             let name = name.as_deref()?;
-            if kind != FACT && name.ends_with(STAR) {
-                return Some(format!("{kind}:{name} is compared letter by letter; only fact takes a prefix"));
-            }
             let checked = match kind.as_str() {
                 "record" => crate::limits::check_stream(name),
                 "service-failed" | "service-back" => crate::services::check_name(name),
@@ -102,6 +99,13 @@ impl Filter {
             checked.err().map(|illegal| illegal.to_string())
         });
         self.ignored.iter().filter_map(|word| parse_word(word).err()).chain(illegal)
+    }
+
+    /// Returns the parts whose name ends in a `*` that is no wildcard. Events and queries may have such names.
+    #[cfg(feature = "agent")]
+    pub(crate) fn literal_stars(&self) -> impl Iterator<Item = String> {
+        let names = ["user", "query"].into_iter().flat_map(|kind| self.names_of(kind).map(move |name| (kind, name)));
+        names.filter(|(_, name)| name.ends_with(STAR)).map(|(kind, name)| format!("{kind}:{name}"))
     }
 
     /// The names that it gives with this type.
