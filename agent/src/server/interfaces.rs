@@ -4,7 +4,12 @@ use std::net::{IpAddr, Ipv4Addr};
 
 /// Returns the address at which other machines most likely reach this one; loopback if it has no other.
 pub(super) fn primary_address(allows_ipv6: bool) -> IpAddr {
-    let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
+    let interfaces = if_addrs::get_if_addrs().unwrap_or_else(|error| {
+        tracing::warn!(
+            "cannot list the addresses of this machine ({error}), so this agent reports loopback for itself until a peer connects; give --advertise, or allow AF_NETLINK in its unit"
+        );
+        Vec::new()
+    });
     let addresses = interfaces.iter().map(|interface| (interface.name.as_str(), interface.ip()));
     let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
     choose(addresses, default_interface(&routes), allows_ipv6)
