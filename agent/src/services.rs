@@ -115,6 +115,15 @@ pub(crate) fn own_port(address: &str) -> Option<u16> {
     }
 }
 
+/// Returns whether `HOST:PORT` is a loopback address or `localhost`.
+#[cfg(feature = "node")]
+pub(crate) fn is_loopback(address: &str) -> bool {
+    match address.parse::<std::net::SocketAddr>() {
+        Ok(address) => address.ip().to_canonical().is_loopback(),
+        Err(_) => address.rsplit_once(':').is_some_and(|(host, _)| host.eq_ignore_ascii_case("localhost")),
+    }
+}
+
 /// What tags take, in bytes.
 #[must_use]
 pub fn tags_bytes(tags: &BTreeMap<String, String>) -> usize {

@@ -209,8 +209,5 @@ pub(crate) fn refuse_neighbour(certs: &Path) -> Result<(), ConfigError> {
 /// Does this `HOST:PORT` surely mean this machine? A name other than `localhost` may mean any.
 #[must_use]
 pub fn is_loopback(address: &str) -> bool {
-    match address.parse::<SocketAddr>() {
-        Ok(address) => address.ip().to_canonical().is_loopback(),
-        Err(_) => address.rsplit_once(':').is_some_and(|(host, _)| host.eq_ignore_ascii_case("localhost")),
-    }
+    crate::services::is_loopback(address)
 }

@@ -56,6 +56,14 @@ pub(super) fn write(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), Error> {
     attempt().map_err(at("write", &path))
 }
 
+/// Returns how many files this process may have open; `None` if there is no limit.
+pub(super) fn open_files_max() -> Option<usize> {
+    #[cfg(unix)]
+    return rustix::process::getrlimit(rustix::process::Resource::Nofile).current?.try_into().ok();
+    #[cfg(not(unix))]
+    None
+}
+
 /// Makes renames and new names durable; systems without directory handles do it by themselves.
 pub(super) fn sync_dir(path: &Path) -> io::Result<()> {
     if cfg!(unix) { File::open(path)?.sync_all() } else { Ok(()) }

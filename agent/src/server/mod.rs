@@ -203,7 +203,7 @@ impl Agent {
         &self.name
     }
 
-    /// What it notices and is told from now on, except for [changes of facts](crate::events::Event::Fact).
+    /// Returns its events from now on, except for [changes of facts](crate::events::Event::Fact).
     #[must_use]
     pub fn events(&self) -> Events {
         // Of an agent that has ended nothing comes any more.

@@ -27,17 +27,13 @@ impl<S: Subscriber> Layer<S> for Monitored {
     }
 }
 
-fn is_wanted(meta: &Metadata<'_>) -> bool {
-    *meta.level() <= LINES.level()
-}
-
 impl<S> Filter<S> for Wanted {
     fn enabled(&self, meta: &Metadata<'_>, _context: &Context<'_, S>) -> bool {
-        is_wanted(meta)
+        *meta.level() <= LINES.level()
     }
 
     fn callsite_enabled(&self, meta: &'static Metadata<'static>) -> Interest {
-        if is_wanted(meta) { Interest::always() } else { Interest::never() }
+        if *meta.level() <= LINES.level() { Interest::always() } else { Interest::never() }
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {

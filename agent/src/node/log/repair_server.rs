@@ -95,7 +95,7 @@ impl RepairServer {
         }
     }
 
-    /// Entries were read. Gives them back if they are for somebody else. `begins_behind` is the last trimmed entry.
+    /// Handles entries that were read, and returns them if no repair requested them. `begins_behind` is the last trimmed entry.
     pub(crate) fn fetched(
         &mut self,
         cx: &mut Context,

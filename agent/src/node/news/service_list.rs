@@ -6,7 +6,7 @@ use crate::limits::printable;
 use crate::node::context::Context;
 use crate::node::io::{Level, Output};
 use crate::node::news_message::Life;
-use crate::services::{Service, ServiceState, own_port};
+use crate::services::{Service, ServiceState, is_loopback, own_port};
 use quorate_membership::{Member, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -147,13 +147,6 @@ fn published_ip(cx: &Context, member: &Member) -> IpAddr {
     let fallback = cx.local_address.filter(|_| member.node == cx.me.get());
     let public = if advertised.is_unspecified() { fallback } else { Some(advertised) };
     public.filter(|public| connected.is_loopback() && !public.is_loopback()).unwrap_or(connected)
-}
-
-fn is_loopback(address: &str) -> bool {
-    match address.parse::<SocketAddr>() {
-        Ok(address) => address.ip().to_canonical().is_loopback(),
-        Err(_) => address.rsplit_once(':').is_some_and(|(host, _)| host.eq_ignore_ascii_case("localhost")),
-    }
 }
 
 /// Returns why a service is not listed any more.

@@ -3,6 +3,7 @@
 //! The limit reserves file descriptors for the log and the checks. Eviction keeps clients that send nothing, read nothing or never
 //! disconnect from locking out the others (RFC 7766, section 6.2.3).
 
+use crate::server::files::open_files_max;
 use std::future::poll_fn;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -28,11 +29,7 @@ const USUAL_FILE_LIMIT: usize = 1024;
 
 /// Returns `connections`, reduced in proportion if the process may open fewer files than usual.
 pub(super) fn scaled_to_file_limit(connections: usize) -> usize {
-    #[cfg(unix)]
-    let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    #[cfg(not(unix))]
-    let files = None::<u64>;
-    let files = files.and_then(|files| usize::try_from(files).ok()).unwrap_or(USUAL_FILE_LIMIT);
+    let files = open_files_max().unwrap_or(USUAL_FILE_LIMIT);
     (connections * files.min(USUAL_FILE_LIMIT) / USUAL_FILE_LIMIT).max(2)
 }
 

@@ -1,9 +1,10 @@
 //! Bounds the file descriptors that running checks hold, so that the log always gets its own.
 
+use crate::server::files::open_files_max;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Checks may hold a quarter of the process's limit, within this range.
-const DESCRIPTORS: std::ops::RangeInclusive<u64> = 16..=2048;
+const DESCRIPTORS: std::ops::RangeInclusive<usize> = 16..=2048;
 
 #[derive(Debug)]
 pub(super) struct Budget {
@@ -14,11 +15,7 @@ pub(super) struct Budget {
 
 impl Budget {
     pub(super) fn of_this_process() -> Self {
-        #[cfg(unix)]
-        let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-        #[cfg(not(unix))]
-        let limit: Option<u64> = None;
-        Self::new((limit.unwrap_or(u64::MAX) / 4).clamp(*DESCRIPTORS.start(), *DESCRIPTORS.end()) as usize)
+        Self::new((open_files_max().unwrap_or(usize::MAX) / 4).clamp(*DESCRIPTORS.start(), *DESCRIPTORS.end()))
     }
 
     fn new(descriptors: usize) -> Self {

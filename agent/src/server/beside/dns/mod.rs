@@ -46,7 +46,7 @@ async fn serve_connection(mut stream: TcpStream, protection: Protection, directo
     let mut first = Some(&protection);
     while let Ok(Ok(())) = timeout(EXCHANGE_TIMEOUT, exchange(&mut stream, first.take(), &directory)).await {
         protection.set(Duration::ZERO);
-        // The checks and the health probes share this thread.
+        // The health probes share this thread.
         yield_now().await;
     }
 }
