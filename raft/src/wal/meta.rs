@@ -11,7 +11,7 @@
 //! | 0 | 8 | magic `QUORMETA` |
 //! | 8 | 4 | version, 2; version 1 has only zeros from 152 on |
 //! | 12 | 4 | compatible features, 0 |
-//! | 16 | 4 | incompatible features; bit 0: the log may be trimmed, and may hold entries that older versions misread |
+//! | 16 | 4 | incompatible features; bit 0: the log may be trimmed, and may hold entries that older versions misread; bit 1: the node has stored a catalog of shards |
 //! | 20 | 4 | bit 0: there is a log id; 1: a suspect position; 2: an entry header at 184; 3: the log ends at the offset stored at 144 |
 //! | 24 | 8 | generation: incremented with each change; the valid copy with the higher one is used |
 //! | 32 | 16 | cluster id |
@@ -68,6 +68,9 @@ const ENDS: u32 = 8;
 /// Bit 0 of the feature flags that make older versions refuse the log. If it is set, the log may have been trimmed, or
 /// may hold entries that older versions would misread.
 const FEATURE_TRIMMED: u32 = 1;
+/// Bit 1 of the same flags. If it is set, the node has stored a catalog of shards, which older versions would ignore.
+const FEATURE_SHARDS: u32 = 2;
+const INCOMPATIBLE_AT: u64 = 16;
 
 /// The log's metadata: the persistent state that a node loads before it reads any entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -250,7 +253,7 @@ pub(super) fn decode(bytes: &[u8], name: &str) -> Result<(u64, Meta), Error> {
         1 => (FIELDS_END_1, HAS_LOG_ID),
         _ => (FIELDS_END, HAS_LOG_ID | HAS_SUSPECT | HAS_LAST | ENDS),
     };
-    if !(1..=VERSION).contains(&version) || incompatible & !FEATURE_TRIMMED != 0 {
+    if !(1..=VERSION).contains(&version) || incompatible & !(FEATURE_TRIMMED | FEATURE_SHARDS) != 0 {
         let what = format!("meta version {version}, incompatible features {incompatible:#x}");
         return Err(Error::Newer { file: name.to_owned(), what });
     }
@@ -309,8 +312,9 @@ pub(super) struct MetaFiles {
 impl MetaFiles {
     /// Creates both copies, renaming each into place once it is complete. One copy is enough to open the log, so a
     /// crash leaves either no log or a usable one.
-    pub(super) fn create(disk: &dyn Disk, meta: &Meta) -> Result<(), Error> {
-        let incompatible = if meta.start == Start::default() { 0 } else { FEATURE_TRIMMED };
+    pub(super) fn create(disk: &dyn Disk, meta: &Meta, has_shards: bool) -> Result<(), Error> {
+        let trimmed = if meta.start == Start::default() { 0 } else { FEATURE_TRIMMED };
+        let incompatible = trimmed | if has_shards { FEATURE_SHARDS } else { 0 };
         for name in META_FILES {
             let tmp = format!("{name}{TMP_SUFFIX}");
             write_new(disk, &tmp, &meta.encode(1, incompatible))?;
@@ -347,10 +351,7 @@ impl MetaFiles {
         let is_unreadable = |copy: &Result<(u64, Meta), Error>| matches!(copy, Err(Error::Io { .. }));
         let unreadable = [is_unreadable(&copies[0]), is_unreadable(&copies[1])];
         let (generation, meta) = copies.swap_remove(1 - first).map_err(Error::io_as_corrupt)?;
-        let mut bits = [0; 4];
-        let good = META_FILES[1 - first];
-        disk.open(good).and_then(|file| file.read_at(&mut bits, 16)).context("read", good)?;
-        let incompatible = u32::from_le_bytes(bits);
+        let incompatible = read_incompatible(disk, META_FILES[1 - first])?;
         let mut files = Vec::with_capacity(META_FILES.len());
         for (name, is_unreadable) in META_FILES.into_iter().zip(unreadable) {
             if is_unreadable || !names.iter().any(|n| n == name) {
@@ -385,6 +386,17 @@ impl MetaFiles {
         }
     }
 
+    /// Returns whether a readable copy has the feature flag for shards, without changing anything.
+    pub(super) fn peek_has_shards(disk: &dyn Disk, names: &[String]) -> Result<bool, Error> {
+        Self::peek(disk, names)?;
+        for name in META_FILES {
+            if read_copy(disk, names, name)?.is_ok() && read_incompatible(disk, name)? & FEATURE_SHARDS != 0 {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Takes the name of the metadata copy that was found damaged when the log was opened, and a description of the
     /// damage. The next write repairs that copy.
     pub(super) fn damaged_copy(&mut self) -> Option<(String, String)> {
@@ -394,7 +406,22 @@ impl MetaFiles {
     /// Sets the feature flag that makes older versions refuse the log. The flag reaches the disk with the next write.
     /// Returns whether the flag was unset before.
     pub(super) fn forbid_older(&mut self) -> bool {
-        std::mem::replace(&mut self.incompatible, FEATURE_TRIMMED) != FEATURE_TRIMMED
+        self.set_incompatible(FEATURE_TRIMMED)
+    }
+
+    /// Sets the feature flag for shards, like [`forbid_older`](Self::forbid_older).
+    pub(super) fn set_has_shards(&mut self) -> bool {
+        self.set_incompatible(FEATURE_SHARDS)
+    }
+
+    pub(super) fn has_shards(&self) -> bool {
+        self.incompatible & FEATURE_SHARDS != 0
+    }
+
+    fn set_incompatible(&mut self, feature: u32) -> bool {
+        let was_unset = self.incompatible & feature == 0;
+        self.incompatible |= feature;
+        was_unset
     }
 
     /// Writes and syncs `meta` to both copies. If the disk is full, frees the space that the log has reserved and
@@ -438,6 +465,13 @@ fn read_copy(disk: &dyn Disk, names: &[String], name: &str) -> Result<Result<(u6
     let mut bytes = vec![0; META_BYTES];
     // A read error is not fatal, because the other copy holds the same metadata.
     Ok(file.read_at(&mut bytes, 0).context("read", name).and_then(|()| decode(&bytes, name)))
+}
+
+/// Reads the incompatible features of a metadata copy that is known to be valid.
+fn read_incompatible(disk: &dyn Disk, name: &str) -> Result<u32, Error> {
+    let mut bits = [0; 4];
+    disk.open(name).and_then(|file| file.read_at(&mut bits, INCOMPATIBLE_AT)).context("read", name)?;
+    Ok(u32::from_le_bytes(bits))
 }
 
 fn write_new(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), Error> {

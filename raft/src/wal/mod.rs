@@ -197,11 +197,27 @@ pub fn peek_at_rest(disk: &dyn Disk) -> Result<Meta, Error> {
 /// # Errors
 /// [`Error::Exists`] if the directory contains a metadata or segment file, [`Error::Locked`], or an I/O error.
 pub fn create(disk: &Arc<dyn Disk>, meta: Meta) -> Result<(), Error> {
+    create_marked(disk, meta, false)
+}
+
+/// Creates a log like [`create`], with the mark of [`Writer::set_has_shards`] if `has_shards` is true.
+#[doc(hidden)]
+pub fn create_marked(disk: &Arc<dyn Disk>, meta: Meta, has_shards: bool) -> Result<(), Error> {
     let _lock = lock(disk.as_ref())?;
     if let Some(file) = first_log_file(&list(disk.as_ref())?) {
         return Err(Error::Exists { file: file.to_owned() });
     }
-    MetaFiles::create(disk.as_ref(), &Meta { tail: None, ..meta })
+    MetaFiles::create(disk.as_ref(), &Meta { tail: None, ..meta }, has_shards)
+}
+
+/// Returns whether the log has the mark of [`Writer::set_has_shards`]. Reads and fails like [`peek`].
+#[doc(hidden)]
+pub fn peek_has_shards(disk: &dyn Disk) -> Result<bool, Error> {
+    let names = list(disk)?;
+    if first_log_file(&names).is_none() {
+        return Err(Error::Missing);
+    }
+    MetaFiles::peek_has_shards(disk, &names)
 }
 
 /// Opens and recovers a log.

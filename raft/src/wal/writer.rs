@@ -215,6 +215,24 @@ impl Writer {
         sidecar::write(self.disk.as_ref(), &active.name, active.sidecar_key(0), &active.summary);
     }
 
+    /// Durably marks the log's node as one that has stored a catalog of shards. Versions without shards then refuse to
+    /// open the log, and leave it unchanged.
+    ///
+    /// # Errors
+    /// After any error the writer is unusable and the caller must abort.
+    #[doc(hidden)]
+    pub fn set_has_shards(&mut self) -> Result<(), Error> {
+        self.check_alive()?;
+        if self.files.set_has_shards() { self.save_meta() } else { Ok(()) }
+    }
+
+    /// Returns whether the log has the mark of [`set_has_shards`](Self::set_has_shards).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_shards(&self) -> bool {
+        self.files.has_shards()
+    }
+
     /// Persists the current metadata, updated with the end of the log.
     pub(super) fn save_meta(&mut self) -> Result<(), Error> {
         self.meta.tail = self.tail();

@@ -108,7 +108,7 @@ fn full_meta() -> Meta {
 
 fn encode_meta(meta: &Meta) -> Vec<u8> {
     let disk = SimDisk::new(1);
-    MetaFiles::create(disk.attach().as_ref(), meta).unwrap();
+    MetaFiles::create(disk.attach().as_ref(), meta, false).unwrap();
     assert_eq!(disk.contents("meta.a"), disk.contents("meta.b"));
     disk.contents("meta.a").unwrap()
 }
@@ -158,7 +158,7 @@ fn metadata_file_decoder_validates_every_field() {
         assert!(is_corrupt(edited(&[(at, 1)])), "something at {at}");
     }
     assert!(is_corrupt(edited(&[(190, 99)])), "the header of the last entry");
-    for (at, value) in [(8, 0), (8, 3), (16, 2), (19, 128)] {
+    for (at, value) in [(8, 0), (8, 3), (16, 4), (19, 128)] {
         assert!(matches!(edited(&[(at, value)]), Err(Error::Newer { .. })), "{value} at {at}");
     }
     assert_eq!(edited(&[(12, 1)]).unwrap(), full, "an unknown compatible feature");

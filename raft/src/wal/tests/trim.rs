@@ -143,6 +143,24 @@ fn incompatible_feature_bit_is_persisted_in_both_metadata_files() {
     assert_eq!(bits(), [1, 1]);
 }
 
+#[test]
+fn feature_bit_for_shards_is_independent_of_trimming() {
+    let disk = SimDisk::new(1);
+    let (mut log, entries) = write_test_log(&disk);
+    let bits = |disk: &SimDisk| ["meta.a", "meta.b"].map(|name| disk.contents(name).unwrap()[16]);
+    assert!(!log.writer.has_shards() && !peek_has_shards(disk.attach().as_ref()).unwrap());
+    log.writer.set_has_shards().unwrap();
+    assert_eq!(bits(&disk), [2, 2]);
+    log.writer.begin(start_of(&entries[9])).unwrap();
+    assert_eq!(bits(&disk), [3, 3]);
+    drop(log);
+    assert!(peek_has_shards(disk.attach().as_ref()).unwrap());
+    assert!(open(disk.attach(), small_options(2)).unwrap().writer.has_shards());
+    let new = SimDisk::new(2);
+    create_marked(&new.attach(), meta(), true).unwrap();
+    assert_eq!(bits(&new), [2, 2]);
+}
+
 /// Damage in trimmed entries is no longer reported, and the log can be trimmed up to an unreadable entry.
 #[test]
 fn trimming_damaged_entries_clears_their_damage_report() {
