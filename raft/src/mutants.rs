@@ -392,6 +392,28 @@ mutants! {
     /// A view that resumes from its cursor skips one record.
     ViewResumesLate,
 
+    // Deliberate bugs in shards.
+    /// An agent creates a shard's folder again after it was lost, and so forgets its votes and entries.
+    ShardCreatedTwice,
+    /// A folder that the catalog does not list is deleted.
+    UnknownFolderDeleted,
+    /// A holder confirms a tombstone, but keeps the replica.
+    TombstoneIgnored,
+    /// The deletion of a topic succeeds before the holders have confirmed it.
+    DeleteReportedEarly,
+    /// A shard raises its feature level only while all its members are connected.
+    ShardLevelWaitsForAll,
+    /// Shards leave no disk space for the main log.
+    ShardsUseWholeDisk,
+    /// An agent acts on its catalog file before the file is durable.
+    CatalogUsedBeforeSaved,
+    /// A shard accepts a record whose key belongs to another shard.
+    ForeignKeyAccepted,
+    /// An agent that holds shards but not the main log bootstraps a new main log.
+    HolderBootstraps,
+    /// Each shard has a send window of its own.
+    WindowNotShared,
+
     // Deliberate bugs in the bootstrap protocol (`agent/src/bootstrap`).
     /// A node sends its vote for a proposal to bootstrap the cluster before that vote is durable.
     PledgeUnsynced,

@@ -38,6 +38,16 @@ impl Raft {
         self.has_adaptive_windows = true;
     }
 
+    /// Limits the adaptive window for `peer` to `bytes`, which is this log's part of a window that several logs share.
+    /// The limit lasts while this node leads. Returns whether more may be sent than before.
+    pub fn share_send_window(&mut self, peer: NodeId, bytes: u64) -> bool {
+        let RoleState::Leader(leader) = &mut self.role else { return false };
+        let window = leader.peers.get_mut(&peer).and_then(|progress| progress.window.as_mut());
+        let is_raised = window.is_some_and(|window| window.set_share(bytes));
+        self.needs_send_planning |= is_raised;
+        is_raised
+    }
+
     /// Returns the send limits for `peer`. They are unlimited unless this node leads with adaptive windows.
     #[must_use]
     pub fn send_limits(&self, peer: NodeId) -> SendLimits {

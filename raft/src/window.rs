@@ -61,6 +61,8 @@ impl SendLimits {
 #[derive(Clone, Debug)]
 pub(crate) struct Window {
     limits: SendLimits,
+    /// This log's part of a window that it shares with other logs, in bytes.
+    share: u64,
     /// The base delay: the round-trip time of the path, excluding queueing caused by this leader's appends.
     base_delay: Option<Duration>,
     /// Whether the base delay results from more than one measurement.
@@ -82,11 +84,26 @@ struct Sample {
 impl Window {
     pub(crate) fn new() -> Self {
         let limits = SendLimits { window_bytes: INITIAL_BYTES, append_bytes: INITIAL_BYTES / 2 };
-        Self { limits, base_delay: None, is_base_delay_confirmed: false, last_light_delay: None, sample: None }
+        Self {
+            limits,
+            share: u64::MAX,
+            base_delay: None,
+            is_base_delay_confirmed: false,
+            last_light_delay: None,
+            sample: None,
+        }
     }
 
     pub(crate) fn limits(&self) -> SendLimits {
-        self.limits
+        let SendLimits { window_bytes, append_bytes } = self.limits;
+        SendLimits { window_bytes: window_bytes.min(self.share), append_bytes: append_bytes.min(self.share / 2) }
+    }
+
+    /// Limits the window to `bytes`. Returns whether that raises the limit.
+    pub(crate) fn set_share(&mut self, bytes: u64) -> bool {
+        let before = self.limits();
+        self.share = bytes.max(2);
+        self.limits() > before
     }
 
     /// Starts to time the append that ends at `last`, unless another one is being timed.
@@ -155,7 +172,7 @@ impl Window {
 
     /// Returns how long `in_flight` bytes may take to arrive before they count as lost.
     pub(crate) fn transfer_timeout(&self, in_flight: u64) -> Duration {
-        let windows = u32::try_from(in_flight / self.limits.window_bytes).unwrap_or(u32::MAX);
+        let windows = u32::try_from(in_flight / self.limits().window_bytes).unwrap_or(u32::MAX);
         // No measurement completes while the leader waits for a lost append, so an overestimate is not corrected.
         let round_trip = if self.is_base_delay_confirmed { self.round_trip() } else { QUEUE_TARGET };
         (round_trip * TRANSFER_MARGIN).saturating_mul(windows).min(TRANSFER_TIMEOUT_MAX)
