@@ -195,6 +195,8 @@ pub mod services;
 pub mod shared_facts;
 #[path = "api/streams.rs"]
 pub mod streams;
+#[path = "api/topics.rs"]
+pub mod topics;
 
 use api::{log_id, progress};
 

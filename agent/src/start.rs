@@ -5,7 +5,7 @@
 
 use crate::bootstrap::Record;
 use crate::checkpoint::{Checkpoint, Loaded, RejectedCheckpoint, Store, Written, check_against_log};
-use crate::node::{Boot, KnownPeer, Node, Options};
+use crate::node::{Boot, KnownPeer, Node, OpenedShard, Options, ShardBoot};
 use crate::shared_facts::Facts;
 use quorate_raft::wal::{Entry, EntryHeader, Error, Opened, Reader, Recovered, Writer};
 use quorate_raft::{LogIndex, Now};
@@ -36,6 +36,8 @@ pub(crate) struct PersistedState {
     pub(crate) record: Record,
     /// The cluster's facts (gossiped key-value pairs).
     pub(crate) facts: Facts,
+    /// The catalog file, and the folders of shards.
+    pub(crate) shards: ShardBoot,
 }
 
 impl RecoveredStorage {
@@ -66,17 +68,25 @@ impl RecoveredStorage {
         options: Options,
         now: Now,
     ) -> Result<(Node, Writer, Reader), quorate_membership::Error> {
-        let Self { opened: Opened { meta, recovered, writer, reader }, checkpoints, measured, control, is_unconfirmed } =
-            self;
-        let PersistedState { known, tags, record, facts } = remembered;
-        // Query the reader for the current list of damaged entries. It may have found more since the log was opened,
-        // and it will not report those a second time.
-        let recovered = Recovered { damaged: reader.damaged(), ..recovered };
-        let boot = Boot { meta, recovered, checkpoints, control, known, tags, record, facts };
-        let mut node = Node::restore_measured(options, boot, measured, now)?;
+        let PersistedState { known, tags, record, facts, shards } = remembered;
+        let (OpenedShard { boot, measured, is_unconfirmed }, writer, reader) = self.into_shard();
+        let boot = Boot { known, tags, record, facts, ..boot };
+        let mut node = Node::restore_with(options, boot, measured, shards, now)?;
         if is_unconfirmed {
             node.resume_unconfirmed_state();
         }
         Ok((node, writer, reader))
+    }
+
+    /// Returns what the node needs to restore a replica, together with the log's writer and reader.
+    pub(crate) fn into_shard(self) -> (OpenedShard, Writer, Reader) {
+        let Self { opened: Opened { meta, recovered, writer, reader }, checkpoints, measured, control, is_unconfirmed } =
+            self;
+        let PersistedState { known, tags, record, facts, .. } = PersistedState::default();
+        // Query the reader for the current list of damaged entries. It may have found more since the log was opened,
+        // and it will not report those a second time.
+        let recovered = Recovered { damaged: reader.damaged(), ..recovered };
+        let boot = Boot { meta, recovered, checkpoints, control, known, tags, record, facts };
+        (OpenedShard { boot, measured, is_unconfirmed }, writer, reader)
     }
 }

@@ -36,7 +36,7 @@ const LAYERS: [&[&str]; 12] = [
         "backup/format",
         "trust",
     ],
-    &["record", "bootstrap", "api/events", "api/diagnostics", "api/streams", "api/kv", "api/pins"],
+    &["record", "bootstrap", "api/events", "api/diagnostics", "api/streams", "api/kv", "api/pins", "api/topics"],
     &["api", "config", "machine"],
     &["checkpoint", "descriptor", "diagnosis", "api/offsets"],
     &["node"],

@@ -5,7 +5,7 @@
 mod append;
 mod autopilot;
 mod conflict;
-mod failure;
+pub(crate) mod failure;
 pub(crate) mod log_id;
 mod machine;
 pub(crate) mod measures;

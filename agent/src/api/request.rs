@@ -9,6 +9,7 @@ use crate::consumers::ConsumerRequest;
 use crate::kv::request::KeysRequest;
 use crate::retention::RetentionRequest;
 use crate::streams::StreamsRequest;
+use crate::topics::TopicRequest;
 use serde::{Deserialize, Serialize};
 #[cfg(doc)]
 use {
@@ -204,6 +205,14 @@ pub enum RequestKind {
     Keys {
         /// The read or write.
         request: Box<KeysRequest>,
+        /// The client's timeout, in milliseconds.
+        timeout_ms: u32,
+    },
+    /// Lists, creates or deletes topics. Requires an agent that supports feature level 8.
+    #[doc(hidden)]
+    Topics {
+        /// The request.
+        request: TopicRequest,
         /// The client's timeout, in milliseconds.
         timeout_ms: u32,
     },

@@ -7,6 +7,8 @@
 //! diverged, and the agent stops applying the log.
 
 pub mod bootstrap;
+pub(crate) mod catalog;
+pub(crate) mod catalog_command;
 pub mod checkpoint_marker;
 pub(crate) mod command;
 pub mod consumers;
@@ -30,6 +32,7 @@ mod traits;
 
 pub use traits::{ApplyContext, Machine, Sections};
 
+use catalog::Catalog;
 use command::{CommandContext, EncodedMachine, StateView};
 use consumers::Consumers;
 use dedup::DedupState;
@@ -40,7 +43,7 @@ use locks::Locks;
 use log::LogMachine;
 use pins::Pins;
 use quorate_raft::Wall;
-use quorate_raft::wal::Entry;
+use quorate_raft::wal::{Entry, EntryKind};
 use registry::Registry;
 use retention::RetentionState;
 use traits::OptionalSection;
@@ -62,7 +65,7 @@ macro_rules! apply {
 /// Declares [`State`] from a table of state machines. The table has four parts: the built-in machines, their
 /// [`OptionalSection`]s (`@optional`), the machines whose whole section older releases skip (`@skipped`), and the
 /// machines that clients send commands to (`@commands`). A number (the kind) identifies each section of a checkpoint,
-/// and the parts are in ascending order of these numbers.
+/// and the parts are in ascending order of these numbers. The catalog's section comes last.
 macro_rules! machines {
     (
         $($(#[$doc:meta])* $name:ident: $machine:ty $([reads $other:ident])?,)*
@@ -76,6 +79,8 @@ macro_rules! machines {
             $($(#[$doc])* pub $name: $machine,)*
             $($(#[$skipped_doc])* pub $skipped_name: $skipped,)*
             $($(#[doc = $command_doc])* $(#[cfg($cfg)])? pub $command_name: $command_machine,)*
+            /// The topics and their shards. Only the main log has any.
+            pub catalog: Catalog,
         }
 
         impl State {
@@ -95,7 +100,7 @@ macro_rules! machines {
                 $(self.$owner.save_section(to)?;)*
                 $(save_section(&self.$skipped_name, to)?;)*
                 $($(#[cfg($cfg)])? save_section(&self.$command_name, to)?;)*
-                Ok(())
+                save_section(&self.catalog, to)
             }
 
             /// Returns whether any state machine stores its state in the checkpoint section `kind`.
@@ -106,6 +111,7 @@ macro_rules! machines {
                     $(<$skipped>::SECTION,)*
                     $($(#[cfg($cfg)])? <$command_machine>::SECTION,)*
                     $(<$optional>::KIND,)*
+                    Catalog::SECTION,
                 ]
                 .contains(&kind)
             }
@@ -117,6 +123,7 @@ macro_rules! machines {
                     $(<$skipped>::SECTION => self.$skipped_name.load(item),)*
                     $($(#[cfg($cfg)])? <$command_machine>::SECTION => self.$command_name.load(item),)*
                     $(<$optional>::KIND => self.$owner.load_item(item),)*
+                    Catalog::SECTION => self.catalog.load(item),
                     _ => None,
                 }
             }
@@ -206,6 +213,13 @@ impl State {
     pub(crate) fn apply_with_results(&mut self, entry: &Entry) -> Result<Vec<Vec<u8>>, String> {
         let at = ApplyContext { level: self.registry.level() };
         self.apply_to_all(&at, entry)?;
+        if entry.header().kind == EntryKind::Registry {
+            let command = match crate::codec::decode(&entry.payload(), "control entry") {
+                Ok(registry::Command::Catalog(command)) => Some(command),
+                _ => None,
+            };
+            self.catalog.apply_registry_entry(&self.registry, entry.header().time, command);
+        }
         let EntryContent::Commands(lease_clock_us, commands) = entry_content::of(&at, entry, |_| false)? else {
             return Ok(Vec::new());
         };

@@ -7,6 +7,7 @@
 
 use super::bootstrap::Bootstrap;
 pub use super::bootstrap::Registration;
+use super::catalog_command::CatalogCommand;
 use super::settings::Settings;
 use super::traits::{ApplyContext, Machine};
 use crate::codec;
@@ -70,6 +71,9 @@ pub enum Command {
         /// The new feature level (cluster-wide format version).
         level: u32,
     },
+    /// Changes the catalog of topics, and leaves the registry as it is. Requires feature level 8.
+    #[doc(hidden)]
+    Catalog(CatalogCommand),
 }
 
 /// A Raft role that an operator has pinned. The autopilot does not change it.
@@ -258,6 +262,7 @@ impl Registry {
             }
             Command::Configure(settings) => self.settings = Some(settings),
             Command::RaiseLevel { level } => self.level = self.level.max(level),
+            Command::Catalog(_) => {}
         }
     }
 

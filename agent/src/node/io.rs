@@ -3,6 +3,7 @@
 use super::admission::Gate;
 use super::known::KnownPeer;
 use super::message::{LeaderResponse, PeerMessage};
+use super::shard_io::{ShardInput, ShardOutput};
 use crate::api::{
     Append, AppendOptions, Appended, ConsumerInfo, Failure, OpenProducerResponse, Overview, RequestKind, ResponseKind,
     Transferred,
@@ -16,6 +17,7 @@ use crate::progress::ProducerState;
 use crate::retention::RetentionStatus;
 use crate::services::{Offer, Service};
 use crate::shared_facts::Facts;
+use crate::topics::TopicResponse;
 use quorate_raft::wal::{Batch, DamagedRange, Entry, Repaired, Start};
 use quorate_raft::{LogIndex, Mono, PersistTicket};
 use std::net::SocketAddr;
@@ -235,6 +237,17 @@ pub enum Input {
     Request(Request),
     /// Starts a graceful shutdown. The node transfers leadership, finishes pending requests and then emits `Stopped`.
     Stop,
+    /// A storage result or a client's request that concerns a shard instead of the main log.
+    #[doc(hidden)]
+    Shard {
+        /// The first eight bytes of the shard's log id.
+        seed: u64,
+        /// The input, as it would be for the main log.
+        input: Box<Input>,
+    },
+    /// The result of an `Output::Shards`.
+    #[doc(hidden)]
+    Shards(ShardInput),
 }
 
 /// A value that the node no longer needs, and that may take long to free.
@@ -359,6 +372,9 @@ pub enum Reply {
     /// The encoded response of a state machine.
     #[doc(hidden)]
     Machine(Vec<u8>),
+    /// The response to a request about topics.
+    #[doc(hidden)]
+    Topics(TopicResponse),
 }
 
 impl From<LeaderResponse> for Reply {
@@ -369,6 +385,9 @@ impl From<LeaderResponse> for Reply {
             LeaderResponse::Producers(states) => return Self::Producers(states),
             LeaderResponse::Consumers(consumers) => return Self::Consumers(consumers),
             LeaderResponse::Machine(body) => return Self::Machine(body),
+            LeaderResponse::Topics(body) => {
+                return Self::Topics(crate::codec::decode(&body, "topics").unwrap_or_default());
+            }
             LeaderResponse::Removed => ResponseKind::Removed,
             LeaderResponse::Readable { next } => ResponseKind::Readable { next },
             LeaderResponse::Transferred { from, to, ms } => ResponseKind::Transferred(Transferred { from, to, ms }),
@@ -613,6 +632,19 @@ pub enum Output {
         /// Structured fields that identify the subject of the message.
         topic: Topic,
     },
+    /// An action on the storage of an open shard: `Write`, `Fetch`, `Repair`, `Checkpoint`, `Begin`, `ForbidOlder`,
+    /// `ReadState`, `CheckState`, `ForgetStates` or `MarkState`; or its `Published` state. Respond with `Input::Shard`.
+    /// The other outputs of a shard, such as `Send` and `Answer`, are not wrapped.
+    #[doc(hidden)]
+    Shard {
+        /// The first eight bytes of the shard's log id.
+        seed: u64,
+        /// The action, as it would be for the main log.
+        output: Box<Output>,
+    },
+    /// An operation on the folder of a shard or on the catalog file.
+    #[doc(hidden)]
+    Shards(ShardOutput),
 }
 
 /// The position at which a log restarts after it is reset.

@@ -12,8 +12,9 @@
 //! | 5 | a producer's progress includes a hash of its input; readers of filtered entries are sent their position; unconfirmed snapshots do not vote; internal commands that delete expired records and record the stream policy clock; replies of failed query handlers; service changes at run time; events for fact changes |
 //! | 6 | keys and locks: records in `$` streams, commands for state machines, and preconditions on locks |
 //! | 7 | users' state machines: their reserved streams and snapshots, and pins that limit trims |
+//! | 8 | topics: commands for the catalog. Its files, frames and threads exist only after the first `topic create` |
 //!
-//! Version 0.1.0 was released at level 2 and again at level 4; version 0.1.1 supports level 7. A new log still starts
+//! Version 0.1.0 was released at level 2 and again at level 4; version 0.1.1 supports level 8. A new log still starts
 //! at level 1, so that every cluster exercises the upgrade path.
 //!
 //! An entry or message that an older release would not understand is written or sent only if the level of the log or
@@ -27,7 +28,7 @@
 use crate::machine::registry::LEVEL_BASE;
 
 /// The highest feature level (cluster-wide format version) that this release supports.
-pub const FEATURE_LEVEL: u32 = 7;
+pub const FEATURE_LEVEL: u32 = 8;
 /// The lowest feature level (cluster-wide format version) at which the replicated member registry stores the autopilot
 /// settings.
 pub(super) const LEVEL_SETTINGS: u32 = 2;

@@ -4,6 +4,7 @@
 //! This module defines only the types. `wire::peer` defines their encoding.
 
 use super::broadcast_message::BroadcastMessage;
+use super::shard_message::ShardsMessage;
 use super::state_message::StateMessage;
 use crate::api::{
     Append, AppendOptions, Appended, AutopilotRequest, AutopilotResponse, Code, ConsumerInfo, ConsumerRequest, Effect,
@@ -13,6 +14,7 @@ use crate::bootstrap::Report;
 use crate::kv::request::KeysRequest;
 use crate::progress::{ProducerLookup, ProducerState};
 use crate::retention::{RetentionRequest, RetentionStatus};
+use crate::topics::{TopicRequest, TopicResponse};
 use quorate_raft::wal::Entry;
 use quorate_raft::{LogIndex, Message, Term, Wall};
 use serde::{Deserialize, Serialize};
@@ -119,6 +121,17 @@ pub enum PeerMessage {
         /// The requested entries, or the reason why they are unavailable.
         has: RepairResponse,
     },
+    /// A message about the log of a shard. An agent without that replica drops it.
+    #[doc(hidden)]
+    Shard {
+        /// The first eight bytes of the shard's log id.
+        seed: u64,
+        /// The message, as it would be sent for the main log.
+        message: Box<PeerMessage>,
+    },
+    /// A message about the catalog or about an agent's replicas.
+    #[doc(hidden)]
+    Shards(Box<ShardsMessage>),
 }
 
 /// The chain hash of the log at one entry: a running hash of that entry and all earlier ones.
@@ -216,6 +229,9 @@ pub enum LeaderRequest {
     /// Reads or writes keys. Sent only to a leader that supports feature level 6.
     #[doc(hidden)]
     Keys(Box<KeysRequest>),
+    /// Lists, creates or deletes topics. Sent only to a leader that supports feature level 8.
+    #[doc(hidden)]
+    Topics(TopicRequest),
 }
 
 /// The leader's response to a request from another agent.
@@ -262,6 +278,15 @@ pub enum LeaderResponse {
     /// The encoded response of a state machine.
     #[doc(hidden)]
     Machine(#[serde(with = "serde_bytes")] Vec<u8>),
+    /// A `TopicResponse` as MessagePack with field names, so that later versions can add fields.
+    #[doc(hidden)]
+    Topics(#[serde(with = "serde_bytes")] Vec<u8>),
+}
+
+impl From<TopicResponse> for LeaderResponse {
+    fn from(response: TopicResponse) -> Self {
+        Self::Topics(crate::codec::encode_named(&response))
+    }
 }
 
 /// Returns the failure for a forwarded append that is known never to have left this agent.

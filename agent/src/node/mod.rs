@@ -1,6 +1,6 @@
 //! The logic of the whole agent as one sans-I/O core: it uses no socket, file, clock, logger or source of randomness.
 //!
-//! `Node` owns the `Host`, one `Replica`, and the components that concern the whole agent. Components never call each
+//! `Node` owns the `Host`, the `Replica` of the main log, and the components that concern the whole agent. Components never call each
 //! other: a component queues a signal, and `Node` routes it.
 //!
 //! | component | responsibility |
@@ -13,6 +13,8 @@
 //! | `formation` | bootstrapping a log, or finding the one to join |
 //! | `operations` | drain, promote, remove, leave, and the other operations on members |
 //! | `autopilot` | membership changes by the leader, one step at a time |
+//! | `shards` | the catalog of topics, and this agent's replicas of shards |
+//! | `placement` | choosing the agents that hold a shard |
 //! | `report` | status, members and diagnostics |
 
 mod admission;
@@ -32,10 +34,15 @@ mod links;
 mod message;
 mod operations;
 mod options;
+mod placement;
 mod replica;
 mod report;
 mod route;
+mod shard_io;
+mod shard_message;
+mod shards;
 mod state_message;
+mod stored_catalog;
 
 pub use crate::checkpoint::seed as log_seed;
 pub use crate::machine::bootstrap::Bootstrap;
@@ -49,7 +56,16 @@ pub use options::{
     Boot, CHECKPOINT_BYTES_DEFAULT, CHECKPOINT_ENTRIES_DEFAULT, Formation, GROWTH_DELAY_DEFAULT, LOOK_FOR_DEFAULT,
     NAME_HOLD_DEFAULT, Options, REPLICAS_MAX_DEFAULT, others_in,
 };
+pub(crate) use shard_io::ShardBoot;
+#[cfg(any(feature = "agent", feature = "sim"))]
+pub(crate) use shard_io::{CatalogFile, Route};
+#[doc(hidden)]
+pub use shard_io::{OpenedShard, Routes, ShardInput, ShardKey, ShardOutput};
+#[doc(hidden)]
+pub use shard_message::{CatalogDigest, ReplicaReport, ShardsMessage};
 pub use state_message::{LogStart, StateHash, StateMessage};
+#[doc(hidden)]
+pub use stored_catalog::StoredCatalog;
 
 use crate::bootstrap::Proposal;
 use crate::checkpoint::Written;
@@ -61,6 +77,7 @@ use operations::{Operations, OwnTags};
 use quorate_raft::{Mono, Now};
 use replica::Replica;
 use report::{Publisher, ReportSources};
+use shards::Shards;
 
 /// The sans-I/O core of an agent.
 #[derive(Debug)]
@@ -72,6 +89,7 @@ pub struct Node {
     operations: Operations,
     autopilot: Autopilot,
     broadcast: Broadcaster,
+    shards: Shards,
     publisher: Publisher,
     /// The time of the latest input, if the components have not run since it arrived.
     pending_input_at: Option<Now>,
@@ -83,22 +101,24 @@ impl Node {
     /// # Errors
     /// Fails if an option is invalid.
     pub fn restore(options: Options, boot: Boot, now: Now) -> Result<Self, quorate_membership::Error> {
-        Self::restore_measured(options, boot, None, now)
+        Self::restore_with(options, boot, None, ShardBoot::default(), now)
     }
 
-    /// Like [`restore`](Self::restore). `measured` is the size and the state hash of the checkpoint in `boot`, which
+    /// Like [`restore`](Self::restore), with shards. `measured` is the size and the state hash of the checkpoint in `boot`, which
     /// otherwise take as long to compute as saving it.
-    pub(crate) fn restore_measured(
+    pub(crate) fn restore_with(
         options: Options,
         mut boot: Boot,
         measured: Option<Written>,
+        shards: ShardBoot,
         now: Now,
     ) -> Result<Self, quorate_membership::Error> {
         let (own_tags, tags, tags_check) = OwnTags::begin(&options.tags, boot.tags.clone());
-        let host = Host::new(Options { tags, ..options }, &boot, now)?;
-        let formation = formation::Formation::restore(&host.options, &boot, now.mono);
+        let mut host = Host::new(Options { tags, ..options }, &boot, now)?;
+        let shards = Shards::new(&mut host, shards);
+        let formation = formation::Formation::restore(&host, &boot, now.mono);
         let broadcast = Broadcaster::new(host.options.seed, std::mem::take(&mut boot.facts), now.mono);
-        let mut replica = Replica::restore(&host, boot, measured, now);
+        let mut replica = Replica::restore(&host, boot, measured, None, now);
         if let Err(why) = tags_check {
             replica.cx.note(Level::Warn, format!("the tags that were set with `quorate tags` are ignored: {why}"));
         }
@@ -112,6 +132,7 @@ impl Node {
             replica,
             formation,
             broadcast,
+            shards,
         };
         node.pump(now);
         Ok(node)
@@ -180,7 +201,10 @@ impl Node {
             Input::Stop => {
                 self.broadcast.withdraw_services(host, now);
                 self.operations.stop(host, cx, now);
+                self.shards.request_ticks(now);
             }
+            Input::Shard { seed, input } => self.shard_input(now, seed, *input),
+            Input::Shards(input) => self.shards.handle_input(host, cx, now, input),
         }
     }
 
@@ -199,7 +223,7 @@ impl Node {
             return Some(Mono(0));
         }
         let gossip = self.host.members.poll_timeout().map(|m| Mono(m.0));
-        let all = [gossip, self.replica.poll_timeout(), self.formation.poll_timeout()];
+        let all = [gossip, self.replica.poll_timeout(), self.formation.poll_timeout(), self.shards.poll_timeout()];
         all.into_iter().flatten().min()
     }
 
@@ -279,9 +303,10 @@ impl Node {
         self.process_pending(now);
         self.broadcast.flush(&self.host, &mut self.replica.cx);
         self.replica.checkpoint(&self.host, now);
-        if let Some(published) = self.publisher.next(self.parts(now), is_tick_due) {
+        if let Some(published) = self.publisher.next(&self.host, &self.replica, now, is_tick_due) {
             self.replica.cx.emit(self.publisher.publish(published));
         }
+        self.shards.pump(&self.host, &mut self.replica.cx, now);
     }
 
     /// Runs the periodic tick of every component. Each component decides what to do from the current state, not from
@@ -295,7 +320,8 @@ impl Node {
         self.autopilot.tick(&mut self.host, &mut self.replica.cx, now);
         self.replica.tick_leadership(&self.host, now);
         self.process_pending(now);
-        let is_idle = self.replica.is_idle();
+        self.shards.tick(&mut self.host, &mut self.replica, now);
+        let is_idle = self.replica.is_idle() && self.shards.is_idle(&self.host, now);
         self.operations.tick(&mut self.host, &mut self.replica.cx, now, is_idle);
         self.replica.tick_commands(&self.host, now);
         self.process_pending(now);
@@ -311,7 +337,7 @@ impl Node {
         if !self.autopilot.can_change_group(&self.replica.cx, now) {
             return;
         }
-        let requested = self.operations.next_command();
+        let requested = self.operations.next_command(&self.host, &self.replica.cx, now);
         let Some((ticket, step)) = self.autopilot.next(&self.host, &mut self.replica.cx, now, requested) else {
             return self.replica.propose_marker(&self.host, now);
         };
@@ -322,15 +348,20 @@ impl Node {
     }
 
     fn parts(&self, now: Now) -> ReportSources<'_> {
+        self.parts_of(&self.replica, now)
+    }
+
+    /// Returns the sources of a report on `replica`, which is that of the main log or of a shard.
+    fn parts_of<'a>(&'a self, replica: &'a Replica, now: Now) -> ReportSources<'a> {
         ReportSources {
             now,
             host: &self.host,
-            cx: &self.replica.cx,
-            log: self.replica.log(),
-            appends: self.replica.appends(),
+            cx: &replica.cx,
+            log: replica.log(),
+            appends: replica.appends(),
             links: &self.links,
             formation: &self.formation,
-            leadership: self.replica.leadership(),
+            leadership: replica.leadership(),
         }
     }
 }

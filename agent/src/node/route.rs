@@ -2,18 +2,14 @@
 
 use super::broadcast::ClientQuery;
 use super::failures::{not_applied, not_leading};
-use super::io::{Output, Peer, Reply, Request, RequestBody};
+use super::io::{Input, Output, Peer, Reply, Request};
 use super::message::{LeaderRequest, LeaderResponse, PeerMessage};
-use super::replica::Command;
-use super::replica::appends::PEER_REQUEST_TIMEOUT_MAX;
 use super::replica::context::{Requester, Signal};
 use super::{Node, report};
-use crate::api::{AutopilotRequest, Code, Effect, Failure, RequestKind, ResponseKind};
-use crate::checkpoint::Checkpoint;
+use crate::api::{AutopilotRequest, Code, RequestKind, ResponseKind};
 use crate::events::UserEvent;
-use crate::machine::streams::StreamsQuery;
+use crate::topics::{LEVEL_TOPICS, TopicFilter, TopicRequest, TopicState};
 use quorate_raft::{Mono, Now};
-use std::time::Duration;
 
 impl Node {
     /// Processes the outputs of the Raft and gossip cores and dispatches signals, until none are left.
@@ -78,7 +74,10 @@ impl Node {
             Signal::Member(event) => self.broadcast.on_member_event(host, cx, *event),
             Signal::SeedsWanted => self.formation.retry_seeds_soon(),
             Signal::LeaveAnnounced => self.operations.leave_announced(cx),
-            Signal::Stopped => cx.emit(super::Output::Stopped),
+            Signal::Stopped => {
+                self.shards.checkpoint_all(host, cx, now);
+                cx.emit(Output::Stopped);
+            }
         }
     }
 
@@ -94,11 +93,13 @@ impl Node {
         self.operations.peer_up(cx, now, node);
         cx.request_tick(now);
         self.replica.handle_peer_up(host, now, node);
+        self.shards.peer_up(host, now, node);
     }
 
     pub(super) fn peer_down(&mut self, now: Now, node: u64) {
         if self.links.peer_down(&mut self.host, &mut self.replica.cx, now, node) {
             self.replica.handle_peer_down(&self.host, now, node);
+            self.shards.peer_down(&mut self.host, now, node);
             self.operations.peer_lost(&mut self.replica.cx, node);
         }
     }
@@ -107,6 +108,7 @@ impl Node {
     pub(super) fn frames_lost(&mut self, now: Now, node: u64) {
         self.links.frames_lost(node);
         self.replica.handle_frames_lost(&self.host, now, node);
+        self.shards.frames_lost(&self.host, now, node);
         self.operations.peer_lost(&mut self.replica.cx, node);
     }
 
@@ -137,26 +139,26 @@ impl Node {
             PeerMessage::Missed { seed, nodes } => self.autopilot.on_unreachable_report(host, cx, node, seed, &nodes),
             PeerMessage::Founding(report) => self.formation.on_bootstrap_report(host, cx, now, node, report),
             PeerMessage::News(message) => self.broadcast.on_message(host, cx, now, node, *message),
+            PeerMessage::Shard { seed, message } => self.shards.handle_log_message(host, now, node, seed, *message),
+            PeerMessage::Shards(message) => self.shards.handle_message(host, cx, now, node, *message),
         }
     }
 
     /// Handles a request from a peer, addressed either to the leader or to this agent specifically.
     fn handle_peer_request(&mut self, now: Now, node: u64, id: u64, timeout_ms: u32, request: LeaderRequest) {
-        let (host, cx) = (&mut self.host, &mut self.replica.cx);
-        let requester = Requester::Agent { node, id };
-        let deadline = now.mono.after(Duration::from_millis(timeout_ms.into()).min(PEER_REQUEST_TIMEOUT_MAX));
+        let Some((deadline, request)) =
+            self.replica.handle_peer_request(&self.host, now, (node, id, timeout_ms), request)
+        else {
+            return;
+        };
+        let (host, cx, requester) = (&mut self.host, &mut self.replica.cx, Requester::Agent { node, id });
         match request {
-            LeaderRequest::Barrier if cx.raft.is_leader() => {
-                self.replica.read_barrier(host, now, (requester, deadline))
-            }
             LeaderRequest::Remove { node: which } if which != node => {
                 let body = "an agent may only ask for its own removal";
                 cx.respond(requester, Err(not_applied(Code::NotAuthorised, body, "")));
             }
             LeaderRequest::Drained => self.operations.drained(cx, now, node),
             LeaderRequest::Tags(change) => self.operations.change_tags(host, cx, now, requester, &change),
-            LeaderRequest::Keys(request) => self.replica.request_keys(host, now, (requester, deadline), request),
-            LeaderRequest::HandingOver => self.replica.handle_handover(now, node),
             request => self.handle_as_leader(now, requester, deadline, request),
         }
     }
@@ -165,20 +167,36 @@ impl Node {
 
     pub(super) fn request(&mut self, now: Now, request: Request) {
         let Request { id, deadline, what: body, .. } = request;
-        let ask = match body {
-            RequestBody::Append(append) => {
-                return self.replica.append(&self.host, now, (id, deadline), append, None);
-            }
-            RequestBody::AppendOnTerms(append, options) => {
-                return self.replica.append(&self.host, now, (id, deadline), append, Some(options));
-            }
-            RequestBody::Ask(ask) => ask,
-        };
-        if matches!(ask, RequestKind::Barrier | RequestKind::Await { .. })
-            && let Some(failure) = self.host.drained_failure()
-        {
-            return self.replica.cx.answer(id, Err(Failure { effect: Effect::None, ..failure }));
+        if let Some(ask) = self.replica.request(&self.host, now, (id, deadline), body) {
+            self.agent_request(now, (id, deadline), ask);
         }
+    }
+
+    /// Handles a storage result or a client's request for the shard `seed`.
+    pub(super) fn shard_input(&mut self, now: Now, seed: u64, input: Input) {
+        let request = match input {
+            Input::Request(request) => request,
+            // The I/O layer reports a forwarded append that it could not send as a response from the peer.
+            Input::Peer { node, message } => {
+                return self.shards.handle_log_message(&self.host, now, node, seed, message);
+            }
+            input => return self.shards.handle_storage(&self.host, now, seed, input),
+        };
+        let (id, deadline) = (request.id, request.deadline);
+        let ask = self.shards.request(&self.host, &mut self.replica.cx, now, seed, request);
+        let Some((ask, replica)) = ask.zip(self.shards.replica(seed)) else { return };
+        let (parts, tolerance) = (self.parts_of(replica, now), replica.tolerance());
+        let reply = match ask {
+            RequestKind::Members => Reply::Answer(ResponseKind::Members(report::members(parts))),
+            RequestKind::Status => Reply::Answer(ResponseKind::Status(Box::new(report::status(parts, tolerance)))),
+            RequestKind::Overview => Reply::Overview(Box::new(report::overview(parts, tolerance, &[]))),
+            ask => return self.agent_request(now, (id, deadline), ask),
+        };
+        self.replica.cx.reply(id, Ok(reply));
+    }
+
+    /// Serves a request that concerns the whole agent or cluster.
+    fn agent_request(&mut self, now: Now, (id, deadline): (u64, Mono), ask: RequestKind) {
         let operator = Requester::Operator(id);
         match ask {
             RequestKind::Members => {
@@ -232,8 +250,6 @@ impl Node {
                     ClientQuery { name, payload, members, takes_failures: true },
                 );
             }
-            RequestKind::Barrier => self.replica.read_barrier(&self.host, now, (Requester::Client(id), deadline)),
-            RequestKind::Await { next } => self.replica.wait_for_offset(&self.host, (id, deadline), next),
             RequestKind::Leave { .. } => self.operations.leave(&mut self.host, &mut self.replica.cx, now, id, deadline),
             RequestKind::Tags { name, change, .. } => {
                 self.operations.handle_tags_request(
@@ -248,72 +264,62 @@ impl Node {
             RequestKind::Operate { name, verb, .. } => {
                 self.operations.forward_command(&self.host, &mut self.replica.cx, now, (id, deadline), name, verb);
             }
-            // The node only clones the replicated state, which takes microseconds. The server sorts or encodes the
-            // clone on another thread.
-            RequestKind::Streams(ask) => {
-                let now = self.replica.cx.stream_time(&self.host, now);
-                let streams =
-                    |snapshot: Checkpoint| Reply::Streams(Box::new(StreamsQuery { ask, state: snapshot.state, now }));
-                let result = self.replica.log().checkpoints.snapshot(&self.host, &self.replica.cx).map(streams);
-                self.replica.cx.emit(Output::Answer { request: id, result });
-            }
-            RequestKind::SavedState => {
-                let result = self
-                    .replica
-                    .log()
-                    .checkpoints
-                    .snapshot(&self.host, &self.replica.cx)
-                    .map(|snapshot| Reply::State(Box::new(snapshot)));
-                self.replica.cx.emit(Output::Answer { request: id, result });
-            }
-            RequestKind::Keep { ask, .. } => self.route_to_leader(now, operator, deadline, LeaderRequest::Keep(ask)),
-            RequestKind::Consume { ask, .. } => {
-                self.route_to_leader(now, operator, deadline, LeaderRequest::Consume(ask))
-            }
-            RequestKind::Open { opening, .. } => {
-                self.route_to_leader(now, operator, deadline, LeaderRequest::Open(opening))
-            }
-            RequestKind::Producers { lookup, .. } => {
-                self.route_to_leader(now, operator, deadline, LeaderRequest::Producers(lookup))
-            }
-            RequestKind::Machine { request, .. } => {
-                self.route_to_leader(now, operator, deadline, LeaderRequest::Machine(request))
-            }
-            RequestKind::Keys { request, .. } => {
-                self.replica.request_keys(&self.host, now, (operator, deadline), request)
-            }
-            RequestKind::Transfer { to, .. } => {
-                self.route_to_leader(now, operator, deadline, LeaderRequest::Transfer { to })
-            }
+            RequestKind::Topics { request, .. } => self.request_topics(now, (id, deadline), request),
             RequestKind::Forget { name, .. } => {
                 self.route_to_leader(now, operator, deadline, LeaderRequest::Forget { name })
             }
             RequestKind::Autopilot { ask, .. } => {
                 self.route_to_leader(now, operator, deadline, LeaderRequest::Autopilot(ask))
             }
+            RequestKind::Barrier
+            | RequestKind::Await { .. }
+            | RequestKind::Streams(_)
+            | RequestKind::SavedState
+            | RequestKind::Keep { .. }
+            | RequestKind::Consume { .. }
+            | RequestKind::Open { .. }
+            | RequestKind::Producers { .. }
+            | RequestKind::Machine { .. }
+            | RequestKind::Keys { .. }
+            | RequestKind::Transfer { .. } => unreachable!("a replica serves the requests about its log"),
         }
+    }
+
+    /// Lists topics from this agent's own knowledge where that is good enough, and passes all else to the leader.
+    fn request_topics(&mut self, now: Now, (id, deadline): (u64, Mono), request: TopicRequest) {
+        if let TopicRequest::List { filter, from_leader: false } = &request {
+            let (host, cx) = (&self.host, &self.replica.cx);
+            let catalog = std::cmp::max_by_key(&host.shards.catalog, &cx.state.catalog, |catalog| catalog.version());
+            let listed = report::topics(host, catalog.content(), filter);
+            // The leader may know a topic that was just created. In a large cluster, only it and the holders get all
+            // reports.
+            let is_holder = catalog.content().holders.contains_key(&host.me.get());
+            let lacks_reports = catalog.is_enabled() && host.peers.is_sparse() && !is_holder;
+            let is_found = listed.as_ref().is_ok_and(|it| it.topics.iter().all(|it| it.state != TopicState::Deleting));
+            let is_in_doubt = lacks_reports || !is_found && *filter != TopicFilter::All;
+            let is_ignorant = !is_found && !catalog.is_enabled() && !cx.raft.is_leader();
+            let can_ask = cx.reachable_leader(host).is_some_and(|leader| host.supports(leader) >= Some(LEVEL_TOPICS));
+            if !(is_in_doubt && can_ask || is_ignorant) {
+                return self.replica.cx.reply(id, listed.map(Reply::Topics));
+            }
+        }
+        self.route_to_leader(now, Requester::Operator(id), deadline, LeaderRequest::Topics(request));
     }
 
     // Requests to the leader.
 
     /// Serves a request here if this agent leads, and otherwise forwards it to the leader.
     fn route_to_leader(&mut self, now: Now, requester: Requester, deadline: Mono, request: LeaderRequest) {
-        if self.replica.cx.raft.is_leader() {
+        if let Some(request) = self.replica.route_to_leader(&self.host, now, (requester, deadline), request) {
             self.handle_as_leader(now, requester, deadline, request);
-        } else {
-            self.replica.forward(&self.host, now, (requester, deadline), request);
         }
     }
 
-    /// Handles a request that only the leader can serve.
+    /// Handles a request about the cluster that only the leader of the main log can serve.
     fn handle_as_leader(&mut self, now: Now, requester: Requester, deadline: Mono, request: LeaderRequest) {
         let (host, cx) = (&self.host, &mut self.replica.cx);
-        match Command::try_from(request) {
-            Ok(command) => self.replica.admit(host, now, (requester, deadline), command),
-            Err(LeaderRequest::Transfer { to }) => {
-                self.replica.request_transfer(host, now, (requester, deadline), to.as_deref())
-            }
-            Err(LeaderRequest::Autopilot(request @ (AutopilotRequest::State | AutopilotRequest::Explain { .. }))) => {
+        match request {
+            LeaderRequest::Autopilot(request @ (AutopilotRequest::State | AutopilotRequest::Explain { .. })) => {
                 let answer = if cx.is_ready_leader() {
                     self.autopilot.answer(host, cx, now, &request)
                 } else {
@@ -321,7 +327,7 @@ impl Node {
                 };
                 cx.respond(requester, answer.map(|answer| LeaderResponse::Autopilot(Box::new(answer))));
             }
-            Err(request) => self.operations.handle_as_leader(host, cx, now, requester, deadline, request),
+            request => self.operations.handle_as_leader(host, cx, now, requester, deadline, request),
         }
     }
 }

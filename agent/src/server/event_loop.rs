@@ -401,6 +401,7 @@ impl EventLoop {
             Output::Remember(peers) => self.save_peers(peers),
             Output::SaveTags { id, tags } => self.save_tags(id, tags),
             Output::SaveFacts { id, facts: diagnostics } => self.save_facts(id, diagnostics),
+            Output::Shard { .. } | Output::Shards(_) => {}
             Output::Departed => self.exit = Some(LoopExit::Departed),
             Output::Stopped => self.exit = Some(LoopExit::Stopped),
             Output::Note { level, text, topic: Topic { member, leader, term } } => match level {
@@ -438,6 +439,7 @@ impl EventLoop {
             Ok(Reply::Opened(opened)) => Response::Opened(opened),
             Ok(Reply::Producers(states)) => Response::Producers(states),
             Ok(Reply::Machine(body)) => Response::Machine(body.into()),
+            Ok(Reply::Topics(topics)) => Response::Topics(topics),
             Ok(Reply::Consumers(consumers)) => Response::Consumers(consumers),
             Ok(Reply::Overview(overview)) => {
                 return self.respond_overview(overview, (replies, id, cost));

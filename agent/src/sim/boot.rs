@@ -68,8 +68,13 @@ impl Machine {
         let damaged = opened.reader.damaged();
         let record = bootstrap_file::load(&*disk, self.node.get())?;
         let expects = self.expect > 0 || !record.is_empty();
-        let remembered =
-            PersistedState { known: self.known.clone(), tags: self.tags.clone(), record, facts: self.facts.clone() };
+        let remembered = PersistedState {
+            known: self.known.clone(),
+            tags: self.tags.clone(),
+            record,
+            facts: self.facts.clone(),
+            shards: Default::default(),
+        };
         let restored = found.restore(remembered, node_options, now);
         let (node, writer, reader) = restored.map_err(|e| ExitReason::Options(e.to_string()))?;
         self.process = Some(Process {

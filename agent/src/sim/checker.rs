@@ -372,6 +372,7 @@ impl InvariantChecker {
 
     fn on_registry_entry(&mut self, entry: &Entry) {
         match codec::decode(&entry.payload(), "registry") {
+            Ok(Command::Catalog(_)) => {}
             Ok(Command::Depart { node } | Command::Forget { node, .. } | Command::Remove { node, .. }) => {
                 self.departed.insert(node);
                 self.draining.remove(&node);

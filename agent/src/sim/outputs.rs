@@ -26,6 +26,7 @@ impl World {
         let Some(process) = &mut self.machines[machine].process else { return };
         let run_id = process.run_id;
         match output {
+            Output::Shard { .. } | Output::Shards(_) => {}
             Output::Write { ticket, batch } => self.enqueue_write(machine, ticket, batch),
             Output::Pledge { change, record } => self.queue_bootstrap_vote(machine, change, &record),
             Output::Send { node, class, message } => self.send(machine, run_id, node, class, &message),
@@ -263,6 +264,7 @@ impl World {
                     PeerMessage::News(_) => "news",
                     PeerMessage::Founding(_) => "founding",
                     PeerMessage::State { .. } => "state",
+                    PeerMessage::Shard { .. } | PeerMessage::Shards(_) => "shard",
                 };
                 self.log(format_args!("{} <- {} {label}", letter(machine), letter(from)));
                 if let PeerMessage::Raft(_) = &message {

@@ -189,7 +189,7 @@ impl World {
                 let what = format!("an append failed without reporting whether it was applied: {f}");
                 self.checker.report_violation(Invariant::HonestFailure, what);
             }
-            Err(_) => {}
+            Ok(Reply::Topics(_)) | Err(_) => {}
         }
     }
 

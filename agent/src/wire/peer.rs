@@ -24,6 +24,9 @@
 //! 40 BROADCAST        a MessagePack message about events and queries; only to agents whose Hello has its feature bit
 //! 41 STATE            u64 seed of the log id, then a snapshot transfer message as MessagePack with field names;
 //!                     requires feature level 3
+//! 42 SHARD            u64 seed of a shard's log id, then any frame except SHARD; only once topics are enabled
+//! 43 SHARDS           a message about the catalog or an agent's replicas, as MessagePack with field names; only once
+//!                     topics are enabled
 //! ```
 //! Integers are little-endian. Entries are decoded and their checksums verified before the node receives them.
 
@@ -56,6 +59,8 @@ const CHAIN: u8 = 18;
 const BOOTSTRAP: u8 = 32;
 const BROADCAST: u8 = 40;
 const STATE: u8 = 41;
+const SHARD: u8 = 42;
+const SHARDS: u8 = 43;
 
 /// Encodes a message as a frame in several parts, so that entries and batches are not copied.
 #[must_use]
@@ -121,6 +126,12 @@ pub fn encode_peer(message: &PeerMessage) -> Vec<Bytes> {
             vec![[&[STATE], &seed.to_le_bytes()[..], &encode_named(message)].concat().into()]
         }
         PeerMessage::Founding(report) => vec![[&[BOOTSTRAP], &report.encode()[..]].concat().into()],
+        PeerMessage::Shard { seed, message } => {
+            let mut parts = encode_peer(message);
+            parts.insert(0, [&[SHARD], &seed.to_le_bytes()[..]].concat().into());
+            parts
+        }
+        PeerMessage::Shards(message) => vec![[&[SHARDS], &encode_named(message)[..]].concat().into()],
     }
 }
 
@@ -257,6 +268,15 @@ pub fn decode_peer(frame: Bytes) -> Result<PeerMessage, Malformed> {
             Ok(PeerMessage::State { seed, message: Box::new(decode(&fields.rest(), "state")?) })
         }
         BOOTSTRAP => Ok(PeerMessage::Founding(Box::new(Report::decode(&fields.rest())?))),
+        SHARD => {
+            let (seed, inner) = (fields.u64()?, fields.rest());
+            // Nesting would let a peer overflow the stack.
+            if inner.first() == Some(&SHARD) {
+                return Err(Malformed("shard frame"));
+            }
+            Ok(PeerMessage::Shard { seed, message: Box::new(decode_peer(inner)?) })
+        }
+        SHARDS => Ok(PeerMessage::Shards(Box::new(decode(&fields.rest(), "message about shards")?))),
         _ => Err(Malformed("peer frame kind")),
     }
 }
@@ -334,6 +354,15 @@ mod tests {
             assert!(decode_peer(Bytes::from(encode_peer(&bad).concat())).is_err(), "{bad:?}");
         }
         round_trip(&PeerMessage::View(View { voters: vec![1, 2], waiting: Some("why".into()), ..View::default() }));
+    }
+
+    #[test]
+    fn shard_frames_round_trip_and_do_not_nest() {
+        let wrap = |message| PeerMessage::Shard { seed: 7, message: Box::new(message) };
+        let reply = PeerMessage::RepairReply { id: 6, has: RepairResponse::Entries(vec![entry(1)]) };
+        round_trip(&wrap(reply.clone()));
+        round_trip(&PeerMessage::Shards(Box::new(crate::node::ShardsMessage::Probe(9))));
+        assert!(decode_peer(Bytes::from(encode_peer(&wrap(wrap(reply))).concat())).is_err());
     }
 
     fn entry(index: u64) -> Entry {

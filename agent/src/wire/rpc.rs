@@ -20,6 +20,8 @@
 //!                  frames; requires feature level 4
 //! 6  PROGRESS      as TAIL, but between ENTRIES frames the agent sends FOUND frames without records to report how
 //!                  far it has searched; requires feature level 5
+//! 7  BIND          MessagePack `Bind` with field names; only as the first frame of a stream. The agent responds with
+//!                  BOUND or FAILED, and the frames that follow concern that shard; requires feature level 8
 //! 65 APPENDED      u64 first offset, u64 last offset, u64 term, i64 time in microseconds, u64 Lamport time,
 //!                  u8 deduplicated
 //! 66 RESPONSE      MessagePack `ResponseKind`
@@ -38,6 +40,8 @@
 //! 77 STREAMS       MessagePack array of `StreamInfo` with field names
 //! 80 PRODUCERS     MessagePack array with a `ProducerState` or nil for each name that was looked up
 //! 81 MACHINE       the encoded response of a replicated state machine, or of the key-value store
+//! 82 TOPICS        MessagePack `TopicResponse` with field names
+//! 83 BOUND         u8 1 if the agent has no replica of the shard and relays the stream, else 0
 //! ```
 //! Integers are little-endian. A response has the id of its request. If a frame cannot be decoded as a request, the
 //! agent responds with FAILED and id 0, and ends the stream but not the connection. An agent does not trust the hop
@@ -54,6 +58,7 @@ pub use crate::api::*;
 use crate::codec::{Malformed, decode, encode, encode_named};
 use crate::events::Notification;
 use crate::progress::ProducerState;
+use crate::topics::{Bind, TopicResponse};
 use bytes::{BufMut, Bytes, BytesMut};
 
 /// A request frame.
@@ -72,6 +77,9 @@ pub enum Request {
     /// Reads log entries that match a stream or key, with reports of how far the agent has searched the log (frame kind
     /// 6).
     TailWithProgress(TailFrom),
+    /// Directs the rest of the stream at a shard (frame kind 7).
+    #[doc(hidden)]
+    Bind(Bind),
 }
 
 /// A response frame.
@@ -122,6 +130,15 @@ pub enum Response {
     /// The encoded response of a replicated state machine to a command or query (frame kind 81).
     #[doc(hidden)]
     Machine(Bytes),
+    /// The response to a request about topics (frame kind 82).
+    #[doc(hidden)]
+    Topics(TopicResponse),
+    /// The stream is bound to a shard (frame kind 83).
+    #[doc(hidden)]
+    Bound {
+        /// Whether the agent has no replica, and relays the stream to one that has.
+        is_relayed: bool,
+    },
     /// The records that match a tail's filters (frame kind 75).
     Found {
         /// The end offset of the committed log when the records were read.
@@ -139,6 +156,7 @@ const TAIL: u8 = 3;
 const APPEND_WITH_OPTIONS: u8 = 4;
 const RECORDS: u8 = 5;
 const PROGRESS: u8 = 6;
+const BIND: u8 = 7;
 const APPENDED: u8 = 65;
 const RESPONSE: u8 = 66;
 const FAILED: u8 = 67;
@@ -154,6 +172,8 @@ const CONSUMERS: u8 = 76;
 const STREAMS: u8 = 77;
 const PRODUCERS: u8 = 80;
 const MACHINE: u8 = 81;
+const TOPICS: u8 = 82;
+const BOUND: u8 = 83;
 
 fn frame_header(kind: u8, id: u64, capacity: usize) -> BytesMut {
     let mut out = BytesMut::with_capacity(9 + capacity);
@@ -197,6 +217,7 @@ impl Request {
             Self::Tail(tail) => with_body(TAIL, id, &encode(tail)),
             Self::TailWithProgress(tail) => with_body(PROGRESS, id, &encode(tail)),
             Self::Records(tail, only) => with_body(RECORDS, id, &encode_named(&(tail, only))),
+            Self::Bind(bind) => with_body(BIND, id, &encode_named(bind)),
         }
     }
 
@@ -225,6 +246,7 @@ impl Request {
                 let (tail, only) = decode(&fields.rest(), "tail request")?;
                 Self::Records(tail, only)
             }
+            BIND => Self::Bind(decode(&fields.rest(), "bind request")?),
             _ => return Err(Malformed("request kind")),
         };
         Ok((id, request))
@@ -272,6 +294,8 @@ impl Response {
             Self::Streams(streams) => with_body(STREAMS, id, &encode_named(streams)),
             Self::Producers(states) => with_body(PRODUCERS, id, &encode(states)),
             Self::Machine(body) => with_body(MACHINE, id, body),
+            Self::Topics(topics) => with_body(TOPICS, id, &encode_named(topics)),
+            Self::Bound { is_relayed } => with_body(BOUND, id, &[u8::from(*is_relayed)]),
             Self::Found { committed, next, records } => {
                 let mut out = frame_header(FOUND, id, 16);
                 out.put_u64_le(*committed);
@@ -309,6 +333,8 @@ impl Response {
             STREAMS => Self::Streams(decode(&fields.rest(), "answer")?),
             PRODUCERS => Self::Producers(decode(&fields.rest(), "answer")?),
             MACHINE => Self::Machine(fields.rest()),
+            TOPICS => Self::Topics(decode(&fields.rest(), "answer")?),
+            BOUND => Self::Bound { is_relayed: fields.u8()? != 0 },
             FOUND => Self::Found { committed: fields.u64()?, next: fields.u64()?, records: fields.rest() },
             _ => return Err(Malformed("response kind")),
         };

@@ -19,7 +19,7 @@ pub(crate) use step::Step;
 
 use super::group::Group;
 use super::io::Level;
-use super::replica::context::{Context, LeaderState, Signal, Transfer};
+use super::replica::context::{Context, Signal, Transfer};
 use crate::api::{AutopilotRequest, AutopilotResponse, Failure};
 use crate::machine::registry::Command;
 use crate::node::host::Host;
@@ -70,13 +70,8 @@ impl Autopilot {
     /// Runs one tick. Every agent updates its observations, and the plan is reset when leadership changes.
     pub(crate) fn tick(&mut self, host: &mut Host, cx: &mut Context, now: Now) {
         self.observer.tick(host, cx, now);
-        let term = cx.raft.is_leader().then(|| cx.raft.term());
-        if cx.leading.since.map(|(term, _)| term) != term {
+        if cx.track_leadership_start(host, now) {
             self.plan = Plan::default();
-            let since = term.map(|term| (term, now.mono));
-            let former = std::mem::take(&mut cx.leading);
-            let watched_from = host.liveness.clock();
-            cx.leading = LeaderState { since, watched_from, not_admitted: Default::default(), ..former };
         }
     }
 
@@ -195,6 +190,7 @@ fn rule_of(command: &Command) -> Rule {
     match command {
         Command::Depart { .. } | Command::Forget { .. } => "removal",
         Command::Configure(_) => "settings",
+        Command::Catalog(_) => "topics",
         _ => "wish",
     }
 }

@@ -9,7 +9,7 @@ mod seeds;
 
 use super::denied::Denied;
 use super::io::{Level, Output};
-use super::options::{Boot, Options};
+use super::options::Boot;
 use super::replica::context::{Context, Signal};
 use crate::bootstrap::{Input, Proposal, Report};
 use crate::diagnostics::{FormationDiagnostics, NOT_ADMITTED};
@@ -58,12 +58,12 @@ pub(crate) struct WaitReason {
 }
 
 impl Formation {
-    pub(crate) fn restore(options: &Options, boot: &Boot, now: Mono) -> Self {
-        let formation = &options.formation;
+    pub(crate) fn restore(host: &Host, boot: &Boot, now: Mono) -> Self {
+        let (options, formation) = (&host.options, &host.options.formation);
         let known = boot.known.iter().map(|known| (known.addr, known.node, known.name.clone()));
         let seeds = Seeds::new(&formation.seeds, known, now);
         let is_interrupted = boot.is_interrupted_bootstrap();
-        let has_met_log = boot.has_seen_log() && !mutant!(MetLogForgotten);
+        let has_met_log = host.has_seen_log && !mutant!(MetLogForgotten);
         let belongs = boot.record.pledge.is_some() || boot.meta.log_id.is_some() || has_met_log;
         let bootstrap_at = if is_interrupted {
             // The agent had already decided to bootstrap before it crashed.

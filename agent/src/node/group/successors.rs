@@ -49,10 +49,10 @@ impl Group<'_> {
         if !configuration.voters.contains(&node) {
             return Some("is not a voter".into());
         }
-        if self.state.registry.has_departed(node.get()) {
+        if self.has_departed(self.host, node.get()) {
             return Some("is leaving".into());
         }
-        if self.state.registry.is_draining(node.get()) && !mutant!(DrainedLeads) {
+        if self.is_listed_as_draining(self.host, node.get()) && !mutant!(DrainedLeads) {
             return Some("is drained".into());
         }
         match self.host.members.member(node.get()).map(|m| m.state) {

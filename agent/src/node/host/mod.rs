@@ -4,6 +4,7 @@ mod gossip;
 mod last_known;
 mod liveness;
 mod peers;
+mod shard_directory;
 
 pub(crate) use liveness::LivenessTracker;
 
@@ -15,6 +16,7 @@ use last_known::LastKnown;
 use peers::Peers;
 use quorate_membership::{Error, Input, Membership};
 use quorate_raft::{NodeId, Now};
+use shard_directory::ShardDirectory;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -37,6 +39,7 @@ pub(crate) struct Host {
     pub(crate) local_address: Option<IpAddr>,
     /// Whether this agent is leaving, stopping, drained or removed. Written by `operations`.
     pub(crate) lifecycle: Lifecycle,
+    pub(crate) shards: ShardDirectory,
 }
 
 /// The lifecycle flags that determine whether this agent serves clients.
@@ -69,6 +72,7 @@ impl Host {
             has_seen_log: boot.has_seen_log(),
             local_address: None,
             lifecycle: Lifecycle::default(),
+            shards: ShardDirectory::default(),
             options,
         })
     }

@@ -300,7 +300,7 @@ fn forget_removed(host: &mut Host, cx: &mut Context, now: Now) {
 }
 
 /// Returns the peers that this agent always stays connected to: the Raft group and the leader, or all voters if the
-/// leader is silent.
+/// leader is silent; and on a holder of shards, the other holders.
 fn pinned(host: &Host, cx: &Context, now: Mono) -> BTreeSet<u64> {
     let configuration = cx.raft.configuration();
     let group = [&configuration.voters, &configuration.outgoing, &configuration.learners];
@@ -311,6 +311,12 @@ fn pinned(host: &Host, cx: &Context, now: Mono) -> BTreeSet<u64> {
         if !cx.in_raft(host) && is_lost {
             pinned.extend(&view.voters);
         }
+    }
+    // A holder needs the other replicas, the reports of all shards' leaders, and a second voter that confirms the catalog.
+    let holders = &host.shards.content().holders;
+    if holders.contains_key(&host.me.get()) {
+        pinned.extend(holders.iter().filter(|(_, holder)| !holder.is_gone).map(|(node, _)| *node));
+        pinned.extend(cx.view.iter().flat_map(|view| &view.voters));
     }
     pinned
 }

@@ -14,6 +14,7 @@ pub(crate) use leaving::REMOVED;
 pub(crate) use own_tags::OwnTags;
 
 use super::failures::not_leading;
+use super::group::Group;
 use super::message::{LeaderRequest, LeaderResponse};
 use super::replica::context::{Context, Requester};
 use crate::api::{AutopilotRequest, Failure, TagsChange, Verb};
@@ -126,6 +127,7 @@ impl Operations {
             LeaderRequest::Autopilot(AutopilotRequest::Config { set }) => {
                 self.pending.configure(host, cx, now, who, set)
             }
+            LeaderRequest::Topics(request) => self.pending.topics(host, cx, now, who, request),
             _ => cx.respond(requester, Err(not_leading())),
         }
     }
@@ -140,9 +142,10 @@ impl Operations {
         self.pending.leadership_lost(host, cx);
     }
 
-    /// Returns the next member registry command to propose for a pending operation, with a description for operators.
-    pub(crate) fn next_command(&mut self) -> Option<(Command, String)> {
-        self.pending.next_command()
+    /// Returns the next member registry command to propose for a pending operation or for the progress of a topic, with a
+    /// description for operators.
+    pub(crate) fn next_command(&mut self, host: &Host, cx: &Context, now: Now) -> Option<(Command, String)> {
+        self.pending.next_command().or_else(|| validators::topics::reported_progress(&Group::new(host, cx, now)))
     }
 
     // Responses and connection events.

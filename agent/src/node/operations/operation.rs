@@ -6,6 +6,7 @@ use crate::node::failures::not_applied;
 use crate::node::group::QuorumShortfall;
 use crate::node::message::LeaderResponse;
 use crate::node::replica::context::Requester;
+use crate::topics::TopicOptions;
 use quorate_raft::{Mono, NodeId};
 use std::collections::BTreeSet;
 
@@ -39,6 +40,10 @@ pub(super) enum OperationKind {
     Forget { name: String, nodes: BTreeSet<u64> },
     /// An operator changes autopilot settings.
     Configure { set: Vec<(String, String)> },
+    /// An operator creates a topic.
+    CreateTopic { name: String, options: TopicOptions, nonce: [u8; 16] },
+    /// An operator deletes the topic that begins with this shard.
+    DeleteTopic { name: String, first_shard: u32 },
 }
 
 /// The result of validating a pending operation against the current state.

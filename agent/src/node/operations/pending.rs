@@ -5,9 +5,11 @@
 //! response once the operation is complete.
 
 use super::operation::{OperationKind, OperationVerdict, PendingOperation};
-use super::validators::{drain, forget, leave, remove, roles, settings};
+use super::validators::{drain, forget, leave, remove, roles, settings, topics};
 use crate::api::{Code, Effect, Failure, Operated, Verb};
 use crate::limits::printable;
+use crate::machine::catalog::Phase;
+use crate::machine::catalog_command::CatalogCommand;
 use crate::machine::registry::Command;
 use crate::node::failures::{REJOIN_HINT, not_applied, not_committed, not_leading, still_pending, unknown_outcome};
 use crate::node::group::Group;
@@ -15,6 +17,8 @@ use crate::node::host::Host;
 use crate::node::level;
 use crate::node::message::LeaderResponse;
 use crate::node::replica::context::{Context, Requester, Signal, Timer, Transfer};
+use crate::node::report;
+use crate::topics::{LEVEL_TOPICS, TopicRequest};
 use quorate_raft::{Mono, NodeId, Now};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -126,6 +130,32 @@ impl PendingOperations {
         }
     }
 
+    /// Queues the creation or deletion of a topic, or lists topics at once.
+    pub(super) fn topics(
+        &mut self,
+        host: &Host,
+        cx: &mut Context,
+        now: Now,
+        (requester, deadline): (Requester, Mono),
+        request: TopicRequest,
+    ) {
+        let kind = match request {
+            TopicRequest::List { filter, .. } => {
+                let listed = report::topics(host, cx.state.catalog.content(), &filter);
+                return cx.respond(requester, listed.map(LeaderResponse::from));
+            }
+            TopicRequest::Create { name, options, nonce } => {
+                let checked = options.check(&name).and_then(|()| cx.needs_level(host, LEVEL_TOPICS));
+                checked.map(|()| OperationKind::CreateTopic { name, options, nonce })
+            }
+            TopicRequest::Delete { name, first_shard } => Ok(OperationKind::DeleteTopic { name, first_shard }),
+        };
+        match kind {
+            Ok(kind) => self.add(cx, now, requester, deadline, kind),
+            Err(failure) => cx.respond(requester, Err(failure)),
+        }
+    }
+
     /// Records that a drained agent has finished all its client requests.
     pub(super) fn drained(&mut self, cx: &mut Context, now: Now, node: u64) {
         if cx.raft.is_leader() && cx.state.registry.is_draining(node) && self.idle_nodes.insert(node) {
@@ -184,7 +214,9 @@ impl PendingOperations {
     /// Returns the next member registry command to propose, with a description for operators.
     pub(super) fn next_command(&mut self) -> Option<(Command, String)> {
         let operation = self.all.iter_mut().find(|operation| operation.command.is_some())?;
-        (operation.is_proposed, operation.waiting_for) = (true, "most voters to write it to their disks".into());
+        // Enabling topics only prepares a creation, which can still be refused afterwards.
+        operation.is_proposed |= !matches!(operation.command, Some((Command::Catalog(CatalogCommand::Enable), _)));
+        operation.waiting_for = "most voters to write it to their disks".into();
         operation.command.take()
     }
 
@@ -194,6 +226,10 @@ impl PendingOperations {
             OperationKind::Leave { node } => return leave::leave(group, *node, &leaving(&self.all[..at])),
             OperationKind::Forget { name, nodes } => return forget::forget(group, name, nodes),
             OperationKind::Configure { set } => return settings::configure(group, set),
+            OperationKind::CreateTopic { name, options, nonce } => {
+                return topics::create(group, (name, *options, *nonce), operation.since);
+            }
+            OperationKind::DeleteTopic { name, first_shard } => return topics::delete(group, name, *first_shard),
             OperationKind::Operate { name, node, verb } => (name.as_str(), *node, verb),
         };
         // An operation that may remove a voter needs up-to-date health information: each voter must have responded
@@ -232,10 +268,17 @@ impl PendingOperations {
                     cx.respond(operation.requester, Ok(LeaderResponse::Removed));
                     continue;
                 }
-                OperationKind::Operate { .. } if operation.is_proposed => {
+                OperationKind::Operate { .. }
+                | OperationKind::CreateTopic { .. }
+                | OperationKind::DeleteTopic { .. }
+                    if operation.is_proposed =>
+                {
                     Failure { effect: Effect::Unknown, ..not_leading() }
                 }
-                OperationKind::Leave { .. } | OperationKind::Operate { .. } => not_leading(),
+                OperationKind::Leave { .. }
+                | OperationKind::Operate { .. }
+                | OperationKind::CreateTopic { .. }
+                | OperationKind::DeleteTopic { .. } => not_leading(),
                 OperationKind::Forget { .. } => unknown_outcome(
                     "the leader changed before the command was finished",
                     "repeat the command: that is safe, even if the first one was carried out",
@@ -301,6 +344,9 @@ fn operated(group: &Group<'_>, operation: &PendingOperation, name: &str, node: u
 fn timeout_failure(cx: &Context, operation: &PendingOperation) -> Failure {
     let name = match &operation.kind {
         OperationKind::Operate { name, .. } => name,
+        OperationKind::CreateTopic { name, .. } | OperationKind::DeleteTopic { name, .. } => {
+            return topic_timeout(cx, operation, name);
+        }
         OperationKind::Leave { .. } | OperationKind::Forget { .. } => return still_pending(),
         OperationKind::Configure { .. } => {
             return not_committed(cx.leading.no_space.as_ref(), "the change of the settings");
@@ -315,6 +361,18 @@ fn timeout_failure(cx: &Context, operation: &PendingOperation) -> Failure {
     } else {
         not_applied(Code::Late, what, "wait longer with --timeout")
     }
+}
+
+fn topic_timeout(cx: &Context, operation: &PendingOperation, name: &str) -> Failure {
+    let waits =
+        Some(operation.waiting_for.as_str()).filter(|waits| !waits.is_empty()).unwrap_or("the leader to start it");
+    // An earlier attempt may have begun the work.
+    let has_begun = cx.state.catalog.content().topics.get(name).is_some_and(|topic| topic.phase != Phase::Ready);
+    if !operation.is_proposed && !has_begun {
+        return not_applied(Code::Late, format!("still waiting for {waits}"), "wait longer with --timeout");
+    }
+    let hint = "it continues by itself; start those agents or remove them, and repeat the command to wait for it";
+    Failure { code: Code::Unknown, ..unknown_outcome(&format!("it has begun, but is still waiting for {waits}"), hint) }
 }
 
 /// Builds the timeout failure for an operation whose command may already be in the log.

@@ -22,11 +22,10 @@ mod leader_requests;
 pub(super) mod leadership;
 pub(super) mod log;
 pub(super) mod recent_events;
+mod requests;
 mod route;
 pub(super) mod tolerance;
 mod verdict;
-
-pub(super) use commands::Request as Command;
 
 use super::boots::Boots;
 use super::host::Host;
@@ -36,7 +35,8 @@ use crate::machine::{internal_command, registry};
 use appends::Appends;
 use commands::Commands;
 use context::{
-    Applied, Clocks, Context, Counters, DiskUsage, Effects, LeaderState, LeaseClock, LogLimiter, RaftHandle, Timers,
+    Applied, Clocks, Context, Counters, DiskUsage, Effects, LeaderState, LeaseClock, LogLimiter, RaftHandle,
+    ShardIdentity, Timers,
 };
 use keys::{KeyRequests, Proposal as KeysProposal};
 use leader_requests::LeaderRequests;
@@ -47,6 +47,9 @@ use quorate_raft::{HardState, Input, LogIndex, Mono, NodeId, Now, Raft, Saved, T
 use recent_events::RecentEvents;
 use std::collections::BTreeSet;
 use tolerance::Tolerance;
+
+/// The limit on a shard's uncommitted entries, in bytes. An agent may have a hundred shards.
+const SHARD_UNCOMMITTED_BYTES_MAX: u64 = 8 << 20;
 
 /// This agent's replica of one log.
 #[derive(Debug)]
@@ -63,11 +66,18 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    /// Restores the replica from what its data directory held at startup.
-    pub(super) fn restore(host: &Host, boot: Boot, measured: Option<Written>, now: Now) -> Self {
-        let options = &host.options;
+    /// Restores the replica from what its data directory held at startup. A shard comes with a random seed of its own.
+    pub(super) fn restore(
+        host: &Host,
+        boot: Boot,
+        measured: Option<Written>,
+        shard: Option<(ShardIdentity, u64)>,
+        now: Now,
+    ) -> Self {
+        let (options, (shard, seed)) = (&host.options, shard.unzip());
         let cx = Context {
-            raft: RaftHandle::new(restore_raft(host, &boot, now)),
+            raft: RaftHandle::new(restore_raft(host, &boot, seed, now)),
+            shard,
             log_id: boot.meta.log_id,
             had_log: boot.meta.log_id.is_some(),
             record_bytes_max: options.record_bytes_max,
@@ -82,13 +92,13 @@ impl Replica {
             leases: Default::default(),
             awaiting_snapshot: Default::default(),
             leading: LeaderState::default(),
-            effects: Effects::new(options.boot.0),
+            effects: Effects::new(seed.unwrap_or(options.boot.0)),
             timers: Timers::new(now.mono),
             notes: LogLimiter::default(),
             counts: Counters::new(now.mono),
         };
         let mut replica = Self {
-            log: Log::new(boot.recovered.start, boot.recovered.last),
+            log: Log::new(boot.recovered.start, boot.recovered.last, cx.shard.is_some()),
             appends: Appends::default(),
             keys: KeyRequests::default(),
             commands: Commands::default(),
@@ -112,7 +122,6 @@ impl Replica {
 
     /// Marks the state restored at startup as unconfirmed: it derives from a snapshot whose hash no majority has
     /// confirmed yet.
-    #[cfg(any(feature = "agent", feature = "sim"))]
     pub(super) fn resume_unconfirmed_state(&mut self) {
         self.log.snapshots.resumed_unconfirmed();
     }
@@ -123,6 +132,16 @@ impl Replica {
 
     pub(super) fn appends(&self) -> &Appends {
         &self.appends
+    }
+
+    /// Returns whether the applied state is the result of the committed entries, as far as this replica knows.
+    pub(super) fn has_valid_state(&self) -> bool {
+        !self.cx.applied.lacks_state && self.cx.applied.halted.is_none() && !self.log.divergence.is_outvoted()
+    }
+
+    /// On the leader, limits the bytes in flight to `node`. Returns whether more may be sent than before.
+    pub(super) fn share_send_window(&mut self, node: u64, bytes: u64) -> bool {
+        NodeId::new(node).is_some_and(|peer| self.cx.raft.share_send_window(peer, bytes))
     }
 
     /// Returns whether no append and no request for keys is pending.
@@ -280,7 +299,7 @@ impl Replica {
     }
 }
 
-fn restore_raft(host: &Host, boot: &Boot, now: Now) -> Raft {
+fn restore_raft(host: &Host, boot: &Boot, shard_seed: Option<u64>, now: Now) -> Raft {
     // After an interrupted bootstrap, discard the saved term and vote. No other node has seen them. The bootstrap is
     // then repeated under the same log id.
     let is_interrupted = boot.is_interrupted_bootstrap() || boot.is_interrupted_joint_bootstrap();
@@ -294,8 +313,12 @@ fn restore_raft(host: &Host, boot: &Boot, now: Now) -> Raft {
         committed: boot.checkpoints.checkpoint.as_ref().map_or(LogIndex::ZERO, Checkpoint::index),
         suspect: boot.recovered.suspect,
     };
-    let options = &host.options;
-    let mut raft = Raft::restore(options.raft.clone(), host.me, options.boot, saved, options.seed, now);
+    let mut options = host.options.raft.clone();
+    if shard_seed.is_some() {
+        options.uncommitted_bytes_max = options.uncommitted_bytes_max.min(SHARD_UNCOMMITTED_BYTES_MAX);
+    }
+    let seed = shard_seed.unwrap_or(host.options.seed);
+    let mut raft = Raft::restore(options, host.me, host.options.boot, saved, seed, now);
     raft.enable_adaptive_windows();
     raft
 }

@@ -1,24 +1,16 @@
-//! Routes the results of disk operations, peer messages, requests and signals to the components of a replica.
+//! Routes the results of disk operations, peer messages and signals to the components of a replica.
 
 use super::Replica;
-use super::commands::Request as Command;
+use super::context::Signal;
 use super::context::SnapshotSpace;
-use super::context::{Requester, Signal};
 use super::leadership::Leadership;
 use super::leadership::RoleChange;
-use crate::api::{Append, AppendOptions, Code, Failure};
-use crate::kv::LEVEL_KEYS;
-use crate::kv::request::KeysRequest;
-use crate::machine::State;
-use crate::node::failures::not_applied;
 use crate::node::host::Host;
 use crate::node::io::Input;
-use crate::node::level::LEVEL_DEDUP;
-use crate::node::message::{LeaderRequest, LeaderResponse, PeerMessage, RaftMessage};
+use crate::node::message::{PeerMessage, RaftMessage};
 use crate::node::state_message::StateMessage;
-use crate::progress::LEVEL_PROGRESS;
 use quorate_raft::wal::Space;
-use quorate_raft::{BootId, Input as RaftInput, LogIndex, Mono, NodeId, Now, Outcome};
+use quorate_raft::{BootId, Input as RaftInput, LogIndex, NodeId, Now, Outcome};
 
 impl Replica {
     /// Handles the result of a disk operation, as reported by the disk threads.
@@ -134,94 +126,6 @@ impl Replica {
         self.cx.request_tick(now);
     }
 
-    /// Notes that the leader `node` is transferring leadership, and that it will still answer the appends that were
-    /// forwarded to it.
-    pub(crate) fn handle_handover(&mut self, now: Now, node: u64) {
-        self.appends.transfer_announced(now, node);
-    }
-
-    // ---- requests ----
-
-    /// Accepts an append from a client of this agent. `request` is its id and deadline.
-    #[inline]
-    pub(crate) fn append(
-        &mut self,
-        host: &Host,
-        now: Now,
-        request: (u64, Mono),
-        append: Append,
-        options: Option<Box<AppendOptions>>,
-    ) {
-        self.appends.accept(host, &mut self.cx, now, request, append, options);
-    }
-
-    /// On the leader, checks a command and queues it for validation, or answers it at once.
-    pub(crate) fn admit(&mut self, host: &Host, now: Now, requester: (Requester, Mono), command: Command) {
-        self.commands.admit(host, &mut self.cx, now, requester, command);
-    }
-
-    /// Serves a request for keys, or forwards it to the leader.
-    pub(crate) fn request_keys(
-        &mut self,
-        host: &Host,
-        now: Now,
-        requester: (Requester, Mono),
-        request: Box<KeysRequest>,
-    ) {
-        let cx = &mut self.cx;
-        let is_applying = !cx.applied.lacks_state && cx.applied.halted.is_none();
-        let has_state = is_applying && cx.in_raft(host) && !self.log.divergence.is_outvoted();
-        if let Some(request) = self.keys.accept(host, cx, now, requester, request, has_state) {
-            self.forward(host, now, requester, LeaderRequest::Keys(request));
-        }
-    }
-
-    /// Answers the reads of keys that waited for the read barrier `id`.
-    pub(crate) fn handle_key_barrier(&mut self, now: Now, id: u64, result: Result<LeaderResponse, Failure>) {
-        self.keys.barrier_ended(&mut self.cx, now, id, result);
-    }
-
-    /// Starts a linearizable read barrier.
-    pub(crate) fn read_barrier(&mut self, host: &Host, now: Now, (requester, deadline): (Requester, Mono)) {
-        self.leader_requests.read(host, &mut self.cx, now, requester, deadline);
-    }
-
-    /// Responds to a client once all records before offset `next` are readable here.
-    pub(crate) fn wait_for_offset(&mut self, host: &Host, (request, deadline): (u64, Mono), next: u64) {
-        self.leader_requests.await_offset(host, &mut self.cx, request, deadline, next);
-    }
-
-    /// Starts a leadership transfer for an operator, to the agent named `to` or else to the best successor.
-    pub(crate) fn request_transfer(&mut self, host: &Host, now: Now, requester: (Requester, Mono), to: Option<&str>) {
-        self.leadership.on_transfer_request(host, &mut self.cx, now, requester, to);
-    }
-
-    /// Forwards a request to the leader. If there is no leader, the request fails with no effect, and the requester may
-    /// retry.
-    pub(crate) fn forward(
-        &mut self,
-        host: &Host,
-        now: Now,
-        (requester, deadline): (Requester, Mono),
-        request: LeaderRequest,
-    ) {
-        let cx = &mut self.cx;
-        match cx.reachable_leader(host) {
-            Some(leader) if host.supports(leader) < required_level(&request) => {
-                let what =
-                    format!("the leader {} runs a version that does not support this yet", cx.name_of(host, leader));
-                let hint = "upgrade all agents first, and start them without `feature_level_max`";
-                cx.respond(requester, Err(not_applied(Code::Refused, what, hint)));
-            }
-            Some(leader) => self.leader_requests.request(cx, now, leader, (requester, deadline), request),
-            None => {
-                let hint = "retry when `quorate status` shows a leader";
-                let failure = not_applied(Code::NoQuorum, cx.why_no_leader(host), hint);
-                cx.respond(requester, Err(failure));
-            }
-        }
-    }
-
     // ---- signals ----
 
     /// Handles a signal that concerns only this replica.
@@ -301,18 +205,5 @@ impl Replica {
     fn handle_leader_change(&mut self, host: &Host, now: Now) {
         self.appends.leader_changed(host, &mut self.cx, now);
         self.leader_requests.leader_changed(host, &mut self.cx, now);
-    }
-}
-
-/// Returns the feature level (format version) that a leader must support to decode `request`, or `None` if every
-/// release can decode the request.
-fn required_level(request: &LeaderRequest) -> Option<u32> {
-    match request {
-        LeaderRequest::Keep(request) => Some(request.level()),
-        LeaderRequest::Open(_) | LeaderRequest::Consume(_) => Some(LEVEL_DEDUP),
-        LeaderRequest::Keys(_) => Some(LEVEL_KEYS),
-        LeaderRequest::Producers(_) => Some(LEVEL_PROGRESS),
-        LeaderRequest::Machine(request) => Some(State::machine_level(request.machine).unwrap_or(u32::MAX)),
-        _ => None,
     }
 }

@@ -71,6 +71,14 @@ impl Tolerance {
         persistent.map(|(node, _)| *node).filter(|node| is_responsive(node) && !group.is_full(*node)).collect()
     }
 
+    /// On the leader, returns the voters that would not acknowledge an append now.
+    pub(crate) fn impaired(&self, group: &Group<'_>) -> Vec<u64> {
+        let behind = self.behind(group);
+        let is_connected = |node: u64| node == group.host.me.get() || group.host.peers.is_up(node);
+        let voters = group.settled_group(group.host).0.into_iter();
+        voters.filter(|node| !is_connected(*node) || !acknowledges(group, &behind, *node)).collect()
+    }
+
     /// Returns how many more voters can fail before the cluster becomes unavailable, as far as this agent knows.
     /// Returns 0 if there is no leader.
     pub(crate) fn tolerates(&self, group: &Group<'_>) -> u32 {

@@ -12,6 +12,7 @@ mod pins;
 mod problems;
 mod published;
 mod status;
+mod topics;
 
 pub(crate) use diagnostics::diagnostics;
 pub(crate) use members::members;
@@ -19,3 +20,4 @@ pub(crate) use overview::overview;
 pub(crate) use parts::ReportSources;
 pub(crate) use published::Publisher;
 pub(crate) use status::status;
+pub(crate) use topics::{routes, topics, unknown_topic};

@@ -39,6 +39,14 @@ pub(super) fn problems(parts: ReportSources<'_>, tolerance: &Tolerance) -> Vec<P
     problems.extend(leadership.fitness.problems(host, cx, now).into_iter().map(coded));
     problems.extend(disk_space_problems(host, cx).into_iter().map(with_cause(Cause::DiskFull)));
     problems.extend(super::keys::frozen(cx).map(with_cause(Cause::KeysFrozen)));
+    if let Some(shard) = &cx.shard {
+        problems.extend(cx.leader(host).is_none().then(|| coded(leaderless(host, cx, links, now))));
+        problems.extend(voters.iter().filter_map(|voter| voter_problem(host, cx, *voter)));
+        if cx.raft.is_leader() {
+            problems.extend(leader_problems(&Group::new(host, cx, now), tolerance));
+        }
+        return problems.into_iter().map(|(cause, text)| (cause, shard.aim_commands(&text))).collect();
+    }
     problems.extend(gossip_problems(host, cx));
     if let Some(waiting) = formation.waiting(host, cx).filter(|_| !is_outside_full_group(host, cx)) {
         problems.push((cause_of_waiting(parts, &waiting), waiting.text));

@@ -1,10 +1,10 @@
 //! Publishes the node state that log readers and the transport's admission check need, whenever it changes.
 
-use super::parts::ReportSources;
 use crate::machine::hidden::Hidden;
 use crate::node::admission::{Gate, NameReservation};
 use crate::node::host::Host;
 use crate::node::io::{Output, Published};
+use crate::node::replica::Replica;
 use crate::node::replica::context::Context;
 use quorate_membership::State;
 use quorate_raft::{LogIndex, Now, mutant};
@@ -27,8 +27,8 @@ impl Publisher {
 
     /// Returns the new state to publish, if it has changed. `is_tick` is whether a tick has just ended. Most fields are
     /// recomputed only after a tick, because they depend only on time, gossip and the member registry.
-    pub(crate) fn next(&self, parts: ReportSources<'_>, is_tick: bool) -> Option<Published> {
-        let ReportSources { host, now, cx, log, .. } = parts;
+    pub(crate) fn next(&self, host: &Host, replica: &Replica, now: Now, is_tick: bool) -> Option<Published> {
+        let (cx, log) = (&replica.cx, replica.log());
         // Until a truncation is durable, the disk may still hold the truncated entries, and a reader would mistake them
         // for committed ones.
         let is_held_back = log.replication.writes.is_truncating();
@@ -61,6 +61,8 @@ impl Publisher {
             next.drained = host.lifecycle.is_drained;
             next.replicas = replicas(host, cx).into();
             next.lost = log.repair.lost();
+        }
+        if is_tick && cx.shard.is_none() {
             let name_hold =
                 |holder| name_reservation(host, now, holder).map(|left| NameReservation { holder, remaining: left });
             let own = (host.options.name.clone(), host.me.get());

@@ -172,8 +172,13 @@ impl RunningAgent {
         let clock = Clock::start();
         let keys = Arc::new(keys::BootstrapKeys(data.node_key()?));
         let node_options = node_options(&options, advertise.unwrap_or(addr), &random, (boot_id, level), keys);
-        let persisted_state =
-            PersistedState { known: data.cached_peers(), tags: data.tags(), record, facts: data.facts() };
+        let persisted_state = PersistedState {
+            known: data.cached_peers(),
+            tags: data.tags(),
+            record,
+            facts: data.facts(),
+            shards: Default::default(),
+        };
         let restored = persisted.restore(persisted_state, node_options, clock.now());
         let (mut node, writer, log_reader) = restored.map_err(|e| Error::Options(e.to_string()))?;
         if advertise.unwrap_or(addr).ip().is_unspecified() {

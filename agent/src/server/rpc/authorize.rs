@@ -7,6 +7,7 @@ use crate::events::EVENTS_STREAM;
 use crate::kv::request::{Action, Mutation, Write};
 use crate::record::{Outline, outlines};
 use crate::services::ServiceRequest;
+use crate::topics::TopicRequest;
 use crate::wire::rpc::Request;
 use quorate_certs::{Role, Subject};
 
@@ -19,7 +20,7 @@ pub(super) fn authorize(caller: &Caller, request: &Request) -> Result<(), Failur
         Request::Append(append) | Request::OnTerms(append, _) => {
             if caller.role() < Role::Admin && has_events(&append.batch) { Role::Admin } else { Role::Append }
         }
-        Request::Tail(_) | Request::TailWithProgress(_) | Request::Records(..) => Role::Read,
+        Request::Tail(_) | Request::TailWithProgress(_) | Request::Records(..) | Request::Bind(_) => Role::Read,
         Request::Ask(ask) => match ask {
             RequestKind::Members
             | RequestKind::Status
@@ -33,6 +34,7 @@ pub(super) fn authorize(caller: &Caller, request: &Request) -> Result<(), Failur
             | RequestKind::SharedFacts { change: None }
             | RequestKind::Keep { ask: RetentionRequest::Show, .. }
             | RequestKind::Consume { ask: ConsumerRequest::List { .. }, .. } => Role::Read,
+            RequestKind::Topics { request: TopicRequest::List { .. }, .. } => Role::Read,
             RequestKind::Autopilot { ask, .. } if !ask.changes() => Role::Read,
             RequestKind::Tags { change, .. } if change.is_empty() => Role::Read,
             RequestKind::SharedFacts { change: Some(_) }
@@ -65,6 +67,7 @@ pub(super) fn authorize(caller: &Caller, request: &Request) -> Result<(), Failur
             | RequestKind::Transfer { .. }
             | RequestKind::Forget { .. }
             | RequestKind::Operate { .. }
+            | RequestKind::Topics { .. }
             | RequestKind::Tags { .. } => Role::Admin,
         },
     };

@@ -139,6 +139,7 @@ fn admit(client: &Caller, request: Request) -> Result<(RequestBody, Duration), F
             let timeout = requested_timeout(&ask).unwrap_or(DEFAULT_REQUEST_TIMEOUT);
             (RequestBody::Ask(ask), timeout)
         }
+        Request::Bind(_) => return Err(needs_own_stream("a shard")),
         Request::Tail(_) | Request::TailWithProgress(_) | Request::Records(..) => {
             return Err(needs_own_stream("a tail"));
         }
@@ -185,6 +186,7 @@ fn requested_timeout(request: &RequestKind) -> Option<Duration> {
         | RequestKind::Producers { timeout_ms, .. }
         | RequestKind::Machine { timeout_ms, .. }
         | RequestKind::Keys { timeout_ms, .. }
+        | RequestKind::Topics { timeout_ms, .. }
         | RequestKind::Query { timeout_ms, .. }
         | RequestKind::QueryWithFailures { timeout_ms, .. }
         | RequestKind::Leave { timeout_ms }

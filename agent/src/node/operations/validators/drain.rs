@@ -5,7 +5,7 @@
 //! it, or the number of voters is even and the group tolerates as many failures without that voter.
 
 use super::super::operation::OperationVerdict;
-use super::not_admitted;
+use super::{holders, not_admitted};
 use crate::limits::printable;
 use crate::machine::registry::Command;
 use crate::node::group::Group;
@@ -33,6 +33,8 @@ pub(in super::super) fn drain(
         OperationVerdict::wait("another agent to get its vote")
     } else if id == group.host.me {
         OperationVerdict::wait("another voter to become the leader")
+    } else if let Some(wait) = holders::await_handover(group, node) {
+        wait
     } else if is_idle || !group.host.peers.is_up(node) {
         OperationVerdict::Done(done())
     } else if group.is_full(id) {
@@ -59,6 +61,9 @@ fn begin(group: &Group<'_>, name: &str, id: NodeId) -> OperationVerdict {
         {
             return short.into();
         }
+    }
+    if let Some(refusal) = holders::refuse_drain(group, id.get()) {
+        return refusal;
     }
     OperationVerdict::Write(
         Command::Drain { node: id.get(), on: true },

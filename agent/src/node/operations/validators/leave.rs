@@ -16,6 +16,9 @@ pub(in super::super) fn leave(group: &Group<'_>, node: u64, others: &BTreeSet<No
         let is_done = !group.is_in_configuration(node) && group.status().configuration_committed;
         return OperationVerdict::done_if(is_done, || LeaderResponse::Removed, "the change to be safe");
     }
+    if let Some(refusal) = super::holders::refuse_departure(group, node) {
+        return refusal;
+    }
     match may_leave(group, node, others) {
         Ok(()) => OperationVerdict::Write(Command::Depart { node }, format!("{} asks to leave", group.name_of(node))),
         Err(failure) => OperationVerdict::Refused(failure),

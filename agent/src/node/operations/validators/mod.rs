@@ -6,10 +6,12 @@
 
 pub(super) mod drain;
 pub(super) mod forget;
+mod holders;
 pub(super) mod leave;
 pub(super) mod remove;
 pub(super) mod roles;
 pub(super) mod settings;
+pub(super) mod topics;
 
 use super::operation::OperationVerdict;
 use crate::limits::printable;

@@ -29,6 +29,9 @@ pub(in super::super) fn remove(
             (true, _) => OperationVerdict::wait("the change to be safe"),
         };
     }
+    if let Some(refusal) = super::holders::refuse_departure(group, node) {
+        return refusal;
+    }
     let shown = printable(name);
     let votes = id.filter(|id| configuration.voters.contains(id));
     let successor = match (replace_with, votes) {

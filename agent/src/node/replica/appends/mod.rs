@@ -35,6 +35,10 @@ pub(crate) const PEER_REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// The maximum number and total size of the appends that wait for a leader.
 const WAITING_MAX: usize = 16_384;
 const WAITING_BYTES_MAX: usize = 64 << 20;
+const SHARD_WAITING_BYTES_MAX: usize = 8 << 20;
+/// How long an append waits for a shard without a leader. A client's requests to all shards share one memory limit, which
+/// the appends for one shard must not use up.
+const SHARD_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before retrying an attempt that is known to have failed.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// Once this many entries are uncommitted, the leader collects new appends into a batch instead of proposing them at
@@ -145,7 +149,7 @@ impl Appends {
     #[inline]
     fn check_and_submit(&mut self, host: &Host, cx: &mut Context, now: Now, pending: Pending) {
         let checked = pending.options.as_ref().map_or(Ok(()), |on| check_options(&on.options, &pending.append.batch));
-        match checked {
+        match checked.and_then(|()| check_shard(cx, &pending)) {
             Ok(()) => self.submit(host, cx, now, pending),
             Err(failure) => fail(cx, &pending, failure),
         }
@@ -209,7 +213,7 @@ impl Appends {
                 let count = record::count(&pending.append.batch).unwrap_or(0);
                 pending.build_dedup_header(count, cx.lease_clock.us(), cx.state.registry.level());
             }
-            if self.batcher.full_bytes() >= WAITING_BYTES_MAX {
+            if self.batcher.full_bytes() >= waiting_bytes_max(cx) {
                 return fail(cx, &pending, too_many_uncommitted());
             }
             if let Err((origin, why)) = self.batcher.add(pending) {
@@ -228,7 +232,7 @@ impl Appends {
 
     fn wait(&mut self, cx: &mut Context, not_before: Mono, pending: Pending) {
         let bytes = pending.append.batch.len();
-        if self.waiting.len() >= WAITING_MAX || self.waiting_bytes + bytes > WAITING_BYTES_MAX {
+        if self.waiting.len() >= WAITING_MAX || self.waiting_bytes + bytes > waiting_bytes_max(cx) {
             let failure = not_applied(Code::Busy, "too many appends are waiting for a leader", "retry later");
             return fail(cx, &pending, failure);
         }
@@ -578,9 +582,12 @@ impl Appends {
         if !not_proposed.is_empty() && cx.is_ready_leader() && is_window_full(host, cx) {
             not_proposed.drain(..).for_each(|pending| fail(cx, &pending, too_many_uncommitted()));
         }
+        let is_leaderless_shard = cx.shard.is_some() && !cx.raft.is_leader() && cx.reachable_leader(host).is_none();
+        let lacks_leader =
+            |pending: &Pending| is_leaderless_shard && is_late(pending.since.after(SHARD_LEADER_TIMEOUT));
         for _ in 0..self.waiting.len() {
             match self.waiting.pop_front() {
-                Some((_, pending)) if is_late(pending.deadline) => {
+                Some((_, pending)) if is_late(pending.deadline) || lacks_leader(&pending) => {
                     self.waiting_bytes -= pending.append.batch.len();
                     not_proposed.push(pending);
                 }
@@ -638,6 +645,22 @@ impl Appends {
     }
 }
 
+fn waiting_bytes_max(cx: &Context) -> usize {
+    if cx.shard.is_some() { SHARD_WAITING_BYTES_MAX } else { WAITING_BYTES_MAX }
+}
+
+/// Checks that the keys of an append belong to this log. The events of a state machine stay in the machine's shard,
+/// whatever their keys.
+#[inline]
+fn check_shard(cx: &Context, pending: &Pending) -> Result<(), Failure> {
+    match &cx.shard {
+        Some(shard) if !pending.is_from_replica() && !mutant!(ForeignKeyAccepted) => {
+            shard.check_keys(&pending.append.batch)
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Returns whether this leader can validate appends. A leader's applied state is complete only after the leader has
 /// applied an entry of its own term.
 #[inline]
@@ -664,7 +687,8 @@ fn too_many_uncommitted() -> Failure {
 /// peers then keep waiting for those answers even when they see a new leader. The notification is sent before a
 /// leadership transfer, and after this agent is deposed as leader.
 pub(crate) fn notify_forwarders(host: &Host, cx: &mut Context) {
-    let forwarders: Vec<u64> = host.peers.up().map(|peer| peer.node).collect();
+    let may_forward = |node: &u64| cx.shard.is_none() || !cx.is_of_another_log(host, *node);
+    let forwarders: Vec<u64> = host.peers.up().map(|peer| peer.node).filter(may_forward).collect();
     forwarders.into_iter().for_each(|node| cx.notify(node, LeaderRequest::HandingOver));
 }
 

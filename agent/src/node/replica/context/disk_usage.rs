@@ -8,6 +8,9 @@
 //! (sidecar) files, and whatever a fast disk writes between two polls (100 ms). A large state adds the space for
 //! its checkpoints, without which a trim could not free anything. Users' state machines add the space for their next
 //! snapshots, without which their pins could not move.
+//!
+//! Shards stop earlier than the main log, so that the main log can still commit the deletion of a topic that has filled
+//! the disk.
 
 use crate::api::DiskSpace;
 use crate::limits::printable;
@@ -27,6 +30,10 @@ const TRIM_BYTES: u64 = 1 << 20;
 /// Caps the space that is reserved for snapshots at `1 / SNAPSHOT_SHARE` of the file system. Larger snapshots could not
 /// be stored twice anyway.
 const SNAPSHOT_SHARE: u64 = 2;
+/// The space that a shard may still fill after the disk was found to be full: its limit on uncommitted entries.
+const REPLICA_MARGIN_BYTES: u64 = 8 << 20;
+/// The size of an empty replica on disk.
+const EMPTY_REPLICA_BYTES: u64 = 9 << 20;
 /// How long the leader relies on a [`SnapshotSpace`].
 const SNAPSHOT_SPACE_TTL: Duration = Duration::from_secs(1);
 
@@ -60,6 +67,8 @@ pub(crate) struct DiskUsage {
     saving_bytes: u64,
     /// The space for the snapshots of users' state machines that is added to the reserve.
     snapshot_bytes: u64,
+    /// If this log is a shard, the number of replicas of shards on this disk.
+    replicas: Option<u64>,
 }
 
 impl DiskUsage {
@@ -103,6 +112,25 @@ impl DiskUsage {
         (std::mem::replace(&mut self.snapshot_bytes, bytes) != bytes).then_some((space, self.is_write_blocked))
     }
 
+    /// Makes this log leave space for the main log and for `replicas` replicas of shards. If that changes the reserve,
+    /// returns the arguments of the last [`update`](Self::update).
+    pub(crate) fn share_with_main_log(&mut self, replicas: u64) -> Option<(Space, bool)> {
+        let has_changed = self.replicas.replace(replicas) != Some(replicas);
+        self.space.filter(|_| has_changed).map(|space| (space, self.is_write_blocked))
+    }
+
+    /// Returns how many more replicas of shards fit on this disk beside the `held` ones, and could still accept entries.
+    pub(crate) fn replica_slots(&self, reserve: u64, held: u64) -> u64 {
+        let Some(space) = self.space else { return u64::MAX };
+        let reserved = self.high(reserve) + self.configured(reserve) + held * REPLICA_MARGIN_BYTES;
+        space.free.saturating_sub(reserved) / (EMPTY_REPLICA_BYTES + REPLICA_MARGIN_BYTES)
+    }
+
+    /// Returns the space that a shard leaves for the other logs on this disk.
+    fn left_for_others(&self, reserve: u64) -> u64 {
+        self.replicas.map_or(0, |replicas| self.configured(reserve) + replicas * REPLICA_MARGIN_BYTES)
+    }
+
     /// If the disk counts as full only because its reserve was larger at the last [`update`](Self::update), returns the
     /// space of that update. Deleting keys lowers the reserve, but frees no space that would cause a new report.
     pub(crate) fn outdated_shortage(&self, reserve: u64) -> Option<Space> {
@@ -112,7 +140,7 @@ impl DiskUsage {
     /// Returns how many bytes snapshots may still use. That includes half of the configured reserve, because the size of
     /// a machine's first snapshot is unknown.
     pub(crate) fn snapshot_space(&self, reserve: u64) -> u64 {
-        let untouchable = self.checkpoint_bytes + self.configured(reserve) / 2;
+        let untouchable = self.checkpoint_bytes + self.configured(reserve) / 2 + self.left_for_others(reserve);
         if self.is_write_blocked { 0 } else { self.free().saturating_sub(untouchable) }
     }
 
@@ -135,7 +163,8 @@ impl DiskUsage {
         if reserve == 0 {
             return 0;
         }
-        self.configured(reserve).saturating_add(self.checkpoint_bytes).saturating_add(self.snapshot_bytes)
+        let own = self.configured(reserve).saturating_add(self.checkpoint_bytes).saturating_add(self.snapshot_bytes);
+        own.saturating_add(self.left_for_others(reserve))
     }
 
     /// Returns the high watermark: the free bytes at which entries are accepted again. It exceeds the low watermark

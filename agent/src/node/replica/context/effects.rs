@@ -52,6 +52,8 @@ pub(crate) enum Transfer {
     Flaps,
     /// A majority of voters runs a newer version.
     Upgrade,
+    /// The catalog names another agent as the shard's leader.
+    Preferred,
 }
 
 /// A notification from one component of the node to others. `Node` dispatches it, because components never call each

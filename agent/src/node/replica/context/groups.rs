@@ -106,6 +106,7 @@ impl Context {
     /// Returns whether an operator has requested a drain of `node`.
     pub(crate) fn is_draining(&self, host: &Host, node: u64) -> bool {
         match self.outside_view(host) {
+            _ if self.shard.is_some() => host.shards.content().is_draining(node),
             Some(view) => view.draining.contains(&node),
             None => self.state.registry.is_draining(node),
         }
@@ -114,9 +115,33 @@ impl Context {
     /// Returns all nodes that are draining or drained.
     pub(crate) fn all_draining(&self, host: &Host) -> BTreeSet<u64> {
         match self.outside_view(host) {
+            _ if self.shard.is_some() => {
+                self.group(host).0.into_iter().filter(|node| self.is_draining(host, *node)).collect()
+            }
             Some(view) => view.draining.iter().copied().collect(),
             None => self.state.registry.draining().collect(),
         }
+    }
+
+    /// Returns whether this member's own copy of the registry, or of the catalog for a shard, lists `node` as drained.
+    pub(crate) fn is_listed_as_draining(&self, host: &Host, node: u64) -> bool {
+        match self.shard {
+            Some(_) => host.shards.content().is_draining(node),
+            None => self.state.registry.is_draining(node),
+        }
+    }
+
+    /// Returns whether `node` has left the cluster permanently.
+    pub(crate) fn has_departed(&self, host: &Host, node: u64) -> bool {
+        match self.shard {
+            Some(_) => host.shards.content().is_gone(node),
+            None => self.state.registry.has_departed(node),
+        }
+    }
+
+    /// Returns the agent that should lead this shard.
+    pub(crate) fn preferred_leader(&self, host: &Host) -> Option<u64> {
+        host.shards.content().shards.get(&self.shard.as_ref()?.number)?.target.first().copied()
     }
 
     /// Returns whether an operator has removed this agent.
@@ -132,8 +157,14 @@ impl Context {
         self.log_id.or_else(heard)
     }
 
-    /// Returns whether the connected agent `node` is known to belong to another log.
+    /// Returns whether the connected agent `node` is known to belong to another log. For a shard, that is every agent
+    /// that holds no replica of it.
     pub(crate) fn is_of_another_log(&self, host: &Host, node: u64) -> bool {
+        if let Some(identity) = &self.shard {
+            let is_holder =
+                host.shards.content().shards.get(&identity.number).is_some_and(|it| it.holders.contains(&node));
+            return !is_holder && !self.is_in_configuration(node);
+        }
         let theirs = host.peers.get(node).and_then(|p| p.log_id);
         matches!((self.followed_log_id(host), theirs), (Some(ours), Some(theirs)) if ours != theirs)
     }
@@ -145,7 +176,7 @@ impl Context {
 
     /// Explains why a request that needs a leader timed out.
     pub(crate) fn why_no_leader(&self, host: &Host) -> String {
-        match (self.log_id, self.leader(host)) {
+        let why = match (self.log_id, self.leader(host)) {
             (None, _) => "this agent does not belong to a log yet".into(),
             (_, None) if self.raft.role() == Role::Follower && !self.in_raft(host) => {
                 "this agent is not a member and has no contact with a leader".into()
@@ -154,6 +185,10 @@ impl Context {
             (_, Some(leader)) => {
                 format!("leader {} did not confirm in time; it may have no quorum", self.name_of(host, leader))
             }
+        };
+        match &self.shard {
+            Some(shard) => format!("shard {} of {}: {why}", shard.number, shard.topic),
+            None => why,
         }
     }
 }

@@ -15,6 +15,7 @@ mod log_limiter;
 mod names;
 mod outgoing;
 mod raft_handle;
+mod shard;
 mod time;
 mod timers;
 
@@ -25,6 +26,7 @@ pub(crate) use effects::{Effects, Requester, Signal, Transfer};
 pub(crate) use lease_clock::LeaseClock;
 pub(crate) use log_limiter::{LOG_REPEAT_INTERVAL, LogLimiter};
 pub(crate) use raft_handle::RaftHandle;
+pub(crate) use shard::ShardIdentity;
 pub(crate) use timers::{Timer, Timers};
 
 use crate::api::{Code, Failure};
@@ -50,6 +52,8 @@ use std::time::Duration;
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) raft: RaftHandle,
+    /// The shard that this log is, or `None` for the main log.
+    pub(crate) shard: Option<ShardIdentity>,
     /// The id of the log that this agent belongs to, if any.
     pub(crate) log_id: Option<[u8; 16]>,
     /// Whether the log id was already on disk at startup. If so, every handshake message (Hello) that this process has
@@ -194,7 +198,21 @@ impl Context {
 
     /// Returns the autopilot settings from the log, or the defaults.
     pub(crate) fn settings<'a>(&'a self, host: &'a Host) -> &'a Settings {
-        self.state.registry.settings().unwrap_or(&host.options.autopilot)
+        let stored =
+            if self.shard.is_some() { host.shards.content().settings.as_ref() } else { self.state.registry.settings() };
+        stored.unwrap_or(&host.options.autopilot)
+    }
+
+    /// Records when this agent's current leadership began. Returns whether it has begun or ended since the last call.
+    pub(crate) fn track_leadership_start(&mut self, host: &Host, now: Now) -> bool {
+        let term = self.raft.is_leader().then(|| self.raft.term());
+        let has_changed = self.leading.since.map(|(term, _)| term) != term;
+        if has_changed {
+            (self.leading.since, self.leading.watched_from) =
+                (term.map(|term| (term, now.mono)), host.liveness.clock());
+            self.leading.not_admitted.clear();
+        }
+        has_changed
     }
 
     /// Returns the id of the agent that supports the lowest feature level (format version), together with that level.
@@ -214,7 +232,8 @@ impl Context {
         if has >= needs {
             return Ok(());
         }
-        let (code, why, hint) = match self.least_support(host) {
+        // A shard takes its level from the catalog, whatever its members support.
+        let (code, why, hint) = match self.least_support(host).filter(|_| self.shard.is_none()) {
             Some((None, node)) => (
                 Code::Refused,
                 format!("{} is not connected, so its feature level is unknown", self.name_of(host, node)),

@@ -11,7 +11,7 @@ use crate::node::message::{LeaderRequest, LeaderResponse, PeerMessage};
 use quorate_raft::Now;
 use std::cmp::Ordering;
 
-/// A larger response of a state machine goes over the bulk connection, so that it does not delay heartbeats.
+/// A larger response of a state machine or about topics goes over the bulk connection, so that it does not delay heartbeats.
 const PEER_RESPONSE_BYTES_MAX: usize = 1 << 10;
 
 impl Context {
@@ -77,8 +77,7 @@ impl Context {
         match requester {
             Requester::Client(request) | Requester::Operator(request) => self.reply(request, result.map(Reply::from)),
             Requester::Agent { node, id } => {
-                let is_large =
-                    matches!(&result, Ok(LeaderResponse::Machine(body)) if body.len() > PEER_RESPONSE_BYTES_MAX);
+                let is_large = matches!(&result, Ok(LeaderResponse::Machine(body) | LeaderResponse::Topics(body)) if body.len() > PEER_RESPONSE_BYTES_MAX);
                 self.send(node, if is_large { Class::Bulk } else { Class::Peer }, PeerMessage::Answered { id, result });
             }
             Requester::Leave | Requester::RetriedCommand(_) | Requester::KeyReads(_) => {

@@ -1,6 +1,6 @@
 //! A wrapper that lets only the `replica` module pass inputs to the Raft core and take its outputs.
 
-use quorate_raft::{Input, Now, Output, Raft};
+use quorate_raft::{Input, NodeId, Now, Output, Raft};
 use std::ops::Deref;
 
 /// A Raft core that the whole node can read, and that only the replica can drive.
@@ -20,6 +20,10 @@ impl RaftHandle {
     #[inline]
     pub(in crate::node::replica) fn poll_output(&mut self) -> Option<Output> {
         self.0.poll_output()
+    }
+
+    pub(in crate::node::replica) fn share_send_window(&mut self, peer: NodeId, bytes: u64) -> bool {
+        self.0.share_send_window(peer, bytes)
     }
 }
 

@@ -58,7 +58,8 @@ impl Fitness {
             || self.is_disk_hanging
             || cx.disk.is_low()
             || is_drained(host, cx)
-            || is_flapping(host, cx, now);
+            || is_flapping(host, cx, now)
+            || defers_first_election(host, cx);
         if std::mem::replace(&mut self.is_reluctant, is_reluctant) != is_reluctant {
             cx.raft.handle(now, Input::Reluctant(is_reluctant));
         }
@@ -128,7 +129,12 @@ impl Fitness {
 }
 
 fn is_drained(host: &Host, cx: &Context) -> bool {
-    cx.state.registry.is_draining(host.me.get()) && !mutant!(DrainedLeads)
+    cx.is_listed_as_draining(host, host.me.get()) && !mutant!(DrainedLeads)
+}
+
+/// Returns whether this is a new shard that another agent should lead. Its first election then needs no transfer.
+fn defers_first_election(host: &Host, cx: &Context) -> bool {
+    cx.raft.last().index == LogIndex(1) && cx.preferred_leader(host).is_some_and(|node| node != host.me.get())
 }
 
 fn is_flapping(host: &Host, cx: &Context, now: Now) -> bool {

@@ -12,7 +12,7 @@ use crate::node::host::Host;
 use crate::node::io::{Level, Topic};
 use fitness::Fitness;
 use quorate_raft::wal::Space;
-use quorate_raft::{Input, LogIndex, Mono, NodeId, Now, Outcome, Role, Term};
+use quorate_raft::{Input, LogIndex, Mono, NodeId, Now, Outcome, Role, Term, mutant};
 use snapshot_space::SpaceReporter;
 use stalled_commits::StallDetector;
 use std::collections::BTreeSet;
@@ -174,6 +174,12 @@ impl Leadership {
     /// Runs one tick of the leadership policies. `is_damaged` is whether this agent has corrupt entries that other
     /// members may be able to read.
     pub(crate) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now, is_damaged: bool) {
+        if cx.shard.is_some() && !mutant!(ShardsUseWholeDisk) {
+            let replicas = host.shards.content().held_by(host.me.get()).count() as u64;
+            if let Some((space, is_write_blocked)) = cx.disk.share_with_main_log(replicas) {
+                self.on_space_report(host, cx, now, space, is_write_blocked);
+            }
+        }
         // Free space is reported only when it changes, so compare the last report with the new reserve.
         if let Some((space, is_write_blocked)) = cx.disk.reserve_for_snapshots(cx.state.pins.snapshot_reserve()) {
             self.on_space_report(host, cx, now, space, is_write_blocked);

@@ -35,6 +35,7 @@ impl Transfer {
             Self::Operator => "an operator has demoted this agent",
             Self::Flaps => "this agent has failed too often",
             Self::Upgrade => "most voters run a newer version",
+            Self::Preferred => "it is the preferred leader",
         }
     }
 }

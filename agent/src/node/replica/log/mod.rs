@@ -60,9 +60,9 @@ pub(crate) struct Log {
 
 impl Log {
     /// Creates the component for a recovered log. `start` is the position before the first retained entry.
-    pub(crate) fn new(start: Position, last: Option<EntryHeader>) -> Self {
+    pub(crate) fn new(start: Position, last: Option<EntryHeader>, is_shard: bool) -> Self {
         Self {
-            replication: Replication::new(last),
+            replication: Replication::new(last, is_shard),
             apply: Apply::default(),
             checkpoints: Checkpoints::default(),
             repair: Repair::default(),

@@ -1,0 +1,109 @@
+//! Tests the catalog's commands, and its checkpoint section.
+
+use super::*;
+use crate::machine::registry::Command;
+
+/// A catalog with the registry that it follows.
+#[derive(Default)]
+struct Cluster {
+    registry: Registry,
+    catalog: Catalog,
+}
+
+impl Cluster {
+    /// Registers the agents `n1` to `n3`, and creates the topic `orders` with two shards on them.
+    fn with_topic() -> Self {
+        let mut cluster = Self::default();
+        for node in 1..=3 {
+            cluster.apply(Command::Register(Registration { node, name: format!("n{node}"), epoch: 1, boot: 1 }));
+        }
+        assert!(!cluster.catalog.is_enabled(), "only a command for the catalog enables it");
+        cluster.create("orders", 7);
+        cluster
+    }
+
+    fn apply(&mut self, command: Command) {
+        self.registry.command(command.clone());
+        let command = if let Command::Catalog(command) = command { Some(command) } else { None };
+        self.catalog.apply_registry_entry(&self.registry, Wall(1_000), command);
+    }
+
+    fn create(&mut self, name: &str, nonce: u8) {
+        let (name, nonce, placement) = (name.into(), [nonce; 16], vec![vec![1, 2, 3], vec![2, 3, 1]]);
+        self.apply(Command::Catalog(CatalogCommand::Create {
+            name,
+            replicas: 3,
+            nonce,
+            record_bytes_max: 9,
+            placement,
+        }));
+    }
+
+    fn release(&mut self, node: u64) {
+        self.apply(Command::Catalog(CatalogCommand::Released { node, shards: vec![1, 2] }));
+    }
+
+    fn numbers(&self) -> Vec<u32> {
+        self.catalog.content().shards.keys().copied().collect()
+    }
+}
+
+#[test]
+fn version_rises_with_each_change_and_only_then() {
+    let mut cluster = Cluster::with_topic();
+    let created = cluster.catalog.clone();
+    cluster.create("orders", 8);
+    cluster.release(1);
+    cluster.apply(Command::Register(Registration { node: 9, name: "n9".into(), epoch: 1, boot: 1 }));
+    assert_eq!(cluster.catalog, created);
+    cluster.apply(Command::Drain { node: 2, on: true });
+    assert_eq!((created.version(), cluster.catalog.version()), (1_000, 1_001));
+    assert!(cluster.catalog.content().is_draining(2));
+}
+
+#[test]
+fn name_is_free_once_most_replicas_are_gone_and_tombstones_stay_until_all_are() {
+    let mut cluster = Cluster::with_topic();
+    let old_id = cluster.catalog.content().shards[&1].log_id;
+    cluster.apply(Command::Catalog(CatalogCommand::Delete { first_shard: 1 }));
+    cluster.release(1);
+    cluster.create("orders", 7);
+    assert_eq!((cluster.catalog.content().topics["orders"].phase, cluster.numbers()), (Phase::Deleting, vec![1, 2]));
+    cluster.release(2);
+    cluster.create("orders", 7);
+    assert_eq!((cluster.catalog.content().topics["orders"].first_shard, cluster.numbers()), (3, vec![1, 2, 3, 4]));
+    assert_ne!(cluster.catalog.content().shards[&3].log_id, old_id, "even with the same random bytes");
+    cluster.apply(Command::Catalog(CatalogCommand::Delete { first_shard: 1 }));
+    cluster.apply(Command::Remove { node: 3, name: "n3".into(), heir: None });
+    assert_eq!(cluster.numbers(), [3, 4]);
+    assert_eq!(cluster.catalog.content().holders[&3], Holder { name: "n3".into(), is_draining: false, is_gone: true });
+}
+
+#[test]
+fn catalog_round_trips_through_checkpoint_and_frame() {
+    let mut cluster = Cluster::with_topic();
+    cluster.create("payments", 8);
+    cluster.apply(Command::Catalog(CatalogCommand::Delete { first_shard: 1 }));
+    let (mut loaded, mut items) = (Catalog::default(), 0);
+    let mut load = |item: &[u8]| {
+        items += 1;
+        loaded.load(item).ok_or(())
+    };
+    cluster.catalog.save(&mut load).unwrap();
+    assert_eq!((&loaded, items), (&cluster.catalog, cluster.catalog.items()));
+    assert_eq!(Catalog::decode(&cluster.catalog.encode()), Ok(loaded));
+}
+
+#[test]
+fn catalog_that_lacks_a_shard_of_a_topic_is_malformed() {
+    let mut content = Cluster::with_topic().catalog.content().clone();
+    content.shards.remove(&2);
+    assert!(Catalog::decode(&codec::encode_named(&content)).is_err());
+}
+
+/// Shards are created on each holder from these values, so every later version must derive the same ones.
+#[test]
+fn log_ids_never_change() {
+    let cluster = Cluster::with_topic();
+    assert_eq!(hex::encode(cluster.catalog.content().shards[&1].log_id), "5b2fe66048a2b02cb9838081a7806aa2");
+}

@@ -1,0 +1,26 @@
+//! What this agent knows about the cluster's shards: the catalog, and each agent's report on its replicas.
+
+use crate::machine::catalog::{Catalog, Content, Shard};
+use crate::node::shard_message::{LedShard, ReplicaReport};
+use std::collections::BTreeMap;
+
+/// The catalog that this agent acts on, and the latest reports. Written by `shards`.
+#[derive(Debug, Default)]
+pub(crate) struct ShardDirectory {
+    pub(crate) catalog: Catalog,
+    /// The reports of this agent and of the connected ones, by node id.
+    pub(crate) reports: BTreeMap<u64, ReplicaReport>,
+}
+
+impl ShardDirectory {
+    pub(crate) fn content(&self) -> &Content {
+        self.catalog.content()
+    }
+
+    /// Returns the holder that reports to lead `shard` in the highest term, and its report.
+    pub(crate) fn leader_of(&self, shard: &Shard) -> Option<(u64, &LedShard)> {
+        let seed = shard.seed();
+        let claim = |node: &u64| Some((*node, self.reports.get(node)?.led.iter().find(|led| led.seed == seed)?));
+        shard.holders.iter().filter_map(claim).max_by_key(|(_, led)| led.term)
+    }
+}

@@ -1,0 +1,92 @@
+//! What the leader of a shard does in place of the main log's autopilot: it raises the feature level, and hands
+//! leadership to the preferred agent or, at shutdown, to any other.
+
+use crate::machine::registry::Command;
+use crate::node::group::Group;
+use crate::node::host::Host;
+use crate::node::replica::Replica;
+use crate::node::replica::context::{Signal, Transfer};
+use quorate_raft::{LogIndex, Mono, NodeId, Now, mutant};
+use std::time::Duration;
+
+/// How long a leader leads before it transfers to the preferred agent, and between two attempts. It bounds how often
+/// balancing interrupts appends, and how soon it undoes an operator's transfer.
+const PREFERRED_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The progress of the leader's duties.
+#[derive(Debug, Default)]
+pub(super) struct Duties {
+    /// The ticket of the uncommitted entry that raises the level.
+    raising: Option<u64>,
+    preferred_not_before: Mono,
+    has_transferred_to_stop: bool,
+    /// The last time at which this replica was transferring leadership.
+    transferring_at: Option<Mono>,
+}
+
+impl Duties {
+    /// Starts a leadership transfer if one is due.
+    pub(super) fn transfer(&mut self, host: &Host, replica: &mut Replica, now: Now) {
+        let cx = &mut replica.cx;
+        if cx.leading.is_transferring {
+            self.transferring_at = Some(now.mono);
+        } else if cx.raft.is_leader() && host.lifecycle.is_stopping {
+            if !std::mem::replace(&mut self.has_transferred_to_stop, true) {
+                self.transferring_at = Some(now.mono);
+                cx.signal(Signal::Transfer(Transfer::Stopping));
+            }
+        } else if cx.is_ready_leader()
+            && now.mono >= self.preferred_not_before
+            && let Some(preferred) = preferred_successor(&Group::new(host, cx, now))
+        {
+            self.preferred_not_before = now.mono.after(PREFERRED_INTERVAL);
+            cx.signal(Signal::TransferToOneOf([preferred].into(), Transfer::Preferred));
+        }
+    }
+
+    /// Returns whether the agent may stop. After a transfer, the others need a heartbeat to learn of the new leader.
+    pub(super) fn is_settled(&self, host: &Host, replica: &Replica, now: Mono) -> bool {
+        let must_transfer = replica.cx.raft.is_leader() && host.lifecycle.is_stopping && !self.has_transferred_to_stop;
+        let has_lingered = self.transferring_at.is_none_or(|at| now.since(at) >= host.options.raft.heartbeat);
+        has_lingered && !must_transfer && !replica.cx.leading.is_transferring
+    }
+
+    /// Proposes the entry that raises the level, or else a checkpoint marker if one is due.
+    pub(super) fn propose(&mut self, host: &Host, replica: &mut Replica, now: Now) {
+        let cx = &mut replica.cx;
+        let is_settled =
+            cx.raft.configuration_index() <= cx.raft.committed() && cx.raft.configuration().outgoing.is_empty();
+        if !cx.is_ready_leader() || !cx.is_applied() || !is_settled || self.raising.is_some() {
+            return;
+        }
+        // The catalog has the level. Asking the members would block a shard whose initial member died before it started.
+        let level = host.shards.content().level;
+        let waits = mutant!(ShardLevelWaitsForAll) && cx.least_support(host).is_none_or(|(least, _)| least.is_none());
+        if cx.state.registry.level() < level && !waits {
+            let ticket = *self.raising.insert(cx.token());
+            replica.propose_registry(host, now, ticket, &Command::RaiseLevel { level });
+        } else {
+            replica.propose_marker(host, now);
+        }
+    }
+
+    /// Returns whether `ticket` belonged to an entry that was proposed here.
+    pub(super) fn on_outcome(&mut self, ticket: u64) -> bool {
+        self.raising.take_if(|raising| *raising == ticket).is_some()
+    }
+}
+
+/// Returns the first agent of the shard's target, if it should take over now.
+fn preferred_successor(group: &Group<'_>) -> Option<NodeId> {
+    let preferred = NodeId::new(group.preferred_leader(group.host)?).filter(|node| *node != group.host.me)?;
+    let (term, since) = group.leading.since?;
+    let is_first_leader = group.raft.term_at(LogIndex(2)) == Some(term);
+    if !is_first_leader && group.now.mono.since(since) < PREFERRED_INTERVAL {
+        return None;
+    }
+    let (node, flaps) = (preferred.get(), group.flap_count(preferred.get()));
+    let stabilization = group.settings(group.host).stabilization(flaps);
+    let is_stable = flaps == 0 || !group.is_flapping(node) && group.host.liveness.stable_for(node) >= stabilization;
+    let can_lead = || group.leadership_blocker(preferred).is_none() && !group.is_full(preferred);
+    (is_stable && can_lead() && group.is_caught_up(preferred)).then_some(preferred)
+}

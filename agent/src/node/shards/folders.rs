@@ -1,0 +1,191 @@
+//! Decides which folders of shards this agent creates, opens and deletes.
+//!
+//! A disk creates the folder of a log at most once, and records that in its catalog file before the replica sends
+//! anything. Only a tombstone deletes a folder.
+
+use super::store::CatalogStore;
+use crate::checkpoint;
+use crate::codec;
+use crate::limits::printable;
+use crate::machine::bootstrap::Bootstrap;
+use crate::machine::catalog::{Content, Shard};
+use crate::node::shard_io::{ShardKey, ShardOutput};
+use crate::node::shard_message::FolderProblem;
+use crate::topics::ReplicaProblemKind;
+use quorate_raft::wal::{Batch, CHAIN_GENESIS, Entry, EntryFields, EntryKind};
+use quorate_raft::{HardState, LogIndex, Mono, Term, Wall, mutant};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The delay before a failed creation or deletion is repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// The delay before a folder that did not open is tried again. The cause may have been temporary, or an operator may
+/// have removed it.
+const REOPEN_DELAY: Duration = Duration::from_secs(10);
+
+/// What is known about a folder that exists or may exist.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Folder {
+    Closed,
+    /// An operation on the folder is in progress.
+    Busy,
+    Open,
+    /// The last operation failed.
+    Failed {
+        operation: Operation,
+        retry_at: Mono,
+    },
+}
+
+/// An operation on a folder.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Operation {
+    Create,
+    Open,
+    Delete,
+}
+
+/// The folders of shards on this disk.
+#[derive(Debug, Default)]
+pub(super) struct Folders {
+    all: BTreeMap<ShardKey, Folder>,
+    /// The last error of each folder whose operation has not succeeded since.
+    errors: BTreeMap<ShardKey, (Operation, String)>,
+}
+
+pub(super) fn key_of(number: u32, shard: &Shard) -> ShardKey {
+    ShardKey { number, seed: shard.seed() }
+}
+
+impl Folders {
+    pub(super) fn new(existing: BTreeSet<ShardKey>) -> Self {
+        Self { all: existing.into_iter().map(|key| (key, Folder::Closed)).collect(), errors: BTreeMap::new() }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    /// Starts the operations that bring the folders closer to the stored catalog.
+    pub(super) fn next_operations(&mut self, me: u64, store: &mut CatalogStore, now: Mono) -> Vec<ShardOutput> {
+        let catalog = store.durable().catalog.clone();
+        let (content, mut outputs) = (catalog.content(), Vec::new());
+        for (&number, shard) in content.shards.iter().filter(|(_, shard)| shard.holders.contains(&me)) {
+            let key = key_of(number, shard);
+            let failed = match self.all.get(&key) {
+                Some(Folder::Busy) => continue,
+                Some(Folder::Open) if !shard.is_deleted => continue,
+                Some(Folder::Failed { operation: Operation::Open, .. }) if shard.is_deleted => None,
+                Some(Folder::Failed { retry_at, .. }) if now < *retry_at => continue,
+                Some(Folder::Failed { operation, .. }) => Some(*operation),
+                Some(Folder::Open | Folder::Closed) | None => None,
+            };
+            let is_listed = self.all.contains_key(&key);
+            let was_created = || store.durable().created.contains(&key.seed);
+            let output = if shard.is_deleted {
+                (is_listed && !mutant!(TombstoneIgnored)).then_some(ShardOutput::Delete(key))
+            } else if !is_listed || failed == Some(Operation::Create) {
+                let may_create =
+                    shard.initial_members.contains_key(&me) && (!was_created() || mutant!(ShardCreatedTwice));
+                let bootstrap = content.topic_of(number).filter(|_| may_create).and_then(|(_, it)| shard.bootstrap(it));
+                bootstrap.map(|bootstrap| ShardOutput::Create(key, first_batch(number, &bootstrap)))
+            } else if was_created() {
+                Some(ShardOutput::Open { key, log_id: shard.log_id, reset: None })
+            } else {
+                store.note_created(key.seed);
+                None
+            };
+            if let Some(output) = output {
+                self.all.insert(key, Folder::Busy);
+                outputs.push(output);
+            }
+        }
+        if mutant!(UnknownFolderDeleted) {
+            for key in self.unknown(content).filter(|key| self.all[key] == Folder::Closed).collect::<Vec<_>>() {
+                self.all.insert(key, Folder::Busy);
+                outputs.push(ShardOutput::Delete(key));
+            }
+        }
+        outputs
+    }
+
+    /// Records that an open folder is being opened again.
+    pub(super) fn reopening(&mut self, key: ShardKey) {
+        self.all.insert(key, Folder::Busy);
+    }
+
+    /// Records the result of an operation. Returns whether it is an error that differs from the last one.
+    pub(super) fn finished(&mut self, now: Mono, key: ShardKey, operation: Operation, error: Option<&str>) -> bool {
+        let Some(error) = error else {
+            self.errors.remove(&key);
+            match operation {
+                Operation::Create => self.all.insert(key, Folder::Closed),
+                Operation::Open => self.all.insert(key, Folder::Open),
+                Operation::Delete => self.all.remove(&key),
+            };
+            return false;
+        };
+        let delay = if operation == Operation::Open { REOPEN_DELAY } else { RETRY_DELAY };
+        self.all.insert(key, Folder::Failed { operation, retry_at: now.after(delay) });
+        let error = (operation, printable(error));
+        self.errors.insert(key, error.clone()) != Some(error)
+    }
+
+    /// Returns the seeds of the tombstones that name this agent, and whose folders are gone.
+    pub(super) fn released(&self, me: u64, catalog: &Content) -> Vec<u64> {
+        let tombstones = catalog.shards.iter().filter(|(_, shard)| shard.is_deleted && shard.holders.contains(&me));
+        let keys = tombstones.map(|(number, shard)| key_of(*number, shard));
+        keys.filter(|key| !self.all.contains_key(key) || mutant!(TombstoneIgnored)).map(|key| key.seed).collect()
+    }
+
+    /// Returns the folders that are missing, unusable, or not in the stored catalog.
+    pub(super) fn problems(&self, me: u64, store: &CatalogStore) -> Vec<FolderProblem> {
+        let (stored, content) = (store.durable(), store.durable().catalog.content());
+        let problem = |key: ShardKey, kind, what| FolderProblem { shard: key.number, seed: key.seed, kind, what };
+        let held = content.held_by(me).map(|(number, shard)| key_of(number, shard));
+        let missing = held.filter(|key| !self.all.contains_key(key) && stored.created.contains(&key.seed));
+        let missing =
+            missing.map(|key| problem(key, ReplicaProblemKind::Lost, format!("the folder shards/{key} is gone")));
+        let failed = self.errors.iter().map(|(key, (operation, error))| {
+            let (kind, verb) = match operation {
+                Operation::Create => (ReplicaProblemKind::Disk, "created"),
+                Operation::Open => (ReplicaProblemKind::Lost, "opened"),
+                Operation::Delete => (ReplicaProblemKind::Disk, "deleted"),
+            };
+            problem(*key, kind, format!("the folder shards/{key} cannot be {verb}: {error}"))
+        });
+        let why = if store.is_lost() { "this agent has lost its catalog file" } else { "the catalog does not list it" };
+        let unknown = self.unknown(content).map(|key| {
+            problem(key, ReplicaProblemKind::UnknownFolder, format!("the folder shards/{key} is not used: {why}"))
+        });
+        missing.chain(failed).chain(unknown).collect()
+    }
+
+    fn unknown(&self, catalog: &Content) -> impl Iterator<Item = ShardKey> {
+        let is_known = |key: &ShardKey| catalog.shards.get(&key.number).is_some_and(|shard| shard.seed() == key.seed);
+        self.all.keys().copied().filter(move |key| !is_known(key))
+    }
+}
+
+/// Builds the first write of a shard's log. It has no local time, so that all initial members write the same bytes.
+fn first_batch(number: u32, bootstrap: &Bootstrap) -> Batch {
+    let fields = EntryFields {
+        seed: checkpoint::seed(&bootstrap.log_id),
+        index: LogIndex(1),
+        term: Term(1),
+        kind: EntryKind::Founding,
+        base_offset: 0,
+        count: 0,
+        time: Wall(0),
+        lamport: 1,
+        shard: number,
+        session: 0,
+        seq: 0,
+    };
+    Batch {
+        log_id: Some(bootstrap.log_id),
+        hard_state: Some(HardState { term: Term(1), vote: None }),
+        append: vec![Entry::seal(fields, CHAIN_GENESIS, &codec::encode(bootstrap))],
+        ..Batch::default()
+    }
+}

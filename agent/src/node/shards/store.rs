@@ -1,0 +1,95 @@
+//! Keeps the catalog file up to date. The agent acts only on what the file durably contains.
+
+use crate::machine::catalog::Catalog;
+use crate::node::shard_io::CatalogFile;
+use crate::node::stored_catalog::StoredCatalog;
+use quorate_raft::{Mono, mutant};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The delay before a failed save is repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The number of logs that the file remembers after they have left the catalog. They matter only if an older catalog
+/// returns through a recovery.
+const FORMER_LOGS_MAX: usize = 16_384;
+
+/// The durable content of the catalog file, and the changes that are not durable yet.
+#[derive(Debug, Default)]
+pub(super) struct CatalogStore {
+    durable: StoredCatalog,
+    /// The content with all changes.
+    latest: StoredCatalog,
+    is_changed: bool,
+    saving: Option<StoredCatalog>,
+    retry_at: Mono,
+    /// Whether the file was lost, and with it the list of the logs that this disk has had.
+    is_lost: bool,
+}
+
+impl CatalogStore {
+    pub(super) fn new(file: CatalogFile) -> Self {
+        match file {
+            CatalogFile::Absent => Self::default(),
+            CatalogFile::Lost => Self { is_lost: true, ..Self::default() },
+            CatalogFile::Found(stored) => Self { durable: stored.clone(), latest: stored, ..Self::default() },
+        }
+    }
+
+    /// Returns the content that the agent may act on.
+    pub(super) fn durable(&self) -> &StoredCatalog {
+        if mutant!(CatalogUsedBeforeSaved) { &self.latest } else { &self.durable }
+    }
+
+    pub(super) fn latest(&self) -> &StoredCatalog {
+        &self.latest
+    }
+
+    pub(super) fn is_lost(&self) -> bool {
+        self.is_lost
+    }
+
+    /// Replaces the catalog with a trusted one, unless that is an older version from the same main log.
+    pub(super) fn offer(&mut self, me: u64, main_log: [u8; 16], catalog: &Catalog) {
+        if self.latest.main_log == Some(main_log) && catalog.version() <= self.latest.catalog.version() {
+            return;
+        }
+        (self.latest.main_log, self.latest.catalog, self.is_changed) = (Some(main_log), catalog.clone(), true);
+        if std::mem::take(&mut self.is_lost) {
+            // This disk may have voted in any shard that names it.
+            catalog.content().held_by(me).for_each(|(_, shard)| self.note_created(shard.seed()));
+        }
+        let listed: BTreeSet<u64> = catalog.content().shards.values().map(|shard| shard.seed()).collect();
+        let mut excess = self.latest.created.len().saturating_sub(FORMER_LOGS_MAX + listed.len());
+        self.latest.created.retain(|seed| {
+            let is_dropped = excess > 0 && !listed.contains(seed);
+            excess -= usize::from(is_dropped);
+            !is_dropped
+        });
+    }
+
+    /// Records that this disk has a folder for the log `seed`.
+    pub(super) fn note_created(&mut self, seed: u64) {
+        if !self.latest.created.contains(&seed) {
+            self.latest.created.push(seed);
+            self.is_changed = true;
+        }
+    }
+
+    /// Returns the content to save, if a save is due.
+    pub(super) fn next_save(&mut self, now: Mono) -> Option<StoredCatalog> {
+        if !self.is_changed || self.saving.is_some() || now < self.retry_at {
+            return None;
+        }
+        self.is_changed = false;
+        Some(self.saving.insert(self.latest.clone()).clone())
+    }
+
+    /// Handles the end of a save.
+    pub(super) fn saved(&mut self, now: Mono, is_durable: bool) {
+        match self.saving.take() {
+            Some(saved) if is_durable => self.durable = saved,
+            Some(_) => (self.is_changed, self.retry_at) = (true, now.after(RETRY_DELAY)),
+            None => {}
+        }
+    }
+}
