@@ -33,7 +33,7 @@ impl Client {
     pub async fn leave(&self) -> Result<(), ClientError> {
         let deadline = Instant::now() + self.shared.timeout;
         let frame = |id: u64, timeout_ms: u32| Request::Ask(RequestKind::Leave { timeout_ms }).encode(id);
-        match self.request(frame, deadline, false).await? {
+        match self.main_log().request(frame, deadline, false).await? {
             Response::Answer(ResponseKind::Removed) => Ok(()),
             _ => Err(unexpected("leave")),
         }
@@ -154,7 +154,7 @@ impl Client {
             let (name, change) = (name.map(str::to_owned), change.clone());
             Request::Ask(RequestKind::Tags { name, change, timeout_ms }).encode(id)
         };
-        match self.request(frame, deadline, change.is_empty()).await? {
+        match self.main_log().request(frame, deadline, change.is_empty()).await? {
             Response::Answer(ResponseKind::Tags(tags)) => Ok(tags),
             _ => Err(unexpected("tags")),
         }

@@ -6,6 +6,7 @@
 use super::error::{ClientError, is_retryable};
 use super::item::Item;
 use super::log_binding::log_mismatch;
+use super::pool::Lane;
 use super::retry_state::TailRetryState;
 use super::session::Session;
 use super::source::{Received, TailSource, agent_log_id};
@@ -57,6 +58,8 @@ pub struct EntryTail {
     /// tail that reads one stream.
     last_seq: Option<u64>,
     source: Option<TailSource>,
+    /// The connections that the tail uses if it reads a shard.
+    pub(super) lane: Lane,
     pub(super) ready: VecDeque<TailItem>,
     /// If set, the tail requests individual records that match this filter, instead of entries.
     filter: Option<RecordFilter>,
@@ -134,6 +137,7 @@ impl EntryTail {
             last: None,
             last_seq: None,
             source: None,
+            lane: Lane::Readers,
             ready: VecDeque::new(),
             filter,
             retry_deadline: None,
@@ -446,7 +450,7 @@ impl EntryTail {
                 Ok(Step::Opened)
             }
             // Retry on "not found" too, because another trim may have happened during the search for the oldest record.
-            Err(error) if error.is_temporary() || error.is_not_found() => Ok(Step::Retry(error)),
+            Err(error) if error.is_temporary() || client.is_trim(&error) => Ok(Step::Retry(error)),
             Ok(_) | Err(_) => Err(error_from_failure(trimmed)),
         }
     }
@@ -477,8 +481,8 @@ impl EntryTail {
         }
         let health = (from.follow || from.read != ReadLevel::Committed).then(|| self.client.health_of(&session));
         match TailSource::open(
-            session,
-            &self.client.shared.dialler(),
+            Arc::clone(&session),
+            (&self.client.shared.dialler(), self.lane),
             from,
             self.filter.as_ref(),
             health.clone(),
@@ -487,7 +491,13 @@ impl EntryTail {
         .await
         {
             Ok(source) => self.source = Some(source),
-            Err(error) => return Ok(Some(error)),
+            Err(error) if !error.is_temporary() => return Err(error),
+            Err(error) => {
+                if session.binding().is_some() {
+                    self.client.shared.switch_agent(&session).await;
+                }
+                return Ok(Some(error));
+            }
         }
         self.retry_state.set_agent(health);
         Ok(None)
@@ -521,6 +531,7 @@ impl EntryTail {
                 _ => end,
             });
             self.begin = self.next;
+            self.retry_state.set_start(self.next);
             self.committed = self.committed.max(end);
         }
         Ok(())

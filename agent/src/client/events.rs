@@ -259,7 +259,7 @@ impl Client {
         request: impl FnOnce(u64) -> Result<RequestKind, ClientError>,
         deadline: Instant,
     ) -> Result<(RpcRecv, RpcSend), ClientError> {
-        let session = self.shared.session(deadline).await?;
+        let session = self.main_log().shared.session(deadline).await?;
         let request = request(session.level())?;
         let lost = |why: String| ClientError::TimedOut { why };
         let opened = timeout_at(deadline, session.connection().open()).await;
@@ -303,9 +303,9 @@ impl Client {
         }
         if let ClientError::Failed(failure) = error
             && failure.code == Code::Unavailable
-            && let Ok(session) = self.shared.session(deadline).await
+            && let Ok(session) = self.main_log().shared.session(deadline).await
         {
-            self.shared.switch_agent(&session).await;
+            self.shared.main().switch_agent(&session).await;
         }
         sleep(RETRY_PAUSE_MAX).await;
         true

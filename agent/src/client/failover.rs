@@ -10,12 +10,13 @@
 use super::connect::connect_any;
 use super::error::ClientError;
 use super::health::Health;
+use super::pool::{Lane, StreamSlot};
 use super::session::Session;
 use super::{Client, Shared, error_from_failure, unexpected};
 use crate::api::{RequestKind, ResponseKind};
 use crate::limits::printable;
 use crate::wire::rpc::{Request, Response};
-use quorate_transport::rpc::{RpcConnection, RpcStream};
+use quorate_transport::rpc::RpcStream;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -82,7 +83,7 @@ async fn supervise(shared: Weak<Shared>, session: Weak<Session>) {
         sleep(PROBE_INTERVAL).await;
         let (Some(shared), Some(session)) = (shared.upgrade(), session.upgrade()) else { return };
         let Some(health) = session.health.get() else { return };
-        if session.connection().close_reason().is_some() {
+        if session.connection().close_reason().is_some() || *health.borrow() == Health::Replaced {
             return;
         }
         if health.receiver_count() == 0 {
@@ -90,8 +91,8 @@ async fn supervise(shared: Weak<Shared>, session: Weak<Session>) {
             health.send_replace(Health::Current);
             continue;
         }
-        let Err(why) = probe.check(session.connection()).await else {
-            health.send_replace(Health::Current);
+        let Err(why) = probe.check(&session).await else {
+            update(health, Health::Current);
             continue;
         };
         if let Some((addr, other)) = find_up_to_date_agent(&shared, &session, &mut tried).await {
@@ -99,8 +100,17 @@ async fn supervise(shared: Weak<Shared>, session: Weak<Session>) {
             health.send_replace(Health::Replaced);
             return;
         }
-        health.send_replace(Health::Stalled(why));
+        update(health, Health::Stalled(why));
     }
+}
+
+/// Publishes the result of a probe, unless the session was replaced in the meantime.
+fn update(health: &watch::Sender<Health>, probed: Health) {
+    health.send_modify(|health| {
+        if *health != Health::Replaced {
+            *health = probed;
+        }
+    });
 }
 
 /// Checks whether an agent is up to date by sending it read barriers, which only an up-to-date agent answers. The
@@ -110,13 +120,13 @@ async fn supervise(shared: Weak<Shared>, session: Weak<Session>) {
 struct Probe {
     /// The probe's stream, and whether a read barrier on it is still unanswered. Only one barrier is sent at a time,
     /// because an agent may hold each one for up to a minute.
-    stream: Option<(RpcStream, bool)>,
+    stream: Option<((RpcStream, StreamSlot), bool)>,
 }
 
 impl Probe {
-    async fn check(&mut self, connection: &RpcConnection) -> Result<(), ClientError> {
-        let Ok(response) = timeout(PROBE_TIMEOUT, self.barrier(connection)).await else {
-            let name = printable(&connection.welcome().name);
+    async fn check(&mut self, session: &Session) -> Result<(), ClientError> {
+        let Ok(response) = timeout(PROBE_TIMEOUT, self.barrier(session)).await else {
+            let name = printable(&session.connection().welcome().name);
             let why = format!("{name} does not confirm that it is up to date: it has no leader, or is behind");
             return Err(ClientError::TimedOut { why });
         };
@@ -130,10 +140,11 @@ impl Probe {
         }
     }
 
-    async fn barrier(&mut self, connection: &RpcConnection) -> Option<Response> {
-        let (stream, is_pending) = match &mut self.stream {
+    async fn barrier(&mut self, session: &Session) -> Option<Response> {
+        let deadline = Instant::now() + PROBE_TIMEOUT;
+        let ((stream, _), is_pending) = match &mut self.stream {
             Some(stream) => stream,
-            empty => empty.insert((connection.open().await.ok()?, false)),
+            empty => empty.insert((session.open_stream(Lane::Requests, deadline).await.ok()?, false)),
         };
         if !std::mem::replace(is_pending, true) {
             stream.send(Request::Ask(RequestKind::Barrier).encode(0)).await.ok()?;
@@ -155,8 +166,16 @@ async fn find_up_to_date_agent(
         return None;
     }
     let (remote, node) = (stalled.connection().remote().to_string(), stalled.connection().welcome().node);
-    let mut others: Vec<String> = shared.addrs().iter().filter(|addr| **addr != remote).cloned().collect();
-    others.sort_unstable();
+    let mut others: Vec<String> = match shared.route() {
+        Some(route) => shared.candidates(route).iter().map(|link| link.addr.clone()).collect(),
+        None => shared.addrs().clone(),
+    };
+    // An agent that relays may choose another holder for a new stream.
+    let node = (!stalled.is_relayed()).then_some(node);
+    others.retain(|addr| *addr != remote || node.is_none());
+    if shared.route().is_none() {
+        others.sort_unstable();
+    }
     let skip = tried.checked_rem(others.len())?;
     *tried = skip + CANDIDATES_MAX;
     others.rotate_left(skip);
@@ -172,13 +191,18 @@ async fn find_up_to_date_agent(
     None
 }
 
-async fn connect_if_up_to_date(shared: Arc<Shared>, addr: String, stalled: u64) -> Option<(String, Session)> {
+async fn connect_if_up_to_date(shared: Arc<Shared>, addr: String, stalled: Option<u64>) -> Option<(String, Session)> {
     let deadline = Instant::now() + 2 * PROBE_TIMEOUT;
-    let (addr, connection) = connect_any(&shared.dialler(), &[addr], deadline).await.ok()?;
-    if connection.welcome().node == stalled {
+    let session = match shared.route() {
+        Some(route) => shared.bind_at(route, shared.common.pool.link(&addr), deadline).await.ok()?,
+        None => {
+            let (_, connection) = connect_any(&shared.dialler(), std::slice::from_ref(&addr), deadline).await.ok()?;
+            Session::start(connection).await.ok()?
+        }
+    };
+    if Some(session.connection().welcome().node) == stalled {
         return None;
     }
-    let session = Session::start(connection).await.ok()?;
     // Check that the agent knows a leader before sending the read barrier. An agent without a leader would keep the
     // barrier pending long after this attempt has ended.
     session.status(deadline).await.ok()?.leader?;

@@ -15,7 +15,7 @@ pub struct Item {
     pub time: i64,
     /// The record's Lamport time.
     pub lamport: u64,
-    /// The shard that the record belongs to, currently always 0.
+    /// The number of the shard that the record belongs to, or 0 for the main log.
     pub shard: u32,
     /// If a producer wrote the record: the producer's session id, and the sequence number within that session.
     pub producer: Option<(u64, u64)>,

@@ -2,6 +2,17 @@
 
 use super::error::ClientError;
 use crate::api::{Code, Effect, Failure};
+use quorate_transport::rpc::RpcConnection;
+
+/// The position of the agent's highest supported feature level (cluster-wide format version) within the feature bits of
+/// the handshake, as a bit shift.
+pub(super) const LEVEL_SHIFT: u32 = 8;
+const LEVEL_MASK: u64 = 0xff;
+
+/// Returns the highest feature level (cluster-wide format version) that the connected agent supports.
+pub(super) fn level_of(connection: &RpcConnection) -> u64 {
+    (connection.welcome().features >> LEVEL_SHIFT) & LEVEL_MASK
+}
 
 /// The feature level (cluster-wide format version) that an agent must support to handle a request.
 #[derive(Clone, Copy, Debug)]

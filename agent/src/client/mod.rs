@@ -25,6 +25,8 @@
 //! # Ok(()) }
 //! ```
 //!
+//! To spread records over several logs, see [`Topic`].
+//!
 //! # Retries
 //!
 //! The client retries a request until [`ConnectOptions::timeout`] expires, and connects to another agent if necessary.
@@ -93,20 +95,25 @@ mod log_binding;
 mod machine;
 mod nonce;
 mod pins;
+mod pool;
 #[cfg(feature = "agent")]
 mod renewal;
 mod retention;
 mod retries;
 mod retry_state;
+mod routes;
+mod routing;
 #[cfg(feature = "cli")]
 mod saved_state;
 mod selection;
 mod services;
 mod session;
+mod shard_stream;
 mod source;
 mod streams;
 mod tail;
 mod tail_connections;
+mod topic;
 mod write_session;
 
 pub use crate::api::{
@@ -128,6 +135,9 @@ pub use kv::{KeyWatch, Kv, ListBuilder, PutBuilder, Txn};
 pub use lock::{Lock, LockBuilder};
 pub(crate) use nonce::new_nonce;
 pub use tail::Tail;
+pub use topic::{
+    CreatedTopic, ShardAppended, ShardError, ShardPending, ShardStopped, Topic, TopicStopped, TopicTail, TopicWriter,
+};
 
 use crate::api::{RequestKind, ResponseKind};
 use crate::diagnostics::ClusterDiagnostics;
@@ -141,7 +151,7 @@ use quorate_transport::rpc::RpcClient;
 use quorate_transport::{BindError, Limits};
 use session::{CallError, Expectation, Session};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -211,23 +221,38 @@ pub struct Client {
     reads_own_writes: bool,
 }
 
+/// The state of the clients of one log.
 struct Shared {
-    rpc: Mutex<Diallers>,
-    /// Whether the identity was replaced after the current session was opened.
-    identity_changed: AtomicBool,
-    /// How often the identity was replaced.
-    identity_changes: AtomicUsize,
+    common: Arc<Common>,
+    /// `None` for the main log.
+    shard: Option<Shard>,
+    /// How often the identity had been replaced when the current session was opened.
+    session_identity: AtomicUsize,
     timeout: Duration,
     record_bytes_max: AtomicUsize,
     pinned: bool,
     /// The addresses that the user configured.
     configured_addrs: Vec<String>,
-    /// The known agent addresses, as `HOST:PORT`, with the most recently used first.
+    /// The known agent addresses, as `HOST:PORT`, with the most recently used first. Empty for a shard.
     addrs: Mutex<Vec<String>>,
     /// The current session. The lock is held while connecting, so that concurrent callers share one connection.
     session: tokio::sync::Mutex<Option<Arc<Session>>>,
-    closing: closing::Closing,
+    closing: Arc<closing::Closing>,
     writes: WriteSession,
+}
+
+/// The state that the clients of the main log and of all shards share.
+struct Common {
+    rpc: Mutex<Diallers>,
+    /// How often the identity was replaced.
+    identity_changes: AtomicUsize,
+    pool: pool::Pool,
+}
+
+/// The state that only the client of a shard has.
+struct Shard {
+    main: Arc<Shared>,
+    route: routes::Route,
 }
 
 /// The endpoints that open connections, for the current and the previous identity.
@@ -241,7 +266,10 @@ struct Diallers {
 
 impl std::fmt::Debug for Client {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Client").field("addrs", &*self.shared.addrs()).finish_non_exhaustive()
+        f.debug_struct("Client")
+            .field("addrs", &*self.shared.main().addrs())
+            .field("shard", &self.shard_number())
+            .finish_non_exhaustive()
     }
 }
 
@@ -262,23 +290,62 @@ impl Client {
         if options.addrs.is_empty() {
             return Err(StartError::NoAddress);
         }
-        let shared = Shared {
+        let common = Common {
             rpc: Mutex::new(Diallers { current: dialler(&options.identity)?, previous: None }),
-            identity_changed: AtomicBool::new(false),
             identity_changes: AtomicUsize::new(0),
+            pool: pool::Pool::default(),
+        };
+        let shared = Shared {
+            common: Arc::new(common),
+            shard: None,
+            session_identity: AtomicUsize::new(0),
             timeout: bounded(options.timeout),
             record_bytes_max: AtomicUsize::new(options.record_bytes_max),
             pinned: options.pinned,
             configured_addrs: options.addrs.clone(),
             addrs: Mutex::new(options.addrs),
             session: tokio::sync::Mutex::new(None),
-            closing: closing::Closing::default(),
+            closing: Arc::default(),
             writes: WriteSession::new(nonce::new_nonce().map_err(|error| StartError::Socket(error.what()))?),
         };
         Ok(Self { shared: Arc::new(shared), log_id: None, reads_own_writes: false })
     }
 
-    /// Sets the identity for new connections, for all clones of this client.
+    /// Creates a client for the shard of `route`.
+    fn for_shard(&self, route: routes::Route) -> Result<Self, ClientError> {
+        let main = self.main_log().shared;
+        let shared = Shared {
+            common: Arc::clone(&main.common),
+            session_identity: AtomicUsize::new(0),
+            timeout: main.timeout,
+            record_bytes_max: AtomicUsize::new(main.record_bytes_max.load(Ordering::Relaxed)),
+            pinned: main.pinned,
+            configured_addrs: Vec::new(),
+            addrs: Mutex::default(),
+            session: tokio::sync::Mutex::new(None),
+            closing: Arc::clone(&main.closing),
+            writes: WriteSession::new(nonce::new_nonce()?),
+            shard: Some(Shard { main, route }),
+        };
+        Ok(Self { shared: Arc::new(shared), log_id: None, reads_own_writes: self.reads_own_writes })
+    }
+
+    /// Returns the client of the main log. It also sends the requests that concern an agent or the cluster, which a
+    /// shard's session could deliver to another agent than the caller expects.
+    fn main_log(&self) -> Self {
+        match &self.shared.shard {
+            Some(shard) => Self { shared: Arc::clone(&shard.main), log_id: None, ..*self },
+            None => self.clone(),
+        }
+    }
+
+    /// Returns the number of the shard that this client uses, or 0 for the main log.
+    #[must_use]
+    pub fn shard_number(&self) -> u32 {
+        self.shared.route().map_or(0, |route| route.number)
+    }
+
+    /// Sets the identity for new connections, for all clones of this client and the clients of all its shards.
     ///
     /// Certificates expire, so a long-running program should load the renewed one with [`Identity::load`] and pass it
     /// here before the old one expires. Requests in flight and tails keep their existing connection, and use the new
@@ -290,14 +357,13 @@ impl Client {
         let new = dialler(&identity.into())?;
         let mut rpc = self.shared.diallers();
         rpc.previous = Some(std::mem::replace(&mut rpc.current, new));
-        self.shared.identity_changed.store(true, Ordering::Release);
-        self.shared.identity_changes.fetch_add(1, Ordering::Release);
+        self.shared.common.identity_changes.fetch_add(1, Ordering::Release);
         Ok(())
     }
 
     /// Returns how often [`set_identity`](Self::set_identity) has replaced the identity.
     pub(crate) fn identity_changes(&self) -> usize {
-        self.shared.identity_changes.load(Ordering::Acquire)
+        self.shared.common.identity_changes.load(Ordering::Acquire)
     }
 
     /// Returns a client whose reads see every write that was acknowledged before they began, whichever agent serves
@@ -342,7 +408,7 @@ impl Client {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn facts(&self, others: bool) -> Result<ClusterDiagnostics, ClientError> {
-        match self.send_request(RequestKind::Facts { others }, true).await? {
+        match self.main_log().send_request(RequestKind::Facts { others }, true).await? {
             ResponseKind::Facts(picture) => Ok(*picture),
             _ => Err(unexpected("facts")),
         }
@@ -366,7 +432,8 @@ impl Client {
         self.readable(RequestKind::Await { next }, Instant::now() + self.shared.timeout).await
     }
 
-    /// Closes the client's connections, so that agents need not wait for the idle timeout.
+    /// Closes the client's connections, so that agents need not wait for the idle timeout. The clients of the main log
+    /// and of all shards are closed together.
     ///
     /// Requests in flight fail with [`ClientError::Unknown`]. Before closing, the client waits up to two seconds for
     /// consumers and locks that were already dropped to release their leases. Consumers that are still open fail, and
@@ -376,6 +443,7 @@ impl Client {
     /// If the future is dropped, the client may be partially closed. Call this method again to finish.
     pub async fn close(&self) {
         self.shared.closing.close().await;
+        self.shared.common.pool.close();
         let previous = self.shared.diallers().previous.take();
         if let Some(previous) = previous {
             previous.close().await;
@@ -491,8 +559,10 @@ impl Client {
                 }
             };
             let Some(pause) = attempts.pause(Instant::now()) else { return Err(last) };
-            if matches!(&last, ClientError::Failed(f) if f.code == Code::Unavailable) {
-                self.shared.switch_agent(&session).await;
+            match &last {
+                ClientError::Failed(f) if f.code == Code::Unavailable => self.shared.switch_agent(&session).await,
+                ClientError::Failed(f) if f.code == Code::NoQuorum => self.shared.on_no_quorum(&session).await,
+                _ => {}
             }
             sleep(pause).await;
         }
@@ -535,11 +605,27 @@ impl Shared {
     }
 
     fn diallers(&self) -> std::sync::MutexGuard<'_, Diallers> {
-        self.rpc.lock().unwrap_or_else(PoisonError::into_inner)
+        self.common.rpc.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn dialler(&self) -> RpcClient {
         self.diallers().current.clone()
+    }
+
+    fn pooled_dialler(&self) -> pool::Dialler {
+        let diallers = self.diallers();
+        pool::Dialler {
+            rpc: diallers.current.clone(),
+            generation: self.common.identity_changes.load(Ordering::Acquire),
+        }
+    }
+
+    fn main(&self) -> &Self {
+        self.shard.as_ref().map_or(self, |shard| &shard.main)
+    }
+
+    fn route(&self) -> Option<&routes::Route> {
+        self.shard.as_ref().map(|shard| &shard.route)
     }
 
     /// Returns the current session, or connects to an agent if there is no usable one.
@@ -547,7 +633,8 @@ impl Shared {
         let Ok(mut slot) = tokio::time::timeout_at(deadline, self.session.lock()).await else {
             return Err(ClientError::Unreachable { why: "still connecting".into() });
         };
-        if self.identity_changed.swap(false, Ordering::Acquire) {
+        let identity = self.common.identity_changes.load(Ordering::Acquire);
+        if self.session_identity.swap(identity, Ordering::Relaxed) != identity {
             // Drop the session so that the next one uses the new identity. Requests in flight keep the old session
             // alive until they complete.
             *slot = None;
@@ -557,9 +644,13 @@ impl Shared {
                 return Ok(session.clone());
             }
             // Requests in flight keep the old session alive. Only new requests go to another agent.
-            if !self.pinned {
+            if !self.pinned && self.shard.is_none() {
                 self.addrs().rotate_left(1);
             }
+        }
+        if let Some(route) = self.route() {
+            // Boxed, so that the future of each plain append stays small.
+            return Box::pin(self.rebind(route, &mut slot, deadline)).await;
         }
         let session = self.connect(deadline).await?;
         Ok(self.install(&mut slot, session))
@@ -567,7 +658,9 @@ impl Shared {
 
     fn install(self: &Arc<Self>, slot: &mut Option<Arc<Session>>, session: Session) -> Arc<Session> {
         let session = slot.insert(Arc::new(session));
-        if !self.pinned {
+        if self.shard.is_some() {
+            self.supervise_route(session);
+        } else if !self.pinned {
             tokio::spawn(refresh_members(Arc::downgrade(self), Arc::downgrade(session)));
         }
         Arc::clone(session)
@@ -580,9 +673,9 @@ impl Shared {
         self.install(&mut slot, session);
     }
 
-    /// Returns whether the client knows more than one address.
+    /// Returns whether the client knows more than one address. A shard has other holders, or an agent that relays.
     fn has_alternatives(&self) -> bool {
-        self.addrs().len() > 1
+        self.shard.is_some() || self.addrs().len() > 1
     }
 
     /// Opens a session with the first agent that responds. An agent that fails between the handshake and the first
@@ -602,9 +695,9 @@ impl Shared {
     }
 
     /// Stops using `session`, so that the next request goes to another agent. Does nothing if the client is pinned to
-    /// its configured addresses.
+    /// its configured addresses, unless it uses a shard: the same agent may then relay to another holder.
     async fn switch_agent(&self, session: &Arc<Session>) {
-        if !self.pinned {
+        if !self.pinned || self.shard.is_some() {
             self.rotate(session).await;
         }
     }
@@ -615,7 +708,10 @@ impl Shared {
         let mut slot = self.session.lock().await;
         if slot.as_ref().is_some_and(|current| Arc::ptr_eq(current, session)) {
             *slot = None;
-            self.addrs().rotate_left(1);
+            match self.route().zip(session.binding()) {
+                Some((route, binding)) => route.avoid(&binding.target.link.addr),
+                None => self.addrs().rotate_left(1),
+            }
         }
     }
 

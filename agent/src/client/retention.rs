@@ -28,9 +28,13 @@ impl Client {
         }
     }
 
-    /// Makes later requests go to the leader if it is reachable, and to any other agent otherwise.
+    /// Makes later requests go to the leader if it is reachable, and to any other agent otherwise. The client of a
+    /// shard always does that.
     #[cfg(feature = "cli")]
     pub(crate) async fn prefer_leader(&self) {
+        if self.shared.shard.is_some() {
+            return;
+        }
         let Ok(members) = self.members().await else { return };
         let Some(leader) = members.iter().find(|member| member.raft == "leader" && !self.shared.pinned) else { return };
         self.shared.update_addrs(&members);

@@ -6,7 +6,7 @@
 use super::error::ClientError;
 use super::health::Health;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::watch;
 
 #[derive(Default)]
@@ -17,6 +17,8 @@ pub(super) struct TailRetryState {
     last_error: Mutex<Option<ClientError>>,
     /// The health of the agent that serves the tail.
     agent: Mutex<Option<watch::Receiver<Health>>>,
+    /// The offset to which a relative start position was resolved.
+    start: OnceLock<Option<u64>>,
 }
 
 impl TailRetryState {
@@ -49,6 +51,14 @@ impl TailRetryState {
             Health::Stalled(why) => Some(why.clone()),
             Health::Current | Health::Replaced => None,
         }
+    }
+
+    pub(super) fn start(&self) -> Option<u64> {
+        *self.start.get()?
+    }
+
+    pub(super) fn set_start(&self, offset: Option<u64>) {
+        self.start.get_or_init(|| offset);
     }
 
     pub(super) fn set_agent(&self, health: Option<watch::Receiver<Health>>) {

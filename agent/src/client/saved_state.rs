@@ -1,6 +1,7 @@
 //! Downloads an agent's state snapshot and the cluster's gossiped key-value facts, for a backup.
 
 use super::error::ClientError;
+use super::pool::Lane;
 use super::session::Session;
 use super::{Client, RETRY_PAUSE_MAX, error_from_failure, unexpected};
 use crate::api::RequestKind;
@@ -32,7 +33,7 @@ impl Client {
         loop {
             self.barrier().await?;
             let session = self.session(deadline).await?;
-            match download_state(&session).await {
+            match download_state(&session, deadline).await {
                 // Try another agent, because this one may have no copy of the log.
                 Err(error) if error.is_temporary() && Instant::now() + RETRY_PAUSE_MAX < deadline => {
                     sleep(RETRY_PAUSE_MAX).await;
@@ -44,13 +45,13 @@ impl Client {
     }
 }
 
-async fn download_state(session: &Session) -> Result<Vec<u8>, ClientError> {
+async fn download_state(session: &Session, deadline: Instant) -> Result<Vec<u8>, ClientError> {
     let mut state = Vec::new();
     if !has_state_and_facts(session) {
         return Ok(state);
     }
     let lost = |why: String| ClientError::Unreachable { why };
-    let mut stream = session.connection().open().await.map_err(|error| lost(error.to_string()))?;
+    let (mut stream, _slot) = session.open_stream(Lane::Readers, deadline).await?;
     stream.send(Request::Ask(RequestKind::SavedState).encode(0)).await.map_err(|error| lost(error.to_string()))?;
     loop {
         let frame = stream.recv().await.map_err(|error| lost(error.to_string()))?;

@@ -6,15 +6,18 @@
 
 use super::error::ClientError;
 use super::health::Health;
+use super::level::level_of;
+use super::pool::{Lane, StreamSlot};
+use super::shard_stream::{BoundStream, ShardTarget};
 use super::tail_connections::TailConnections;
 use crate::api::{RequestKind, ResponseKind, Status};
 use crate::wire::rpc::{Request, Response};
 use bytes::Bytes;
-use quorate_transport::rpc::{RpcConnection, RpcRecv, RpcSend};
+use quorate_transport::rpc::{RpcConnection, RpcRecv, RpcSend, RpcStream};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 /// The maximum number of requests queued for writing. Further callers wait for capacity.
@@ -22,12 +25,7 @@ const QUEUE_MAX: usize = 1_024;
 /// The maximum number of frames in one write.
 const WRITE_FRAMES_MAX: usize = 64;
 /// If an agent sends nothing for this long while a request to it is pending, new requests go to another agent.
-const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(400);
-
-/// The position of the agent's highest supported feature level (cluster-wide format version) within the feature bits of
-/// the handshake, as a bit shift.
-pub(super) const LEVEL_SHIFT: u32 = 8;
-const LEVEL_MASK: u64 = 0xff;
+pub(super) const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(400);
 
 /// A request that is ready to send: its id and the parts of its frame.
 type Outgoing = (u64, Vec<Bytes>);
@@ -65,6 +63,18 @@ struct SessionState {
     close_reason: Option<String>,
 }
 
+impl SessionState {
+    fn oldest_prompt(&self) -> Option<&PendingRequest> {
+        self.waiting.values().find(|waiting| waiting.expectation == Expectation::Prompt)
+    }
+
+    fn silence(&self) -> Duration {
+        // Requests are sent in id order, so if the first pending one is unsent, all of them are.
+        let sent_at = self.oldest_prompt().and_then(|waiting| waiting.sent_at);
+        sent_at.map_or(Duration::ZERO, |sent_at| sent_at.max(self.last_received).elapsed())
+    }
+}
+
 /// An open connection to one agent, with its pending requests.
 pub(super) struct Session {
     connection: RpcConnection,
@@ -76,6 +86,23 @@ pub(super) struct Session {
     /// Whether the agent is up to date with the log. The value is initialized when a reader first waits for data from
     /// this agent. From then on, periodic probes update it.
     pub(super) health: OnceLock<watch::Sender<Health>>,
+    binding: Option<ShardBinding>,
+}
+
+/// The part of a session that exists only if it serves a shard.
+pub(super) struct ShardBinding {
+    pub(super) target: ShardTarget,
+    pub(super) since: Instant,
+    /// Notified when the session is used or dropped.
+    pub(super) activity: Arc<Notify>,
+    is_relayed: bool,
+    _slot: StreamSlot,
+}
+
+impl Drop for ShardBinding {
+    fn drop(&mut self) {
+        self.activity.notify_one();
+    }
 }
 
 fn lock(state: &Mutex<SessionState>) -> MutexGuard<'_, SessionState> {
@@ -87,6 +114,18 @@ impl Session {
     /// Opens the request stream and spawns its reader and writer tasks.
     pub(super) async fn start(connection: RpcConnection) -> Result<Self, ClientError> {
         let stream = connection.open().await.map_err(|e| ClientError::Unreachable { why: e.to_string() })?;
+        Ok(Self::on_stream(connection, stream))
+    }
+
+    /// Starts a session on a stream that is bound to the shard of `target`.
+    pub(super) fn of_shard(BoundStream { stream, slot, is_relayed }: BoundStream, target: ShardTarget) -> Self {
+        let session = Self::on_stream(RpcConnection::clone(&slot), stream);
+        let log_id = Arc::<str>::from(hex::encode(target.bind.log_id)).into();
+        let binding = ShardBinding { target, since: Instant::now(), activity: Arc::default(), is_relayed, _slot: slot };
+        Self { log_id, binding: Some(binding), ..session }
+    }
+
+    fn on_stream(connection: RpcConnection, stream: RpcStream) -> Self {
         let (recv, send) = stream.split();
         let state = Arc::new(Mutex::new(SessionState {
             next_id: 1,
@@ -98,29 +137,71 @@ impl Session {
         tokio::spawn(write(send, outgoing, state.clone()));
         tokio::spawn(read(recv, state.clone()));
         let tail_connections = TailConnections::new(connection.clone());
-        Ok(Self { connection, state, queue, tail_connections, log_id: Default::default(), health: OnceLock::new() })
+        let (log_id, health) = Default::default();
+        Self { connection, state, queue, tail_connections, log_id, health, binding: None }
     }
 
-    /// Returns the underlying connection, for opening dedicated streams.
+    pub(super) fn binding(&self) -> Option<&ShardBinding> {
+        self.binding.as_ref()
+    }
+
+    /// Returns whether the agent relays the session to a holder of its shard.
+    pub(super) fn is_relayed(&self) -> bool {
+        self.binding.as_ref().is_some_and(|binding| binding.is_relayed)
+    }
+
+    /// Opens a dedicated stream to the same agent and log. Keep the slot for as long as the stream. `lane` and
+    /// `deadline` apply only to a shard.
+    pub(super) async fn open_stream(
+        &self,
+        lane: Lane,
+        deadline: Instant,
+    ) -> Result<(RpcStream, StreamSlot), ClientError> {
+        if let Some(binding) = &self.binding {
+            return binding.target.open(lane, deadline).await.map(|bound| (bound.stream, bound.slot));
+        }
+        let stream = self.connection.open().await.map_err(|e| ClientError::Unreachable { why: e.to_string() })?;
+        Ok((stream, Arc::new(self.connection.clone())))
+    }
+
+    /// Returns the underlying connection.
     pub(super) fn connection(&self) -> &RpcConnection {
         &self.connection
     }
 
     /// Returns the highest feature level (cluster-wide format version) that the agent supports.
     pub(super) fn level(&self) -> u64 {
-        (self.connection.welcome().features >> LEVEL_SHIFT) & LEVEL_MASK
+        level_of(&self.connection)
     }
 
     /// Returns `true` if the session is open and its agent is responsive.
     pub(super) fn is_usable(&self) -> bool {
         let state = lock(&self.state);
-        if state.close_reason.is_some() || self.connection.close_reason().is_some() {
-            return false;
-        }
-        // Requests are sent in id order, so if the first pending one is unsent, all of them are.
-        let oldest = state.waiting.values().find(|waiting| waiting.expectation == Expectation::Prompt);
-        let oldest = oldest.and_then(|waiting| waiting.sent_at);
-        oldest.is_none_or(|sent| sent.max(state.last_received).elapsed() < UNRESPONSIVE_AFTER)
+        state.close_reason.is_none() && self.connection.close_reason().is_none() && state.silence() < UNRESPONSIVE_AFTER
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        lock(&self.state).close_reason.is_none() && self.connection.close_reason().is_none()
+    }
+
+    /// Returns whether a request is pending whose response is not delayed on purpose.
+    pub(super) fn awaits_response(&self) -> bool {
+        lock(&self.state).oldest_prompt().is_some()
+    }
+
+    /// Returns for how long the agent has sent nothing although a response is due.
+    pub(super) fn silence(&self) -> Duration {
+        lock(&self.state).silence()
+    }
+
+    /// Records that the agent has responded on another stream.
+    pub(super) fn reset_silence(&self) {
+        lock(&self.state).last_received = Instant::now();
+    }
+
+    /// Ends the session and fails its pending requests.
+    pub(super) fn abandon(&self, why: &str) {
+        fail_pending(&self.state, why);
     }
 
     /// Sends the request that `frame` encodes for the assigned id, and waits for the response until `deadline`.
@@ -156,6 +237,9 @@ impl Session {
             state.waiting.insert(id, PendingRequest { expectation, sent_at: None, response_tx });
             id
         };
+        if let Some(binding) = &self.binding {
+            binding.activity.notify_one();
+        }
         let _guard = RemoveOnDrop { state: &self.state, id };
         permit.send((id, frame(id)));
         match tokio::time::timeout_at(deadline, response_rx).await {

@@ -3,12 +3,14 @@
 use super::error::ClientError;
 use super::failover::replaced;
 use super::health::Health;
+use super::pool::Lane;
 use super::session::Session;
 use super::tail_connections::TailConnection;
 use crate::api::{RecordFilter, TailFrom};
 use crate::wire::rpc::{Request, Response};
 use quorate_transport::rpc::{RpcClient, RpcRecv, RpcSend};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -18,6 +20,8 @@ const LEVEL_RECORDS: u64 = 4;
 /// The minimum feature level (cluster-wide format version) at which agents send progress reports to a tail that reads
 /// whole entries and filters by stream or key. A report says how far the agent has searched the log.
 const LEVEL_PROGRESS: u64 = 5;
+/// The timeout for opening a stream to a shard at one agent.
+const BIND_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An open tail stream from one agent.
 pub(super) struct TailSource {
@@ -49,19 +53,25 @@ pub(super) enum Received {
 
 impl TailSource {
     /// Requests a tail from the session's agent. With a filter, asks for individual records instead of entries if the
-    /// agent supports that. Every error that this returns is temporary.
+    /// agent supports that. Every error that this returns for the main log is temporary.
     pub(super) async fn open(
         session: Arc<Session>,
-        dialler: &RpcClient,
+        (dialler, lane): (&RpcClient, Lane),
         from: TailFrom,
         filter: Option<&RecordFilter>,
         health: Option<watch::Receiver<Health>>,
         deadline: Instant,
     ) -> Result<Self, ClientError> {
-        let connection = session.tail_connections.get(dialler, deadline).await?;
-        let opened = timeout_at(deadline, connection.open()).await;
-        let opened = opened.map_err(|_| lost("the agent accepts no more streams"))?;
-        let (recv, mut send) = opened.map_err(|error| lost(&error.to_string()))?.split();
+        let (stream, connection) = if session.binding().is_some() {
+            // An agent that has failed must not use up the time in which the tail can resume at another one.
+            session.open_stream(lane, deadline.min(Instant::now() + BIND_TIMEOUT)).await?
+        } else {
+            let connection = session.tail_connections.get(dialler, deadline).await?;
+            let opened = timeout_at(deadline, connection.open()).await;
+            let opened = opened.map_err(|_| lost("the agent accepts no more streams"))?;
+            (opened.map_err(|error| lost(&error.to_string()))?, connection)
+        };
+        let (recv, mut send) = stream.split();
         let is_filtered = from.stream.is_some() || from.key.is_some();
         let request = match filter {
             Some(filter) if session.level() >= LEVEL_RECORDS => Request::Records(from, Box::new(filter.clone())),
@@ -99,6 +109,9 @@ impl TailSource {
 /// An agent with a copy of the log sends the id in the handshake. An agent without a copy is queried each time, because
 /// its log id can change while it runs: restoring the cluster from a backup gives the log a new id.
 pub(super) async fn agent_log_id(session: &Session, deadline: Instant) -> Result<Option<String>, ClientError> {
+    if let Some(binding) = session.binding() {
+        return Ok(Some(hex::encode(binding.target.bind.log_id)));
+    }
     match &session.connection().welcome().log_id {
         Some(id) => Ok(Some(hex::encode(id.as_slice()))),
         None => Ok(session.status(deadline).await?.log_id),

@@ -58,7 +58,7 @@ impl Client {
 }
 
 impl Tail {
-    fn new(entries: EntryTail, filter: RecordFilter) -> Self {
+    pub(super) fn new(entries: EntryTail, filter: RecordFilter) -> Self {
         let retry_state = entries.retry_state();
         let reader = Some(Box::new(RecordReader { entries, filter, ready: VecDeque::new() }));
         Self { reader, pending_read: Mutex::new(None), position: None, retry_state }
@@ -113,7 +113,7 @@ impl Tail {
     /// over records that the filters exclude.
     #[must_use]
     pub fn position(&self) -> Option<u64> {
-        self.reader.as_ref().map_or(self.position, |reader| reader.position())
+        self.reader.as_ref().map_or_else(|| self.position.or(self.retry_state.start()), |reader| reader.position())
     }
 
     /// Returns `true` if a record is buffered, so that [`next`](Self::next) returns without waiting.

@@ -269,7 +269,7 @@ async fn plain_append_retries_only_temporary_not_applied_failures() {
 #[tokio::test]
 async fn conditional_append_is_sent_without_key_if_dedup_table_is_full() {
     use crate::api::Idempotency;
-    let cluster = MockCluster { features: 4 << session::LEVEL_SHIFT, ..MockCluster::new() };
+    let cluster = MockCluster { features: 4 << level::LEVEL_SHIFT, ..MockCluster::new() };
     for (answer, effect) in [(acked(5, 1), None), (failed(Code::Unknown, Effect::Unknown), Some(Effect::Unknown))] {
         let count = Arc::new(AtomicUsize::new(0));
         let counted = count.clone();

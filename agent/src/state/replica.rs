@@ -305,7 +305,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn unreadable(&self, error: ClientError, is_event: bool) -> Interruption {
-        if !error.is_not_found() {
+        if !self.shared.client.is_trim(&error) {
             return Interruption::Stop(error.into());
         }
         let (core, streams) = (&self.shared.read().core, &self.shared.streams);

@@ -97,7 +97,7 @@ pub(super) async fn load<M: StateMachine>(client: &Client, info: &mut MachineInf
                 };
                 return blocking(decode).await.map_err(|why| StopReason::BadSnapshot { offset, why }.into());
             }
-            Err(error) if error.is_not_found() => {
+            Err(error) if client.is_trim(&error) => {
                 *info = refresh(client, info).await?;
                 if info.snapshot == Some(snapshot) {
                     return Err(StopReason::BadSnapshot { offset, why: error.what() }.into());

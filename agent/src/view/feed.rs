@@ -98,7 +98,7 @@ impl Reader {
         while !self.is_done() {
             let result = match self.read().await {
                 // A trim has overtaken the tail. The next attempt finds out whether it deleted any of these records.
-                Err(ViewError::Client(error)) if error.is_not_found() => Ok(()),
+                Err(ViewError::Client(error)) if self.definition.client.is_trim(&error) => Ok(()),
                 Err(error) if self.until.is_none() => backoff.after(error, &self.definition).await,
                 result => result,
             };
@@ -202,7 +202,7 @@ pub(super) async fn locate(definition: &Definition, position: Position) -> Resul
         return Ok(Located::Intact(end));
     }
     let (mut next, mut is_trimmed) = (client.first_from(Start::Offset(position.offset), stream).await, false);
-    while next.as_ref().is_err_and(|error| error.is_not_found()) {
+    while next.as_ref().is_err_and(|error| client.is_trim(error)) {
         (next, is_trimmed) = (client.first_from(Start::First, stream).await, true);
     }
     Ok(match (info, next?) {

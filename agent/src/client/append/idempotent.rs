@@ -7,11 +7,8 @@ use crate::api::{Append, AppendOptions, Appended, Code, Effect, Expect, Failure,
 use crate::client::error::ClientError;
 use crate::client::level::RequiredLevel;
 use crate::client::{Client, RETRY_PAUSE, RETRY_PAUSE_MAX, bounded, unexpected};
-#[cfg(feature = "cli")]
 use crate::limits::HEADERS_MAX;
-use crate::record::Record;
-#[cfg(feature = "cli")]
-use crate::record::outlines;
+use crate::record::{Record, outlines};
 use crate::wire::rpc::{Request, Response};
 use bytes::Bytes;
 use std::time::Duration;
@@ -134,7 +131,6 @@ impl Client {
         self.append_encoded_deduplicated(&batch, records.len(), timeout).await
     }
 
-    #[cfg(feature = "cli")]
     pub(super) async fn append_encoded_deduplicated(
         &self,
         batch: &Bytes,

@@ -8,7 +8,7 @@ use super::encode;
 use crate::api::{Appended, Code};
 use crate::client::{Client, ClientError};
 use crate::limits::BATCH_RECORDS_MAX;
-use crate::record::{Record, decode_batch, join};
+use crate::record::{BATCH_HEADER_BYTES, Record, decode_batch, join};
 use bytes::{Bytes, BytesMut};
 use std::collections::VecDeque;
 use std::future::Future;
@@ -22,7 +22,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 /// The default limit for the bytes that a writer buffers until they are committed.
-pub(super) const IN_FLIGHT_BYTES_DEFAULT: usize = 8 << 20;
+pub(in crate::client) const IN_FLIGHT_BYTES_DEFAULT: usize = 8 << 20;
 /// A fixed overhead in bytes. It is added to each batch's size when the batch is counted against the writer's buffer
 /// limit.
 const BATCH_OVERHEAD_BYTES: usize = 128;
@@ -171,8 +171,12 @@ impl Client {
     /// Like [`writer`](Self::writer), but each request gets a generated idempotency key if the cluster accepts one.
     #[cfg(feature = "cli")]
     pub(crate) fn deduplicating_writer(&self) -> OrderedWriter {
+        self.deduplicating_writer_within(IN_FLIGHT_BYTES_DEFAULT)
+    }
+
+    pub(in crate::client) fn deduplicating_writer_within(&self, bytes: usize) -> OrderedWriter {
         let client = self.clone();
-        self.writer_with(IN_FLIGHT_BYTES_DEFAULT, move |batch, records| {
+        self.writer_with(bytes, move |batch, records| {
             let client = client.clone();
             async move {
                 let result = client.append_encoded_deduplicated(&batch, records, client.shared.timeout).await;
@@ -266,12 +270,23 @@ impl OrderedWriter {
     /// If the future is dropped, the request in flight may still be committed. If it is dropped before its first poll,
     /// the writer is not stopped.
     pub async fn stop(self) -> Result<u64, Stopped> {
-        self.state.halt.store(true, Ordering::Relaxed);
+        self.halt();
         self.finish().await
     }
 
+    /// Makes the writer discard the batches that it has not sent.
+    pub(in crate::client) fn halt(&self) {
+        self.state.halt.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns `true` if [`send`](Self::send) would wait for capacity before it accepts `record`.
+    pub(in crate::client) fn is_full_for(&self, record: &Record) -> bool {
+        let bytes = record.encoded_len() + BATCH_HEADER_BYTES + BATCH_OVERHEAD_BYTES;
+        !self.has_stopped() && self.capacity.available_permits() < bytes.min(self.capacity_bytes as usize)
+    }
+
     /// Returns `true` if the writer has failed and accepts no more batches.
-    pub(super) fn has_stopped(&self) -> bool {
+    pub(in crate::client) fn has_stopped(&self) -> bool {
         self.state.stopped.get().is_some()
     }
 

@@ -108,7 +108,7 @@ impl ConsumerReader {
                         self.next_seq = self.stream.as_ref().map(|_| item.stored.seq + 1);
                         return Ok(Some(item));
                     }
-                    Some(Err(error)) if is_trimmed(&error) => ReaderState::Trimmed,
+                    Some(Err(error)) if self.client.is_trim(&error) => ReaderState::Trimmed,
                     Some(Err(error)) => return Err(error),
                     None => ReaderState::Ended,
                 },
@@ -126,7 +126,7 @@ impl ConsumerReader {
                         ReaderState::Closed
                     }
                     Ok((first, false)) => ReaderState::Gap(first),
-                    Err(error) if error.is_temporary() || is_trimmed(&error) => {
+                    Err(error) if error.is_temporary() || self.client.is_trim(&error) => {
                         tokio::time::sleep(RETRY_PAUSE).await;
                         ReaderState::Trimmed
                     }
@@ -153,10 +153,6 @@ impl ConsumerReader {
         let next = self.client.first_from(Start::Offset(first), Some(stream)).await?;
         Ok((first, next.is_some_and(|item| item.stored.seq <= next_seq)))
     }
-}
-
-fn is_trimmed(error: &ClientError) -> bool {
-    matches!(error, ClientError::Failed(Failure { code: Code::NotFound, .. }))
 }
 
 /// Resolves `start` to a cursor in the current log. With a stream, [`Start::BeforeEnd`] counts only that stream's

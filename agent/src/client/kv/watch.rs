@@ -189,7 +189,7 @@ impl Reader {
         }
         match self.tail.next().await.ok_or_else(|| unexpected("watch"))? {
             Ok(item) => Ok(change_of(item, &self.prefix)),
-            Err(error) if error.is_not_found() => self.skip_trimmed().await.map(|()| None),
+            Err(error) if self.client.is_trim(&error) => self.skip_trimmed().await.map(|()| None),
             Err(error) => Err(error),
         }
     }
@@ -200,7 +200,7 @@ impl Reader {
         let position = self.tail.position().unwrap_or(0);
         let oldest = match self.client.oldest_in(&format!("{STORE_STREAM}{}", self.store)).await {
             // Another trim has overtaken the search. The tail fails again, which repeats it.
-            Err(error) if error.is_not_found() => return Ok(()),
+            Err(error) if self.client.is_trim(&error) => return Ok(()),
             oldest => oldest?,
         };
         let has_no_gap = |item: &Item| {

@@ -1,0 +1,117 @@
+//! Opens streams that are bound to a shard, and requests lists of topics, on pooled connections.
+
+use super::attempts::agent_timeout_ms;
+use super::error::ClientError;
+use super::level::{RequiredLevel, level_of};
+use super::pool::{Dialler, Lane, Link, StreamSlot};
+use super::routes::Routes;
+use crate::api::{Code, Effect, Failure, RequestKind};
+use crate::topics::{Bind, LEVEL_TOPICS, TopicFilter, TopicRequest, TopicResponse, TopicState};
+use crate::wire::rpc::{Request, Response};
+use quorate_transport::rpc::RpcStream;
+use std::sync::Arc;
+use tokio::time::{Instant, timeout_at};
+
+pub(super) const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_TOPICS as u64, what: "serve topics" };
+
+/// One shard at one agent.
+#[derive(Clone)]
+pub(super) struct ShardTarget {
+    pub(super) link: Arc<Link>,
+    pub(super) dialler: Dialler,
+    pub(super) bind: Bind,
+    pub(super) routes: Arc<Routes>,
+}
+
+/// A stream whose requests concern one shard.
+pub(super) struct BoundStream {
+    pub(super) stream: RpcStream,
+    pub(super) slot: StreamSlot,
+    /// Whether the agent has no replica, and relays the stream to one that has.
+    pub(super) is_relayed: bool,
+}
+
+impl ShardTarget {
+    /// Opens a stream and binds it to the shard. Fails with [`Code::NotFound`] only if the shard was deleted.
+    pub(super) async fn open(&self, lane: Lane, deadline: Instant) -> Result<BoundStream, ClientError> {
+        let (mut stream, slot) = open(&self.link, &self.dialler, lane, deadline).await?;
+        let mut failure = match exchange(&mut stream, Request::Bind(self.bind.clone()), deadline).await {
+            Ok(Response::Bound { is_relayed }) => return Ok(BoundStream { stream, slot, is_relayed }),
+            Ok(_) => return Err(ClientError::Protocol { why: "the response does not match the bind request".into() }),
+            Err(ClientError::Failed(failure)) => Failure { effect: Effect::NotApplied, ..failure },
+            Err(error) => return Err(error),
+        };
+        drop((stream, slot));
+        // A new shard is also unknown to an agent that has not received the catalog yet.
+        if failure.code == Code::NotFound {
+            let known = list(&self.link, &self.dialler, TopicFilter::All, deadline).await?;
+            let mut topics = known.topics.iter().filter(|topic| topic.state != TopicState::Deleting);
+            let is_listed = topics.any(|topic| topic.shards.iter().any(|shard| shard.log_id == self.bind.log_id));
+            if known.version < self.routes.version || is_listed {
+                failure.code = Code::Unavailable;
+                failure.what = format!("the agent at {} does not know shard {} yet", self.link.addr, self.bind.shard);
+                failure.hint = "retry later, or connect to another agent".into();
+            } else {
+                self.routes.deleted.get_or_init(|| ClientError::Failed(failure.clone()));
+            }
+        }
+        Err(ClientError::Failed(failure))
+    }
+}
+
+/// Requests the topics as the agent at `link` knows them.
+pub(super) async fn list(
+    link: &Link,
+    dialler: &Dialler,
+    filter: TopicFilter,
+    deadline: Instant,
+) -> Result<TopicResponse, ClientError> {
+    let (mut stream, _slot) = open(link, dialler, Lane::Requests, deadline).await?;
+    list_on(&mut stream, filter, deadline).await
+}
+
+/// Requests the topics as the agent that serves `stream` knows them.
+pub(super) async fn list_on(
+    stream: &mut RpcStream,
+    filter: TopicFilter,
+    deadline: Instant,
+) -> Result<TopicResponse, ClientError> {
+    let timeout_ms = agent_timeout_ms(deadline.saturating_duration_since(Instant::now()));
+    let request = RequestKind::Topics { request: TopicRequest::List { filter, from_leader: false }, timeout_ms };
+    match exchange(stream, Request::Ask(request), deadline).await? {
+        Response::Topics(response) => Ok(response),
+        _ => Err(ClientError::Protocol { why: "the response does not match the topics request".into() }),
+    }
+}
+
+async fn open(
+    link: &Link,
+    dialler: &Dialler,
+    lane: Lane,
+    deadline: Instant,
+) -> Result<(RpcStream, StreamSlot), ClientError> {
+    let slot = link.slot(dialler, lane, deadline).await?;
+    REQUIRED_LEVEL.check(level_of(&slot))?;
+    match timeout_at(deadline, slot.open()).await {
+        Ok(Ok(stream)) => Ok((stream, slot)),
+        Ok(Err(error)) => Err(ClientError::Unreachable { why: format!("{}: {error}", link.addr) }),
+        Err(_) => Err(ClientError::Unreachable { why: format!("{} accepts no more streams", link.addr) }),
+    }
+}
+
+/// Sends one request that changes nothing, and waits for its response.
+async fn exchange(stream: &mut RpcStream, request: Request, deadline: Instant) -> Result<Response, ClientError> {
+    let remote = stream.remote;
+    let lost = |why: &str| ClientError::Unreachable { why: format!("{remote}: {why}") };
+    let received = timeout_at(deadline, async {
+        stream.send(request.encode(0)).await?;
+        stream.recv().await
+    });
+    let received = received.await.map_err(|_| lost("no response in time"))?;
+    let frame = received.map_err(|error| lost(&error.to_string()))?.ok_or_else(|| lost("the stream ended"))?;
+    match Response::decode(frame) {
+        Ok((_, Response::Failed(failure))) => Err(ClientError::Failed(failure)),
+        Ok((_, response)) => Ok(response),
+        Err(error) => Err(ClientError::Protocol { why: error.to_string() }),
+    }
+}

@@ -1,0 +1,11 @@
+//! Topics: creating, deleting and finding them, and writing to and reading from all their shards.
+
+mod handle;
+mod manage;
+mod tail;
+mod writer;
+
+pub use handle::{ShardAppended, ShardError, Topic};
+pub use manage::CreatedTopic;
+pub use tail::TopicTail;
+pub use writer::{ShardPending, ShardStopped, TopicStopped, TopicWriter};
