@@ -25,6 +25,7 @@ pub(crate) use services::split_service;
 pub use services::{Check, CheckedService};
 
 use crate::limits;
+use crate::topics::SHARD_REPLICAS_MAX_DEFAULT;
 use quorate_certs::CertsError;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -131,6 +132,8 @@ pub struct Config {
     /// supports. While any agent keeps the cluster at the previous release's level, the whole cluster can be rolled
     /// back to that release.
     pub feature_level_max: Option<u32>,
+    /// The maximum number of replicas of shards that this agent is given, from 0 to 128. Lowering it removes no replica.
+    pub shard_replicas_max: u32,
     /// The gossip timing preset. Members may use different presets. Each member then uses its own timeouts when it
     /// probes the others.
     #[serde(alias = "gossip_profile", deserialize_with = "file::deserialize_case_insensitive")]
@@ -153,7 +156,7 @@ pub struct Config {
 const PROFILE_LEGACY_KEY: &str = "gossip_profile";
 
 /// All keys of the configuration file. A test checks that this list matches the fields of `Config`.
-const KEYS: [&str; 25] = [
+const KEYS: [&str; 26] = [
     "name",
     "data",
     "bind",
@@ -173,6 +176,7 @@ const KEYS: [&str; 25] = [
     "scrub_mib_per_second",
     "disk_reserve_bytes",
     "feature_level_max",
+    "shard_replicas_max",
     "profile",
     "handler",
     "service",
@@ -203,6 +207,7 @@ impl Default for Config {
             scrub_mib_per_second: SCRUB_MIB_PER_SECOND_DEFAULT,
             disk_reserve_bytes: limits::DISK_RESERVE_BYTES_DEFAULT,
             feature_level_max: None,
+            shard_replicas_max: SHARD_REPLICAS_MAX_DEFAULT,
             profile: GossipProfile::Lan,
             handler: Vec::new(),
             service: Vec::new(),

@@ -83,6 +83,9 @@ pub(crate) struct AgentArgs {
     /// that the agent supports]
     #[arg(long, env = "QUORATE_FEATURE_LEVEL_MAX", hide_env = true, value_name = "N", value_parser = unquoted(clap::value_parser!(u32)))]
     feature_level_max: Option<u32>,
+    /// The maximum number of replicas of shards that this agent is given, from 0 to 128 [default: 64]
+    #[arg(long, env = "QUORATE_SHARD_REPLICAS_MAX", hide_env = true, value_name = "N", value_parser = unquoted(clap::value_parser!(u32)))]
+    shard_replicas_max: Option<u32>,
     /// Try Quorate on one machine: generates certificates and needs no configuration
     #[arg(
         long,
@@ -202,6 +205,7 @@ fn resolve(global: &Global, args: &AgentArgs) -> Result<Config, ConfigError> {
     config.http = args.http.or(config.http);
     config.dns = args.dns.or(config.dns);
     config.feature_level_max = args.feature_level_max.or(config.feature_level_max);
+    config.shard_replicas_max = args.shard_replicas_max.unwrap_or(config.shard_replicas_max);
     if !args.tag.is_empty() {
         config.tags = args.tag.into_iter().flat_map(|list| list.0).collect();
     }

@@ -7,6 +7,7 @@ use super::{
 };
 use crate::limits;
 use crate::services::SERVICES_MAX;
+use crate::topics::SHARD_REPLICAS_MAX_CEILING;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
@@ -146,6 +147,10 @@ impl Config {
         if self.disk_reserve_bytes > DISK_RESERVE_BYTES_MAX {
             let why = format!("it must be at most {DISK_RESERVE_BYTES_MAX}, not {}", self.disk_reserve_bytes);
             return bad("disk_reserve_bytes", why, OUT_OF_RANGE_HINT);
+        }
+        if self.shard_replicas_max > SHARD_REPLICAS_MAX_CEILING {
+            let why = format!("it must be 0 to {SHARD_REPLICAS_MAX_CEILING}, not {}", self.shard_replicas_max);
+            return bad("shard_replicas_max", why, "add agents to hold more shards");
         }
         if let Some(level) = self.feature_level_max.filter(|level| *level < FEATURE_LEVEL_MIN) {
             let why = format!("it must be at least {FEATURE_LEVEL_MIN}, not {level}");

@@ -72,7 +72,8 @@ impl AgentOptions {
     /// Builds the options from a configuration. The data and certificate directories must be set, and the name is taken
     /// from the certificate.
     ///
-    /// The options do not include `http`, `dns`, `service`, `handler` and `feature_level_max`; use `Agent::from_config`
+    /// The options do not include `http`, `dns`, `service`, `handler`, `feature_level_max` and
+    /// `shard_replicas_max`; use `Agent::from_config`
     /// to apply those too. If one of them is set, a warning is logged through `tracing`, or to stderr if the program
     /// has no subscriber.
     pub fn resolve(config: &Config) -> Result<Self, ConfigError> {
@@ -167,6 +168,7 @@ fn ignored_fields_warning(config: &Config) -> Option<String> {
         ("`service`", !config.service.is_empty()),
         ("`handler`", !config.handler.is_empty()),
         ("`feature_level_max`", config.feature_level_max.is_some()),
+        ("`shard_replicas_max`", config.shard_replicas_max != crate::topics::SHARD_REPLICAS_MAX_DEFAULT),
     ];
     let set: Vec<&str> = fields.into_iter().filter_map(|(field, is_set)| is_set.then_some(field)).collect();
     (!set.is_empty()).then(|| {

@@ -4,28 +4,24 @@
 use super::data_dir::archive::FORMATION;
 use super::data_dir::files;
 use super::data_dir::gossip_state;
-use super::disk::checkpoints::CheckpointCommand;
-use super::disk::completion::DiskEvent;
 use super::disk::fatal::fatal;
-use super::disk::readers::{Fetch, Read};
-use super::disk::{Disk, WriteJob};
 use super::handlers::DispatchHandle;
 use super::network::{self, SharedGate};
+use super::replica::{self, Replica};
 use super::rpc::context::{self, Context, Replies, RequestBatch, TimedEvent};
 use super::rpc::diagnostics::facts::{self, DiagnosticsRecorder};
-use super::rpc::diagnostics::leader_status::LeaderStatusCache;
 use super::rpc::diagnostics::path_probe::{self, PathProber};
 use super::rpc::quic;
+use super::shards::{Shards, StoppedShards, StorageEvent};
 use crate::api::{Failure, Member, Overview, ResponseKind, Status};
 use crate::diagnostics::ClusterDiagnostics;
 use crate::events::Event;
-use crate::node::{Input, Level, LogReset, Node, Output, Published, Reply, Request, Topic};
+use crate::node::{Input, Level, LogReset, Node, Output, Reply, Request, Topic};
 use crate::services::Service;
 use crate::shared_facts::Facts;
 use crate::wire::rpc::Response;
 use bytes::Bytes;
 use quorate_certs::ClusterId;
-use quorate_raft::wal::Reader;
 use quorate_raft::{Mono, Now, Wall};
 use quorate_transport::{Endpoint, Event as Heard, Events};
 use std::collections::BTreeMap;
@@ -94,6 +90,17 @@ pub(super) struct AgentSummary {
     pub(super) log_id: Option<[u8; 16]>,
 }
 
+/// A client request that waits for the node's response.
+pub(super) struct Waiter {
+    replies: Replies,
+    /// The request id chosen by the client.
+    id: u64,
+    /// The request's cost, which counts toward the client's backlog limit.
+    cost: usize,
+    /// The seed of the shard that the request's stream is bound to.
+    shard: Option<u64>,
+}
+
 /// The node and the I/O handles that execute its outputs.
 pub(super) struct EventLoop {
     pub(super) node: Node,
@@ -101,14 +108,12 @@ pub(super) struct EventLoop {
     pub(super) cluster: ClusterId,
     pub(super) data: PathBuf,
     pub(super) endpoint: Endpoint,
-    pub(super) disk: Disk,
-    pub(super) reader: Reader,
+    pub(super) main: Replica,
+    pub(super) shards: Shards,
     pub(super) gate: Arc<SharedGate>,
-    pub(super) published: watch::Sender<Arc<Published>>,
     pub(super) summary: watch::Sender<AgentSummary>,
-    /// Pending client requests by internal id. Each has the sender for the response, the client's request id, and the
-    /// request's cost, which counts toward the client's backlog limit.
-    pub(super) waiters: BTreeMap<u64, (Replies, u64, usize)>,
+    /// Pending client requests by internal id.
+    pub(super) waiters: BTreeMap<u64, Waiter>,
     pub(super) next_request: u64,
     pub(super) exchanges: BTreeMap<u64, oneshot::Sender<Bytes>>,
     pub(super) inputs: mpsc::UnboundedSender<Input>,
@@ -119,8 +124,6 @@ pub(super) struct EventLoop {
     pub(super) streams: JoinSet<()>,
     /// Connection failures and certificate details, recorded for diagnostics.
     pub(super) diagnostics: DiagnosticsRecorder,
-    /// The leader's cached status, used when another agent is the leader.
-    pub(super) leader_status: LeaderStatusCache,
     /// Limits the number of concurrent diagnostics requests that query other agents.
     pub(super) diagnostics_fanouts: Arc<Semaphore>,
     /// The reason to exit the event loop. Set when the node has emitted its final output.
@@ -130,7 +133,7 @@ pub(super) struct EventLoop {
 /// The channels from which the event loop receives its inputs.
 pub(super) struct Sources {
     pub(super) events: Events,
-    pub(super) done: mpsc::UnboundedReceiver<DiskEvent>,
+    pub(super) done: mpsc::UnboundedReceiver<StorageEvent>,
     pub(super) requests: mpsc::Receiver<RequestBatch>,
     pub(super) inputs: mpsc::UnboundedReceiver<Input>,
     pub(super) stop: watch::Receiver<bool>,
@@ -138,8 +141,8 @@ pub(super) struct Sources {
 
 impl EventLoop {
     /// Runs the event loop until the agent stops. Also returns the client stream tasks, so that they can send their
-    /// final responses.
-    pub(super) async fn run(mut self, mut sources: Sources) -> (LoopExit, JoinSet<()>) {
+    /// final responses, and the remaining work on shards.
+    pub(super) async fn run(mut self, mut sources: Sources) -> (LoopExit, JoinSet<()>, StoppedShards) {
         self.drain_outputs();
         let mut stopping = false;
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
@@ -182,8 +185,8 @@ impl EventLoop {
                 break exit;
             }
         };
-        self.disk.stop();
-        (exit, self.streams)
+        self.main.disk.stop();
+        (exit, self.streams, self.shards.stop())
     }
 
     /// Arms the timer for the node's next deadline. If this call resets the timer, returns the earliest time at which
@@ -240,33 +243,34 @@ impl EventLoop {
         self.node.handle(self.clock.now(), input);
     }
 
-    fn handle_disk_event(&mut self, disk_event: DiskEvent) {
-        self.input(match disk_event {
-            DiskEvent::Written(ticket) => Input::Written { ticket },
-            DiskEvent::HardStateWritten(ticket) => Input::HardStateWritten { ticket },
-            DiskEvent::Space { space, waits } => Input::Space { free: space.free, total: space.total, waits },
-            DiskEvent::Refused { why } => Input::WriteRefused { why },
-            DiskEvent::Checkpointed { index, result } => Input::Checkpointed { index, result },
-            DiskEvent::StateRead { token, found } => Input::StateRead { token, found },
-            DiskEvent::StateChecked { id, result } => Input::StateChecked { id, result },
-            DiskEvent::StatesDamaged { kept, damaged } => Input::StatesDamaged { kept, damaged },
-            DiskEvent::Fetched { token, entries } => Input::Fetched { token, entries },
-            DiskEvent::Damaged { ranges } => Input::Damaged { ranges },
-            DiskEvent::Repaired { id, result } => Input::Repaired { id, result },
-        });
+    fn handle_disk_event(&mut self, event: StorageEvent) {
+        let input = match event {
+            StorageEvent::Main(event) => replica::input(event),
+            StorageEvent::Shard(event) => self.shards.handle_event(event),
+        };
+        if let Some(input) = input {
+            self.input(input);
+        }
     }
 
-    fn handle_requests(&mut self, batch: RequestBatch) {
-        let now = self.clock.now();
-        for request in batch.requests {
+    fn handle_requests(&mut self, RequestBatch { client, shard, replies, requests }: RequestBatch) {
+        if let Some(failure) = shard.as_ref().and_then(|shard| shard.close_reason()) {
+            for request in requests {
+                replies.send(request.id, request.cost, Response::Failed(failure.clone()));
+            }
+            return;
+        }
+        let (now, shard) = (self.clock.now(), shard.map(|shard| shard.key.seed));
+        for request in requests {
             self.next_request += 1;
             let id = self.next_request;
-            self.waiters.insert(id, (batch.replies.clone(), request.id, request.cost));
+            self.waiters.insert(id, Waiter { replies: replies.clone(), id: request.id, cost: request.cost, shard });
             let deadline = now.mono.after(request.timeout);
-            self.node.handle(
-                now,
-                Input::Request(Request { id, who: batch.client.clone(), deadline, what: request.operation }),
-            );
+            let input = Input::Request(Request { id, who: client.clone(), deadline, what: request.operation });
+            match shard {
+                Some(seed) => self.node.handle(now, Input::Shard { seed, input: Box::new(input) }),
+                None => self.node.handle(now, input),
+            }
         }
     }
 
@@ -314,7 +318,22 @@ impl EventLoop {
 
     fn handle_output(&mut self, output: Output) {
         match output {
-            Output::Write { ticket, batch } => self.disk.write(WriteJob { ticket, batch }),
+            Output::Write { .. }
+            | Output::Fetch { .. }
+            | Output::Repair { .. }
+            | Output::Begin(_)
+            | Output::ForbidOlder
+            | Output::Checkpoint(_)
+            | Output::ReadState { .. }
+            | Output::CheckState { .. }
+            | Output::ForgetStates
+            | Output::MarkState { .. } => self.main.execute(output),
+            Output::Shard { seed, output } => {
+                if let Some(replica) = self.shards.replica(seed) {
+                    replica.execute(*output);
+                }
+            }
+            Output::Shards(output) => self.shards.execute(output),
             Output::Pledge { change, record } => self.save_bootstrap_record(change, &record),
             Output::Send { node, class, message } => {
                 if let Some(input) = network::send(&self.endpoint, node, class, &message) {
@@ -349,28 +368,11 @@ impl EventLoop {
             }
             Output::Release { node } => self.endpoint.disconnect(node, &quorate_transport::Code::Ok.into()),
             Output::CutOff { node, offence } => self.endpoint.disconnect(node, &network::close_reason(offence)),
-            Output::Fetch { token, from, to, bytes_max, whom } => {
-                self.disk.read(Read::Fetch(Fetch { token, from, to, bytes_max, whom }));
-            }
-            Output::Repair { id, entries } => self.disk.repair(id, entries),
-            Output::Checkpoint(checkpoint) => self.disk.send_checkpoint_command(CheckpointCommand::Save(checkpoint)),
             Output::Free(garbage) => drop(tokio::task::spawn_blocking(move || drop(garbage))),
-            Output::ReadState { token, index, at, bytes_max } => {
-                self.disk.send_checkpoint_command(CheckpointCommand::Read { token, index, at, bytes_max });
-            }
-            Output::CheckState { id, bytes } => {
-                self.disk.send_checkpoint_command(CheckpointCommand::Validate { id, bytes })
-            }
-            Output::ForgetStates => self.disk.send_checkpoint_command(CheckpointCommand::Discard),
-            Output::MarkState { is_confirmed } => {
-                self.disk.send_checkpoint_command(CheckpointCommand::SetConfirmed { is_confirmed })
-            }
-            Output::Begin(start) => self.disk.advance_start(start),
-            Output::ForbidOlder => self.disk.forbid_older_versions(),
             Output::BeginAnew(reset) => self.exit = Some(LoopExit::ResetLog(reset)),
             Output::Answer { request, result } => self.respond(request, result),
             Output::Told { request, told: notification } => {
-                if let Some((replies, id, _)) = self.waiters.get(&request) {
+                if let Some(Waiter { replies, id, .. }) = self.waiters.get(&request) {
                     replies.send_part(*id, Response::Told(notification));
                 }
             }
@@ -393,7 +395,10 @@ impl EventLoop {
             Output::Services(services) => drop(self.services.send_replace(Some(services))),
             Output::ServiceAddress(ip) => self.context.checks.set_address(ip),
             Output::StoppedServices(names) => drop(self.context.stopped_services.send_replace(names)),
-            Output::Published(published) => network::publish(&self.gate, &self.published, published),
+            Output::Published(published) => {
+                self.gate.set(&published);
+                self.main.published.send_replace(published);
+            }
             Output::JoinedLog { log_id } => {
                 self.endpoint.set_log_id(log_id);
                 self.summary.send_modify(|summary| summary.log_id = Some(log_id));
@@ -401,7 +406,6 @@ impl EventLoop {
             Output::Remember(peers) => self.save_peers(peers),
             Output::SaveTags { id, tags } => self.save_tags(id, tags),
             Output::SaveFacts { id, facts: diagnostics } => self.save_facts(id, diagnostics),
-            Output::Shard { .. } | Output::Shards(_) => {}
             Output::Departed => self.exit = Some(LoopExit::Departed),
             Output::Stopped => self.exit = Some(LoopExit::Stopped),
             Output::Note { level, text, topic: Topic { member, leader, term } } => match level {
@@ -418,13 +422,13 @@ impl EventLoop {
     }
 
     fn respond(&mut self, request: u64, result: Result<Reply, Failure>) {
-        let Some((replies, id, cost)) = self.waiters.remove(&request) else { return };
+        let Some(Waiter { replies, id, cost, shard }) = self.waiters.remove(&request) else { return };
         let response = match result {
             Ok(Reply::Answer(ResponseKind::Facts(report))) => {
                 return self.respond_diagnostics(report, (replies, id, cost));
             }
             Ok(Reply::Answer(ResponseKind::Status(status))) => {
-                return self.respond_status(status, (replies, id, cost));
+                return self.respond_status(status, shard, (replies, id, cost));
             }
             Ok(Reply::Streams(streams)) => {
                 let page = move || replies.send(id, cost, Response::Streams(streams.page()));
@@ -442,7 +446,7 @@ impl EventLoop {
             Ok(Reply::Topics(topics)) => Response::Topics(topics),
             Ok(Reply::Consumers(consumers)) => Response::Consumers(consumers),
             Ok(Reply::Overview(overview)) => {
-                return self.respond_overview(overview, (replies, id, cost));
+                return self.respond_overview(overview, shard, (replies, id, cost));
             }
             Ok(Reply::Appended(appended)) => Response::Appended(appended),
             Ok(Reply::Answer(respond)) => Response::Answer(self.with_rtts(respond)),
@@ -454,7 +458,7 @@ impl EventLoop {
     /// Responds to a diagnostics request. Adds the I/O layer's data and, if requested, the diagnostics of other agents.
     fn respond_diagnostics(&self, mut report: Box<ClusterDiagnostics>, (replies, id, cost): (Replies, u64, usize)) {
         report.own.cluster = self.cluster.to_string();
-        report.own.disk.health.scrub = self.disk.scrub_state();
+        report.own.disk.health.scrub = self.main.disk.scrub_state();
         self.diagnostics.fill_diagnostics(&mut report.own, &self.endpoint, &self.data);
         let permit =
             Arc::clone(&self.diagnostics_fanouts).try_acquire_owned().ok().filter(|_| !report.others.is_empty());
@@ -473,32 +477,42 @@ impl EventLoop {
     /// Responds to an overview request, adding the I/O layer's data. Overviews are frequent and must be fast, so other
     /// agents are normally not queried. The exception is an agent that has no log: it fetches the log's offsets from a
     /// replica.
-    fn respond_overview(&self, mut overview: Box<Overview>, (replies, id, cost): (Replies, u64, usize)) {
-        self.fill_status(&mut overview.status);
+    fn respond_overview(
+        &self,
+        mut overview: Box<Overview>,
+        shard: Option<u64>,
+        (replies, id, cost): (Replies, u64, usize),
+    ) {
+        self.fill_status(&mut overview.status, shard);
         self.fill_rtts(&mut overview.members);
         overview.certificate_ends = self.diagnostics.certificate_expiry();
-        let Some(replica) = self.upstream() else {
+        let Some((replica, upstream)) = self.replica(shard).and_then(|replica| Some((replica, replica.upstream()?)))
+        else {
             return replies.send(id, cost, Response::Overview(overview));
         };
-        let (rpc, leader_status) = (self.endpoint.rpc_client(), self.leader_status.clone());
+        let (rpc, leader_status) = (self.endpoint.rpc_client(), replica.leader_status.clone());
         tokio::spawn(async move {
-            leader_status.fill_offsets(&rpc, replica, &mut overview.status).await;
+            leader_status.fill_offsets(&rpc, upstream, &mut overview.status).await;
             replies.send(id, cost, Response::Overview(overview));
         });
     }
 
-    /// If this agent has no usable copy of the log, returns the address of the replica that serves reads on its behalf.
-    fn upstream(&self) -> Option<std::net::SocketAddr> {
-        let published = self.published.borrow();
-        published.replicas.first().copied().filter(|_| !published.has_log)
+    /// Returns the main log, or the replica of the shard with this seed if it is open.
+    fn replica(&self, shard: Option<u64>) -> Option<&Replica> {
+        shard.map_or(Some(&self.main), |seed| self.shards.replica(seed))
     }
 
-    fn fill_status(&self, status: &mut Status) {
+    fn fill_status(&self, status: &mut Status, shard: Option<u64>) {
         status.cluster = self.cluster.to_string();
-        status.bytes = self.reader.bytes_on_disk();
-        status.disk.scrub = self.disk.scrub_state();
+        if let Some(replica) = self.replica(shard) {
+            status.bytes = replica.disk.bytes();
+            status.disk.scrub = replica.disk.scrub_state();
+        }
         facts::explain_read_only_disk(status, &self.data);
-        self.diagnostics.fill_status(status);
+        // A shard's problems concern only its replica.
+        if shard.is_none() {
+            self.diagnostics.fill_status(status);
+        }
     }
 
     fn fill_rtts(&self, members: &mut [Member]) {
@@ -508,14 +522,17 @@ impl EventLoop {
     }
 
     /// Responds to a status request. Adds the I/O layer's data and, on a follower, the leader's view of the Raft group.
-    fn respond_status(&self, mut status: Box<Status>, (replies, id, cost): (Replies, u64, usize)) {
-        self.fill_status(&mut status);
+    fn respond_status(&self, mut status: Box<Status>, shard: Option<u64>, (replies, id, cost): (Replies, u64, usize)) {
+        self.fill_status(&mut status, shard);
+        let is_follower = status.leader.as_ref().is_some_and(|leader| *leader != status.name);
+        let replica = self.replica(shard).filter(|_| is_follower);
         // The leader is listed first among the replicas.
-        let first = self.published.borrow().replicas.first().copied();
-        let Some(leader) = first.filter(|_| status.leader.as_ref().is_some_and(|leader| *leader != status.name)) else {
+        let leader = replica.and_then(|replica| replica.published.borrow().replicas.first().copied());
+        let Some((replica, leader)) = replica.zip(leader) else {
             return replies.send(id, cost, Response::Answer(ResponseKind::Status(status)));
         };
-        let (rpc, leader_status, upstream) = (self.endpoint.rpc_client(), self.leader_status.clone(), self.upstream());
+        let (rpc, leader_status, upstream) =
+            (self.endpoint.rpc_client(), replica.leader_status.clone(), replica.upstream());
         tokio::spawn(async move {
             if let Some(replica) = upstream {
                 leader_status.fill_offsets(&rpc, replica, &mut status).await;
@@ -543,36 +560,36 @@ impl EventLoop {
     /// A promise must be durable before it is sent, so a failed write aborts the agent, as a failed log write does.
     fn save_bootstrap_record(&self, change: u64, record: &crate::bootstrap::Record) {
         let (path, bytes, inputs) = (self.data.clone(), record.encode(self.endpoint.node()), self.inputs.clone());
-        self.disk.read(Read::Query(Box::new(move |_| match files::write(&path, FORMATION, &bytes) {
+        self.main.disk.run_in_order(move || match files::write(&path, FORMATION, &bytes) {
             Ok(()) => drop(inputs.send(Input::PledgeKept { change })),
             Err(error) => fatal("store its bootstrap vote", &error),
-        })));
+        });
     }
 
     fn save_tags(&self, id: u64, tags: BTreeMap<String, String>) {
         let (path, inputs) = (self.data.clone(), self.inputs.clone());
         // Write the file on the disk reader thread, which keeps such writes in order and does not delay log writes.
-        self.disk.read(Read::Query(Box::new(move |_| {
+        self.main.disk.run_in_order(move || {
             let result = gossip_state::write_tags(&path, &tags).map_err(|error| error.to_string());
             let _ = inputs.send(Input::TagsSaved { id, result });
-        })));
+        });
     }
 
     fn save_facts(&self, id: u64, diagnostics: Box<Facts>) {
         let (path, inputs) = (self.data.clone(), self.inputs.clone());
-        self.disk.read(Read::Query(Box::new(move |_| {
+        self.main.disk.run_in_order(move || {
             let result = gossip_state::write_facts(&path, *diagnostics).map_err(|error| error.to_string());
             let _ = inputs.send(Input::FactsSaved { id, result });
-        })));
+        });
     }
 
     fn save_peers(&self, peers: Vec<crate::node::KnownPeer>) {
         let path = self.data.clone();
         // Write the file on the disk reader thread, which keeps such writes in order and does not delay log writes.
-        self.disk.read(Read::Query(Box::new(move |_| {
+        self.main.disk.run_in_order(move || {
             if let Err(error) = gossip_state::write_peers(&path, &peers) {
                 tracing::warn!("cannot store the addresses of the members: {error}");
             }
-        })));
+        });
     }
 }

@@ -21,6 +21,8 @@ pub struct Extras {
     /// The highest feature level (cluster-wide format version) that the agent advertises. Defaults to the highest level
     /// that this release supports.
     pub feature_level_max: Option<u32>,
+    /// The maximum number of replicas of shards that the agent holds. Defaults to 64; values above 128 count as 128.
+    pub shard_replicas_max: Option<u32>,
 }
 
 impl Extras {
@@ -32,6 +34,7 @@ impl Extras {
             http: config.http,
             dns: config.dns,
             feature_level_max: config.feature_level_max,
+            shard_replicas_max: Some(config.shard_replicas_max),
         }
     }
 }

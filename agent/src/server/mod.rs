@@ -17,7 +17,9 @@ pub(crate) mod lifecycle;
 mod network;
 #[cfg(feature = "cli")]
 pub(crate) mod offline;
+mod replica;
 pub(crate) mod rpc;
+mod shards;
 pub(crate) mod wall_clock;
 
 #[cfg(feature = "cli")]

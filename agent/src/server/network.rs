@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_transport::{BindError, Code, DialError, Endpoint, Gate, PeerHello, PeerInfo, Refused};
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Mutex, PoisonError, RwLock};
 use std::thread;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
@@ -133,20 +133,24 @@ pub(super) fn send(endpoint: &Endpoint, node: u64, class: Class, message: &PeerM
         Class::Bulk => endpoint.send_bulk(node, &parts),
         Class::Peer => endpoint.send_parts(node, &parts),
     };
-    match (sent, message) {
-        (Err(_), PeerMessage::Forward { id, .. } | PeerMessage::ForwardOnTerms { id, .. }) => Some(Input::Peer {
-            node,
-            message: PeerMessage::Forwarded { id: *id, result: Err(crate::node::never_sent()) },
-        }),
-        (Err(_), PeerMessage::Ask { id, ask: crate::node::LeaderRequest::Keys(_), .. }) => {
-            let message = PeerMessage::Answered { id: *id, result: Err(crate::node::never_sent()) };
-            Some(Input::Peer { node, message })
+    let error = sent.err()?;
+    tracing::debug!("message to node {node:016x} dropped: {error}");
+    never_sent_response(message).map(|message| Input::Peer { node, message })
+}
+
+/// Returns the response which reports that `message` was never sent, if it is a forwarded write.
+fn never_sent_response(message: &PeerMessage) -> Option<PeerMessage> {
+    match message {
+        PeerMessage::Forward { id, .. } | PeerMessage::ForwardOnTerms { id, .. } => {
+            Some(PeerMessage::Forwarded { id: *id, result: Err(crate::node::never_sent()) })
         }
-        (Err(error), _) => {
-            tracing::debug!("message to node {node:016x} dropped: {error}");
-            None
+        PeerMessage::Ask { id, ask: crate::node::LeaderRequest::Keys(_), .. } => {
+            Some(PeerMessage::Answered { id: *id, result: Err(crate::node::never_sent()) })
         }
-        (Ok(()), _) => None,
+        PeerMessage::Shard { seed, message } => {
+            Some(PeerMessage::Shard { seed: *seed, message: Box::new(never_sent_response(message)?) })
+        }
+        _ => None,
     }
 }
 
@@ -240,16 +244,6 @@ pub(super) async fn exchange(endpoint: Endpoint, node: u64, request: Vec<u8>, in
     }
 }
 
-/// Passes the node's published state to readers and to the admission check.
-pub(super) fn publish(
-    gate: &SharedGate,
-    sender: &tokio::sync::watch::Sender<Arc<Published>>,
-    published: Arc<Published>,
-) {
-    gate.set(&published);
-    sender.send_replace(published);
-}
-
 /// Fails if `addr` is in use or not assigned to this machine. Other errors are reported later, by the real bind.
 pub(super) fn check_bindable(addr: SocketAddr) -> Result<(), Error> {
     match UdpSocket::bind(addr).map_err(|error| error.kind()) {
@@ -257,5 +251,20 @@ pub(super) fn check_bindable(addr: SocketAddr) -> Result<(), Error> {
         // A machine without IPv6 cannot bind `[::]`, but the agent works without it.
         Err(io::ErrorKind::AddrNotAvailable) if !addr.ip().is_unspecified() => Err(BindError::NotOurs { addr }.into()),
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::Append;
+
+    #[test]
+    fn unsent_forward_of_a_shard_is_reported_to_that_shard() {
+        let wrap = |message| PeerMessage::Shard { seed: 7, message: Box::new(message) };
+        let append = Append { timeout_ms: 1, hops: 1, on_behalf_of: "app".into(), batch: Bytes::new() };
+        let expected = PeerMessage::Forwarded { id: 3, result: Err(crate::node::never_sent()) };
+        assert_eq!(never_sent_response(&wrap(PeerMessage::Forward { id: 3, append })), Some(wrap(expected.clone())));
+        assert_eq!(never_sent_response(&wrap(expected)), None);
     }
 }

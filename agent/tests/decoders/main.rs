@@ -13,4 +13,5 @@ mod checkpoint;
 mod formation;
 mod gossip;
 mod text;
+mod topics;
 mod wire;

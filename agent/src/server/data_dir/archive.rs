@@ -19,6 +19,11 @@ pub(in crate::server) const LOG: &str = "log";
 pub(in crate::server) const CHECKPOINTS: &str = "checkpoints";
 /// Directory of the per-stream index.
 pub(super) const STREAMS: &str = "streams";
+/// Directory with one folder for each replica of a shard.
+pub(in crate::server) const SHARDS: &str = "shards";
+/// The two copies of the catalog of topics and shards.
+pub(in crate::server) const CATALOG: &str = "catalog";
+pub(in crate::server) const CATALOG_COPY: &str = "catalog.copy";
 /// File with this node's durable promises in the bootstrap protocol.
 pub(crate) const FORMATION: &str = "formation";
 /// File with the services that were added, or put into maintenance, at run time.
@@ -119,7 +124,8 @@ pub(super) fn finish_leaving(path: &Path, time: &str) -> Result<PathBuf, Error> 
     let is_plain = !time.is_empty() && time.bytes().all(|b| b.is_ascii_alphanumeric());
     let target = path.join(format!("left-{}", if is_plain { time } else { "unknown" }));
     create_dir(&target).map_err(at("create", &target))?;
-    for name in [LOG, CHECKPOINTS, STREAMS, FORMATION, PEERS, TAGS, SERVICES, QUIC_KEY, NODE_KEY_COPY, NODE_KEY] {
+    let logs = [LOG, CHECKPOINTS, STREAMS, SHARDS, CATALOG, CATALOG_COPY];
+    for name in logs.into_iter().chain([FORMATION, PEERS, TAGS, SERVICES, QUIC_KEY, NODE_KEY_COPY, NODE_KEY]) {
         let from = path.join(name);
         match fs::rename(&from, target.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(at("move", &from)(error)),

@@ -68,6 +68,21 @@ pub(in crate::server) fn open_files_max() -> Option<usize> {
     None
 }
 
+/// Raises the soft limit on open files by `more`, as far as the hard limit allows. The limit is not simply set to the
+/// hard limit, because child processes inherit it and some of them close every possible descriptor when they start.
+#[cfg(unix)]
+pub(in crate::server) fn raise_open_files_max(more: u64) -> io::Result<()> {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    let Rlimit { current: Some(current), maximum } = getrlimit(Resource::Nofile) else { return Ok(()) };
+    let raised = current.saturating_add(more).min(maximum.unwrap_or(u64::MAX));
+    if raised > current { Ok(setrlimit(Resource::Nofile, Rlimit { current: Some(raised), maximum })?) } else { Ok(()) }
+}
+
+#[cfg(not(unix))]
+pub(in crate::server) fn raise_open_files_max(_more: u64) -> io::Result<()> {
+    Ok(())
+}
+
 /// Fsyncs a directory to make renames and new files durable. Platforms without directory handles do not need this.
 pub(in crate::server) fn sync_dir(path: &Path) -> io::Result<()> {
     if cfg!(unix) { File::open(path)?.sync_all() } else { Ok(()) }

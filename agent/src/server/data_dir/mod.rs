@@ -9,6 +9,8 @@
 //! DATA/peers.json       cache of the last known peer addresses, with a checksum
 //! DATA/log/             the write-ahead log
 //! DATA/checkpoints/     two state machine checkpoints; a cache that saves replaying the log at startup
+//! DATA/catalog          the catalog of topics and shards, once topics are enabled; `catalog.copy` is a second copy
+//! DATA/shards/N-SEED/   the replica of shard N, with its own `log/` and `checkpoints/`
 //! DATA/LEFT             marker that the node has left; the next start completes the move to `left-TIME/`
 //! DATA/left-TIME/       archive of all of the above after `quorate leave`
 //! DATA/log.recovering/  new log staged by `quorate recover`; valid only with `RECOVERED`
@@ -20,30 +22,32 @@
 //! ```
 
 pub(super) mod archive;
+pub(super) mod catalog_file;
 pub(super) mod checksummed_json;
 pub(super) mod files;
 pub(super) mod gossip_state;
 pub(super) mod keys;
+pub(super) mod log_folder;
 #[cfg(unix)]
 pub(super) mod ownership;
 #[cfg(unix)]
 mod permissions;
+pub(super) mod shard_folders;
 
-use super::disk::index::{BLOCK_BYTES, StreamIndex};
 use super::error::Error;
 use crate::bootstrap::Record;
 use crate::checkpoint::{RejectedCheckpoint, Store};
 use crate::node::{KnownPeer, LogReset};
 use crate::start::RecoveredStorage;
 use archive::{
-    BEGUN, CHECKPOINTS, FORMATION, LEFT, LOCK, LOG, LOG_RESET_STAGING, RECOVERED, STREAMS, finish_leaving,
-    finish_log_reset, finish_recovery, refuse_unfinished_restore, remove_dir,
+    BEGUN, FORMATION, LEFT, LOCK, LOG, RECOVERED, finish_leaving, finish_log_reset, finish_recovery,
+    refuse_unfinished_restore,
 };
 use files::{at, create_dir, private_open_options, read, write};
 use keys::NODE_KEY;
 use quorate_certs::ClusterId;
 use quorate_raft::NodeId;
-use quorate_raft::wal::{self, DamagedRange, Disk, Meta, Opened, OsDisk, ScrubCursor, Start};
+use quorate_raft::wal::{self, DamagedRange, Disk, Meta, Opened, OsDisk, ScrubCursor};
 use quorate_transport::{NodeKey, Secrets};
 use std::fs::{self, File};
 use std::io;
@@ -112,12 +116,7 @@ impl DataDir {
             let meta = Meta::new(cluster.to_bytes(), node);
             wal::create(&disk, meta).map_err(|e| Error::from_wal(&path, e))?;
         }
-        let mut options = wal::Options { seed, ..wal::Options::default() };
-        // A trim frees space only by deleting whole segment files, so keep the segments small enough that several fit
-        // on a small file system.
-        if let Ok(space) = disk.space() {
-            options.segment_bytes = options.segment_bytes.min((space.total / 8).max(options.prepare_bytes));
-        }
+        let options = log_folder::wal_options(disk.as_ref(), seed);
         let opened = wal::open(disk, options).map_err(|e| Error::from_wal(&path, e))?;
         if opened.meta.node != node {
             return Err(Error::Foreign {
@@ -139,20 +138,6 @@ impl DataDir {
         Ok(opened)
     }
 
-    /// Opens the checkpoint store, or returns the reason why it is unavailable.
-    pub(super) fn checkpoint_store(&self) -> Result<Store, RejectedCheckpoint> {
-        let path = self.path.join(CHECKPOINTS);
-        OsDisk::open(&path).map(|disk| Store::new(Arc::new(disk))).map_err(|error| RejectedCheckpoint {
-            name: path.display().to_string(),
-            why: format!("cannot open the checkpoint directory {}: {error}", path.display()),
-        })
-    }
-
-    /// Opens the per-stream index.
-    pub(super) fn index(&self) -> StreamIndex {
-        StreamIndex::open(self.path.join(STREAMS), BLOCK_BYTES)
-    }
-
     /// Reads the persisted state that the node needs at startup.
     pub(super) fn read(
         &self,
@@ -167,33 +152,11 @@ impl DataDir {
     /// Opening a log does not read all of it. For a single-member cluster, this method therefore also verifies as much
     /// of the log as it can in a short time.
     pub(super) fn refuse_unrepairable(&self, persisted: &RecoveredStorage) -> Result<(), Error> {
-        let RecoveredStorage { opened, checkpoints, control, .. } = persisted;
-        let begun = checkpoints.checkpoint.as_ref().map(|checkpoint| &checkpoint.configuration.1);
-        let others = crate::node::others_in(begun, control, opened.meta.node);
-        // The log entries that list the members may themselves be corrupt. In that case, use the cached peer addresses
-        // to decide whether this agent is alone.
-        let is_alone = others.map_or_else(|| self.cached_peers().is_empty(), |(members, _)| members == 0);
-        let lacks_state = checkpoints.checkpoint.is_none() && opened.meta.start != Start::default();
-        if lacks_state && others.is_some_and(|(members, _)| members == 0) {
-            let why = checkpoints.passed_over.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
-            let why = if why.is_empty() { "there is none".to_owned() } else { why };
-            return Err(Error::StateLost { path: self.path.clone(), why });
-        }
-        let is_sole_voter = is_alone || others.is_some_and(|(_, voters)| voters == 0);
-        let path = self.path.join(LOG);
-        if let Some(tail) = opened.recovered.suspect_tail.as_ref().filter(|_| is_sole_voter) {
-            return Err(Error::Unrepairable {
-                path,
-                file: tail.file.clone(),
-                offset: tail.at,
-                what: tail.what.clone(),
-                first: opened.recovered.last.map_or(1, |last| last.index.0 + 1),
-                last: tail.up_to.index.0,
-            });
-        }
+        let is_alone = log_folder::refuse_lost_state(&self.path, persisted, || self.cached_peers().is_empty())?;
         if !is_alone {
             return Ok(());
         }
+        let (opened, path) = (&persisted.opened, self.path.join(LOG));
         let begun = Instant::now();
         let (mut cursor, mut bytes) = (Some(ScrubCursor::default()), 0);
         while let Some(from) = cursor.filter(|_| bytes < STARTUP_SCRUB_BYTES && begun.elapsed() < STARTUP_SCRUB_TIME) {
@@ -258,21 +221,8 @@ impl DataDir {
     }
 
     /// Replaces the log with an empty one that starts at a snapshot.
-    ///
-    /// The node's identity, term and vote are preserved. The term and vote are copied from the old log, which is up to
-    /// date because the node has stopped. Fails without changes if the old log is still open for writing.
     pub(super) fn reset_log(self, reset: &LogReset) -> Result<(), Error> {
-        let (log, staged) = (self.path.join(LOG), self.path.join(LOG_RESET_STAGING));
-        let old = OsDisk::open_read_only(&log).map_err(at("open", &log))?;
-        let old = wal::peek_at_rest(&old).map_err(|error| Error::from_wal(&log, error))?;
-        remove_dir(&staged)?;
-        let disk = OsDisk::open(&staged).map_err(at("open", &staged))?;
-        // The data directory lock already excludes other processes.
-        let disk: Arc<dyn Disk> = Arc::new(disk.guarded_otherwise());
-        let meta = old.begun_anew(reset.log_id, reset.start);
-        wal::create(&disk, meta).map_err(|error| Error::from_wal(&staged, error))?;
-        write(&self.path, BEGUN, b"")?;
-        finish_log_reset(&self.path)
+        log_folder::reset(&self.path, reset)
     }
 
     /// Moves the node's files into the archive directory `left-TIME/`, so that the next start creates a new node.
@@ -343,7 +293,7 @@ fn acquire_lock(lock: &File) -> Result<(), fs::TryLockError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_raft::wal::Batch;
+    use quorate_raft::wal::{Batch, Start};
     use quorate_raft::{HardState, LogIndex, Position, Term};
 
     #[test]
@@ -355,8 +305,10 @@ mod tests {
         drop(first);
         let again = DataDir::open(dir.path()).unwrap();
         assert_eq!(again.node().unwrap(), node);
+        let of_shards = [archive::SHARDS, archive::CATALOG, archive::CATALOG_COPY];
+        of_shards.iter().for_each(|name| write(dir.path(), name, b"").unwrap());
         let left = again.archive("now").unwrap();
-        assert!(left.join(NODE_KEY).exists());
+        assert!(left.join(NODE_KEY).exists() && of_shards.iter().all(|name| left.join(name).exists()));
         assert_ne!(DataDir::open(dir.path()).unwrap().node().unwrap(), node, "who left comes back as a new node");
     }
 
@@ -386,11 +338,12 @@ mod tests {
         assert!(data.reset_log(&reset).is_err(), "the old log is still written");
         let voted = HardState { term: Term(9), vote: NodeId::new(5) };
         log.writer.write(&Batch { hard_state: Some(voted), ..Batch::default() }).unwrap();
-        log.writer.sync().unwrap();
+        log.writer.set_has_shards().unwrap();
         drop(log);
         DataDir::open(dir.path()).unwrap().reset_log(&reset).unwrap();
-        let new = DataDir::open(dir.path()).unwrap().open_log(cluster, 1).unwrap().meta;
-        assert_eq!((new.hard_state, new.start, new.log_id), (voted, reset.start, Some(reset.log_id)));
+        let new = DataDir::open(dir.path()).unwrap().open_log(cluster, 1).unwrap();
+        assert_eq!((new.meta.hard_state, new.meta.start, new.meta.log_id), (voted, reset.start, Some(reset.log_id)));
+        assert!(new.writer.has_shards());
     }
 
     /// A tool such as `quorate verify` eventually releases the lock, so the error is transient if a tool holds it.

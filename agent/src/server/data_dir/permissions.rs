@@ -4,7 +4,7 @@
 //! This module only removes permissions, and only from the agent's own files: a directory shared with other programs
 //! keeps its mode. It is not used on platforms without Unix permissions.
 
-use super::archive::{CHECKPOINTS, FORMATION, LOG, SERVICES, STREAMS};
+use super::archive::{CATALOG, CATALOG_COPY, CHECKPOINTS, FORMATION, LOG, SERVICES, SHARDS, STREAMS};
 use super::files::{at, read, write};
 use super::gossip_state::{FACTS, PEERS, TAGS};
 use super::keys::{NODE_KEY, NODE_KEY_COPY, QUIC_KEY};
@@ -18,7 +18,8 @@ use std::path::Path;
 const KEYS: [&str; 3] = [NODE_KEY, NODE_KEY_COPY, QUIC_KEY];
 /// The agent's private files and directories, other than its keys. The contents of an owner-only directory need no
 /// further protection.
-const PRIVATE_FILES: [&str; 8] = [LOG, CHECKPOINTS, STREAMS, FORMATION, PEERS, TAGS, FACTS, SERVICES];
+const PRIVATE_FILES: [&str; 11] =
+    [LOG, CHECKPOINTS, STREAMS, SHARDS, CATALOG, CATALOG_COPY, FORMATION, PEERS, TAGS, FACTS, SERVICES];
 /// Permission bits for group and others.
 const NOT_OWNER: u32 = 0o077;
 const NOT_OWNER_WRITE: u32 = 0o022;
@@ -149,10 +150,10 @@ mod tests {
     fn directory() -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
         chmod(dir.path(), 0o700);
-        for name in KEYS.into_iter().chain([FORMATION, PEERS, TAGS, FACTS, SERVICES]) {
+        for name in KEYS.into_iter().chain([CATALOG, CATALOG_COPY, FORMATION, PEERS, TAGS, FACTS, SERVICES]) {
             write(dir.path(), name, b"x").unwrap();
         }
-        for name in [LOG, CHECKPOINTS, STREAMS] {
+        for name in [LOG, CHECKPOINTS, STREAMS, SHARDS] {
             crate::server::data_dir::files::create_dir(&dir.path().join(name)).unwrap();
         }
         dir

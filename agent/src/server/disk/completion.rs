@@ -4,6 +4,8 @@ use crate::checkpoint::{Checkpoint, RejectedCheckpoint, Written};
 use crate::node::RepairFailed;
 use quorate_raft::wal::{DamagedRange, Entry, Repaired, Space};
 use quorate_raft::{LogIndex, PersistTicket};
+use std::fmt;
+use std::sync::Arc;
 
 /// A completion or status report that a disk thread sends to the event loop.
 #[derive(Debug)]
@@ -15,6 +17,8 @@ pub(in crate::server) enum DiskEvent {
     HardStateWritten(PersistTicket),
     /// The current disk space, and whether a write is waiting for more.
     Space { space: Space, waits: bool },
+    /// The size of a shard's log on disk, in bytes.
+    Size(u64),
     /// A write is inconsistent with the log. Neither it nor any later write was performed.
     Refused { why: String },
     /// The result of writing a checkpoint.
@@ -31,4 +35,24 @@ pub(in crate::server) enum DiskEvent {
     Damaged { ranges: Vec<DamagedRange> },
     /// The result of repairing a damaged range.
     Repaired { id: u64, result: Result<Repaired, RepairFailed> },
+}
+
+/// Delivers the events of one open log to the event loop. They are discarded once the event loop has exited.
+#[derive(Clone)]
+pub(in crate::server) struct Completions(Arc<dyn Fn(DiskEvent) + Send + Sync>);
+
+impl Completions {
+    pub(in crate::server) fn new(deliver: impl Fn(DiskEvent) + Send + Sync + 'static) -> Self {
+        Self(Arc::new(deliver))
+    }
+
+    pub(super) fn send(&self, event: DiskEvent) {
+        (self.0)(event);
+    }
+}
+
+impl fmt::Debug for Completions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Completions")
+    }
 }

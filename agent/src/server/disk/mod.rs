@@ -1,6 +1,6 @@
 //! The disk threads. One thread writes the log with group commit. Two threads read entries that are no longer in
 //! memory: one for this agent, and one for large reads by other members. Segment repair, scrubbing, segment removal and
-//! checkpoints have one thread each.
+//! checkpoints have one thread each. Every log has its own writer thread, and all shards share one set of the others.
 //!
 //! These threads make no decisions. A failed write or fsync of a file in use aborts the process. The disk contents are
 //! then unknown, and only a restart reads what is really there.
@@ -9,6 +9,7 @@ pub(super) mod checkpoints;
 pub(super) mod completion;
 pub(super) mod fatal;
 pub(super) mod index;
+mod open_log;
 mod pace;
 pub(super) mod readers;
 mod scrubber;
@@ -16,27 +17,26 @@ pub(super) mod search;
 mod segment_removal;
 mod segment_repair;
 mod thread_priority;
+pub(super) mod workers;
 
 use crate::api::ScrubState;
 use crate::checkpoint::Store;
 use crate::node::{FetchFor, RepairFailed};
-use checkpoints::CheckpointCommand;
-use completion::DiskEvent;
+use checkpoints::{CheckpointCommand, CheckpointJob, Checkpoints};
+use completion::{Completions, DiskEvent};
 use fatal::fatal;
 use index::StreamIndex;
-use pace::{RateLimiter, Throttle};
+use open_log::OpenLog;
+use pace::Throttle;
 use quorate_raft::wal::{
-    Batch, DamagedRange, Entry, Error, Outdated, Proven, Queue, Reader, Repaired, Space, Start, WriteBlocked, Writer,
+    Batch, Entry, Error, Proven, Queue, Reader, Repaired, Repairer, Space, Start, WriteBlocked, Writer,
 };
 use quorate_raft::{HardState, PersistTicket};
-use readers::{Fetch, PeerReadLimiters, Read};
-use scrubber::Scrubber;
-use segment_repair::RepairChunk;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak, mpsc};
+use readers::Fetch;
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
-use tokio::sync::{Semaphore, mpsc as async_mpsc};
+use workers::{JobQueue, Workers};
 
 /// Maximum number of writes that share one fsync.
 const GROUP_MAX: usize = 1024;
@@ -49,8 +49,8 @@ const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// agent aborts. Aborting is safe, because the next start reads every entry that Raft might still truncate. The agent
 /// therefore detects the corruption before it follows a leader.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum number of concurrent client reads.
-const SEARCHES_MAX: usize = 8;
+/// Minimum interval between two reports of a shard's size.
+const SIZE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between free space checks on an idle disk, which another process may fill.
 const IDLE_SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum interval between free space checks on a busy disk. The agent leaves enough space free for what the fastest
@@ -93,157 +93,111 @@ enum WriterCommand {
     AdvanceStart(Start),
     /// Marks the log as unreadable by older versions.
     ForbidOlderVersions,
+    /// Marks the log as that of an agent with a catalog of shards.
+    SetHasShards {
+        done: mpsc::Sender<()>,
+    },
+    /// Closes the log, although handles to it remain.
+    Close,
 }
 
-/// A handle to the disk threads.
+/// The files of a log that was opened.
+#[derive(Debug)]
+pub(super) struct LogFiles {
+    pub(super) writer: Writer,
+    pub(super) reader: Reader,
+    /// The checkpoint store, or the reason why it is unavailable.
+    pub(super) store: Result<Store, String>,
+    pub(super) streams: StreamIndex,
+}
+
+/// A handle to the disk threads, for one log.
 #[derive(Debug, Clone)]
 pub(super) struct Disk {
+    log: Arc<OpenLog>,
     jobs: mpsc::Sender<WriterCommand>,
-    checkpoints: mpsc::Sender<CheckpointCommand>,
-    reads: mpsc::Sender<Read>,
-    /// Queue of large reads for other members (catch-up and repair).
-    bulk_reads: mpsc::Sender<Read>,
-    repairs: mpsc::Sender<RepairChunk>,
-    stopping: Arc<AtomicBool>,
-    scrub: Arc<Scrubber>,
-    /// Log reader for client queries.
-    reader: Reader,
-    searches: Arc<Semaphore>,
-    streams: Arc<StreamIndex>,
-    damage: Weak<DamageReporter>,
+    workers: Workers,
+    checkpoints: Arc<Checkpoints>,
+    repairer: Arc<Mutex<Repairer>>,
 }
 
 impl Disk {
-    /// Starts the disk threads. They exit when every handle is dropped; the scrubber also exits on `stop`.
-    ///
-    /// `scrub_rate` limits scrubbing in bytes per second. Zero disables it.
+    /// Starts the writer thread of the main log, or of the shard with the number `shard`. The thread closes the log and
+    /// exits when every handle is dropped.
     pub(super) fn start(
-        writer: Writer,
-        reader: Reader,
-        scrub_rate: u64,
-        store: Result<Store, String>,
-        streams: StreamIndex,
-        done: async_mpsc::UnboundedSender<DiskEvent>,
-    ) -> std::io::Result<(Self, Vec<thread::JoinHandle<()>>)> {
-        let (jobs, job_queue) = mpsc::channel();
-        let (reads, read_queue) = mpsc::channel();
-        let (bulk_reads, bulk_queue) = mpsc::channel();
-        let (repair_chunks, repair_queue) = mpsc::channel();
-        let (checkpoints, checkpoint_commands) = mpsc::channel();
-        let (outdated, old_files) = mpsc::channel();
-        let (reported, checkpoint_done, repair_done) = (done.clone(), done.clone(), done.clone());
-        let stopping = Arc::new(AtomicBool::new(false));
-        let stop = Arc::clone(&stopping);
-        let damage = Arc::new(DamageReporter::new(reader.clone(), done.clone()));
-        let pace = Arc::new(Throttle::new());
-        let scrub = Arc::new(Scrubber::new(&pace, scrub_rate));
-        let (writer_damage, reader_damage, query_damage) =
-            (Arc::clone(&damage), Arc::clone(&damage), Arc::downgrade(&damage));
-        let repairs = RateLimiter::new(&pace, readers::REPAIR);
-        let repairer = writer.repairer().with_pause(move |bytes| repairs.record_and_wait(bytes));
-        let snapshot_limiter = RateLimiter::new(&pace, readers::CATCH_UP);
-        let mut threads = Vec::with_capacity(7);
-        if scrub_rate > 0 {
-            // Use a weak reference, so that the scrubber does not keep the agent alive.
-            let (command, alive, reader) = (Arc::clone(&scrub), Arc::downgrade(&stopping), reader.clone());
-            let body = move || {
-                thread_priority::lower_priority();
-                command.run(&reader, &alive, || damage.report_changes());
-            };
-            threads.push(thread::Builder::new().name("scrub".into()).spawn(body)?);
-        }
-        let syncs = Arc::clone(&pace);
-        let body = move || {
-            let (damage, syncs, done) = (&*writer_damage, &*syncs, reported);
-            let queue = Queue::default();
-            let (unsynced, retry_at, awaiting_repair_since, reported, space_checked_at, reserve) =
-                (0, None, None, None, None, None);
-            let writing = WriterThread {
-                writer,
-                queue,
-                damage,
-                syncs,
-                unsynced,
-                done,
-                outdated,
-                retry_at,
-                awaiting_repair_since,
-                reported,
-                space_checked_at,
-                reserve,
-            };
-            write_loop(writing, &job_queue, &stop);
+        LogFiles { writer, reader, store, streams }: LogFiles,
+        shard: Option<u32>,
+        workers: Workers,
+        done: Completions,
+    ) -> std::io::Result<(Self, thread::JoinHandle<()>)> {
+        let (jobs, commands) = mpsc::channel();
+        let log = Arc::new(OpenLog::new(reader, streams, done, workers.pace.scrub_rate));
+        let pace = Arc::clone(&workers.pace);
+        let repairer = writer.repairer().with_pause(move |bytes| pace.repair.record_and_wait(bytes));
+        let writing = WriterThread {
+            writer,
+            shard,
+            queue: Queue::default(),
+            log: Arc::clone(&log),
+            syncs: Arc::clone(&workers.pace.throttle),
+            unsynced: 0,
+            removals: workers.removals.clone(),
+            retry_at: None,
+            awaiting_repair_since: None,
+            reported: None,
+            space_checked_at: None,
+            reserve: None,
+            size: shard.map(|_| (0, Instant::now())),
         };
-        threads.push(thread::Builder::new().name("disk".into()).spawn(body)?);
-        for (name, queue) in [("reader", read_queue), ("bulk", bulk_queue)] {
-            let (reader, reader_damage, done) = (reader.clone(), Arc::clone(&reader_damage), done.clone());
-            let fetched = move |token, entries| done.send(DiskEvent::Fetched { token, entries }).is_ok();
-            let pace = PeerReadLimiters::new(&pace);
-            let body = move || {
-                if name == "bulk" {
-                    thread_priority::lower_priority();
-                }
-                readers::serve(&reader, &queue, &pace, || reader_damage.report_changes(), fetched);
-            };
-            threads.push(thread::Builder::new().name(name.into()).spawn(body)?);
-        }
-        let writing = WriterHandle(jobs.clone());
-        let body = move || {
-            thread_priority::lower_priority();
-            segment_repair::serve(repairer, &repair_queue, &writing, |id, result| {
-                let _ = repair_done.send(DiskEvent::Repaired { id, result: result.map(Repaired::Wants) });
-            });
-        };
-        threads.push(thread::Builder::new().name("repair".into()).spawn(body)?);
-        let streams = Arc::new(streams);
-        let freeing = RateLimiter::new(&pace, segment_removal::SPEED);
-        let (alive, index, log) = (Arc::downgrade(&stopping), Arc::clone(&streams), reader.clone());
-        let body = move || {
-            thread_priority::lower_priority();
-            segment_removal::serve(&old_files, &freeing, &alive, || index.trim(log.first_index()));
-        };
-        threads.push(thread::Builder::new().name("trim".into()).spawn(body)?);
-        let body = move || {
-            checkpoints::serve(&store, &checkpoint_commands, &snapshot_limiter, &checkpoint_done, scrub_rate > 0)
-        };
-        threads.push(thread::Builder::new().name("checkpoint".into()).spawn(body)?);
-        let searches = Arc::new(Semaphore::new(SEARCHES_MAX));
-        let damage = query_damage;
-        let disk = Self {
-            jobs,
-            checkpoints,
-            reads,
-            bulk_reads,
-            repairs: repair_chunks,
-            stopping,
-            scrub,
-            reader,
-            searches,
-            streams,
-            damage,
-        };
-        Ok((disk, threads))
+        let name = shard.map_or_else(|| "disk".into(), |number| format!("disk-{number}"));
+        let thread = thread::Builder::new().name(name).spawn(move || write_loop(writing, &commands))?;
+        let checkpoints = Arc::new(Checkpoints::new(Arc::clone(&log), store));
+        let _ = workers.checkpoints.send(CheckpointJob::Maintain(Arc::downgrade(&checkpoints)));
+        let _ = workers.scrubs.send(Arc::downgrade(&log));
+        Ok((Self { log, jobs, workers, checkpoints, repairer: Arc::new(Mutex::new(repairer)) }, thread))
     }
 
     /// Returns the per-stream index.
     pub(super) fn streams(&self) -> Arc<StreamIndex> {
-        Arc::clone(&self.streams)
+        Arc::clone(&self.log.streams)
     }
 
     /// Returns the scrubber's progress.
     pub(super) fn scrub_state(&self) -> ScrubState {
-        self.scrub.state()
+        self.log.scrub_state().clone()
+    }
+
+    /// Returns the size of the log's segments.
+    pub(super) fn bytes(&self) -> u64 {
+        self.log.reader.bytes_on_disk()
     }
 
     /// Queues a repair.
     pub(super) fn repair(&self, id: u64, entries: Vec<Entry>) {
-        let _ = self.repairs.send(RepairChunk { id, entries });
+        let (log, repairer, writer) =
+            (Arc::clone(&self.log), Arc::clone(&self.repairer), WriterHandle(self.jobs.clone()));
+        self.workers.repairs.push(move |_| {
+            let mut repairer = repairer.lock().unwrap_or_else(PoisonError::into_inner);
+            let prepared = log.with_files(|| segment_repair::prepare(&mut repairer, id, &entries, &writer));
+            if let Some(result) = prepared.and_then(Result::transpose) {
+                log.done.send(DiskEvent::Repaired { id, result: result.map(Repaired::Wants) });
+            }
+        });
     }
 
     /// Signals shutdown. A write that is waiting for free space is abandoned, which is safe because it was never
     /// acknowledged.
     pub(super) fn stop(&self) {
-        self.stopping.store(true, Ordering::Relaxed);
+        self.log.stop();
+    }
+
+    /// Closes the log, and blocks until no thread uses its files. Queued writes are performed, and all other queued
+    /// work is dropped. `writer` is the thread that [`start`](Self::start) returned.
+    pub(super) fn close(self, writer: thread::JoinHandle<()>) {
+        // A repair in progress needs the writer thread, so that thread ends last.
+        self.log.close();
+        let _ = self.jobs.send(WriterCommand::Close);
+        let _ = writer.join();
     }
 
     /// Queues a write.
@@ -262,15 +216,31 @@ impl Disk {
         let _ = self.jobs.send(WriterCommand::ForbidOlderVersions);
     }
 
-    /// Queues a command for the checkpoint thread.
-    pub(super) fn send_checkpoint_command(&self, command: CheckpointCommand) {
-        let _ = self.checkpoints.send(command);
+    /// Marks the log as that of an agent with a catalog of shards, and blocks until the mark is durable. Returns false
+    /// if the log accepts no more writes.
+    pub(super) fn set_has_shards(&self) -> bool {
+        let (done, is_set) = mpsc::channel();
+        self.jobs.send(WriterCommand::SetHasShards { done }).is_ok() && is_set.recv().is_ok()
     }
 
-    /// Queues a read.
-    pub(super) fn read(&self, read: Read) {
-        let is_bulk = matches!(&read, Read::Fetch(Fetch { whom: FetchFor::CatchUp | FetchFor::Repair, .. }));
-        let _ = if is_bulk { &self.bulk_reads } else { &self.reads }.send(read);
+    /// Queues a command for the checkpoint thread.
+    pub(super) fn send_checkpoint_command(&self, command: CheckpointCommand) {
+        let _ = self.workers.checkpoints.send(CheckpointJob::Execute(Arc::clone(&self.checkpoints), command));
+    }
+
+    /// Queues a read of entries for the node.
+    pub(super) fn fetch(&self, fetch: Fetch) {
+        let queue = match fetch.whom {
+            FetchFor::Itself => &self.workers.reads,
+            FetchFor::CatchUp | FetchFor::Repair => &self.workers.bulk_reads,
+        };
+        let log = Arc::clone(&self.log);
+        queue.push(move |pace| readers::fetch(&log, fetch, &pace.peer_reads));
+    }
+
+    /// Queues other disk work for the reader thread, which keeps such work in order and does not delay log writes.
+    pub(super) fn run_in_order(&self, work: impl FnOnce() + Send + 'static) {
+        self.workers.reads.push(move |_| work());
     }
 
     /// Runs a client read on a blocking thread, so that the node never waits for clients' reads.
@@ -278,57 +248,33 @@ impl Disk {
         &self,
         read: impl FnOnce(&Reader) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let Ok(permit) = Arc::clone(&self.searches).acquire_owned().await else { return Err(Error::Missing) };
-        let (reader, damage) = (self.reader.clone(), self.damage.clone());
+        let Ok(permit) = Arc::clone(&self.workers.searches).acquire_owned().await else { return Err(Error::Missing) };
+        // The task may outlast the agent, so it must not own a handle that keeps the disk threads running.
+        let log = Arc::clone(&self.log);
         let searched = tokio::task::spawn_blocking(move || {
-            let result = read(&reader);
+            let result = log.with_files(|| read(&log.reader)).unwrap_or(Err(Error::Missing));
             drop(permit);
             // Report any corruption to the node before responding, so that a corrupt entry is not mistaken for a
             // nonexistent one.
-            if let Some(damage) = damage.upgrade() {
-                damage.report_changes();
-            }
+            log.report_damage();
             result
         });
         searched.await.unwrap_or(Err(Error::Missing))
     }
 }
 
-/// Reports changes in the log's corrupt ranges to the node.
-struct DamageReporter {
-    reader: Reader,
-    reported: Mutex<Vec<DamagedRange>>,
-    done: async_mpsc::UnboundedSender<DiskEvent>,
-}
-
-impl DamageReporter {
-    fn new(reader: Reader, done: async_mpsc::UnboundedSender<DiskEvent>) -> Self {
-        let reported = Mutex::new(reader.damaged());
-        Self { reader, reported, done }
-    }
-
-    /// Notifies the node if the corrupt ranges have changed since the last report.
-    fn report_changes(&self) {
-        let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
-        let ranges = self.reader.damaged();
-        if *reported != ranges {
-            reported.clone_from(&ranges);
-            let _ = self.done.send(DiskEvent::Damaged { ranges });
-        }
-    }
-}
-
 /// State of the writer thread.
-struct WriterThread<'a> {
+struct WriterThread {
     writer: Writer,
+    /// The shard's number, or `None` for the main log.
+    shard: Option<u32>,
     queue: Queue,
-    damage: &'a DamageReporter,
-    syncs: &'a Throttle,
+    log: Arc<OpenLog>,
+    syncs: Arc<Throttle>,
     /// Bytes of entries queued since the last fsync.
     unsynced: u64,
-    done: async_mpsc::UnboundedSender<DiskEvent>,
-    /// Channel to the thread that removes obsolete log files.
-    outdated: mpsc::Sender<Outdated>,
+    /// The queue of the thread that removes obsolete log files.
+    removals: JobQueue,
     /// When to retry the first queued write, if it is blocked.
     retry_at: Option<Instant>,
     /// The time since which the first queued write has been waiting for the repair of a corrupt entry. Not set while
@@ -340,12 +286,15 @@ struct WriterThread<'a> {
     space_checked_at: Option<Instant>,
     /// When this process last allocated the disk space that is set aside for votes, and the free bytes at that time.
     reserve: Option<(Instant, u64)>,
+    /// For a shard, the last reported size and the earliest time for the next report.
+    size: Option<(u64, Instant)>,
 }
 
-fn write_loop(mut state: WriterThread<'_>, commands: &mpsc::Receiver<WriterCommand>, stopping: &AtomicBool) {
+fn write_loop(mut state: WriterThread, commands: &mpsc::Receiver<WriterCommand>) {
     let mut idle = true;
     loop {
         state.report_space();
+        state.report_size();
         let timeout = match (state.retry_at, idle) {
             (Some(_), _) => DISK_FULL_RETRY_INTERVAL,
             (None, false) => IDLE,
@@ -379,13 +328,14 @@ fn write_loop(mut state: WriterThread<'_>, commands: &mpsc::Receiver<WriterComma
         }
         if let Err(why) = state.flush() {
             // The log has rejected a write, so stop writing. Later writes would leave a gap in the log.
-            let _ = state.done.send(DiskEvent::Refused { why });
+            state.log.done.send(DiskEvent::Refused { why });
             return;
         }
+        let is_closing = matches!(maintenance, Some(WriterCommand::Close));
         if let Some(command) = maintenance {
             state.handle_maintenance(command);
         }
-        if state.retry_at.is_some() && stopping.load(Ordering::Relaxed) {
+        if is_closing || state.retry_at.is_some() && state.log.is_stopping() {
             break;
         }
     }
@@ -396,7 +346,7 @@ fn write_loop(mut state: WriterThread<'_>, commands: &mpsc::Receiver<WriterComma
     }
 }
 
-impl WriterThread<'_> {
+impl WriterThread {
     fn push(&mut self, WriteJob { ticket, batch }: WriteJob) {
         self.unsynced += batch.append.iter().map(|entry| entry.bytes().len() as u64).sum::<u64>();
         self.queue.push(ticket, batch);
@@ -446,7 +396,7 @@ impl WriterThread<'_> {
         }
         if damage_may_have_changed {
             // The write may have discovered an unreadable entry, or removed one by truncating the log.
-            self.damage.report_changes();
+            self.log.report_damage();
         }
         refused.map_or(Ok(()), Err)
     }
@@ -454,7 +404,7 @@ impl WriterThread<'_> {
     /// Reports that the Raft term and vote of the blocked writes are durable, although their entries are still waiting.
     fn report_hard_state(&mut self, ahead: Option<(PersistTicket, HardState)>) {
         if let Some((ticket, _)) = ahead {
-            let _ = self.done.send(DiskEvent::HardStateWritten(ticket));
+            self.log.done.send(DiskEvent::HardStateWritten(ticket));
             // The agent sets aside disk space so that it can vote on a full disk, and writing this vote may have
             // released that space. Allocate the space again before the blocked writes consume it.
             self.maintain_reserve();
@@ -469,8 +419,7 @@ impl WriterThread<'_> {
             fatal("sync the log", &error);
         }
         self.syncs.record_sync(started_at, started_at.elapsed(), std::mem::take(&mut self.unsynced));
-        // A send error only means that the event loop has exited.
-        let _ = self.done.send(DiskEvent::Written(newest));
+        self.log.done.send(DiskEvent::Written(newest));
     }
 
     /// Executes a maintenance command between two groups of writes.
@@ -483,13 +432,17 @@ impl WriterThread<'_> {
             }
             WriterCommand::InstallRepair { id, verified } => {
                 let result = self.writer.put_in_place(verified).map_err(|error| segment_repair::repair_failure(&error));
-                self.damage.report_changes();
-                let _ = self.done.send(DiskEvent::Repaired { id, result });
+                self.log.report_damage();
+                self.log.done.send(DiskEvent::Repaired { id, result });
             }
             WriterCommand::AdvanceStart(start) => match self.writer.begin(start) {
                 Ok(files) => {
-                    tracing::info!("the log on this disk begins at entry {} from now on", start.position.index.next());
-                    let _ = self.outdated.send(files);
+                    let (shard, first) = (self.shard, start.position.index.next());
+                    tracing::info!(shard, "the log on this disk begins at entry {first} from now on");
+                    let log = Arc::clone(&self.log);
+                    self.removals.push(move |pace| {
+                        log.with_files(|| segment_removal::remove(&log, files, &pace.removal));
+                    });
                 }
                 Err(error @ Error::Refused(_)) => tracing::error!("old entries of the log were not removed: {error}"),
                 Err(error) => fatal("remove old entries of the log", &error),
@@ -499,6 +452,13 @@ impl WriterThread<'_> {
                     fatal("write the meta file of the log", &error);
                 }
             }
+            WriterCommand::SetHasShards { done } => {
+                if let Err(error) = self.writer.set_has_shards() {
+                    fatal("write the meta file of the log", &error);
+                }
+                let _ = done.send(());
+            }
+            WriterCommand::Close => {}
         }
     }
 
@@ -511,6 +471,16 @@ impl WriterThread<'_> {
             Ok(true) => self.reserve = Some((Instant::now(), free)),
             Ok(false) => {}
             Err(error) => tracing::debug!("cannot reserve disk space for votes: {error}"),
+        }
+    }
+
+    /// Reports the size of a shard to the event loop if it has changed.
+    fn report_size(&mut self) {
+        let Some((reported, _)) = self.size.filter(|(_, not_before)| *not_before <= Instant::now()) else { return };
+        let bytes = self.log.reader.bytes_on_disk();
+        if bytes != reported {
+            self.size = Some((bytes, Instant::now() + SIZE_REPORT_INTERVAL));
+            self.log.done.send(DiskEvent::Size(bytes));
         }
     }
 
@@ -530,7 +500,7 @@ impl WriterThread<'_> {
         };
         if changed || self.reported.is_none_or(|(reported, _)| is_significant(reported)) {
             self.reported = Some((space, waits));
-            let _ = self.done.send(DiskEvent::Space { space, waits });
+            self.log.done.send(DiskEvent::Space { space, waits });
         }
     }
 }

@@ -3,11 +3,13 @@
 //! The threads make no decisions. Bulk reads are throttled in favor of writes, because the thread that sends the data
 //! of those reads also handles commits.
 
+use super::completion::DiskEvent;
+use super::open_log::OpenLog;
 use super::pace::{RateLimiter, RateLimits, Throttle};
 use crate::node::FetchFor;
 use quorate_raft::LogIndex;
-use quorate_raft::wal::{Entry, Error, Reader};
-use std::sync::{Arc, mpsc};
+use quorate_raft::wal::Error;
+use std::sync::Arc;
 
 /// Combined rate limits for catching up lagging members, in bytes per second. The maximum fills a gigabit link, and is
 /// a tenth of what the sending thread can handle.
@@ -32,21 +34,8 @@ pub(in crate::server) struct Fetch {
     pub(in crate::server) whom: FetchFor,
 }
 
-/// A job for a reader thread.
-pub(in crate::server) enum Read {
-    /// Reads log entries for the node.
-    Fetch(Fetch),
-    /// Runs other disk work that must stay in order and must not delay log writes.
-    Query(Box<dyn FnOnce(&Reader) + Send>),
-}
-
-impl std::fmt::Debug for Read {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Read")
-    }
-}
-
 /// Rate limiters for reads on behalf of other members.
+#[derive(Debug)]
 pub(super) struct PeerReadLimiters {
     catch_up: RateLimiter,
     repair: RateLimiter,
@@ -66,39 +55,23 @@ impl PeerReadLimiters {
     }
 }
 
-/// Serves reads until the channel closes or `fetched` returns false.
-///
-/// `report_damage` is called after each read, before the result is delivered. The node thus learns of any corruption
-/// first, and does not mistake a corrupt entry for a nonexistent one.
-pub(super) fn serve(
-    reader: &Reader,
-    reads: &mpsc::Receiver<Read>,
-    pace: &PeerReadLimiters,
-    report_damage: impl Fn(),
-    fetched: impl Fn(u64, Vec<Entry>) -> bool,
-) {
-    while let Ok(read) = reads.recv() {
-        match read {
-            Read::Query(job) => {
-                job(reader);
-                report_damage();
-            }
-            Read::Fetch(Fetch { token, from, to, bytes_max, whom }) => {
-                let entries = reader.read(from, to, bytes_max).unwrap_or_else(|error| {
-                    // Don't log corrupt or trimmed entries here. The node reports corruption once and re-reads the
-                    // range until it is repaired, and trimmed entries are expected to be gone.
-                    if !matches!(error, Error::Corrupt { entries: Some(_), .. } | Error::Trimmed { .. }) {
-                        tracing::error!("cannot read entries {from}..={to}: {error}");
-                    }
-                    Vec::new()
-                });
-                let bytes = entries.iter().map(|entry| entry.bytes().len() as u64).sum();
-                report_damage();
-                if !fetched(token, entries) {
-                    return;
-                }
-                pace.throttle(whom, bytes);
-            }
-        }
+/// Reads entries and delivers them to the node, then waits as long as the rate limit requires.
+pub(super) fn fetch(log: &OpenLog, Fetch { token, from, to, bytes_max, whom }: Fetch, pace: &PeerReadLimiters) {
+    if log.is_stopping() {
+        return;
     }
+    let Some(read) = log.with_files(|| log.reader.read(from, to, bytes_max)) else { return };
+    let entries = read.unwrap_or_else(|error| {
+        // Don't log corrupt or trimmed entries here. The node reports corruption once and re-reads the range until it
+        // is repaired, and trimmed entries are expected to be gone.
+        if !matches!(error, Error::Corrupt { entries: Some(_), .. } | Error::Trimmed { .. }) {
+            tracing::error!("cannot read entries {from}..={to}: {error}");
+        }
+        Vec::new()
+    });
+    let bytes = entries.iter().map(|entry| entry.bytes().len() as u64).sum();
+    // The node must learn of any corruption first, so that it does not mistake a corrupt entry for a nonexistent one.
+    log.report_damage();
+    log.done.send(DiskEvent::Fetched { token, entries });
+    pace.throttle(whom, bytes);
 }

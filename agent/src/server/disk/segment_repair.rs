@@ -7,14 +7,6 @@ use super::fatal::fatal;
 use crate::node::RepairFailed;
 use quorate_raft::LogIndex;
 use quorate_raft::wal::{Entry, Error, Proven, RepairProgress, Repairer};
-use std::sync::mpsc;
-
-/// Replacement entries for a corrupt range.
-#[derive(Debug)]
-pub(super) struct RepairChunk {
-    pub(super) id: u64,
-    pub(super) entries: Vec<Entry>,
-}
 
 /// The operations that the repair thread needs from the writer thread.
 pub(super) trait RepairTarget {
@@ -24,23 +16,21 @@ pub(super) trait RepairTarget {
     fn install(&self, id: u64, verified: Proven);
 }
 
-/// Prepares repairs until the channel closes. `report` receives the next index that a repair needs, or the reason why
-/// it failed.
-pub(super) fn serve(
-    mut repairer: Repairer,
-    chunks: &mpsc::Receiver<RepairChunk>,
+/// Continues the repair `id` with replacement entries. Returns the next index that the repair needs, or `None` if it is
+/// complete and was passed to the writer thread.
+pub(super) fn prepare(
+    repairer: &mut Repairer,
+    id: u64,
+    entries: &[Entry],
     writer: &impl RepairTarget,
-    report: impl Fn(u64, Result<LogIndex, RepairFailed>),
-) {
-    while let Ok(RepairChunk { id, entries }) = chunks.recv() {
-        match feed_entries(&mut repairer, &entries, writer) {
-            Ok(RepairProgress::Proven(verified)) => writer.install(id, verified),
-            Ok(RepairProgress::Wants(next)) => report(id, Ok(next)),
-            Ok(RepairProgress::Unsealed) => {
-                report(id, Err(RepairFailed::Unfit("the damaged range has changed".into())))
-            }
-            Err(why) => report(id, Err(why)),
+) -> Result<Option<LogIndex>, RepairFailed> {
+    match feed_entries(repairer, entries, writer)? {
+        RepairProgress::Proven(verified) => {
+            writer.install(id, verified);
+            Ok(None)
         }
+        RepairProgress::Wants(next) => Ok(Some(next)),
+        RepairProgress::Unsealed => Err(RepairFailed::Unfit("the damaged range has changed".into())),
     }
 }
 

@@ -2,8 +2,10 @@
 
 use super::*;
 use quorate_raft::LogIndex;
-use quorate_raft::wal::{self, CHAIN_GENESIS, EntryFields, EntryHeader, EntryKind, Meta, OsDisk};
+use quorate_raft::wal::{self, CHAIN_GENESIS, DamagedRange, EntryFields, EntryHeader, EntryKind, Meta, OsDisk};
 use quorate_raft::{NodeId, Position, Term, Wall};
+use tokio::sync::mpsc as async_mpsc;
+use workers::Pace;
 
 fn entry(last: Option<&EntryHeader>, term: u64) -> Entry {
     let fields = EntryFields {
@@ -57,16 +59,12 @@ fn truncation_after_corrupt_entry_waits_for_repair() {
     bytes[at + 150] ^= 1;
     std::fs::write(&segment, bytes).expect("written");
     let (sender, mut done) = async_mpsc::unbounded_channel();
-    let none = Err("no checkpoints here".into());
-    let (disk, threads) = Disk::start(
-        opened.writer,
-        opened.reader,
-        0,
-        none,
-        StreamIndex::open(directory.path().join("streams"), 1),
-        sender,
-    )
-    .expect("threads");
+    let (workers, mut threads) = Workers::start(&Pace::new(0), "").expect("threads");
+    let streams = StreamIndex::open(directory.path().join("streams"), 1);
+    let files = LogFiles { writer: opened.writer, reader: opened.reader, store: Err("no checkpoints".into()), streams };
+    let completions = Completions::new(move |event| drop(sender.send(event)));
+    let (disk, writer) = Disk::start(files, None, workers, completions).expect("a thread");
+    threads.push(writer);
     let batch = Batch { truncate_from: Some(LogIndex(3)), ..Batch::default() };
     disk.write(WriteJob { ticket: PersistTicket(1), batch });
     let damaged = wait_for_event(&mut done, |done| matches!(done, DiskEvent::Damaged { .. }));

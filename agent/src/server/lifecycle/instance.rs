@@ -8,10 +8,14 @@ use crate::api::{RequestKind, ResponseKind};
 use crate::bootstrap::{Keys, Record};
 use crate::config::{AgentOptions, GossipProfile};
 use crate::machine::settings::Settings;
-use crate::node::{self, Formation};
+use crate::node::{self, Formation, ShardBoot};
 use crate::server::data_dir::DataDir;
-use crate::server::data_dir::keys;
-use crate::server::disk;
+use crate::server::data_dir::catalog_file::CatalogStore;
+use crate::server::data_dir::shard_folders::ShardFolders;
+use crate::server::data_dir::{keys, log_folder};
+use crate::server::disk::completion::Completions;
+use crate::server::disk::workers::{Pace, Workers};
+use crate::server::disk::{Disk, LogFiles};
 use crate::server::endpoints;
 use crate::server::error::Error;
 use crate::server::event_loop::{self, AgentSummary, Clock, EventLoop, LoopExit, Sources};
@@ -19,14 +23,17 @@ use crate::server::extras::Extras;
 use crate::server::handlers::DispatchHandle;
 use crate::server::handlers::log_follower;
 use crate::server::network::{self, SharedGate};
+use crate::server::replica::Replica;
 use crate::server::rpc::backlog;
 use crate::server::rpc::context::{self, Context, TimedEvent};
 use crate::server::rpc::diagnostics::facts;
 use crate::server::rpc::diagnostics::leader_status;
 use crate::server::rpc::diagnostics::path_probe;
 use crate::server::rpc::peers::Peers;
+use crate::server::shards::{Shards, StorageEvent};
 use crate::services::Service;
 use crate::start::PersistedState;
+use crate::topics::{SHARD_REPLICAS_MAX_CEILING, SHARD_REPLICAS_MAX_DEFAULT};
 use crate::wire::rpc::Response;
 use quorate_certs::Identity;
 use quorate_raft::BootId;
@@ -139,9 +146,14 @@ impl RunningAgent {
         }
         let (boot_epoch, log_id) = (opened.meta.boot_epoch, opened.meta.log_id);
         let record = data.bootstrap_record(opened.recovered.last.is_some())?;
-        let store = data.checkpoint_store();
+        let (catalog_store, catalog) = CatalogStore::open(data.path(), opened.writer.has_shards())?;
+        let store = log_folder::checkpoint_store(data.path());
         let persisted = data.read(opened, store.as_ref())?;
         data.refuse_unrepairable(&persisted)?;
+        let shard_folders = ShardFolders::new(data.path(), identity.cluster().to_bytes(), data.node()?);
+        let replicas_max =
+            extras.shard_replicas_max.unwrap_or(SHARD_REPLICAS_MAX_DEFAULT).min(SHARD_REPLICAS_MAX_CEILING);
+        let shards = ShardBoot { catalog, folders: shard_folders.recover(), replicas_max };
         let boot_id = u64_at(&random, 8).max(1);
         let level = extras.feature_level_max.unwrap_or(u32::MAX).min(node::level::FEATURE_LEVEL);
         let (inputs, input_queue) = mpsc::unbounded_channel();
@@ -172,29 +184,25 @@ impl RunningAgent {
         let clock = Clock::start();
         let keys = Arc::new(keys::BootstrapKeys(data.node_key()?));
         let node_options = node_options(&options, advertise.unwrap_or(addr), &random, (boot_id, level), keys);
-        let persisted_state = PersistedState {
-            known: data.cached_peers(),
-            tags: data.tags(),
-            record,
-            facts: data.facts(),
-            shards: Default::default(),
-        };
+        let persisted_state =
+            PersistedState { known: data.cached_peers(), tags: data.tags(), record, facts: data.facts(), shards };
         let restored = persisted.restore(persisted_state, node_options, clock.now());
-        let (mut node, writer, log_reader) = restored.map_err(|e| Error::Options(e.to_string()))?;
+        let (mut node, writer, reader) = restored.map_err(|e| Error::Options(e.to_string()))?;
         if advertise.unwrap_or(addr).ip().is_unspecified() {
             node.handle(clock.now(), node::Input::LocalAddress(local_address::primary_address(addr.is_ipv6())));
         }
 
         let (done_sender, done) = mpsc::unbounded_channel();
         let (requests, request_queue) = mpsc::channel(REQUESTS_MAX);
-        let (published, published_receiver) = watch::channel(Arc::default());
         let (summary_sender, summary) = watch::channel(AgentSummary { log_id });
         let (stopping, stop_streams) = watch::channel(false);
-        let reader = log_reader.clone();
         let store = store.map_err(|rejected| rejected.why);
-        let (disk, mut threads) =
-            disk::Disk::start(writer, log_reader, options.scrub_bytes_per_second, store, data.index(), done_sender)
-                .map_err(|source| Error::System { what: "a thread", source })?;
+        let files = LogFiles { writer, reader, store, streams: log_folder::stream_index(data.path()) };
+        let pace = Pace::new(options.scrub_bytes_per_second);
+        let (disk, mut threads) = start_main_disk(files, &pace, done_sender.clone())
+            .map_err(|source| Error::System { what: "a thread", source })?;
+        let shards = Shards::new(shard_folders, catalog_store, disk.clone(), pace, done_sender);
+        let main = Replica::new(disk.clone(), leader_status::LeaderStatusCache::default());
         let descriptor = descriptor::DescriptorPublisher::new(descriptor::descriptor(
             &options,
             &identity,
@@ -221,8 +229,10 @@ impl RunningAgent {
         let dispatch = supervisor.handlers.clone();
         let context = Context {
             requests,
-            published: published_receiver,
-            disk: disk.clone(),
+            shard: None,
+            shards: shards.table(),
+            published: main.published.subscribe(),
+            disk,
             key_feed: Default::default(),
             peers: Peers::new(endpoint.clone()),
             backlog: backlog::Backlog::default(),
@@ -263,10 +273,9 @@ impl RunningAgent {
             cluster: identity.cluster(),
             data: data.path().to_path_buf(),
             endpoint: endpoint.clone(),
-            disk,
-            reader,
+            main,
+            shards,
             gate,
-            published,
             summary: summary_sender,
             waiters: BTreeMap::new(),
             next_request: 0,
@@ -275,7 +284,6 @@ impl RunningAgent {
             context,
             streams: tokio::task::JoinSet::new(),
             diagnostics: diagnostics.clone(),
-            leader_status: leader_status::LeaderStatusCache::default(),
             diagnostics_fanouts: Arc::new(tokio::sync::Semaphore::new(event_loop::DIAGNOSTICS_FANOUTS_MAX)),
             exit: None,
         };
@@ -317,7 +325,7 @@ impl RunningAgent {
             identities,
             summary,
             descriptor,
-            threads,
+            mut threads,
             diagnostics,
             follower,
             ..
@@ -329,7 +337,7 @@ impl RunningAgent {
             tokio::spawn(descriptor.run(summary)),
             tokio::spawn(announce_settled(event_loop.context.clone(), handlers.clone())),
         ];
-        let (exit, mut streams) = event_loop.run(sources).await;
+        let (exit, mut streams, shards) = event_loop.run(sources).await;
         stopping.send_replace(true);
         let drained = async { while streams.join_next().await.is_some() {} };
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, drained).await;
@@ -352,6 +360,7 @@ impl RunningAgent {
             let _ = task.await;
         }
         drop(streams);
+        threads.extend(shards.finish().await);
         // The disk threads exit once the event loop's handles are dropped. All queued writes are durable by then.
         for thread in threads {
             let _ = tokio::task::spawn_blocking(move || thread.join()).await;
@@ -367,6 +376,19 @@ impl RunningAgent {
             LoopExit::TransportFailed(why) => Err(Error::Stopped(why)),
         }
     }
+}
+
+/// Starts the disk threads of the main log.
+fn start_main_disk(
+    files: LogFiles,
+    pace: &Arc<Pace>,
+    events: mpsc::UnboundedSender<StorageEvent>,
+) -> std::io::Result<(Disk, Vec<thread::JoinHandle<()>>)> {
+    let (workers, mut threads) = Workers::start(pace, "")?;
+    let done = Completions::new(move |event| drop(events.send(StorageEvent::Main(event))));
+    let (disk, writer) = Disk::start(files, None, workers, done)?;
+    threads.push(writer);
+    Ok((disk, threads))
 }
 
 /// Notifies the handlers once the node has had time to report all members and services.

@@ -3,11 +3,12 @@
 use super::caller::Caller;
 use super::source::malformed;
 use crate::api::{Code, ConsumerRequest, Effect, Failure, RequestKind, RetentionRequest};
+use crate::codec::Malformed;
 use crate::events::EVENTS_STREAM;
 use crate::kv::request::{Action, Mutation, Write};
 use crate::record::{Outline, outlines};
 use crate::services::ServiceRequest;
-use crate::topics::TopicRequest;
+use crate::topics::{Bind, TopicRequest};
 use crate::wire::rpc::Request;
 use quorate_certs::{Role, Subject};
 
@@ -34,7 +35,6 @@ pub(super) fn authorize(caller: &Caller, request: &Request) -> Result<(), Failur
             | RequestKind::SharedFacts { change: None }
             | RequestKind::Keep { ask: RetentionRequest::Show, .. }
             | RequestKind::Consume { ask: ConsumerRequest::List { .. }, .. } => Role::Read,
-            RequestKind::Topics { request: TopicRequest::List { .. }, .. } => Role::Read,
             RequestKind::Autopilot { ask, .. } if !ask.changes() => Role::Read,
             RequestKind::Tags { change, .. } if change.is_empty() => Role::Read,
             RequestKind::SharedFacts { change: Some(_) }
@@ -52,6 +52,10 @@ pub(super) fn authorize(caller: &Caller, request: &Request) -> Result<(), Failur
                 Action::Write(Write { mutation: Mutation::Txn(_) | Mutation::DeletePrefix(_), .. }) => Role::Append,
                 Action::Write(Write { mutation: Mutation::SetLimit { .. }, .. }) => Role::Admin,
             },
+            RequestKind::Topics { request, .. } => match request {
+                TopicRequest::List { .. } => Role::Read,
+                TopicRequest::Create { .. } | TopicRequest::Delete { .. } => Role::Admin,
+            },
             RequestKind::ChangeServices { request } => match decode_service_request(request)? {
                 ServiceRequest::Renew { .. } => Role::Append,
                 ServiceRequest::Add(_) | ServiceRequest::Remove(_) | ServiceRequest::Maintenance { .. } => Role::Admin,
@@ -67,11 +71,24 @@ pub(super) fn authorize(caller: &Caller, request: &Request) -> Result<(), Failur
             | RequestKind::Transfer { .. }
             | RequestKind::Forget { .. }
             | RequestKind::Operate { .. }
-            | RequestKind::Topics { .. }
             | RequestKind::Tags { .. } => Role::Admin,
         },
     };
     if caller.role() < needs { Err(forbidden(&caller.subject, needs)) } else { Ok(()) }
+}
+
+/// Returns the caller on whose behalf the requests after `bind` are served. Only an agent may name another caller.
+pub(super) fn bound_caller(caller: Caller, bind: &Bind) -> Result<Caller, Failure> {
+    let Some(client) = &bind.relayed_for else { return Ok(caller) };
+    if !caller.subject.is_agent() {
+        return Err(Failure {
+            code: Code::NotAuthorised,
+            effect: Effect::NotApplied,
+            what: format!("{} may not relay the stream of another client: only an agent may", caller.subject),
+            hint: "bind the stream without naming a client".into(),
+        });
+    }
+    caller.relaying_for(client).ok_or_else(|| malformed(Malformed("name or role of a relayed client")))
 }
 
 /// Decodes the body of [`RequestKind::ChangeServices`].

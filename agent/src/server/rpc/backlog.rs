@@ -1,13 +1,16 @@
 //! Admission control for clients: limits on the bytes of in-flight requests and on the number of open tails (streaming
 //! reads of the log).
 //!
+//! Requests to shards have limits of their own, so that neither a blocked shard nor a blocked main log stops the others.
+//!
 //! This module never inspects a request; the code that admits a request supplies its cost.
 
 use quorate_certs::Subject;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use tokio::sync::Semaphore;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 /// Maximum bytes of in-flight requests across all clients, including the space reserved for responses.
@@ -18,12 +21,22 @@ pub(super) const CLIENT_BYTES_MAX: usize = 32 << 20;
 const TAILS_MAX: usize = 1_024;
 /// Maximum number of concurrent tails per client identity.
 const CLIENT_TAILS_MAX: usize = 256;
+/// Maximum number of streams that are relayed to other agents, in total and per client identity.
+const RELAYS_MAX: usize = 1_024;
+const CLIENT_RELAYS_MAX: usize = 512;
+/// A client's requests to a shard are refused if they exceed its limit and none has completed for this long. Holding them
+/// back any longer would fill the flow control window that all streams of the client's connection share.
+const STALL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The request and tail limits shared by all clients. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(in crate::server) struct Backlog {
     requests: Pool,
+    shard_requests: Pool,
+    /// The usage of `shard_requests` by each client, for each shard's seed.
+    shares: Arc<Mutex<BTreeMap<(Subject, u64), Arc<Share>>>>,
     tails: Pool,
+    relays: Pool,
     first_tail: Arc<OnceLock<Instant>>,
 }
 
@@ -31,7 +44,10 @@ impl Default for Backlog {
     fn default() -> Self {
         Self {
             requests: Pool::new(TOTAL_BYTES_MAX, CLIENT_BYTES_MAX),
+            shard_requests: Pool::new(TOTAL_BYTES_MAX, CLIENT_BYTES_MAX),
+            shares: Arc::default(),
             tails: Pool::new(TAILS_MAX, CLIENT_TAILS_MAX),
+            relays: Pool::new(RELAYS_MAX, CLIENT_RELAYS_MAX),
             first_tail: Arc::default(),
         }
     }
@@ -41,6 +57,21 @@ impl Backlog {
     /// Returns a request quota for one RPC stream of the client `subject`.
     pub(super) fn quota(&self, subject: &Subject) -> Quota {
         self.requests.quota(subject)
+    }
+
+    /// Returns a request quota for one RPC stream of the client `subject` that is bound to the shard `seed`.
+    pub(super) fn shard_quota(&self, subject: &Subject, seed: u64) -> Quota {
+        let mut shares = lock(&self.shares);
+        shares.retain(|_, share| Arc::strong_count(share) > 1);
+        let mut quota = self.shard_requests.quota(subject);
+        quota.share = Some(Arc::clone(shares.entry((subject.clone(), seed)).or_default()));
+        quota
+    }
+
+    /// Reserves capacity for one relayed stream of the client `subject`. Returns `None` if a limit is reached.
+    pub(super) fn relay(&self, subject: &Subject) -> Option<Quota> {
+        let quota = self.relays.quota(subject);
+        quota.try_acquire(1).then_some(quota)
     }
 
     /// Returns the time of the first request for a tail (a streaming read of the log). After startup, each tail waits a
@@ -57,6 +88,19 @@ impl Backlog {
     }
 }
 
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The in-flight requests of one client to one shard, across all its streams.
+#[derive(Debug, Default)]
+struct Share {
+    held: AtomicUsize,
+    /// The time since which a stream has waited for capacity without any request completing.
+    stalled_since: Mutex<Option<Instant>>,
+    released: Notify,
+}
+
 /// A resource pool with a total limit and a per-client limit.
 #[derive(Debug, Clone)]
 struct Pool {
@@ -71,7 +115,7 @@ impl Pool {
     }
 
     fn quota(&self, subject: &Subject) -> Quota {
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = lock(&self.clients);
         // Drop the entries of clients that no longer have a quota.
         clients.retain(|_, per_client| Arc::strong_count(per_client) > 1);
         let per_client = clients.entry(subject.clone()).or_insert_with(|| Arc::new(Semaphore::new(self.client_max)));
@@ -80,6 +124,7 @@ impl Pool {
             client_max: self.client_max,
             total: self.total.clone(),
             held: AtomicUsize::new(0),
+            share: None,
         }
     }
 }
@@ -91,6 +136,8 @@ pub(in crate::server) struct Quota {
     client_max: usize,
     total: Arc<Semaphore>,
     held: AtomicUsize,
+    /// Set if the stream is bound to a shard.
+    share: Option<Arc<Share>>,
 }
 
 impl Quota {
@@ -113,6 +160,32 @@ impl Quota {
         amount
     }
 
+    /// Acquires `amount` permits for requests to a shard. Returns false if they are unavailable and none of the client's
+    /// requests to that shard has completed for `STALL_TIMEOUT`. Cancel safe.
+    ///
+    /// A shard gets no more than the client and the agent have left. Blocked shards therefore never take everything,
+    /// and a single busy shard can still take half.
+    pub(super) async fn acquire_unless_stalled(&self, amount: usize) -> bool {
+        let Some(share) = &self.share else { return self.acquire(amount).await > 0 };
+        let amount = amount.min(self.client_max);
+        loop {
+            let released = share.released.notified();
+            let held = share.held.load(Ordering::Relaxed);
+            let free = self.per_client.available_permits().min(self.total.available_permits());
+            if (held == 0 || held + amount <= free) && self.try_acquire(u32::try_from(amount).unwrap_or(u32::MAX)) {
+                share.held.fetch_add(amount, Ordering::Relaxed);
+                *lock(&share.stalled_since) = None;
+                return true;
+            }
+            let deadline = *lock(&share.stalled_since).get_or_insert_with(Instant::now) + STALL_TIMEOUT;
+            if deadline <= Instant::now() {
+                return false;
+            }
+            // Other shards free capacity too, but without a notification.
+            let _ = tokio::time::timeout(STALL_TIMEOUT / 25, released).await;
+        }
+    }
+
     fn try_acquire(&self, amount: u32) -> bool {
         let (Ok(per_client), Ok(total)) =
             (self.per_client.try_acquire_many(amount), self.total.try_acquire_many(amount))
@@ -132,6 +205,11 @@ impl Quota {
         let amount = held.min(amount);
         self.per_client.add_permits(amount);
         self.total.add_permits(amount);
+        if let Some(share) = self.share.as_ref().filter(|_| amount > 0) {
+            share.held.fetch_sub(amount, Ordering::Relaxed);
+            *lock(&share.stalled_since) = None;
+            share.released.notify_waiters();
+        }
     }
 }
 
@@ -172,6 +250,27 @@ mod tests {
         drop(second);
         assert!(is_ready(pool.quota(&greedy).acquire(1_000)));
         assert_eq!(pool.total.available_permits(), 100);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn blocked_shards_leave_capacity_for_other_shards_and_the_main_log() {
+        const REQUEST_BYTES: usize = 64 << 10;
+        let (backlog, app) = (Backlog::default(), client("app"));
+        let mut blocked = Vec::new();
+        for seed in [1, 1, 1, 2, 3, 4] {
+            let quota = backlog.shard_quota(&app, seed);
+            while quota.acquire_unless_stalled(REQUEST_BYTES).await {}
+            blocked.push(quota);
+        }
+        assert_eq!(blocked[0].held.load(Ordering::Relaxed), CLIENT_BYTES_MAX / 2);
+        assert_eq!(blocked[1].held.load(Ordering::Relaxed), 0, "streams of one shard share its limit");
+        let refused_at = Instant::now();
+        assert!(!blocked[0].acquire_unless_stalled(REQUEST_BYTES).await);
+        assert!(backlog.shard_quota(&app, 5).acquire_unless_stalled(1 << 20).await);
+        assert_eq!(refused_at.elapsed(), Duration::ZERO, "only the first refusal waits");
+        assert!(is_ready(backlog.quota(&app).acquire(CLIENT_BYTES_MAX)));
+        blocked[0].release(CLIENT_BYTES_MAX);
+        assert!(blocked[1].acquire_unless_stalled(REQUEST_BYTES).await);
     }
 
     #[test]

@@ -5,7 +5,8 @@
 use super::backlog::{Backlog, Quota};
 use super::key_feed::KeyFeed;
 use super::peers::Peers;
-use crate::api::RequestKind;
+use super::shard_table::{LocalShard, Opening, ShardTable};
+use crate::api::{Code, Effect, Failure, RequestKind};
 use crate::events::Event;
 use crate::node::{Published, RequestBody};
 use crate::server::checks::Checks;
@@ -17,10 +18,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, broadcast, mpsc, watch};
 
-/// Handles shared by all client RPC streams.
+/// Handles shared by all client RPC streams. `published`, `disk`, `key_feed` and `stop` concern the main log, or the shard
+/// that the stream is bound to.
 #[derive(Debug, Clone)]
 pub(in crate::server) struct Context {
     pub(in crate::server) requests: mpsc::Sender<RequestBatch>,
+    /// The replica that the stream is bound to, or `None` for the main log.
+    pub(in crate::server) shard: Option<Arc<Opening>>,
+    pub(in crate::server) shards: watch::Receiver<ShardTable>,
     pub(in crate::server) published: watch::Receiver<Arc<Published>>,
     pub(in crate::server) disk: Disk,
     pub(in crate::server) key_feed: KeyFeed,
@@ -40,11 +45,27 @@ pub(in crate::server) struct Context {
 }
 
 impl Context {
+    /// Returns the context of a stream that is bound to `shard`.
+    pub(super) fn bound_to(self, LocalShard { opening, published, disk, key_feed }: LocalShard) -> Self {
+        Self { stop: opening.stop.subscribe(), shard: Some(opening), published, disk, key_feed, ..self }
+    }
+
+    /// Returns the error with which a stream ends after `stop` has become true.
+    pub(super) fn stop_reason(&self) -> Failure {
+        self.shard.as_ref().and_then(|shard| shard.close_reason().cloned()).unwrap_or_else(|| Failure {
+            code: Code::Unavailable,
+            effect: Effect::None,
+            what: "this agent is stopping".into(),
+            hint: "ask another agent".into(),
+        })
+    }
+
     /// Sends a request to the node on behalf of this process. Returns `None` if no response arrives within `timeout`.
     pub(in crate::server) async fn request(&self, kind: RequestKind, timeout: Duration) -> Option<Response> {
         let (replies, mut responses) = Replies::new(None);
         let request = BatchedRequest { id: 0, timeout, cost: 0, operation: RequestBody::Ask(kind) };
-        let batch = RequestBatch { client: "this process".into(), replies, requests: vec![request] };
+        let batch =
+            RequestBatch { client: "this process".into(), shard: self.shard.clone(), replies, requests: vec![request] };
         let response = async {
             self.requests.send(batch).await.ok()?;
             responses.recv().await
@@ -68,6 +89,8 @@ pub(in crate::server) const EVENT_CHANNEL_CAPACITY: usize = 8192;
 #[derive(Debug)]
 pub(in crate::server) struct RequestBatch {
     pub(in crate::server) client: Arc<str>,
+    /// The replica that the stream is bound to, or `None` for the main log.
+    pub(in crate::server) shard: Option<Arc<Opening>>,
     pub(in crate::server) replies: Replies,
     pub(in crate::server) requests: Vec<BatchedRequest>,
 }
@@ -122,6 +145,18 @@ impl Replies {
             _ = quota.acquire(cost) => true,
             () = self.out.closed() => false,
         }
+    }
+
+    /// Like [`reserve`](Self::reserve) for a stream that is bound to a shard. Also returns false if the shard makes no
+    /// progress.
+    pub(super) async fn reserve_unless_stalled(&self, cost: usize) -> bool {
+        let Some(quota) = &self.quota else { return true };
+        quota.acquire_unless_stalled(cost).await
+    }
+
+    /// Returns whether the receiver of the responses is gone.
+    pub(super) fn is_closed(&self) -> bool {
+        self.out.is_closed()
     }
 
     /// Sends an intermediate response. The final response follows later.

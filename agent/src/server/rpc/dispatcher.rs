@@ -1,17 +1,19 @@
 //! Routes the requests of one stream to the code that serves them, whatever transport carries the stream.
 //!
 //! The first request decides how the stream is used. A request with a streamed response uses the stream exclusively.
-//! Any other request starts a [`pipeline`] of requests.
+//! Any other request starts a [`pipeline`] of requests. A `BIND` may precede it, and directs the stream at a shard.
 
-use super::authorize::{authorize, decode_service_request};
+use super::authorize::{authorize, bound_caller, decode_service_request};
 use super::backlog::Quota;
+use super::bind::{self, Target};
 use super::caller::Caller;
-use super::context::Context;
-use super::sink::{ResponseSink, finish_stream};
-use super::source::RequestSource;
-use super::{monitor, pipeline, saved_state, services, tail, watch};
+use super::context::{Context, stopped};
+use super::sink::{ResponseSink, refuse};
+use super::source::{DecodedRequest, RequestSource};
+use super::{monitor, pipeline, relay, saved_state, services, tail, watch};
 use crate::api::{Code, Effect, Failure, RequestKind};
 use crate::services::ServiceRequest;
+use crate::topics::Bind;
 use crate::wire::rpc::{Request, Response};
 
 /// A request that needs exclusive use of its RPC stream.
@@ -50,19 +52,65 @@ pub(in crate::server) async fn serve(
     mut send: impl ResponseSink,
     context: Context,
 ) {
-    let first = match recv.next().await {
-        Some(Ok(first)) => first,
-        Some(Err(failure)) => return refuse(&mut send, failure).await,
-        None => return,
+    match recv.next().await {
+        Some(Ok(DecodedRequest { id, body: Request::Bind(bind), .. })) => {
+            // Boxing keeps the tasks of unbound streams small.
+            Box::pin(serve_bound(client, (id, bind), recv, send, context)).await;
+        }
+        Some(Ok(first)) => serve_requests(client, first, recv, send, context).await,
+        Some(Err(failure)) => refuse(&mut send, 0, failure).await,
+        None => {}
+    }
+}
+
+/// Serves a stream whose first frame was the `BIND` request `id`.
+async fn serve_bound(
+    caller: Caller,
+    (id, bind): (u64, Bind),
+    mut recv: impl RequestSource,
+    mut send: impl ResponseSink,
+    context: Context,
+) {
+    let client = match bound_caller(caller, &bind) {
+        Ok(client) => client,
+        Err(failure) => return refuse(&mut send, id, failure).await,
     };
+    let mut context = match bind::resolve(&bind, &context).await {
+        Ok(Target::Local(shard)) => context.bound_to(shard),
+        Ok(Target::Holders(holders)) => return relay::serve(&client, (id, bind), &holders, recv, send, &context).await,
+        Err(failure) => return refuse(&mut send, id, failure).await,
+    };
+    let first_request = async {
+        send.send(id, Response::Bound { is_relayed: false }).await.ok()?;
+        recv.next().await
+    };
+    let first = tokio::select! {
+        first = first_request => first,
+        () = stopped(&mut context.stop) => Some(Err(context.stop_reason())),
+    };
+    match first {
+        Some(Ok(first)) => serve_requests(client, first, recv, send, context).await,
+        Some(Err(failure)) => refuse(&mut send, 0, failure).await,
+        None => {}
+    }
+}
+
+/// Serves the request `first` and those that follow it, for the log of `context`.
+async fn serve_requests(
+    client: Caller,
+    first: DecodedRequest,
+    recv: impl RequestSource,
+    mut send: impl ResponseSink,
+    context: Context,
+) {
     let request = match Exclusive::of(&first.body) {
         Ok(Some(request)) => request,
         Ok(None) => return pipeline::serve_pipelined(&client, first, recv, send, context).await,
-        Err(failure) => return refuse(&mut send, failure).await,
+        Err(failure) => return refuse(&mut send, 0, failure).await,
     };
     let _permit = match admit_exclusive(&client, &first.body, &context) {
         Ok(permit) => permit,
-        Err(failure) => return refuse(&mut send, failure).await,
+        Err(failure) => return refuse(&mut send, 0, failure).await,
     };
     let id = first.id;
     drop(first);
@@ -90,9 +138,4 @@ fn too_many_tails() -> Failure {
         what: "too many tails are open".into(),
         hint: "close one of them, or ask another agent".into(),
     }
-}
-
-async fn refuse(send: &mut impl ResponseSink, failure: Failure) {
-    let _ = send.send(0, Response::Failed(failure)).await;
-    finish_stream(send).await;
 }

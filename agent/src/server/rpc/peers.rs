@@ -1,8 +1,11 @@
 //! Outgoing requests to other agents. For example, an agent without a log reads the log from another agent, and relays
 //! the records to its client.
 
+use super::relay_pool::{Lease, RelayPool, send_bind};
+use crate::api::Failure;
 use crate::node::level::supported;
-use crate::wire::rpc::Request;
+use crate::topics::Bind;
+use crate::wire::rpc::{Request, Response};
 use bytes::Bytes;
 use quorate_transport::Endpoint;
 use quorate_transport::rpc::{RpcClient, RpcConnection, RpcStream};
@@ -14,21 +17,24 @@ const PROXY_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A handle for calling other agents with this agent's identity. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(in crate::server) struct Peers(Endpoint);
+pub(in crate::server) struct Peers {
+    endpoint: Endpoint,
+    relays: RelayPool,
+}
 
 impl Peers {
     pub(in crate::server) fn new(endpoint: Endpoint) -> Self {
-        Self(endpoint)
+        Self { endpoint, relays: RelayPool::default() }
     }
 
     /// Returns whether no other agent is connected.
     pub(in crate::server) fn is_empty(&self) -> bool {
-        self.0.peers().is_empty()
+        self.endpoint.peers().is_empty()
     }
 
     /// Returns a client that dials from this agent's port.
     pub(in crate::server) fn rpc_client(&self) -> RpcClient {
-        self.0.rpc_client()
+        self.endpoint.rpc_client()
     }
 
     /// Starts a streaming read of the log on the agent at `addr`. `request` builds the request for that agent's feature
@@ -52,6 +58,26 @@ impl Peers {
         let request = request(supported(connection.welcome().features));
         stream.send(request.encode(id)).await.ok()?;
         Some(RemoteTail { stream, _connection: connection })
+    }
+
+    /// Like [`open_tail`](Self::open_tail), for the shard that `bind` names.
+    pub(super) async fn open_shard_tail(
+        &self,
+        addr: SocketAddr,
+        bind: Bind,
+        id: u64,
+        request: impl FnOnce(u32) -> Request,
+    ) -> Option<RemoteTail> {
+        let connection = self.rpc_client().connect(addr, PROXY_CONNECT_TIMEOUT).await.ok()?;
+        let bound = tokio::time::timeout(PROXY_CONNECT_TIMEOUT, send_bind(&connection, bind)).await.ok()??;
+        let (mut stream, Response::Bound { .. }) = bound else { return None };
+        stream.send(request(supported(connection.welcome().features)).encode(id)).await.ok()?;
+        Some(RemoteTail { stream, _connection: connection })
+    }
+
+    /// Opens a stream to the holder at `addr` and binds it, to relay a stream of the client connection `owner`.
+    pub(super) async fn bind(&self, addr: SocketAddr, owner: u64, bind: Bind) -> Result<(RpcStream, Lease), Failure> {
+        self.relays.bind(self.rpc_client(), addr, owner, bind).await
     }
 }
 

@@ -4,7 +4,8 @@ use super::authorize::authorize;
 use super::backlog::Quota;
 use super::caller::Caller;
 use super::context::{BatchedRequest, Context, Replies, Reply, RequestBatch, stopped};
-use super::sink::{RESPONSE_SEND_TIMEOUT, ResponseSink, finish_stream};
+use super::shard_table::Opening;
+use super::sink::{RESPONSE_SEND_TIMEOUT, ResponseSink, finish_stream, refuse};
 use super::source::{DecodedRequest, RequestSource};
 use crate::api::{Append, Code, ConsumerRequest, Effect, Failure, OpenProducerRequest, RequestKind};
 use crate::kv::request::Action;
@@ -17,6 +18,9 @@ use tokio::sync::{Semaphore, mpsc};
 
 /// Maximum number of in-flight requests per stream. A client that pipelines more is held back by flow control.
 const IN_FLIGHT_MAX: usize = 8192;
+/// On a stream that is bound to a shard, only the limit on request bytes applies to accepted requests. This is the
+/// maximum number of unsent responses to requests that exceeded it.
+const REFUSALS_MAX: usize = 256;
 /// Maximum number of requests passed to the node in one batch.
 const REQUEST_BATCH_MAX: u32 = 64;
 /// Maximum number of responses written before the stream is flushed.
@@ -32,11 +36,14 @@ pub(super) async fn serve_pipelined(
     send: impl ResponseSink,
     mut context: Context,
 ) {
-    let quota = Arc::new(context.backlog.quota(&client.subject));
+    let quota = Arc::new(match &context.shard {
+        Some(shard) => context.backlog.shard_quota(&client.subject, shard.key.seed),
+        None => context.backlog.quota(&client.subject),
+    });
     let (replies, responses) = Replies::new(Some(quota.clone()));
     // Limits in-flight requests. This task acquires the permits, and the response writer releases them.
-    let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
-    let writer = tokio::spawn(write_responses(send, responses, in_flight.clone(), quota));
+    let in_flight = Arc::new(Semaphore::new(if context.shard.is_some() { REFUSALS_MAX } else { IN_FLIGHT_MAX }));
+    let writer = tokio::spawn(write_responses(send, responses, in_flight.clone(), quota, context.shard.clone()));
     let mut request = Some(Ok(first));
     while let Some(read) = request {
         let (mut requests, mut refused, mut decode_failure) = (Vec::new(), Vec::new(), None);
@@ -63,15 +70,28 @@ pub(super) async fn serve_pipelined(
             read = if taken < REQUEST_BATCH_MAX { recv.ready() } else { None };
         }
         // Backpressure: stop reading from the client until the limit on in-flight request bytes allows this batch.
-        if !replies.reserve(cost).await {
-            break;
+        match &context.shard {
+            None if replies.reserve(cost).await => {}
+            None => break,
+            Some(_) if replies.is_closed() => break,
+            Some(_) if replies.reserve_unless_stalled(cost).await => taken = 0,
+            // A stream that is not read blocks the other streams of its connection, so a stalled shard refuses instead.
+            Some(shard) => {
+                let busy = requests.drain(..).map(|request| (request.id, 0, stalled(shard)));
+                refused = refused.into_iter().map(|(id, _, failure)| (id, 0, failure)).chain(busy).collect();
+            }
         }
         let Ok(permits) = in_flight.acquire_many(taken).await else { break };
         permits.forget();
         for (id, cost, failure) in refused {
             replies.send(id, cost, Response::Failed(failure));
         }
-        let batch = RequestBatch { client: client.description.clone(), replies: replies.clone(), requests };
+        let batch = RequestBatch {
+            client: client.description.clone(),
+            shard: context.shard.clone(),
+            replies: replies.clone(),
+            requests,
+        };
         if !batch.requests.is_empty() && context.requests.send(batch).await.is_err() {
             break;
         }
@@ -85,8 +105,13 @@ pub(super) async fn serve_pipelined(
         };
     }
     // The writer exits once the last outstanding response has been sent.
-    drop(replies);
+    drop((replies, context));
     let _ = writer.await;
+}
+
+fn stalled(shard: &Opening) -> Failure {
+    let what = format!("too many requests of this client are waiting for shard {}", shard.key.number);
+    Failure { code: Code::Busy, effect: Effect::NotApplied, what, hint: "retry later".into() }
 }
 
 pub(super) async fn write_responses(
@@ -94,14 +119,17 @@ pub(super) async fn write_responses(
     mut responses: mpsc::UnboundedReceiver<Reply>,
     in_flight: Arc<Semaphore>,
     quota: Arc<Quota>,
+    shard: Option<Arc<Opening>>,
 ) {
+    // The reading task must not wait for permits that are never released.
+    let _closer = CloseOnDrop(&in_flight);
     let mut ready = Vec::with_capacity(RESPONSE_BATCH_MAX);
     // Batch the responses that are ready, so that they share a packet.
     while responses.recv_many(&mut ready, RESPONSE_BATCH_MAX).await > 0 {
         let (mut completed, mut released_bytes) = (0, 0);
         for Reply { id, response, cost, is_last } in ready.drain(..) {
             released_bytes += cost;
-            completed += usize::from(is_last);
+            completed += usize::from(is_last && (shard.is_none() || cost == 0));
             if send.queue(id, response).is_err() {
                 return;
             }
@@ -114,7 +142,19 @@ pub(super) async fn write_responses(
         in_flight.add_permits(completed);
         quota.release(released_bytes);
     }
-    finish_stream(&mut send).await;
+    // The node answers all requests of a replica that it closes, so this error concerns only those that were not read.
+    match shard.and_then(|shard| shard.close_reason().cloned()) {
+        Some(failure) => refuse(&mut send, 0, failure).await,
+        None => finish_stream(&mut send).await,
+    }
+}
+
+struct CloseOnDrop<'a>(&'a Semaphore);
+
+impl Drop for CloseOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.close();
+    }
 }
 
 /// Authorizes a request, and converts it to the node's form. Also returns its timeout.
@@ -139,10 +179,10 @@ fn admit(client: &Caller, request: Request) -> Result<(RequestBody, Duration), F
             let timeout = requested_timeout(&ask).unwrap_or(DEFAULT_REQUEST_TIMEOUT);
             (RequestBody::Ask(ask), timeout)
         }
-        Request::Bind(_) => return Err(needs_own_stream("a shard")),
         Request::Tail(_) | Request::TailWithProgress(_) | Request::Records(..) => {
             return Err(needs_own_stream("a tail"));
         }
+        Request::Bind(_) => return Err(needs_own_stream("a binding to a shard")),
     };
     authorized.map(|()| admitted)
 }

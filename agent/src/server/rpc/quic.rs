@@ -13,7 +13,7 @@ use quorate_transport::rpc::{RpcRecv, RpcSend, RpcStream};
 
 /// Serves `stream` on behalf of the subject of its certificate.
 pub(in crate::server) async fn serve(stream: RpcStream, context: Context) {
-    let caller = Caller::new(stream.who.clone());
+    let caller = Caller::new(stream.who.clone(), stream.connection);
     let (recv, send) = stream.split();
     dispatcher::serve(caller, QuicSource(recv), QuicSink::new(send), context).await;
 }
@@ -116,7 +116,7 @@ mod tests {
         replies.send(1, 0, Response::Entries { committed: 1, entries: vec![7; RESPONSE_BYTES].into() });
         drop(replies);
         let quota = Arc::new(Backlog::default().quota(&who));
-        write_responses(QuicSink::new(send), responses, Arc::new(Semaphore::new(0)), quota).await;
+        write_responses(QuicSink::new(send), responses, Arc::new(Semaphore::new(0)), quota, None).await;
         endpoint.close(&Refused::new(Why::GoingAway, "the agent stops")).await;
         assert!(client_stream.recv().await.unwrap().unwrap().len() > RESPONSE_BYTES);
     }

@@ -62,7 +62,7 @@ pub(super) async fn serve(id: u64, name: Option<String>, follow: bool, mut send:
             return finish_stream(&mut send).await;
         }
     }
-    let _ = send.send(id, Response::Failed(stopping(Effect::None))).await;
+    let _ = send.send(id, Response::Failed(context.stop_reason())).await;
     finish_stream(&mut send).await;
 }
 

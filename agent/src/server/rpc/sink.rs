@@ -1,5 +1,6 @@
 //! The interface through which the dispatcher sends responses to a caller.
 
+use crate::api::Failure;
 use crate::wire::rpc::Response;
 use bytes::Bytes;
 use std::time::Duration;
@@ -60,4 +61,10 @@ pub(in crate::server) trait ResponseSink: Send + 'static {
 /// out, a slow client still receives the remaining data as long as the agent runs.
 pub(super) async fn finish_stream(send: &mut impl ResponseSink) {
     let _ = tokio::time::timeout(RESPONSE_SEND_TIMEOUT, send.finish()).await;
+}
+
+/// Sends an error as the response to the request `id`, and finishes the stream.
+pub(super) async fn refuse(send: &mut impl ResponseSink, id: u64, failure: Failure) {
+    let _ = tokio::time::timeout(RESPONSE_SEND_TIMEOUT, send.send(id, Response::Failed(failure))).await;
+    finish_stream(send).await;
 }

@@ -71,9 +71,12 @@ fn response_reserve_bytes(what: &Request) -> usize {
         Request::Ask(RequestKind::Overview) => OVERVIEW_BYTES,
         Request::Ask(RequestKind::Autopilot { .. }) => AUTOPILOT_BYTES,
         Request::Ask(RequestKind::Tags { .. }) => TAGS_BYTES,
-        Request::Ask(RequestKind::Facts { .. } | RequestKind::SharedFacts { .. } | RequestKind::Streams(_)) => {
-            LARGE_RESPONSE_BYTES
-        }
+        Request::Ask(
+            RequestKind::Facts { .. }
+            | RequestKind::SharedFacts { .. }
+            | RequestKind::Streams(_)
+            | RequestKind::Topics { .. },
+        ) => LARGE_RESPONSE_BYTES,
         Request::Ask(RequestKind::Consume { ask: ConsumerRequest::List { .. }, .. }) => LARGE_RESPONSE_BYTES,
         // A producer's state takes at most 50 bytes in a response.
         Request::Ask(RequestKind::Producers { lookup, .. }) => {

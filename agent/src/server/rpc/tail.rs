@@ -6,6 +6,7 @@
 //! Newer clients receive just the matching records, without those that a stream's retention policy hides. Older clients
 //! receive every entry that contains a match. Entries are sent whole, so they may include hidden records.
 
+use super::caller::Caller;
 use super::context::{BatchedRequest, Context, Replies, RequestBatch, stopped};
 use super::key_feed::Subscription;
 use super::sink::{ResponseSink, finish_stream};
@@ -15,6 +16,7 @@ use crate::api::{
 use crate::node::{Published, RequestBody};
 use crate::record::kv::STORE_STREAM;
 use crate::server::disk::search::{ScanStep, TailScan};
+use crate::topics::Bind;
 use crate::wire::rpc::{Request, Response};
 use bytes::Bytes;
 use quorate_raft::wal::{self, Entry};
@@ -93,10 +95,14 @@ pub(super) async fn serve(id: u64, tail: TailRequest, mut send: impl ResponseSin
     let feed = subscribe_to_keys(&tail, &context);
     let mut published = feed.as_ref().map_or(&context.published, |feed| &feed.published).clone();
     let result = tokio::select! {
+        // A read of a closed replica fails too, but with a misleading error.
+        biased;
+        () = stopped(&mut stop) => Err(context.stop_reason()),
         result = run(id, tail, feed.as_deref(), &mut send, &mut context) => result,
-        () = stopped(&mut stop) => Err(failure(Code::Unavailable, "this agent is stopping", "ask another agent")),
         () = drained(&mut published) => Err(failure(Code::Unavailable, "this agent is drained", "ask another agent")),
     };
+    // A client that does not read must not keep the files of a deleted shard open.
+    drop((feed, context));
     if let Err(failure) = result {
         let _ = send.send(id, Response::Failed(failure)).await;
     }
@@ -321,8 +327,9 @@ async fn step(
 /// If no leader appears in time, the records covered by the checkpoint are still served. A client that follows the log
 /// receives the later records once there is a leader.
 async fn await_commit_index(context: &mut Context, from: &TailFrom) -> Result<bool, Failure> {
+    let started_at = context.shard.as_ref().map_or_else(|| context.backlog.first_tail(), |shard| shard.opened_at);
     let is_current = context.published.wait_for(|p| p.current);
-    match timeout_at(context.backlog.first_tail() + STARTUP_WAIT, is_current).await {
+    match timeout_at(started_at + STARTUP_WAIT, is_current).await {
         Ok(Ok(_)) => return Ok(true),
         Ok(Err(_)) => return Err(failure(Code::Unavailable, "this agent is stopping", "ask another agent")),
         Err(_) => {}
@@ -354,7 +361,7 @@ async fn ask(context: &Context, kind: RequestKind) -> Result<u64, Failure> {
     let (replies, mut responses) = Replies::new(None);
     let gone = || failure(Code::Unavailable, "this agent is stopping", "ask another agent");
     let request = BatchedRequest { id: 0, timeout: READ_TIMEOUT, cost: 0, operation: RequestBody::Ask(kind) };
-    let batch = RequestBatch { client: "tail".into(), replies, requests: vec![request] };
+    let batch = RequestBatch { client: "tail".into(), shard: context.shard.clone(), replies, requests: vec![request] };
     context.requests.send(batch).await.map_err(|_| gone())?;
     match responses.recv().await.map(|reply| reply.response) {
         Some(Response::Answer(ResponseKind::Readable { next })) => Ok(next),
@@ -507,7 +514,15 @@ async fn proxy(
     let leader = replicas.first().copied().filter(|_| tail.from.follow);
     for addr in replicas.iter().copied() {
         let request = |level| tail.to_request(level);
-        let Some(mut upstream) = context.peers.open_tail(addr, log_id, id, request).await else { continue };
+        let upstream = match &context.shard {
+            Some(shard) => {
+                let relayed_for = Some(Caller::own_identity(&context.name));
+                let bind = Bind { shard: shard.key.number, log_id: shard.log_id, relayed_for };
+                context.peers.open_shard_tail(addr, bind, id, request).await
+            }
+            None => context.peers.open_tail(addr, log_id, id, request).await,
+        };
+        let Some(mut upstream) = upstream else { continue };
         let mut has_forwarded = false;
         loop {
             let frame = tokio::select! {

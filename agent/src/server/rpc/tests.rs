@@ -20,6 +20,7 @@ use crate::record::{Record, encode_batch};
 use crate::server::Extras;
 use crate::server::lifecycle::instance::{AcrossBoots, RunningAgent};
 use crate::services::{Instances, ServiceRequest};
+use crate::topics::{TopicFilter, TopicOptions, TopicRequest};
 use crate::wire::found::decode_found;
 use crate::wire::rpc::{Request, Response};
 use quorate_certs::{AgentName, Authority, ClusterId, Role, Subject, Validity};
@@ -91,7 +92,7 @@ impl TestStream {
         let (requests, source) = mpsc::unbounded_channel();
         let (sink, responses) = mpsc::channel(1);
         let sink = ChannelSink { queued: VecDeque::new(), responses: sink };
-        let serving = dispatcher::serve(Caller::new(subject), ChannelSource(source), sink, context.clone());
+        let serving = dispatcher::serve(Caller::new(subject, 0), ChannelSource(source), sink, context.clone());
         let stream = Self { requests, responses, dispatcher: tokio::spawn(serving) };
         stream.send(1, first);
         stream
@@ -176,6 +177,7 @@ fn failure_code(response: &Response) -> Option<Code> {
 fn requests_with_required_role() -> Vec<(Role, Request)> {
     let timeout_ms = 1_000;
     let name = || "x".to_owned();
+    let topics = |request| RequestKind::Topics { request, timeout_ms };
     let read = vec![
         RequestKind::Members,
         RequestKind::Status,
@@ -185,6 +187,7 @@ fn requests_with_required_role() -> Vec<(Role, Request)> {
         keys(Action::Read(ReadLevel::Linear, Query::Usage)),
         key_write(Mutation::Txn(Txn { operations: vec![Operation::Get(name())], ..Txn::default() })),
         RequestKind::Await { next: 0 },
+        topics(TopicRequest::List { filter: TopicFilter::All, from_leader: true }),
         RequestKind::Facts { others: false },
         RequestKind::Streams(StreamsRequest::named("orders")),
         RequestKind::Watch { kinds: Vec::new() },
@@ -226,6 +229,8 @@ fn requests_with_required_role() -> Vec<(Role, Request)> {
         RequestKind::QueryWithFailures { name: name(), payload: Vec::new(), members: Vec::new(), timeout_ms },
         RequestKind::Monitor { level: "off".into() },
         RequestKind::SavedState,
+        topics(TopicRequest::Create { name: name(), options: TopicOptions::new(1), nonce: [0; 16] }),
+        topics(TopicRequest::Delete { name: name(), first_shard: 1 }),
         RequestKind::Keep { ask: RetentionRequest::Trim { before: 1 }, timeout_ms },
         RequestKind::Autopilot { ask: AutopilotRequest::Config { set: vec![(name(), name())] }, timeout_ms },
         RequestKind::Tags {

@@ -3,7 +3,6 @@
 use super::context::{Context, TimedEvent, stopped};
 use super::sink::{Closed, ResponseSink, finish_stream};
 use super::unfold::PollAdapter;
-use crate::api::{Code, Effect, Failure};
 use crate::events::{Event, FACT, Notification};
 use crate::wire::rpc::Response;
 use futures_core::Stream;
@@ -33,9 +32,7 @@ pub(super) async fn serve(id: u64, kinds: Vec<String>, mut send: impl ResponseSi
             return;
         }
     }
-    let what = "this agent is stopping".to_owned();
-    let failure = Failure { code: Code::Unavailable, effect: Effect::None, what, hint: "ask another agent".into() };
-    let _ = send.send(id, Response::Failed(failure)).await;
+    let _ = send.send(id, Response::Failed(context.stop_reason())).await;
     finish_stream(&mut send).await;
 }
 

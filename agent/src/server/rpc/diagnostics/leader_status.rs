@@ -5,6 +5,8 @@
 
 use crate::api::{RequestKind, ResponseKind, Status};
 use crate::diagnosis::Cause;
+use crate::server::rpc::relay_pool::send_bind;
+use crate::topics::Bind;
 use crate::wire::rpc::{Request, Response};
 use quorate_transport::rpc::RpcClient;
 use std::net::SocketAddr;
@@ -23,6 +25,8 @@ pub(in crate::server) struct LeaderStatusCache(Arc<Mutex<CacheState>>);
 
 #[derive(Debug, Default)]
 struct CacheState {
+    /// The shard whose status is cached, or `None` for the main log.
+    shard: Option<Bind>,
     cached: Option<CachedStatus>,
     /// The log offsets from the most recent status that any replica reported.
     offsets: Option<Offsets>,
@@ -52,7 +56,8 @@ impl CachedStatus {
 impl CacheState {
     async fn refresh(&mut self, rpc: &RpcClient, source: SocketAddr) {
         let requested_at = Instant::now();
-        let status = tokio::time::timeout(REQUEST_TIMEOUT, fetch_status(rpc, source)).await.ok().flatten();
+        let status =
+            tokio::time::timeout(REQUEST_TIMEOUT, fetch_status(rpc, source, self.shard.clone())).await.ok().flatten();
         if let Some(status) = &status {
             self.offsets = Some(Offsets { log_id: status.log_id.clone(), first: status.first, next: status.next });
         }
@@ -61,6 +66,11 @@ impl CacheState {
 }
 
 impl LeaderStatusCache {
+    /// Creates a cache for the status of the shard that `bind` names. The default is one for the main log.
+    pub(in crate::server) fn of_shard(bind: Bind) -> Self {
+        Self(Arc::new(Mutex::new(CacheState { shard: Some(bind), ..CacheState::default() })))
+    }
+
     /// Merges the status of the leader at address `leader` into `own`.
     pub(in crate::server) async fn merge_into(&self, rpc: &RpcClient, leader: SocketAddr, own: &mut Status) {
         if let Some(status) = self.status(rpc, leader).await {
@@ -97,9 +107,15 @@ impl LeaderStatusCache {
     }
 }
 
-async fn fetch_status(rpc: &RpcClient, leader: SocketAddr) -> Option<Box<Status>> {
+async fn fetch_status(rpc: &RpcClient, leader: SocketAddr, shard: Option<Bind>) -> Option<Box<Status>> {
     let connection = rpc.connect(leader, REQUEST_TIMEOUT).await.ok()?;
-    let mut stream = connection.open().await.ok()?;
+    let mut stream = match shard {
+        Some(bind) => match send_bind(&connection, bind).await? {
+            (stream, Response::Bound { .. }) => stream,
+            _ => return None,
+        },
+        None => connection.open().await.ok()?,
+    };
     stream.send(Request::Ask(RequestKind::Status).encode(1)).await.ok()?;
     match Response::decode(stream.recv().await.ok()??) {
         Ok((1, Response::Answer(ResponseKind::Status(status)))) => Some(status),
