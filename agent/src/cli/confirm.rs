@@ -22,11 +22,19 @@ pub(super) fn would_prompt(yes: bool) -> bool {
 /// Prints the description `what` and waits for confirmation of a deletion, unless `yes` is set. Unlike `proceed`, it
 /// also prompts if the output format is JSON.
 pub(super) fn deletion(what: &str, yes: bool, ui: &Ui) -> Result<(), CliError> {
+    deletion_with_details(&[], what, yes, ui)
+}
+
+/// Like [`deletion`], but prints the lines `details` before the question.
+pub(super) fn deletion_with_details(details: &[String], what: &str, yes: bool, ui: &Ui) -> Result<(), CliError> {
     if !would_prompt(yes) {
         return Ok(());
     }
     let _ = ui.flush();
-    let _ = writeln!(io::stderr(), "{}. Continue? [y/N]", printable(what));
+    for line in details {
+        let _ = writeln!(io::stderr(), "{}", printable(line));
+    }
+    let _ = writeln!(io::stderr(), "{}. Continue? [y/N]", printable(&ui.with_shard(what)));
     if is_yes(&mut io::stdin().lock())? {
         return Ok(());
     }

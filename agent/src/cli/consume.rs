@@ -9,6 +9,7 @@ mod exec;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui, now};
 use super::record::{RecordObject, line};
+use super::target::OneLog;
 use super::{Global, switch};
 use crate::client::{Client, ClientError, Code, Consumer, Item};
 use crate::limits::{Illegal, check_id, check_readable_stream, check_stream};
@@ -59,6 +60,8 @@ pub(crate) struct ConsumeArgs {
     /// Take over the consumer immediately, instead of waiting for its current owner to stop
     #[arg(long, env = "QUORATE_TAKE_OVER", hide_env = true, value_parser = switch())]
     take_over: bool,
+    #[command(flatten)]
+    log: OneLog,
 }
 
 pub(super) fn parse_start(text: &str) -> Result<LogPosition, String> {
@@ -72,7 +75,8 @@ pub(crate) async fn run(global: &Global, args: &ConsumeArgs, ui: &Ui) -> Result<
     args.stream.as_deref().map_or(Ok(()), check_readable_stream).map_err(usage_error)?;
     args.dead_letter.as_deref().map_or(Ok(()), check_stream).map_err(usage_error)?;
     check_dead_letter(args, args.stream.as_deref())?;
-    let client = find::client(global, AgentTarget::Any)?;
+    args.log.prepare("a consumer reads one shard; this version has no worker groups that share a topic", ui)?;
+    let client = args.log.resolve(&find::client(global, AgentTarget::Any)?).await?;
     let result = open_and_consume(&client, args, ui).await;
     client.close().await;
     result

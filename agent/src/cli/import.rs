@@ -13,6 +13,7 @@ pub(super) mod source;
 use super::machine_streams::MachineStreams;
 use super::output::{CliError, Exit, Outcome, Ui, records, thousands};
 use super::resume::{Prefix, warn_skipped};
+use super::target::OneLog;
 use super::{Global, find};
 use crate::api::pins::{EVENTS, SNAPSHOTS};
 use crate::client::{Client, InputWriter, Pending, Stopped};
@@ -49,6 +50,8 @@ pub(crate) struct ImportArgs {
     /// importing those would run their handlers again
     #[arg(long, env = "QUORATE_STREAM", hide_env = true, value_name = "STREAM")]
     stream: Option<String>,
+    #[command(flatten)]
+    log: OneLog,
 }
 
 #[derive(Serialize)]
@@ -72,8 +75,9 @@ pub(super) async fn run(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(
     let has_id = id.is_some();
     let valid = id.map_or(Ok(()), |id| check_id("id", id)).and(args.stream.as_deref().map_or(Ok(()), check_stream));
     valid.map_err(|e| CliError::new(Exit::Usage, e.to_string(), "nothing was appended; correct it"))?;
+    args.log.prepare("an import stores its progress in one shard; this version has no producer for a whole topic", ui)?;
     let input = open(&args.file, has_id, &selection)?;
-    let client = find::client_with_ids(global, ui)?;
+    let client = args.log.resolve(&find::client_with_ids(global, ui)?).await?;
     let file = if let Input::File(file) = &input { Some(&**file) } else { None };
     if let Some(file) = file {
         let status = client.status().await.map_err(find::idempotent_error)?;

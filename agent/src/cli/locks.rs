@@ -1,7 +1,8 @@
 //! `quorate locks`: lists the locks that are held.
 
 use super::Global;
-use super::find::{self, AgentTarget};
+use super::find;
+use super::target::OneLog;
 use super::kv::{StoreArg, parse_prefix};
 use super::output::{CliError, Ui};
 use super::record::{ValueField, printable_value};
@@ -19,6 +20,8 @@ pub(crate) struct LocksArgs {
     prefix: String,
     #[command(flatten)]
     store: StoreArg,
+    #[command(flatten)]
+    log: OneLog,
 }
 
 #[derive(Serialize)]
@@ -39,7 +42,7 @@ struct LockObject<'a> {
 
 /// Prints the locks with their holders.
 pub(crate) async fn run(global: &Global, args: &LocksArgs, ui: &Ui) -> Result<(), CliError> {
-    let client = find::client(global, AgentTarget::Any)?;
+    let client = args.log.connect(global, ui).await?;
     let locks = client.kv(&args.store.store).locks(&args.prefix).await;
     client.close().await;
     let locks = locks.map_err(|error| find::error(error, false))?;

@@ -23,7 +23,7 @@ pub(crate) enum LogCommand {
     /// Permanently delete old records on all agents, as a one-off operation
     Trim(trim::TrimArgs),
     /// List the pins of state machines and views; retention and trims delete no record from a pin on
-    Pins,
+    Pins(super::target::OneLog),
     /// Remove a pin, so that its records can be deleted
     Unpin(pins::UnpinArgs),
     /// Show or set the deduplication window: how long the log recognises a retried append
@@ -121,7 +121,7 @@ pub(crate) fn run(global: &Global, command: LogCommand, ui: &Ui) -> Result<(), C
     match command {
         LogCommand::Dump(args) => dump(&args, ui),
         LogCommand::Keep(args) => online::run(global, keep::run(global, &args, ui)),
-        LogCommand::Pins => online::run(global, pins::list(global, ui)),
+        LogCommand::Pins(log) => online::run(global, pins::list(global, &log, ui)),
         LogCommand::Unpin(args) => online::run(global, pins::unpin(global, &args, ui)),
         LogCommand::Remember(args) => online::run(global, super::remember::run(global, &args, ui)),
         LogCommand::Trim(args) => online::run(global, trim::run(global, &args, ui)),

@@ -1,6 +1,7 @@
 //! `quorate machine`: lists and drops state machines, requests snapshots, and accepts a divergence.
 
-use super::find::{self, AgentTarget};
+use super::find;
+use super::target::OneLog;
 use super::output::{CliError, Exit, Outcome, Ui, bytes, thousands, time};
 use super::table::{cell, table};
 use super::{Global, confirm, pins};
@@ -16,9 +17,17 @@ use tokio::time::{sleep, timeout};
 /// The interval at which the command checks whether a requested snapshot is complete.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Subcommands of `quorate machine`.
+/// Arguments of `quorate machine`.
+#[derive(Debug, Args)]
+pub(crate) struct MachineArgs {
+    #[command(flatten)]
+    log: OneLog,
+    #[command(subcommand)]
+    command: MachineCommand,
+}
+
 #[derive(Debug, Subcommand)]
-pub(crate) enum MachineCommand {
+enum MachineCommand {
     /// List all state machines with their pins and snapshots
     List,
     /// Show one state machine, and explain its divergence if it has one
@@ -45,7 +54,7 @@ pub(crate) enum MachineCommand {
 
 /// The argument that names a machine.
 #[derive(Debug, Args)]
-pub(crate) struct Name {
+struct Name {
     /// The machine's name
     #[arg(value_name = "NAME", value_parser = parse_name)]
     name: String,
@@ -56,9 +65,9 @@ fn parse_name(text: &str) -> Result<String, Illegal> {
 }
 
 /// Runs a `quorate machine` subcommand.
-pub(super) async fn run(global: &Global, command: &MachineCommand, ui: &Ui) -> Result<(), CliError> {
-    let client = find::client(global, AgentTarget::Any)?;
-    let result = match command {
+pub(super) async fn run(global: &Global, args: &MachineArgs, ui: &Ui) -> Result<(), CliError> {
+    let client = args.log.connect(global, ui).await?;
+    let result = match &args.command {
         MachineCommand::List => list(&client, ui).await,
         MachineCommand::Show(Name { name }) => get(&client, name).await.and_then(|machine| show(&machine, ui)),
         MachineCommand::Snapshot(Name { name }) => snapshot(&client, name, ui).await,
@@ -201,7 +210,7 @@ fn show(machine: &MachineInfo, ui: &Ui) -> Result<(), CliError> {
     if ui.is_json() {
         return print_json(std::slice::from_ref(machine), ui);
     }
-    describe(machine).iter().try_for_each(|line| ui.line(&printable(line)))
+    describe(machine).iter().try_for_each(|line| ui.line(&printable(&ui.with_shard(line))))
 }
 
 fn describe(machine: &MachineInfo) -> Vec<String> {

@@ -25,6 +25,7 @@ mod find;
 mod forget;
 mod generate;
 mod global;
+mod hints;
 mod import;
 mod inherited;
 #[cfg(unix)]
@@ -63,12 +64,14 @@ mod resume;
 mod rtt;
 mod service;
 mod services;
+mod shards;
 mod starting;
 mod status;
 mod stream;
 mod table;
 mod tags;
 mod tail;
+mod target;
 mod tools;
 mod top;
 mod transfer;
@@ -91,8 +94,8 @@ use tools::torture;
 use tools::{bench, demo};
 
 const AFTER_HELP: &str = "Flags have environment variables: --addr is QUORATE_ADDR, --log-format is QUORATE_LOG_FORMAT.
-These have none: --yes, --verify of backup, the flags of service, --type, --header and --correlation of tail,
-and the flags of kv and lock except --store.
+These have none: --yes, --topic, --shard, --verify of backup, the flags of service, --type, --header and
+--correlation of tail, --key of export, --key-separator, and the flags of kv and lock except --store.
 Without --addr a command asks an agent that you run on this machine.
 
 Exit codes:
@@ -153,8 +156,7 @@ enum Command {
     /// List the locks that are held
     Locks(locks::LocksArgs),
     /// List, inspect or drop state machines, and resolve a divergence of their replicas
-    #[command(subcommand)]
-    Machine(machine::MachineCommand),
+    Machine(machine::MachineArgs),
     /// Broadcast an event to all members; their handlers run, and `watch` shows it
     Event(event::EventArgs),
     /// Send a query to the members and show the responses of their handlers
@@ -305,7 +307,7 @@ fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
                 Command::Stream(command) => stream::run(&global, &command, ui).await,
                 Command::Kv(args) => kv::run(&global, args, ui).await,
                 Command::Locks(args) => locks::run(&global, &args, ui).await,
-                Command::Machine(command) => machine::run(&global, &command, ui).await,
+                Command::Machine(args) => machine::run(&global, &args, ui).await,
                 Command::Event(args) => event::run(&global, args, ui).await,
                 Command::Query(args) => query::run(&global, args, ui).await,
                 Command::Watch(args) => watch::run(&global, &args, ui).await,
@@ -410,6 +412,7 @@ mod tests {
     /// time. The `tail` filters `--type`, `--header` and `--correlation` have none either. Scripts set those variables
     /// for `append`, and they must not also filter the output of `tail`. Of the flags of `kv` and `lock`, only `--store`
     /// has a variable: a time to live or a prefix that was exported for one command must not delete keys in another.
+    /// `--topic` and `--shard` have none, because they choose what is deleted.
     #[test]
     fn flag_environment_variables_are_named_after_flags() {
         fn walk(command: &clap::Command) {
@@ -419,6 +422,10 @@ mod tests {
                 let Some(long) = arg.get_long().filter(|long| !["help", "version", "yes"].contains(long)) else {
                     continue;
                 };
+                if ["topic", "shard", "key-separator"].contains(&long) || (command.get_name(), long) == ("export", "key") {
+                    assert_eq!(arg.get_env(), None, "--{long} of {}", command.get_name());
+                    continue;
+                }
                 let variable = format!("QUORATE_{}", long.to_uppercase().replace('-', "_"));
                 let found = arg.get_env().map(|env| env.to_string_lossy().into_owned());
                 let is_append_variable =

@@ -3,10 +3,11 @@
 //!
 //! Text from remote machines never reaches a terminal unescaped.
 
+use super::hints;
 use crate::limits::{is_printable, printable};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::{Deserialize, Serialize};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::process::ExitCode;
 
@@ -232,13 +233,25 @@ pub(crate) struct Ui {
     out: RefCell<BufWriter<anstream::AutoStream<io::Stdout>>>,
     /// Buffered stdout for raw bytes. At most one of `out` and `data` holds buffered output at a time.
     data: RefCell<BufWriter<io::Stdout>>,
+    /// The shard that the command works on, or 0 for the main log.
+    shard: Cell<u32>,
 }
 
 impl Ui {
     /// Creates a `Ui` that writes in `format`.
     pub(crate) fn new(format: Format) -> Self {
         let data = RefCell::new(BufWriter::with_capacity(DATA_BYTES, io::stdout()));
-        Self { format, out: RefCell::new(BufWriter::new(anstream::stdout())), data }
+        Self { format, out: RefCell::new(BufWriter::new(anstream::stdout())), data, shard: Cell::new(0) }
+    }
+
+    /// Adds `--shard` to the commands that later notes, warnings and hints of errors suggest.
+    pub(crate) fn set_shard(&self, shard: u32) {
+        self.shard.set(shard);
+    }
+
+    /// Returns `text` with the `--shard` of [`set_shard`](Self::set_shard) added to the commands that it suggests.
+    pub(crate) fn with_shard(&self, text: &str) -> String {
+        hints::for_shard(text, self.shard.get())
     }
 
     /// Returns whether the output format is JSON.
@@ -320,7 +333,7 @@ impl Ui {
         if !self.is_json() {
             // Flush first, so that a terminal shows the results before the note about them.
             let _ = self.flush();
-            let _ = writeln!(anstream::stderr(), "{text}");
+            let _ = writeln!(anstream::stderr(), "{}", self.with_shard(text));
         }
     }
 
@@ -331,7 +344,7 @@ impl Ui {
     /// `message`.
     pub(crate) fn warn(&self, code: &'static str, message: &str) {
         let _ = self.flush();
-        let _ = writeln!(anstream::stderr(), "{}", self.warning_text(code, message));
+        let _ = writeln!(anstream::stderr(), "{}", self.warning_text(code, &self.with_shard(message)));
     }
 
     fn warning_text(&self, code: &'static str, message: &str) -> String {
@@ -354,6 +367,7 @@ impl Ui {
 
     /// Formats `error` as one line of text or JSON.
     pub(crate) fn error_text(&self, error: &CliError) -> String {
+        let error = &CliError { hint: self.with_shard(&error.hint), ..error.clone() };
         if !self.is_json() {
             return format!("error: {}", error.line());
         }

@@ -1,6 +1,7 @@
 //! `quorate log pins` and `unpin`, and the list of pins that other commands show.
 
-use super::find::{self, AgentTarget};
+use super::find;
+use super::target::OneLog;
 use super::output::{CliError, Exit, Outcome, Ui, thousands};
 use super::table::table;
 use super::{Global, confirm};
@@ -25,6 +26,8 @@ pub(crate) struct UnpinArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
+    #[command(flatten)]
+    log: OneLog,
 }
 
 fn parse_name(text: &str) -> Result<String, Illegal> {
@@ -112,8 +115,8 @@ struct PinsObject<'a> {
 }
 
 /// Prints all pins.
-pub(super) async fn list(global: &Global, ui: &Ui) -> Result<(), CliError> {
-    let client = find::client(global, AgentTarget::Any)?;
+pub(super) async fn list(global: &Global, log: &OneLog, ui: &Ui) -> Result<(), CliError> {
+    let client = log.connect(global, ui).await?;
     let result = async { Ok((read(&client).await?, client.barrier().await?)) }.await;
     client.close().await;
     let (pins, next): (Vec<Pin>, u64) = result.map_err(|error| find::error(error, false))?;
@@ -134,7 +137,7 @@ pub(super) async fn list(global: &Global, ui: &Ui) -> Result<(), CliError> {
 
 /// Removes a named pin.
 pub(super) async fn unpin(global: &Global, args: &UnpinArgs, ui: &Ui) -> Result<(), CliError> {
-    let client = find::client(global, AgentTarget::Any)?;
+    let client = args.log.connect(global, ui).await?;
     let result = async {
         let pins = read(&client).await.map_err(|error| find::error(error, false).outcome(Outcome::NotApplied))?;
         let pin = find_named(&pins, &args.name)?;

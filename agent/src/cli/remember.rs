@@ -1,6 +1,7 @@
 //! `quorate log remember`: shows or sets the deduplication window, during which the log recognises a retried append.
 
-use super::find::{self, AgentTarget};
+use super::find;
+use super::target::OneLog;
 use super::output::{CliError, Ui};
 use super::{Global, confirm};
 use crate::api::{DedupRetention, RetentionRequest};
@@ -21,6 +22,8 @@ pub(crate) struct DedupWindowArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
+    #[command(flatten)]
+    log: OneLog,
 }
 
 fn seconds(text: &str) -> Result<u32, String> {
@@ -41,7 +44,7 @@ struct DedupWindowObject {
 
 /// Shows or sets the deduplication window.
 pub(super) async fn run(global: &Global, args: &DedupWindowArgs, ui: &Ui) -> Result<(), CliError> {
-    let client = find::client(global, AgentTarget::Any)?;
+    let client = args.log.connect(global, ui).await?;
     let current = client.keep(RetentionRequest::Show).await.map_err(find::idempotent_error)?.memory;
     let (id_s, producer_s) = (args.ids.unwrap_or(current.id_s), args.producers.unwrap_or(current.producer_s));
     let format_seconds = |seconds: u32| duration::written(Duration::from_secs(seconds.into()));

@@ -3,7 +3,8 @@
 //! The leader chooses the successor unless the operator names one.
 
 use super::Global;
-use super::find::{self, AgentTarget};
+use super::find;
+use super::target::OneLog;
 use super::output::{CliError, Exit, Ui};
 use crate::client::ClientError;
 use crate::limits::{check_name, printable};
@@ -16,6 +17,8 @@ pub(crate) struct TransferArgs {
     /// The new leader [default: the healthy voter that has the most entries]
     #[arg(value_name = "NAME")]
     name: Option<String>,
+    #[command(flatten)]
+    log: OneLog,
 }
 
 #[derive(Serialize)]
@@ -31,7 +34,7 @@ pub(crate) async fn run(global: &Global, args: &TransferArgs, ui: &Ui) -> Result
     if let Some(name) = &args.name {
         check_name(name).map_err(|e| CliError::new(Exit::Usage, e.to_string(), "list names with `quorate members`"))?;
     }
-    let client = find::client(global, AgentTarget::Any)?;
+    let client = args.log.connect(global, ui).await?;
     let done = client.transfer(args.name.as_deref()).await.map_err(transfer_error)?;
     if ui.is_json() {
         ui.json(&TransferObject { v: 1, from: &done.from, to: &done.to, ms: done.ms })?;

@@ -3,6 +3,7 @@
 use super::find::{self, AgentTarget};
 use super::interrupt::interrupted;
 use super::output::{CliError, Exit, Ui};
+use super::target::OneLog;
 use super::{Global, confirm, switch};
 use crate::client::Client;
 use crate::limits::{check_readable_stream, printable};
@@ -78,6 +79,8 @@ pub(crate) struct ViewArgs {
     /// If records were trimmed before the view applied them, continue without them
     #[arg(long, env = "QUORATE_SKIP_TRIMMED", hide_env = true, value_parser = switch())]
     skip_trimmed: bool,
+    #[command(flatten)]
+    log: OneLog,
 }
 
 /// Validates the arguments and the mapping, and then runs, checks or rebuilds the view.
@@ -86,6 +89,7 @@ pub(crate) async fn run(global: &Global, command: &ViewCommand, ui: &Ui) -> Resu
     if args.check && args.rebuild {
         return Err(CliError::new(Exit::Usage, "--check and --rebuild cannot be combined", "run one after the other"));
     }
+    args.log.prepare("a view follows one shard; this version has no worker groups that share a topic", ui)?;
     View::check_name(&args.name).map_err(view_error)?;
     args.stream.as_deref().map_or(Ok(()), check_readable_stream).map_err(super::consume::usage_error)?;
     let database = database(command, args.mapping.as_deref().map(read_mapping).transpose()?)?;
@@ -93,7 +97,7 @@ pub(crate) async fn run(global: &Global, command: &ViewCommand, ui: &Ui) -> Resu
         let what = format!("This replaces the tables of the view {}, and stops the process that runs it", args.name);
         confirm::proceed(&what, args.yes, ui)?;
     }
-    let client = find::client(global, AgentTarget::Any)?;
+    let client = args.log.resolve(&find::client(global, AgentTarget::Any)?).await?;
     let result = operate(&client, database, args, ui).await;
     client.close().await;
     result
@@ -131,9 +135,10 @@ fn read_text(path: &Path) -> Result<String, CliError> {
 }
 
 async fn operate(client: &Client, database: Database, args: &ViewArgs, ui: &Ui) -> Result<(), CliError> {
-    let format = ui.format;
+    let (format, shard) = (ui.format, client.shard_number());
     let mut view = View::new(client, &args.name, database).map_err(view_error)?.on_notice(move |notice| {
         let (ui, text) = (Ui::new(format), notice.to_string());
+        ui.set_shard(shard);
         match notice {
             Notice::Standby | Notice::Started { .. } => ui.note(&text),
             Notice::Retrying { .. } => ui.warn("view_retrying", &text),

@@ -3,6 +3,7 @@
 use crate::cli::Global;
 use crate::cli::find::{self, AgentTarget};
 use crate::cli::output::CliError;
+use crate::cli::target::OneLog;
 use crate::client::Client;
 use crate::kv::{STORE_DEFAULT, check_key, check_prefix, check_store};
 use crate::limits::Illegal;
@@ -41,6 +42,7 @@ pub(super) fn parse_ttl(text: &str) -> Result<Duration, String> {
 #[derive(Clone, Copy)]
 pub(super) struct Target<'a> {
     pub(super) global: &'a Global,
+    pub(super) log: &'a OneLog,
     pub(super) store: &'a str,
 }
 
@@ -50,7 +52,7 @@ impl Target<'_> {
         self,
         command: impl AsyncFnOnce(&Client) -> Result<T, CliError>,
     ) -> Result<T, CliError> {
-        let client = find::client(self.global, AgentTarget::Any)?;
+        let client = self.log.resolve(&find::client(self.global, AgentTarget::Any)?).await?;
         let result = command(&client).await;
         client.close().await;
         result

@@ -14,6 +14,7 @@ mod write;
 
 use super::Global;
 use super::output::{CliError, Ui};
+use super::target::OneLog;
 use arguments::Target;
 pub(super) use arguments::{StoreArg, parse_prefix, parse_store};
 use clap::{Args, Subcommand};
@@ -23,6 +24,8 @@ use clap::{Args, Subcommand};
 pub(crate) struct KvArgs {
     #[command(flatten)]
     store: StoreArg,
+    #[command(flatten)]
+    log: OneLog,
     #[command(subcommand)]
     command: KvCommand,
 }
@@ -54,7 +57,8 @@ enum KvCommand {
 
 /// Runs a subcommand of `quorate kv`.
 pub(crate) async fn run(global: &Global, args: KvArgs, ui: &Ui) -> Result<(), CliError> {
-    let target = Target { global, store: &args.store.store };
+    args.log.prepare("a store belongs to one log", ui)?;
+    let target = Target { global, log: &args.log, store: &args.store.store };
     match args.command {
         KvCommand::Get(args) => read::get(target, &args, ui).await,
         KvCommand::Put(args) => write::put(target, args, ui).await,

@@ -101,6 +101,7 @@ async fn write(
         Some(_) => find::client_with_ids(target.global, ui)?,
         None => find::client(target.global, find::AgentTarget::Any)?,
     };
+    let client = target.log.resolve(&client).await?;
     let (kv, has_id) = (client.kv(target.store), id.is_some());
     // An id that is already in the log returns a revision from before this command.
     let end = if has_id { kv.usage().await.map_err(write_error)?.next_revision } else { 0 };

@@ -1,6 +1,7 @@
 //! The arguments of `quorate lock`.
 
 use crate::cli::kv::StoreArg;
+use crate::cli::target::OneLog;
 use crate::kv::{LOCK_TTL_MAX, LOCK_TTL_MIN, LOCK_VALUE_BYTES_MAX};
 use crate::limits::{Illegal, check_id};
 use clap::Args;
@@ -27,6 +28,8 @@ pub(crate) struct LockArgs {
     pub(super) wait_max: Option<Duration>,
     #[command(flatten)]
     pub(super) store: StoreArg,
+    #[command(flatten)]
+    pub(super) log: OneLog,
     /// The program to run, and its arguments. QUORATE_FENCE contains the fencing token. If the lock is lost, the
     /// program's process group gets SIGTERM and then SIGKILL
     #[arg(value_name = "COMMAND", last = true, required = true)]

@@ -38,7 +38,7 @@ pub(super) fn run(
 ) -> Result<Option<ClientError>, CliError> {
     let (reporter, mut unreleased) = (Reporter(events), None);
     online::run(global, async {
-        let client = find::client(global, AgentTarget::Any)?;
+        let client = args.log.resolve(&find::client(global, AgentTarget::Any)?).await?;
         // Until here there is nothing to clean up, so a signal may end the process.
         relay.start().map_err(|e| CliError::system("cannot handle signals", &e, "check the limits of this process"))?;
         let held = hold(&client.kv(&args.store.store), args, &reporter, finished).await;

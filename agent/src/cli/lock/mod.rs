@@ -34,6 +34,7 @@ use tokio::sync::oneshot;
 
 /// Acquires the lock, runs the command, and releases the lock once the command's process group has ended.
 pub(crate) fn run(global: &Global, args: &LockArgs, ui: &Ui) -> Result<(), CliError> {
+    args.log.prepare("a lock belongs to one log", ui)?;
     let terminal = Terminal::open();
     let guard = Guard::start(terminal.is_some()).map_err(|error| {
         CliError::system("cannot start the process that guards the command", &error, "check the limits of this process")
