@@ -7,16 +7,20 @@ mod encoding;
 mod input;
 mod lines;
 mod printed;
+mod topic;
 
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Outcome, Ui};
+use super::shards::Shards;
+use super::target::{Logs, Target};
 use super::{Global, kv, pair};
-use crate::client::{AppendOptions, Appended, Expect, Idempotency};
+use crate::client::{AppendOptions, Appended, Client, Expect, Idempotency};
 use crate::kv::STORE_DEFAULT;
-use crate::limits::{BATCH_RECORDS_MAX, STREAM_DEFAULT, check_id};
+use crate::limits::{BATCH_RECORDS_MAX, STREAM_DEFAULT, check_id, shown};
 use crate::record::Record;
+use batches::LineFormat;
 use clap::Args;
-use printed::print_offsets;
+use printed::{Origin, print_offsets};
 use std::ffi::OsString;
 
 /// Arguments of `quorate append`.
@@ -41,7 +45,7 @@ pub(crate) struct AppendArgs {
     /// The stream to append to
     #[arg(long, env = "QUORATE_STREAM", hide_env = true, value_name = "STREAM", default_value = STREAM_DEFAULT)]
     stream: String,
-    /// The record key
+    /// The record key; with --topic it selects the shard
     #[arg(
         long,
         env = "QUORATE_KEY",
@@ -51,6 +55,9 @@ pub(crate) struct AppendArgs {
         hide_default_value = true
     )]
     key: String,
+    /// When reading from stdin (-): each line is a key, this separator and the value; \t means a tab
+    #[arg(long, value_name = "SEP", allow_hyphen_values = true, value_parser = parse_separator)]
+    key_separator: Option<String>,
     /// The record type, such as order.created
     #[arg(
         long,
@@ -103,6 +110,8 @@ pub(crate) struct AppendArgs {
     /// The store of the lock in --expect-held
     #[arg(long, env = "QUORATE_STORE", hide_env = true, value_name = "STORE", default_value = STORE_DEFAULT, value_parser = kv::parse_store)]
     store: String,
+    #[command(flatten)]
+    target: Target,
 }
 
 /// Parses `LOCK:TOKEN`. The name of a lock may contain colons.
@@ -111,6 +120,16 @@ fn parse_held(text: &str) -> Result<(String, u64), String> {
     let (lock, token) = parsed.ok_or("write it as LOCK:TOKEN; `quorate lock` puts the token into QUORATE_FENCE")?;
     check_id("lock name", lock).map_err(|illegal| illegal.to_string())?;
     Ok((lock.to_owned(), token))
+}
+
+fn parse_separator(text: &str) -> Result<String, String> {
+    match text {
+        "\\t" => Ok("\t".into()),
+        _ if text.is_empty() || text.contains('\n') => {
+            Err("give one or more characters of a line, such as : or \\t".into())
+        }
+        _ => Ok(text.into()),
+    }
 }
 
 fn parse_u64(text: &str) -> Result<u64, String> {
@@ -167,8 +186,7 @@ impl AppendArgs {
 /// Appends the values and prints their offsets.
 pub(crate) async fn run(global: &Global, mut args: AppendArgs, ui: &Ui) -> Result<(), CliError> {
     let values = args.values()?;
-    let preconditions = args.preconditions();
-    if matches!(values, Values::Stdin) && !preconditions.is_empty() {
+    if matches!(values, Values::Stdin) && !args.preconditions().is_empty() {
         let what = "--expect-next and similar flags apply to a single value, but - reads one value per line";
         return Err(CliError::new(Exit::Usage, what, "append the value with --value"));
     }
@@ -176,25 +194,55 @@ pub(crate) async fn run(global: &Global, mut args: AppendArgs, ui: &Ui) -> Resul
         let what = "--expect-key-untouched-since requires a key";
         return Err(CliError::new(Exit::Usage, what, "give it with --key"));
     }
+    if args.key_separator.is_some() && !matches!(values, Values::Stdin) {
+        let what = "--key-separator splits the lines of stdin, but a single value was given";
+        return Err(CliError::new(Exit::Usage, what, "give its key with --key, or read lines with -"));
+    }
+    if args.key_separator.is_some() && !args.key.is_empty() {
+        let what = "--key-separator takes the keys from the lines, but --key or QUORATE_KEY gives one too";
+        return Err(CliError::new(Exit::Usage, what, "use only one of them"));
+    }
     if let Some(id) = &args.id {
         check_id("id", id)
             .map_err(|e| CliError::new(Exit::Usage, e.to_string(), "nothing was appended; correct it"))?;
     }
     let record = Record {
-        stream: args.stream,
-        key: args.key,
-        kind: args.r#type,
-        headers: args.header,
-        correlation: args.correlation,
+        stream: args.stream.clone(),
+        key: args.key.clone(),
+        kind: args.r#type.clone(),
+        headers: args.header.clone(),
+        correlation: args.correlation.clone(),
         ..Record::default()
     };
     record.check(0).map_err(|e| CliError::new(Exit::Usage, e.to_string(), "nothing was appended; correct it"))?;
     let client =
         if args.id.is_some() { find::client_with_ids(global, ui)? } else { find::client(global, AgentTarget::Any)? };
+    let format = LineFormat { template: record, key_separator: args.key_separator.clone() };
+    match args.target.resolve(&client, ui).await.map_err(|error| error.outcome(Outcome::NotApplied))? {
+        Logs::One(log) => append_to_log(&log, args, values, format, ui).await?,
+        Logs::Topic(shards) => match choose_shard(&shards, &args, &values)? {
+            Some(shard) => append_to_log(&shard, args, values, format, ui).await?,
+            None => topic::append(shards.topic(), format, ui).await?,
+        },
+    }
+    client.close().await;
+    Ok(())
+}
+
+async fn append_to_log(
+    client: &Client,
+    args: AppendArgs,
+    values: Values,
+    format: LineFormat,
+    ui: &Ui,
+) -> Result<(), CliError> {
+    let origin = Origin { shard: client.shard_number(), is_in_topic: args.target.topic.is_some(), line: None };
+    ui.set_shard(origin.shard);
     match values {
-        Values::Stdin => lines::append(&client, record, args.batch as usize, args.id.as_deref(), ui).await?,
+        Values::Stdin => lines::append(client, origin, format, args.batch as usize, args.id.as_deref(), ui).await?,
         Values::One(value) => {
-            let records = [Record { value: value.into_encoded_bytes().into(), ..record }];
+            let records = [Record { value: value.into_encoded_bytes().into(), ..format.template }];
+            let preconditions = args.preconditions();
             let once = args.id.map(|id| Idempotency::Id { id, is_brief: false });
             let acked = if once.is_none() && preconditions.is_empty() {
                 client.append_deduplicated(&records, client.timeout()).await
@@ -205,17 +253,45 @@ pub(crate) async fn run(global: &Global, mut args: AppendArgs, ui: &Ui) -> Resul
             if acked.deduped {
                 ui.warn("skipped", "an append with this id is already in the log; nothing was appended");
             }
-            show(&acked, ui)?;
+            show(&acked, origin, ui)?;
         }
     }
-    client.close().await;
     Ok(())
+}
+
+/// Returns the shard that gets all records, or `None` if the lines of stdin go to several shards.
+fn choose_shard(shards: &Shards, args: &AppendArgs, values: &Values) -> Result<Option<Client>, CliError> {
+    let topic = shards.topic();
+    if !args.key.is_empty() {
+        let of_key = topic.of_key(&args.key);
+        if let Some(other) = shards.only().filter(|only| only.shard_number() != of_key.shard_number()) {
+            let (key, own, other) = (shown(&args.key), of_key.shard_number(), other.shard_number());
+            let what = format!("the key {key} belongs to shard {own}, not to shard {other}");
+            return Err(CliError::new(Exit::Usage, what, "omit --shard: the key selects the shard"));
+        }
+        return Ok(Some(of_key.clone()));
+    }
+    if let Some(only) = shards.only() {
+        return Ok(Some(only.clone()));
+    }
+    let refuse = |what: &str| {
+        let what = format!("{what}, and the topic {} has {} shards", topic.name(), topic.shards().len());
+        Err(CliError::new(Exit::Usage, what, "choose one shard with --key KEY or --shard N"))
+    };
+    match (values, &args.id) {
+        _ if !args.preconditions().is_empty() => refuse("a condition holds within one shard"),
+        (Values::One(_), Some(id)) => Ok(Some(topic.of_id(id).clone())),
+        (Values::One(_), None) => Ok(Some(topic.next_shard().clone())),
+        (Values::Stdin, Some(_)) => refuse("--id counts the appended lines within one shard"),
+        (Values::Stdin, None) if args.batch > 1 => refuse("--batch is atomic within one shard"),
+        (Values::Stdin, None) => Ok(None),
+    }
 }
 
 /// Prints the offsets of a committed append. A closed pipe is not an error. Any other output failure is an error, but
 /// its message must not suggest that the append failed.
-fn show(acked: &Appended, ui: &Ui) -> Result<(), CliError> {
-    match print_offsets(acked, ui).and_then(|()| ui.flush()) {
+fn show(acked: &Appended, origin: Origin, ui: &Ui) -> Result<(), CliError> {
+    match print_offsets(acked, origin, ui).and_then(|()| ui.flush()) {
         Err(error) if error.exit == Exit::Ok => Ok(()),
         Err(error) => Err(CliError {
             exit: Exit::Unknown,
@@ -243,6 +319,7 @@ mod tests {
             text: one(text),
             stream: String::new(),
             key: String::new(),
+            key_separator: None,
             r#type: String::new(),
             header: Vec::new(),
             correlation: String::new(),
@@ -253,6 +330,7 @@ mod tests {
             expect_key_untouched_since: None,
             expect_held: None,
             store: String::new(),
+            target: Target::default(),
         }
     }
 

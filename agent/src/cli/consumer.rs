@@ -1,14 +1,16 @@
 //! `quorate consumer`: lists consumers and their offsets, seeks, skips records, and deletes consumers.
 
 use super::consume::{consumer_error, parse_start, usage_error};
-use super::find::{self, AgentTarget};
+use super::find;
 use super::output::{CliError, Exit, Ui, bytes, now, records};
+use super::shards::{PerShard, Shards, number_list, of_shard};
 use super::table::{cell, table};
+use super::target::{Logs, Target};
 use super::{Global, confirm};
 use crate::client::{Client, ClientError, Code, ConsumerInfo, Start};
 use crate::limits::{check_id, printable};
 use crate::offsets::LogPosition;
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -17,10 +19,19 @@ use tokio::time::{Instant, timeout_at};
 /// Maximum number of consumers for which a listing shows the age of the oldest unprocessed record. The number is
 /// limited because finding each age requires a read from the log. The consumers with the lowest offsets have priority.
 const AGES_MAX: usize = 100;
+const HEADER: [&str; 7] = ["NAME", "STREAM", "POSITION", "LAG", "AGE", "OWNER", "HOLDS"];
 
-/// Subcommands of `quorate consumer`.
+/// Arguments of `quorate consumer`.
+#[derive(Debug, Args)]
+pub(crate) struct ConsumerArgs {
+    #[command(flatten)]
+    target: Target,
+    #[command(subcommand)]
+    command: ConsumerCommand,
+}
+
 #[derive(Debug, Subcommand)]
-pub(crate) enum ConsumerCommand {
+enum ConsumerCommand {
     /// List all consumers with their offsets and lag
     List,
     /// Show one consumer
@@ -87,11 +98,12 @@ struct ConsumerObject {
 }
 
 /// Runs a `quorate consumer` subcommand.
-pub(crate) async fn run(global: &Global, command: &ConsumerCommand, ui: &Ui) -> Result<(), CliError> {
-    let client = find::client(global, AgentTarget::Any)?;
-    let result = execute(&client, command, ui).await;
-    client.close().await;
-    result
+pub(crate) async fn run(global: &Global, args: &ConsumerArgs, ui: &Ui) -> Result<(), CliError> {
+    let command = async |logs| match logs {
+        Logs::One(client) => execute(&client, &args.command, ui).await,
+        Logs::Topic(shards) => execute_on_shards(&shards, &args.command, ui).await,
+    };
+    args.target.run(global, ui, command).await
 }
 
 async fn execute(client: &Client, command: &ConsumerCommand, ui: &Ui) -> Result<(), CliError> {
@@ -101,7 +113,7 @@ async fn execute(client: &Client, command: &ConsumerCommand, ui: &Ui) -> Result<
         ConsumerCommand::Seek { name, to, offset, yes } => {
             let position = get_consumer(client, name).await?.position;
             confirm::proceed(
-                &format!("this moves the consumer {} away from offset {position}", printable(name)),
+                &format!("this moves the consumer {}{} away from offset {position}", printable(name), of_shard(client)),
                 *yes,
                 ui,
             )?;
@@ -117,7 +129,11 @@ async fn execute(client: &Client, command: &ConsumerCommand, ui: &Ui) -> Result<
         ConsumerCommand::Drop { name, yes } => {
             let position = get_consumer(client, name).await?.position;
             confirm::proceed(
-                &format!("this deletes the consumer {}, which is at offset {position}", printable(name)),
+                &format!(
+                    "this deletes the consumer {}{}, which is at offset {position}",
+                    printable(name),
+                    of_shard(client)
+                ),
                 *yes,
                 ui,
             )?;
@@ -126,6 +142,63 @@ async fn execute(client: &Client, command: &ConsumerCommand, ui: &Ui) -> Result<
         }
     };
     show(with_ages(client, consumers).await, ui)
+}
+
+/// Runs `command` on a topic. A command about one consumer concerns the shards in which that consumer exists.
+async fn execute_on_shards(shards: &Shards, command: &ConsumerCommand, ui: &Ui) -> Result<(), CliError> {
+    let confirm = |found: &PerShard<ConsumerInfo>, verb: &str, name: &str, yes: bool| {
+        let details = found.details(|consumer| Some(format!("it is at offset {}", consumer.position)));
+        let what = format!("this {verb} the consumer {name} in these shards of {}", shards.topic().name());
+        confirm::deletion_with_details(&details, &what, yes || found.iter().next().is_none(), ui)
+    };
+    let consumers = match command {
+        ConsumerCommand::List => {
+            shards.each(async |shard| shard.consumers().await.map_err(|error| find::error(error, false))).await
+        }
+        ConsumerCommand::Show { name } => find_in_shards(shards, name).await?.then(async |_, one| Ok(vec![one])).await,
+        ConsumerCommand::Seek { name, to, offset, yes } => {
+            let position = to.or(*offset).unwrap_or_default();
+            shards.check_position(position)?;
+            let found = find_in_shards(shards, name).await?;
+            confirm(&found, "moves", name, *yes)?;
+            let seek = async |shard: &Client, _| {
+                shard.seek_consumer(name, position.start).await.map_err(find::idempotent_error)?;
+                Ok(vec![get_consumer(shard, name).await?])
+            };
+            found.then(seek).await
+        }
+        ConsumerCommand::Skip { name, count, yes } => {
+            skip(shards.require_one("skipping records")?, name, *count, *yes, ui).await?;
+            shards.each(async |shard| Ok(vec![get_consumer(shard, name).await?])).await
+        }
+        ConsumerCommand::Drop { name, yes } => {
+            let found = find_in_shards(shards, name).await?;
+            confirm(&found, "deletes", name, *yes)?;
+            let delete = async |shard: &Client, _| {
+                shard.drop_consumer(name).await.map_err(find::idempotent_error).map(|_| Vec::new())
+            };
+            let dropped = found.then(delete).await;
+            if dropped.iter().next().is_some() {
+                let numbers = number_list(dropped.iter().map(|(shard, _)| shard));
+                ui.note(&format!("dropped the consumer {} in {numbers}", printable(name)));
+            }
+            if !ui.is_json() {
+                return dropped.into_parts().1.into_result();
+            }
+            dropped
+        }
+    };
+    let consumers = consumers.then(async |shard, consumers| Ok(with_ages(shard, consumers).await)).await;
+    consumers.print(("consumers", &consumers.rows_by(|consumer| &consumer.name)), HEADER, |row| cells(row), ui)
+}
+
+async fn find_in_shards(shards: &Shards, name: &str) -> Result<PerShard<ConsumerInfo>, CliError> {
+    check_id("consumer name", name).map_err(usage_error)?;
+    let infos = shards.each(async |shard| shard.consumer_info(name).await.map_err(|error| find::error(error, false)));
+    infos.await.found(|| {
+        let hint = format!("see `quorate consumer list --topic {}`", shards.topic().name());
+        CliError::new(Exit::NotFound, format!("there is no consumer {}", printable(name)), hint)
+    })
 }
 
 /// Skips up to `count` records. Holds the consumer's lease throughout, so that exactly the reported records are
@@ -208,16 +281,17 @@ fn show(consumers: Vec<ConsumerObject>, ui: &Ui) -> Result<(), CliError> {
     if ui.is_json() {
         return ui.json(&ConsumersObject { v: 1, consumers });
     }
-    let row = |consumer: &ConsumerObject| {
-        [
-            printable(&consumer.name),
-            cell(consumer.stream.as_deref().map(printable)),
-            consumer.position.to_string(),
-            cell(consumer.lag),
-            cell(consumer.age_s.map(|age| crate::duration::written(Duration::from_secs(age)))),
-            cell(consumer.owner.as_deref().map(printable)),
-            cell(consumer.holds_back.then(|| bytes(consumer.holds_bytes))),
-        ]
-    };
-    ui.line(&table(["NAME", "STREAM", "POSITION", "LAG", "AGE", "OWNER", "HOLDS"], consumers.iter().map(row)))
+    ui.line(&table(HEADER, consumers.iter().map(cells)))
+}
+
+fn cells(consumer: &ConsumerObject) -> [String; 7] {
+    [
+        printable(&consumer.name),
+        cell(consumer.stream.as_deref().map(printable)),
+        consumer.position.to_string(),
+        cell(consumer.lag),
+        cell(consumer.age_s.map(|age| crate::duration::written(Duration::from_secs(age)))),
+        cell(consumer.owner.as_deref().map(printable)),
+        cell(consumer.holds_back.then(|| bytes(consumer.holds_bytes))),
+    ]
 }

@@ -126,6 +126,10 @@ impl Deletion {
         Self { from, before, oldest, newest, holders: holders.cloned().collect(), pins }
     }
 
+    pub(super) fn records(&self) -> u64 {
+        self.before - self.from
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.from == self.before
     }
@@ -149,7 +153,7 @@ impl Deletion {
 
     pub(super) fn object(&self) -> DeletionObject {
         DeletionObject {
-            records: self.before - self.from,
+            records: self.records(),
             from: self.from,
             before: self.before,
             oldest_time: self.oldest.map(|at| time(at, 6)),
@@ -162,7 +166,7 @@ impl Deletion {
 
 impl fmt::Display for Deletion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", records(self.before - self.from))?;
+        write!(f, "{}", records(self.records()))?;
         if self.is_empty() {
             return Ok(());
         }

@@ -75,7 +75,8 @@ pub(super) async fn run(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(
     let has_id = id.is_some();
     let valid = id.map_or(Ok(()), |id| check_id("id", id)).and(args.stream.as_deref().map_or(Ok(()), check_stream));
     valid.map_err(|e| CliError::new(Exit::Usage, e.to_string(), "nothing was appended; correct it"))?;
-    args.log.prepare("an import stores its progress in one shard; this version has no producer for a whole topic", ui)?;
+    args.log
+        .prepare("an import stores its progress in one shard; this version has no producer for a whole topic", ui)?;
     let input = open(&args.file, has_id, &selection)?;
     let client = args.log.resolve(&find::client_with_ids(global, ui)?).await?;
     let file = if let Input::File(file) = &input { Some(&**file) } else { None };

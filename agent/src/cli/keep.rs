@@ -1,11 +1,14 @@
 //! `quorate log keep`: shows or sets the retention policy of the log.
 
 use super::deletion::{self, Deletion, DeletionObject};
-use super::find::{self, AgentTarget};
+use super::find;
 use super::limit_sources::LimitSources;
 use super::output::{CliError, Exit, Outcome, Ui, bytes, thousands};
 use super::pins::{self, Pin};
-use super::{Global, confirm};
+use super::shards::{Shards, of_shard};
+use super::table::cell;
+use super::target::{Logs, Target};
+use super::{Global, confirm, hints};
 use crate::api::{Policy, RetentionRequest, RetentionStatus};
 use crate::client::{Client, ClientError};
 use bytesize::ByteSize;
@@ -15,6 +18,10 @@ use std::time::Duration;
 
 /// The smallest `--bytes` that needs no unit. A smaller number is probably a size whose unit was forgotten.
 const PLAIN_BYTES_MIN: u64 = 65_536;
+
+/// The error for a limit of zero. It is reported while parsing, before the other flags are known.
+const KEEPS_NOTHING: &str =
+    "that keeps nothing; give `quorate log trim --before end` for that, with the same --topic or --shard if any";
 
 /// Arguments of `quorate log keep`.
 #[derive(Debug, Args)]
@@ -40,6 +47,8 @@ pub(crate) struct RetentionArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
+    #[command(flatten)]
+    target: Target,
 }
 
 impl RetentionArgs {
@@ -73,7 +82,7 @@ impl Size {
 
 pub(super) fn age(text: &str) -> Result<Duration, String> {
     match crate::duration::parse(text) {
-        Ok(Duration::ZERO) => Err("that keeps nothing; give `quorate log trim --before end` for that".into()),
+        Ok(Duration::ZERO) => Err(KEEPS_NOTHING.into()),
         other => other.map_err(|error| error.to_string()),
     }
 }
@@ -84,7 +93,7 @@ pub(super) fn micros(age: Duration) -> u64 {
 
 fn size(text: &str) -> Result<Size, String> {
     match text.parse::<ByteSize>() {
-        Ok(ByteSize(0)) => Err("that keeps nothing; give `quorate log trim --before end` for that".into()),
+        Ok(ByteSize(0)) => Err(KEEPS_NOTHING.into()),
         Ok(size) => Ok(Size { bytes: size.as_u64(), has_unit: text.contains(|c: char| c.is_ascii_alphabetic()) }),
         Err(_) => Err("a size is a number with a unit, such as 500MB, 200GiB or 2TiB".into()),
     }
@@ -93,6 +102,18 @@ fn size(text: &str) -> Result<Size, String> {
 #[derive(Serialize)]
 struct RetentionObject {
     v: u32,
+    #[serde(flatten)]
+    retention: Retention,
+}
+
+/// The policy and the bounds of one log.
+#[derive(Serialize)]
+struct Retention {
+    #[serde(skip)]
+    policy: Policy,
+    /// The text form of `would_delete`.
+    #[serde(skip)]
+    excess: String,
     age_s: Option<u64>,
     bytes: Option<u64>,
     records: Option<u64>,
@@ -103,23 +124,20 @@ struct RetentionObject {
     would_delete: Option<DeletionObject>,
 }
 
-impl RetentionObject {
-    fn new(
-        policy: Policy,
-        log: &RetentionStatus,
-        pins: Option<Vec<Pin>>,
-        would_delete: Option<DeletionObject>,
-    ) -> Self {
+impl Retention {
+    async fn read(client: &Client, policy: Policy, log: &RetentionStatus, excess: Option<Excess>) -> Self {
         let (Policy { age_us, bytes, records }, RetentionStatus { first, next, .. }) = (policy, log);
+        let describe = |excess: &Excess| hints::for_shard(&excess.to_string(), client.shard_number());
         Self {
-            v: 1,
+            policy,
+            excess: excess.as_ref().map(describe).unwrap_or_default(),
             age_s: age_us.map(|us| us / 1_000_000),
             bytes,
             records,
             first: *first,
             next: *next,
-            pins,
-            would_delete,
+            pins: read_pins(client).await,
+            would_delete: excess.map(|excess| excess.deletion.object()),
         }
     }
 }
@@ -127,80 +145,134 @@ impl RetentionObject {
 /// Shows, previews or sets the retention policy.
 pub(super) async fn run(global: &Global, args: &RetentionArgs, ui: &Ui) -> Result<(), CliError> {
     let policy = args.policy(ui)?;
-    let client = find::client(global, AgentTarget::Any)?;
-    let result = async {
-        let log = match policy {
-            Some(policy) if args.dry_run => return dry_run(&client, policy, ui).await,
-            Some(policy) if !policy.is_off() => set(&client, policy, args.yes, ui).await?,
-            policy => client
-                .keep(policy.map_or(RetentionRequest::Show, RetentionRequest::Keep))
-                .await
-                .map_err(find::idempotent_error)?,
-        };
-        let pins = read_pins(&client).await;
-        if ui.is_json() {
-            return ui.json(&RetentionObject::new(log.policy, &log, pins, None));
+    let keep = async |logs| match logs {
+        Logs::One(client) => keep_log(&client, policy, args, ui).await,
+        Logs::Topic(shards) => keep_shards(&shards, policy, args, ui).await,
+    };
+    args.target.run(global, ui, keep).await
+}
+
+async fn keep_log(client: &Client, policy: Option<Policy>, args: &RetentionArgs, ui: &Ui) -> Result<(), CliError> {
+    let retention = match policy {
+        Some(policy) if args.dry_run => dry_run(client, policy).await?,
+        Some(policy) if !policy.is_off() => {
+            let plan = Plan::read(client, policy, confirm::would_prompt(args.yes)).await?;
+            if let Some(excess) = &plan.excess {
+                let (of_shard, beyond) = (of_shard(client), describe_limits(policy).join(" or "));
+                let what = format!("from now on every agent permanently deletes records{of_shard} beyond {beyond}");
+                confirm::deletion(&format!("{what}; {excess}"), args.yes, ui)?;
+            }
+            plan.execute().await?
         }
-        let RetentionStatus { policy, first, next, .. } = log;
-        ui.line(&format!("keeps     {}", limits(policy)))?;
-        ui.line(&format!("records   {}, from offset {first} to before {next}", thousands(next.saturating_sub(first))))?;
-        pins::rows(&pins.unwrap_or_default()).try_for_each(|row| ui.line(&row))
+        policy => show_or_remove(client, policy).await?,
+    };
+    if ui.is_json() {
+        return ui.json(&RetentionObject { v: 1, retention });
     }
-    .await;
-    client.close().await;
-    result
+    let Retention { policy, excess, first, next, pins, would_delete, .. } = retention;
+    if would_delete.is_some() {
+        ui.line(&format!("would keep {}", limits(policy)))?;
+        return ui.line(&format!("would delete {excess}"));
+    }
+    ui.line(&format!("keeps     {}", limits(policy)))?;
+    ui.line(&format!("records   {}, from offset {first} to before {next}", thousands(next.saturating_sub(first))))?;
+    pins::rows(&pins.unwrap_or_default()).try_for_each(|row| ui.line(&ui.with_shard(&row)))
+}
+
+async fn keep_shards(shards: &Shards, policy: Option<Policy>, args: &RetentionArgs, ui: &Ui) -> Result<(), CliError> {
+    let results = match policy {
+        Some(policy) if args.dry_run => {
+            let previews = shards.each(async |shard| dry_run(shard, policy).await).await;
+            let cells = |row: &Retention| [limits(row.policy), row.excess.clone()];
+            return previews.print_each(["WOULD-KEEP", "WOULD-DELETE"], cells, ui);
+        }
+        Some(policy) if !policy.is_off() => {
+            let will_prompt = confirm::would_prompt(args.yes);
+            let plans = shards.each(async |shard| Plan::read(shard, policy, will_prompt).await).await;
+            if plans.iter().next().is_some() {
+                let (topic, beyond) = (shards.topic().name(), describe_limits(policy).join(" or "));
+                let what = format!(
+                    "from now on each of these shards of {topic} permanently deletes its records beyond {beyond}"
+                );
+                confirm::deletion_with_details(&plans.details(|plan| plan.excess.clone()), &what, args.yes, ui)?;
+            }
+            plans.then(async |_, plan| plan.execute().await).await
+        }
+        policy => shards.each(async |shard| show_or_remove(shard, policy).await).await,
+    };
+    let cells = |Retention { policy, first, next, pins, .. }: &Retention| {
+        let pins = cell(pins.as_ref().map(Vec::len));
+        [limits(*policy), thousands(next.saturating_sub(*first)), first.to_string(), next.to_string(), pins]
+    };
+    results.print_each(["KEEPS", "RECORDS", "FIRST", "NEXT", "PINS"], cells, ui)
 }
 
 async fn read_pins(client: &Client) -> Option<Vec<Pin>> {
     pins::read_within(client, client.timeout() / 2).await
 }
 
-async fn dry_run(client: &Client, policy: Policy, ui: &Ui) -> Result<(), CliError> {
+/// Shows the policy, or replaces it with `unlimited`, which deletes nothing and so needs no confirmation.
+async fn show_or_remove(client: &Client, unlimited: Option<Policy>) -> Result<Retention, CliError> {
+    let request = unlimited.map_or(RetentionRequest::Show, RetentionRequest::Keep);
+    let log = client.keep(request).await.map_err(find::idempotent_error)?;
+    Ok(Retention::read(client, log.policy, &log, None).await)
+}
+
+async fn dry_run(client: &Client, policy: Policy) -> Result<Retention, CliError> {
     let failed = |error| find::error(error, false);
     let (client, log) = deletion::inspect(client).await.map_err(failed)?;
     let by_age = first_by_age(&client, &log, policy).await.map_err(failed)?;
     let excess = Excess::read(&client, &log, policy, by_age).await.map_err(failed)?;
-    if ui.is_json() {
-        return ui.json(&RetentionObject::new(policy, &log, read_pins(&client).await, Some(excess.deletion.object())));
-    }
-    ui.line(&format!("would keep {}", limits(policy)))?;
-    ui.line(&format!("would delete {excess}"))
+    Ok(Retention::read(&client, policy, &log, Some(excess)).await)
 }
 
-async fn set(client: &Client, policy: Policy, yes: bool, ui: &Ui) -> Result<RetentionStatus, CliError> {
-    let inspected = deletion::inspect(client).await;
-    let (client, old) = inspected.map_err(|error| find::error(error, false).outcome(Outcome::NotApplied))?;
-    let is_shorter = policy.age_us.is_some_and(|new| old.policy.age_us.is_none_or(|old| new < old));
-    let will_prompt = confirm::would_prompt(yes);
-    // Corrupt records must not prevent setting a policy, so a failed read only makes the prompt less precise.
-    let by_age = if will_prompt || is_shorter { first_by_age(&client, &old, policy).await } else { Ok(old.first) };
-    let first_unexpired = by_age.as_ref().map_or(old.first, |first| *first);
-    if will_prompt {
-        let now = match async { Excess::read(&client, &old, policy, by_age?).await }.await {
-            Ok(excess) => format!("that is now {excess}"),
-            Err(error) => {
-                format!("that may be any number of its {} records ({error})", thousands(old.next - old.first))
-            }
-        };
-        let beyond = describe_limits(policy).join(" or ");
-        confirm::deletion(
-            &format!("from now on every agent permanently deletes records beyond {beyond}; {now}"),
-            yes,
-            ui,
-        )?;
+/// A new policy for one log, before it is requested.
+struct Plan {
+    /// A client that is bound to the inspected log.
+    client: Client,
+    policy: Policy,
+    /// Whether the age limit is shorter than the current one.
+    is_shorter: bool,
+    first_unexpired: u64,
+    /// For the prompt, if there is one: a clause about the records that the policy deletes at once.
+    excess: Option<String>,
+}
+
+impl Plan {
+    async fn read(client: &Client, policy: Policy, will_prompt: bool) -> Result<Self, CliError> {
+        let inspected = deletion::inspect(client).await;
+        let (client, old) = inspected.map_err(|error| find::error(error, false).outcome(Outcome::NotApplied))?;
+        let is_shorter = policy.age_us.is_some_and(|new| old.policy.age_us.is_none_or(|old| new < old));
+        // Corrupt records must not prevent setting a policy, so a failed read only makes the prompt less precise.
+        let by_age = if will_prompt || is_shorter { first_by_age(&client, &old, policy).await } else { Ok(old.first) };
+        let first_unexpired = by_age.as_ref().map_or(old.first, |first| *first);
+        let mut excess = None;
+        if will_prompt {
+            excess = Some(match async { Excess::read(&client, &old, policy, by_age?).await }.await {
+                Ok(excess) => format!("that is now {excess}"),
+                Err(error) => {
+                    format!("that may be any number of its {} records ({error})", thousands(old.next - old.first))
+                }
+            });
+        }
+        Ok(Self { client, policy, is_shorter, first_unexpired, excess })
     }
-    let log = client.keep(RetentionRequest::Keep(policy)).await.map_err(find::idempotent_error)?;
-    // Trim the records that the new age limit has expired. The leader would delete them only gradually, because it
-    // rate-limits age-based deletion as a guard against a wrong clock. Trimming at once is safe here, because the
-    // leader's clock and the local clock agree that these records have expired. If the trim fails, the policy deletes
-    // the records later.
-    let pins = if is_shorter { read_pins(&client).await.unwrap_or_default() } else { Vec::new() };
-    let needed = log.held_by.iter().filter_map(|holder| holder.from).chain(pins.iter().map(|pin| pin.offset));
-    let before = needed.fold(first_unexpired, u64::min);
-    if is_shorter && before > log.first {
-        return Ok(client.keep(RetentionRequest::Trim { before }).await.unwrap_or(log));
+
+    async fn execute(self) -> Result<Retention, CliError> {
+        let Self { client, policy, is_shorter, first_unexpired, .. } = self;
+        let mut log = client.keep(RetentionRequest::Keep(policy)).await.map_err(find::idempotent_error)?;
+        // Trim the records that the new age limit has expired. The leader would delete them only gradually, because it
+        // rate-limits age-based deletion as a guard against a wrong clock. Trimming at once is safe here, because the
+        // leader's clock and the local clock agree that these records have expired. If the trim fails, the policy
+        // deletes the records later.
+        let pins = if is_shorter { read_pins(&client).await.unwrap_or_default() } else { Vec::new() };
+        let needed = log.held_by.iter().filter_map(|holder| holder.from).chain(pins.iter().map(|pin| pin.offset));
+        let before = needed.fold(first_unexpired, u64::min);
+        if is_shorter && before > log.first {
+            log = client.keep(RetentionRequest::Trim { before }).await.unwrap_or(log);
+        }
+        Ok(Retention::read(&client, log.policy, &log, None).await)
     }
-    Ok(log)
 }
 
 /// Returns the first offset that the age limit of `policy` retains.
@@ -235,7 +307,8 @@ impl std::fmt::Display for Excess {
     }
 }
 
-fn limits(policy: Policy) -> String {
+/// Describes what a log with `policy` keeps.
+pub(super) fn limits(policy: Policy) -> String {
     if policy.is_off() { "all records".into() } else { format!("up to {}", describe_limits(policy).join(" or ")) }
 }
 

@@ -2,11 +2,11 @@
 
 use super::Global;
 use super::find;
-use super::target::OneLog;
 use super::kv::{StoreArg, parse_prefix};
 use super::output::{CliError, Ui};
 use super::record::{ValueField, printable_value};
 use super::table::table;
+use super::target::OneLog;
 use crate::kv::LockInfo;
 use crate::limits::printable;
 use clap::Args;

@@ -18,7 +18,7 @@ pub(crate) enum LogCommand {
     /// Show or set the retention policy of the log, for the whole cluster
     ///
     /// By default nothing is deleted. With several limits, a record is deleted as soon as any of them is exceeded. A
-    /// limit that is not given is unlimited.
+    /// limit that is not given is unlimited. With --topic, the limits count for each shard.
     Keep(keep::RetentionArgs),
     /// Permanently delete old records on all agents, as a one-off operation
     Trim(trim::TrimArgs),

@@ -1,9 +1,9 @@
 //! `quorate machine`: lists and drops state machines, requests snapshots, and accepts a divergence.
 
 use super::find;
-use super::target::OneLog;
 use super::output::{CliError, Exit, Outcome, Ui, bytes, thousands, time};
 use super::table::{cell, table};
+use super::target::OneLog;
 use super::{Global, confirm, pins};
 use crate::api::pins::{COMMANDS, Divergence, EVENTS, SnapshotInfo, check_machine_name};
 use crate::client::{Client, MachineInfo};

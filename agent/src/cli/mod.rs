@@ -45,6 +45,7 @@ mod machine_streams;
 mod matching;
 mod measuring;
 mod members;
+mod merge;
 mod monitor;
 mod new_file;
 mod online;
@@ -74,6 +75,7 @@ mod tail;
 mod target;
 mod tools;
 mod top;
+mod topic;
 mod transfer;
 mod trim;
 mod unquoted;
@@ -140,14 +142,15 @@ enum Command {
     /// Print records or run a command for each, resuming from the offset of a named consumer
     Consume(consume::ConsumeArgs),
     /// List, move or drop consumers
-    #[command(subcommand)]
-    Consumer(consumer::ConsumerCommand),
+    Consumer(consumer::ConsumerArgs),
     /// Keep tables in PostgreSQL or SQLite up to date with the log, applying each record exactly once
     #[command(subcommand)]
     View(view::ViewCommand),
     /// List streams and set their retention
+    Stream(stream::StreamArgs),
+    /// Create, list, show or delete topics: logs that are partitioned by key over several agents
     #[command(subcommand)]
-    Stream(stream::StreamCommand),
+    Topic(topic::TopicCommand),
     /// Read, write and watch the keys of a linearizable key-value store
     Kv(kv::KvArgs),
     /// Run a command while holding a cluster-wide lock
@@ -303,8 +306,9 @@ fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
                 Command::Doctor(args) => doctor::run(&global, &args, ui).await,
                 Command::Append(args) => append::run(&global, args, ui).await,
                 Command::Tail(args) => tail::run(&global, &args, ui).await,
-                Command::Consumer(command) => consumer::run(&global, &command, ui).await,
-                Command::Stream(command) => stream::run(&global, &command, ui).await,
+                Command::Consumer(args) => consumer::run(&global, &args, ui).await,
+                Command::Stream(args) => stream::run(&global, &args, ui).await,
+                Command::Topic(command) => topic::run(&global, &command, ui).await,
                 Command::Kv(args) => kv::run(&global, args, ui).await,
                 Command::Locks(args) => locks::run(&global, &args, ui).await,
                 Command::Machine(args) => machine::run(&global, &args, ui).await,
@@ -422,7 +426,9 @@ mod tests {
                 let Some(long) = arg.get_long().filter(|long| !["help", "version", "yes"].contains(long)) else {
                     continue;
                 };
-                if ["topic", "shard", "key-separator"].contains(&long) || (command.get_name(), long) == ("export", "key") {
+                if ["topic", "shard", "key-separator"].contains(&long)
+                    || (command.get_name(), long) == ("export", "key")
+                {
                     assert_eq!(arg.get_env(), None, "--{long} of {}", command.get_name());
                     continue;
                 }
@@ -462,6 +468,7 @@ mod tests {
                 "consumer",
                 "view",
                 "stream",
+                "topic",
                 "kv",
                 "lock",
                 "locks",

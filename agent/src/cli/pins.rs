@@ -1,9 +1,9 @@
 //! `quorate log pins` and `unpin`, and the list of pins that other commands show.
 
 use super::find;
-use super::target::OneLog;
 use super::output::{CliError, Exit, Outcome, Ui, thousands};
 use super::table::table;
+use super::target::OneLog;
 use super::{Global, confirm};
 use crate::api::pins::check_pin_name;
 use crate::client::{Client, ClientError, MachineInfo, PinInfo};

@@ -1,8 +1,8 @@
 //! `quorate log remember`: shows or sets the deduplication window, during which the log recognises a retried append.
 
 use super::find;
-use super::target::OneLog;
 use super::output::{CliError, Ui};
+use super::target::OneLog;
 use super::{Global, confirm};
 use crate::api::{DedupRetention, RetentionRequest};
 use crate::duration;

@@ -87,6 +87,14 @@ pub(super) fn number_range(mut numbers: impl Iterator<Item = u32>) -> String {
     }
 }
 
+/// Returns ` of shard N` for the client of a shard, and nothing for the main log.
+pub(super) fn of_shard(client: &Client) -> String {
+    match client.shard_number() {
+        0 => String::new(),
+        shard => format!(" of shard {shard}"),
+    }
+}
+
 /// Lists shard numbers: `shard 4` or `shards 4, 7`.
 pub(super) fn number_list(numbers: impl Iterator<Item = u32>) -> String {
     let numbers: Vec<String> = numbers.map(|number| number.to_string()).collect();
@@ -102,17 +110,34 @@ impl Failures {
         self.0.insert(self.0.partition_point(|(other, _)| *other < shard), (shard, error));
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn contains(&self, shard: u32) -> bool {
+        self.0.iter().any(|(failed, _)| *failed == shard)
+    }
+
     /// Returns one error that names every failed shard. It has the cause, the hint and the exit code of the first
     /// shard whose outcome is unknown, or else of the first shard.
     pub(super) fn into_result(self) -> Result<(), CliError> {
         let unknown = self.0.iter().find(|(_, error)| error.outcome == Outcome::Unknown);
         let Some((shard, error)) = unknown.or(self.0.first()) else { return Ok(()) };
-        let mut message = format!("shard {shard}: {}", error.message);
+        let mut error = in_shard(*shard, error.clone());
         if self.0.len() > 1 {
             let others = self.0.iter().map(|(other, _)| *other).filter(|other| other != shard);
-            message += &format!("; {} failed too", number_list(others));
+            error.message += &format!("; {} failed too", number_list(others));
         }
-        Err(CliError { message, hint: hints::for_shard(&error.hint, *shard), ..error.clone() })
+        Err(error)
+    }
+}
+
+/// Names `shard` in the message of `error`, and in the commands of its hint.
+pub(super) fn in_shard(shard: u32, error: CliError) -> CliError {
+    CliError {
+        message: format!("shard {shard}: {}", error.message),
+        hint: hints::for_shard(&error.hint, shard),
+        ..error
     }
 }
 

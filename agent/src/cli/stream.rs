@@ -1,10 +1,12 @@
 //! `quorate stream`: lists streams, and shows or sets their retention policies.
 
-use super::find::{self, AgentTarget};
+use super::find;
 use super::keep::{age, micros};
 use super::limit_sources::LimitSources;
 use super::output::{self, CliError, Exit, Ui, bytes, thousands};
+use super::shards::Shards;
 use super::table::{cell, table};
+use super::target::{Logs, Target};
 use super::{Global, confirm, switch};
 use crate::api::{Policy, RetentionRequest, Start, StreamInfo, StreamsRequest};
 use crate::client::{Client, ClientError};
@@ -18,10 +20,19 @@ use tokio::time::{Instant, timeout, timeout_at};
 /// Maximum number of log reads for one `stream list`. Once old records have been deleted, each stream needs a read to
 /// find its first remaining record.
 const READS_MAX: usize = 100;
+const LIST_HEADER: [&str; 6] = ["NAME", "FIRST", "LAST", "RECORDS", "BYTES", "LAST-TIME"];
 
-/// Subcommands of `quorate stream`.
+/// Arguments of `quorate stream`.
+#[derive(Debug, Args)]
+pub(crate) struct StreamArgs {
+    #[command(flatten)]
+    target: Target,
+    #[command(subcommand)]
+    command: StreamCommand,
+}
+
 #[derive(Debug, Subcommand)]
-pub(crate) enum StreamCommand {
+enum StreamCommand {
     /// List streams with their record counts and sizes
     List {
         /// Only streams whose names start with this prefix
@@ -35,7 +46,7 @@ pub(crate) enum StreamCommand {
 
 /// Arguments of `quorate stream keep`.
 #[derive(Debug, Args)]
-pub(crate) struct StreamRetentionArgs {
+struct StreamRetentionArgs {
     #[command(flatten)]
     sources: LimitSources,
     /// The name of the stream
@@ -92,7 +103,19 @@ struct RetentionObject {
 #[derive(Serialize)]
 struct PolicyObject<'a> {
     v: u32,
+    #[serde(flatten)]
+    policy: StreamPolicy<'a>,
+}
+
+/// The policy of a stream in one log.
+#[derive(Serialize)]
+struct StreamPolicy<'a> {
     stream: &'a str,
+    #[serde(skip)]
+    policy: Policy,
+    /// The policy of the log, which is not read for a preview.
+    #[serde(skip)]
+    log_policy: Option<Policy>,
     #[serde(flatten)]
     keep: RetentionObject,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -147,17 +170,22 @@ impl StreamObject {
             keep: RetentionObject::of(info.policy),
         }
     }
+
+    fn cells(&self) -> [String; 6] {
+        let Self { name, first, last, records, last_time, .. } = self;
+        [printable(name), cell(*first), last.to_string(), cell(*records), bytes(self.bytes), cell(last_time.as_ref())]
+    }
 }
 
 /// Lists streams, or shows or sets the retention policy of one.
-pub(crate) async fn run(global: &Global, command: &StreamCommand, ui: &Ui) -> Result<(), CliError> {
-    let client = find::client(global, AgentTarget::Any)?;
-    let result = match command {
-        StreamCommand::List { prefix } => list(&client, prefix, ui).await,
-        StreamCommand::Keep(args) => keep(&client, args, ui).await,
+pub(crate) async fn run(global: &Global, args: &StreamArgs, ui: &Ui) -> Result<(), CliError> {
+    let execute = async |logs| match (&args.command, logs) {
+        (StreamCommand::List { prefix }, Logs::One(client)) => list(&client, prefix, ui).await,
+        (StreamCommand::List { prefix }, Logs::Topic(shards)) => list_shards(&shards, prefix, ui).await,
+        (StreamCommand::Keep(args), Logs::One(client)) => keep(&client, args, ui).await,
+        (StreamCommand::Keep(args), Logs::Topic(shards)) => keep_shards(&shards, args, ui).await,
     };
-    client.close().await;
-    result
+    args.target.run(global, ui, execute).await
 }
 
 async fn list(client: &Client, prefix: &str, ui: &Ui) -> Result<(), CliError> {
@@ -165,17 +193,12 @@ async fn list(client: &Client, prefix: &str, ui: &Ui) -> Result<(), CliError> {
     if ui.is_json() {
         return ui.json(&StreamsObject { v: 1, streams });
     }
-    let row = |stream: StreamObject| {
-        [
-            printable(&stream.name),
-            cell(stream.first),
-            stream.last.to_string(),
-            cell(stream.records),
-            bytes(stream.bytes),
-            cell(stream.last_time),
-        ]
-    };
-    ui.line(&table(["NAME", "FIRST", "LAST", "RECORDS", "BYTES", "LAST-TIME"], streams.into_iter().map(row)))
+    ui.line(&table(LIST_HEADER, streams.iter().map(StreamObject::cells)))
+}
+
+async fn list_shards(shards: &Shards, prefix: &str, ui: &Ui) -> Result<(), CliError> {
+    let lists = shards.each(async |shard| all(shard, prefix).await.map_err(|error| find::error(error, false))).await;
+    lists.print(("streams", &lists.rows_by(|stream| &stream.name)), LIST_HEADER, |stream| stream.cells(), ui)
 }
 
 async fn all(client: &Client, prefix: &str) -> Result<Vec<StreamObject>, ClientError> {
@@ -212,55 +235,110 @@ fn describe_limits(policy: Policy) -> Vec<String> {
     age.into_iter().chain(policy.records.map(|n| format!("the last {}", thousands(n)))).collect()
 }
 
+impl StreamRetentionArgs {
+    /// Returns the policy to set, or `None` if the command only shows the current one.
+    fn policy(&self, ui: &Ui) -> Option<Policy> {
+        let policy = Policy::new(self.age.map(micros), None, self.records);
+        let is_update = self.sources.should_set_policy(self.yes || self.dry_run, ui) && (self.off || !policy.is_off());
+        is_update.then_some(policy)
+    }
+
+    /// Returns the policy if it hides records and the user must confirm it.
+    fn to_confirm(&self, policy: Option<Policy>, ui: &Ui) -> Option<Policy> {
+        policy.filter(|policy| !self.dry_run && !policy.is_off() && confirm::would_prompt(self.yes || ui.is_json()))
+    }
+
+    /// Shows, previews or sets the policy in one log. Returns `None` if it is to be shown and there is no such stream.
+    async fn execute(&self, client: &Client, policy: Option<Policy>) -> Result<Option<StreamPolicy<'_>>, CliError> {
+        let (stream, read_error) = (self.stream.as_str(), |error| find::error(error, false));
+        let result = |policy, log_policy, would_hide| {
+            Ok(Some(StreamPolicy { stream, policy, log_policy, keep: RetentionObject::of(policy), would_hide }))
+        };
+        // A policy can be set before the stream has any records, so only showing one requires the stream to exist.
+        let (request, policy) = match policy {
+            Some(policy) if self.dry_run => {
+                return result(
+                    policy,
+                    None,
+                    Some(HiddenRecords::read(client, stream, policy).await.map_err(read_error)?),
+                );
+            }
+            Some(policy) => (RetentionRequest::Stream { stream: stream.to_owned(), policy }, policy),
+            None => match client.stream_info(stream).await.map_err(read_error)? {
+                Some(info) => (RetentionRequest::Show, info.policy),
+                None => return Ok(None),
+            },
+        };
+        result(policy, Some(client.keep(request).await.map_err(find::idempotent_error)?.policy), None)
+    }
+
+    /// Returns a clause for the prompt about the records that `policy` hides at once, if they can be read in time.
+    async fn hidden_clause(&self, client: &Client, policy: Policy) -> Option<String> {
+        let hidden = timeout(client.timeout(), HiddenRecords::read(client, &self.stream, policy)).await.ok()?.ok()?;
+        Some(format!("that now hides {hidden}"))
+    }
+
+    fn question(&self, policy: Policy) -> String {
+        format!("from now on readers of {} get {} only", self.stream, describe_limits(policy).join(" and "))
+    }
+
+    /// Returns the error for a stream that does not exist. `flags` select the logs that were searched.
+    fn not_found(&self, flags: &str) -> CliError {
+        let hint = format!("see `quorate stream list{flags}`");
+        CliError::new(Exit::NotFound, format!("there is no stream {}", self.stream), hint)
+    }
+}
+
 async fn keep(client: &Client, args: &StreamRetentionArgs, ui: &Ui) -> Result<(), CliError> {
-    let policy = Policy::new(args.age.map(micros), None, args.records);
-    let is_update = args.sources.should_set_policy(args.yes || args.dry_run, ui) && (args.off || !policy.is_off());
-    if is_update && args.dry_run {
-        let hidden =
-            HiddenRecords::read(client, &args.stream, policy).await.map_err(|error| find::error(error, false))?;
-        if ui.is_json() {
-            let keep = RetentionObject::of(policy);
-            return ui.json(&PolicyObject { v: 1, stream: &args.stream, keep, would_hide: Some(hidden) });
-        }
+    let policy = args.policy(ui);
+    if let Some(policy) = args.to_confirm(policy, ui) {
+        let clauses = [args.question(policy)].into_iter().chain(args.hidden_clause(client, policy).await);
+        confirm::proceed(&clauses.collect::<Vec<_>>().join("; "), args.yes, ui)?;
+    }
+    let result = args.execute(client, policy).await?.ok_or_else(|| args.not_found(""))?;
+    if ui.is_json() {
+        return ui.json(&PolicyObject { v: 1, policy: result });
+    }
+    if let Some(hidden) = result.would_hide {
         return ui.line(&format!("would hide {hidden}"));
     }
-    if is_update && !policy.is_off() && confirm::would_prompt(args.yes || ui.is_json()) {
-        let mut what =
-            format!("from now on readers of {} get {} only", args.stream, describe_limits(policy).join(" and "));
-        if let Ok(Ok(hidden)) = timeout(client.timeout(), HiddenRecords::read(client, &args.stream, policy)).await {
-            what += &format!("; that now hides {hidden}");
-        }
-        confirm::proceed(&what, args.yes, ui)?;
-    }
-    // A policy can be set before the stream has any records, so only showing one requires the stream to exist.
-    let (request, policy) = if is_update {
-        (RetentionRequest::Stream { stream: args.stream.clone(), policy }, policy)
-    } else {
-        let none = || {
-            CliError::new(Exit::NotFound, format!("there is no stream {}", args.stream), "see `quorate stream list`")
-        };
-        let info = client.stream_info(&args.stream).await.map_err(|error| find::error(error, false))?;
-        (RetentionRequest::Show, info.ok_or_else(none)?.policy)
-    };
-    let log_policy = client.keep(request).await.map_err(find::idempotent_error)?.policy;
-    if ui.is_json() {
-        return ui.json(&PolicyObject {
-            v: 1,
-            stream: &args.stream,
-            keep: RetentionObject::of(policy),
-            would_hide: None,
-        });
-    }
-    if policy.is_off() {
+    if result.policy.is_off() {
         return ui.line("readers get all records that the log keeps");
     }
-    ui.line(&format!("readers get {}", describe_limits(policy).join(" and ")))?;
-    ui.line(&if log_policy.is_off() {
-        "older records are hidden and stay on disk, since the log keeps all records; see `quorate log keep`".into()
-    } else {
-        format!(
+    ui.line(&format!("readers get {}", describe_limits(result.policy).join(" and ")))?;
+    ui.line(&match result.log_policy.filter(|policy| !policy.is_off()) {
+        Some(log_policy) => format!(
             "older records are hidden, and are removed from disk with those of the log, beyond {}",
             super::keep::describe_limits(log_policy).join(" or ")
-        )
+        ),
+        None => ui.with_shard(
+            "older records are hidden and stay on disk, since the log keeps all records; see `quorate log keep`",
+        ),
     })
+}
+
+async fn keep_shards(shards: &Shards, args: &StreamRetentionArgs, ui: &Ui) -> Result<(), CliError> {
+    let (policy, topic) = (args.policy(ui), shards.topic().name());
+    if let Some(policy) = args.to_confirm(policy, ui) {
+        let clauses = shards.each(async |shard| Ok(args.hidden_clause(shard, policy).await)).await;
+        let unknown = || "that hides an unknown number of records".to_owned();
+        let details = clauses.details(|clause| Some(clause.clone().unwrap_or_else(unknown)));
+        let what = format!("{} from each of these shards of {topic}", args.question(policy));
+        confirm::deletion_with_details(&details, &what, args.yes, ui)?;
+    }
+    let results = shards.each(async |shard| args.execute(shard, policy).await).await;
+    let results = results.found(|| args.not_found(&format!(" --topic {topic}")))?;
+    let readers_get = |row: &StreamPolicy<'_>| match row.policy.is_off() {
+        true => "all records".to_owned(),
+        false => describe_limits(row.policy).join(" and "),
+    };
+    if policy.is_some() && args.dry_run {
+        return results.print_each(
+            ["WOULD-GET", "WOULD-HIDE"],
+            |row| [readers_get(row), cell(row.would_hide.as_ref())],
+            ui,
+        );
+    }
+    let log_keeps = |row: &StreamPolicy<'_>| cell(row.log_policy.map(super::keep::limits));
+    results.print_each(["READERS-GET", "LOG-KEEPS"], |row| [readers_get(row), log_keeps(row)], ui)
 }

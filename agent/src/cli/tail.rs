@@ -1,13 +1,16 @@
 //! `quorate tail`: prints records from a position in the log, one per line.
 //!
-//! Records are printed in log order, as the client returns them.
+//! Records are printed in log order, as the client returns them. The shards of a topic are merged by time.
 
 pub(super) mod last;
 mod print;
+mod printer;
 
 use super::find::{self, AgentTarget};
+use super::merge::{self, Merge, Newest};
 use super::output::{self, CliError, Exit, Ui, now};
-use super::record::{RecordObject, line};
+use super::shards::{Shards, of_shard};
+use super::target::{Logs, Target};
 use super::{Global, pair, switch};
 use crate::client::{Client, ClientError, Item, ReadLevel, RecordFilter, Start, Tail, TailFrom};
 use crate::diagnosis::Cause;
@@ -15,9 +18,9 @@ use crate::limits::{check_key, check_readable_stream};
 use crate::offsets::{self, LogPosition};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use std::io::{self, IsTerminal};
+use printer::Printer;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Tolerated clock skew between machines, in microseconds.
 const CLOCK_SKEW_MAX_MICROS: i64 = 60_000_000;
@@ -35,6 +38,8 @@ pub(crate) struct TailArgs {
     ///
     /// A TIME is @2026-11-20T15:00:00Z, @2026-11-20, '@2026-11-20 15:00' or @15:00. It is in UTC, like all printed
     /// times, unless it includes a UTC offset, as in @15:00+02:00.
+    ///
+    /// With --topic, -N counts over all shards, and N, +N and A:B need --shard or --key.
     #[arg(
         short = 'o',
         long,
@@ -55,7 +60,7 @@ pub(crate) struct TailArgs {
     /// Only records of this stream
     #[arg(long, env = "QUORATE_STREAM", hide_env = true, value_name = "STREAM")]
     stream: Option<String>,
-    /// Only records with this key
+    /// Only records with this key; with --topic, only its shard is read
     #[arg(long, env = "QUORATE_KEY", hide_env = true, value_name = "KEY")]
     key: Option<String>,
     // The next three flags have no environment variables, because values exported for `append` must not filter reads.
@@ -80,6 +85,8 @@ pub(crate) struct TailArgs {
     /// `printf %b` decodes. %{value:base64} writes it as base64.
     #[arg(long, env = "QUORATE_PRINT", hide_env = true, value_name = "FORMAT", allow_hyphen_values = true, value_parser = print::parse)]
     print: Option<print::Template>,
+    #[command(flatten)]
+    target: Target,
 }
 
 fn parse_position(text: &str) -> Result<LogPosition, offsets::OffsetError> {
@@ -107,21 +114,134 @@ pub(crate) async fn run(global: &Global, args: &TailArgs, ui: &Ui) -> Result<(),
         return Ok(());
     }
     let client = find::client(global, AgentTarget::Any)?;
-    let mut from =
+    let from =
         TailFrom { start, until, follow, stream: args.stream.clone(), key: args.key.clone(), read: args.read, hops: 0 };
-    let stdout_closed = ui.stdout_closed();
-    let result = tokio::select! {
-        result = print(&client, &mut from, args, ui) => result,
-        // Without this branch, a closed stdout would only be noticed when the next record is printed.
-        () = stdout_closed => Ok(()),
+    let read = async {
+        match args.target.resolve(&client, ui).await? {
+            Logs::One(log) => print_log(&log, from, args, ui).await,
+            Logs::Topic(mut shards) => {
+                shards.select_key(args.key.as_deref(), ui);
+                merge::check_range(&shards, &from)?;
+                match shards.only() {
+                    Some(shard) => print_log(shard, from, args, ui).await,
+                    None => print_shards(&shards, &from, args, ui).await,
+                }
+            }
+        }
     };
-    let result = match result {
-        Ok(()) => Ok(()),
-        Err(TailError::Output(error)) => Err(error),
-        Err(TailError::Read(error)) => Err(explain_read_error(&client, args.read, error).await),
+    let result = tokio::select! {
+        result = read => result,
+        // Without this branch, a closed stdout would only be noticed when the next record is printed.
+        () = ui.stdout_closed() => Ok(()),
     };
     let _ = timeout(CLOSE_TIMEOUT, client.close()).await;
     result
+}
+
+impl TailArgs {
+    fn filter(&self) -> RecordFilter {
+        RecordFilter::new(self.r#type.clone(), self.correlation.clone(), self.header.clone())
+    }
+
+    fn printer<'a>(&'a self, ui: &'a Ui) -> Printer<'a> {
+        Printer::new(self.print.as_ref(), self.target.topic.is_some(), ui)
+    }
+}
+
+async fn print_log(client: &Client, mut from: TailFrom, args: &TailArgs, ui: &Ui) -> Result<(), CliError> {
+    match print(client, &mut from, args, ui).await {
+        Ok(()) => Ok(()),
+        Err(TailError::Output(error)) => Err(error),
+        Err(TailError::Read(error)) => Err(explain_read_error(client, args.read, error).await),
+    }
+}
+
+/// Prints the merged records of several shards. A shard that fails ends the command only after the records of the
+/// others, except with `--follow`, where those never end.
+async fn print_shards(shards: &Shards, from: &TailFrom, args: &TailArgs, ui: &Ui) -> Result<(), CliError> {
+    let (begun, only) = (Instant::now(), args.filter());
+    note_future_start(from, ui);
+    let newest = last_count(from.start).map(Newest::new);
+    let ends = shards.each(async |shard| match &newest {
+        Some(newest) => newest.read(shard, (from, &only), None).await.map_err(|error| find::error(error, false)),
+        None => Ok(0),
+    });
+    let (ends, mut failures) = ends.await.into_parts();
+    if from.follow && !failures.is_empty() {
+        return failures.into_result();
+    }
+    let tail = |(shard, end): &(Client, u64)| {
+        let number = shard.shard_number();
+        let from = newest.as_ref().map_or_else(|| Some(from.clone()), |newest| newest.narrow(from, number, *end))?;
+        Some((number, shard.tail_only(from, only.clone())))
+    };
+    let tails: Vec<(u32, Tail)> = ends.iter().filter_map(tail).collect();
+    let mut stalls: Vec<_> = tails.iter().map(|(shard, tail)| (*shard, tail.stall_reporter(), false)).collect();
+    let (mut merged, mut printer) = (Merge::new(tails, from.follow), args.printer(ui));
+    let (mut remaining, mut check_at) = (args.number.unwrap_or(u64::MAX), begun + SLOW_READ);
+    while remaining > 0 {
+        let next = if merged.is_ready() {
+            merged.next().await
+        } else {
+            ui.flush()?;
+            // The deadline is fixed, because the records of other shards must not postpone the warning about one.
+            if Instant::now() >= check_at {
+                check_at = Instant::now() + SLOW_READ;
+                for (shard, reporter, was_stalled) in stalls.iter_mut().filter(|_| from.follow) {
+                    let stall = reporter();
+                    if let Some(why) = stall.as_ref().filter(|_| !*was_stalled) {
+                        ui.warn("stalled", &format!("new records of shard {shard} may be delayed: {}", why.what()));
+                    }
+                    *was_stalled = stall.is_some();
+                }
+            }
+            let Ok(next) = timeout_at(check_at, merged.next()).await else { continue };
+            next
+        };
+        match next {
+            Some(Ok(item)) => {
+                printer.print(&item)?;
+                remaining -= 1;
+            }
+            Some(Err((number, error))) => {
+                let Some((shard, _)) = ends.iter().find(|(shard, _)| shard.shard_number() == number) else { continue };
+                failures.push(number, explain_read_error(shard, args.read, error).await);
+                if from.follow {
+                    break;
+                }
+            }
+            None => break,
+        }
+    }
+    ui.flush()?;
+    if !from.follow && begun.elapsed() > SLOW_READ {
+        let check = async |shard: &Client| {
+            if !failures.contains(shard.shard_number()) {
+                warn_if_leaderless(shard, ui).await;
+            }
+            Ok(())
+        };
+        shards.each(check).await;
+    }
+    failures.into_result()
+}
+
+/// Returns the number of existing records to print, if `start` is relative to the end.
+fn last_count(start: Start) -> Option<u64> {
+    match start {
+        Start::BeforeEnd(n) => Some(n),
+        Start::End => Some(0),
+        _ => None,
+    }
+}
+
+fn note_future_start(from: &TailFrom, ui: &Ui) {
+    if let Start::Time(time) = from.start
+        && time > now()
+        && !from.follow
+    {
+        ui.note(&format!("{} is in the future; use -f to wait for new records", output::time(time, 3)));
+    }
 }
 
 /// An error that stops `tail` early.
@@ -167,26 +287,19 @@ async fn explain_read_error(client: &Client, read: ReadLevel, error: ClientError
 
 async fn print(client: &Client, from: &mut TailFrom, args: &TailArgs, ui: &Ui) -> Result<(), TailError> {
     let begun = Instant::now();
-    let only = RecordFilter::new(args.r#type.clone(), args.correlation.clone(), args.header.clone());
-    match from.start {
-        Start::BeforeEnd(_) | Start::End => {
-            let n = if let Start::BeforeEnd(n) = from.start { n } else { 0 };
-            let last = last::offset_range(client, (from, &only), n).await?;
-            from.start = Start::Offset(last.from);
-            // Without `--follow`, stop at the current end of the log. Records that are appended from now on are not
-            // among the last N records that the user asked for.
-            from.until = (!from.follow).then_some(last.end);
-        }
-        Start::Time(time) if time > now() && !from.follow => {
-            ui.note(&format!("{} is in the future; use -f to wait for new records", output::time(time, 3)));
-        }
-        _ => {}
+    let only = args.filter();
+    note_future_start(from, ui);
+    if let Some(n) = last_count(from.start) {
+        let last = last::offset_range(client, (from, &only), n).await?;
+        from.start = Start::Offset(last.from);
+        // Without `--follow`, stop at the current end of the log. Records that are appended from now on are not among
+        // the last N records that the user asked for.
+        from.until = (!from.follow).then_some(last.end);
     }
     let mut tail = client.tail_only(from.clone(), only);
     let mut waited = None;
     let mut remaining = args.number.unwrap_or(u64::MAX);
-    let terminal = io::stdout().is_terminal();
-    let mut bytes = Vec::new();
+    let mut printer = args.printer(ui);
     while remaining > 0 {
         if !tail.is_ready() {
             // Flush before waiting, so that buffered records are not delayed.
@@ -204,21 +317,7 @@ async fn print(client: &Client, from: &mut TailFrom, args: &TailArgs, ui: &Ui) -
                 Cause::LogTimeAhead.code()
             ));
         }
-        match &args.print {
-            Some(template) => {
-                bytes.clear();
-                template.fill(&item, terminal, &mut bytes);
-                ui.data(&bytes)?;
-            }
-            None if ui.is_json() => ui.json(&RecordObject::of(&item))?,
-            None => {
-                // Write the line as raw bytes. Writing it as text would scan it for colour codes. The line has none,
-                // and the scan would dominate the run time.
-                let mut line = line(&item);
-                line.push('\n');
-                ui.data(line.as_bytes())?;
-            }
-        }
+        printer.print(&item)?;
         remaining -= 1;
     }
     ui.flush()?;
@@ -259,8 +358,9 @@ async fn warn_if_leaderless(client: &Client, ui: &Ui) {
     if let Ok(status) = client.status().await
         && status.leader.is_none()
     {
+        let of_shard = of_shard(client);
         ui.warn("incomplete", &format!(
-            "{} has no leader: only records that it knows to be committed are shown, up to offset {}; there may be more",
+            "{} has no leader{of_shard}: only records that it knows to be committed are shown, up to offset {}; there may be more",
             crate::limits::printable(&status.name),
             status.next
         ));

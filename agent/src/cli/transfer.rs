@@ -4,8 +4,8 @@
 
 use super::Global;
 use super::find;
-use super::target::OneLog;
 use super::output::{CliError, Exit, Ui};
+use super::target::OneLog;
 use crate::client::ClientError;
 use crate::limits::{check_name, printable};
 use clap::Args;

@@ -1,12 +1,14 @@
 //! `quorate log trim`: a one-off deletion of all records before a position.
 
 use super::deletion::{self, Deletion, DeletionObject};
-use super::find::{self, AgentTarget};
-use super::output::{CliError, Exit, Outcome, Ui, now, time};
-use super::{Global, confirm};
+use super::find;
+use super::output::{CliError, Exit, Outcome, Ui, now, records, time};
+use super::shards::{Shards, of_shard};
+use super::target::{Logs, Target};
+use super::{Global, confirm, hints};
 use crate::api::{RetentionRequest, RetentionStatus, Start};
 use crate::client::Client;
-use crate::offsets;
+use crate::offsets::{self, LogPosition};
 use clap::Args;
 use serde::Serialize;
 
@@ -17,7 +19,8 @@ const AHEAD_MAX_US: i64 = 3_600_000_000;
 /// Arguments of `quorate log trim`.
 #[derive(Debug, Args)]
 pub(crate) struct TrimArgs {
-    /// The first record to keep: an offset, -N for the last N records, or a time such as @-30d
+    /// The first record to keep: an offset, -N for the last N records, or a time such as @-30d. With --topic, -N
+    /// counts for each shard, and an offset needs --shard
     #[arg(long, env = "QUORATE_BEFORE", hide_env = true, value_name = "PLACE", value_parser = position, allow_hyphen_values = true)]
     before: String,
     /// Show what would be deleted, and delete nothing
@@ -26,6 +29,8 @@ pub(crate) struct TrimArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
+    #[command(flatten)]
+    target: Target,
 }
 
 #[derive(Serialize)]
@@ -34,6 +39,18 @@ struct TrimObject {
     first: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     would_delete: Option<DeletionObject>,
+}
+
+/// The result for one shard of a topic.
+#[derive(Serialize)]
+struct TrimRow {
+    first: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    would_delete: Option<DeletionObject>,
+    #[serde(skip)]
+    description: String,
 }
 
 /// Validates `--before` and returns its text unparsed. A relative time such as `@-30d` must be parsed again later, once
@@ -57,38 +74,103 @@ fn parse(text: &str, now: i64) -> Result<Start, String> {
 
 /// Trims the log, or previews the trim with `--dry-run`.
 pub(super) async fn run(global: &Global, args: &TrimArgs, ui: &Ui) -> Result<(), CliError> {
-    let client = find::client(global, AgentTarget::Any)?;
-    let result = trim(&client, args, ui).await;
-    client.close().await;
-    result
+    let trim = async |logs| match logs {
+        Logs::One(client) => trim_log(&client, args, ui).await,
+        Logs::Topic(shards) => trim_shards(&shards, args, ui).await,
+    };
+    args.target.run(global, ui, trim).await
 }
 
-async fn trim(client: &Client, args: &TrimArgs, ui: &Ui) -> Result<(), CliError> {
-    let (client, log) = deletion::inspect(client).await.map_err(read_error)?;
-    let before = resolve(&client, &log, &args.before).await?;
-    let deletion = Deletion::read(&client, &log, before).await;
+/// The trim of one log, before it is requested.
+struct Plan {
+    /// A client that is bound to the inspected log.
+    client: Client,
+    first: u64,
+    before: u64,
+    deletion: Deletion,
+}
+
+impl Plan {
+    async fn read(client: &Client, position: &str) -> Result<Self, CliError> {
+        let (client, log) = deletion::inspect(client).await.map_err(read_error)?;
+        let before = resolve(&client, &log, position).await?;
+        let deletion = Deletion::read(&client, &log, before).await;
+        Ok(Self { client, first: log.first, before, deletion })
+    }
+
+    /// A pin may move before the trim arrives, so even a trim that is blocked completely needs confirmation.
+    fn needs_confirmation(&self) -> bool {
+        !self.deletion.is_empty() || self.deletion.is_pinned()
+    }
+
+    fn describe(&self) -> String {
+        format!("{}{}", self.deletion, self.deletion.holders_clause())
+    }
+
+    /// Trims the log, and returns its new first offset.
+    async fn execute(&self) -> Result<u64, CliError> {
+        let trimmed = self.client.keep(RetentionRequest::Trim { before: self.before }).await;
+        Ok(trimmed.map_err(find::idempotent_error)?.first)
+    }
+
+    fn warn_unread(&self, ui: &Ui) {
+        let of_shard = of_shard(&self.client);
+        for holder in self.deletion.holders() {
+            ui.warn("unread_deleted", &format!("records{of_shard} that {holder} has not read were deleted"));
+        }
+    }
+}
+
+async fn trim_log(client: &Client, args: &TrimArgs, ui: &Ui) -> Result<(), CliError> {
+    let plan = Plan::read(client, &args.before).await?;
+    let deletion = &plan.deletion;
     if args.dry_run {
         if ui.is_json() {
-            return ui.json(&TrimObject { v: 1, first: log.first, would_delete: Some(deletion.object()) });
+            return ui.json(&TrimObject { v: 1, first: plan.first, would_delete: Some(deletion.object()) });
         }
-        return ui.line(&format!("would delete {deletion}{}", deletion.holders_clause()));
+        return ui.line(&ui.with_shard(&format!("would delete {}", plan.describe())));
     }
-    // A pin may move before the trim arrives, so even a trim that is blocked completely needs confirmation.
-    if !deletion.is_empty() || deletion.is_pinned() {
-        let what = format!("this permanently deletes {deletion} on every agent{}", deletion.holders_clause());
+    if plan.needs_confirmation() {
+        let of_shard = of_shard(client);
+        let what = format!("this permanently deletes {deletion}{of_shard} on every agent{}", deletion.holders_clause());
         confirm::deletion(&what, args.yes, ui)?;
     }
-    let first = client.keep(RetentionRequest::Trim { before }).await.map_err(find::idempotent_error)?.first;
+    let first = plan.execute().await?;
     if !deletion.is_empty() && !deletion.is_pinned() {
         ui.note(&format!("deleted {deletion}"));
     }
-    for holder in deletion.holders() {
-        ui.warn("unread_deleted", &format!("records that {holder} has not read were deleted"));
-    }
+    plan.warn_unread(ui);
     if ui.is_json() {
         return ui.json(&TrimObject { v: 1, first, would_delete: None });
     }
     ui.line(&format!("the first available offset is now {first}"))
+}
+
+async fn trim_shards(shards: &Shards, args: &TrimArgs, ui: &Ui) -> Result<(), CliError> {
+    if let Ok(start) = parse(&args.before, now()) {
+        shards.check_position(LogPosition { start, until: None })?;
+    }
+    let plans = shards.each(async |shard| Plan::read(shard, &args.before).await).await;
+    let cells = |row: &TrimRow| [row.first.to_string(), row.description.clone()];
+    if args.dry_run {
+        let preview = async |shard: &Client, plan: Plan| {
+            let description = hints::for_shard(&plan.describe(), shard.shard_number());
+            Ok(TrimRow { first: plan.first, deleted: None, would_delete: Some(plan.deletion.object()), description })
+        };
+        return plans.then(preview).await.print_each(["FIRST", "WOULD-DELETE"], cells, ui);
+    }
+    if plans.iter().any(|(_, plan)| plan.needs_confirmation()) {
+        let total = records(plans.iter().map(|(_, plan)| plan.deletion.records()).sum());
+        let what = format!("this permanently deletes {total} of the topic {} on every agent", shards.topic().name());
+        confirm::deletion_with_details(&plans.details(|plan| Some(plan.describe())), &what, args.yes, ui)?;
+    }
+    let execute = async |_: &Client, plan: Plan| {
+        let first = plan.execute().await?;
+        plan.warn_unread(ui);
+        let deleted = first.saturating_sub(plan.first);
+        Ok(TrimRow { first, deleted: Some(deleted), would_delete: None, description: records(deleted) })
+    };
+    plans.then(execute).await.print_each(["FIRST", "DELETED"], cells, ui)
 }
 
 /// Resolves `--before` to the offset of the first record to keep.

@@ -64,7 +64,7 @@ impl Client {
 
     /// Returns the cluster's maximum value size. Fetches it from an agent only if a value in `records` exceeds the
     /// cached limit.
-    async fn value_max(&self, records: &[Record]) -> usize {
+    pub(crate) async fn value_max(&self, records: &[Record]) -> usize {
         let known = self.shared.record_bytes_max.load(Ordering::Relaxed);
         let largest = records.iter().map(|r| r.value.len()).max().unwrap_or(0);
         if largest <= known || largest > RECORD_BYTES_MAX_CEILING {

@@ -4,9 +4,11 @@
 //! line never leaves a partial batch in the log.
 
 use crate::cli::output::CliError;
-use crate::limits::BATCH_BYTES_MAX;
+use crate::limits::{BATCH_BYTES_MAX, check_key, shown};
 use crate::progress::Progress;
 use crate::record::{BATCH_HEADER_BYTES, Record};
+use bytes::Bytes;
+use std::borrow::Cow;
 use std::io::{self, BufRead, BufReader, BufWriter, Seek, Write};
 use tempfile::SpooledTempFile;
 
@@ -15,6 +17,37 @@ const BATCHES_PER_FLUSH: usize = 1_024;
 /// Maximum number of bytes buffered in memory for a batch that is too large for one log entry. Beyond this limit the
 /// batch spills to a temporary file, because a batch can reach 64 GiB.
 const IN_MEMORY_BYTES_MAX: usize = 64 << 20;
+
+/// Converts lines into records.
+pub(super) struct LineFormat {
+    /// The fields that all records share.
+    pub(super) template: Record,
+    /// The text whose first occurrence separates a line's key from its value. It is not empty.
+    pub(super) key_separator: Option<String>,
+}
+
+impl LineFormat {
+    /// Returns the record of line `number`. Validates only a key that the line contains.
+    fn record(&self, number: u64, line: Vec<u8>) -> Result<Record, InputError> {
+        let Some(separator) = &self.key_separator else {
+            return Ok(Record { value: line.into(), ..self.template.clone() });
+        };
+        let invalid = |why: String| InputError::Line(number, why);
+        let at = line.windows(separator.len()).position(|window| window == separator.as_bytes());
+        let at = at.ok_or_else(|| invalid(format!("it has no key separator {}", shown(separator))))?;
+        let key = str::from_utf8(&line[..at]).map_err(|_| invalid("its key is not UTF-8".into()))?.to_owned();
+        check_key(&key).map_err(|why| invalid(why.to_string()))?;
+        Ok(Record { key, value: Bytes::from(line).slice(at + separator.len()..), ..self.template.clone() })
+    }
+
+    /// Returns the line from which `record` was made.
+    fn line<'a>(&self, record: &'a Record) -> Cow<'a, [u8]> {
+        match &self.key_separator {
+            Some(separator) => [record.key.as_bytes(), separator.as_bytes(), &record.value[..]].concat().into(),
+            None => Cow::Borrowed(&record.value[..]),
+        }
+    }
+}
 
 /// Records that are appended atomically. `progress` is the line count and hash of the input up to the last of them.
 #[derive(Debug, PartialEq)]
@@ -68,7 +101,7 @@ pub(super) trait Sink {
 
 /// Accumulates lines into the open batch, and holds complete batches until they are flushed.
 pub(super) struct Batcher<'a> {
-    template: &'a Record,
+    format: &'a LineFormat,
     per_batch: u64,
     /// The line count and hash of all input that precedes the batch being filled. `None` without `--id`, because lines
     /// are then not hashed.
@@ -92,9 +125,9 @@ struct Oversized {
 }
 
 impl Oversized {
-    fn push(&mut self, number: u64, record: &Record) -> Result<(), InputError> {
+    fn push(&mut self, number: u64, record: &Record, format: &LineFormat) -> Result<(), InputError> {
         record.check(self.value_max).map_err(|why| InputError::Line(number, why.to_string()))?;
-        self.lines.write_all(&record.value).and_then(|()| self.lines.write_all(b"\n")).map_err(buffer_error)
+        self.lines.write_all(&format.line(record)).and_then(|()| self.lines.write_all(b"\n")).map_err(buffer_error)
     }
 }
 
@@ -104,9 +137,9 @@ fn buffer_error(error: io::Error) -> InputError {
 }
 
 impl<'a> Batcher<'a> {
-    pub(super) fn new(template: &'a Record, per_batch: usize, progress: Option<Progress>) -> Self {
+    pub(super) fn new(format: &'a LineFormat, per_batch: usize, progress: Option<Progress>) -> Self {
         let (records, ready, per_batch) = (Vec::new(), Vec::new(), per_batch as u64);
-        Self { template, per_batch, progress, first: 0, lines: 0, records, bytes: 0, oversized: None, ready }
+        Self { format, per_batch, progress, first: 0, lines: 0, records, bytes: 0, oversized: None, ready }
     }
 
     /// Adds line `number` to the open batch, and completes the batch if it is full.
@@ -115,18 +148,18 @@ impl<'a> Batcher<'a> {
             self.first = number;
         }
         self.lines += 1;
-        let record = Record { value: line.into(), ..self.template.clone() };
+        let record = self.format.record(number, line)?;
         if self.oversized.is_none() && !self.fits(&record) {
             let value_max = sink.value_max().map_err(InputError::Failed)?;
             let lines = BufWriter::new(tempfile::spooled_tempfile(IN_MEMORY_BYTES_MAX));
             let oversized = self.oversized.insert(Oversized { lines, value_max });
             self.bytes = 0;
             for (number, record) in (self.first..).zip(self.records.drain(..)) {
-                oversized.push(number, &record)?;
+                oversized.push(number, &record, self.format)?;
             }
         }
         match &mut self.oversized {
-            Some(oversized) => oversized.push(number, &record)?,
+            Some(oversized) => oversized.push(number, &record, self.format)?,
             None => self.add(record),
         }
         if self.lines == self.per_batch {
@@ -146,8 +179,8 @@ impl<'a> Batcher<'a> {
             let what = format!("lines {first} to {last} exceed the {BATCH_BYTES_MAX} bytes of one entry");
             let effect = "they are appended in parts, and a failure can leave only some of them in the log";
             sink.send(Input::Warning("batch_split", format!("{what}: {effect}; use a smaller --batch")))?;
-            for line in BufReader::new(spooled).split(b'\n') {
-                let record = Record { value: line.map_err(buffer_error)?.into(), ..self.template.clone() };
+            for (number, line) in (first..).zip(BufReader::new(spooled).split(b'\n')) {
+                let record = self.format.record(number, line.map_err(buffer_error)?)?;
                 if !self.fits(&record) {
                     self.seal();
                     self.flush(sink)?;
@@ -179,7 +212,7 @@ impl<'a> Batcher<'a> {
         let records = std::mem::take(&mut self.records);
         self.bytes = 0;
         if let Some(progress) = &mut self.progress {
-            records.iter().for_each(|record| progress.advance(&record.value));
+            records.iter().for_each(|record| progress.advance(&self.format.line(record)));
         }
         self.ready.push(Batch { records, progress: self.progress.unwrap_or_default() });
     }

@@ -3,12 +3,11 @@
 //! Lines are never modified, except that a leading byte order mark is removed. A complete batch is sent without waiting
 //! for further input.
 
-use super::batches::{Batcher, Input, InputError, Sink};
+use super::batches::{Batcher, Input, InputError, LineFormat, Sink};
 use super::encoding::{self, Encoding};
 use crate::cli::resume::Prefix;
 use crate::limits::RECORD_BYTES_MAX_CEILING;
 use crate::progress::Progress;
-use crate::record::Record;
 use std::io::{self, BufRead, BufReader, Read};
 
 /// Size of the stdin read buffer.
@@ -16,8 +15,14 @@ const BUFFER_BYTES: usize = 64 << 10;
 
 /// Reads batches of `per_batch` lines until the end of the input or the first error. With `--id`, `before` is the
 /// prefix that earlier runs appended.
-pub(super) fn read(from: impl Read, template: &Record, before: Option<Prefix>, per_batch: usize, sink: &mut impl Sink) {
-    let mut batcher = Batcher::new(template, per_batch, before.map(|_| Progress::default()));
+pub(super) fn read(
+    from: impl Read,
+    format: &LineFormat,
+    before: Option<Prefix>,
+    per_batch: usize,
+    sink: &mut impl Sink,
+) {
+    let mut batcher = Batcher::new(format, per_batch, before.map(|_| Progress::default()));
     let result = read_lines(BufReader::with_capacity(BUFFER_BYTES, from), before, &mut batcher, sink);
     // Complete the last, partly filled batch only on success. After an error it is dropped, because batches are atomic.
     let result = result.and_then(|()| batcher.close(sink));
@@ -122,6 +127,11 @@ fn read_line(from: &mut impl BufRead) -> io::Result<Line> {
 mod tests {
     use super::*;
     use crate::cli::output::CliError;
+    use crate::record::Record;
+
+    fn format(key_separator: Option<&str>) -> LineFormat {
+        LineFormat { template: Record::of(""), key_separator: key_separator.map(str::to_owned) }
+    }
 
     /// A test sink that passes each message to a closure and reports a maximum value size of 3 MiB.
     struct Collect<F>(F);
@@ -139,7 +149,7 @@ mod tests {
 
     fn inputs_after(before: Option<Prefix>, text: &[u8], per_batch: usize) -> Vec<Input> {
         let mut all = Vec::new();
-        read(text, &Record::of(""), before, per_batch, &mut Collect(|input| all.push(input)));
+        read(text, &format(None), before, per_batch, &mut Collect(|input| all.push(input)));
         all
     }
 
@@ -162,6 +172,25 @@ mod tests {
         assert_eq!(batches(b" a \r\n\n\xffb\nlast", 2), expected);
         assert_eq!(batches(b"", 1), Vec::<Vec<Vec<u8>>>::new());
         assert_eq!(batches(b"a\nb\nc\n", 2).len(), 2);
+    }
+
+    #[test]
+    fn first_separator_ends_the_key_and_the_hash_covers_the_whole_line() {
+        let read_all = |text: &[u8], separator| {
+            let mut all = Vec::new();
+            read(text, &format(separator), Some(Prefix::default()), 9, &mut Collect(|input| all.push(input)));
+            all.pop().unwrap()
+        };
+        let text = b"a::1::2\n::no key\nb::\n";
+        let (Input::Batches(keyed), Input::Batches(plain)) = (read_all(text, Some("::")), read_all(text, None)) else {
+            panic!("the input is valid");
+        };
+        let fields: Vec<_> = keyed[0].records.iter().map(|record| (record.key.as_str(), &record.value[..])).collect();
+        assert_eq!(fields, [("a", &b"1::2"[..]), ("", b"no key"), ("b", b"")]);
+        assert_eq!(keyed[0].progress, plain[0].progress);
+        for bad in [&b"a::1\nplain\n"[..], b"a::1\n\n", b"a::1\n\xff::2\n", b"a::1\n\x1b::2\n"] {
+            assert!(matches!(read_all(bad, Some("::")), Input::InputError(InputError::Line(2, _))), "{bad:?}");
+        }
     }
 
     #[test]
@@ -258,7 +287,7 @@ mod tests {
             let Input::Batches(batches) = input else { panic!("{input:?}") };
             sent.set(sent.get() + batches.len());
         });
-        read(chunked, &Record::of(""), None, 1, &mut sink);
+        read(chunked, &format(None), None, 1, &mut sink);
         assert_eq!(sent.get(), 3);
     }
 }

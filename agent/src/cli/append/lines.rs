@@ -3,14 +3,13 @@
 //! It never leaves a gap: nothing is sent after a line that failed or has an unknown outcome. The error names that line
 //! and explains how to resume.
 
-use super::batches::{Input, InputError, Sink};
+use super::batches::{Input, InputError, LineFormat, Sink};
 use super::input;
-use super::printed::print_offsets;
+use super::printed::{Origin, print_offsets};
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Outcome, Ui};
 use crate::cli::resume::{Prefix, warn_skipped};
 use crate::client::{Client, InputWriter, Pending, Stopped};
-use crate::record::Record;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::io::{self, IsTerminal};
@@ -23,7 +22,7 @@ use tokio::sync::{mpsc, oneshot};
 const READ_AHEAD: usize = 4;
 
 /// The reason that appending stopped before the end of stdin.
-enum StopReason {
+pub(super) enum StopReason {
     /// The client's `InputWriter` stopped after a failed append. The writer's own result reports how many lines were
     /// appended.
     WriterStopped,
@@ -37,14 +36,12 @@ enum StopReason {
 /// already appended under that name.
 pub(super) async fn append(
     client: &Client,
-    template: Record,
+    origin: Origin,
+    format: LineFormat,
     per_batch: usize,
     name: Option<&str>,
     ui: &Ui,
 ) -> Result<(), CliError> {
-    if io::stdin().is_terminal() {
-        ui.note("each line that you type is appended; Ctrl-D ends the input");
-    }
     let (mut writer, prefix) = match name {
         Some(name) => {
             let producer = client.resume(name).await.map_err(find::idempotent_error)?;
@@ -54,12 +51,8 @@ pub(super) async fn append(
         None => (InputWriter::from(client.deduplicating_writer()), None),
     };
     let before = prefix.map_or(0, |prefix| prefix.lines);
-    let (sender, mut input) = mpsc::channel::<Input>(READ_AHEAD);
-    let mut sink = ChannelSink { sender, client: client.clone(), runtime: Handle::current(), value_max: None };
-    // Read stdin on a detached thread, because a read from a terminal or pipe cannot be cancelled. The thread ends with
-    // the process.
-    std::thread::spawn(move || input::read(io::stdin().lock(), &template, prefix, per_batch, &mut sink));
-    let mut acks = Acks { waiting: VecDeque::new(), ui, closed: false };
+    let mut input = read_stdin(client, format, prefix, per_batch, ui);
+    let mut acks = Acks { waiting: VecDeque::new(), origin, ui, closed: false };
     let stop_reason = {
         let copy = async {
             loop {
@@ -101,6 +94,25 @@ pub(super) async fn append(
     final_result(stop_reason.and(ack_result), written, name.is_some())
 }
 
+/// Starts reading stdin. `client` is asked for the size limit of values. `prefix` is the part that earlier runs appended.
+pub(super) fn read_stdin(
+    client: &Client,
+    format: LineFormat,
+    prefix: Option<Prefix>,
+    per_batch: usize,
+    ui: &Ui,
+) -> mpsc::Receiver<Input> {
+    if io::stdin().is_terminal() {
+        ui.note("each line that you type is appended; Ctrl-D ends the input");
+    }
+    let (sender, receiver) = mpsc::channel(READ_AHEAD);
+    let mut sink = ChannelSink { sender, client: client.clone(), runtime: Handle::current(), value_max: None };
+    // Read stdin on a detached thread, because a read from a terminal or pipe cannot be cancelled. The thread ends with
+    // the process.
+    std::thread::spawn(move || input::read(io::stdin().lock(), &format, prefix, per_batch, &mut sink));
+    receiver
+}
+
 /// The stdin reader thread's end of the channel to the command.
 struct ChannelSink {
     sender: mpsc::Sender<Input>,
@@ -130,6 +142,7 @@ impl Sink for ChannelSink {
 /// The submitted batches whose offsets have not been printed yet.
 struct Acks<'a> {
     waiting: VecDeque<Pending>,
+    origin: Origin,
     ui: &'a Ui,
     /// Whether stdout was closed by its reader. Appending continues regardless.
     closed: bool,
@@ -156,7 +169,7 @@ impl Acks<'_> {
         if self.closed {
             return Ok(());
         }
-        let result = print_offsets(&acked, self.ui);
+        let result = print_offsets(&acked, self.origin, self.ui);
         self.handle_output_result(result)
     }
 
@@ -184,7 +197,7 @@ impl Acks<'_> {
 /// Builds the command's final result. `written` gives the number of committed lines. `has_name` is whether `--id` was
 /// given. With `--id`, the log stores the number of committed lines, so an error's hint only tells the user to rerun
 /// the command.
-fn final_result(
+pub(super) fn final_result(
     stop_reason: Result<(), StopReason>,
     written: Result<u64, Stopped>,
     has_name: bool,

@@ -1,0 +1,65 @@
+//! `quorate topic create`: creates a topic, or confirms that it exists with the same size.
+
+use crate::cli::find;
+use crate::cli::output::{CliError, Exit, Ui};
+use crate::cli::shards::number_range;
+use crate::cli::target::parse_topic;
+use crate::client::Client;
+use crate::topics::TopicOptions;
+use clap::Args;
+use serde::Serialize;
+
+/// Arguments of `quorate topic create`.
+#[derive(Debug, Args)]
+pub(crate) struct CreateArgs {
+    /// The name of the topic: lower-case letters, digits and hyphens
+    #[arg(value_name = "NAME", value_parser = parse_topic)]
+    name: String,
+    /// The number of shards, 1 to 128. It never changes, so choose the most agents or workers that you expect
+    #[arg(long, env = "QUORATE_SHARDS", hide_env = true, value_name = "N")]
+    shards: u32,
+    /// The number of replicas of each shard: 3 or 5
+    #[arg(long, env = "QUORATE_REPLICAS", hide_env = true, value_name = "N", default_value_t = 3)]
+    replicas: u32,
+}
+
+impl CreateArgs {
+    fn options(&self) -> TopicOptions {
+        TopicOptions::new(self.shards).replicas(self.replicas)
+    }
+
+    /// Validates the size of the topic.
+    pub(super) fn check(&self) -> Result<(), CliError> {
+        self.options().check(&self.name).map_err(|failure| CliError::new(Exit::Usage, failure.what, failure.hint))
+    }
+}
+
+#[derive(Serialize)]
+struct CreatedObject<'a> {
+    v: u32,
+    name: &'a str,
+    shards: Vec<u32>,
+    replicas: u32,
+    created: bool,
+}
+
+pub(super) async fn run(client: &Client, args: &CreateArgs, ui: &Ui) -> Result<(), CliError> {
+    let created = client.create_topic(&args.name, args.options()).await.map_err(find::idempotent_error)?;
+    let (name, replicas) = (&args.name, created.info.replicas);
+    let shards: Vec<u32> = created.info.shards.iter().map(|shard| shard.shard).collect();
+    let fewest = created.info.shards.iter().map(|shard| shard.target.len()).min().unwrap_or(0);
+    if fewest < replicas as usize {
+        let has = if fewest == 1 { "1 replica".to_owned() } else { format!("{fewest} replicas") };
+        let what = format!("shards of {name} have only {has} instead of {replicas}: too few agents could take one");
+        let next = "this version adds no replicas later, so create the topic again once more agents have joined";
+        ui.warn("fewer_replicas", &format!("{what}; {next}"));
+    }
+    if ui.is_json() {
+        return ui.json(&CreatedObject { v: 1, name, shards, replicas, created: created.is_new });
+    }
+    let numbers = number_range(shards.into_iter());
+    ui.line(&match created.is_new {
+        true => format!("created the topic {name} with {numbers}"),
+        false => format!("the topic {name} exists already, with {numbers}"),
+    })
+}
