@@ -115,7 +115,7 @@ fn observe_peers(host: &Host, cx: &Context, seeds: &Seeds) -> PeerView {
     // An agent that has ever received a message from a Raft leader or candidate knows that a log exists, even if no
     // member of that log is connected now.
     let has_seen_raft = cx.view.is_some() || (cx.log_id.is_none() && cx.raft.term() != Term::ZERO);
-    let sees_log = has_seen_raft || host.peers.up().any(|p| p.log_id.is_some());
+    let sees_log = has_seen_raft || host.shards.was_on_disk || host.peers.up().any(|p| p.log_id.is_some());
     PeerView { peers, silent: silent(host, cx, seeds), sees_log, founder: initial_member }
 }
 

@@ -8,6 +8,9 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default)]
 pub(crate) struct ShardDirectory {
     pub(crate) catalog: Catalog,
+    /// Whether the disk had a catalog or shards at startup. If so, the agent belongs to a cluster even if it does not have
+    /// the main log, and must not bootstrap another.
+    pub(crate) was_on_disk: bool,
     /// The reports of this agent and of the connected ones, by node id.
     pub(crate) reports: BTreeMap<u64, ReplicaReport>,
 }

@@ -82,7 +82,10 @@ impl Distribution {
     }
 
     pub(super) fn on_digest(&mut self, node: u64, digest: CatalogDigest) {
-        self.digests.insert(node, digest);
+        // The catalog that was requested from this agent may be the previous one, which would no longer be accepted.
+        if self.digests.insert(node, digest) != Some(digest) {
+            self.fetching.take_if(|(asked, _)| *asked == node);
+        }
     }
 
     pub(super) fn on_fetch(&mut self, cx: &mut Context, now: Mono, node: u64) {

@@ -58,9 +58,9 @@ pub(super) struct Shards {
 
 impl Shards {
     pub(super) fn new(host: &mut Host, boot: ShardBoot) -> Self {
-        // An agent with shards belongs to a cluster, even if it does not have the main log.
         let has_shards = !matches!(boot.catalog, CatalogFile::Absent) || !boot.folders.is_empty();
-        host.has_seen_log |= has_shards && !mutant!(HolderBootstraps);
+        host.shards.was_on_disk = has_shards && !mutant!(HolderBootstraps);
+        host.has_seen_log |= host.shards.was_on_disk;
         let store = CatalogStore::new(boot.catalog);
         host.shards.catalog = store.durable().catalog.clone();
         Self {
@@ -208,6 +208,8 @@ impl Shards {
     }
 
     pub(super) fn peer_up(&mut self, host: &Host, now: Now, node: u64) {
+        self.distribution.frames_lost(node);
+        self.reporting.frames_lost(node);
         self.replicas.for_each(|shard| shard.replica.handle_peer_up(host, now, node));
     }
 

@@ -96,6 +96,7 @@ impl Replicas {
             if shard.has_input || deadlines.exact <= now.mono || is_round && deadlines.shared <= now.mono {
                 if shard.run(host, now) {
                     main.request_tick(now);
+                    self.windows.values_mut().for_each(SharedWindow::repeat_share);
                 }
                 resets.extend(pass_outputs(host, main, &mut self.windows, shard, now).map(|reset| (shard.key, reset)));
                 *deadlines = shard.deadlines(now.mono);

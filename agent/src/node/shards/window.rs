@@ -74,11 +74,7 @@ impl Default for SharedWindow {
 impl SharedWindow {
     /// Records that the shard `seed` has sent `bytes` of entries.
     pub(super) fn sent(&mut self, now: Mono, seed: u64, bytes: u64) {
-        let sender = self.senders.entry(seed).or_insert_with(|| {
-            // The shard may have become the leader after the last change, and so have no share yet.
-            self.share = 0;
-            Sender { last_sent: now, bytes: 0 }
-        });
+        let sender = self.senders.entry(seed).or_insert(Sender { last_sent: now, bytes: 0 });
         *sender = Sender { last_sent: now, bytes: sender.bytes + bytes };
     }
 
@@ -127,6 +123,11 @@ impl SharedWindow {
     pub(super) fn changed_share(&mut self) -> Option<u64> {
         let share = self.current_share();
         (std::mem::replace(&mut self.share, share) != share).then_some(share)
+    }
+
+    /// Makes `changed_share` return the share again, because a new leader does not know it.
+    pub(super) fn repeat_share(&mut self) {
+        self.share = 0;
     }
 
     pub(super) fn is_busy(&self, seed: u64) -> bool {
