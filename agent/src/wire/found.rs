@@ -21,7 +21,7 @@ pub struct RecordPosition {
     pub time: i64,
     /// The record's Lamport time.
     pub lamport: u64,
-    /// The shard that the record belongs to, currently always 0.
+    /// The shard that the record belongs to, or 0 for the main log.
     pub shard: u32,
 }
 
