@@ -41,7 +41,11 @@ impl Client {
             tokio::spawn(supervise(Arc::downgrade(&self.shared), Arc::downgrade(session)));
             watch::Sender::default()
         };
-        session.health.get_or_init(start).subscribe()
+        let health = session.health.get_or_init(start).subscribe();
+        if let Some(binding) = session.binding() {
+            binding.activity.notify_one();
+        }
+        health
     }
 
     /// Sends a request that waits until the agent can serve certain records: a read barrier, or a wait for an offset.

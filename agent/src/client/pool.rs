@@ -21,6 +21,9 @@ const STREAMS_MAX: usize = 48;
 const READERS_MAX: usize = 3;
 /// The delay after which the next agent is tried while earlier attempts are still pending.
 const STAGGER: Duration = Duration::from_millis(200);
+/// The delay after which a connected agent gets another attempt while one is pending. An agent that relays may be
+/// waiting for a failed leader, and know the new one by then.
+const REPEAT_AFTER: Duration = Duration::from_millis(500);
 /// The timeout for one attempt at one agent, including connecting.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a connection without streams is kept.
@@ -170,7 +173,11 @@ impl Link {
 
     /// Returns whether the address is suspect, and the last attempt may still be pending.
     pub(super) fn is_backing_off(&self) -> bool {
-        self.is_suspect() && lock(&self.state).last_attempt.is_some_and(|at| at.elapsed() < ATTEMPT_TIMEOUT)
+        self.is_suspect() && self.was_tried_within(ATTEMPT_TIMEOUT)
+    }
+
+    pub(super) fn was_tried_within(&self, time: Duration) -> bool {
+        lock(&self.state).last_attempt.is_some_and(|at| at.elapsed() < time)
     }
 
     /// Runs an exchange with the agent, and records whether it responded. `exchange` gets the link and a deadline.
@@ -217,17 +224,20 @@ where
 {
     let (results_tx, mut results) = mpsc::unbounded_channel();
     let (mut queue, mut next_at) = (VecDeque::new(), Instant::now());
-    // The addresses that are not tried again, because an attempt is pending or has failed permanently.
-    let (mut pending, mut rejected) = (Vec::new(), Vec::new());
+    // The start of each address's latest pending attempt, and the addresses that have failed permanently.
+    let (mut pending, mut rejected) = (BTreeMap::<String, Instant>::new(), Vec::new());
     let mut last_error = None;
     loop {
         if next_at <= Instant::now() {
             if queue.is_empty() {
                 queue.extend(candidates());
-                queue.retain(|link: &Arc<Link>| !pending.contains(&link.addr) && !rejected.contains(&link.addr));
+                queue.retain(|link: &Arc<Link>| {
+                    let is_due = |started: &Instant| started.elapsed() >= REPEAT_AFTER && link.is_connected();
+                    pending.get(&link.addr).is_none_or(is_due) && !rejected.contains(&link.addr)
+                });
             }
             if let Some(link) = queue.pop_front() {
-                pending.push(link.addr.clone());
+                pending.insert(link.addr.clone(), Instant::now());
                 let (attempt, results_tx) = (link.attempt(&exchange), results_tx.clone());
                 tokio::spawn(async move { drop(results_tx.send((link, attempt.await))) });
             } else if pending.is_empty() {
@@ -242,7 +252,7 @@ where
                     Ok(found) => return Ok(found),
                     Err(error) => error,
                 };
-                pending.retain(|addr| *addr != link.addr);
+                pending.remove(&link.addr);
                 if !error.is_temporary() {
                     rejected.push(link.addr.clone());
                 }
@@ -258,6 +268,7 @@ where
             () = sleep_until(next_at) => {}
         }
     }
-    Err(last_error
-        .unwrap_or_else(|| ClientError::Unreachable { why: format!("no response from {}", pending.join(", ")) }))
+    Err(last_error.unwrap_or_else(|| ClientError::Unreachable {
+        why: format!("no response from {}", Vec::from_iter(pending.into_keys()).join(", ")),
+    }))
 }

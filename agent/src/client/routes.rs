@@ -14,8 +14,6 @@ const AVOID_FOR: Duration = Duration::from_secs(5);
 pub(super) struct Routes {
     /// The topic as an agent last reported it. Its shards and their log ids never change.
     topic: Mutex<Arc<TopicInfo>>,
-    /// The version of the catalog in which the topic was found.
-    pub(super) version: u64,
     /// When the routes were last requested. The lock is held during a request, so that one serves all shards.
     pub(super) requested_at: tokio::sync::Mutex<Instant>,
     /// The error for all further requests, once an agent has reported that the topic was deleted.
@@ -23,13 +21,8 @@ pub(super) struct Routes {
 }
 
 impl Routes {
-    pub(super) fn new(topic: TopicInfo, version: u64) -> Self {
-        Self {
-            topic: Mutex::new(Arc::new(topic)),
-            version,
-            requested_at: Instant::now().into(),
-            deleted: OnceLock::new(),
-        }
+    pub(super) fn new(topic: TopicInfo) -> Self {
+        Self { topic: Mutex::new(Arc::new(topic)), requested_at: Instant::now().into(), deleted: OnceLock::new() }
     }
 
     pub(super) fn topic(&self) -> Arc<TopicInfo> {

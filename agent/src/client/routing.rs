@@ -154,6 +154,9 @@ async fn supervise(shared: Weak<Shared>, session: Weak<Session>, activity: Arc<N
             }
             return;
         }
+        if has_readers(&session) && !session.is_relayed() {
+            move_readers_if_silent(&shared, route, &session).await;
+        }
         if followed_at.elapsed() >= SEARCH_INTERVAL && following.as_ref().is_none_or(JoinHandle::is_finished) {
             let is_searching = started.elapsed() < REFRESH_INTERVAL && !is_at(&session, route.leader().as_deref());
             let age_max = if is_searching { SEARCH_INTERVAL } else { REFRESH_INTERVAL };
@@ -161,12 +164,38 @@ async fn supervise(shared: Weak<Shared>, session: Weak<Session>, activity: Arc<N
             following = Some(tokio::spawn(follow_leader(Arc::clone(&shared), Arc::clone(&session), age_max)));
             followed_at = Instant::now();
         }
-        let is_idle = !session.awaits_response();
+        let is_idle = !session.awaits_response() && !has_readers(&session);
         drop((shared, session));
         if is_idle {
             activity.notified().await;
         }
     }
+}
+
+/// Returns whether a tail waits for new records from the session's agent.
+fn has_readers(session: &Session) -> bool {
+    session.health.get().is_some_and(|health| health.receiver_count() > 0 && *health.borrow() != Health::Replaced)
+}
+
+/// Moves the tails of `session` to another agent if its own has stopped responding. Waiting tails send no requests, so
+/// the agent is probed, once for all shards.
+async fn move_readers_if_silent(shared: &Arc<Shared>, route: &Route, session: &Arc<Session>) {
+    let Some((binding, health)) = session.binding().zip(session.health.get()) else { return };
+    let link = &binding.target.link;
+    let bind = |link, deadline| shared.bind_at(route, link, deadline);
+    if !link.was_tried_within(PROBE_TIMEOUT) {
+        drop(link.attempt(bind));
+    }
+    if link.silence() < PROBE_TIMEOUT {
+        return;
+    }
+    let others = || shared.candidates(route).into_iter().filter(|other| !other.is_suspect()).collect();
+    let Ok(new) = first_success(others, bind, Instant::now() + PROBE_TIMEOUT).await else { return };
+    let mut slot = shared.session.lock().await;
+    if slot.as_ref().is_none_or(|current| Arc::ptr_eq(current, session)) {
+        shared.install(&mut slot, new);
+    }
+    health.send_replace(Health::Replaced);
 }
 
 fn is_at(session: &Session, agent: Option<&str>) -> bool {

@@ -5,8 +5,8 @@ use super::error::ClientError;
 use super::level::{RequiredLevel, level_of};
 use super::pool::{Dialler, Lane, Link, StreamSlot};
 use super::routes::Routes;
-use crate::api::{Code, Effect, Failure, RequestKind};
-use crate::topics::{Bind, LEVEL_TOPICS, TopicFilter, TopicRequest, TopicResponse, TopicState};
+use crate::api::RequestKind;
+use crate::topics::{Bind, LEVEL_TOPICS, TopicFilter, TopicRequest, TopicResponse};
 use crate::wire::rpc::{Request, Response};
 use quorate_transport::rpc::RpcStream;
 use std::sync::Arc;
@@ -32,30 +32,15 @@ pub(super) struct BoundStream {
 }
 
 impl ShardTarget {
-    /// Opens a stream and binds it to the shard. Fails with [`Code::NotFound`] only if the shard was deleted.
+    /// Opens a stream and binds it to the shard. Fails with `NotFound` only if the shard was deleted.
     pub(super) async fn open(&self, lane: Lane, deadline: Instant) -> Result<BoundStream, ClientError> {
         let (mut stream, slot) = open(&self.link, &self.dialler, lane, deadline).await?;
-        let mut failure = match exchange(&mut stream, Request::Bind(self.bind.clone()), deadline).await {
-            Ok(Response::Bound { is_relayed }) => return Ok(BoundStream { stream, slot, is_relayed }),
-            Ok(_) => return Err(ClientError::Protocol { why: "the response does not match the bind request".into() }),
-            Err(ClientError::Failed(failure)) => Failure { effect: Effect::NotApplied, ..failure },
-            Err(error) => return Err(error),
-        };
-        drop((stream, slot));
-        // A new shard is also unknown to an agent that has not received the catalog yet.
-        if failure.code == Code::NotFound {
-            let known = list(&self.link, &self.dialler, TopicFilter::All, deadline).await?;
-            let mut topics = known.topics.iter().filter(|topic| topic.state != TopicState::Deleting);
-            let is_listed = topics.any(|topic| topic.shards.iter().any(|shard| shard.log_id == self.bind.log_id));
-            if known.version < self.routes.version || is_listed {
-                failure.code = Code::Unavailable;
-                failure.what = format!("the agent at {} does not know shard {} yet", self.link.addr, self.bind.shard);
-                failure.hint = "retry later, or connect to another agent".into();
-            } else {
-                self.routes.deleted.get_or_init(|| ClientError::Failed(failure.clone()));
-            }
+        match exchange(&mut stream, Request::Bind(self.bind.clone()), deadline).await {
+            Ok(Response::Bound { is_relayed }) => Ok(BoundStream { stream, slot, is_relayed }),
+            Ok(_) => Err(ClientError::Protocol { why: "the response does not match the bind request".into() }),
+            Err(error) if error.is_not_found() => Err(self.routes.deleted.get_or_init(|| error).clone()),
+            Err(error) => Err(error),
         }
-        Err(ClientError::Failed(failure))
     }
 }
 

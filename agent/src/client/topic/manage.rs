@@ -148,7 +148,7 @@ impl Client {
                 (format!("the topic {} is being deleted", topic.name), "see `quorate topic list`".into());
             return Err(ClientError::Failed(Failure { code: Code::NotFound, effect: Effect::NotApplied, what, hint }));
         }
-        Ok(Arc::new(Routes::new(topic, found.version)))
+        Ok(Arc::new(Routes::new(topic)))
     }
 
     /// Looks a topic up. Prefers the answer of the main log's leader, because the connected agent may not have learned
