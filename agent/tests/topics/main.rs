@@ -20,4 +20,5 @@ mod small_disk;
 
 mod fixture;
 
+mod library;
 mod storage;
