@@ -20,5 +20,6 @@ mod small_disk;
 
 mod fixture;
 
+mod commands;
 mod library;
 mod storage;
