@@ -4,12 +4,14 @@
 
 use super::generator::{Pace, Workload};
 use super::payload::{SIZE_MAX, SIZE_MIN, batch_bytes};
-use super::target::Via;
+use super::shards::KEY_BYTES;
 use crate::cli::global::span;
 use crate::cli::output::{CliError, Exit};
 use crate::cli::switch;
+use crate::cli::target::{parse_shard, parse_topic};
 use crate::kv::VALUE_BYTES_MAX;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
+use crate::topics::TopicFilter;
 use clap::Args;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -42,6 +44,10 @@ A request then counts as one record. The keys are in the store \"quorate.bench\"
 take at most half of the space that is free for keys; beyond that, puts overwrite their earlier keys. A get needs no \
 sync, so its \"x floor\" is p50 / 2r.
 
+With --topic, each shard gets its own load, with keys that belong to it. --in-flight then counts for each shard, \
+and --rate for all together. Each run prints the total, and below it a row for each shard with its leader and the \
+number of elections.
+
 There are two kinds of load. With --in-flight N, each process always has N records that wait for their \
 acknowledgement. This measures the throughput at full load. If the cluster stalls, the load stalls too, so a stall \
 counts only once for each record in flight; \"p99 corr\" also counts the appends that a constant load would have sent \
@@ -63,16 +69,34 @@ Examples:
     quorate bench --nodes 3 --rate 20000 --duration 30s
   Puts of keys:
     quorate bench --nodes 3 --workload put --in-flight 1,256
+  All shards of a topic:
+    quorate bench --topic orders --in-flight 64
   A running cluster, and check every record afterwards:
     quorate bench --addr HOST:PORT --certs DIR --verify
 
 Exits with 1 if --verify finds that the log or the keys differ from what was acknowledged, or if a get \
 returns a wrong value.";
 
+/// Which agent the benchmark connects to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Via {
+    // Connect to the leader, at the address in the cluster's member list.
+    Leader,
+    // Connect to the agent given by `--addr` or `--agent`, or else to one found on this machine. That agent forwards
+    // appends to the leader, unless it is the leader itself.
+    Given,
+}
+
 /// Arguments of `quorate bench`.
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct BenchArgs {
+    /// Append to all shards of this topic
+    #[arg(long, value_name = "NAME", value_parser = parse_topic)]
+    topic: Option<String>,
+    /// Append to this shard; 0 is the main log
+    #[arg(long, value_name = "N", value_parser = parse_shard, conflicts_with = "topic")]
+    shard: Option<u32>,
     /// What to measure: appends of records, puts of new keys, or linearizable gets
     #[arg(long, env = "QUORATE_WORKLOAD", hide_env = true, value_enum, value_name = "KIND", default_value = "append")]
     pub(super) workload: Workload,
@@ -222,6 +246,12 @@ fn nonzero_duration(text: &str) -> Result<Duration, String> {
 }
 
 impl BenchArgs {
+    /// Returns the filter that selects the shards to load, or `None` for the main log.
+    pub(super) fn shards(&self) -> Option<TopicFilter> {
+        let shard = self.shard.filter(|number| *number > 0).map(TopicFilter::Shard);
+        self.topic.clone().map(TopicFilter::Name).or(shard)
+    }
+
     /// Returns the maximum number of distinct keys, or `None` if the workload uses no keys.
     pub(super) fn keys_max(&self) -> Option<u64> {
         match self.workload {
@@ -244,7 +274,18 @@ impl BenchArgs {
             let what = format!("--size {} is too large for the value of a key", self.size);
             return usage(&what, &format!("use at most {VALUE_BYTES_MAX} bytes"));
         }
-        let bytes = batch_bytes(self.size, self.batch);
+        let has_shards = self.shards().is_some();
+        if has_shards && self.workload != Workload::Append {
+            return usage("--topic and --shard apply only to appends", "omit them, or use --workload append");
+        }
+        if has_shards && self.nodes.is_some() {
+            return usage(
+                "the temporary cluster of --nodes has no topics",
+                "omit --nodes to measure a running cluster",
+            );
+        }
+        let key_bytes = if has_shards { KEY_BYTES as u64 * u64::from(self.batch) } else { 0 };
+        let bytes = batch_bytes(self.size, self.batch) + key_bytes;
         if bytes > BATCH_BYTES_MAX as u64 {
             let what =
                 format!("--batch {} of --size {} is too large ({bytes} bytes per append)", self.batch, self.size);
@@ -324,6 +365,9 @@ mod tests {
             "--workload put --batch 2",
             "--workload get --producer",
             "--workload put --size 524289",
+            "--topic t --shard 1",
+            "--topic t --nodes 3",
+            "--shard 1 --workload put",
         ] {
             assert!(paces(line).is_err(), "{line}");
         }

@@ -6,15 +6,18 @@ use super::keys::{Getter, KeyLoad, KeyRange, Putter, STORE};
 use super::load::{self, Appender, Measurements, Sink, Window};
 use super::pacer::Pacer;
 use super::payload::Payload;
+use super::shards::LoadedShard;
 use super::target;
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit};
+use crate::client::{Client, ConnectOptions};
 use quorate_certs::Identity;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tokio::task::JoinSet;
 
 /// The kind of request that is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
@@ -42,10 +45,10 @@ impl Workload {
 /// How appends are paced: closed loop or constant rate.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum Pace {
-    /// Closed loop: each process keeps `in_flight` records in flight, and sends more after each acknowledgement.
+    /// Closed loop: each process keeps `in_flight` records in flight for each log, and sends more after each acknowledgement.
     Closed { in_flight: u32 },
-    /// Constant rate: `per_second` records per second across all processes, with at most `in_flight` in flight per
-    /// process.
+    /// Constant rate: `per_second` records per second across all processes and logs, with at most `in_flight` in flight
+    /// per process and log.
     Rate { per_second: f64, in_flight: u32 },
 }
 
@@ -54,6 +57,10 @@ pub(super) enum Pace {
 pub(super) struct Job {
     /// Agent addresses as `HOST:PORT`, in order of preference.
     pub(super) addrs: Vec<String>,
+    /// Whether to stay with the first agent that responds, instead of connecting to the leader of each shard.
+    pub(super) is_pinned: bool,
+    /// The shards to load. If there are none, the main log is loaded.
+    pub(super) shards: Vec<LoadedShard>,
     /// The directory that contains the identity files.
     pub(super) certs: PathBuf,
     /// Timeout of an append.
@@ -77,13 +84,23 @@ pub(super) struct Job {
     pub(super) process: (u32, u32),
     pub(super) warm_up: Duration,
     pub(super) duration: Duration,
-    /// Maximum number of append outcomes to keep for `--verify`. If 0, none are kept.
+    /// Maximum number of append outcomes to keep for `--verify`, for each log. If 0, none are kept.
     pub(super) keep: usize,
 }
 
 impl Job {
     pub(super) fn payload(&self) -> Payload {
         Payload::new(self.run, self.size)
+    }
+
+    /// Returns the number of logs under load.
+    pub(super) fn logs(&self) -> usize {
+        self.shards.len().max(1)
+    }
+
+    /// Returns the records for the log at position `log`.
+    pub(super) fn payload_of(&self, log: usize) -> Payload {
+        self.payload().with_keys(self.shards.get(log).map(|shard| shard.keys.clone()).unwrap_or_default())
     }
 
     /// Returns the number of appends in flight: the number of records in flight divided by the batch size.
@@ -95,39 +112,77 @@ impl Job {
 
 /// A job together with its connected clients.
 pub(super) struct LoadGenerator {
-    job: Job,
-    sinks: Vec<Appender>,
-    /// For each client, whether its agent forwards appends to the leader.
-    forwarding: Vec<bool>,
+    /// The clients of the main log. Each has its own connections, which its shards share.
+    clients: Vec<Client>,
+    logs: Vec<LogLoad>,
 }
 
 impl LoadGenerator {
     /// Connects all clients.
     pub(super) async fn connect(job: Job, identity: &Arc<Identity>) -> Result<Self, CliError> {
-        let payload = Arc::new(job.payload());
-        let mut generator = Self { sinks: Vec::new(), forwarding: Vec::new(), job };
-        for number in 0..generator.job.clients.min(generator.job.appends_in_flight()) {
-            let client = target::connect(generator.job.addrs.clone(), identity, generator.job.timeout)?;
-            generator.forwarding.push(target::is_forwarding(&client).await?);
-            let producer = if generator.job.producer {
-                let name = format!("bench.{:x}.{}.{number}", generator.job.run, generator.job.process.0);
+        let connect = |_| {
+            let options = ConnectOptions::new(job.addrs.clone(), identity.clone()).timeout(job.timeout);
+            target::connect_with(if job.is_pinned { options.pinned() } else { options })
+        };
+        let clients: Vec<_> = (0..job.clients.min(job.appends_in_flight())).map(connect).collect::<Result<_, _>>()?;
+        let job = Arc::new(job);
+        let mut logs = Vec::with_capacity(job.logs());
+        for log in 0..job.logs() {
+            logs.push(LogLoad::connect(job.clone(), log, &clients).await?);
+        }
+        Ok(Self { clients, logs })
+    }
+
+    /// Generates load until the measurement window ends and every append has completed. Returns the measurements of
+    /// each log.
+    pub(super) async fn run(self, window: Window) -> Result<Vec<Measurements>, CliError> {
+        let mut all = vec![Measurements::default(); self.logs.len()];
+        let mut running: JoinSet<_> =
+            self.logs.into_iter().map(|load| async move { (load.log, load.run(window).await) }).collect();
+        while let Some(ended) = running.join_next().await {
+            let (log, measured) = ended.map_err(|e| CliError::system("the load has failed", &e, "report this"))?;
+            all[log] = measured?;
+        }
+        for client in &self.clients {
+            client.close().await;
+        }
+        Ok(all)
+    }
+}
+
+/// The load of one process on one log.
+struct LogLoad {
+    job: Arc<Job>,
+    /// The position of the log among those of the job.
+    log: usize,
+    sinks: Vec<Appender>,
+    /// For each client, whether its agent forwards appends to the leader.
+    forwarding: Vec<bool>,
+}
+
+impl LogLoad {
+    async fn connect(job: Arc<Job>, log: usize, clients: &[Client]) -> Result<Self, CliError> {
+        let payload = Arc::new(job.payload_of(log));
+        let (mut sinks, mut forwarding) = (Vec::new(), Vec::new());
+        for (number, client) in clients.iter().enumerate() {
+            let client = match job.shards.get(log) {
+                Some(shard) => client.shard(shard.number).await.map_err(|e| find::error(e, false))?,
+                None => client.clone(),
+            };
+            forwarding.push(target::is_forwarding(&client).await?);
+            let producer = if job.producer {
+                let name = format!("bench.{:x}.{}.{number}", job.run, job.process.0);
                 let producer = client.producer(&name).await.map_err(find::idempotent_error)?;
                 Some(Arc::new(tokio::sync::Mutex::new(producer)))
             } else {
                 None
             };
-            generator.sinks.push(Appender {
-                client,
-                payload: payload.clone(),
-                batch: generator.job.batch.into(),
-                producer,
-            });
+            sinks.push(Appender { client, payload: payload.clone(), batch: job.batch.into(), producer });
         }
-        Ok(generator)
+        Ok(Self { job, log, sinks, forwarding })
     }
 
-    /// Generates load until the measurement window ends and every append has completed.
-    pub(super) async fn run(mut self, window: Window) -> Result<Measurements, CliError> {
+    async fn run(mut self, window: Window) -> Result<Measurements, CliError> {
         let mut measured = match self.job.keys.clone() {
             None => self.generate(&self.sinks, window).await?,
             Some(range) => self.generate_for_keys(range, window).await?,
@@ -141,7 +196,6 @@ impl LoadGenerator {
         }
         for (sink, forwarding) in self.sinks.iter().zip(&mut self.forwarding) {
             *forwarding |= target::is_forwarding(&sink.client).await?;
-            sink.client.close().await;
         }
         measured.forwarded = self.forwarding.iter().map(|&forwarding| u32::from(forwarding)).sum();
         Ok(measured)
@@ -158,14 +212,15 @@ impl LoadGenerator {
         Ok(Measurements { wrong_values: load.wrong_values.load(Ordering::Relaxed), ..measured })
     }
 
-    async fn generate<S: Sink>(&self, sinks: &[S], window: Window) -> Result<Measurements, CliError> {
+    async fn generate<S: Sink + Sync>(&self, sinks: &[S], window: Window) -> Result<Measurements, CliError> {
         let (job, appends) = (&self.job, self.job.appends_in_flight());
         let measured = match job.pace {
             Pace::Closed { .. } => load::closed_loop(sinks, appends, window, job.keep).await,
             Pace::Rate { per_second, .. } => {
                 let (process, processes) = job.process;
-                let appends_per_second = per_second / f64::from(processes) / f64::from(job.batch);
-                let phase = f64::from(process) / f64::from(processes);
+                let schedules = f64::from(processes) * job.logs() as f64;
+                let appends_per_second = per_second / schedules / f64::from(job.batch);
+                let phase = (f64::from(process) * job.logs() as f64 + self.log as f64) / schedules;
                 let from = window.from - job.warm_up;
                 let pacer = Pacer::start(appends_per_second, phase, from, window.to)
                     .map_err(|e| CliError::system("cannot start a thread", &e, "check the limits of this process"))?;

@@ -3,7 +3,7 @@
 //! The raw disk and network latency (the floor) is measured before the first run and after each run, never during a
 //! run.
 
-use super::BenchArgs;
+use super::arguments::{BenchArgs, Via};
 use super::floor::{Floor, FloorConfig};
 use super::generator::{Job, LoadGenerator, Pace, Workload};
 use super::keys::{KeySpace, STORE};
@@ -11,16 +11,17 @@ use super::load::{Measurements, Window};
 use super::notes;
 use super::processes::Workers;
 use super::progress::Progress;
-use super::report::{AgentObject, ClusterObject, LoadObject, Report, Row, Summary};
+use super::report::{AgentObject, ClusterObject, LoadObject, Report, Row, ShardRow, Summary};
+use super::shards::LoadedShard;
 use super::table;
-use super::target::Target;
+use super::target::{RunTarget, Target};
 use super::usage;
 use super::verify::{self, Checker, VerifyResult};
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Ui, thousands};
 use crate::limits::printable;
 
-/// Maximum number of append outcomes recorded per run, across all processes. Each takes 32 bytes during verification.
+/// Maximum number of append outcomes recorded per run, across all processes and logs. Each takes 32 bytes during verification.
 const OUTCOMES_MAX: usize = 32 << 20;
 
 /// The configuration and outputs of a benchmark.
@@ -53,9 +54,11 @@ impl Bench<'_> {
                 self.delete_keys().await?;
                 let before = report.floors.last().cloned().unwrap_or_default();
                 let after = self.floor().await?;
-                let row = Row { run, ..row }.with_floor(&before, &after);
+                let mut row = Row { run, ..row }.with_floor(&before, &after);
+                row.shards.iter_mut().for_each(|shard| shard.row.run = run);
                 let row = if self.args.workload == Workload::Get { row.without_sync() } else { row };
                 self.line(&table::row(&row))?;
+                row.shards.iter().try_for_each(|shard| self.line(&table::shard_row(shard)))?;
                 report.floors.push(after);
                 report.runs.push(row);
                 if let Some(verdict) = verdict {
@@ -67,7 +70,14 @@ impl Bench<'_> {
             agent.1.after = usage::process(agent.0);
         }
         report.agents = agents.into_iter().map(|(_, agent)| agent).collect();
-        report.stages = Some(self.target.prepare_run().await?.status)
+        report.stages = self
+            .target
+            .prepare_run()
+            .await?
+            .logs
+            .pop()
+            .map(|(_, status)| status)
+            .filter(|_| self.shards().len() <= 1)
             .filter(|s| s.leader.as_ref() == Some(&s.name) && self.args.workload == Workload::Append)
             .map(|s| s.append);
         report.summary = Summary::of_all(&report.runs);
@@ -114,12 +124,18 @@ impl Bench<'_> {
         let batch =
             if args.batch > 1 { format!(", {} an append", thousands(args.batch.into())) } else { String::new() };
         let requests = if args.workload == Workload::Append { "record" } else { args.workload.name() };
+        let logs = match (&target.selection, self.shards()) {
+            (Some(selection), shards @ [_, _, ..]) => {
+                format!("the topic {} has {} shards", printable(&selection.topic.name), shards.len())
+            }
+            (_, [only]) => format!("{} leads shard {}", printable(&target.leader), only.number),
+            _ => format!("{} leads", printable(&target.leader)),
+        };
         format!(
-            "{} {} quorate {}, {} leads; {requests}s of {} bytes{batch}; {} with {} each; {}",
+            "{} {} quorate {}, {logs}; {requests}s of {} bytes{batch}; {} with {} each; {}",
             target.voters,
             if target.voters == 1 { "agent votes," } else { "agents vote," },
             printable(&target.version),
-            printable(&target.leader),
             thousands(args.size.into()),
             if args.processes == 1 { "1 process".into() } else { format!("{} processes", args.processes) },
             plural(args.clients, "connection"),
@@ -148,6 +164,7 @@ impl Bench<'_> {
                 duration_s: args.duration.as_secs_f64(),
                 workload: args.workload,
                 keys: self.keys.map(|keys| keys.per_process * u64::from(args.processes)),
+                topic: target.selection.as_ref().map(|selection| selection.topic.name.clone()),
             },
             runs: Vec::new(),
             floors: Vec::new(),
@@ -157,6 +174,11 @@ impl Bench<'_> {
             verify: None,
             notes: Vec::new(),
         }
+    }
+
+    /// Returns the shards under load, or none for the main log.
+    fn shards(&self) -> &[LoadedShard] {
+        self.target.selection.as_ref().map_or(&[], |selection| &selection.shards)
     }
 
     fn agents(&self) -> Vec<(u32, AgentObject)> {
@@ -207,7 +229,7 @@ impl Bench<'_> {
             }
         };
         let mut merged = Measurements::default();
-        all.iter().for_each(|measured| merged.add(measured));
+        all.iter().flatten().for_each(|measured| merged.add(measured));
         if merged.acked == 0 {
             let why =
                 merged.failure.unwrap_or_else(|| format!("no {} was acknowledged in time", self.args.workload.name()));
@@ -221,19 +243,65 @@ impl Bench<'_> {
             return Ok((row, Some(verdict).filter(|verdict| self.args.verify || !verdict.is_good())));
         }
         let distinct = self.keys.map_or(u64::MAX, |keys| keys.per_process);
-        let row = Row { overwrites: all.iter().map(|one| one.issued.saturating_sub(distinct)).sum(), ..row };
+        let overwrites = all.iter().flatten().map(|one| one.issued.saturating_sub(distinct)).sum();
+        let row = Row { overwrites, shards: self.shard_rows(&all, pace, &run_target).await?, ..row };
         if !self.args.verify {
             return Ok((row, None));
         }
         self.progress.set_message("reading all records");
-        let checkers = jobs.iter().zip(all);
-        let checkers = checkers.map(|(job, measurements)| {
-            Checker::new(job.payload(), job.batch.into(), measurements.outcomes).with_keys(job.keys.clone())
+        Ok((row, Some(self.verify(&jobs, all, &run_target).await?)))
+    }
+
+    /// Returns the results of each shard. `all` has the measurements by process and log.
+    async fn shard_rows(
+        &self,
+        all: &[Vec<Measurements>],
+        pace: Pace,
+        before: &RunTarget,
+    ) -> Result<Vec<ShardRow>, CliError> {
+        if self.shards().is_empty() {
+            return Ok(Vec::new());
+        }
+        let (after, load) = (self.target.prepare_run().await?, self.empty_report().load);
+        let states = before.logs.iter().zip(after.logs);
+        let rows = self.shards().iter().zip(states).enumerate().map(|(log, (shard, ((_, before), (_, after))))| {
+            let mut merged = Measurements::default();
+            all.iter().filter_map(|process| process.get(log)).for_each(|measured| merged.add(measured));
+            let row = Row::of(&merged, pace, &load, self.args.duration);
+            ShardRow {
+                shard: shard.number,
+                leader: after.leader,
+                elections: after.term.saturating_sub(before.term),
+                row: Row { rate: row.rate.map(|rate| rate / self.shards().len() as f64), ..row },
+            }
         });
-        let client = self.target.client()?;
-        let verdict = verify::read_back(&client, run_target.next, checkers.collect()).await?;
+        Ok(rows.collect())
+    }
+
+    /// Reads each log back, and compares it with the outcomes in `all`, which are by process and log.
+    async fn verify(
+        &self,
+        jobs: &[Job],
+        mut all: Vec<Vec<Measurements>>,
+        before: &RunTarget,
+    ) -> Result<VerifyResult, CliError> {
+        let (client, mut verdict) = (self.target.client()?, VerifyResult::default());
+        for (log, (from, _)) in before.logs.iter().enumerate() {
+            let checkers = jobs.iter().zip(&mut all).map(|(job, process)| {
+                let outcomes = process.get_mut(log).map(|one| std::mem::take(&mut one.outcomes)).unwrap_or_default();
+                Checker::new(job.payload_of(log), job.batch.into(), outcomes).with_keys(job.keys.clone())
+            });
+            let Some(LoadedShard { number, .. }) = self.shards().get(log) else {
+                verdict.add(verify::read_back(&client, *from, checkers.collect()).await?);
+                continue;
+            };
+            let shard = client.shard(*number).await.map_err(|e| find::error(e, false))?;
+            let mut result = verify::read_back(&shard, *from, checkers.collect()).await?;
+            result.complaints.iter_mut().for_each(|text| *text = format!("shard {number}: {text}"));
+            verdict.add(result);
+        }
         client.close().await;
-        Ok((row, Some(verdict)))
+        Ok(verdict)
     }
 
     /// Creates the keys that the gets of `jobs` read.
@@ -262,6 +330,8 @@ impl Bench<'_> {
         let records_outcomes = args.verify && args.workload != Workload::Get;
         let of = |process: u32| Job {
             addrs: addrs.to_vec(),
+            is_pinned: args.via == Via::Given && target.selection.is_some(),
+            shards: self.shards().to_vec(),
             certs: target.certs.clone(),
             timeout: target.timeout,
             run: first.wrapping_add(process.into()),
@@ -275,7 +345,11 @@ impl Bench<'_> {
             process: (process, args.processes),
             warm_up: args.warm_up,
             duration: args.duration,
-            keep: if records_outcomes { OUTCOMES_MAX / args.processes as usize } else { 0 },
+            keep: if records_outcomes {
+                OUTCOMES_MAX / args.processes as usize / self.shards().len().max(1)
+            } else {
+                0
+            },
         };
         Ok((0..args.processes).map(of).collect())
     }

@@ -16,6 +16,7 @@ mod payload;
 mod processes;
 mod progress;
 mod report;
+mod shards;
 mod table;
 mod target;
 mod usage;
@@ -71,7 +72,7 @@ async fn bench_existing_cluster(global: &Global, args: &BenchArgs, paces: &[Pace
     let progress = Progress::begin();
     progress.set_message("inspecting the cluster");
     let route = find::route(global, AgentTarget::Any)?;
-    let target = Target::inspect(route, args.via, global.timeout, &descriptor::find().alive).await?;
+    let target = Target::inspect(route, args, global.timeout, &descriptor::find().alive).await?;
     let dir = args.dir.clone().or_else(|| target.local.first().map(|agent| agent.data.clone()));
     let floor_config = floor_config(args, &target, dir);
     let keys = measure::choose_keys(args, &target).await?;
@@ -152,7 +153,7 @@ async fn start_and_bench(
     progress.set_message("a cluster forms");
     cluster.start_all(STEP_TIMEOUT).await?;
     cluster.wait_for_voters(STEP_TIMEOUT).await?;
-    let target = Target::inspect(cluster.route()?, args.via, global.timeout, &cluster.running()).await?;
+    let target = Target::inspect(cluster.route()?, args, global.timeout, &cluster.running()).await?;
     let floor_config = floor_config(args, &target, Some(home));
     let keys = measure::choose_keys(args, &target).await?;
     let (target, floor_config, keys) = (&target, &floor_config, keys.as_ref());

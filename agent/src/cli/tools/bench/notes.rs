@@ -33,6 +33,10 @@ pub(super) fn for_report(report: &Report, floor_config: &FloorConfig) -> Vec<Str
         let keys = report.load.keys.unwrap_or(0);
         notes.push(format!("{overwrites} puts overwrote an earlier key, because a run is limited to {keys} keys"));
     }
+    let elections: u64 = report.runs.iter().flat_map(|row| &row.shards).map(|shard| shard.elections).sum();
+    if elections > 0 {
+        notes.push(format!("the shards had {elections} elections or leadership transfers under load"));
+    }
     schedule(&report.runs, &mut notes);
     noise(report, &mut notes);
     generator_saturation(&report.runs, &report.load, &mut notes);
@@ -176,6 +180,7 @@ mod tests {
             duration_s: 10.0,
             workload: Workload::Append,
             keys: None,
+            topic: None,
         };
         let summary = Summary::of_all(&runs);
         let report = Report {

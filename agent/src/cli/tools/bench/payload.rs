@@ -30,6 +30,8 @@ pub(super) struct Payload {
     /// Size of a value in bytes.
     size: usize,
     filler: Bytes,
+    /// The keys that the records use in turn. Records of the main log have none.
+    keys: Vec<String>,
 }
 
 impl Payload {
@@ -45,12 +47,18 @@ impl Payload {
             state ^= state << 17;
             b'a' + (state % 26) as u8
         });
-        Self { run, size, filler: letters.collect() }
+        Self { run, size, filler: letters.collect(), keys: Vec::new() }
+    }
+
+    /// Gives each record one of `keys`.
+    pub(super) fn with_keys(self, keys: Vec<String>) -> Self {
+        Self { keys, ..self }
     }
 
     /// Returns the record with the given number.
     pub(super) fn record(&self, number: u64) -> Record {
-        Record { stream: STREAM.into(), ..Record::of(self.value(number)) }
+        let key = number.checked_rem(self.keys.len() as u64).map(|at| self.keys[at as usize].clone());
+        Record { stream: STREAM.into(), key: key.unwrap_or_default(), ..Record::of(self.value(number)) }
     }
 
     /// Returns the value of the record or put with the given number.

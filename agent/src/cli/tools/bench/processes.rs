@@ -19,7 +19,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 #[derive(Debug, Serialize, Deserialize)]
 enum WorkerMessage {
     Ready,
-    Done(Box<Measurements>),
+    Done(Vec<Measurements>),
     Failed { exit: Exit, message: String, hint: String },
 }
 
@@ -61,12 +61,12 @@ impl Workers {
         Ok(())
     }
 
-    /// Waits for the workers and returns their measurements, in job order.
-    pub(super) async fn finish(self) -> Result<Vec<Measurements>, CliError> {
+    /// Waits for the workers and returns their measurements of each log, in job order.
+    pub(super) async fn finish(self) -> Result<Vec<Vec<Measurements>>, CliError> {
         let mut all = Vec::with_capacity(self.0.len());
         for mut worker in self.0 {
             match worker.receive().await? {
-                WorkerMessage::Done(measured) => all.push(*measured),
+                WorkerMessage::Done(measured) => all.push(measured),
                 _ => return Err(unexpected_message()),
             }
             drop(worker.stdin);
@@ -139,7 +139,7 @@ async fn run_job() -> Result<(), CliError> {
     read_command(&mut stdin).await?;
     let load = generator.run(Window::after(warm_up, duration));
     tokio::select! {
-        measured = load => send(&WorkerMessage::Done(Box::new(measured?))).await,
+        measured = load => send(&WorkerMessage::Done(measured?)).await,
         // The parent closed stdin, so it no longer waits for the result.
         _ = read_command(&mut stdin) => Ok(()),
     }

@@ -38,8 +38,9 @@ pub(super) struct ClusterObject {
     /// Whether the cluster was started for this benchmark.
     pub(super) own: bool,
     pub(super) version: String,
-    /// Number of voters.
+    /// Number of agents that vote in the main log, or in a selected shard.
     pub(super) voters: usize,
+    /// The leader of the main log, or of the first selected shard.
     pub(super) leader: String,
     /// Whether all voters run on this machine.
     pub(super) local: bool,
@@ -62,6 +63,9 @@ pub(super) struct LoadObject {
     pub(super) workload: Workload,
     /// Maximum number of distinct keys of all processes; `None` for appends.
     pub(super) keys: Option<u64>,
+    /// The topic whose shards are loaded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) topic: Option<String>,
 }
 
 /// Resource usage of a local agent before and after the benchmark.
@@ -76,7 +80,7 @@ pub(super) struct AgentObject {
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct Row {
     pub(super) run: u32,
-    /// Records in flight per process. At a constant rate, this is the upper limit.
+    /// Records in flight per process and log. At a constant rate, this is the upper limit.
     pub(super) in_flight: u32,
     /// Target rate in records per second; `None` in a closed loop.
     pub(super) rate: Option<f64>,
@@ -120,6 +124,21 @@ pub(super) struct Row {
     pub(super) floor_ratio: Option<f64>,
     /// Number of puts that reused a key because all distinct keys were taken, including those during the warm-up.
     pub(super) overwrites: u64,
+    /// The results of each shard. The other fields are then their total.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) shards: Vec<ShardRow>,
+}
+
+/// The results of one shard in one run.
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct ShardRow {
+    pub(super) shard: u32,
+    /// The leader after the run.
+    pub(super) leader: Option<String>,
+    /// The number of Raft terms that began during the run. A leadership transfer counts too.
+    pub(super) elections: u64,
+    #[serde(flatten)]
+    pub(super) row: Row,
 }
 
 impl Row {

@@ -4,7 +4,7 @@
 
 use super::floor::Floor;
 use super::latency::Percentiles;
-use super::report::{AgentObject, Row, Spread, Summary};
+use super::report::{AgentObject, Row, ShardRow, Spread, Summary};
 use super::verify::VerifyResult;
 use crate::api::{AppendStages, Latency};
 use crate::cli::output::{bytes, thousands};
@@ -58,6 +58,10 @@ fn level(in_flight: u32, rate: Option<f64>) -> String {
 
 /// Formats the table row for one run.
 pub(super) fn row(row: &Row) -> String {
+    labelled_row(&level(row.in_flight, row.rate), row)
+}
+
+fn labelled_row(label: &str, row: &Row) -> String {
     let l = &row.latency;
     let columns = Columns {
         records_per_s: row.records_per_s,
@@ -69,7 +73,7 @@ pub(super) fn row(row: &Row) -> String {
         round_trip_us: row.round_trip_us,
         floor_ratio: row.floor_ratio,
     };
-    let mut line = line(&level(row.in_flight, row.rate), &row.run.to_string(), &columns);
+    let mut line = line(label, &row.run.to_string(), &columns);
     let mut remark = |n: u64, what: &str| {
         if n > 0 {
             line.push_str(&format!("  {} {what}", thousands(n)));
@@ -82,6 +86,17 @@ pub(super) fn row(row: &Row) -> String {
         line.push_str("  forwarded");
     }
     line
+}
+
+/// Formats the table row for one shard of a run.
+pub(super) fn shard_row(shard: &ShardRow) -> String {
+    let leader = shard.leader.as_deref().map_or_else(|| "no agent".into(), printable);
+    let elections = match shard.elections {
+        0 => String::new(),
+        1 => ", 1 election".into(),
+        n => format!(", {n} elections"),
+    };
+    format!("{}  {leader} leads{elections}", labelled_row(&format!("shard {}", shard.shard), &shard.row))
 }
 
 /// Formats a row with the medians of several runs and the spread of their throughput.

@@ -3,6 +3,8 @@
 //! Clients keep their normal failover. A client that cannot reach the leader uses another agent, and the report says
 //! so.
 
+use super::arguments::{BenchArgs, Via};
+use super::shards::Selection;
 use crate::api::{Member, Status};
 use crate::cli::find::{self, Route};
 use crate::cli::output::{CliError, Exit};
@@ -14,16 +16,6 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Which agent the benchmark connects to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum Via {
-    // Connect to the leader, at the address in the cluster's member list.
-    Leader,
-    // Connect to the agent given by `--addr` or `--agent`, or else to one found on this machine. That agent forwards
-    // appends to the leader, unless it is the leader itself.
-    Given,
-}
 
 /// An agent that runs on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,9 +29,8 @@ pub(super) struct LocalAgent {
 pub(super) struct RunTarget {
     /// Agent addresses as `HOST:PORT`, in order of preference.
     pub(super) addrs: Vec<String>,
-    /// Lower bound for the offset of the next record.
-    pub(super) next: u64,
-    pub(super) status: Status,
+    /// For the main log, or for each selected shard: a lower bound for the offset of the next record, and the status.
+    pub(super) logs: Vec<(u64, Status)>,
 }
 
 /// The cluster under test.
@@ -50,9 +41,12 @@ pub(super) struct Target {
     pub(super) certs: PathBuf,
     pub(super) identity: Arc<Identity>,
     pub(super) timeout: Duration,
+    /// The shards to load, or `None` for the main log.
+    pub(super) selection: Option<Selection>,
+    /// The leader of the main log, or of the first selected shard.
     pub(super) leader: String,
     pub(super) version: String,
-    /// Number of voters.
+    /// Number of agents that vote in the main log, or in a selected shard.
     pub(super) voters: usize,
     /// The voters that run on this machine.
     pub(super) local: Vec<LocalAgent>,
@@ -66,7 +60,7 @@ impl Target {
     /// Inspects the cluster at `route`, which must have a leader. `running` lists the agents on this machine.
     pub(super) async fn inspect(
         route: Route,
-        via: Via,
+        args: &BenchArgs,
         timeout: Duration,
         running: &[Descriptor],
     ) -> Result<Self, CliError> {
@@ -74,19 +68,27 @@ impl Target {
         let identity = Arc::new(identity);
         let client = connect(addrs.clone(), &identity, timeout)?;
         let failed = |e| find::error(e, false);
-        // `barrier` asks the leader for the end of the log, so its success proves that the cluster has a leader.
-        client.barrier().await.map_err(failed)?;
-        let status = client.status().await.map_err(failed)?;
+        let selection = match args.shards() {
+            Some(filter) => Some(Selection::find(&client, filter).await?),
+            None => None,
+        };
+        let Some((_, status)) = log_states(&client, selection.as_ref()).await?.into_iter().next() else {
+            return Err(CliError::new(Exit::NotFound, "the topic has no shards", "see `quorate topic list`"));
+        };
         let members = client.members().await.map_err(failed)?;
         client.close().await;
         let Some(leader) = status.leader else {
             let what = format!("{} has no leader (it may have just failed)", printable(&status.name));
             return Err(CliError::new(Exit::NoQuorum, what, "run it again"));
         };
-        if via == Via::Leader {
+        if args.via == Via::Leader {
             put_first(&mut addrs, &leader, &members);
         }
-        let voting: Vec<_> = members.iter().filter(|m| m.raft == "voter" || m.raft == "leader").collect();
+        let votes = |member: &&Member| match &selection {
+            Some(selection) => selection.has_voter(&member.name),
+            None => member.raft == "voter" || member.raft == "leader",
+        };
+        let voting: Vec<_> = members.iter().filter(votes).collect();
         let is_local = |member: &&&Member| {
             let node = format!("{:016x}", member.id);
             running.iter().find(|descriptor| descriptor.node == node && descriptor.cluster == status.cluster)
@@ -101,7 +103,8 @@ impl Target {
             loopback: voting.iter().all(|member| is_loopback(&member.addr)),
             round_trip_us: median_round_trip_us(&voting),
             voters: voting.len(),
-            via,
+            via: args.via,
+            selection,
             addrs,
             certs,
             identity,
@@ -111,19 +114,18 @@ impl Target {
         })
     }
 
-    /// Queries the current leader, the end of the log and the status of the connected agent.
+    /// Queries the current leader, and the end and the status of each log.
     pub(super) async fn prepare_run(&self) -> Result<RunTarget, CliError> {
         let client = self.client()?;
         let failed = |e| find::error(e, false);
-        let next = client.barrier().await.map_err(failed)?;
-        let status = client.status().await.map_err(failed)?;
+        let logs = log_states(&client, self.selection.as_ref()).await?;
         let members = client.members().await.map_err(failed)?;
         client.close().await;
         let mut addrs = self.addrs.clone();
-        if let (Via::Leader, Some(leader)) = (self.via, &status.leader) {
+        if let (Via::Leader, Some(leader)) = (self.via, logs.first().and_then(|(_, status)| status.leader.as_ref())) {
             put_first(&mut addrs, leader, &members);
         }
-        Ok(RunTarget { addrs, next, status })
+        Ok(RunTarget { addrs, logs })
     }
 
     /// Creates a client with its own connection.
@@ -135,6 +137,16 @@ impl Target {
     pub(super) fn is_local(&self) -> bool {
         self.local.len() == self.voters
     }
+}
+
+/// Returns the end offset and the status of each selected shard, or else of the main log. Fails without a leader,
+/// because only the leader knows the end of a log.
+async fn log_states(client: &Client, selection: Option<&Selection>) -> Result<Vec<(u64, Status)>, CliError> {
+    if let Some(selection) = selection {
+        return selection.states(client).await;
+    }
+    let failed = |e| find::error(e, false);
+    Ok(vec![(client.barrier().await.map_err(failed)?, client.status().await.map_err(failed)?)])
 }
 
 /// Moves the address of the member called `name` to the front, so that clients try it first.
@@ -157,8 +169,11 @@ fn median_round_trip_us(voting: &[&Member]) -> Option<f64> {
 
 /// Creates a client that tries `addrs` in order.
 pub(super) fn connect(addrs: Vec<String>, identity: &Arc<Identity>, timeout: Duration) -> Result<Client, CliError> {
-    Client::new(ConnectOptions::new(addrs, identity.clone()).timeout(timeout))
-        .map_err(|e| CliError::from_parts(Exit::Error, e.what_and_next()))
+    connect_with(ConnectOptions::new(addrs, identity.clone()).timeout(timeout))
+}
+
+pub(super) fn connect_with(options: ConnectOptions) -> Result<Client, CliError> {
+    Client::new(options).map_err(|e| CliError::from_parts(Exit::Error, e.what_and_next()))
 }
 
 /// Returns whether the agent that `client` is connected to forwards appends, because it is not the leader.
