@@ -2,7 +2,7 @@
 //! being copied.
 
 use super::error::CreateError;
-use super::format::{Header, Summary, Writer};
+use super::format::{Header, ShardOrigin, Summary, Writer};
 use super::hold::{self, Hold, ReleaseHandle, ReleaseLink};
 use crate::api::{ReadLevel, Start, Status, TailFrom};
 use crate::client::Client;
@@ -48,17 +48,20 @@ pub(crate) struct Backup {
     client: Client,
     status: Status,
     log_id: [u8; 16],
+    origin: Option<ShardOrigin>,
     range: hold::Range,
     release: ReleaseLink,
 }
 
 impl Backup {
     /// Prepares a full backup, or a continuation of the earlier backup `since`. Changes nothing in the cluster.
+    /// `origin` describes the log of `client` if it is a shard.
     ///
     /// While the backup is written, a retention hold protects its records from deletion. The returned handle can
     /// release that hold if the process must exit early. A caller that does not need the handle may drop it.
     pub(crate) async fn prepare(
         client: &Client,
+        origin: Option<ShardOrigin>,
         since: Option<&VerifiedBackup>,
     ) -> Result<(Self, ReleaseHandle), CreateError> {
         let status = client.status().await.map_err(CreateError::Read)?;
@@ -72,7 +75,7 @@ impl Backup {
         let range =
             since.map_or(hold::Range::All { first: status.first }, |since| hold::Range::From(since.summary.next));
         let (release, handle) = hold::release_pair();
-        Ok((Self { client, status, log_id, range, release }, handle))
+        Ok((Self { client, status, log_id, origin, range, release }, handle))
     }
 
     /// Writes the backup to `file`, then flushes and returns `file`. The caller must fsync it.
@@ -85,7 +88,7 @@ impl Backup {
         file: W,
         on_event: &impl Fn(CreateEvent),
     ) -> Result<(W, Created), CreateError> {
-        let Self { client, status, log_id, range, release } = self;
+        let Self { client, status, log_id, origin, range, release } = self;
         let hold = Hold::acquire(&client, range, release).await?;
         if hold.lacked_space {
             on_event(CreateEvent::NotHeld);
@@ -95,7 +98,7 @@ impl Backup {
             hold::Range::All { .. } => from,
             hold::Range::From(_) => status.first,
         };
-        let written = write(&client, &status, (log_id, first, from), file, on_event).await;
+        let written = write(&client, &status, (log_id, first, from), origin, file, on_event).await;
         hold.release().await;
         written.map(|(file, summary)| (file, Created { from, summary }))
     }
@@ -110,6 +113,7 @@ async fn write<W: Write + Send + 'static>(
     client: &Client,
     status: &Status,
     (log_id, first, from): ([u8; 16], u64, u64),
+    origin: Option<ShardOrigin>,
     file: W,
     on_event: &impl Fn(CreateEvent),
 ) -> Result<(W, Summary), CreateError> {
@@ -123,7 +127,9 @@ async fn write<W: Write + Send + 'static>(
     let (covered, state) = join_blocking(checking).await?;
     let StateSummary { next: covered, has_keys, has_pins } = covered?;
     let end = covered.max(acknowledged);
-    let facts = client.saved_facts().await.map_err(CreateError::Read)?;
+    // Facts belong to the cluster, so only the backup of the main log has them.
+    let facts =
+        if origin.is_some() { Some(Vec::new()) } else { client.saved_facts().await.map_err(CreateError::Read)? };
     if facts.is_none() {
         on_event(CreateEvent::FactsMissing);
     }
@@ -140,6 +146,7 @@ async fn write<W: Write + Send + 'static>(
         facts_bytes: facts.as_ref().map(|facts| facts.len() as u64),
         has_keys,
         has_pins,
+        origin,
     };
     // Hash and write on a separate thread, because file writes can block. Meanwhile the runtime must keep serving the
     // connection and renewing the hold that protects the records from deletion.

@@ -96,6 +96,23 @@ pub(crate) struct Header {
     /// Whether there are state machines or pins, so that only a version that supports them may restore the file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_pins: bool,
+    /// The shard that was backed up, or `None` for the main log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) origin: Option<ShardOrigin>,
+}
+
+/// The position of a shard in its topic. It determines the shard's keys, also if no backup of the main log exists.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ShardOrigin {
+    pub(crate) topic: String,
+    /// The number of the shard.
+    pub(crate) shard: u32,
+    /// The number of the topic's first shard.
+    pub(crate) first_shard: u32,
+    /// The number of shards in the topic.
+    pub(crate) shards: u32,
+    /// The number of replicas that each shard should have.
+    pub(crate) replicas: u32,
 }
 
 /// The totals and the checksum of a complete backup file.
@@ -409,6 +426,7 @@ mod tests {
             facts_bytes: Some(facts.len() as u64),
             has_keys: false,
             has_pins: false,
+            origin: None,
         };
         let mut writer = Writer::begin(Vec::new(), &header).unwrap();
         writer.state(b"stat").and_then(|()| writer.state(b"")).unwrap();

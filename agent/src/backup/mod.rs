@@ -23,6 +23,6 @@ pub(crate) use crate::server::offline::restore::{
 };
 pub(crate) use create::{Backup, CreateEvent, Created};
 pub(crate) use error::CreateError;
-pub(crate) use format::{BackupError, Header, MAGIC, Reader, Summary};
+pub(crate) use format::{BackupError, Header, MAGIC, Reader, ShardOrigin, Summary};
 pub(crate) use read_back::{ReadBackError, check_written};
 pub(crate) use restore::{RestoreEvent, restore};

@@ -5,13 +5,17 @@
 
 use super::find::{self, AgentTarget};
 use super::output::{self, CliError, Exit, Ui};
+use super::shard_health::{self, ShardCounts};
 use super::{Global, consumer_gaps, pin_problems};
+use crate::client::ClientError;
 use crate::config::addresses::Addresses;
 use crate::descriptor::{self, Descriptor};
+use crate::diagnosis::shards::ShardCase;
 use crate::diagnosis::{self, Case, Cause, Diagnosis, Finding, Severity};
-use crate::diagnostics::{ConnectFailure, PeerDiagnostics};
+use crate::diagnostics::{ClusterDiagnostics, ConnectFailure, PeerDiagnostics};
 use crate::limits::printable;
-use crate::server::offline::inspect::{InspectOptions, inspect};
+use crate::server::offline::inspect::{InspectOptions, inspect, inspect_shards};
+use crate::server::offline::shards::StoredShards;
 use crate::server::rpc::diagnostics::facts as asking;
 use clap::Args;
 use quorate_certs::Identity;
@@ -40,7 +44,7 @@ pub(crate) struct DoctorArgs {
     /// Another address to query if the agent does not respond; may be repeated
     #[arg(long, env = "QUORATE_JOIN", hide_env = true, value_name = "HOST:PORT", value_parser = super::unquoted::unquoted(str::parse::<Addresses>))]
     join: Vec<Addresses>,
-    /// With --data: check every checksum of the log; this reads the whole log
+    /// With --data: check every checksum of the main log and the shards; this reads them completely
     #[arg(long, env = "QUORATE_VERIFY", hide_env = true, value_parser = super::switch())]
     verify: bool,
     /// With --data, while the agent is stopped: measure the latency of 32 synced writes of 4 KiB
@@ -56,6 +60,28 @@ struct DoctorObject<'a> {
     healthy: bool,
     state: &'a [String],
     findings: Vec<FindingObject<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shards: Option<ShardCounts>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    catalogs: Vec<CatalogObject<'a>>,
+}
+
+/// One copy of the catalog in the inspected data directory.
+#[derive(Serialize)]
+struct CatalogObject<'a> {
+    file: &'a str,
+    version: Option<String>,
+    /// The reason why the copy is unusable.
+    error: Option<&'a String>,
+}
+
+/// Everything that the doctor has collected.
+#[derive(Default)]
+struct Collected {
+    case: Case,
+    shards: ShardCase,
+    /// What the inspected data directory stores about shards.
+    stored: StoredShards,
 }
 
 #[derive(Serialize)]
@@ -70,22 +96,37 @@ struct FindingObject<'a> {
 
 /// Collects diagnostics, analyzes them and prints the findings.
 pub(crate) async fn run(global: &Global, args: &DoctorArgs, ui: &Ui) -> Result<(), CliError> {
-    let case = match tokio::time::timeout(global.timeout, collect_diagnostics(global, args, ui)).await {
-        Ok(case) => case?,
-        Err(_) => {
-            let what = format!("the agents did not answer within {:?}", global.timeout);
-            return Err(CliError::new(Exit::Unreachable, what, "wait longer with --timeout"));
-        }
-    };
-    let diagnosis = diagnosis::diagnose(&case);
+    let Collected { case, shards, stored } =
+        match tokio::time::timeout(global.timeout, collect_diagnostics(global, args, ui)).await {
+            Ok(collected) => collected?,
+            Err(_) => {
+                let what = format!("the agents did not answer within {:?}", global.timeout);
+                return Err(CliError::new(Exit::Unreachable, what, "wait longer with --timeout"));
+            }
+        };
+    let mut diagnosis = diagnosis::diagnose(&case);
+    shards.add_to(&mut diagnosis);
+    let counts = ShardCounts::of(&shards, diagnosis.agent.as_deref().unwrap_or_default());
+    diagnosis.headline.extend(counts.map(|counts| format!("shards    {counts}")));
+    diagnosis.headline.extend(stored_lines(&stored));
     if ui.is_json() {
-        ui.json(&object(&diagnosis))?;
+        ui.json(&object(&diagnosis, counts, &stored))?;
     } else {
         for line in report_lines(&diagnosis) {
             ui.line(&line)?;
         }
     }
     verdict(&diagnosis)
+}
+
+/// Describes the catalog copies and the replicas of a data directory, if it has any.
+fn stored_lines(stored: &StoredShards) -> Vec<String> {
+    let catalogs = stored.catalogs.iter().map(|(file, version)| match version {
+        Ok(version) => format!("file      {file}: version {version} of {}", output::time(version.cast_signed(), 0)),
+        Err(why) => format!("file      {file}: unusable ({why})"),
+    });
+    let folders = (!stored.folders.is_empty()).then(|| format!("replicas  {} in this directory", stored.folders.len()));
+    catalogs.chain(folders).collect()
 }
 
 fn verdict(diagnosis: &Diagnosis) -> Result<(), CliError> {
@@ -111,8 +152,9 @@ fn verdict(diagnosis: &Diagnosis) -> Result<(), CliError> {
     Err(CliError::new(exit, printable(&what), next))
 }
 
-async fn collect_diagnostics(global: &Global, args: &DoctorArgs, ui: &Ui) -> Result<Case, CliError> {
+async fn collect_diagnostics(global: &Global, args: &DoctorArgs, ui: &Ui) -> Result<Collected, CliError> {
     let mut case = Case { now_us: output::now(), ..Case::default() };
+    let mut shards = ShardCase::default();
     let checks = InspectOptions { verify: args.verify, measure_fsync: args.measure };
     if let Some(data) = &args.data {
         if args.measure {
@@ -123,12 +165,12 @@ async fn collect_diagnostics(global: &Global, args: &DoctorArgs, ui: &Ui) -> Res
         let (diagnostics, holder) = inspect(data, global.certs.clone().or(own).as_deref(), checks);
         case.local = Some(diagnostics);
         if let Some(agent) = holder {
-            query_lock_holder(global, &agent, &mut case, ui).await;
+            shards = query_lock_holder(global, &agent, &mut case, ui).await;
         }
     } else {
         let local = local_agent(global);
         match request_diagnostics(global, ui).await {
-            Ok(picture) => case.picture = Some(picture),
+            Ok((picture, listed)) => (case.picture, shards) = (Some(picture), listed),
             Err(error) => {
                 // Inspect the local agent's files. They may explain why the agent does not respond, or why its
                 // certificate is rejected.
@@ -140,10 +182,23 @@ async fn collect_diagnostics(global: &Global, args: &DoctorArgs, ui: &Ui) -> Res
             }
         }
     }
+    let mut stored = StoredShards::default();
+    if let Some(local) = case.local.as_ref().filter(|local| Path::new(&local.data).is_dir()) {
+        let data = Path::new(&local.data);
+        match StoredShards::read(data) {
+            Ok(found) => stored = found,
+            Err(error) => ui.warn("shards_unchecked", &format!("the shards were not checked: {error}")),
+        }
+        // A running agent reports the problems of its replicas itself.
+        if !local.locked {
+            shards = inspect_shards(data, &stored, local.name.as_deref().unwrap_or("the agent"), checks);
+        }
+        shards.has_stored_topics = !stored.folders.is_empty() || !stored.topics.is_empty();
+    }
     if case.picture.is_none() {
         probe(global, args, &mut case).await;
     }
-    Ok(case)
+    Ok(Collected { case, shards, stored })
 }
 
 /// Returns the published details (name, address and directories) of the local agent that this command is aimed at.
@@ -157,7 +212,7 @@ fn local_agent(global: &Global) -> Option<Descriptor> {
     if alive.len() == 1 { alive.pop() } else { None }
 }
 
-async fn request_diagnostics(global: &Global, ui: &Ui) -> Result<crate::diagnostics::ClusterDiagnostics, CliError> {
+async fn request_diagnostics(global: &Global, ui: &Ui) -> Result<(ClusterDiagnostics, ShardCase), CliError> {
     let request_timeout = global.timeout.saturating_sub(INSPECTION_RESERVE).max(global.timeout / 2);
     let consumers_timeout = (global.timeout - request_timeout) * 2 / 3;
     let pins_deadline = tokio::time::Instant::from_std(global.begun) + request_timeout;
@@ -166,7 +221,8 @@ async fn request_diagnostics(global: &Global, ui: &Ui) -> Result<crate::diagnost
         &global,
         if global.agent.is_some() || global.addr.is_some() { AgentTarget::One } else { AgentTarget::Any },
     )?;
-    let mut response = client.facts(true).await.map_err(|e| find::error(e, false));
+    let (response, listed) = tokio::join!(client.facts(true), shard_health::fetch(&client, request_timeout));
+    let mut response = response.map_err(|e| find::error(e, false));
     if let Ok(picture) = &mut response
         && picture.own.raft.leader.is_some()
     {
@@ -182,11 +238,15 @@ async fn request_diagnostics(global: &Global, ui: &Ui) -> Result<crate::diagnost
         }
     }
     client.close().await;
-    response
+    let picture = response?;
+    let warn =
+        |error: &ClientError| ui.warn("shards_unchecked", &format!("the shards were not checked: {}", error.what()));
+    let agents = 1 + picture.others.iter().filter(|peer| peer.facts.is_some()).count();
+    Ok((picture, ShardCase { agents, ..listed.inspect_err(warn).unwrap_or_default() }))
 }
 
-/// Requests diagnostics from the agent that holds the lock on the `--data` directory.
-async fn query_lock_holder(global: &Global, agent: &Descriptor, case: &mut Case, ui: &Ui) {
+/// Requests diagnostics from the agent that holds the lock on the `--data` directory. Returns what it knows about shards.
+async fn query_lock_holder(global: &Global, agent: &Descriptor, case: &mut Case, ui: &Ui) -> ShardCase {
     let options = Global {
         addr: Some(agent.addr.clone()),
         certs: global.certs.clone().or_else(|| Some(agent.certs.clone())),
@@ -194,10 +254,14 @@ async fn query_lock_holder(global: &Global, agent: &Descriptor, case: &mut Case,
         ..global.clone()
     };
     match request_diagnostics(&options, ui).await {
-        Ok(picture) => case.picture = Some(picture),
+        Ok((picture, shards)) => {
+            case.picture = Some(picture);
+            shards
+        }
         Err(error) => {
             case.unreachable =
-                Some(ConnectFailure { text: error.message, word: "failed".into(), detail: String::new() })
+                Some(ConnectFailure { text: error.message, word: "failed".into(), detail: String::new() });
+            ShardCase::default()
         }
     }
 }
@@ -243,7 +307,12 @@ fn rpc_client(dir: &Path) -> Option<RpcClient> {
     RpcClient::new(&identity, env!("CARGO_PKG_VERSION"), 0, Limits::default()).ok()
 }
 
-fn object(diagnosis: &Diagnosis) -> DoctorObject<'_> {
+fn object<'a>(diagnosis: &'a Diagnosis, shards: Option<ShardCounts>, stored: &'a StoredShards) -> DoctorObject<'a> {
+    let catalogs = stored.catalogs.iter().map(|(file, version)| CatalogObject {
+        file,
+        version: version.as_ref().ok().map(u64::to_string),
+        error: version.as_ref().err(),
+    });
     DoctorObject {
         v: 1,
         agent: diagnosis.agent.as_deref(),
@@ -251,6 +320,8 @@ fn object(diagnosis: &Diagnosis) -> DoctorObject<'_> {
         healthy: diagnosis.is_healthy(),
         state: &diagnosis.headline,
         findings: diagnosis.findings.iter().map(finding).collect(),
+        shards,
+        catalogs: catalogs.collect(),
     }
 }
 

@@ -3,10 +3,13 @@
 //! It does not stop the agent.
 
 use super::Global;
+use super::find::{self, AgentTarget};
 use super::operate::{operate, tolerance};
 use super::output::{CliError, Exit, Outcome, Ui};
+use super::shard_health;
 use crate::client::{Operated, Verb};
 use crate::limits::printable;
+use crate::topics::{ShardInfo, TopicState};
 use clap::Args;
 use serde::Serialize;
 use std::time::Duration;
@@ -40,6 +43,41 @@ struct DrainObject<'a> {
     voters: &'a [String],
     tolerates: u32,
     ms: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shards: Option<HeldShards>,
+}
+
+/// The shards of which the drained agent holds replicas.
+#[derive(Clone, Copy, Serialize)]
+struct HeldShards {
+    held: usize,
+    /// The fewest further failures that one of them tolerates while all drained agents are stopped.
+    tolerates: usize,
+}
+
+impl HeldShards {
+    /// Returns `None` if the agent `name` holds no replica, or if that cannot be found out.
+    async fn of(global: &Global, name: &str) -> Option<Self> {
+        let client = find::client(global, AgentTarget::Any).ok()?;
+        let shards = shard_health::fetch(&client, global.timeout).await;
+        let topics = shards.map(|shards| shards.topics).unwrap_or_default();
+        let status = if topics.is_empty() { None } else { client.status().await.ok() };
+        client.close().await;
+        let draining = status?.draining;
+        let margin = |shard: &ShardInfo| {
+            let is_out = |voter: &&String| *voter == name || draining.contains(voter) || shard.impaired.contains(voter);
+            shard.voters.iter().filter(|voter| !is_out(voter)).count().saturating_sub(shard.voters.len() / 2 + 1)
+        };
+        let live = topics.iter().flat_map(|topic| &topic.shards).filter(|shard| shard.state < TopicState::Restoring);
+        let held = live.filter(|shard| shard.voters.iter().any(|voter| voter == name));
+        Some(Self { held: held.clone().count(), tolerates: held.map(margin).min()? })
+    }
+
+    fn line(self, name: &str) -> String {
+        let plural = |n: usize, what: &str| format!("{n} {what}{}", if n == 1 { "" } else { "s" });
+        let (held, tolerates) = (plural(self.held, "shard"), plural(self.tolerates, "failure"));
+        format!("{} keeps its replicas of {held}; without it, the weakest tolerates {tolerates}", printable(name))
+    }
 }
 
 /// Requests a drain, or its undo, and waits for it to complete.
@@ -50,6 +88,7 @@ pub(crate) async fn run(global: &Global, args: &DrainArgs, ui: &Ui) -> Result<()
     } else {
         operate(global, ui, &args.name, verb, &[]).await?
     };
+    let shards = if args.undo { None } else { HeldShards::of(global, &done.name).await };
     if ui.is_json() {
         return ui.json(&DrainObject {
             v: 1,
@@ -61,9 +100,10 @@ pub(crate) async fn run(global: &Global, args: &DrainArgs, ui: &Ui) -> Result<()
             voters: &done.voters,
             tolerates: done.tolerates,
             ms: done.ms,
+            shards,
         });
     }
-    for line in report_lines(&done, args.undo) {
+    for line in report_lines(&done, args.undo).into_iter().chain(shards.map(|shards| shards.line(&done.name))) {
         ui.line(&line)?;
     }
     if !args.undo && !done.present {

@@ -6,7 +6,6 @@
 use super::output::{self, CliError, Exit, Ui, thousands, time};
 use super::{Global, keep, online, pins, trim};
 use crate::limits::printable;
-use crate::server::OfflineDataDir;
 use clap::{Args, Subcommand};
 use quorate_raft::wal::{self, Damage, EntryHeader, EntryKind, Meta, Verified, VerifyEvent};
 use serde::Serialize;
@@ -38,6 +37,9 @@ pub(crate) struct DumpArgs {
     /// The data directory of a stopped agent
     #[arg(long, env = "QUORATE_DATA", hide_env = true, value_name = "DIR")]
     data: PathBuf,
+    /// List the replica of this shard instead of the main log
+    #[arg(long, value_name = "N", value_parser = super::target::parse_shard)]
+    shard: Option<u32>,
     /// List every entry, including those superseded by later ones
     #[arg(long, env = "QUORATE_ENTRIES", hide_env = true, value_parser = super::switch(), num_args = 0..=1,
         require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true,
@@ -134,11 +136,7 @@ fn dump(args: &DumpArgs, ui: &Ui) -> Result<(), CliError> {
         let what = format!("{data} contains no log (nothing to list)");
         CliError::new(Exit::NotFound, what, "give the --data directory of an agent")
     };
-    let offline_dir = OfflineDataDir::open(&args.data).map_err(|error| {
-        let exit = if error.exit_code() == 75 { Exit::InUse } else { Exit::Config };
-        CliError::from_parts(exit, error.what_and_next())
-    })?;
-    let offline_dir = offline_dir.ok_or_else(no_log)?;
+    let offline_dir = super::stopped_log::open(&args.data, args.shard)?.ok_or_else(no_log)?;
     let mut scan = SegmentScan { ui, with_entries: args.entries, segments: Vec::new(), output_result: Ok(()) };
     let verified = wal::verify(offline_dir.log(), &mut |seen| {
         scan.visit(&seen);

@@ -65,9 +65,11 @@ mod resume;
 mod rtt;
 mod service;
 mod services;
+mod shard_health;
 mod shards;
 mod starting;
 mod status;
+mod stopped_log;
 mod stream;
 mod table;
 mod tags;
@@ -427,7 +429,7 @@ mod tests {
                     continue;
                 };
                 if ["topic", "shard", "key-separator"].contains(&long)
-                    || (command.get_name(), long) == ("export", "key")
+                    || [("export", "key"), ("backup", "all")].contains(&(command.get_name(), long))
                 {
                     assert_eq!(arg.get_env(), None, "--{long} of {}", command.get_name());
                     continue;

@@ -7,6 +7,7 @@ use super::Global;
 use super::output::{self, CliError, Exit, Ui, thousands, time};
 use crate::limits::printable;
 use crate::server::offline::recovery::{self, RecoveryPlan};
+use crate::server::offline::shards::StoredShards;
 use crate::server::{Error, OfflineDataDir};
 use ::time::macros::format_description;
 use clap::Args;
@@ -32,6 +33,9 @@ pub(crate) struct RecoverArgs {
     /// The id of the old log, to confirm without a prompt
     #[arg(long, env = "QUORATE_CONFIRM", hide_env = true, value_name = "LOG-ID")]
     confirm: Option<String>,
+    /// Accepted only to explain why a shard cannot be recovered
+    #[arg(long, hide = true, value_name = "N", value_parser = super::target::parse_shard)]
+    shard: Option<u32>,
 }
 
 #[derive(Serialize)]
@@ -79,6 +83,13 @@ struct DamageObject {
 
 /// Shows what recovery would keep and may lose, then performs it if the operator confirms with the log id.
 pub(crate) fn run(_global: &Global, args: &RecoverArgs, ui: &Ui) -> Result<(), CliError> {
+    if let Some(shard @ 1..) = args.shard {
+        let what = "a shard cannot be recovered (its replicas cannot be replaced)";
+        let next = format!(
+            "start its agents; if their disks are lost, save the rest with `quorate export FILE --shard {shard}`"
+        );
+        return Err(CliError::new(Exit::Usage, what, next));
+    }
     #[cfg(unix)]
     super::as_owner::for_directory(&args.data)?;
     let data = printable(&args.data.display().to_string());
@@ -89,10 +100,13 @@ pub(crate) fn run(_global: &Global, args: &RecoverArgs, ui: &Ui) -> Result<(), C
     if !offline_dir.supports_locks() {
         ui.note(&format!("the file system of {data} does not support locks: make sure that no agent on any machine uses the directory"));
     }
+    let shards = StoredShards::read(&args.data).map_err(server_error)?;
+    refuse_with_topics(&shards.topics, shards.folders.len())?;
     let bar = output::bytes_bar();
     let recoverable = recovery::plan_recovery(&offline_dir, &mut progress_callback(&bar));
     bar.finish_and_clear();
     let recoverable = recoverable.map_err(server_error)?.ok_or_else(|| no_log_error(&data))?;
+    refuse_with_topics(&recoverable.topics, 0)?;
     refuse_if_unnecessary(&recoverable)?;
     if !ui.is_json() {
         lines(&recoverable).iter().try_for_each(|line| ui.line(line))?;
@@ -145,6 +159,18 @@ pub(super) fn server_error(error: Error) -> CliError {
 fn no_log_error(data: &str) -> CliError {
     let what = format!("{data} contains no log to recover (no entry in it can be read)");
     CliError::new(Exit::NotFound, what, "give the --data directory of an agent that was in the cluster")
+}
+
+/// Refuses recovery if the directory knows topics, or has `folders` replicas of shards.
+fn refuse_with_topics(topics: &[String], folders: usize) -> Result<(), CliError> {
+    let found = match (topics, folders) {
+        ([], 0) => return Ok(()),
+        ([], _) => "the directory has replicas of shards".into(),
+        (topics, _) => format!("the cluster has topics: {}", topics.join(", ")),
+    };
+    let what = format!("a recovery would drop all other nodes, and with them the majorities of the shards ({found})");
+    let next = "start the missing voters; if their disks are lost, save the shards with `quorate backup DIR --all`, and restore backups into a new cluster";
+    Err(CliError::new(Exit::Refused, what, next))
 }
 
 /// Refuses recovery if this node is the cluster's only voter and its log is intact, since its agent then only needs to

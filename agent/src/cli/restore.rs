@@ -44,6 +44,13 @@ struct RestoreObject {
     machines: u64,
     pins: u64,
     retention_commands: Vec<String>,
+    /// The shard that the backup was made of, and its topic. Absent for a main log.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shard: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    topic: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    topics_not_restored: Vec<String>,
 }
 
 /// Restores the backup and reports the result.
@@ -106,6 +113,14 @@ fn report(restored: &Restored, data: &str, ui: &Ui) -> Result<(), CliError> {
             "the backup was made without the facts of the cluster; if it had any, write them with `quorate facts set`";
         ui.warn("facts_missing", what);
     }
+    if !restored.topics.is_empty() {
+        let names = restored.topics.join(", ");
+        let what = format!(
+            "the records of these topics are not restored: {names}; each is listed as restoring until `quorate topic delete NAME`"
+        );
+        ui.warn("topics_not_restored", &what);
+    }
+    let (shard, topic) = restored.origin.clone().map(|origin| (origin.shard, origin.topic)).unzip();
     let (log_id, cluster, records) = (hex::encode(log_id), cluster.to_string(), next.saturating_sub(first));
     if ui.is_json() {
         return ui.json(&RestoreObject {
@@ -121,9 +136,15 @@ fn report(restored: &Restored, data: &str, ui: &Ui) -> Result<(), CliError> {
             machines,
             pins,
             retention_commands,
+            shard,
+            topic,
+            topics_not_restored: restored.topics.clone(),
         });
     }
     ui.line(&format!("records   {}, from offset {first} to before {next}", thousands(records)))?;
+    if let Some((shard, topic)) = shard.zip(topic) {
+        ui.line(&format!("from      shard {shard} of {}, which is the main log here", printable(&topic)))?;
+    }
     ui.line(&format!("new log   {log_id}"))?;
     ui.line(&format!("cluster   {cluster}"))?;
     ui.line(&format!("level     {level}"))?;

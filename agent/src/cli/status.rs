@@ -6,18 +6,21 @@ mod object;
 mod screen;
 
 use super::Global;
-use super::find::{self, AgentTarget};
+use super::find;
 use super::output::{CliError, Exit, Ui};
 use super::pins::{self, Pin};
+use super::shard_health::{self, ShardCounts};
 use super::switch;
+use super::target::OneLog;
 use crate::api::pins::LEVEL_PINS;
 use crate::api::{Holder, QueueLoad, ReadLevel, RetentionRequest};
 use crate::client::{Client, Status};
 use crate::diagnosis::Cause;
+use crate::diagnosis::shards::ShardCase;
 use crate::kv::{LEVEL_KEYS, STORE_DEFAULT, TOTAL_BYTES_DEFAULT, Usage};
 use clap::Args;
 use object::{KeysObject, Report, object};
-use screen::screen;
+use screen::{Scope, screen};
 use std::time::Duration;
 
 /// Timeout for asking the leader which consumers and backups keep the retention policy from deleting old records.
@@ -35,9 +38,11 @@ const LOCAL_TIMEOUT: Duration = Duration::from_millis(100);
   forming    no log yet
   removed    this agent was removed from the cluster")]
 pub(crate) struct StatusArgs {
-    /// Exit with 9 if there is a problem
+    /// Exit with 9 if the main log or a shard has a problem
     #[arg(long, env = "QUORATE_CHECK", hide_env = true, value_parser = switch())]
     check: bool,
+    #[command(flatten)]
+    log: OneLog,
 }
 
 /// The overall cluster state, as seen by one agent. The state names are a stable interface and are listed in the help.
@@ -79,11 +84,21 @@ impl ClusterState {
 
 /// Prints the cluster status as reported by one agent.
 pub(crate) async fn run(global: &Global, args: &StatusArgs, ui: &Ui) -> Result<(), CliError> {
-    let client = find::client(global, AgentTarget::Any)?;
-    let status = client.status().await.map_err(|e| find::error(e, false))?;
+    let client = args.log.connect(global, ui).await?;
+    let mut status = client.status().await.map_err(|e| find::error(e, false))?;
     let level = client.supported_level().await;
-    let (held_by, keys, pins) =
-        tokio::join!(held_by(&client, &status), key_usage(&client, &status, level), all_pins(&client, &status, level));
+    let (held_by, keys, pins, shards) = tokio::join!(
+        held_by(&client, &status),
+        key_usage(&client, &status, level),
+        all_pins(&client, &status, level),
+        all_shards(&client, global.timeout / 2),
+    );
+    match &shards {
+        Ok(shards) => shard_health::add_problems(shards, &mut status),
+        Err(error) => ui.warn("shards_unchecked", &format!("the shards were not checked: {}", error.message)),
+    }
+    let counts = shards.as_ref().ok().and_then(|shards| ShardCounts::of(shards, &status.name));
+    let shard = Some(client.shard_number()).filter(|number| *number > 0);
     if ui.is_json() {
         ui.json(&Report {
             status: object(&status),
@@ -92,10 +107,15 @@ pub(crate) async fn run(global: &Global, args: &StatusArgs, ui: &Ui) -> Result<(
             feature_level_supported: level,
             keys: keys.map(KeysObject::from),
             pins,
+            shard,
+            shards: counts,
         })?;
     } else {
         let held = held_by.iter().flatten().map(|holder| format!("held by   {holder}"));
-        for line in screen(&status, level, keys).into_iter().chain(held).chain(pins::rows(&pins.unwrap_or_default())) {
+        let scope = shard.map_or(Scope::Cluster(counts), Scope::Shard);
+        for line in
+            screen(&status, level, keys, scope).into_iter().chain(held).chain(pins::rows(&pins.unwrap_or_default()))
+        {
             ui.line(&line)?;
         }
     }
@@ -107,9 +127,18 @@ pub(crate) async fn run(global: &Global, args: &StatusArgs, ui: &Ui) -> Result<(
             [first, more @ ..] => format!("{first}, and {} more", more.len()),
         };
         let next = "`quorate doctor` says why, and what to do";
-        return Err(CliError::new(Exit::Unhealthy, format!("the cluster is not healthy ({why})"), next));
+        let subject = shard.map_or_else(|| "the cluster".into(), |number| format!("shard {number}"));
+        return Err(CliError::new(Exit::Unhealthy, format!("{subject} is not healthy ({why})"), next));
     }
-    Ok(())
+    if args.check { shards.map(drop) } else { Ok(()) }
+}
+
+/// Returns the condition of all shards. The result is empty if `client` belongs to one shard.
+async fn all_shards(client: &Client, timeout: Duration) -> Result<ShardCase, CliError> {
+    if client.shard_number() > 0 {
+        return Ok(ShardCase::default());
+    }
+    shard_health::fetch(client, timeout).await.map_err(|error| find::error(error, false))
 }
 
 /// Returns the consumers and backups that keep the retention policy from deleting old records. Only the leader knows
@@ -158,7 +187,7 @@ mod tests {
     use crate::api::{AppendStages, DiskHealth, DiskSpace, Latency};
 
     fn screen(status: &Status) -> Vec<String> {
-        super::screen(status, Some(4), None)
+        super::screen(status, Some(4), None, Scope::Cluster(None))
     }
 
     fn status() -> Status {

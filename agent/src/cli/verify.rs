@@ -1,23 +1,25 @@
 //! `quorate verify`: checks every checksum in a stopped agent's data directory and reports all corruption.
 //!
-//! The log is opened read-only.
+//! The logs are opened read-only.
 
-use super::Global;
 use super::output::{self, CliError, Exit, Ui, thousands};
+use super::shards::Failures;
+use super::{Global, stopped_log};
 use crate::checkpoint::RejectedCheckpoint;
 use crate::codec;
 use crate::limits::printable;
 use crate::machine::internal_command;
 use crate::machine::registry::Command;
-use crate::node::Bootstrap;
+use crate::node::{Bootstrap, ShardKey};
 use crate::record;
 use crate::record::kv_codec::{KvRecord, is_kv_batch};
+use crate::server::offline::shards::StoredShards;
 use crate::server::{FORMATION, OfflineDataDir};
 use clap::Args;
 use quorate_raft::wal::{self, Damage, Entry, EntryKind, Start, TornTail, Verified, VerifyEvent};
 use quorate_raft::{Configuration, LogIndex};
 use serde::Serialize;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 /// Arguments of `quorate verify`.
@@ -26,11 +28,32 @@ pub(crate) struct VerifyArgs {
     /// The data directory of a stopped agent
     #[arg(long, env = "QUORATE_DATA", hide_env = true, value_name = "DIR")]
     data: PathBuf,
+    /// Verify only the replica of this shard; 0 is the main log [default: the main log and all shards]
+    #[arg(long, value_name = "N", value_parser = super::target::parse_shard)]
+    shard: Option<u32>,
 }
 
 #[derive(Serialize)]
 struct VerifyObject {
     v: u32,
+    #[serde(flatten)]
+    log: LogObject,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    shards: Vec<ShardObject>,
+}
+
+#[derive(Serialize)]
+struct ShardObject {
+    shard: u32,
+    folder: String,
+    /// The reason why the replica cannot be read at all. The fields of its log are then absent.
+    lost: Option<String>,
+    #[serde(flatten)]
+    log: Option<LogObject>,
+}
+
+#[derive(Serialize)]
+struct LogObject {
     records: u64,
     segments: usize,
     damaged: Vec<DamageObject>,
@@ -68,66 +91,137 @@ struct TornObject {
     bytes: u64,
 }
 
-/// Verifies the data directory. Exits with 11 if it finds corruption.
+/// Verifies the selected log, or all logs of the data directory. Exits with 11 if it finds corruption.
 pub(crate) fn run(_global: &Global, args: &VerifyArgs, ui: &Ui) -> Result<(), CliError> {
     let data = printable(&args.data.display().to_string());
-    let offline_dir = match OfflineDataDir::open(&args.data) {
-        Ok(Some(offline_dir)) => offline_dir,
-        Ok(None) => return Err(no_log_error(&data)),
-        Err(error) => {
-            let exit = if error.exit_code() == 75 { Exit::InUse } else { Exit::Config };
-            return Err(CliError::from_parts(exit, error.what_and_next()));
-        }
+    let offline_dir = stopped_log::open(&args.data, args.shard)?.ok_or_else(|| no_log_error(&data))?;
+    let mut log = CheckedLog::of(&offline_dir)?;
+    let stored = match args.shard {
+        Some(_) => StoredShards::default(),
+        None => StoredShards::read(&args.data).map_err(stopped_log::open_error)?,
     };
-    let started = Instant::now();
-    let bar = output::bytes_bar();
-    let mut visitor = |seen: VerifyEvent<'_>| match seen {
-        VerifyEvent::Entry { entry, .. } => payload_error(entry),
-        VerifyEvent::Progress { bytes, of } => {
-            bar.set_length(of);
-            bar.set_position(bytes);
-            None
-        }
-        VerifyEvent::Segment { .. } => None,
-    };
-    let verified = wal::verify(offline_dir.log(), &mut visitor);
-    bar.finish_and_clear();
-    let mut verified = verified.map_err(|error| match error {
-        wal::Error::Missing => no_log_error(&data),
-        wal::Error::Locked => CliError::new(Exit::InUse, format!("an agent uses {data}"), "stop that agent first"),
-        error @ wal::Error::Newer { .. } => CliError::from_parts(Exit::Error, error.what_and_next()),
-        error => CliError::new(Exit::Config, format!("{data} cannot be read ({error})"), "check its permissions"),
-    })?;
-    if let Some(what) = offline_dir.bootstrap_record_error() {
-        verified.damaged.push(Damage { file: FORMATION.into(), offset: 0, what, entries: None, records: None });
+    let files = offline_dir.bootstrap_record_error().map(|what| (FORMATION, what)).into_iter();
+    let catalogs = stored.catalogs.iter().filter_map(|(file, version)| Some((*file, version.clone().err()?)));
+    for (file, what) in files.chain(catalogs) {
+        log.verified.damaged.push(Damage { file: file.into(), offset: 0, what, entries: None, records: None });
     }
-    let mib_per_s = verified.bytes as f64 / f64::from(1 << 20) / started.elapsed().as_secs_f64().max(1e-6);
-    let (usable, unusable) = offline_dir.verify_checkpoints();
+    let shards = check_shards(&args.data, &stored);
     if ui.is_json() {
-        ui.json(&object(&verified, mib_per_s, &unusable))?;
+        let shards = shards.iter().map(|(key, checked)| ShardObject {
+            shard: key.number,
+            folder: key.to_string(),
+            lost: checked.as_ref().err().cloned(),
+            log: checked.as_ref().ok().map(CheckedLog::object),
+        });
+        ui.json(&VerifyObject { v: 1, log: log.object(), shards: shards.collect() })?;
     } else {
-        for line in lines(&verified, mib_per_s) {
-            ui.line(&line)?;
+        let own = lines(&log.verified, log.mib_per_s).into_iter().chain(log.checkpoint_lines());
+        own.chain(shards.iter().flat_map(shard_lines)).try_for_each(|line| ui.line(&line))?;
+    }
+    log.verdict()?;
+    let mut failures = Failures::default();
+    for (key, checked) in &shards {
+        let lost =
+            |why| CliError::new(Exit::Corrupt, format!("the replica is lost ({why})"), "see `quorate explain E0173`");
+        if let Err(error) = checked.as_ref().map_err(lost).and_then(CheckedLog::verdict) {
+            failures.push(key.number, error);
         }
-        for RejectedCheckpoint { name, why } in &unusable {
-            ui.line(&printable(&format!("unusable  checkpoint {name}: {why}")))?;
+    }
+    failures.into_result()
+}
+
+/// The result for one replica, or the reason why it cannot be read at all.
+type CheckedShard = (ShardKey, Result<CheckedLog, String>);
+
+fn check_shards(data: &Path, stored: &StoredShards) -> Vec<CheckedShard> {
+    let check = |folder: &Path| {
+        let opened =
+            OfflineDataDir::open_folder(data, folder).map_err(|error| stopped_log::open_error(error).message)?;
+        CheckedLog::of(&opened.ok_or("its folder has no log")?).map_err(|error| error.message)
+    };
+    let present = stored.folders.iter().map(|folder| (folder.key, check(&folder.path)));
+    let missing = stored.missing.iter().map(|key| (*key, Err("its folder is missing".into())));
+    let mut all: Vec<_> = present.chain(missing).collect();
+    all.sort_by_key(|(key, _)| *key);
+    all
+}
+
+fn shard_lines((key, checked): &CheckedShard) -> Vec<String> {
+    let row = |value: String| format!("{:<9} {value}", format!("shard {}", key.number));
+    let log = match checked {
+        Ok(log) => log,
+        Err(why) => return vec![row(format!("lost: {}", printable(why)))],
+    };
+    let Verified { records, bytes, damaged, .. } = &log.verified;
+    let state = if damaged.is_empty() { "no damage" } else { "damaged" };
+    let summary = row(format!("{}, {}, {state}", output::records(*records), output::bytes(*bytes)));
+    let damage = damaged.iter().map(|damage| format!("  - {}", printable(&describe_damage(damage))));
+    [summary].into_iter().chain(damage).chain(log.checkpoint_lines()).collect()
+}
+
+/// The result of verifying one log and its checkpoints.
+struct CheckedLog {
+    /// The directory that has the log.
+    path: String,
+    verified: Verified,
+    mib_per_s: f64,
+    usable_checkpoints: usize,
+    unusable_checkpoints: Vec<RejectedCheckpoint>,
+}
+
+impl CheckedLog {
+    fn of(offline_dir: &OfflineDataDir) -> Result<Self, CliError> {
+        let path = printable(&offline_dir.path().display().to_string());
+        let started = Instant::now();
+        let bar = output::bytes_bar();
+        let mut visitor = |seen: VerifyEvent<'_>| match seen {
+            VerifyEvent::Entry { entry, .. } => payload_error(entry),
+            VerifyEvent::Progress { bytes, of } => {
+                bar.set_length(of);
+                bar.set_position(bytes);
+                None
+            }
+            VerifyEvent::Segment { .. } => None,
+        };
+        let verified = wal::verify(offline_dir.log(), &mut visitor);
+        bar.finish_and_clear();
+        let verified = verified.map_err(|error| match error {
+            wal::Error::Missing => no_log_error(&path),
+            wal::Error::Locked => CliError::new(Exit::InUse, format!("an agent uses {path}"), "stop that agent first"),
+            error @ wal::Error::Newer { .. } => CliError::from_parts(Exit::Error, error.what_and_next()),
+            error => CliError::new(Exit::Config, format!("{path} cannot be read ({error})"), "check its permissions"),
+        })?;
+        let mib_per_s = verified.bytes as f64 / f64::from(1 << 20) / started.elapsed().as_secs_f64().max(1e-6);
+        let (usable_checkpoints, unusable_checkpoints) = offline_dir.verify_checkpoints();
+        Ok(Self { path, verified, mib_per_s, usable_checkpoints, unusable_checkpoints })
+    }
+
+    fn object(&self) -> LogObject {
+        object(&self.verified, self.mib_per_s, &self.unusable_checkpoints)
+    }
+
+    fn checkpoint_lines(&self) -> impl Iterator<Item = String> {
+        let line = |one: &RejectedCheckpoint| printable(&format!("unusable  checkpoint {}: {}", one.name, one.why));
+        self.unusable_checkpoints.iter().map(line)
+    }
+
+    fn verdict(&self) -> Result<(), CliError> {
+        let Self { path, verified, .. } = self;
+        // An agent rebuilds its state from the other checkpoint, or from a log that is complete.
+        let is_trimmed = verified.meta.is_some_and(|meta| meta.start != Start::default());
+        if is_trimmed && self.usable_checkpoints == 0 && !self.unusable_checkpoints.is_empty() {
+            let what = format!("{path} is damaged (its log is trimmed, and none of its checkpoints is usable)");
+            let next = "start the agent: it copies the state from another member; if there is none, restore a backup";
+            return Err(CliError::new(Exit::Corrupt, what, next));
         }
+        let count_text = match verified.damaged.len() as u64 + verified.more_damaged {
+            0 => return Ok(()),
+            1 => "1 place".to_owned(),
+            count => format!("{} places", thousands(count)),
+        };
+        let next = "start the agent: it repairs the damage with copies from the other members; if there are none, keep the directory as it is";
+        Err(CliError::new(Exit::Corrupt, format!("{path} is damaged (in {count_text})"), next))
     }
-    // An agent rebuilds its state from the other checkpoint, or from a log that is complete.
-    let is_trimmed = verified.meta.is_some_and(|meta| meta.start != Start::default());
-    if is_trimmed && usable == 0 && !unusable.is_empty() {
-        let what = format!("{data} is damaged (its log is trimmed, and none of its checkpoints is usable)");
-        let next = "start the agent: it copies the state from another member; if there is none, restore a backup";
-        return Err(CliError::new(Exit::Corrupt, what, next));
-    }
-    let damage_count = verified.damaged.len() as u64 + verified.more_damaged;
-    if damage_count == 0 {
-        return Ok(());
-    }
-    let count_text =
-        if damage_count == 1 { "1 place".to_owned() } else { format!("{} places", thousands(damage_count)) };
-    let next = "start the agent: it repairs the damage with copies from the other members; if there are none, keep the directory as it is";
-    Err(CliError::new(Exit::Corrupt, format!("{data} is damaged (in {count_text})"), next))
 }
 
 fn no_log_error(data: &str) -> CliError {
@@ -163,10 +257,9 @@ fn key_record_error(batch: &[u8]) -> Option<String> {
     (!is_valid).then(|| "a record of the key-value store cannot be decoded".to_owned())
 }
 
-fn object(verified: &Verified, mib_per_s: f64, unusable: &[RejectedCheckpoint]) -> VerifyObject {
+fn object(verified: &Verified, mib_per_s: f64, unusable: &[RejectedCheckpoint]) -> LogObject {
     let checkpoint = |one: &RejectedCheckpoint| CheckpointObject { file: one.name.clone(), what: one.why.clone() };
-    VerifyObject {
-        v: 1,
+    LogObject {
         records: verified.records,
         segments: verified.segments,
         damaged: verified.damaged.iter().map(damage_object).collect(),
@@ -271,7 +364,8 @@ mod tests {
             "{output}"
         );
         assert!(output.contains("7 bytes at byte 5000 of y.wal") && output.contains("no damage"), "{output}");
-        let json = serde_json::to_string(&object(&verified, 1.25, &[])).unwrap();
+        let json = serde_json::to_string(&VerifyObject { v: 1, log: object(&verified, 1.25, &[]), shards: Vec::new() })
+            .unwrap();
         assert_eq!(
             json,
             r#"{"v":1,"records":1234,"segments":2,"damaged":[{"file":"x.wal","offset":4096,"what":"entry 3 does not match its checksum","first_index":3,"last_index":3,"first_offset":4,"last_offset":5}],"more_damaged":0,"entries":700,"superseded_entries":0,"bytes":2048,"torn_tail":{"file":"y.wal","offset":5000,"bytes":7},"mib_per_s":1.3,"unusable_checkpoints":[]}"#

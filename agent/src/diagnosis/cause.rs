@@ -179,6 +179,18 @@ causes! {
     ReplicaDiverged = 170, Error, "the replicas of a state machine disagree";
     /// The pin of a state machine or a view keeps retention from deleting records, and does not move.
     PinBlocksRetention = 169, Warning, "a pin keeps retention from deleting records";
+    /// The folder of a replica is gone or does not open.
+    ReplicaLost = 173, Error, "an agent has lost its replica of a shard";
+    /// The folder of a shard cannot be created or deleted.
+    ShardFolderFailed = 175, Error, "the folder of a shard cannot be created or deleted";
+    /// A shard has no leader.
+    ShardNoQuorum = 171, Critical, "a shard has no quorum";
+    /// No node of the cluster has a replica of a shard.
+    TopicRestoring = 176, Error, "no agent has the replicas of a topic";
+    /// A shard has fewer working replicas than its topic asks for.
+    ShardDegraded = 172, Warning, "a shard has too few replicas";
+    /// A data directory has the folder of a shard that its catalog does not list.
+    UnknownFolder = 174, Warning, "the folder of a shard is not in the catalog";
     /// The agent reports a problem that has no dedicated code.
     Reported = 190, Warning, "an agent reports a problem";
 }

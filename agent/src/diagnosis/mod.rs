@@ -23,6 +23,8 @@ mod order;
 mod pages;
 mod quorum;
 mod restored;
+#[cfg(feature = "cli")]
+pub(crate) mod shards;
 #[cfg(test)]
 mod tests;
 mod trust;

@@ -3,6 +3,8 @@
 
 mod directories;
 mod restored;
+#[cfg(feature = "cli")]
+mod shards;
 mod upkeep;
 
 use super::*;

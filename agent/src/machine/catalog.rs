@@ -139,7 +139,7 @@ impl Catalog {
     }
 
     /// Applies a registry entry: its command for the catalog, if any, and its effect on `registry`.
-    pub(super) fn apply_registry_entry(&mut self, registry: &Registry, time: Wall, command: Option<CatalogCommand>) {
+    pub(crate) fn apply_registry_entry(&mut self, registry: &Registry, time: Wall, command: Option<CatalogCommand>) {
         if command.is_none() && !self.is_enabled() {
             return;
         }

@@ -1,20 +1,22 @@
-//! `quorate backup`: writes all records of a running cluster to one file, through any agent.
-//!
-//! The file gets its final name only after it has been read back and fully verified.
+//! `quorate backup`: writes all records of a log to one file, through any agent, or verifies such files.
 
+mod all;
+mod file;
 pub(super) mod input;
 
-use super::new_file::{self, NewFile};
-use super::output::{self, CliError, Exit, Ui, bytes};
-use super::{Global, find, interrupt};
-use crate::backup::{self, Backup, CreateError, CreateEvent, Created, ReadBackError, Summary, VerifiedBackup};
+use super::output::{self, CliError, Exit, Ui};
+use super::target::OneLog;
+use super::{Global, find, shard_health};
+use crate::backup::VerifiedBackup;
+use crate::client::Client;
+use crate::limits::printable;
+use crate::topics::{TopicFilter, TopicState};
 use clap::Args;
-use find::AgentTarget;
-use indicatif::ProgressBar;
+use file::Contents;
 use serde::Serialize;
-use std::cell::LazyCell;
 use std::io::{self, IsTerminal};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::time::Duration;
 
 /// Arguments of `quorate backup`.
 #[derive(Debug, Args)]
@@ -33,30 +35,28 @@ pub(crate) struct BackupArgs {
     // too, setting it would make a nightly backup job verify a file instead of writing a backup.
     #[arg(long)]
     pub(super) verify: bool,
+    /// Back up the main log and every shard. FILE, MORE and --since are then directories
+    // `--all` has no environment variable. QUORATE_ALL is meant for commands that list, and would turn FILE into a
+    // directory here.
+    #[arg(long, conflicts_with_all = ["shard", "topic"])]
+    all: bool,
+    #[command(flatten)]
+    log: OneLog,
 }
 
 #[derive(Serialize)]
 struct BackupObject {
     v: u32,
-    records: u64,
-    bytes: u64,
-    first: u64,
-    /// The offset of the last record, or `None` if the backup has no records.
-    last: Option<u64>,
-    sha256: String,
-}
-
-impl BackupObject {
-    fn new(first: u64, summary: &Summary) -> Self {
-        let Summary { records, next, bytes, sha256, .. } = *summary;
-        let last = next.checked_sub(1).filter(|_| records > 0);
-        Self { v: 1, records, bytes, first, last, sha256: hex::encode(sha256) }
-    }
-
-    fn line(&self) -> String {
-        let span = self.last.map_or_else(String::new, |last| format!(", offsets {} to {last}", self.first));
-        format!("{}{span}, {}, SHA-256 {}", output::records(self.records), bytes(self.bytes), self.sha256)
-    }
+    #[serde(flatten)]
+    contents: Contents,
+    /// The shard and its topic. Absent for the main log.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shard: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    topic: Option<String>,
+    /// The topics whose records a new backup of the main log lacks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    topics_left_out: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -79,16 +79,43 @@ pub(super) fn verify(args: &BackupArgs, ui: &Ui) -> Result<(), CliError> {
         let hint = "list the files in order: `quorate backup --verify FIRST NEXT`";
         return Err(CliError::new(Exit::Usage, "--verify cannot be used with --since", hint));
     }
-    let files = [std::slice::from_ref(&args.file), &args.more].concat();
-    let verified = input::verify(&files, Some("quorate backup --verify -"))?;
+    if args.log.shard.is_some() || args.log.topic.is_some() {
+        let what = "--verify cannot be used with --shard or --topic";
+        return Err(CliError::new(Exit::Usage, what, "omit them: each file names its shard"));
+    }
+    let paths = [std::slice::from_ref(&args.file), &args.more].concat();
+    if !args.all {
+        return verify_chain(&paths, &[], ui);
+    }
+    all::chains(&paths)?.into_iter().try_for_each(|chain| {
+        let (files, listed): (Vec<_>, Vec<_>) = chain.into_iter().unzip();
+        verify_chain(&files, &listed, ui)
+    })
+}
+
+/// Verifies the successive backups of one log. `listed` has their contents according to the manifests, if there are any.
+fn verify_chain(files: &[PathBuf], listed: &[Contents], ui: &Ui) -> Result<(), CliError> {
+    if let Some(missing) = files.iter().find(|file| !listed.is_empty() && !file.exists()) {
+        let what = format!("{} is missing", input::name(missing));
+        return Err(CliError::new(Exit::Corrupt, what, "copy it into the directory, or make another backup"));
+    }
+    let verified = input::verify(files, Some("quorate backup --verify -"))?;
     for (n, (file, VerifiedBackup { header, summary, level, facts })) in files.iter().zip(verified).enumerate() {
-        let (backup, time) = (BackupObject::new(header.from, &summary), output::time(header.time_us, 0));
+        let (contents, time) = (Contents::new(header.from, &summary), output::time(header.time_us, 0));
         let (name, continuation) = (input::name(file), header.from != header.first);
+        if listed.get(n).is_some_and(|listed| *listed != contents) {
+            let what = format!("{name} is not the file that the manifest lists");
+            return Err(CliError::new(Exit::Corrupt, what, "copy the right file, or make another backup"));
+        }
+        let (shard, topic) = header.origin.map(|origin| (origin.shard, origin.topic)).unzip();
         if ui.is_json() {
             let (file, log_id) = (file.display().to_string(), hex::encode(header.log_id));
+            let backup = BackupObject { v: 1, contents, shard, topic, topics_left_out: Vec::new() };
             ui.json(&VerifiedObject { backup, file, log_id, time, level, facts, continuation })?;
         } else {
-            ui.line(&format!("{name}: ok, made {time} at feature level {level}, {}", backup.line()))?;
+            let origin = shard.zip(topic).map(|(shard, topic)| format!("shard {shard} of {}, ", printable(&topic)));
+            let origin = origin.unwrap_or_default();
+            ui.line(&format!("{name}: ok, {origin}made {time} at feature level {level}, {}", contents.line()))?;
         }
         if continuation && n == 0 {
             let what = format!("{name} can be restored only after the backup that ends before offset {}", header.from);
@@ -98,105 +125,57 @@ pub(super) fn verify(args: &BackupArgs, ui: &Ui) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Writes a backup, and verifies it before renaming it to its final name.
+/// Writes a backup of the selected log, or of all logs.
 pub(super) async fn run(global: &Global, args: &BackupArgs, ui: &Ui) -> Result<(), CliError> {
     let is_stdout = input::is_stdio(&args.file);
+    if is_stdout && args.all {
+        return Err(CliError::new(Exit::Usage, "--all writes several files", "give a directory instead of -"));
+    }
     if is_stdout && io::stdout().is_terminal() {
         let what = "a backup is binary data, and standard output is a terminal";
         return Err(CliError::new(Exit::Usage, what, "give a file, or redirect the output"));
     }
-    let since = args.since.as_deref().map(read_one).transpose()?.flatten();
-    let client = find::client(global, AgentTarget::Any)?;
-    let (backup, hold) = Backup::prepare(&client, since.as_ref()).await.map_err(create_error)?;
-    let file = NewFile::create(&args.file)?;
-    let on_signal = interrupt::on_signal(move || hold.release_blocking())
-        .map_err(|error| CliError::system("cannot handle signals", &error, "try again"))?;
-    let bar: LazyCell<ProgressBar> = LazyCell::new(output::bytes_bar);
-    let written = backup.write_to(file, &|event| show_progress(event, &bar, ui)).await;
-    drop(on_signal);
-    let (mut file, Created { from, summary }) = written.map_err(create_error)?;
-    if let Some(path) = file.sync().map_err(write_error)? {
-        check_written(&path, &summary)?;
+    if args.all {
+        return all::run(&args.log.connect(global, ui).await?, &args.file, args.since.as_deref(), ui).await;
     }
-    file.finish().map_err(|error| match error.kind() {
-        io::ErrorKind::AlreadyExists => new_file::already_exists_error(&args.file),
-        _ => write_error(error),
-    })?;
-    let report = BackupObject::new(from, &summary);
+    args.log.prepare("a file holds one log; `quorate backup DIR --all` saves all logs", ui)?;
+    let since = args.since.as_deref().map(file::read_one).transpose()?.flatten();
+    let client = args.log.connect(global, ui).await?;
+    let origin = match client.shard_number() {
+        0 => None,
+        number => {
+            let listed = client.list_topics(TopicFilter::Shard(number), false).await;
+            listed.map_err(|error| find::error(error, false))?.topics.first().map(|topic| all::origin(topic, number))
+        }
+    };
+    let (shard, topic) = origin.clone().map(|origin| (origin.shard, origin.topic)).unzip();
+    let contents = file::write(&client, origin, &args.file, since.as_ref(), ui).await?;
+    let topics_left_out =
+        if shard.is_none() { warn_about_topics(&client, global.timeout, ui).await } else { Vec::new() };
     match (is_stdout, ui.is_json()) {
-        (true, _) => ui.note(&report.line()),
-        (false, true) => ui.json(&report)?,
-        (false, false) => ui.line(&report.line())?,
+        (true, _) => ui.note(&contents.line()),
+        (false, true) => ui.json(&BackupObject { v: 1, contents, shard, topic, topics_left_out })?,
+        (false, false) => ui.line(&contents.line())?,
     }
     Ok(())
 }
 
-fn read_one(path: &Path) -> Result<Option<VerifiedBackup>, CliError> {
-    Ok(input::verify(&[path.into()], None)?.pop())
-}
-
-/// Reads the temporary file back from disk and compares it with `summary`.
-fn check_written(path: &Path, summary: &Summary) -> Result<(), CliError> {
-    let hint = "check that disk, and make another backup";
-    let bar = input::progress_bar(&[path.into()]);
-    let checked = backup::check_written(path, summary, &|read| bar.inc(read));
-    bar.finish_and_clear();
-    checked.map_err(|error| match error {
-        ReadBackError::Mismatch => {
-            CliError::new(Exit::Corrupt, "the file does not hold what was written, and was removed", hint)
+/// Warns if there are topics, whose records a backup of the main log lacks. Returns their names.
+async fn warn_about_topics(client: &Client, timeout: Duration, ui: &Ui) -> Vec<String> {
+    const NEXT: &str = "`quorate backup DIR --all` saves them too";
+    let topics = match shard_health::fetch(client, timeout).await {
+        Ok(shards) => shards.topics,
+        Err(error) => {
+            ui.warn(
+                "topics_left_out",
+                &format!("the backup has no records of topics, if there are any ({}); {NEXT}", error.what()),
+            );
+            return Vec::new();
         }
-        ReadBackError::Unusable(unusable) => CliError { hint: hint.into(), ..input::error(unusable, None) },
-    })
-}
-
-fn show_progress(event: CreateEvent, bar: &LazyCell<ProgressBar>, ui: &Ui) {
-    match event {
-        CreateEvent::NotHeld => ui.warn(
-            "not_held",
-            "the disks are too full to store a hold; the backup fails if its records are trimmed meanwhile",
-        ),
-        CreateEvent::FactsMissing => ui.warn(
-            "facts_missing",
-            "the agent is too old to have facts; if newer agents have some, back up through one of them",
-        ),
-        CreateEvent::CopyStarted { estimated_bytes } => bar.set_length(estimated_bytes),
-        CreateEvent::Copied { bytes } => bar.inc(bytes),
-        CreateEvent::CopyEnded => bar.finish_and_clear(),
+    };
+    let names: Vec<_> = topics.into_iter().filter(|t| t.state != TopicState::Deleting).map(|t| t.name).collect();
+    if !names.is_empty() {
+        ui.warn("topics_left_out", &format!("the backup has no records of these topics: {}; {NEXT}", names.join(", ")));
     }
-}
-
-/// Converts `error` to a message, a hint and an exit code.
-fn create_error(error: CreateError) -> CliError {
-    const FULL_BACKUP: &str = "make a full backup, without --since";
-    match error {
-        CreateError::NoLog => {
-            CliError::new(Exit::NoQuorum, "there is no log yet", "wait until the agent has joined its cluster")
-        }
-        CreateError::DifferentLog { previous, current } => {
-            let what =
-                format!("that backup is of log {}, and this is log {}", hex::encode(previous), hex::encode(current));
-            CliError::new(Exit::Conflict, what, FULL_BACKUP)
-        }
-        CreateError::Trimmed { from, first } => {
-            let what = format!("offset {from} is trimmed; the first available offset is {first}");
-            CliError::new(Exit::NotFound, what, FULL_BACKUP)
-        }
-        CreateError::HoldTrimmed(error) => CliError { hint: FULL_BACKUP.into(), ..find::idempotent_error(error) },
-        CreateError::Hold(error) => find::idempotent_error(error),
-        CreateError::HoldTask(error) => CliError::system("cannot hold the records", &error, "report this"),
-        CreateError::Read(error) => find::error(error, false),
-        CreateError::UnusableState => {
-            let what = "the agent returned no valid state snapshot for its log";
-            CliError::new(Exit::NoQuorum, what, "try again in a minute, or ask another agent")
-        }
-        CreateError::Incomplete { end } => {
-            let what = format!("the agent stopped sending records before offset {end}");
-            CliError::new(Exit::NoQuorum, what, "try again, or ask another agent")
-        }
-        CreateError::Write(error) => write_error(error),
-    }
-}
-
-fn write_error(error: io::Error) -> CliError {
-    CliError::system("cannot write the backup", &error, "free up disk space, or give another file")
+    names
 }

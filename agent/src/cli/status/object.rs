@@ -6,6 +6,7 @@
 use super::{ClusterState, codes, unconfirmed};
 use crate::api::{DiskHealth, Holder, Latency, QueueLoad, ScrubState};
 use crate::cli::pins::Pin;
+use crate::cli::shard_health::ShardCounts;
 use crate::client::Status;
 use crate::kv::Usage;
 use serde::Serialize;
@@ -26,6 +27,12 @@ pub(super) struct Report<'a> {
     pub(super) keys: Option<KeysObject>,
     /// The pins of state machines and the named pins, or null if no leader responded or the log does not support them.
     pub(super) pins: Option<Vec<Pin>>,
+    /// The shard that the other fields describe. Absent for the main log.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) shard: Option<u32>,
+    /// The numbers of shards. Absent if there are no topics.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) shards: Option<ShardCounts>,
 }
 
 #[derive(Serialize)]

@@ -1,13 +1,23 @@
-//! The text output of `quorate status`: one screen with a row per topic.
+//! The text output of `quorate status`: one screen with a row per subject.
 //!
 //! All text from the agent is escaped before it is printed.
 
 use super::{ClusterState, codes, unconfirmed};
 use crate::api::{AppendStages, DiskHealth, DiskSpace, QueueLoad};
 use crate::cli::output::{self, thousands};
+use crate::cli::shard_health::ShardCounts;
 use crate::client::Status;
 use crate::kv::Usage;
 use crate::limits::printable;
+
+/// What a status describes.
+#[derive(Clone, Copy)]
+pub(super) enum Scope {
+    /// The main log, and the shards if there are any.
+    Cluster(Option<ShardCounts>),
+    /// The shard with this number.
+    Shard(u32),
+}
 
 /// Formats the append latency and its stages as one line. Returns `None` if the agent handled no recent appends as
 /// leader.
@@ -104,7 +114,7 @@ pub(super) fn describe_records(status: &Status) -> String {
 
 /// Returns the lines of the text output of `quorate status`. `level` is the highest feature level (cluster-wide format
 /// version) that the agent supports.
-pub(super) fn screen(status: &Status, level: Option<u64>, usage: Option<Usage>) -> Vec<String> {
+pub(super) fn screen(status: &Status, level: Option<u64>, usage: Option<Usage>, scope: Scope) -> Vec<String> {
     let names = |names: &[String]| match names {
         [] => "none".to_owned(),
         names => printable(&names.join(" ")),
@@ -117,13 +127,19 @@ pub(super) fn screen(status: &Status, level: Option<u64>, usage: Option<Usage>) 
         n => format!("{n} failures"),
     };
     let state = ClusterState::of(status);
+    let counts = if let Scope::Cluster(counts) = scope { counts } else { None };
+    let subject = if counts.is_some() { "the main log" } else { "it" };
     let availability = match status.tolerates {
-        0 => "it works, but tolerates no failure".to_owned(),
-        1 => "it works, and tolerates 1 more failure".to_owned(),
-        n => format!("it works, and tolerates {n} more failures"),
+        _ if counts.is_some_and(|counts| counts.unavailable > 0) => {
+            "the main log works, but not every shard".to_owned()
+        }
+        0 => format!("{subject} works, but tolerates no failure"),
+        1 => format!("{subject} works, and tolerates 1 more failure"),
+        n => format!("{subject} works, and tolerates {n} more failures"),
     };
     let health = match state {
         _ if status.healthy => "healthy".to_owned(),
+        ClusterState::NoLeader if counts.is_some() => "NOT HEALTHY: the main log has no leader".into(),
         ClusterState::NoLeader => "NOT HEALTHY: no leader, nothing can be appended".into(),
         ClusterState::Forming => "NOT HEALTHY: no log yet".into(),
         ClusterState::Removed => "NOT HEALTHY: this agent was removed".into(),
@@ -136,7 +152,10 @@ pub(super) fn screen(status: &Status, level: Option<u64>, usage: Option<Usage>) 
     };
     let level = level.map_or_else(String::new, |level| format!(", supports feature level {level}"));
     let mut lines = vec![
-        row("cluster", format!("{}  {health}", printable(&status.cluster))),
+        match scope {
+            Scope::Cluster(_) => row("cluster", format!("{}  {health}", printable(&status.cluster))),
+            Scope::Shard(number) => row("shard", format!("{number}  {health}")),
+        },
         row("log id", status.log_id.as_deref().map_or_else(|| "none yet".into(), printable)),
         row(
             "agent",
@@ -155,6 +174,7 @@ pub(super) fn screen(status: &Status, level: Option<u64>, usage: Option<Usage>) 
         lines.push(row("draining", names(&status.draining)));
     }
     lines.push(row("log", format!("{}, {} on disk", describe_records(status), output::bytes(status.bytes))));
+    lines.extend(counts.map(|counts| row("shards", counts.to_string())));
     lines.extend(usage.map(|usage| row("keys", keys(usage))));
     lines.extend(usage.and_then(locks).map(|line| row("locks", line)));
     lines.extend(disk(&status.disk).map(|line| row("disk", line)));

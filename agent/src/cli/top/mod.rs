@@ -7,6 +7,7 @@ mod view;
 use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
+use super::shard_health;
 use crate::api::Overview;
 use crate::client::{Client, ConnectOptions, Watch};
 use crate::duration;
@@ -90,8 +91,11 @@ async fn show(
             },
             _ = ticks.tick() => {
                 let begun = Instant::now();
-                let (own, others) = cluster.poll(&view.agents_to_query()).await;
+                let (client, agents) = (cluster.client.clone(), view.agents_to_query());
+                let ((own, others), shards) =
+                    tokio::join!(cluster.poll(&agents), shard_health::fetch(&client, QUERY_TIMEOUT));
                 view.update(own, others, begun.into_std());
+                view.update_shards(shards.ok());
             }
             event = next(&mut events) => match event {
                 Some(event) => view.push_event(super::output::now(), &event),

@@ -74,6 +74,7 @@ fn head(view: &View) -> Vec<Line<'static>> {
     let (records, rate, size) = (thousands(status.next), thousands(view.rate as u64), bytes(status.bytes));
     let second = format!("{records} records   {rate}/s   {latency_text}   {size} on disk");
     let mut all = vec![Line::from(first), Line::from(second)];
+    all.extend(view.shard_counts().map(|counts| Line::from(format!("shards: {counts}"))));
     if status.problems.is_empty() {
         all.push(Line::from(format!("no problem; {} more voters may fail", status.tolerates)));
     }

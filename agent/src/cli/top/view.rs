@@ -1,6 +1,8 @@
 //! The data shown by `quorate top`: the latest agent overviews, rates computed between refreshes, and recent events.
 
 use crate::api::{Member, Overview};
+use crate::cli::shard_health::{self, ShardCounts};
+use crate::diagnosis::shards::ShardCase;
 use crate::events::Event;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
@@ -20,6 +22,8 @@ pub(super) struct View {
     pub(super) rate: f64,
     /// Recent events as (wall-clock time, description), newest first.
     pub(super) events: VecDeque<(i64, String)>,
+    /// The last known condition of the shards.
+    shards: ShardCase,
     last_sample: Option<(Instant, u64)>,
 }
 
@@ -33,7 +37,15 @@ pub(super) struct Agent {
 
 impl View {
     pub(super) fn new(cluster: Overview) -> Self {
-        Self { cluster, is_fresh: true, agents: BTreeMap::new(), rate: 0.0, events: VecDeque::new(), last_sample: None }
+        Self {
+            cluster,
+            is_fresh: true,
+            agents: BTreeMap::new(),
+            rate: 0.0,
+            events: VecDeque::new(),
+            shards: ShardCase::default(),
+            last_sample: None,
+        }
     }
 
     /// Returns the name and address of each alive agent, with the agents that replicate the log first.
@@ -62,6 +74,22 @@ impl View {
                 .map_or(0.0, |agent| per_second(agent.last_sample.1, acked, at - agent.last_sample.0));
             self.agents.insert(name, Agent { overview, appends, last_sample: (at, acked) });
         }
+    }
+
+    /// Updates the condition of the shards, unless the agent did not respond. Call it after [`update`](Self::update).
+    pub(super) fn update_shards(&mut self, shards: Option<ShardCase>) {
+        if let Some(shards) = shards {
+            self.shards = shards;
+        }
+        // A status that is not fresh has the problems of the shards already.
+        if self.is_fresh {
+            shard_health::add_problems(&self.shards, &mut self.cluster.status);
+        }
+    }
+
+    /// Returns the numbers of shards, or `None` if there are no topics.
+    pub(super) fn shard_counts(&self) -> Option<ShardCounts> {
+        ShardCounts::of(&self.shards, &self.cluster.status.name)
     }
 
     /// Adds an event to the list of recent events.

@@ -5,11 +5,13 @@
 
 mod group;
 mod machine;
+mod shards;
 mod trust;
 mod upkeep;
 
 pub(super) use group::*;
 pub(super) use machine::*;
+pub(super) use shards::*;
 pub(super) use trust::*;
 pub(super) use upkeep::*;
 

@@ -101,7 +101,8 @@ pub(in crate::server) fn finish_recovery(path: &Path, time: &str) -> Result<Path
         create_dir(&target).map_err(at("create", &target))?;
     }
     // Skip steps that are already done, because a crash may have happened between any two.
-    for name in [CHECKPOINTS, LOG] {
+    // The catalog names the old log. It lists no topic, or the recovery would have been refused.
+    for name in [CATALOG, CATALOG_COPY, CHECKPOINTS, LOG] {
         let (from, to) = (path.join(name), target.join(name));
         if path.join(RECOVERING).exists() && !to.exists() && from.exists() {
             rename(&from, &to)?;

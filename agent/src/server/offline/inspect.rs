@@ -9,14 +9,17 @@
 //! longer than that for its lock (`data_dir/mod.rs`). This check is repeated after the log was read. If an agent has
 //! started meanwhile, the results from the log are discarded.
 
+use super::shards::{ShardFolder, StoredShards};
 use crate::api::{DamagedEntries, DiskSpace};
 use crate::descriptor::{self, Descriptor};
+use crate::diagnosis::shards::{DamagedReplica, ShardCase};
 use crate::diagnosis::{LocalFacts, LocalTrouble};
 use crate::diagnostics::{CertificateDiagnostics, ConnectFailure};
 use crate::server::data_dir::archive::LOCK;
 use crate::server::data_dir::gossip_state;
 use crate::server::data_dir::keys::{NODE_KEY, NODE_KEY_COPY};
 use crate::server::rpc::diagnostics::facts;
+use crate::topics::{ReplicaProblem, ReplicaProblemKind};
 use quorate_certs::{CertsError, ClusterId, Identity};
 use quorate_raft::wal::{self, Meta, OsDisk, Verified};
 use quorate_transport::NodeKey;
@@ -94,6 +97,49 @@ pub(crate) fn inspect(data: &Path, certs: Option<&Path>, options: InspectOptions
         diagnostics.name = holder.as_ref().map(|agent| agent.name.clone());
     }
     (diagnostics, holder)
+}
+
+/// Finds the problems of the replicas in the directory `data`, which belongs to the stopped agent `agent`. Returns none
+/// if an agent has started meanwhile.
+pub(crate) fn inspect_shards(data: &Path, stored: &StoredShards, agent: &str, options: InspectOptions) -> ShardCase {
+    let mut case = ShardCase::default();
+    let problem = |shard, kind, what| ReplicaProblem { agent: agent.into(), shard, kind, what };
+    let missing = stored.missing.iter().map(|key| (key.number, format!("the folder shards/{key} is missing")));
+    case.problems.extend(missing.map(|(shard, what)| problem(shard, ReplicaProblemKind::Lost, what)));
+    let mut budget = if options.verify { u64::MAX } else { AUTO_VERIFY_BYTES_MAX };
+    for ShardFolder { key, path, is_listed } in &stored.folders {
+        let (shard, name) = (key.number, format!("the folder shards/{key}"));
+        if !is_listed {
+            case.problems.push(problem(
+                shard,
+                ReplicaProblemKind::UnknownFolder,
+                format!("{name} is not in the catalog"),
+            ));
+            continue;
+        }
+        match first_damage(&path.join(crate::server::data_dir::archive::LOG), &mut budget) {
+            Ok(damage) => case.damaged.extend(damage.map(|what| DamagedReplica { shard, what })),
+            Err(why) => {
+                case.problems.push(problem(shard, ReplicaProblemKind::Lost, format!("{name} does not open ({why})")))
+            }
+        }
+    }
+    if super::stopped_dir::is_in_use(data) { ShardCase::default() } else { case }
+}
+
+/// Opens the log in `path`, and describes its first corruption. Its checksums are verified only if `budget` has enough
+/// bytes left.
+fn first_damage(path: &Path, budget: &mut u64) -> Result<Option<String>, String> {
+    let disk = OsDisk::open_to_look(path).map_err(|error| error.to_string())?;
+    wal::peek(&disk).map_err(|error| error.to_string())?;
+    let Some(left) = budget.checked_sub(directory_bytes(path)) else { return Ok(None) };
+    *budget = left;
+    let verified = wal::verify(&disk, &mut |_| None).map_err(|error| error.to_string())?;
+    Ok(verified.damaged.first().map(|damage| format!("{} at byte {}: {}", damage.file, damage.offset, damage.what)))
+}
+
+fn directory_bytes(path: &Path) -> u64 {
+    fs::read_dir(path).into_iter().flatten().flatten().filter_map(|e| Some(e.metadata().ok()?.len())).sum()
 }
 
 /// Finds the agent that uses `data`, through the descriptor files that running agents publish. If the directory is
@@ -214,9 +260,7 @@ fn check_log(data: &Path, options: InspectOptions, diagnostics: &mut LocalFacts)
         Err(wal::Error::Io { source, .. }) => return add_io_error(diagnostics, &path, &source),
         Err(error) => add_problem(diagnostics, "failed", error.to_string()),
     }
-    let bytes: u64 =
-        fs::read_dir(&path).into_iter().flatten().flatten().filter_map(|e| Some(e.metadata().ok()?.len())).sum();
-    if (options.verify || bytes <= AUTO_VERIFY_BYTES_MAX)
+    if (options.verify || directory_bytes(&path) <= AUTO_VERIFY_BYTES_MAX)
         && let Ok(verified) = wal::verify(&disk, &mut |_| None)
     {
         damage(&verified, diagnostics);

@@ -5,4 +5,5 @@ mod key_losses;
 mod rebuild;
 pub(crate) mod recovery;
 pub(crate) mod restore;
+pub(crate) mod shards;
 pub(super) mod stopped_dir;

@@ -14,6 +14,7 @@ use super::rebuild::{LogBuilder, fields_of};
 use super::stopped_dir::OfflineDataDir;
 use crate::checkpoint::Checkpoint;
 use crate::codec;
+use crate::machine::catalog::Catalog;
 use crate::machine::registry::{Command, Registry};
 use crate::node::Bootstrap;
 use crate::node::level::FEATURE_LEVEL;
@@ -44,6 +45,8 @@ pub(crate) struct RecoveryPlan {
     pub(crate) configuration: Configuration,
     /// The registered members and their names as of the last kept entry.
     pub(crate) registry: Registry,
+    /// The names of the topics as of the last kept entry.
+    pub(crate) topics: Vec<String>,
     /// Number of entries that are lost because they follow the first corruption.
     pub(crate) entries_after_damage: u64,
     /// Number of records in the lost entries.
@@ -87,6 +90,7 @@ pub(crate) fn plan_recovery(
         bytes: scan.bytes,
         configuration: scan.configuration,
         registry: scan.registry,
+        topics: scan.catalog.content().topics.keys().cloned().collect(),
         entries_after_damage: scan.entries_lost,
         records_after_damage: scan.records_lost,
         damage: verified.damaged.into_iter().next(),
@@ -157,6 +161,7 @@ struct LogScan {
     bytes: u64,
     configuration: Configuration,
     registry: Registry,
+    catalog: Catalog,
     entries_lost: u64,
     records_lost: u64,
     keys: KeyLosses,
@@ -216,12 +221,17 @@ impl LogScan {
                 initial_members.for_each(|member| self.registry.command(Command::Register(member)));
             }
             Control::Configuration(configuration) => self.configuration = configuration.clone(),
-            Control::Registry(command) => self.registry.command(command.clone()),
+            Control::Registry(command) => {
+                self.registry.command(command.clone());
+                let change = if let Command::Catalog(change) = command { Some(change.clone()) } else { None };
+                self.catalog.apply_registry_entry(&self.registry, header.time, change);
+            }
             Control::None => {}
         }
         if let Some(at) = self.checkpoints.iter().position(|checkpoint| checkpoint.last == *header) {
             let checkpoint = self.checkpoints.swap_remove(at);
             self.registry = checkpoint.state.registry.clone();
+            self.catalog = checkpoint.state.catalog.clone();
             self.keys.observe_state(&checkpoint.state);
             self.checkpoint = Some(Box::new(checkpoint));
         }

@@ -52,6 +52,11 @@ pub(super) fn save_staged_checkpoint(data: &Path, state: &Checkpoint) -> Result<
 impl OfflineDataDir {
     /// Opens a data directory without creating or changing anything. Returns `None` if it contains no log.
     pub(crate) fn open(path: &Path) -> Result<Option<Self>, Error> {
+        Self::open_folder(path, path)
+    }
+
+    /// Like [`open`](Self::open), for reading the log and the checkpoints in `folder`, which may be that of a shard.
+    pub(crate) fn open_folder(path: &Path, folder: &Path) -> Result<Option<Self>, Error> {
         let lock_path = path.join(LOCK);
         // Open for writing although nothing is written: NFS requires that for the exclusive lock taken later.
         let lock = match File::options().read(true).write(true).open(&lock_path).or_else(|_| File::open(&lock_path)) {
@@ -60,9 +65,9 @@ impl OfflineDataDir {
         };
         let supports_locks = lock.as_ref().map_or(Ok(true), |lock| lock_shared(lock, path))?;
         refuse_unfinished_restore(path)?;
-        let log = path.join(LOG);
+        let log = folder.join(LOG);
         match OsDisk::open_read_only(&log) {
-            Ok(log) => Ok(Some(Self { path: path.into(), log, lock, supports_locks })),
+            Ok(log) => Ok(Some(Self { path: folder.into(), log, lock, supports_locks })),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(at("open", &log)(error)),
         }
@@ -78,7 +83,7 @@ impl OfflineDataDir {
         &self.log
     }
 
-    /// Returns the path of the data directory.
+    /// Returns the path of the data directory, or of the shard's folder.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }

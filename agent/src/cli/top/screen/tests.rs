@@ -100,6 +100,23 @@ fn top_screen_matches_example_in_manual() {
 }
 
 #[test]
+fn top_counts_shards_and_lists_their_problems_once() {
+    let shard = serde_json::json!({
+        "shard": 1, "log_id": vec![0; 16], "state": "unavailable", "leader": null, "term": 0, "voters": [], "learners": [],
+        "target": ["a1"], "tolerates": 0, "first": 0, "next": 0, "bytes": 0, "addrs": [], "impaired": [],
+    });
+    let topics = serde_json::json!([{ "name": "t", "state": "unavailable", "replicas": 3, "shards": [shard] }]);
+    let topics = serde_json::from_value(topics).unwrap();
+    let mut view = view();
+    view.update_shards(Some(crate::diagnosis::shards::ShardCase { topics, ..Default::default() }));
+    view.update(None, Default::default(), Instant::now());
+    view.update_shards(None);
+    let shown = screen(&view, 80, 24);
+    assert_eq!(shown[2], "shards: 1, 0 degraded, 1 unavailable  (this agent holds 1 and leads 0)");
+    assert_eq!(shown[4..6], ["problem: the topic t has no leader for 1 shard", ""]);
+}
+
+#[test]
 fn top_shows_problems_first_on_small_terminal() {
     let mut view = view();
     for number in 0..30 {

@@ -70,7 +70,7 @@ impl<'a> RestoredLogWriter<'a> {
         (level, lease_clock_us): (u32, u64),
     ) -> Result<Self, Error> {
         let fields = first_entry.map_or_else(|| placeholder(header), |entry| fields_of(entry.header()));
-        let before = placeholder_header(&ids.log_id, fields);
+        let before = placeholder_header(&ids.log_id, EntryFields { shard: 0, ..fields });
         let has_markers = level > LEVEL_MIN || header.first > 0;
         let trimmed = Start { position: before.position(), chain: before.chain, next_offset: before.next_offset() };
         let meta = Meta {
@@ -107,7 +107,8 @@ impl<'a> RestoredLogWriter<'a> {
         if self.retention.since_milestone().is_some_and(|(bytes, _)| bytes >= MARKER_INTERVAL_BYTES) {
             self.append_marker(0, lease_clock_us)?;
         }
-        let fields = EntryFields { index: self.last.index.next(), ..fields_of(entry.header()) };
+        // The backup of a shard becomes a main log too.
+        let fields = EntryFields { index: self.last.index.next(), shard: 0, ..fields_of(entry.header()) };
         let entry = self.log.push(fields, &entry.payload())?;
         self.apply(&entry)
     }
@@ -133,6 +134,8 @@ impl<'a> RestoredLogWriter<'a> {
         state.consumers.invalidate_tokens();
         state.keys.clear_sessions();
         state.locks.release_all();
+        // The topics stay listed, but no node of the new cluster is a holder, so none creates an empty shard.
+        state.catalog.apply_registry_entry(&state.registry, self.last.time, None);
         let RestoredIds { cluster, log_id, node, .. } = self.ids;
         let checkpoint = Checkpoint {
             cluster: cluster.to_bytes(),

@@ -10,6 +10,8 @@ mod target;
 pub(crate) use chain::{UnusableBackup, VerifiedBackup, verify};
 pub(crate) use target::RestoreTarget;
 
+use crate::backup::ShardOrigin;
+use crate::machine::catalog::Phase;
 use crate::retention::Policy;
 use crate::server::data_dir::gossip_state::write_facts;
 use crate::server::error::Error;
@@ -46,6 +48,10 @@ pub(crate) struct Restored {
     /// The per-stream retention policies of the old log. They are not restored, because they could hide restored
     /// records.
     pub(crate) stream_policies: BTreeMap<String, Policy>,
+    /// The shard that the backup was made of, or `None` for a main log.
+    pub(crate) origin: Option<ShardOrigin>,
+    /// The topics that the restored catalog lists. Their shards are not restored.
+    pub(crate) topics: Vec<String>,
 }
 
 /// The reason why a restore failed.
@@ -107,6 +113,7 @@ pub(crate) fn restore(
     target.commit()?;
     let retention = &contents.state.keep;
     let view = contents.state.view(Wall(header.time_us), retention.running_us());
+    let topics = contents.state.catalog.content().topics.iter().filter(|(_, topic)| topic.phase != Phase::Deleting);
     Ok(Restored {
         log_id,
         cluster,
@@ -119,5 +126,7 @@ pub(crate) fn restore(
         pins: contents.state.pins.named(&view, "").count() as u64,
         policy: retention.policy(),
         stream_policies: BTreeMap::clone(retention.streams()),
+        origin: header.origin,
+        topics: topics.map(|(name, _)| name.clone()).collect(),
     })
 }

@@ -1,0 +1,222 @@
+//! `quorate backup DIR --all`: one backup file for the main log and for each shard, and a manifest that lists them.
+//!
+//! The logs are copied one after the other, so the files share no common moment. The manifest is written last, and only
+//! if every log was backed up: a directory without one is incomplete.
+
+use super::file::{self, Contents};
+use super::input;
+use crate::backup::ShardOrigin;
+use crate::cli::new_file::NewFile;
+use crate::cli::output::{self, CliError, Exit, Ui, bytes};
+use crate::cli::{find, shards::Failures};
+use crate::client::Client;
+use crate::topics::{TopicFilter, TopicInfo, TopicState};
+use serde::{Deserialize, Serialize};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+const MANIFEST: &str = "manifest.json";
+/// The maximum size of a manifest. One of a cluster with the most shards takes about 200 KiB.
+const MANIFEST_BYTES_MAX: u64 = 4 << 20;
+
+/// The content of the manifest, and the JSON output.
+#[derive(Serialize, Deserialize)]
+struct Manifest {
+    v: u32,
+    files: Vec<FileObject>,
+    topics: Vec<TopicObject>,
+    /// The logs that have no file. Always empty in a manifest.
+    failed: Vec<u32>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct FileObject {
+    shard: u32,
+    /// The name of the file within the directory.
+    file: String,
+    #[serde(flatten)]
+    contents: Contents,
+}
+
+#[derive(Serialize, Deserialize)]
+struct TopicObject {
+    name: String,
+    replicas: u32,
+    /// The numbers of the shards, in the order in which keys are assigned to them.
+    shards: Vec<u32>,
+}
+
+fn file_name(shard: u32) -> String {
+    if shard == 0 { "main.backup".into() } else { format!("shard-{shard}.backup") }
+}
+
+/// Backs up all logs into `dir`. Each continues its file in the directory `since`, if that has one.
+pub(super) async fn run(client: &Client, dir: &Path, since: Option<&Path>, ui: &Ui) -> Result<(), CliError> {
+    if let Some(since) = since.filter(|since| !since.is_dir()) {
+        let what = format!("--since {} is not a directory", input::name(since));
+        return Err(CliError::new(Exit::Usage, what, "with --all, give the directory of the previous backup"));
+    }
+    claim(dir)?;
+    let mut run = Run { dir, since, ui, files: Vec::new(), failed: Vec::new() };
+    run.back_up(0, Ok(client.clone()), None).await?;
+    // The shards serve without the main log. Only the connected agent can list them then.
+    let from_leader = run.failed.is_empty();
+    let listed = client.list_topics(TopicFilter::All, from_leader).await.map_err(|error| find::error(error, false))?;
+    let topics: Vec<_> = listed.topics.into_iter().filter(|topic| topic.state != TopicState::Deleting).collect();
+    for topic in &topics {
+        for shard in &topic.shards {
+            let log = if shard.state == TopicState::Restoring {
+                let hint = format!("if the topic is not needed: `quorate topic delete {}`", topic.name);
+                Err(CliError::new(Exit::NotFound, "no agent has a replica", hint))
+            } else {
+                client.shard(shard.shard).await.map_err(|error| find::error(error, false))
+            };
+            run.back_up(shard.shard, log, Some(origin(topic, shard.shard))).await?;
+        }
+    }
+    run.finish(&topics)
+}
+
+/// Describes the shard `number` of `topic` for the header of its backup.
+pub(super) fn origin(topic: &TopicInfo, number: u32) -> ShardOrigin {
+    ShardOrigin {
+        topic: topic.name.clone(),
+        shard: number,
+        first_shard: topic.shards.first().map_or(number, |first| first.shard),
+        shards: topic.shards.len() as u32,
+        replicas: topic.replicas,
+    }
+}
+
+/// Creates `dir` durably, or checks that it is empty. Files of an earlier attempt would lack the newest records.
+fn claim(dir: &Path) -> Result<(), CliError> {
+    let name = input::name(dir);
+    let failed = |error: io::Error| {
+        CliError::system(&format!("cannot use the directory {name}"), &error, "give a new directory in one that exists")
+    };
+    match fs::create_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+        created => {
+            created.map_err(failed)?;
+            // Some file systems cannot sync a directory. The files in it are synced in any case.
+            let _ = File::open(dir.join("..")).and_then(|parent| parent.sync_all());
+        }
+    }
+    for entry in fs::read_dir(dir).map_err(failed)? {
+        let entry = entry.map_err(failed)?.file_name();
+        if !["lost+found", ".snapshot", ".zfs"].iter().any(|of_volume| entry == *of_volume) {
+            let what = format!("{name} is not empty (it contains {})", entry.to_string_lossy());
+            return Err(CliError::new(Exit::Refused, what, "give a new directory"));
+        }
+    }
+    Ok(())
+}
+
+/// The progress of a backup of all logs.
+struct Run<'a> {
+    dir: &'a Path,
+    since: Option<&'a Path>,
+    ui: &'a Ui,
+    files: Vec<FileObject>,
+    failed: Vec<(u32, CliError)>,
+}
+
+impl Run<'_> {
+    /// Backs up one log. Its failure is only recorded, unless the following logs would fail in the same way.
+    async fn back_up(
+        &mut self,
+        shard: u32,
+        log: Result<Client, CliError>,
+        origin: Option<ShardOrigin>,
+    ) -> Result<(), CliError> {
+        let name = file_name(shard);
+        let written = async {
+            let previous = self.since.map(|since| since.join(&name)).filter(|path| path.exists());
+            let previous = previous.as_deref().map(file::read_one).transpose()?.flatten();
+            file::write(&log?, origin, &self.dir.join(&name), previous.as_ref(), self.ui).await
+        };
+        match written.await {
+            Ok(contents) => {
+                // A closed output must not end the backup with exit code 0 before all logs are saved.
+                if !self.ui.is_json() {
+                    let _ = self.ui.line(&format!("{name}: {}", contents.line())).and_then(|()| self.ui.flush());
+                }
+                self.files.push(FileObject { shard, file: name, contents });
+            }
+            Err(error) if shard == 0 && matches!(error.exit, Exit::NotAuthorised | Exit::Unreachable) => {
+                return Err(error);
+            }
+            // Another command writes into the directory.
+            Err(error) if error.exit == Exit::Refused && self.dir.join(&name).exists() => return Err(error),
+            Err(error) => {
+                self.ui.warn("not_backed_up", &format!("{name} is missing: {}", error.message));
+                self.failed.push((shard, error));
+            }
+        }
+        Ok(())
+    }
+
+    fn finish(self, topics: &[TopicInfo]) -> Result<(), CliError> {
+        let topic = |topic: &TopicInfo| TopicObject {
+            name: topic.name.clone(),
+            replicas: topic.replicas,
+            shards: topic.shards.iter().map(|shard| shard.shard).collect(),
+        };
+        let failed = self.failed.iter().map(|(shard, _)| *shard).collect();
+        let manifest = Manifest { v: 1, files: self.files, topics: topics.iter().map(topic).collect(), failed };
+        if manifest.failed.is_empty() {
+            let path = self.dir.join(MANIFEST);
+            let mut new_file = NewFile::create(&path)?;
+            writeln!(new_file, "{}", output::json_line(&manifest)?).map_err(file::write_error)?;
+            file::finish(new_file, &path)?;
+        }
+        let printed = if self.ui.is_json() { self.ui.json(&manifest) } else { self.ui.line(&manifest.total()) };
+        let mut failures = Failures::default();
+        self.failed.into_iter().for_each(|(shard, error)| failures.push(shard, error));
+        let incomplete =
+            |error: CliError| CliError { message: format!("the backup is incomplete: {}", error.message), ..error };
+        failures.into_result().map_err(incomplete).and(printed)
+    }
+}
+
+impl Manifest {
+    fn total(&self) -> String {
+        let sum = |of: fn(&Contents) -> u64| self.files.iter().map(|file| of(&file.contents)).sum();
+        let (saved, logs) = (self.files.len(), self.files.len() + self.failed.len());
+        format!("{saved} of {logs} logs, {}, {}", output::records(sum(|c| c.records)), bytes(sum(|c| c.bytes)))
+    }
+
+    fn read(dir: &Path) -> Result<Self, CliError> {
+        let (path, hint) = (dir.join(MANIFEST), "check single files with `quorate backup --verify FILE`");
+        let file = File::open(&path).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound if dir.is_dir() => {
+                let what = format!("{} is not a complete backup (it has no {MANIFEST})", input::name(dir));
+                CliError::new(Exit::Corrupt, what, hint)
+            }
+            _ => {
+                let what = format!("cannot open {}", input::name(&path));
+                CliError::system(&what, &error, "give a directory that `quorate backup DIR --all` made")
+            }
+        })?;
+        serde_json::from_reader(io::BufReader::new(io::Read::take(file, MANIFEST_BYTES_MAX)))
+            .map_err(|error| CliError::new(Exit::Corrupt, format!("{} is damaged ({error})", input::name(&path)), hint))
+    }
+}
+
+/// The files of one log in successive backups, each with the contents that its manifest lists.
+pub(super) type Chain = Vec<(PathBuf, Contents)>;
+
+/// Returns the files of each log that the last of `dirs` has.
+pub(super) fn chains(dirs: &[PathBuf]) -> Result<Vec<Chain>, CliError> {
+    let mut manifests: Vec<Manifest> = dirs.iter().map(|dir| Manifest::read(dir)).collect::<Result<_, _>>()?;
+    let shards: Vec<u32> = manifests.last().iter().flat_map(|last| &last.files).map(|file| file.shard).collect();
+    let chain = |shard: u32| {
+        let listed = dirs.iter().zip(&mut manifests).filter_map(|(dir, manifest)| {
+            let at = manifest.files.iter().position(|file| file.shard == shard)?;
+            Some((dir.join(file_name(shard)), manifest.files.remove(at).contents))
+        });
+        listed.collect()
+    };
+    Ok(shards.into_iter().map(chain).collect())
+}

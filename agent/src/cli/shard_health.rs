@@ -1,0 +1,69 @@
+//! The condition of all shards, for `quorate status`, `top` and `doctor`.
+
+use super::output::thousands;
+use crate::client::{Client, ClientError, Status};
+use crate::diagnosis::shards::ShardCase;
+use crate::topics::{ShardInfo, TopicFilter, TopicState};
+use serde::Serialize;
+use std::fmt;
+use std::time::Duration;
+
+/// Asks the connected agent about all topics. This needs no leader. The result is empty for an agent that is too old.
+pub(super) async fn fetch(client: &Client, timeout: Duration) -> Result<ShardCase, ClientError> {
+    let listed = tokio::time::timeout(timeout, client.list_topics(TopicFilter::All, false)).await;
+    let listed = listed.map_err(|_| ClientError::TimedOut { why: "the agent did not list its topics".into() })??;
+    Ok(ShardCase { topics: listed.topics, problems: listed.problems, ..ShardCase::default() })
+}
+
+/// Adds the problems of shards to those of the main log.
+pub(super) fn add_problems(shards: &ShardCase, status: &mut Status) {
+    for finding in shards.findings() {
+        // Older agents report no codes.
+        status.codes.resize(status.problems.len(), None);
+        status.codes.push(Some(finding.cause.code()));
+        status.problems.push(finding.title);
+        status.healthy = false;
+    }
+}
+
+/// The numbers of shards, without those that are being deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub(super) struct ShardCounts {
+    total: u64,
+    /// Shards with a replica on the connected agent.
+    held: u64,
+    /// Shards that the connected agent leads.
+    led: u64,
+    /// Always zero, because replicas do not move.
+    moving: u64,
+    degraded: u64,
+    /// Shards without a leader.
+    pub(super) unavailable: u64,
+}
+
+impl ShardCounts {
+    /// Counts the shards as the agent `name` sees them. Returns `None` if there are none.
+    pub(super) fn of(shards: &ShardCase, name: &str) -> Option<Self> {
+        let topics = shards.topics.iter().filter(|topic| topic.state != TopicState::Deleting);
+        let shards: Vec<&ShardInfo> = topics.flat_map(|topic| &topic.shards).collect();
+        let count = |matches: &dyn Fn(&ShardInfo) -> bool| shards.iter().filter(|shard| matches(shard)).count() as u64;
+        (!shards.is_empty()).then(|| Self {
+            total: shards.len() as u64,
+            held: count(&|shard| {
+                shard.state != TopicState::Restoring && shard.target.iter().any(|agent| agent == name)
+            }),
+            led: count(&|shard| shard.leader.as_deref() == Some(name)),
+            moving: 0,
+            degraded: count(&|shard| shard.leader.is_some() && shard.state == TopicState::Degraded),
+            unavailable: count(&|shard| shard.leader.is_none()),
+        })
+    }
+}
+
+impl fmt::Display for ShardCounts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [total, held, led, degraded, unavailable] =
+            [self.total, self.held, self.led, self.degraded, self.unavailable].map(thousands);
+        write!(f, "{total}, {degraded} degraded, {unavailable} unavailable  (this agent holds {held} and leads {led})")
+    }
+}

@@ -1,0 +1,28 @@
+//! Opens the main log or a shard in the data directory of a stopped agent, for `quorate verify` and `quorate log dump`.
+
+use super::output::{CliError, Exit};
+use super::shards::number_list;
+use crate::limits::printable;
+use crate::server::offline::shards::StoredShards;
+use crate::server::{Error, OfflineDataDir};
+use std::path::Path;
+
+/// Opens the replica of `shard`, or the main log for `None` and 0. Returns `None` if its folder has no log.
+pub(super) fn open(data: &Path, shard: Option<u32>) -> Result<Option<OfflineDataDir>, CliError> {
+    let Some(number @ 1..) = shard else { return OfflineDataDir::open(data).map_err(open_error) };
+    let shards = StoredShards::read(data).map_err(open_error)?;
+    let Some(folder) = shards.folder(number) else {
+        let what = format!("{} has no replica of shard {number}", printable(&data.display().to_string()));
+        let hint = match shards.folders.as_slice() {
+            [] => "give the --data directory of an agent that `quorate topic show` lists for it".into(),
+            folders => format!("it has {}", number_list(folders.iter().map(|folder| folder.key.number))),
+        };
+        return Err(CliError::new(Exit::NotFound, what, hint));
+    };
+    OfflineDataDir::open_folder(data, &folder.path).map_err(open_error)
+}
+
+pub(super) fn open_error(error: Error) -> CliError {
+    let exit = if error.exit_code() == 75 { Exit::InUse } else { Exit::Config };
+    CliError::from_parts(exit, error.what_and_next())
+}

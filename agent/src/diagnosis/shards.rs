@@ -1,0 +1,160 @@
+//! Rules for the shards of topics: missing quorums, missing replicas, and problems with their folders.
+//!
+//! Replicas do not move, so a data directory that is discarded takes a replica of each of its shards with it for good.
+//! No step here discards one, and the steps of other rules that do get a warning.
+
+use super::humanize::{count, list};
+use super::{Cause, Diagnosis, Finding, order};
+use crate::topics::{ReplicaProblem, ReplicaProblemKind, ShardInfo, TopicInfo, TopicState};
+
+/// The maximum number of shards that one finding describes.
+const DESCRIBED_MAX: usize = 8;
+
+/// What is known about topics.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ShardCase {
+    pub(crate) topics: Vec<TopicInfo>,
+    pub(crate) problems: Vec<ReplicaProblem>,
+    /// The number of agents that run, or zero if it is unknown.
+    pub(crate) agents: usize,
+    /// Whether the inspected data directory has replicas, or a catalog with topics.
+    pub(crate) has_stored_topics: bool,
+    /// The corruption in the shards of the inspected data directory.
+    pub(crate) damaged: Vec<DamagedReplica>,
+}
+
+/// A replica whose log has corrupt entries.
+#[derive(Clone, Debug)]
+pub(crate) struct DamagedReplica {
+    pub(crate) shard: u32,
+    /// The file and the first corruption in it.
+    pub(crate) what: String,
+}
+
+impl ShardCase {
+    /// Returns the findings about shards, the most severe first.
+    pub(crate) fn findings(&self) -> Vec<Finding> {
+        let of_topic = |topic| [no_replicas(topic), no_quorum(topic), degraded(topic), self.created_small(topic)];
+        let topics = self.topics.iter().filter(|topic| topic.state != TopicState::Deleting).flat_map(of_topic);
+        let replicas = self.problems.iter().map(of_replica).chain(self.damaged.iter().map(of_damage));
+        order::roots_first(topics.flatten().chain(replicas).collect())
+    }
+
+    /// Adds the findings about shards to the diagnosis of the main log.
+    pub(crate) fn add_to(&self, diagnosis: &mut Diagnosis) {
+        if self.has_stored_topics || self.topics.iter().any(|topic| topic.state != TopicState::Restoring) {
+            diagnosis.findings.iter_mut().for_each(protect_replicas);
+        }
+        diagnosis.findings.extend(self.findings());
+        diagnosis.findings.sort_by_key(|finding| (std::cmp::Reverse(finding.severity), finding.cause));
+    }
+
+    /// Reports a topic that was created while the cluster had too few agents, once it has enough.
+    fn created_small(&self, topic: &TopicInfo) -> Option<Finding> {
+        let wanted = topic.replicas as usize;
+        let is_small = |shard: &ShardInfo| shard.target.len() < wanted && self.agents >= wanted;
+        let shards = select(topic, |shard| shard.state == TopicState::Ready && is_small(shard))?;
+        let title = format!("{} of the topic {} got too few replicas", count(shards.len() as u64, "shard"), topic.name);
+        let describe = |shard: &ShardInfo| format!("only on {}, of {wanted} wanted agents", list(&shard.target));
+        let finding = with_shards(Finding::new(Cause::ShardDegraded, &topic.name, title), &shards, describe);
+        Some(finding.next("replicas are not added later: create a new topic, and direct the writers to it"))
+    }
+}
+
+/// Returns the shards of `topic` that match, or `None` if none does.
+fn select(topic: &TopicInfo, matches: impl Fn(&ShardInfo) -> bool) -> Option<Vec<&ShardInfo>> {
+    Some(topic.shards.iter().filter(|shard| matches(shard)).collect::<Vec<_>>()).filter(|shards| !shards.is_empty())
+}
+
+fn with_shards(finding: Finding, shards: &[&ShardInfo], describe: impl Fn(&ShardInfo) -> String) -> Finding {
+    let lines = shards.iter().take(DESCRIBED_MAX).map(|shard| format!("shard {}: {}", shard.shard, describe(shard)));
+    let more = shards.len().checked_sub(DESCRIBED_MAX).filter(|more| *more > 0).map(|more| format!("and {more} more"));
+    lines.chain(more).fold(finding, Finding::evidence)
+}
+
+fn no_replicas(topic: &TopicInfo) -> Option<Finding> {
+    let shards = select(topic, |shard| shard.state == TopicState::Restoring)?;
+    let title =
+        format!("no agent has a replica of {} of the topic {}", count(shards.len() as u64, "shard"), topic.name);
+    let describe = |shard: &ShardInfo| format!("its replicas were on the former nodes {}", list(&shard.target));
+    Some(
+        with_shards(Finding::new(Cause::TopicRestoring, &topic.name, title), &shards, describe)
+            .next("to read the records of a shard, restore its backup as a separate cluster: `quorate restore FILE --data DIR`")
+            .next(format!("to use the name again, delete the topic with all its shards: `quorate topic delete {}`", topic.name)),
+    )
+}
+
+fn no_quorum(topic: &TopicInfo) -> Option<Finding> {
+    let shards = select(topic, |shard| shard.leader.is_none() && shard.state != TopicState::Restoring)?;
+    let title = format!("the topic {} has no leader for {}", topic.name, count(shards.len() as u64, "shard"));
+    let describe = |shard: &ShardInfo| {
+        let needed = format!("needs {} of {}", shard.target.len() / 2 + 1, list(&shard.target));
+        if shard.impaired.is_empty() { needed } else { format!("{needed}; impaired: {}", list(&shard.impaired)) }
+    };
+    Some(
+        with_shards(Finding::new(Cause::ShardNoQuorum, &topic.name, title), &shards, describe)
+            .next("start the agents that are down, with their data directories; `quorate members` shows which run")
+            .next("if they all run, ask again in some seconds: an election may be in progress"),
+    )
+}
+
+fn degraded(topic: &TopicInfo) -> Option<Finding> {
+    let shards = select(topic, |shard| shard.leader.is_some() && shard.state == TopicState::Degraded)?;
+    let title =
+        format!("the topic {} has too few working replicas of {}", topic.name, count(shards.len() as u64, "shard"));
+    let describe = |shard: &ShardInfo| {
+        let tolerance = format!("tolerates {}", count(shard.tolerates.into(), "more failure"));
+        if shard.impaired.is_empty() { tolerance } else { format!("{tolerance}; impaired: {}", list(&shard.impaired)) }
+    };
+    Some(
+        with_shards(Finding::new(Cause::ShardDegraded, &topic.name, title), &shards, describe)
+            .next("start the impaired agents with their data directories, free space on them, or wait until they have caught up")
+            .next(format!("see the problems of a shard: `quorate status --shard {}`", shards[0].shard)),
+    )
+}
+
+fn of_replica(problem: &ReplicaProblem) -> Finding {
+    let ReplicaProblem { agent, shard, kind, what } = problem;
+    let finding = match kind {
+        ReplicaProblemKind::Lost => Finding::new(Cause::ReplicaLost, agent, format!("{agent} has lost a replica"))
+            .next(format!("if the folder is intact but was moved or unreadable, correct that and restart {agent}; never use an older copy"))
+            .next("save the records while the other replicas serve: `quorate backup DIR --all`")
+            .next(format!("keep the data directory of {agent}: its other replicas work, and wiping it would lose them too")),
+        ReplicaProblemKind::Disk => {
+            Finding::new(Cause::ShardFolderFailed, agent, format!("{agent} cannot create or delete the folder of a shard"))
+                .next(format!("check the free space and the permissions of DATA/shards on {agent}; it retries by itself"))
+        }
+        ReplicaProblemKind::UnknownFolder => {
+            Finding::new(Cause::UnknownFolder, agent, format!("{agent} has a shard folder that is not in its catalog"))
+                .next(format!("see whether the shard exists: `quorate topic list`; {agent} opens the folder once its catalog lists it"))
+                .next("if the records are not needed, stop the agent and move only that folder out of DATA/shards")
+        }
+    };
+    finding.evidence(format!("shard {shard}: {what}"))
+}
+
+fn of_damage(damaged: &DamagedReplica) -> Finding {
+    Finding::new(Cause::DamageRepairing, "shards", "entries of a shard are damaged")
+        .evidence(format!("shard {}: {}", damaged.shard, damaged.what))
+        .next("start the agent: it repairs the damage with copies from the other replicas")
+        .next("to list the affected records first: `quorate verify --data DIR`")
+}
+
+/// Adds a warning to a finding whose steps discard a data directory or its node, or recover the main log.
+fn protect_replicas(finding: &mut Finding) {
+    let at = match finding.cause {
+        // Only the last step of these gives up a disk.
+        Cause::QuorumDown | Cause::VoterDown | Cause::RaftHalted | Cause::DirectoryCopied => {
+            finding.next.len().saturating_sub(1)
+        }
+        Cause::DirectoryRefused
+        | Cause::DirectoryForeign
+        | Cause::NameHeld
+        | Cause::BackupsRestored
+        | Cause::TwoHistories
+        | Cause::DamageLost => 0,
+        _ => return,
+    };
+    let warning = "this cluster has topics: do not wipe, move or forget a data directory unless each of its shards has a leader without it (`quorate topic show NAME`); its replicas are not replaced, and `quorate recover` is refused";
+    finding.next.insert(at, warning.into());
+}

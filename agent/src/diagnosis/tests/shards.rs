@@ -1,0 +1,75 @@
+//! Tests for the rules about shards.
+
+use super::*;
+use crate::diagnosis::shards::ShardCase;
+use crate::topics::{ReplicaProblem, ReplicaProblemKind, ShardInfo, TopicInfo, TopicState};
+
+/// Returns a case with one topic, whose shards have these states and are on n1, n2 and n3.
+fn topic(states: &[TopicState]) -> ShardCase {
+    let names: Vec<String> = ["n1", "n2", "n3"].map(Into::into).into();
+    let shard = |(shard, state): (u32, &TopicState)| ShardInfo {
+        shard,
+        log_id: [0; 16],
+        state: *state,
+        leader: (*state <= TopicState::Degraded).then(|| "n1".into()),
+        term: 1,
+        voters: names.clone(),
+        learners: Vec::new(),
+        target: names.clone(),
+        tolerates: 0,
+        first: 0,
+        next: 0,
+        bytes: 0,
+        addrs: Vec::new(),
+        impaired: vec!["n3".into()],
+    };
+    let (state, shards) = (*states.iter().max().unwrap(), (1..).zip(states).map(shard).collect());
+    ShardCase { topics: vec![TopicInfo { name: "t".into(), state, replicas: 3, shards }], ..ShardCase::default() }
+}
+
+fn causes_of(shards: &ShardCase) -> Vec<Cause> {
+    shards.findings().iter().map(|finding| finding.cause).collect()
+}
+
+#[test]
+fn shards_are_reported_once_for_each_topic_and_cause() {
+    use TopicState::{Degraded, Deleting, Ready, Restoring, Unavailable};
+    assert_eq!(causes_of(&topic(&[Ready, Ready])), []);
+    assert_eq!(causes_of(&topic(&[Deleting])), []);
+    assert_eq!(causes_of(&topic(&[Restoring])), [Cause::TopicRestoring]);
+    let mixed = topic(&[Degraded, Ready, Unavailable, Degraded]);
+    assert_eq!(causes_of(&mixed), [Cause::ShardNoQuorum, Cause::ShardDegraded]);
+    assert_eq!(mixed.findings()[0].evidence, ["shard 3: needs 2 of n1, n2 and n3; impaired: n3"]);
+    assert_eq!(topic(&[Unavailable; 12]).findings()[0].evidence.last().unwrap(), "and 4 more");
+}
+
+#[test]
+fn topic_with_one_replica_is_reported_once_the_cluster_has_enough_agents() {
+    let mut shards = topic(&[TopicState::Ready]);
+    shards.topics[0].shards[0].target.truncate(1);
+    assert_eq!(causes_of(&ShardCase { agents: 2, ..shards.clone() }), []);
+    assert_eq!(causes_of(&ShardCase { agents: 3, ..shards }), [Cause::ShardDegraded]);
+}
+
+#[test]
+fn problems_of_replicas_are_merged_by_agent() {
+    use ReplicaProblemKind::{Disk, Lost, UnknownFolder};
+    let problem = |(shard, kind)| ReplicaProblem { agent: "n2".into(), shard, kind, what: "why".into() };
+    let problems = [(1, UnknownFolder), (2, Lost), (3, Disk), (4, Lost)].map(problem).into();
+    let shards = ShardCase { problems, ..ShardCase::default() };
+    assert_eq!(causes_of(&shards), [Cause::ReplicaLost, Cause::ShardFolderFailed, Cause::UnknownFolder]);
+    assert_eq!(shards.findings()[0].evidence, ["shard 2: why", "shard 4: why"]);
+}
+
+#[test]
+fn advice_to_forget_a_voter_follows_a_warning_only_if_there_are_topics() {
+    let mut own = healthy();
+    mark_failed(&mut own.members[1]);
+    let plain = diagnose(&case(own, vec![]));
+    let (mut without, mut with) = (plain.clone(), plain.clone());
+    ShardCase::default().add_to(&mut without);
+    assert_eq!(without, plain);
+    topic(&[TopicState::Ready]).add_to(&mut with);
+    let [.., warning, forget] = &with.findings[0].next[..] else { panic!("{with:?}") };
+    assert!(warning.starts_with("this cluster has topics") && forget.contains("quorate forget"), "{with:?}");
+}
