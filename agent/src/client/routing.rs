@@ -148,7 +148,7 @@ async fn supervise(shared: Weak<Shared>, session: Weak<Session>, activity: Arc<N
         let (Some(shared), Some(session)) = (shared.upgrade(), session.upgrade()) else { return };
         let Some(route) = shared.route().filter(|_| session.is_open()) else { return };
         if session.silence() >= UNRESPONSIVE_AFTER && has_failed(&shared, route, &session, leader.as_deref()).await {
-            session.abandon("the agent stopped responding, and the shard has a new leader");
+            session.abandon("the agent stopped responding, and another one leads the shard");
             if let Some(health) = session.health.get() {
                 health.send_replace(Health::Replaced);
             }
@@ -204,7 +204,8 @@ fn is_at(session: &Session, agent: Option<&str>) -> bool {
 
 /// Returns whether the requests of a silent session should fail before the connection's idle timeout.
 ///
-/// That makes the outcome of appends unknown, so silence is not enough: the shard must also have replaced `old_leader`.
+/// That makes the outcome of appends unknown, so silence is not enough: the shard must have a leader elsewhere. If that
+/// is still `old_leader`, no election confirms the failure, and the agent gets more time.
 async fn has_failed(shared: &Arc<Shared>, route: &Route, session: &Arc<Session>, old_leader: Option<&str>) -> bool {
     let Some(link) = session.binding().map(|binding| &binding.target.link) else { return false };
     let is_silent = || match session.is_relayed() {
@@ -224,7 +225,8 @@ async fn has_failed(shared: &Arc<Shared>, route: &Route, session: &Arc<Session>,
     let Ok(other) = shared.session(Instant::now() + LOOKUP_TIMEOUT).await else { return false };
     let Ok(status) = other.status(Instant::now() + PROBE_TIMEOUT).await else { return false };
     let leader = status.leader.as_deref();
-    leader.is_some() && leader != old_leader && !is_at(session, leader) && is_silent()
+    let is_confirmed = leader != old_leader || !session.is_relayed() && link.silence() >= 2 * PROBE_TIMEOUT;
+    leader.is_some() && is_confirmed && !is_at(session, leader) && is_silent()
 }
 
 /// Refreshes the routes if they are older than `age_max`, and replaces `session` with one at the leader if possible.

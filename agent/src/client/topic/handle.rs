@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 /// How long [`Topic::describe`] tries to reach a holder of one shard.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -181,7 +181,7 @@ impl Topic {
     }
 
     /// Returns the topic's current state, as reported by the leader of each shard. For a shard whose leader cannot be
-    /// reached, another agent's last knowledge is returned.
+    /// reached, another agent's last knowledge is returned. Sizes may be two seconds old.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -222,8 +222,25 @@ impl Topic {
                 }
             }
         }
+        self.update_offsets(&mut topic).await;
         topic.state = topic.shards.iter().map(|shard| shard.state).max().unwrap_or(topic.state);
         Ok(topic)
+    }
+
+    /// Replaces the offsets, which even a leader takes from its last periodic report, with those of each shard's status.
+    async fn update_offsets(&self, topic: &mut TopicInfo) {
+        let mut requests = JoinSet::new();
+        for (index, shard) in self.0.shards.iter().cloned().enumerate() {
+            if topic.shards[index].leader.is_some() {
+                requests.spawn(async move { (index, timeout(DESCRIBE_TIMEOUT, shard.status()).await) });
+            }
+        }
+        for (index, status) in requests.join_all().await {
+            if let Ok(Ok(status)) = status {
+                let shard = &mut topic.shards[index];
+                (shard.first, shard.next) = (shard.first.max(status.first), shard.next.max(status.next));
+            }
+        }
     }
 }
 
