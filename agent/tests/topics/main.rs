@@ -18,8 +18,10 @@ mod said;
 #[path = "../process/small_disk.rs"]
 mod small_disk;
 
+mod bound_stream;
 mod fixture;
 
+mod binding;
 mod commands;
 mod library;
 mod storage;

@@ -26,7 +26,10 @@ pub(in crate::server) fn encoded(state: &Checkpoint) -> Response {
 /// Streams the encoded state to one client in chunks.
 pub(super) async fn serve(id: u64, mut send: impl ResponseSink, context: Context) {
     send.in_background();
-    match context.request(RequestKind::SavedState, ENCODE_TIMEOUT).await {
+    let response = context.request(RequestKind::SavedState, ENCODE_TIMEOUT).await;
+    // A slow client must not keep the files of a deleted shard open.
+    drop(context);
+    match response {
         Some(Response::State { len, bytes }) => {
             for chunk in bytes.chunks(CHUNK_BYTES) {
                 if send.send(id, Response::State { len, bytes: bytes.slice_ref(chunk) }).await.is_err() {

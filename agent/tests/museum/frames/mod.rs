@@ -49,6 +49,8 @@ const LEVEL_6: [&str; 14] = [
 ];
 /// Enum variants that need feature level 7. The precondition `Machine` does too, but has the name of a request above.
 const LEVEL_7: [&str; 1] = ["SnapshotSpace"];
+/// Enum variants that need feature level 8: `Topics`, `Catalog`, and the variants inside them that have new names.
+const LEVEL_8: [&str; 9] = ["All", "Catalog", "Create", "Enable", "Name", "Ready", "Released", "Shard", "Topics"];
 
 /// One line of a fixture file: the kind of frame, its bytes, and what the released version decoded from them.
 struct ReleasedFrame {
@@ -129,7 +131,7 @@ fn enum_variants_unknown_to_releases_are_listed_with_their_feature_level() {
     for frame in level4::all() {
         collect(&level4::meaning(frame.kind, frame.bytes).unwrap()["body"], &mut current);
     }
-    let listed: BTreeSet<&str> = LEVEL_5.into_iter().chain(LEVEL_6).chain(LEVEL_7).collect();
+    let listed: BTreeSet<&str> = LEVEL_5.into_iter().chain(LEVEL_6).chain(LEVEL_7).chain(LEVEL_8).collect();
     assert_eq!(current.difference(&known).map(String::as_str).collect::<BTreeSet<_>>(), listed);
 }
 
@@ -168,6 +170,7 @@ fn first_release_decodes_frames_of_current_build() {
                     .chain(&LEVEL_5)
                     .chain(&LEVEL_6)
                     .chain(&LEVEL_7)
+                    .chain(&LEVEL_8)
                     .any(|later| why.contains(&format!("unknown variant `{later}`"))) => {}
             Some(Err(why)) => panic!("the released program refuses it ({why}): {} {meaning}", frame.kind),
             None => {
