@@ -225,14 +225,14 @@ async fn export_shards(shards: &Shards, output: &mut Output<'_>) -> Result<(), C
     };
     let (selections, failures) = shards.each(select).await.into_parts();
     failures.into_result()?;
-    let (mut tails, mut machines_of) = (Vec::new(), BTreeMap::new());
+    let (mut ranges, mut machines_of) = (Vec::new(), BTreeMap::new());
     for (shard, (Selection { from, machines }, end)) in selections {
         let number = shard.shard_number();
         let from = newest.as_ref().map_or_else(|| Some(from.clone()), |newest| newest.narrow(&from, number, end));
-        tails.extend(from.map(|from| (number, shard.tail(from))));
+        ranges.extend(from.map(|from| (shard, from)));
         machines_of.insert(number, machines);
     }
-    let (mut merged, no_machines) = (Merge::new(tails, false), MachineStreams::default());
+    let (mut merged, no_machines) = (Merge::new(ranges, &RecordFilter::default()), MachineStreams::default());
     while let Some(item) = merged.next().await {
         let item = item.map_err(|(shard, error)| in_shard(shard, read_error(error)))?;
         output.write(&item, machines_of.get(&item.shard).unwrap_or(&no_machines))?;

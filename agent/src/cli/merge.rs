@@ -12,7 +12,7 @@ use crate::offsets::LogPosition;
 use futures_core::Stream;
 use std::cell::RefCell;
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -25,6 +25,8 @@ const BUFFERED_BYTES_MAX: usize = 32 << 20;
 const ROUND_BYTES: usize = 128 << 10;
 /// How long a merge that follows the shards waits at its start, so that their existing records appear in order.
 const FOLLOW_DELAY: Duration = Duration::from_millis(300);
+/// A caller that takes this long between two rounds was blocked, usually by a slow reader of its output.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
 
 /// The merged records of several tails.
 pub(super) struct Merge {
@@ -32,10 +34,17 @@ pub(super) struct Merge {
     buffered_bytes: usize,
     /// The time after which the merge does not wait for a shard without records. `None` if all tails have an end.
     waits_until: Option<Instant>,
+    /// The end of the last round. `None` during a round, and after one was cancelled.
+    idle_since: Option<Instant>,
 }
 
 struct Source {
-    shard: u32,
+    client: Client,
+    from: TailFrom,
+    filter: RecordFilter,
+    /// Whether the caller has paused since the last record arrived. The tail's timeout keeps running during a pause, so
+    /// its expiry says nothing about the shard.
+    was_paused: bool,
     /// `None` after the end or an error.
     tail: Option<Tail>,
     buffer: VecDeque<Item>,
@@ -43,16 +52,43 @@ struct Source {
     error: Option<ClientError>,
 }
 
+impl Source {
+    /// Handles the end of the tail. Resumes it instead if a pause may have caused `error`.
+    fn end(&mut self, error: Option<ClientError>) {
+        let position = self.tail.take().and_then(|tail| tail.position());
+        if std::mem::take(&mut self.was_paused) && error.as_ref().is_some_and(ClientError::is_temporary) {
+            self.from.start = position.map_or(self.from.start, Start::Offset);
+            self.tail = Some(self.client.tail_only(self.from.clone(), self.filter.clone()));
+        } else {
+            self.error = error;
+        }
+    }
+}
+
 fn size(item: &Item) -> usize {
     size_of::<Item>() + item.stored.record.encoded_len()
 }
 
 impl Merge {
-    /// Merges `tails`, each with the number of its shard. `follow` is whether they wait for new records.
-    pub(super) fn new(tails: impl IntoIterator<Item = (u32, Tail)>, follow: bool) -> Self {
-        let source = |(shard, tail)| Source { shard, tail: Some(tail), buffer: VecDeque::new(), error: None };
-        let waits_until = follow.then(|| Instant::now() + FOLLOW_DELAY);
-        Self { sources: tails.into_iter().map(source).collect(), buffered_bytes: 0, waits_until }
+    /// Merges the records that match `filter` in one range of each shard.
+    pub(super) fn new(ranges: Vec<(Client, TailFrom)>, filter: &RecordFilter) -> Self {
+        let waits_until = ranges.iter().any(|(_, from)| from.follow).then(|| Instant::now() + FOLLOW_DELAY);
+        let source = |(client, from): (Client, TailFrom)| Source {
+            tail: Some(client.tail_only(from.clone(), filter.clone())),
+            client,
+            from,
+            filter: filter.clone(),
+            was_paused: false,
+            buffer: VecDeque::new(),
+            error: None,
+        };
+        Self { sources: ranges.into_iter().map(source).collect(), buffered_bytes: 0, waits_until, idle_since: None }
+    }
+
+    /// Returns the shards whose agents receive no entries, with the reasons.
+    pub(super) fn stalls(&self) -> BTreeMap<u32, ClientError> {
+        let stall = |source: &Source| Some((source.client.shard_number(), source.tail.as_ref()?.stall_reporter()()?));
+        self.sources.iter().filter_map(stall).collect()
     }
 
     /// Returns whether [`next`](Self::next) returns without waiting.
@@ -69,15 +105,19 @@ impl Merge {
     /// Cancel safe: records are buffered in `self`.
     pub(super) async fn next(&mut self) -> Option<Result<Item, (u32, ClientError)>> {
         while !self.is_ready() {
+            if self.idle_since.take().is_some_and(|since| since.elapsed() >= PAUSE_MIN) {
+                self.sources.iter_mut().for_each(|source| source.was_paused = true);
+            }
             let deadline = self.waits_until.filter(|until| Instant::now() < *until);
             let round = poll_fn(|context| self.poll_round(context));
             match deadline {
                 Some(deadline) => drop(timeout_at(deadline, round).await),
                 None => round.await,
             }
+            self.idle_since = Some(Instant::now());
         }
         let mut drained = self.sources.iter_mut().filter(|source| source.buffer.is_empty());
-        if let Some(failed) = drained.find_map(|source| Some((source.shard, source.error.take()?))) {
+        if let Some(failed) = drained.find_map(|source| Some((source.client.shard_number(), source.error.take()?))) {
             return Some(Err(failed));
         }
         let buffers = self.sources.iter_mut().map(|source| &mut source.buffer).filter(|buffer| !buffer.is_empty());
@@ -100,8 +140,9 @@ impl Merge {
                     Some(Ok(item)) => {
                         bytes += size(&item);
                         source.buffer.push_back(item);
+                        source.was_paused = false;
                     }
-                    end => (source.tail, source.error) = (None, end.and_then(Result::err)),
+                    end => source.end(end.and_then(Result::err)),
                 }
             }
             self.buffered_bytes += bytes;

@@ -19,6 +19,7 @@ use crate::offsets::{self, LogPosition};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use printer::Printer;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -170,14 +171,13 @@ async fn print_shards(shards: &Shards, from: &TailFrom, args: &TailArgs, ui: &Ui
     if from.follow && !failures.is_empty() {
         return failures.into_result();
     }
-    let tail = |(shard, end): &(Client, u64)| {
+    let range = |(shard, end): &(Client, u64)| {
         let number = shard.shard_number();
         let from = newest.as_ref().map_or_else(|| Some(from.clone()), |newest| newest.narrow(from, number, *end))?;
-        Some((number, shard.tail_only(from, only.clone())))
+        Some((shard.clone(), from))
     };
-    let tails: Vec<(u32, Tail)> = ends.iter().filter_map(tail).collect();
-    let mut stalls: Vec<_> = tails.iter().map(|(shard, tail)| (*shard, tail.stall_reporter(), false)).collect();
-    let (mut merged, mut printer) = (Merge::new(tails, from.follow), args.printer(ui));
+    let mut merged = Merge::new(ends.iter().filter_map(range).collect(), &only);
+    let (mut printer, mut stalled) = (args.printer(ui), BTreeMap::<u32, ClientError>::new());
     let (mut remaining, mut check_at) = (args.number.unwrap_or(u64::MAX), begun + SLOW_READ);
     while remaining > 0 {
         let next = if merged.is_ready() {
@@ -187,12 +187,9 @@ async fn print_shards(shards: &Shards, from: &TailFrom, args: &TailArgs, ui: &Ui
             // The deadline is fixed, because the records of other shards must not postpone the warning about one.
             if Instant::now() >= check_at {
                 check_at = Instant::now() + SLOW_READ;
-                for (shard, reporter, was_stalled) in stalls.iter_mut().filter(|_| from.follow) {
-                    let stall = reporter();
-                    if let Some(why) = stall.as_ref().filter(|_| !*was_stalled) {
-                        ui.warn("stalled", &format!("new records of shard {shard} may be delayed: {}", why.what()));
-                    }
-                    *was_stalled = stall.is_some();
+                let earlier = std::mem::replace(&mut stalled, merged.stalls());
+                for (shard, why) in stalled.iter().filter(|(shard, _)| from.follow && !earlier.contains_key(*shard)) {
+                    ui.warn("stalled", &format!("new records of shard {shard} may be delayed: {}", why.what()));
                 }
             }
             let Ok(next) = timeout_at(check_at, merged.next()).await else { continue };
