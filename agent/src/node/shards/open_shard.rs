@@ -36,9 +36,10 @@ pub(super) struct OpenShard {
 /// When a replica must run next.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Deadlines {
-    /// Work that is ready, or an election timeout. Rounding would make the voters campaign together.
+    /// Work that is ready, the deadline of a request, or an election timeout. Rounding would answer a client after it has
+    /// stopped waiting, and make the voters campaign together.
     pub(super) exact: Mono,
-    /// A heartbeat or a tick, which may wait for those of other shards.
+    /// A heartbeat or a periodic tick, which may wait for those of other shards.
     pub(super) shared: Mono,
 }
 
@@ -182,9 +183,10 @@ impl OpenShard {
         let cx = &self.replica.cx;
         let next = self.replica.poll_timeout().unwrap_or(NEVER);
         let election = cx.raft.poll_timeout().filter(|_| !cx.raft.is_leader()).unwrap_or(NEVER);
+        let deadline = cx.timers.next_deadline().unwrap_or(NEVER);
         let is_ready =
             self.has_input || self.replica.log().apply.has_more() || cx.timers.next().is_some_and(|at| at <= now);
-        Deadlines { exact: if is_ready { now } else { election }, shared: next }
+        Deadlines { exact: if is_ready { now } else { election.min(deadline) }, shared: next }
     }
 
     /// Returns whether no request is pending, and no leadership transfer is in progress or due.

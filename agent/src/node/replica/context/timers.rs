@@ -70,6 +70,11 @@ impl Timers {
         self.due.iter().flatten().min().copied()
     }
 
+    /// Returns when the next tick is due for another reason than its interval, such as the timeout of a request.
+    pub(crate) fn next_deadline(&self) -> Option<Mono> {
+        self.due[Timer::Tick as usize + 1..].iter().flatten().min().copied()
+    }
+
     /// Returns whether a tick is due. A tick that is due soon runs early if the agent is awake anyway, so that only
     /// heartbeats wake an idle agent.
     pub(crate) fn is_due(&self, now: Mono) -> bool {
