@@ -6,6 +6,7 @@
 //! cargo run --release --features sim --example simulate -- --plan short.json
 //! cargo run --release --features sim --example simulate -- --seeds 0..1000000 --minutes 30 --require 100
 //! cargo run --release --features sim --example simulate -- --faults membership --minutes 10
+//! cargo run --release --features sim --example simulate -- --faults topics --minutes 10
 //! ```
 
 use quorate::sim::{Campaign, Faults, Invariant, Plan, Report, Totals, campaign, run, shrink};
@@ -13,13 +14,13 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 const USAGE: &str = "\
-usage: simulate --seed N | --plan FILE  [--faults all|membership] [--trace] [--shrink] [--write-plan FILE] [--check-determinism]
-       simulate --seeds A..B [--faults all|membership] [--minutes M] [--jobs J] [--require N] [--check-determinism]
+usage: simulate --seed N | --plan FILE  [--faults all|membership|topics] [--trace] [--shrink] [--write-plan FILE] [--check-determinism]
+       simulate --seeds A..B [--faults all|membership|topics] [--minutes M] [--jobs J] [--require N] [--check-determinism]
 
   --seed N              run one simulation, generated from this seed
   --plan FILE           run one simulation from a saved plan
   --seeds A..B          run one simulation for each seed
-  --faults F            faults to inject: all, or membership (no disk or clock faults)
+  --faults F            faults to inject: all, membership (no disk or clock faults), or topics (runs with shards)
   --minutes M           start no more runs after M minutes of wall-clock time
   --jobs J              run J simulations in parallel (default: the number of cores)
   --require N           fail if any fault took effect fewer than N times
@@ -73,7 +74,8 @@ fn options() -> Result<Options, String> {
                 options.faults = match value()?.as_str() {
                     "all" => Faults::All,
                     "membership" => Faults::Membership,
-                    other => return Err(format!("{other} is not a fault set; write all or membership")),
+                    "topics" => Faults::Topics,
+                    other => return Err(format!("{other} is not a fault set; write all, membership or topics")),
                 }
             }
             "--minutes" => options.minutes = Some(parse_number(&value()?)?),
@@ -182,7 +184,11 @@ fn run_many(from: u64, to: u64, options: &Options) -> ExitCode {
     let totals = campaign(
         &Campaign { seeds: from..to, faults: options.faults, jobs, within, check_determinism_every },
         |seed, violation| {
-            let faults = if options.faults == Faults::All { "" } else { " --faults membership" };
+            let faults = match options.faults {
+                Faults::All => "",
+                Faults::Membership => " --faults membership",
+                Faults::Topics => " --faults topics",
+            };
             println!(
                 "seed {seed}: {violation}\n  simulate --seed {seed}{faults} --shrink --write-plan seed-{seed}.json"
             );
@@ -190,8 +196,8 @@ fn run_many(from: u64, to: u64, options: &Options) -> ExitCode {
     );
     summary(&totals, jobs, cpu_seconds().zip(cpu_before).map(|(now, before)| now - before));
     let required = options.require.unwrap_or(1);
-    println!("{}", totals.counters.table(required));
-    let rare = totals.counters.rarer_than(required);
+    println!("{}", totals.counters.table_for(options.faults, required));
+    let rare = totals.counters.rarer_than_for(options.faults, required);
     if options.require.is_some() && !rare.is_empty() {
         println!("took effect fewer than {required} times: {}", rare.join(", "));
         return ExitCode::FAILURE;

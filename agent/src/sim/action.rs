@@ -65,6 +65,8 @@ pub enum Action {
     /// Drops the agent's gossip for `for_us`. The other agents then declare the agent dead, although it is still
     /// connected to them.
     LoseGossip { agent: usize, for_us: u64 },
+    /// Limits the bandwidth of every connection, or lifts the limit.
+    SlowLinks { bytes_per_second: Option<u64> },
     // ---- clocks ----
     /// Shifts the agent's wall clock by `by_us`.
     Clock { agent: usize, by_us: i64 },
@@ -131,6 +133,19 @@ pub enum Action {
     Move { agent: usize, down_us: u64 },
     /// Restarts all agents at new addresses.
     MoveAll { down_us: u64 },
+    // ---- topics ----
+    /// An operator creates the topic with this number, and retries until that succeeds.
+    CreateTopic { topic: u8, shards: u32, replicas: u32 },
+    /// An operator deletes the topic with this number, and retries until that succeeds.
+    DeleteTopic { topic: u8 },
+    /// An operator trims all but the last `behind` records of a shard. `shard` selects among the existing ones.
+    TrimShard { shard: usize, behind: u64 },
+    /// Power loss after `steps` more steps of the agent's operations on its catalog file and its folders of shards.
+    CrashAtFolderStep { agent: usize, steps: u64, down_us: u64 },
+    /// Kills the agent and removes one of its folders of shards. `shard` selects among the existing ones.
+    LoseShardFolder { agent: usize, shard: usize, down_us: u64 },
+    /// Kills the agent and removes its catalog file.
+    LoseCatalog { agent: usize, down_us: u64 },
 }
 
 impl Action {
@@ -191,6 +206,13 @@ impl Action {
             Self::Upgrade { .. } => "upgrade",
             Self::Move { .. } => "move",
             Self::MoveAll { .. } => "move-all",
+            Self::SlowLinks { .. } => "slow-links",
+            Self::CreateTopic { .. } => "create-topic",
+            Self::DeleteTopic { .. } => "delete-topic",
+            Self::TrimShard { .. } => "trim-shard",
+            Self::CrashAtFolderStep { .. } => "crash-at-folder-step",
+            Self::LoseShardFolder { .. } => "lose-shard-folder",
+            Self::LoseCatalog { .. } => "lose-catalog",
         }
     }
 
@@ -216,6 +238,10 @@ impl Action {
             | Self::Weather { .. }
             | Self::Keep { .. }
             | Self::Trim { .. }
+            | Self::SlowLinks { .. }
+            | Self::CreateTopic { .. }
+            | Self::DeleteTopic { .. }
+            | Self::TrimShard { .. }
             | Self::MoveAll { .. } => Vec::new(),
             Self::Crash { agent, .. }
             | Self::Kill { agent, .. }
@@ -257,6 +283,9 @@ impl Action {
             | Self::Demote { agent, .. }
             | Self::Retire { agent }
             | Self::Upgrade { agent, .. }
+            | Self::CrashAtFolderStep { agent, .. }
+            | Self::LoseShardFolder { agent, .. }
+            | Self::LoseCatalog { agent, .. }
             | Self::Move { agent, .. } => vec![agent],
         }
     }

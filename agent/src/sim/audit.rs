@@ -3,43 +3,49 @@
 //! The check uses a disk image without any unsynced writes, and does not modify the disk.
 
 use super::invariant::Invariant;
+use super::logs::{Durable, LogName};
+use super::shard_files;
 use super::world::World;
 use quorate_raft::LogIndex;
-use quorate_raft::wal;
+use quorate_raft::wal::{self, Disk};
+use std::sync::Arc;
 
 impl World {
-    /// Simulates a worst-case power loss on a copy of the disk and checks that all durable data survives.
+    /// Simulates a worst-case power loss on a copy of the disk and checks that the durable data of all logs survives.
     pub(super) fn audit(&mut self, machine: usize) {
         let m = &self.machines[machine];
-        if m.corrupted || m.pending_reset.is_some() {
-            // Skip the check, because synced data on this disk was destroyed or discarded on purpose.
+        // Skip the logs whose synced data was destroyed or discarded on purpose.
+        if m.corrupted {
             return;
         }
         let image = m.disk.fork();
         image.heal();
         image.crash_keeping(|_| false);
-        let opened = match wal::exists(&image.attach()) {
-            Ok(false) if m.durable.log.is_empty() => return,
-            Ok(_) => wal::open(image.attach(), wal::Options::default()),
-            Err(error) => Err(error),
-        };
-        let lost = opened.and_then(|opened| {
-            let trimmed = opened.meta.start.position.index;
-            let entries = opened.reader.read(trimmed.next(), LogIndex(u64::MAX - 1), usize::MAX)?;
-            let differs =
-                |(at, (_, chain)): &(usize, &(_, u64))| entries.get(*at).map(|e| e.header().chain) != Some(*chain);
-            let retained = m.durable.log.iter().skip(trimmed.0 as usize);
-            let entry = retained.enumerate().find(differs).map(|(at, _)| trimmed.0 as usize + at + 1);
-            let term = opened.meta.hard_state.term < m.durable.hard_state.term;
-            Ok(entry.map(|index| format!("entry {index}")).or(term.then(|| "the term".to_owned())))
-        });
-        let what = match lost {
-            Ok(None) => return,
-            Ok(Some(what)) => {
-                format!("{what} counts as durable on the disk of {}, but was never synced", m.name)
-            }
-            Err(error) => format!("the disk of {} would not open after a power loss now: {error}", m.name),
-        };
-        self.checker.report_violation(Invariant::SyncedIsSynced, what);
+        let shards = m.shards.iter().filter(|(key, folder)| folder.was_opened && shard_files::exists(&m.disk, **key));
+        let shards = shards.map(|(key, folder)| (LogName::Shard(*key), &folder.log));
+        for (log, stored) in shards.chain([(LogName::Main, &m.main)]).filter(|(_, s)| s.pending_reset.is_none()) {
+            let name = log.on(machine);
+            let what = match first_lost(log.folder(&image), &stored.durable) {
+                Ok(None) => continue,
+                Ok(Some(what)) => format!("{what} counts as durable on the disk of {name}, but was never synced"),
+                Err(error) => format!("the disk of {name} would not open after a power loss now: {error}"),
+            };
+            self.checker.report_violation(Invariant::SyncedIsSynced, what);
+        }
     }
+}
+
+/// Names the first part of `durable` that the log in `folder` lacks, if any.
+fn first_lost(folder: Arc<dyn Disk>, durable: &Durable) -> Result<Option<String>, wal::Error> {
+    if !wal::exists(&folder)? && durable.log.is_empty() {
+        return Ok(None);
+    }
+    let opened = wal::open(folder, wal::Options::default())?;
+    let trimmed = opened.meta.start.position.index;
+    let entries = opened.reader.read(trimmed.next(), LogIndex(u64::MAX - 1), usize::MAX)?;
+    let differs = |(at, (_, chain)): &(usize, &(_, u64))| entries.get(*at).map(|e| e.header().chain) != Some(*chain);
+    let retained = durable.log.iter().skip(trimmed.0 as usize);
+    let entry = retained.enumerate().find(differs).map(|(at, _)| trimmed.0 as usize + at + 1);
+    let term = opened.meta.hard_state.term < durable.hard_state.term;
+    Ok(entry.map(|index| format!("entry {index}")).or(term.then(|| "the term".to_owned())))
 }

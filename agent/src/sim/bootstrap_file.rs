@@ -9,19 +9,19 @@ use std::io;
 
 /// The name of the bootstrap vote file.
 pub(super) const NAME: &str = "formation";
-const TEMPORARY: &str = "formation.new";
 
-/// Replaces the bootstrap vote file atomically, by writing a temporary file and renaming it, as
+/// Replaces the file `name` atomically, by writing a temporary file and renaming it, as
 /// `server/data_dir/files.rs` does.
-pub(super) fn write_atomically(disk: &dyn Disk, bytes: &[u8]) -> io::Result<()> {
-    match disk.remove(TEMPORARY) {
+pub(super) fn replace_file(disk: &dyn Disk, name: &str, bytes: &[u8]) -> io::Result<()> {
+    let temporary = format!("{name}.new");
+    match disk.remove(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let file = disk.create(TEMPORARY)?;
+    let file = disk.create(&temporary)?;
     file.write_at(bytes, 0)?;
     file.sync_all()?;
-    disk.rename(TEMPORARY, NAME)?;
+    disk.rename(&temporary, name)?;
     disk.sync_dir()
 }
 

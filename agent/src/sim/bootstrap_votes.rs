@@ -1,7 +1,7 @@
 //! Persists bootstrap votes on the simulated disk, as the server does.
 //! The node is notified that its vote is durable only after the directory has been synced.
 
-use super::bootstrap_file::{NAME, write_atomically};
+use super::bootstrap_file::{NAME, replace_file};
 use super::event::ProcessEvent;
 use super::exit_reason::ExitReason;
 use super::invariant::Invariant;
@@ -33,7 +33,7 @@ impl World {
     /// Writes a node's encoded bootstrap vote to disk, and notifies the node that the vote is durable.
     pub(super) fn write_bootstrap_vote(&mut self, machine: usize, change: u64, bytes: Vec<u8>) {
         let Some(process) = &self.machines[machine].process else { return };
-        match write_atomically(&*process.files, &bytes) {
+        match replace_file(&*process.files, NAME, &bytes) {
             Ok(()) => {
                 self.counters.count("pledges kept");
                 self.log(format_args!("{} persisted change {change} of its bootstrap record", letter(machine)));

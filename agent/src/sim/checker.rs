@@ -16,11 +16,15 @@ mod pin_observations;
 mod pins;
 mod responses;
 mod retention;
+mod topic_observations;
+mod topics;
 
 pub(super) use observations::Claim;
+pub(super) use topic_observations::KnownShard;
 
 use super::invariant::{Invariant, Violation};
-use super::machine::{Durable, Machine};
+use super::logs::{Durable, LogName};
+use super::machine::Machine;
 use super::replay::configuration;
 use crate::codec;
 use crate::machine::registry::{Command, PinnedRole};
@@ -55,6 +59,8 @@ struct CommittedEntry {
 /// it found.
 #[derive(Debug, Default)]
 pub(super) struct InvariantChecker {
+    /// The log that this checker observes.
+    log: LogName,
     seed: Option<u64>,
     leaders: BTreeMap<(u64, Term), u64>,
     votes: BTreeMap<(u64, Term), u64>,
@@ -87,6 +93,8 @@ pub(super) struct InvariantChecker {
     owners: observations::Owners,
     stores: observations::Stores,
     pins: pin_observations::PinObservations,
+    topics: topic_observations::TopicObservations,
+    key_order: topic_observations::KeyOrder,
     /// The log's feature level (cluster-wide format version), and the index of the entry that raised the log to that
     /// level.
     ///
@@ -259,8 +267,8 @@ impl InvariantChecker {
     /// Records that a node has applied the log up to `index`, and checks that those entries are the same on all nodes.
     pub(super) fn on_apply(&mut self, by: usize, machines: &[Machine], index: u64, readable: u64, at: u64) {
         let name = &machines[by].name;
-        let Some(process) = &machines[by].process else { return };
-        let Some(last) = index.checked_sub(1).and_then(|at| process.entries.get(at as usize)) else {
+        let Some((_, open)) = machines[by].replica(self.log) else { return };
+        let Some(last) = index.checked_sub(1).and_then(|at| open.entries.get(at as usize)) else {
             return self.report_violation(
                 Invariant::SameEntries,
                 format!("{name} applied entry {index}, which it does not have"),
@@ -268,7 +276,7 @@ impl InvariantChecker {
         };
         let known = self.ledger.len();
         if index as usize > known {
-            for entry in &process.entries[known..index as usize] {
+            for entry in &open.entries[known..index as usize] {
                 self.on_commit(entry, at);
             }
             self.check_on_quorum(by, machines, index);
@@ -290,8 +298,9 @@ impl InvariantChecker {
     fn check_on_quorum(&mut self, by: usize, machines: &[Machine], index: u64) {
         let Some(chain) = self.chain(index) else { return };
         let before = self.configurations.range(..=index).next_back().map(|(_, c)| c);
-        let after = machines[by].configurations.range(index..).map(|(_, c)| c);
-        let agreed = before.into_iter().chain(after).any(|c| is_synced_on_quorum(machines, c, index, chain));
+        let Some(stored) = machines[by].stored(self.log) else { return };
+        let after = stored.configurations.range(index..).map(|(_, c)| c);
+        let agreed = before.into_iter().chain(after).any(|c| is_synced_on_quorum(machines, self.log, c, index, chain));
         let name = &machines[by].name;
         self.check(agreed, Invariant::CommitDurable, || {
             format!("{name} applied entry {index}, which is not synced on a quorum")
@@ -306,13 +315,10 @@ impl InvariantChecker {
             return;
         }
         self.newest = index;
-        let (Some((before, configuration)), Some(process)) =
-            (machine.configurations.range(..index).next_back(), machine.process.as_ref())
-        else {
-            return;
-        };
-        let Some(entry) = before.checked_sub(1).and_then(|at| process.entries.get(at as usize)) else { return };
-        let held = is_synced_on_quorum(machines, configuration, *before, entry.header().chain);
+        let Some((stored, open)) = machine.replica(self.log) else { return };
+        let Some((before, configuration)) = stored.configurations.range(..index).next_back() else { return };
+        let Some(entry) = before.checked_sub(1).and_then(|at| open.entries.get(at as usize)) else { return };
+        let held = is_synced_on_quorum(machines, self.log, configuration, *before, entry.header().chain);
         self.check(held, Invariant::OneConfiguration, || {
             format!(
                 "{} writes the configuration of entry {index} before that of entry {before} is committed",
@@ -368,11 +374,11 @@ impl InvariantChecker {
             EntryKind::Noop => {}
         }
         self.record_pins(index);
+        self.record_catalog(entry);
     }
 
     fn on_registry_entry(&mut self, entry: &Entry) {
         match codec::decode(&entry.payload(), "registry") {
-            Ok(Command::Catalog(_)) => {}
             Ok(Command::Depart { node } | Command::Forget { node, .. } | Command::Remove { node, .. }) => {
                 self.departed.insert(node);
                 self.draining.remove(&node);
@@ -390,6 +396,7 @@ impl InvariantChecker {
                 }
                 self.superseded.extend(former);
             }
+            Ok(Command::Catalog(_)) => {}
             Ok(Command::Configure(settings)) => self.settings = Some(settings),
             Ok(Command::RaiseLevel { level }) => {
                 let before = self.level.replace((level, entry.header().index.0)).map_or(0, |(level, _)| level);
@@ -438,6 +445,7 @@ impl InvariantChecker {
                     acked.unwrap_or(0)
                 )
             });
+            self.check_record_key(&stored.record.key, value);
             self.produced(value);
             self.check_fenced_value(value);
             self.check_machine_record(offset, value, &stored.record);
@@ -504,14 +512,20 @@ impl InvariantChecker {
 }
 
 /// Whether the entry is synced on a quorum of `configuration`. A lost disk counts, because it may have had the entry.
-fn is_synced_on_quorum(machines: &[Machine], configuration: &Configuration, index: u64, chain: u64) -> bool {
+fn is_synced_on_quorum(
+    machines: &[Machine],
+    log: LogName,
+    configuration: &Configuration,
+    index: u64,
+    chain: u64,
+) -> bool {
     // If a disk was copied, an entry on either the original or the copy counts. The peers decide which of the two to
     // admit, and the admitted process acknowledges the entries on its own disk. If the original disk is lost, the copy
     // is not checked in its place: the lost disk counts as having the entry.
     let holds = |node: &NodeId| {
         let mut disks = machines.iter().filter(|m| m.node == *node && !m.retired).peekable();
-        let copy = || machines.iter().any(|m| m.node == *node && m.retired && m.durable.holds(index, chain));
-        disks.peek().is_none() || disks.any(|m| m.durable.holds(index, chain)) || copy()
+        let copy = || machines.iter().any(|m| m.node == *node && m.retired && m.holds(log, index, chain));
+        disks.peek().is_none() || disks.any(|m| m.holds(log, index, chain)) || copy()
     };
     let majority = |voters: &BTreeSet<NodeId>| voters.iter().filter(|v| holds(v)).count() > voters.len() / 2;
     majority(&configuration.voters) && (configuration.outgoing.is_empty() || majority(&configuration.outgoing))

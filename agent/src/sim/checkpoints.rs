@@ -3,8 +3,9 @@
 //! The checks do not trust the node. They determine durability from the observed fsyncs, and compute the expected state
 //! from the log.
 
-use super::event::ProcessEvent;
+use super::event::LogEvent;
 use super::invariant::Invariant;
+use super::logs::LogName;
 use super::plan::{MS, letter};
 use super::world::World;
 use crate::checkpoint::Checkpoint;
@@ -16,38 +17,39 @@ const SAVE_US: (u64, u64) = (MS, 30 * MS);
 impl World {
     /// Schedules a node's checkpoint save. Checks that the checkpoint matches the log and that its entries are durable
     /// on this disk.
-    pub(super) fn checkpoint(&mut self, machine: usize, checkpoint: Box<Checkpoint>) {
+    pub(super) fn checkpoint(&mut self, machine: usize, log: LogName, checkpoint: Box<Checkpoint>) {
         let (index, chain) = (checkpoint.index().0, checkpoint.last.chain);
-        let name = letter(machine);
-        if !self.machines[machine].durable.holds(index, chain) {
-            let held = self.machines[machine].durable.log.len();
+        let name = log.on(machine);
+        let Some((stored, open)) = self.machines[machine].replica_mut(log) else { return };
+        if !stored.durable.holds(index, chain) {
+            let held = stored.durable.log.len();
             let what = format!("{name} saves a checkpoint at entry {index}, but only {held} entries are on its disk");
             self.checker.report_violation(Invariant::CheckpointDurable, what);
         }
         let (delay_us, at) = (self.streams.timing[machine].between(SAVE_US.0, SAVE_US.1), self.at);
         #[cfg(test)]
         let delay_us = self.checkpoint_duration_us.unwrap_or(delay_us);
-        let Some(process) = &mut self.machines[machine].process else { return };
-        process.replayed.advance(&process.entries, index);
-        if let Some(part) = process.replayed.differs(&checkpoint) {
+        open.replayed.advance(&open.entries, index);
+        if let Some(part) = open.replayed.differs(&checkpoint) {
             let what = format!("{name} saves a checkpoint at entry {index} that differs from a replay in {part}");
             self.checker.report_violation(Invariant::CheckpointTrue, what);
         }
-        self.checker.check_pins_of(name, &checkpoint);
-        if process.saving.replace(checkpoint).is_some() {
+        if log == LogName::Main {
+            self.checker.check_pins_of(letter(machine), &checkpoint);
+        }
+        if open.saving.replace(checkpoint).is_some() {
             self.checker.report_violation(Invariant::NoCrash, format!("{name} saves two checkpoints at once"));
         }
-        let run_id = self.machines[machine].start_count;
-        self.push_to(at + delay_us, machine, run_id, ProcessEvent::SaveCheckpoint);
+        self.push_to_log(at + delay_us, machine, log, LogEvent::SaveCheckpoint);
     }
 
     /// Writes the pending checkpoint to disk.
-    pub(super) fn save_checkpoint(&mut self, machine: usize) {
-        let Some(process) = &mut self.machines[machine].process else { return };
-        let Some(checkpoint) = process.saving.take() else { return };
+    pub(super) fn save_checkpoint(&mut self, machine: usize, log: LogName) {
+        let Some((_, open)) = self.machines[machine].replica_mut(log) else { return };
+        let Some(checkpoint) = open.saving.take() else { return };
         let index = checkpoint.index();
-        let result = process.store.save(&checkpoint);
-        let name = letter(machine);
+        let result = open.store.save(&checkpoint);
+        let name = log.on(machine);
         match &result {
             Ok(written) => {
                 self.counters.count("checkpoints saved");
@@ -68,13 +70,13 @@ impl World {
                 self.checker.report_violation(Invariant::NoCrash, what);
             }
         }
-        self.feed(machine, Input::Checkpointed { index, result: result.map_err(|error| error.to_string()) });
+        self.feed_log(machine, log, Input::Checkpointed { index, result: result.map_err(|error| error.to_string()) });
     }
 
-    /// Counts the checkpoints that a starting process loaded or skipped.
-    pub(super) fn count_checkpoint_recovery(&mut self, machine: usize) {
-        let Some(process) = &self.machines[machine].process else { return };
-        let (at, passed_over) = (process.resumed_at, process.skipped_checkpoints as u64);
+    /// Counts the checkpoints that were loaded or skipped when `log` was opened.
+    pub(super) fn count_checkpoint_recovery(&mut self, machine: usize, log: LogName) {
+        let Some((_, open)) = self.machines[machine].replica(log) else { return };
+        let (at, passed_over) = (open.resumed_at, open.skipped_checkpoints as u64);
         self.counters.add("checkpoints passed over", passed_over);
         if at > 0 {
             self.counters.count("starts from a checkpoint");

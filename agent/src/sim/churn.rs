@@ -27,6 +27,7 @@ impl Plan {
         match faults {
             Faults::All => Self::draw(seed),
             Faults::Membership => churn(seed),
+            Faults::Topics => super::topic_plan::draw(seed),
         }
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! A client knows only the responses that it receives. If its agent dies, it never learns the request's outcome.
 
+use super::logs::LogName;
 use super::plan::{MS, letter};
 use super::program::Step;
 use super::script::Call;
@@ -12,6 +13,7 @@ use crate::limits::STREAM_DEFAULT;
 use crate::node::{Reply, RequestBody};
 use crate::record::{Record, encode_batch};
 use crate::retention::{Policy, RetentionRequest};
+use crate::topics::{TopicFilter, TopicOptions, TopicRequest};
 #[cfg(test)]
 use crate::{api::MachineRequest, machine::counter::Counter};
 use quorate_raft::Mono;
@@ -25,6 +27,7 @@ pub(super) const TICK_US: u64 = 5 * MS;
 pub(super) struct Operation {
     pub(super) client: Option<usize>,
     pub(super) machine: usize,
+    pub(super) log: LogName,
     pub(super) kind: OperationKind,
     /// The client's deadline, on the agent's clock.
     pub(super) deadline: Mono,
@@ -76,6 +79,12 @@ pub(super) enum OperationKind {
     SetRetention { policy: Policy },
     /// Trims the records before offset `before`.
     Trim { before: u64 },
+    /// Creates a topic. All attempts have the same `nonce`.
+    CreateTopic { topic: u8, shards: u32, replicas: u32, nonce: u64 },
+    /// Deletes a topic, unless it is a newer one than the one with this first shard.
+    DeleteTopic { topic: u8, first_shard: u32 },
+    /// Lists the topics that the agent knows.
+    ListTopics,
     /// Protects all records against retention for an hour, as a backup does.
     #[cfg(test)]
     Hold,
@@ -129,6 +138,9 @@ impl OperationKind {
             | Self::Await { .. }
             | Self::SetRetention { .. }
             | Self::Trim { .. }
+            | Self::CreateTopic { .. }
+            | Self::DeleteTopic { .. }
+            | Self::ListTopics
             | Self::Leave
             | Self::Transfer { .. }
             | Self::Forget { .. }
@@ -149,12 +161,17 @@ impl OperationKind {
 
     /// Builds the request that the node receives.
     pub(super) fn to_request(self, timeout_us: u64, bytes: usize) -> RequestBody {
+        self.to_keyed_request(timeout_us, bytes, "")
+    }
+
+    /// Builds the request that the node receives. The records of a plain or idempotent append get `key`.
+    pub(super) fn to_keyed_request(self, timeout_us: u64, bytes: usize, key: &str) -> RequestBody {
         match self {
-            Self::Append { first, count } => RequestBody::Append(append(first, count, timeout_us, bytes)),
+            Self::Append { first, count } => RequestBody::Append(keyed_append(first, count, timeout_us, bytes, key)),
             Self::IdempotentAppend { first, count } => {
                 let idempotency = Idempotency::Id { id: first.to_string(), is_brief: first.is_multiple_of(2) };
                 let options = AppendOptions::new(Some(idempotency), Vec::new());
-                RequestBody::AppendOnTerms(append(first, count, timeout_us, bytes), Box::new(options))
+                RequestBody::AppendOnTerms(keyed_append(first, count, timeout_us, bytes, key), Box::new(options))
             }
             Self::ConditionalAppend { first, next } => {
                 let options = AppendOptions::new(None, vec![Expect::Next(next)]);
@@ -190,6 +207,16 @@ impl OperationKind {
             Self::Unpin { agent } => operator_request(agent, Verb::Unpin, timeout_us),
             Self::SetRetention { policy } => retention_request(RetentionRequest::Keep(policy), timeout_us),
             Self::Trim { before } => retention_request(RetentionRequest::Trim { before }, timeout_us),
+            Self::CreateTopic { topic, shards, replicas, nonce } => {
+                let (options, nonce) = (TopicOptions::new(shards).replicas(replicas), u128::from(nonce).to_le_bytes());
+                topic_request(TopicRequest::Create { name: topic_name(topic), options, nonce }, timeout_us)
+            }
+            Self::DeleteTopic { topic, first_shard } => {
+                topic_request(TopicRequest::Delete { name: topic_name(topic), first_shard }, timeout_us)
+            }
+            Self::ListTopics => {
+                topic_request(TopicRequest::List { filter: TopicFilter::All, from_leader: false }, timeout_us)
+            }
             #[cfg(test)]
             Self::Hold => retention_request(
                 RetentionRequest::Hold { name: "monday".into(), from: 0, lasts_us: 3_600_000 * MS },
@@ -224,10 +251,23 @@ impl OperationKind {
 }
 
 pub(super) fn append(first: u64, count: u64, timeout_us: u64, bytes: usize) -> Append {
-    let records: Vec<Record> = (first..first + count).map(|v| record(v, bytes)).collect();
+    keyed_append(first, count, timeout_us, bytes, "")
+}
+
+fn keyed_append(first: u64, count: u64, timeout_us: u64, bytes: usize, key: &str) -> Append {
+    let records: Vec<Record> = (first..first + count).map(|v| Record { key: key.into(), ..record(v, bytes) }).collect();
     let batch = encode_batch(records.iter()).unwrap_or_default();
     let timeout_ms = u32::try_from(timeout_us / MS).unwrap_or(u32::MAX);
     Append { timeout_ms, hops: 0, on_behalf_of: "".into(), batch }
+}
+
+/// Returns the name of the topic with this number in a plan.
+pub(super) fn topic_name(topic: u8) -> String {
+    format!("topic-{topic}")
+}
+
+fn topic_request(request: TopicRequest, timeout_us: u64) -> RequestBody {
+    RequestBody::Ask(RequestKind::Topics { request, timeout_ms: u32::try_from(timeout_us / MS).unwrap_or(u32::MAX) })
 }
 
 fn retention_request(request: RetentionRequest, timeout_us: u64) -> RequestBody {

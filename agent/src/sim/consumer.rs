@@ -32,7 +32,7 @@ impl World {
     fn read_batch(&mut self, consumer: usize, machine: usize, bytes: u64) {
         let next = self.consumers[consumer].next;
         let Some(process) = &self.machines[machine].process else { return };
-        let published = &process.published;
+        let published = &process.main.published;
         // Skip records that were trimmed before the consumer read them.
         let next = next.max(published.first.min(published.readable));
         if !published.has_log || !published.current || next >= published.readable {
@@ -40,8 +40,8 @@ impl World {
         }
         let (last, readable) = (published.readable_index, published.readable);
         let bytes_max = usize::try_from(bytes).unwrap_or(usize::MAX);
-        let read = match process.reader.seek_offset(next) {
-            Ok(Some(index)) => process.reader.read(index, last, bytes_max),
+        let read = match process.main.reader.seek_offset(next) {
+            Ok(Some(index)) => process.main.reader.read(index, last, bytes_max),
             Ok(None) => Ok(Vec::new()),
             Err(error) => Err(error),
         };

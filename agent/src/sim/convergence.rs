@@ -5,7 +5,7 @@
 
 use super::client::{OperationKind, OperationOutcome, TICK_US};
 use super::clock::NOMINAL_RATE;
-use super::event::ProcessEvent;
+use super::event::LogEvent;
 use super::invariant::Invariant;
 use super::machine::Machine;
 use super::plan::{MS, SECOND, letter};
@@ -60,14 +60,26 @@ impl World {
         }
         self.heal_all_faults();
         self.check_progress_after_faults();
+        let has_topics = self.plan.knobs.topics_us > 0;
+        if has_topics {
+            self.check_shards_after_faults();
+        }
         self.converge();
         self.check_catch_up();
         self.check_serving();
+        if has_topics {
+            self.check_shards();
+            self.check_leaders_settle();
+        }
         self.check_stores_after_faults();
         self.check_final_state();
         self.check_repairs();
         self.check_broadcasts();
-        self.check_progress_without_minority();
+        if has_topics {
+            self.check_shards_without_some_agents();
+        } else {
+            self.check_progress_without_minority();
+        }
         self.finish_store_checks();
     }
 
@@ -91,6 +103,7 @@ impl World {
         self.network.loss = 0;
         self.network.duplicate = 0;
         self.network.reorder = 0;
+        self.network.bytes_per_second = None;
         self.network.delay_us_max = self.network.delay_us_max.min(2 * MS).max(self.network.delay_us_min);
         self.network.not_reading.clear();
         self.network.breaking.clear();
@@ -105,11 +118,12 @@ impl World {
             self.machines[machine].disk.heal();
             self.machines[machine].slow_disk = None;
             self.machines[machine].hangs_us = None;
-            if let Some(run_id) =
-                self.machines[machine].process.as_ref().filter(|p| p.syncing.is_some()).map(|p| p.run_id)
-            {
-                // Complete any hanging fsync.
-                self.push_to(self.at + MS, machine, run_id, ProcessEvent::Synced);
+            self.machines[machine].crash_at_folder_step = None;
+            for log in self.machines[machine].open_logs() {
+                if self.machines[machine].replica(log).is_some_and(|(_, open)| open.syncing.is_some()) {
+                    // Complete any hanging fsync.
+                    self.push_to_log(self.at + MS, machine, log, LogEvent::Synced);
+                }
             }
             self.pending_power_loss.remove(&machine);
             self.resume(machine);
@@ -211,12 +225,12 @@ impl World {
             |m: &usize| self.machines[*m].is_participant() && self.machines[*m].is_up() && !self.machines[*m].corrupted;
         let ups: Vec<usize> = (0..self.machines.len()).filter(up).collect();
         let newest = |m: usize| {
-            let log = &self.machines[m].durable.log;
+            let log = &self.machines[m].main.durable.log;
             (log.last().map(|(term, _)| *term), log.len())
         };
         ups.clone().into_iter().filter(move |candidate| {
             let machine = &self.machines[*candidate];
-            let Some((_, c)) = machine.configurations.iter().next_back() else { return false };
+            let Some((_, c)) = machine.main.configurations.iter().next_back() else { return false };
             let votes = |voter: &&usize| newest(**voter) <= newest(*candidate) && can_reach(*candidate, **voter);
             let voting: BTreeSet<NodeId> = ups.iter().filter(votes).map(|m| self.machines[*m].node).collect();
             let elects = |v: &BTreeSet<NodeId>| v.is_empty() || v.intersection(&voting).count() > v.len() / 2;
@@ -267,7 +281,7 @@ impl World {
             return Err(format!("{} is drained, or its role is pinned", held.name));
         }
         let lost_members = configuration.members().iter().filter(|n| !present.contains(&n.get())).count();
-        let capacity = crate::node::REPLICAS_MAX_DEFAULT.min(ours().count() + lost_members);
+        let capacity = self.plan.knobs.replicas_max.min(ours().count() + lost_members);
         if configuration.members().len() < capacity || !configuration.outgoing.is_empty() {
             return Err(format!("{} of {capacity} agents are in the group", configuration.members().len()));
         }
@@ -330,11 +344,11 @@ impl World {
         let members = self.checker.configuration().map(|c| c.members()).unwrap_or_default();
         let last = move |w: &Self| {
             let replicas = w.machines.iter().filter(|m| m.is_participant() && members.contains(&m.node));
-            let applied = |m: &Machine| m.process.as_ref().map_or(0, |p| p.published.readable_index.0);
+            let applied = |m: &Machine| m.process.as_ref().map_or(0, |p| p.main.published.readable_index.0);
             replicas.map(|m| (applied(m), m.name.clone())).min().filter(|(applied, _)| *applied < committed)
         };
         let missing = last(self).map_or(0, |(applied, _)| committed - applied);
-        let is_damaged = |m: &Machine| m.process.as_ref().is_some_and(|p| !p.damaged.is_empty());
+        let is_damaged = |m: &Machine| m.process.as_ref().is_some_and(|p| !p.main.damaged.is_empty());
         let needs_repair = self.machines.iter().any(|m| m.is_participant() && is_damaged(m));
         // If the log was trimmed, allow extra time. A member that needs trimmed entries resets its log, and then waits
         // for a snapshot that a majority of the voters have saved.
@@ -431,11 +445,11 @@ impl World {
         let members = self.checker.configuration().map(|c| c.members()).unwrap_or_default();
         let chain = self.checker.chain(committed).unwrap_or(0);
         self.machines.iter().filter(|m| m.is_participant() && members.contains(&m.node)).find_map(|machine| {
-            let applied = machine.process.as_ref()?.published.readable_index.0;
+            let applied = machine.process.as_ref()?.main.published.readable_index.0;
             if applied != committed {
                 return Some(format!("{} has applied {applied} of {committed} entries", machine.name));
             }
-            let ends_alike = machine.durable.holds(committed, chain);
+            let ends_alike = machine.main.durable.holds(committed, chain);
             (!ends_alike).then(|| format!("the log on the disk of {} ends differently from the others", machine.name))
         })
     }
@@ -447,7 +461,7 @@ impl World {
         let damaged = move |w: &Self| {
             let replicas = w.machines.iter().filter(|m| m.is_participant() && members.contains(&m.node));
             let mut ranges =
-                replicas.filter_map(|m| Some((m.name.clone(), m.process.as_ref()?.damaged.first()?.clone())));
+                replicas.filter_map(|m| Some((m.name.clone(), m.process.as_ref()?.main.damaged.first()?.clone())));
             ranges.next()
         };
         if self.checker.violation().is_none()

@@ -2,6 +2,7 @@
 //!
 //! Only faults that took effect are counted, not those that were merely planned.
 
+use super::plan::Faults;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -135,6 +136,26 @@ pub const FAULTS: [&[&str]; 9] = [
     &["machine snapshots", "machine snapshots ignored", "machine appends refused", "trims overtaken by a pin"],
 ];
 
+/// The counter names of the faults and situations that runs with topics add.
+const TOPIC_FAULTS: &[&str] = &[
+    "topics created",
+    "topics deleted",
+    "shard folders deleted",
+    "crashes between folder steps",
+    "folder steps failed",
+    "lose-shard-folder",
+    "lose-catalog",
+    "slow-links",
+    "trim-shard",
+    "shard replicas reset",
+    "shard appends retried",
+    "appends to the wrong shard",
+    "appends to deleted shards",
+    "shards without the main log",
+    "shards without a minority",
+    "waits for preferred leaders",
+];
+
 /// Occurrence counts by kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
@@ -186,9 +207,9 @@ impl Counters {
         self.counts.iter().map(|(kind, n)| (*kind, *n))
     }
 
-    /// Iterates over the names of all fault counters.
-    fn faults() -> impl Iterator<Item = &'static str> {
-        FAULTS.into_iter().flatten().copied()
+    /// Returns the names of the fault counters that a batch of runs with these faults must exercise.
+    fn faults(faults: Faults) -> Vec<&'static str> {
+        if faults == Faults::Topics { TOPIC_FAULTS.to_vec() } else { FAULTS.concat() }
     }
 
     /// Returns the number of disk faults that took effect.
@@ -200,17 +221,29 @@ impl Counters {
     /// Returns the faults that took effect fewer than `least` times.
     #[must_use]
     pub fn rarer_than(&self, least: u64) -> Vec<&'static str> {
-        Self::faults().filter(|kind| self.get(kind) < least).collect()
+        self.rarer_than_for(Faults::All, least)
+    }
+
+    /// Returns the faults that took effect fewer than `least` times, of those that runs with `faults` must exercise.
+    #[must_use]
+    pub fn rarer_than_for(&self, faults: Faults, least: u64) -> Vec<&'static str> {
+        Self::faults(faults).into_iter().filter(|kind| self.get(kind) < least).collect()
     }
 
     /// Formats a table with one row per fault: its total, its count per role, and whether the total reaches `least`.
     #[must_use]
     pub fn table(&self, least: u64) -> String {
+        self.table_for(Faults::All, least)
+    }
+
+    /// Formats the [table](Self::table) for the faults that runs with `faults` must exercise.
+    #[must_use]
+    pub fn table_for(&self, faults: Faults, least: u64) -> String {
         let mut out = format!(
             "{:<32} {:>9} {:>9} {:>9} {:>9} {:>9}  at least {least}\n",
             "fault that took effect", "all", "leader", "follower", "learner", "outside"
         );
-        for kind in Self::faults() {
+        for kind in Self::faults(faults) {
             let of = |role| match self.in_role(kind, role) {
                 0 => "-".to_owned(),
                 n => n.to_string(),

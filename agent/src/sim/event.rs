@@ -4,13 +4,15 @@
 
 use super::action::Action;
 use super::client::OperationKind;
+use super::logs::LogName;
 use super::script::Call;
 use crate::kv::locks::LockCommand;
 use crate::kv::request::KeysRequest;
-use crate::node::{Class, Input};
+use crate::node::{Class, Input, ShardInput, ShardKey, StoredCatalog};
 use bytes::Bytes;
 use quorate_raft::LogIndex;
-use quorate_raft::wal::{Entry, Proven, Start};
+use quorate_raft::wal::{Batch, Entry, Proven, Start};
+use std::fmt;
 use std::net::SocketAddr;
 
 /// An event scheduled for one instant of simulated time.
@@ -52,6 +54,13 @@ pub(super) enum Event {
     DelayedCommand { machine: usize, command: Box<LockCommand> },
     /// The clients of users' state machines and pins take their step with this number.
     PinClients { step: usize },
+    /// A client of topics takes its next step.
+    TopicClient { client: usize },
+    /// An operator checks whether an attempt to create or delete a topic has succeeded. `operation` is `None` if the
+    /// agent was down.
+    PollTopicCommand { kind: OperationKind, operation: Option<usize>, attempts_left: u64 },
+    /// An operator learns that the topic with this first shard is deleted.
+    TopicDeleted { first_shard: u32 },
     /// A full disk has free space again.
     DiskSpaceRestored { machine: usize },
     /// An agent resumes reading from its connections.
@@ -90,12 +99,26 @@ pub(super) enum ProcessEvent {
     ExchangeRequest { from: usize, from_run_id: u64, from_node: u64, bytes: Vec<u8> },
     /// The response to a membership table exchange arrives.
     ExchangeResponse { from: u64, bytes: Vec<u8> },
+    /// An event for the opening of `log` that has this boot epoch. The event is dropped if the log is closed first.
+    Log { log: LogName, epoch: u64, what: LogEvent },
+    /// An operation on the catalog file or on the folder of a shard takes its next step.
+    Folder(FolderStep),
+    /// The node's bootstrap vote is written.
+    WriteBootstrapVote { change: u64, bytes: Vec<u8> },
+    /// Any other input that the server passes to the node.
+    Input(Input),
+    /// A suspended process resumes.
+    Resume,
+}
+
+/// An event for a single open log.
+#[derive(Debug)]
+#[rustfmt::skip]
+pub(super) enum LogEvent {
     /// An fsync completes.
     Synced,
     /// The pending checkpoint is written.
     SaveCheckpoint,
-    /// The node's bootstrap vote is written.
-    WriteBootstrapVote { change: u64, bytes: Vec<u8> },
     /// The disk thread retries a blocked write.
     RetryWrite,
     /// The reader thread completes a read.
@@ -106,10 +129,40 @@ pub(super) enum ProcessEvent {
     InstallRepair { id: u64, proven: Proven },
     /// The disk thread trims old entries.
     TrimLog(Start),
-    /// Any other input that the server passes to the node.
+    /// Any other result of the log's storage.
     Input(Input),
-    /// A suspended process resumes.
-    Resume,
+}
+
+/// One step of an operation on the catalog file or on the folder of a shard.
+#[derive(Debug)]
+pub(super) enum FolderStep {
+    SaveCatalog(StoredCatalog),
+    /// Writes a new log into a temporary folder.
+    Build(ShardKey, Batch),
+    RenameIntoPlace(ShardKey),
+    /// Records that the log with this id must be replaced by an empty one before it is opened.
+    Reset(ShardKey, [u8; 16], Start),
+    Open(ShardKey),
+    /// Turns the folder into a temporary one.
+    RenameAway(ShardKey),
+    RemoveFiles(ShardKey),
+    /// Passes the result to the node.
+    Answer(ShardInput),
+}
+
+impl fmt::Display for FolderStep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::SaveCatalog(saved) => write!(f, "saves version {} of the catalog", saved.catalog.version()),
+            Self::Build(key, _) => write!(f, "builds the folder {key}"),
+            Self::RenameIntoPlace(key) => write!(f, "renames the folder {key} into place"),
+            Self::Reset(key, _, start) => write!(f, "resets {key} to start after entry {}", start.position.index),
+            Self::Open(key) => write!(f, "opens the folder {key}"),
+            Self::RenameAway(key) => write!(f, "renames the folder {key} for deletion"),
+            Self::RemoveFiles(key) => write!(f, "removes the files of {key}"),
+            Self::Answer(_) => f.write_str("reports the result of a folder operation"),
+        }
+    }
 }
 
 /// The purpose of a connection attempt.

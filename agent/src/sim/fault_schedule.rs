@@ -27,7 +27,11 @@ impl FaultPhase {
         let (from, to) = if is_long { LONG_US } else { SHORT_US };
         // Eight agents send four times as many messages as four, so large clusters get shorter runs.
         let duration_us = if n > 5 { from / 2 } else { random.between(from, to) };
-        Self { until_us: FIRST_US + duration_us, calm_at_us: FIRST_US + duration_us + SECOND, is_long }
+        Self { is_long, ..Self::lasting(duration_us) }
+    }
+
+    pub(super) fn lasting(duration_us: u64) -> Self {
+        Self { until_us: FIRST_US + duration_us, calm_at_us: FIRST_US + duration_us + SECOND, is_long: false }
     }
 
     /// Returns the maximum pause between two requests of a client. The pause is longer in large clusters and in long
@@ -134,7 +138,7 @@ pub(super) fn retention(random: &mut Random, phase: &FaultPhase, n: usize) -> Ve
         .collect()
 }
 
-fn downtime(random: &mut Random) -> u64 {
+pub(super) fn downtime(random: &mut Random) -> u64 {
     random.pick(&[50, 300, 1_500, 6_000]).unwrap_or(300) * MS
 }
 

@@ -9,6 +9,7 @@ mod network;
 mod operators;
 mod processes;
 mod retention;
+mod topics;
 
 use super::client::OperationKind;
 use super::counters::Role;
@@ -85,6 +86,18 @@ impl World {
             Action::Upgrade { agent, down_us } => self.upgrade(agent, down_us),
             Action::Move { agent, down_us } => self.move_to_another_address(agent, down_us),
             Action::MoveAll { down_us } => self.for_each_machine(|w, agent| w.move_to_another_address(agent, down_us)),
+            Action::SlowLinks { bytes_per_second } => {
+                self.network.bytes_per_second = bytes_per_second.filter(|rate| *rate > 0);
+                self.network.bytes_per_second.is_some()
+            }
+            Action::CreateTopic { topic, shards, replicas } => self.create_topic(topic, shards, replicas),
+            Action::DeleteTopic { topic } => self.delete_topic(topic),
+            Action::TrimShard { shard, behind } => self.trim_shard(shard, behind),
+            Action::CrashAtFolderStep { agent, steps, down_us } => {
+                self.machines[agent].crash_at_folder_step.replace((steps, down_us)).is_none()
+            }
+            Action::LoseShardFolder { agent, shard, down_us } => self.lose_shard_folder(agent, shard, down_us),
+            Action::LoseCatalog { agent, down_us } => self.lose_catalog(agent, down_us),
         };
         match role {
             Some(role) if took_effect => self.counters.count_for(action.kind(), role),
@@ -125,6 +138,6 @@ impl World {
             let machine = &self.machines[*m];
             machine.is_participant() && machine.process.as_ref().is_some_and(|p| p.node.is_leader())
         };
-        (0..self.machines.len()).filter(leads).max_by_key(|m| self.machines[*m].durable.hard_state.term)
+        (0..self.machines.len()).filter(leads).max_by_key(|m| self.machines[*m].main.durable.hard_state.term)
     }
 }

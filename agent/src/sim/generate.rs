@@ -61,7 +61,7 @@ impl Plan {
     }
 }
 
-fn agents(random: &mut Random, n: usize) -> Vec<AgentPlan> {
+pub(super) fn agents(random: &mut Random, n: usize) -> Vec<AgentPlan> {
     let bootstrapper_has_seeds = random.chance(300);
     let two_bootstrappers = n > 1 && random.chance(100);
     let (wrong_clocks, clock_drift) = (random.chance(500), random.chance(500) && !two_bootstrappers);
@@ -123,7 +123,7 @@ fn foreign_agent(random: &mut Random, n: usize) -> AgentPlan {
     }
 }
 
-fn knobs(random: &mut Random) -> Knobs {
+pub(super) fn knobs(random: &mut Random) -> Knobs {
     let calm = Knobs::calm();
     let small = random.chance(700);
     let lossy = random.chance(500);
@@ -150,7 +150,7 @@ fn knobs(random: &mut Random) -> Knobs {
 }
 
 /// Generates one client's requests for the fault phase.
-fn calls(mut random: Random, n: usize, until_us: u64, think_us: u64) -> Vec<Call> {
+pub(super) fn calls(mut random: Random, n: usize, until_us: u64, think_us: u64) -> Vec<Call> {
     let mut calls = Vec::new();
     let mut at_us = random.between(MS, 2 * SECOND);
     while at_us < until_us && calls.len() < CALLS_MAX {

@@ -175,6 +175,25 @@ invariants! {
     PinAdvances = "pin-advances",
     /// Only a machine's own replicas append to its events and snapshots, and none of its streams has its own policy.
     ReservedStreams = "reserved-streams",
+    /// A disk never gets a second folder for a shard whose replica it has run.
+    OneFolder = "one-folder",
+    /// An agent stores only committed versions of the catalog, and never returns to an older one.
+    CatalogTrue = "catalog-true",
+    /// An agent creates, opens or deletes a replica only once its catalog file justifies that.
+    CatalogDurable = "catalog-durable",
+    /// The folder of a shard is deleted only after a committed entry has deleted its topic.
+    DeletedByOrder = "deleted-by-order",
+    /// A delete reports success only when the remaining replicas of each shard are no majority.
+    DeleteIsFinal = "delete-is-final",
+    /// Every holder eventually deletes a deleted shard, none brings it back, and it accepts no append after the delete
+    /// has reported success.
+    DeletedStaysDeleted = "deleted-stays-deleted",
+    /// The records of a key are in the key's shard, in the order in which their client appended them.
+    KeyOrder = "key-order",
+    /// A shard with a majority serves requests while the main log, or a minority of the agents, is down.
+    ShardsServe = "shards-serve",
+    /// After all faults are healed, the first agent of each shard's target leads it.
+    LeadersSettle = "leaders-settle",
     /// Running a plan twice gives byte-identical traces.
     Deterministic = "deterministic",
     /// No assertion in the agent's own code fails.

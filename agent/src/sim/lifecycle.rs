@@ -5,6 +5,7 @@
 use super::client::OperationOutcome;
 use super::exit_reason::ExitReason;
 use super::invariant::Invariant;
+use super::logs::LogName;
 use super::plan::{MS, letter};
 use super::world::World;
 use quorate_raft::wal;
@@ -29,8 +30,8 @@ impl World {
         match self.machines[machine].boot(at, &knobs, &mut self.streams.ids[machine]) {
             Ok(()) => {
                 let (node, run_id) = (self.machines[machine].node, self.machines[machine].start_count);
-                let last = self.machines[machine].durable.log.len();
-                self.count_checkpoint_recovery(machine);
+                let last = self.machines[machine].main.durable.log.len();
+                self.count_checkpoint_recovery(machine, LogName::Main);
                 self.machines[machine].disk.set_torn_sectors(false);
                 self.counters.count(if last > 0 { "restarts on a used disk" } else { "starts on an empty disk" });
                 self.log(format_args!("{} starts as {node}, process run {run_id}, {last} entries", letter(machine)));
@@ -94,8 +95,13 @@ impl World {
 
     /// Removes the process. Its pending requests get no response.
     pub(super) fn end_process(&mut self, machine: usize) {
+        for log in self.machines[machine].open_logs() {
+            if let LogName::Shard(key) = log {
+                self.machines[machine].close_shard(key);
+            }
+        }
         let Some(process) = self.machines[machine].process.take() else { return };
-        self.machines[machine].archive = process.on_disk;
+        self.machines[machine].main.archive = process.main.on_disk;
         for operation in process.requests.into_values() {
             self.finish_operation(operation, OperationOutcome::Died);
         }

@@ -1,19 +1,18 @@
 //! A simulated machine: a disk, an address, two clocks and, while running, a process with the production `Node` and
-//! log.
+//! logs.
 //!
 //! A machine knows nothing about other machines or the network.
 
 use super::clock::Clock;
 use super::event::Event;
+use super::logs::{Durable, LogName, OpenLog, ShardFolder, StoredLog};
 use super::plan::{AgentPlan, SECOND, letter};
 use super::random::Random;
-use super::replay::ReplayState;
-use crate::checkpoint::{Checkpoint, Store};
-use crate::node::{Gate, KnownPeer, Node, Published};
+use crate::node::{Gate, KnownPeer, Node, ShardKey, StoredCatalog};
 use crate::shared_facts::Facts;
+use quorate_raft::wal::Disk;
 use quorate_raft::wal::sim::SimDisk;
-use quorate_raft::wal::{DamagedRange, Disk, Entry, Meta, Queue, Reader, Repairer, Space, Writer};
-use quorate_raft::{Configuration, HardState, Mono, NodeId, Now, PersistTicket, Term, Wall, mutant};
+use quorate_raft::{Mono, NodeId, Now, Wall, mutant};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -25,24 +24,6 @@ const WALL_ORIGIN_US: i64 = 1_700_000_000_000_000;
 const VERSION: &str = "1.0.0";
 /// The version of an agent that has not been upgraded, and the feature level (format version) that it supports.
 const OLD_VERSION: (&str, u32) = ("0.9.0", 1);
-
-/// The simulator's record of what a disk must still contain after a power loss.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Durable {
-    /// The term and chain hash of each entry. The entry with log index `i` is at position `i - 1`.
-    pub(super) log: Vec<(Term, u64)>,
-    /// The Raft term and vote that are durable on the disk.
-    pub(super) hard_state: HardState,
-    /// The number of times the data directory was opened.
-    pub(super) boot_epoch: u64,
-}
-
-impl Durable {
-    /// Whether the disk has the entry with this index and chain hash, and therefore all earlier entries.
-    pub(super) fn holds(&self, index: u64, chain: u64) -> bool {
-        index.checked_sub(1).and_then(|at| self.log.get(at as usize)).is_some_and(|(_, c)| *c == chain)
-    }
-}
 
 /// A simulated machine, which outlives the processes that run on it.
 pub(super) struct Machine {
@@ -66,12 +47,16 @@ pub(super) struct Machine {
     pub(super) start_count: u64,
     /// Whether a start is scheduled.
     pub(super) starting: bool,
-    pub(super) durable: Durable,
-    /// A copy of the log as the previous process wrote it. The simulator takes entries from this copy if they have
-    /// since been corrupted on disk.
-    pub(super) archive: Vec<Entry>,
-    /// The Raft configurations in the machine's log by index, including those not yet written.
-    pub(super) configurations: BTreeMap<u64, Configuration>,
+    pub(super) main: StoredLog,
+    /// The shards for which this disk has ever had a folder.
+    pub(super) shards: BTreeMap<ShardKey, ShardFolder>,
+    /// The content of the catalog file that the node knows to be durable.
+    pub(super) catalog: Option<StoredCatalog>,
+    /// Whether a fault has ever removed the catalog file from this disk.
+    pub(super) has_lost_catalog: bool,
+    /// If a power loss is planned: the number of steps on the catalog file and the folders of shards that precede it,
+    /// and the downtime.
+    pub(super) crash_at_folder_step: Option<(u64, u64)>,
     /// While the disk is slow: the duration of each fsync and the time at which the fault ends.
     pub(super) slow_disk: Option<(u64, u64)>,
     /// The duration of the next fsync, if it is set to hang.
@@ -105,8 +90,6 @@ pub(super) struct Machine {
     /// Whether a peer has reported to this machine's process that the process runs on a copied disk. Either the copy or
     /// the original must then be wiped.
     pub(super) copy_reported: bool,
-    /// If a log reset is pending, the metadata of the new log that replaces the one on disk at the next start.
-    pub(super) pending_reset: Option<Meta>,
     /// Whether the agent has left the cluster. Its data directory is archived at the next start.
     pub(super) departed: bool,
     /// The delay before the supervisor restarts the agent after it stops or leaves; `None` for no restart.
@@ -130,40 +113,23 @@ pub(super) struct Process {
     pub(super) boot: u64,
     pub(super) epoch: u64,
     pub(super) node: Node,
-    pub(super) writer: Writer,
-    pub(super) repairer: Repairer,
-    pub(super) reader: Reader,
+    pub(super) main: OpenLog,
+    /// The open replicas of shards.
+    pub(super) shards: BTreeMap<ShardKey, OpenLog>,
+    /// The replicas that were opened, but not yet reported to the node.
+    pub(super) opening: BTreeMap<ShardKey, OpenLog>,
     pub(super) log_id: Option<[u8; 16]>,
     /// Whether the process's `Hello` announces an `--expect` bootstrap.
     pub(super) expects: bool,
     pub(super) gate: Gate,
-    pub(super) published: Arc<Published>,
     pub(super) clock: Clock,
     /// The peers to which the process maintains a connection, by node ID.
     pub(super) persistent_peers: BTreeMap<u64, PersistentPeer>,
-    pub(super) queue: Queue,
-    /// Whether the first queued write is waiting for disk space.
-    pub(super) waits_for_space: bool,
-    /// Whether a retry of the blocked write is scheduled.
-    pub(super) retry_scheduled: bool,
-    /// The status last reported to the node: the disk's free space, and whether a write is waiting for space.
-    pub(super) reported_space: Option<(Space, bool)>,
-    /// While an fsync is pending, the ticket of the last write that it covers.
-    pub(super) syncing: Option<PersistTicket>,
-    /// The index, term and chain hash of the entries that become durable with the pending fsync.
-    pub(super) written: Vec<(u64, Term, u64)>,
     pub(super) wake_at: Option<u64>,
     pub(super) drain_at: Option<u64>,
     pub(super) paused_until: u64,
     /// The time until which the reader thread is busy.
     pub(super) reading_until: u64,
-    /// The log as the node sees it, including writes that are still queued.
-    pub(super) entries: Vec<Entry>,
-    /// The log as written to disk so far, synced or not. If a truncation is still waiting for disk space, the entries
-    /// that it will remove are still included.
-    pub(super) on_disk: Vec<Entry>,
-    /// The ranges of unreadable log entries that were last reported to the node.
-    pub(super) damaged: Vec<DamagedRange>,
     /// For each peer, the newest start of that peer that this process has seen. The values are the boot epoch (count of
     /// starts), the boot ID that identifies this start, and the time of first contact.
     pub(super) peer_boots: BTreeMap<NodeId, (u64, u64, u64)>,
@@ -172,16 +138,8 @@ pub(super) struct Process {
     /// Maps the ID of each pending request to the index of its operation.
     pub(super) requests: BTreeMap<u64, usize>,
     pub(super) next_request: u64,
-    pub(super) store: Store,
     /// The directory that contains the bootstrap vote file.
     pub(super) files: Arc<dyn Disk>,
-    /// The expected state of the state machines, computed by replaying the log. Checkpoints are compared with it.
-    pub(super) replayed: ReplayState,
-    /// The checkpoint that is being saved.
-    pub(super) saving: Option<Box<Checkpoint>>,
-    /// The index of the checkpoint loaded at startup, or 0 if there was none.
-    pub(super) resumed_at: u64,
-    pub(super) skipped_checkpoints: usize,
 }
 
 /// A peer to which a process maintains a connection.
@@ -226,9 +184,11 @@ impl Machine {
             process: None,
             start_count: 0,
             starting: false,
-            durable: Durable::default(),
-            archive: Vec::new(),
-            configurations: BTreeMap::new(),
+            main: StoredLog::default(),
+            shards: BTreeMap::new(),
+            catalog: None,
+            has_lost_catalog: false,
+            crash_at_folder_step: None,
             slow_disk: None,
             hangs_us: None,
             corrupted: false,
@@ -244,7 +204,6 @@ impl Machine {
             admitted: false,
             copied: false,
             copy_reported: false,
-            pending_reset: None,
             departed: false,
             restart_delay_us: Some(SECOND),
             zone: plan.zone.clone(),
@@ -279,9 +238,11 @@ impl Machine {
             tags: self.tags.clone(),
             facts: self.facts.clone(),
             process: None,
-            durable: self.durable.clone(),
-            archive: self.process.as_ref().map_or(&self.archive, |process| &process.on_disk).clone(),
-            configurations: self.configurations.clone(),
+            main: StoredLog {
+                archive: self.process.as_ref().map_or(&self.main.archive, |process| &process.main.on_disk).clone(),
+                pending_reset: None,
+                ..self.main.clone()
+            },
             backup: None,
             start_error: None,
             was_corrupted: true,
@@ -289,6 +250,62 @@ impl Machine {
             feature_level: self.feature_level,
             zone: self.zone.clone(),
             ..Self::new(at, &AgentPlan::default(), &mut Random::new(0))
+        }
+    }
+
+    /// Returns the record of `log`, if this disk has ever had that log.
+    pub(super) fn stored(&self, log: LogName) -> Option<&StoredLog> {
+        match log {
+            LogName::Main => Some(&self.main),
+            LogName::Shard(key) => self.shards.get(&key).map(|folder| &folder.log),
+        }
+    }
+
+    /// Whether the entry of `log` with this index and chain hash was durable on this disk, and was not truncated.
+    pub(super) fn holds(&self, log: LogName, index: u64, chain: u64) -> bool {
+        self.stored(log).is_some_and(|stored| stored.durable.holds(index, chain))
+    }
+
+    /// Returns the record and the handles of `log`, if it is open.
+    pub(super) fn replica(&self, log: LogName) -> Option<(&StoredLog, &OpenLog)> {
+        let process = self.process.as_ref()?;
+        match log {
+            LogName::Main => Some((&self.main, &process.main)),
+            LogName::Shard(key) => Some((&self.shards.get(&key)?.log, process.shards.get(&key)?)),
+        }
+    }
+
+    /// Returns the record and the handles of `log` for changing them, if it is open.
+    pub(super) fn replica_mut(&mut self, log: LogName) -> Option<(&mut StoredLog, &mut OpenLog)> {
+        let process = self.process.as_mut()?;
+        match log {
+            LogName::Main => Some((&mut self.main, &mut process.main)),
+            LogName::Shard(key) => Some((&mut self.shards.get_mut(&key)?.log, process.shards.get_mut(&key)?)),
+        }
+    }
+
+    /// Returns the shard with this seed, if this disk has ever had it.
+    pub(super) fn shard_with_seed(&self, seed: u64) -> Option<LogName> {
+        self.shards.keys().find(|key| key.seed == seed).copied().map(LogName::Shard)
+    }
+
+    /// Whether the catalog file names this node as a holder of the shard, and does not mark the shard as deleted.
+    pub(super) fn is_saved_holder(&self, key: ShardKey) -> bool {
+        let mut held = self.catalog.iter().flat_map(|saved| saved.catalog.content().held_by(self.node.get()));
+        held.any(|(number, shard)| (number, shard.seed()) == (key.number, key.seed))
+    }
+
+    /// Returns the open logs, the main log first.
+    pub(super) fn open_logs(&self) -> Vec<LogName> {
+        let Some(process) = &self.process else { return Vec::new() };
+        std::iter::once(LogName::Main).chain(process.shards.keys().copied().map(LogName::Shard)).collect()
+    }
+
+    /// Closes a shard's replica if it is open. Its queued writes are dropped.
+    pub(super) fn close_shard(&mut self, key: ShardKey) {
+        let open = self.process.as_mut().and_then(|process| process.shards.remove(&key));
+        if let Some((open, folder)) = open.zip(self.shards.get_mut(&key)) {
+            folder.log.archive = open.on_disk;
         }
     }
 
@@ -330,9 +347,9 @@ impl Machine {
         self.known.clear();
         self.tags.clear();
         self.facts = Facts::default();
-        self.durable = Durable::default();
-        self.archive.clear();
-        self.configurations.clear();
+        self.main = StoredLog::default();
+        self.shards.clear();
+        (self.catalog, self.has_lost_catalog) = (None, false);
         self.corrupted = false;
         self.corruption_known_at_start = 0;
         self.start_error = None;
@@ -341,7 +358,6 @@ impl Machine {
         self.copy_reported = false;
         self.bootstrap = false;
         self.departed = false;
-        self.pending_reset = None;
     }
 
     /// Returns both clock readings at simulated time `at`. The monotonic clock belongs to the process.

@@ -6,13 +6,16 @@
 //! | `plan`, `action`, `script` | the full description of a run: configuration, faults and requests |
 //! | `generate`, `fault_schedule`, `churn` | plan generation from a seed, with all faults or with membership faults only |
 //! | `bootstrap_plan` | converts some generated plans to an `--expect` bootstrap, with faults during the bootstrap |
+//! | `topic_plan` | generates plans with topics |
 //! | `plan_file` | the file format of a plan |
 //! | `world`, `event` | the event queue and the ticks of the agents' event loops |
 //! | `lifecycle`, `requests` | process start and exit; client requests and the handling of their responses |
 //! | `machine`, `clock`, `exit_reason` | a machine's disk, clocks and process; the reasons for a process to exit |
-//! | `boot`, `disk_thread` | recovery from disk at startup; group writes and fsync |
+//! | `logs`, `folder` | the state of each log on a machine; the folders in which the logs share its disk |
+//! | `boot`, `recovery`, `disk_thread` | startup; opening a log; group writes and fsync |
 //! | `network`, `links` | packet delivery and the transport's connection management |
-//! | `outputs` | executes a node's outputs |
+//! | `outputs`, `log_storage` | executes a node's outputs; those that concern the storage of one log |
+//! | `shard_storage`, `shard_files` | creates, opens and deletes the folders of shards, and saves the catalog |
 //! | `faults` | injects the faults of a plan into processes, the network, disks and membership |
 //! | `operator` | the operator's actions for agents that cannot recover on their own |
 //! | `broadcast` | user events and queries, and checks of their delivery |
@@ -21,11 +24,12 @@
 //! | `key_client`, `key_clients`, `lock_client`, `lock_clients` | clients of keys and locks: their state, and their steps |
 //! | `store_request`, `store_requests` | requests about keys and locks, and the handling of their responses |
 //! | `pin_clients`, `pin_request`, `pin_requests` | clients of users' state machines and pins: their steps, requests and responses |
+//! | `topic_client`, `topic_clients`, `topic_progress` | clients of topics: their state and steps; checks that shards serve |
 //! | `store_progress` | checks that keys are served and that abandoned leases expire |
 //! | `key_histories` | checks the clients' histories of keys with porcupine (tests only) |
 //! | `bootstrap_votes`, `bootstrap_file` | persistence of bootstrap votes |
 //! | `checkpoints`, `replay` | saves checkpoints and compares them with a replay of the log |
-//! | `checker`, `invariant` | the invariant checker and the names of the invariants |
+//! | `checker`, `invariant` | the invariant checker, of which each log has one, and the names of the invariants |
 //! | `audit` | checks that data reported as durable survives a power loss |
 //! | `bootstrap` | bootstraps identical machines while they lose disks and power |
 //! | `campaign` | runs many seeds and aggregates the results |
@@ -46,7 +50,8 @@
 //!   agents that have met the first one since their own start. Two copies that never meet cannot be distinguished by
 //!   any means.
 //! - Faults that destroy durable data affect one agent at a time, and only while every other voter has that data
-//!   (`faults/corruption`).
+//!   (`faults/corruption`). Runs with topics have none of them, but lose whole folders of shards.
+//! - Clients send the requests for a shard to its holders. No agent relays them.
 
 #![warn(missing_docs)]
 
@@ -73,6 +78,7 @@ mod event_history;
 mod exit_reason;
 mod fault_schedule;
 mod faults;
+mod folder;
 mod generate;
 mod invariant;
 mod key_client;
@@ -83,6 +89,8 @@ mod lifecycle;
 mod links;
 mod lock_client;
 mod lock_clients;
+mod log_storage;
+mod logs;
 mod machine;
 #[cfg(any(test, feature = "mutants"))]
 pub mod mutation;
@@ -98,16 +106,23 @@ mod plan_file;
 mod program;
 mod programs;
 mod random;
+mod recovery;
 mod replay;
 mod report;
 mod requests;
 mod resolver;
 mod script;
+mod shard_files;
+mod shard_storage;
 mod shrink;
 mod snapshots;
 mod store_progress;
 mod store_request;
 mod store_requests;
+mod topic_client;
+mod topic_clients;
+mod topic_plan;
+mod topic_progress;
 mod trace;
 mod world;
 

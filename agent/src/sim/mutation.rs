@@ -14,6 +14,8 @@ pub enum Harness {
     Worlds,
     /// Generated runs with membership faults only, in which voters are replaced and zones and versions differ.
     Churn,
+    /// Generated runs with topics.
+    Topics,
     /// The bug is caught by the tests of the Raft crate whose names contain this string. Used for bugs that show only
     /// with a lying peer or a corrupt disk, which generated simulation runs do not contain.
     Stories(&'static str),
@@ -174,6 +176,24 @@ pub fn harness(mutant: Mutant) -> Harness {
         Mutant::PromotesToEven | Mutant::DemotesToEven => {
             Harness::Tales("operator_commands::manual_promotion_and_demotion_persist_until_unpinned")
         }
+        Mutant::ShardCreatedTwice
+        | Mutant::UnknownFolderDeleted
+        | Mutant::TombstoneIgnored
+        | Mutant::DeleteReportedEarly
+        | Mutant::CatalogUsedBeforeSaved
+        | Mutant::ForeignKeyAccepted => Harness::Topics,
+        // The following bugs need an initial member that never starts, a disk that a topic fills, an agent that has lost
+        // the addresses of its peers, or more shards than generated runs have.
+        Mutant::ShardLevelWaitsForAll => {
+            Harness::Tales("topics::creation::shard_raises_its_level_although_an_initial_member_never_started")
+        }
+        Mutant::ShardsUseWholeDisk => Harness::Tales(
+            "topics::deletion::topic_that_fills_the_disks_leaves_space_for_the_main_log_and_can_be_deleted",
+        ),
+        Mutant::HolderBootstraps => {
+            Harness::Tales("topics::creation::holder_that_starts_alone_with_bootstrap_creates_no_main_log")
+        }
+        Mutant::WindowNotShared => Harness::Tales("topics::isolation::busy_shards_on_slow_links_keep_their_leaders"),
         _ => Harness::Worlds,
     }
 }
@@ -200,8 +220,12 @@ pub enum MutantOutcome {
 /// failed assertion ends the calling process.
 #[must_use]
 pub fn run_mutant(mutant: Option<Mutant>, seed: u64) -> MutantOutcome {
-    let is_churn = mutant.is_some_and(|mutant| harness(mutant) == Harness::Churn);
-    let plan = Plan::draw_with(seed, if is_churn { Faults::Membership } else { Faults::All });
+    let faults = match mutant.map(harness) {
+        Some(Harness::Churn) => Faults::Membership,
+        Some(Harness::Topics) => Faults::Topics,
+        _ => Faults::All,
+    };
+    let plan = Plan::draw_with(seed, faults);
     choose(mutant);
     let report = catch_unwind(AssertUnwindSafe(|| run(plan, false)));
     let reached = reached();
@@ -242,5 +266,6 @@ mod tests {
         assert_eq!(by(Mutant::FollowerRead, 20), Some(Invariant::RealTime));
         assert_eq!(by(Mutant::ReplacedTooSoon, 20), Some(Invariant::SafeQuorum));
         assert_eq!(by(Mutant::LevelRaisedAlone, 20), Some(Invariant::LevelForAll));
+        assert_eq!(by(Mutant::CatalogUsedBeforeSaved, 20), Some(Invariant::CatalogDurable));
     }
 }

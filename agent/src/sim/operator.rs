@@ -2,7 +2,8 @@
 //!
 //! The operator never touches a working agent, and wipes a disk only if the other agents suffice without it.
 
-use super::plan::{MS, letter};
+use super::logs::StoredLog;
+use super::plan::{Action, MS, letter};
 use super::world::World;
 
 impl World {
@@ -36,13 +37,28 @@ impl World {
         acted
     }
 
+    /// Restarts the agents that are the only voter of a log, and could not read an entry after a transient disk error.
+    pub(super) fn restart_stuck_agents(&mut self) {
+        for machine in 0..self.machines.len() {
+            let m = &self.machines[machine];
+            let is_alone =
+                |stored: &StoredLog| stored.configurations.values().next_back().is_some_and(|c| c.voters.len() == 1);
+            let is_stuck =
+                |log| m.replica(log).is_some_and(|(stored, open)| is_alone(stored) && !open.damaged.is_empty());
+            if m.open_logs().into_iter().any(is_stuck) {
+                self.log(format_args!("the operator restarts {}: its disk works again", letter(machine)));
+                self.act(&Action::Kill { agent: machine, down_us: MS });
+            }
+        }
+    }
+
     /// Whether the cluster's only voter is stuck after transient read errors, although its log is intact. No peer can
     /// supply the unreadable entries, and the node does not trust a second read of them. Only a restart helps, because
     /// the node then rereads the whole log.
     fn is_stuck_on_read_errors(&self, machine: usize) -> bool {
         let m = &self.machines[machine];
         let alone = self.checker.configuration().is_some_and(|c| c.voters.len() == 1 && c.voters.contains(&m.node));
-        let damaged = m.process.as_ref().is_some_and(|p| !p.damaged.is_empty());
+        let damaged = m.process.as_ref().is_some_and(|p| !p.main.damaged.is_empty());
         alone && damaged && !m.corrupted && m.disk.counters().reads_failed > 0
     }
 

@@ -114,10 +114,10 @@ impl World {
     /// Appends and trims until the leader's log starts beyond the end of the logs of the machines in `behind`. Returns
     /// whether that was achieved.
     pub(super) fn trim_past(&mut self, behind: &[usize]) -> bool {
-        let end = behind.iter().map(|machine| self.machines[*machine].durable.log.len() as u64).max().unwrap_or(0);
+        let end = behind.iter().map(|machine| self.machines[*machine].main.durable.log.len() as u64).max().unwrap_or(0);
         for _ in 0..TRIMS_MAX {
             if let Some(leader) = self.leader() {
-                if self.machines[leader].process.as_ref().is_some_and(|p| p.reader.first_index().0 > end + 1) {
+                if self.machines[leader].process.as_ref().is_some_and(|p| p.main.reader.first_index().0 > end + 1) {
                     return true;
                 }
                 self.try_append(leader);
@@ -176,6 +176,6 @@ impl World {
         let chain = self.checker.chain(committed).unwrap_or(0);
         !active.is_empty()
             && active.iter().all(|c| c.is_true_of_a_quorum(|node| intact.contains(&node)))
-            && machines().filter(is_intact).any(|m| m.has_state() && m.durable.holds(committed, chain))
+            && machines().filter(is_intact).any(|m| m.has_state() && m.main.durable.holds(committed, chain))
     }
 }

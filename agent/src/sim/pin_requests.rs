@@ -2,6 +2,7 @@
 
 use super::client::{OperationKind, OperationOutcome};
 use super::invariant::Invariant;
+use super::logs::LogName;
 use super::pin_request::{PinRequest, SentPinRequest};
 use super::plan::MS;
 use super::store_request::decode;
@@ -50,7 +51,7 @@ impl World {
             (SentPinRequest::Append { value }, _) => {
                 let is_refused = result.as_ref().is_err_and(|failure| failure.code == Code::Refused);
                 self.counters.add("machine appends refused", u64::from(is_refused));
-                self.check_append_result(value, 1, self.operations[operation].acked_before, result);
+                self.check_append_result(LogName::Main, value, 1, self.operations[operation].acked_before, result);
             }
             (SentPinRequest::Query { before: Some((id, pin)) }, Some(PinResponse::Machine(Some(now))))
                 if now.id == id && now.pin < pin =>

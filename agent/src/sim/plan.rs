@@ -23,6 +23,8 @@ pub enum Faults {
     All,
     /// Only faults of members and their connections; no clock or disk faults.
     Membership,
+    /// Topics and their shards, with all faults except corrupted or copied disks.
+    Topics,
 }
 
 /// The description of one simulation run.
@@ -145,6 +147,17 @@ pub struct Knobs {
     /// 0 disables these clients.
     #[serde(default)]
     pub pins_us: u64,
+    /// The maximum pause between two steps of the clients of topics, in microseconds. A value of 0 disables these
+    /// clients and the final checks of shards.
+    #[serde(default)]
+    pub topics_us: u64,
+    /// The maximum number of agents that hold the main log.
+    #[serde(default = "replicas_max")]
+    pub replicas_max: usize,
+}
+
+fn replicas_max() -> usize {
+    crate::node::REPLICAS_MAX_DEFAULT
 }
 
 fn flap_window() -> u64 {
@@ -190,6 +203,8 @@ impl Knobs {
             keys_us: 0,
             small_key_limits: false,
             pins_us: 0,
+            topics_us: 0,
+            replicas_max: replicas_max(),
         }
     }
 

@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn plan_round_trips_through_json() {
         for seed in 0..200 {
-            let plan = Plan::draw(seed);
+            let plan = if seed < 180 { Plan::draw(seed) } else { Plan::draw_with(seed, crate::sim::Faults::Topics) };
             let text = plan.to_json();
             assert_eq!(Plan::from_json(&text).as_ref(), Ok(&plan), "seed {seed}");
             for step in &plan.steps {

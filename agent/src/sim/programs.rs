@@ -3,6 +3,7 @@
 
 use super::client::{OperationKind, OperationOutcome};
 use super::event::Event;
+use super::logs::LogName;
 use super::plan::MS;
 use super::program::{Attempt, Name, Owned, Step};
 use super::random::random_index;
@@ -88,9 +89,11 @@ impl World {
                 }
                 let is_duplicate = matches!(reply, Reply::Appended(appended) if appended.deduped);
                 self.counters.count(if is_duplicate { "repetitions recognised" } else { "appends of producers" });
-                self.check_append_result(value, 1, acked_before, &Ok(reply.clone()));
+                self.check_append_result(LogName::Main, value, 1, acked_before, &Ok(reply.clone()));
             }
-            Step::Forge { value, .. } => self.check_append_result(value, 1, acked_before, &Ok(reply.clone())),
+            Step::Forge { value, .. } => {
+                self.check_append_result(LogName::Main, value, 1, acked_before, &Ok(reply.clone()))
+            }
         }
     }
 

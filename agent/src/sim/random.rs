@@ -76,11 +76,14 @@ pub(super) struct RandomStreams {
     pub(super) timing: Vec<Random>,
     /// Streams for each agent's node, boot, log and segment IDs.
     pub(super) ids: Vec<Random>,
+    /// The stream for the choices of the operator who manages topics.
+    pub(super) operator: Random,
 }
 
 impl RandomStreams {
     pub(super) fn new(seed: u64, agents: usize) -> Self {
-        let mut streams = Self { seed, network: Vec::new(), timing: Vec::new(), ids: Vec::new() };
+        let operator = Random::of(seed, "topic operator", 0);
+        let mut streams = Self { seed, network: Vec::new(), timing: Vec::new(), ids: Vec::new(), operator };
         (0..agents).for_each(|_| streams.add_machine());
         streams
     }

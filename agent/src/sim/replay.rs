@@ -7,6 +7,7 @@ use crate::api::pins::{PinCommand, PinProtocol};
 use crate::checkpoint::Checkpoint;
 use crate::codec;
 use crate::kv::locks::{LockCommand, LockProtocol};
+use crate::machine::catalog::Catalog;
 use crate::machine::command::{CommandContext, CommandMachine, StateView};
 use crate::machine::consumers::Consumers;
 use crate::machine::dedup::{DedupState, LEVEL_DEDUP};
@@ -20,7 +21,7 @@ use crate::machine::retention::RetentionState;
 use crate::machine::{ApplyContext, Machine};
 use crate::node::Bootstrap;
 use quorate_raft::wal::{Entry, EntryKind};
-use quorate_raft::{Configuration, LogIndex, Run};
+use quorate_raft::{Configuration, LogIndex, Run, Wall};
 use std::collections::BTreeMap;
 
 /// The state machines after the entries replayed so far.
@@ -35,6 +36,7 @@ pub(super) struct ReplayState {
     locks: Locks,
     pins: Pins,
     registry: Registry,
+    catalog: Catalog,
     lamport: u64,
     record_bytes_max: u64,
     configuration: Option<(LogIndex, Configuration)>,
@@ -85,12 +87,20 @@ impl ReplayState {
                 }
             }
             EntryKind::Registry => match codec::decode(&entry.payload(), "registry") {
-                Ok(Command::Register(registration)) => self.register(registration),
-                Ok(command) => self.registry.command(command),
+                Ok(command) => self.apply_registry_command(command, header.time),
                 Err(why) => drop(self.error.get_or_insert(format!("entry {}: {why}", header.index))),
             },
             EntryKind::Normal | EntryKind::Noop | EntryKind::Configuration => {}
         }
+    }
+
+    fn apply_registry_command(&mut self, command: Command, time: Wall) {
+        let change = if let Command::Catalog(change) = &command { Some(change.clone()) } else { None };
+        match command {
+            Command::Register(registration) => self.register(registration),
+            command => self.registry.command(command),
+        }
+        self.catalog.apply_registry_entry(&self.registry, time, change);
     }
 
     fn apply_to_command_machines(&mut self, at: &ApplyContext, entry: &Entry) -> Result<(), String> {
@@ -126,6 +136,7 @@ impl ReplayState {
             (self.entries as u64 == from.index().0, "the index"),
             (self.log == from.state.log, "offsets or stream numbers"),
             (self.registry == from.state.registry, "the registry"),
+            (self.catalog == from.state.catalog, "the catalog"),
             (self.retention == from.state.keep, "what is kept"),
             (self.dedup == from.state.once, "the deduplication state"),
             (self.consumers == from.state.consumers, "the consumers"),

@@ -5,6 +5,7 @@
 use super::client::{Operation, OperationKind, OperationOutcome, TICK_US};
 use super::event::{Event, ProcessEvent};
 use super::invariant::Invariant;
+use super::logs::LogName;
 use super::plan::{MS, SECOND, letter};
 use super::script::{Asked, Call};
 use super::world::World;
@@ -49,17 +50,42 @@ impl World {
         timeout_us: u64,
         what: RequestBody,
     ) -> Option<usize> {
+        let number = self.send_body_to_log(machine, LogName::Main, kind, timeout_us, what)?;
+        self.operations[number].client = client;
+        Some(number)
+    }
+
+    /// Sends a request to an agent's replica of `log`. Returns the operation's index, or `None` if the agent is down.
+    pub(super) fn send_to_log(
+        &mut self,
+        machine: usize,
+        log: LogName,
+        kind: OperationKind,
+        timeout_us: u64,
+    ) -> Option<usize> {
+        self.send_body_to_log(machine, log, kind, timeout_us, kind.to_request(timeout_us, 0))
+    }
+
+    pub(super) fn send_body_to_log(
+        &mut self,
+        machine: usize,
+        log: LogName,
+        kind: OperationKind,
+        timeout_us: u64,
+        what: RequestBody,
+    ) -> Option<usize> {
         let at = self.at;
-        let acked_before = self.checker.acked_next();
-        self.checker.on_request(kind);
+        let acked_before = self.checker_of(log).map_or(0, |checker| checker.acked_next());
+        self.check_log(log, |checker, _| checker.on_request(kind));
         let process = self.machines[machine].process.as_mut()?;
         process.next_request += 1;
         let id = process.next_request;
         let (run_id, deadline) = (process.run_id, process.clock.read(at + timeout_us));
         process.requests.insert(id, self.operations.len());
         let operation = Operation {
-            client,
+            client: None,
             machine,
+            log,
             kind,
             deadline,
             acked_before,
@@ -68,10 +94,10 @@ impl World {
             outcome: None,
         };
         self.operations.push(operation);
-        self.log(format_args!("{} is asked: {kind:?}", letter(machine)));
+        self.log(format_args!("{} is asked: {kind:?}", log.on(machine)));
         let request = Request { id, who: "client sim".into(), deadline, what };
         let number = self.operations.len() - 1;
-        self.push_to(at, machine, run_id, ProcessEvent::Input(Input::Request(request)));
+        self.push_to(at, machine, run_id, ProcessEvent::Input(log.wrap(Input::Request(request))));
         Some(number)
     }
 
@@ -90,14 +116,14 @@ impl World {
     pub(super) fn finish_operation(&mut self, number: usize, outcome: OperationOutcome) {
         let operation = &self.operations[number];
         let (kind, machine, client) = (operation.kind, operation.machine, operation.client);
-        let (deadline, acked_before) = (operation.deadline, operation.acked_before);
+        let (log, deadline, acked_before) = (operation.log, operation.deadline, operation.acked_before);
         let late = self.lateness(machine, deadline);
         if late > TICK_US + self.plan.knobs.turn_us && outcome != OperationOutcome::Died && !self.was_paused(machine) {
             let ms = late / MS;
             let what = format!("{} answered a request {ms} ms after its deadline", letter(machine));
             self.checker.report_violation(Invariant::OneAnswer, what);
         }
-        self.log(format_args!("{} answers {kind:?}: {}", letter(machine), outcome.label()));
+        self.log(format_args!("{} answers {kind:?}: {}", log.on(machine), outcome.label()));
         if !matches!(kind, OperationKind::Status | OperationKind::Autopilot) {
             self.counters.count(match (kind, outcome.label()) {
                 (OperationKind::Append { .. }, "ok") => "appends acked",
@@ -113,6 +139,8 @@ impl World {
                 (OperationKind::Remove { .. }, "ok") => "removals done",
                 (OperationKind::Promote { .. }, "ok") => "promotions done",
                 (OperationKind::Demote { .. }, "ok") => "demotions done",
+                (OperationKind::CreateTopic { .. }, "ok") => "topics created",
+                (OperationKind::DeleteTopic { .. }, "ok") => "topics deleted",
                 (_, "not-applied") if kind.is_operator_command() => "operators refused",
                 (_, "died") => "requests orphaned",
                 _ => "other answers",
@@ -120,14 +148,14 @@ impl World {
         }
         match (kind, &outcome) {
             (OperationKind::Append { first, count }, OperationOutcome::Answered(result)) => {
-                self.check_append_result(first, count, acked_before, result)
+                self.check_append_result(log, first, count, acked_before, result)
             }
             (OperationKind::IdempotentAppend { first, count }, OperationOutcome::Answered(result)) => {
                 // Check a failure only if it is final. It is final if no retry follows, and if it is certain that no
                 // earlier attempt was committed.
                 let is_last = self.operations[number].retry.as_ref().is_none_or(|call| call.retries == 0);
                 if result.is_ok() || (is_last && !self.operations[number].may_be_committed) {
-                    self.check_append_result(first, count, acked_before, result);
+                    self.check_append_result(log, first, count, acked_before, result);
                 }
             }
             (OperationKind::ConditionalAppend { first, next }, OperationOutcome::Answered(result)) => {
@@ -136,19 +164,23 @@ impl World {
                 if next <= acked_before && result.as_ref().is_err_and(|failure| failure.code == Code::Conflict) {
                     self.checker.on_offset_conflict(next);
                 }
-                self.check_append_result(first, 1, acked_before, result);
+                self.check_append_result(log, first, 1, acked_before, result);
             }
             (OperationKind::Program(_), outcome) => self.on_program_outcome(number, outcome),
             (OperationKind::Store, outcome) => self.on_store_outcome(number, outcome),
             (OperationKind::Pins, outcome) => self.on_pin_outcome(number, outcome),
+            // The check waits for the end of the agent's tick, by which the agent has reported what it has applied.
+            (OperationKind::DeleteTopic { first_shard, .. }, OperationOutcome::Answered(Ok(_))) => {
+                self.push(self.at, Event::TopicDeleted { first_shard });
+            }
             (OperationKind::Read, outcome) => {
                 if let Some(next) = outcome.readable() {
-                    self.checker.read(next, acked_before);
+                    self.check_log(log, |checker, _| checker.read(next, acked_before));
                 }
             }
             (OperationKind::Await { next }, outcome) => {
                 if let Some(readable) = outcome.readable() {
-                    self.checker.read(readable, next);
+                    self.check_log(log, |checker, _| checker.read(readable, next));
                 }
             }
             _ => {}
@@ -161,14 +193,15 @@ impl World {
 
     pub(super) fn check_append_result(
         &mut self,
+        log: LogName,
         first: u64,
         count: u64,
         acked_before: u64,
         result: &Result<Reply, Failure>,
     ) {
-        match result {
-            Ok(Reply::Appended(a)) if a.deduped => self.checker.on_duplicate(first, count, a.first),
-            Ok(Reply::Appended(a)) => self.checker.acked(first, count, a.first, a.last, acked_before),
+        self.check_log(log, |checker, _| match result {
+            Ok(Reply::Appended(a)) if a.deduped => checker.on_duplicate(first, count, a.first),
+            Ok(Reply::Appended(a)) => checker.acked(first, count, a.first, a.last, acked_before),
             Ok(
                 Reply::Answer(_)
                 | Reply::Told(_)
@@ -179,18 +212,18 @@ impl World {
                 | Reply::Consumers(_)
                 | Reply::Machine(_)
                 | Reply::State(_)
+                | Reply::Topics(_)
                 | Reply::Streams(_),
             ) => {
-                self.checker
-                    .report_violation(Invariant::HonestFailure, "an append got a response of the wrong type".into());
+                checker.report_violation(Invariant::HonestFailure, "an append got a response of the wrong type".into());
             }
-            Err(f) if f.effect == Effect::NotApplied => self.checker.failed(first, count),
+            Err(f) if f.effect == Effect::NotApplied => checker.failed(first, count),
             Err(f) if f.effect == Effect::None => {
                 let what = format!("an append failed without reporting whether it was applied: {f}");
-                self.checker.report_violation(Invariant::HonestFailure, what);
+                checker.report_violation(Invariant::HonestFailure, what);
             }
-            Ok(Reply::Topics(_)) | Err(_) => {}
-        }
+            Err(_) => {}
+        });
     }
 
     /// Retries a client's failed request at the next agent, or continues with the client's script.
@@ -316,7 +349,12 @@ impl World {
 
     /// Requests an agent's status through the client API. Returns `None` unless it responds within one tick.
     pub(super) fn status(&mut self, machine: usize) -> Option<Status> {
-        let number = self.send_request(None, machine, OperationKind::Status, SECOND)?;
+        self.status_of(machine, LogName::Main)
+    }
+
+    /// Requests the status of an agent's replica of `log`.
+    pub(super) fn status_of(&mut self, machine: usize, log: LogName) -> Option<Status> {
+        let number = self.send_to_log(machine, log, OperationKind::Status, SECOND)?;
         let at = self.at;
         self.run_to(at + self.plan.knobs.turn_us);
         match self.operations[number].outcome.clone() {

@@ -3,6 +3,7 @@
 use super::checker::Claim;
 use super::client::{OperationKind, OperationOutcome};
 use super::invariant::Invariant;
+use super::logs::LogName;
 use super::plan::SECOND;
 use super::random::{Random, random_index};
 use super::store_request::{Sender, SentRequest, StoreRequest, decode};
@@ -66,11 +67,11 @@ impl World {
 
     fn check_store_outcome(&mut self, operation: usize, sent: &SentRequest, outcome: &OperationOutcome) {
         let OperationOutcome::Answered(result) = outcome else { return };
-        let on_disk = self.machines.iter().map(|machine| machine.durable.log.len() as u64).max().unwrap_or(0);
+        let on_disk = self.machines.iter().map(|machine| machine.main.durable.log.len() as u64).max().unwrap_or(0);
         let newest = on_disk.max(self.checker.committed_len());
         let claim = match sent.request.clone() {
             StoreRequest::FencedAppend { value, lock, token } => {
-                self.check_append_result(value, 1, self.operations[operation].acked_before, result);
+                self.check_append_result(LogName::Main, value, 1, self.operations[operation].acked_before, result);
                 if !result.as_ref().is_err_and(|failure| failure.code == Code::Conflict) {
                     return;
                 }

@@ -6,11 +6,13 @@ use std::path::Path;
 
 /// The seeds of a normal test run. `QUORATE_SEEDS=A..B` selects others.
 const SEEDS: Range<u64> = 0..60;
+/// The seeds of the runs with topics.
+const TOPIC_SEEDS: Range<u64> = 0..3;
 /// The number of trace lines printed for a failed run.
 const TAIL_LINES: usize = 80;
 
-fn selected_seeds() -> Range<u64> {
-    let Ok(text) = std::env::var("QUORATE_SEEDS") else { return SEEDS };
+fn selected_seeds(default: Range<u64>) -> Range<u64> {
+    let Ok(text) = std::env::var("QUORATE_SEEDS") else { return default };
     let (from, to) = text.split_once("..").expect("QUORATE_SEEDS=A..B");
     from.parse().expect("a number")..to.parse().expect("a number")
 }
@@ -34,7 +36,7 @@ fn regression_plans_violate_no_invariant() {
 
 #[test]
 fn random_fault_simulations_violate_no_invariant() {
-    let seeds = selected_seeds();
+    let seeds = selected_seeds(SEEDS);
     let jobs = std::thread::available_parallelism().map_or(2, |n| n.get().clamp(2, 4));
     let all = Campaign { seeds: seeds.clone(), faults: Faults::All, jobs, within: None, check_determinism_every: 0 };
     let totals = campaign(&all, |seed, violation| println!("seed {seed}: {violation}"));
@@ -65,6 +67,18 @@ fn membership_churn_simulations_violate_no_invariant() {
     let counted = |kind| totals.counters.get(kind);
     for kind in ["retire", "voters replaced", "levels raised", "upgrade", "flap", "leaves", "forgotten"] {
         assert!(counted(kind) > 0, "never happened: {kind}");
+    }
+}
+
+#[test]
+fn simulations_with_topics_violate_no_invariant() {
+    let seeds = selected_seeds(TOPIC_SEEDS);
+    let all = Campaign { seeds, faults: Faults::Topics, jobs: 2, within: None, check_determinism_every: 0 };
+    let totals = campaign(&all, |seed, violation| println!("seed {seed}: {violation}"));
+    println!("{}", totals.counters);
+    assert_eq!(totals.failures, [], "run `simulate --faults topics --seed N`");
+    for kind in ["topics created", "shard appends acked", "crashes between folder steps"] {
+        assert!(totals.counters.get(kind) > 0, "never happened: {kind}");
     }
 }
 

@@ -10,6 +10,7 @@ use super::event_history::EventHistory;
 use super::invariant::Invariant;
 use super::key_client::KeyClients;
 use super::lock_client::LockClient;
+use super::logs::LogName;
 use super::machine::Machine;
 use super::network::{Link, Network};
 use super::pin_request::SentPinRequest;
@@ -19,8 +20,9 @@ use super::random::RandomStreams;
 use super::report::Report;
 use super::script::Consumer;
 use super::store_request::{SentRequest, StoreRequest};
+use super::topic_client::TopicClient;
 use super::trace::Trace;
-use crate::node::Input;
+use crate::node::{Input, ShardKey};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 
@@ -38,7 +40,10 @@ pub(super) struct World {
     pub(super) moves: Vec<u8>,
     pub(super) network: Network,
     pub(super) streams: RandomStreams,
+    /// The checker of the main log and of the cluster as a whole. It also keeps the first violation in any shard.
     pub(super) checker: InvariantChecker,
+    /// The checker of each shard that has ever had a folder.
+    pub(super) shard_checkers: BTreeMap<ShardKey, InvariantChecker>,
     pub(super) counters: Counters,
     /// The IDs of all logs that any agent has created or joined.
     pub(super) log_ids: BTreeSet<[u8; 16]>,
@@ -52,6 +57,7 @@ pub(super) struct World {
     pub(super) programs: Vec<Program>,
     pub(super) key_clients: KeyClients,
     pub(super) lock_clients: Vec<LockClient>,
+    pub(super) topic_clients: Vec<TopicClient>,
     /// The unanswered requests about keys and locks, by their index in `operations`.
     pub(super) store_requests: BTreeMap<usize, SentRequest>,
     /// The unanswered appends and queries of the clients of users' state machines, by their index in `operations`.
@@ -108,6 +114,7 @@ impl World {
             network: Network::new(&plan.knobs),
             streams,
             checker: InvariantChecker::new(plan.knobs.autopilot().replace_after(), plan.clock_rate_max()),
+            shard_checkers: BTreeMap::new(),
             counters: Counters::default(),
             log_ids: BTreeSet::new(),
             trace: Trace::default(),
@@ -118,6 +125,7 @@ impl World {
             programs: Program::all_of(&plan),
             key_clients: KeyClients::of(&plan),
             lock_clients: LockClient::all_of(&plan),
+            topic_clients: TopicClient::all_of(&plan),
             store_requests: BTreeMap::new(),
             pin_requests: BTreeMap::new(),
             consumers: plan.consumers.iter().map(Consumer::new).collect(),
@@ -173,6 +181,9 @@ impl World {
         for client in 0..self.lock_clients.len() {
             self.push(self.plan.knobs.keys_us, Event::LockClient { client });
         }
+        for client in 0..self.topic_clients.len() {
+            self.push(self.plan.knobs.topics_us, Event::TopicClient { client });
+        }
         if self.plan.knobs.pins_us > 0 {
             self.push(self.plan.knobs.pins_us, Event::PinClients { step: 0 });
         }
@@ -210,6 +221,24 @@ impl World {
 
     pub(super) fn log(&mut self, what: std::fmt::Arguments<'_>) {
         self.trace.line(self.at, what);
+    }
+
+    /// Returns the checker of `log`. A shard has none until its first folder is built.
+    pub(super) fn checker_of(&self, log: LogName) -> Option<&InvariantChecker> {
+        match log {
+            LogName::Main => Some(&self.checker),
+            LogName::Shard(key) => self.shard_checkers.get(&key),
+        }
+    }
+
+    /// Passes an observation to the checker of `log`.
+    pub(super) fn check_log(&mut self, log: LogName, observe: impl FnOnce(&mut InvariantChecker, &[Machine])) {
+        let LogName::Shard(key) = log else { return observe(&mut self.checker, &self.machines) };
+        let checker = self.shard_checkers.entry(key).or_insert_with(|| self.checker.for_shard(key));
+        observe(checker, &self.machines);
+        if let Some(violation) = checker.violation() {
+            self.checker.report_violation(violation.invariant, format!("shard {}: {}", key.number, violation.what));
+        }
     }
 
     /// Runs until simulated time `until` or the first invariant violation.
@@ -315,6 +344,11 @@ impl World {
             Event::DelayedWrite { machine, request } => self.deliver_late(machine, StoreRequest::Keys(*request)),
             Event::DelayedCommand { machine, command } => self.deliver_late(machine, StoreRequest::Command(*command)),
             Event::PinClients { step } => self.step_pin_clients(step),
+            Event::TopicClient { client } => self.step_topic_client(client),
+            Event::PollTopicCommand { kind, operation, attempts_left } => {
+                self.poll_topic_command(kind, operation, attempts_left);
+            }
+            Event::TopicDeleted { first_shard } => self.checker.on_topic_deleted(&self.machines, first_shard),
             Event::Broadcast => self.broadcast_next(),
             Event::DiskSpaceRestored { machine } => self.machines[machine].disk.set_capacity(None),
             Event::ResumeReading { machine } => self.resume_reading(machine),
@@ -362,24 +396,9 @@ impl World {
             ProcessEvent::ExchangeResponse { from, bytes } => {
                 self.feed(machine, Input::ExchangeReply { node: from, bytes })
             }
-            ProcessEvent::Synced => self.synced(machine),
-            ProcessEvent::SaveCheckpoint => self.save_checkpoint(machine),
+            ProcessEvent::Log { log, epoch, what } => self.dispatch_to_log(machine, log, epoch, what),
+            ProcessEvent::Folder(step) => self.folder_step(machine, step),
             ProcessEvent::WriteBootstrapVote { change, bytes } => self.write_bootstrap_vote(machine, change, bytes),
-            ProcessEvent::RetryWrite => {
-                process.retry_scheduled = false;
-                self.write(machine);
-            }
-            ProcessEvent::Fetched { token, from, to, bytes_max } => {
-                let entries = process.reader.read(from, to, bytes_max).unwrap_or_default();
-                #[cfg(test)]
-                let entries = self.forge(machine, entries);
-                self.counters.count("fetches");
-                self.report_damage(machine);
-                self.feed(machine, Input::Fetched { token, entries });
-            }
-            ProcessEvent::Repair { id, entries } => self.repair(machine, id, entries),
-            ProcessEvent::InstallRepair { id, proven } => self.install_repair(machine, id, proven),
-            ProcessEvent::TrimLog(start) => self.trim_log(machine, start),
             ProcessEvent::Input(input) => self.feed(machine, input),
             ProcessEvent::Resume => self.resume(machine),
         }

@@ -58,14 +58,14 @@ impl InvariantChecker {
     /// entries (Raft dissertation §3.6.3).
     fn check_new_leader(&mut self, by: usize, machines: &[Machine], raft: &RaftMessage) {
         let (machine, term) = (&machines[by], raft.message.term());
-        let Some(process) = &machine.process else { return };
+        let Some((stored, open)) = machine.replica(self.log) else { return };
         // Treat every entry that this node has applied as if a leader had announced its commit. This node may have
         // committed those entries as the leader of an earlier term, and lost leadership before it announced the commit.
-        let applied = process.published.readable_index.0;
+        let applied = open.published.readable_index.0;
         let announced = self.elections.announced_commit.entry(raft.seed).or_default();
         *announced = applied.max(*announced);
-        let older = process.entries.partition_point(|entry| entry.header().term < term);
-        let Some((_, configuration)) = machine.configurations.range(..=older as u64).next_back() else { return };
+        let older = open.entries.partition_point(|entry| entry.header().term < term);
+        let Some((_, configuration)) = stored.configurations.range(..=older as u64).next_back() else { return };
         let mut grants = self.elections.grants.remove(&(raft.seed, term, machine.node.get())).unwrap_or_default();
         grants.insert(machine.node);
         let voted = |voter: &NodeId| grants.contains(voter);
@@ -73,7 +73,7 @@ impl InvariantChecker {
             format!("{} leads in term {term}, but has only the votes of {grants:?}", machine.name)
         });
         let committed = self.elections.known_in.iter().rposition(|known| *known < term).map_or(0, |at| at + 1);
-        let held = process.entries.get(committed.wrapping_sub(1)).map(|entry| entry.header().chain);
+        let held = open.entries.get(committed.wrapping_sub(1)).map(|entry| entry.header().chain);
         let complete = committed == 0 || held == self.chain(committed as u64);
         self.check(complete, Invariant::LeaderCompleteness, || {
             format!("{} leads in term {term} without entry {committed}, which was committed before", machine.name)
@@ -83,13 +83,13 @@ impl InvariantChecker {
     /// Checks that a leader advances the commit index only to an entry of its own term (Raft dissertation §3.6.2). The
     /// commit index may point to an entry of an older term only if an earlier leader has already announced that index.
     fn check_commit_index(&mut self, by: usize, machines: &[Machine], raft: &RaftMessage) {
-        let (Some(commit), Some(process)) = (raft.message.commit(), &machines[by].process) else { return };
+        let (Some(commit), Some((_, open))) = (raft.message.commit(), machines[by].replica(self.log)) else { return };
         let announced = self.elections.announced_commit.entry(raft.seed).or_default();
         if commit.0 <= *announced {
             return;
         }
         let before = std::mem::replace(announced, commit.0);
-        let held = (commit.0 as usize).checked_sub(1).and_then(|at| process.entries.get(at)).map(|e| e.header().term);
+        let held = (commit.0 as usize).checked_sub(1).and_then(|at| open.entries.get(at)).map(|e| e.header().term);
         self.check(held == Some(raft.message.term()), Invariant::OwnTermCommits, || {
             let (name, term) = (&machines[by].name, raft.message.term());
             format!("{name} commits entry {commit} of term {held:?} in term {term}; the others knew of {before}")
@@ -99,9 +99,9 @@ impl InvariantChecker {
     /// Checks that a leader steps down after a long time without contact with a quorum (Raft dissertation §6.2).
     fn check_quorum_contact(&mut self, by: usize, machines: &[Machine], raft: &RaftMessage, at: u64) {
         let machine = &machines[by];
-        let Some(process) = &machine.process else { return };
+        let (Some(process), Some(stored)) = (&machine.process, machine.stored(self.log)) else { return };
         let paused = process.paused_until > 0 && at <= process.paused_until + PAUSE_GRACE_US;
-        let Some((_, configuration)) = machine.configurations.iter().next_back() else { return };
+        let Some((_, configuration)) = stored.configurations.iter().next_back() else { return };
         let bound = quorate_raft::Options::default().election_timeout_max * SILENT_TIMEOUTS_MAX;
         let (now, term) = (process.clock.read(at), raft.message.term());
         let since = self.elections.since.get(&(raft.seed, term)).copied();
@@ -121,12 +121,12 @@ impl InvariantChecker {
     /// A successor is exempt if the simulator corrupted its disk after its process exited. The leader cannot know about
     /// the corruption until the successor's next process responds. Messages to the old process are lost anyway.
     fn check_transfer(&mut self, by: usize, machines: &[Machine], to: u64, is_connected: bool) {
-        let Some(last) = machines[by].process.as_ref().and_then(|p| p.entries.last()) else { return };
+        let Some(last) = machines[by].replica(self.log).and_then(|(_, open)| open.entries.last()) else { return };
         let (index, chain) = (last.header().index.0, last.header().chain);
         let mut successors = machines.iter().filter(|m| m.node.get() == to).peekable();
         let is_complete = successors.peek().is_none()
             || successors
-                .any(|successor| successor.durable.holds(index, chain) || successor.corrupted && !is_connected);
+                .any(|successor| successor.holds(self.log, index, chain) || successor.corrupted && !is_connected);
         self.check(is_complete, Invariant::HeirIsWhole, || {
             format!("{} transfers leadership to {to:016x}, whose disk does not have entry {index}", machines[by].name)
         });

@@ -3,7 +3,7 @@
 //! Unlike any node, these checks know the clocks of all machines.
 
 use super::super::invariant::Invariant;
-use super::super::machine::{Machine, Process};
+use super::super::machine::Machine;
 use super::super::replay::configuration;
 use super::{InvariantChecker, is_synced_on_quorum};
 use quorate_raft::wal::{Entry, EntryKind};
@@ -30,8 +30,8 @@ impl InvariantChecker {
         }
         self.writes.node_machines.extend(machines.iter().enumerate().map(|(machine_index, m)| (m.node, machine_index)));
         let machine = &machines[by];
-        let (Some(first), Some(process)) = (entries.first(), &machine.process) else { return };
-        let (held, head) = (machine.durable.hard_state, first.header());
+        let (Some(first), Some((stored, _))) = (entries.first(), machine.replica(self.log)) else { return };
+        let (held, head) = (stored.durable.hard_state, first.header());
         let leader = self.leaders.get(&(head.seed, held.term));
         let leads = held.vote == Some(machine.node) && leader.is_none_or(|leader| *leader == machine.node.get());
         if !leads || head.term != held.term {
@@ -39,25 +39,26 @@ impl InvariantChecker {
         }
         for entry in entries {
             if entry.header().kind == EntryKind::Configuration {
-                self.check_own_term_committed(by, machines, process, entry);
+                self.check_own_term_committed(by, machines, entry);
             }
-            self.check_membership_entry(by, machines, process, entry, at);
-            self.check_timestamp(by, machines, process, entry, at);
+            self.check_membership_entry(by, machines, entry, at);
+            self.check_timestamp(by, machines, entry, at);
         }
         self.check_uncommitted_bytes(by, machines, held.term, cap);
     }
 
     /// Checks that a leader changes the Raft configuration only after committing an entry of its own term (the rule
     /// from Ongaro's note of 2015).
-    fn check_own_term_committed(&mut self, by: usize, machines: &[Machine], process: &Process, entry: &Entry) {
+    fn check_own_term_committed(&mut self, by: usize, machines: &[Machine], entry: &Entry) {
+        let Some((stored, open)) = machines[by].replica(self.log) else { return };
         let (index, term) = (entry.header().index.0, entry.header().term);
-        let older = process.entries.partition_point(|e| e.header().term < term);
-        let own = process.entries.get(older).map(|e| (e.header().index.0, e.header().chain));
-        let configurations = &machines[by].configurations;
+        let older = open.entries.partition_point(|e| e.header().term < term);
+        let own = open.entries.get(older).map(|e| (e.header().index.0, e.header().chain));
+        let configurations = &stored.configurations;
         let committed = own.filter(|(first, _)| *first < index).is_some_and(|(first, chain)| {
             let then = configurations.range(..=first).next_back();
             let now = configurations.range(..index).next_back();
-            then.into_iter().chain(now).any(|(_, c)| is_synced_on_quorum(machines, c, first, chain))
+            then.into_iter().chain(now).any(|(_, c)| is_synced_on_quorum(machines, self.log, c, first, chain))
         });
         self.check(committed, Invariant::OwnTermFirst, || {
             let name = &machines[by].name;
@@ -67,12 +68,13 @@ impl InvariantChecker {
 
     /// Checks that the entry's timestamp is not far ahead of the clocks of all other voters. Such a timestamp could
     /// only have come from the leader's own clock.
-    fn check_timestamp(&mut self, by: usize, machines: &[Machine], process: &Process, entry: &Entry, at: u64) {
+    fn check_timestamp(&mut self, by: usize, machines: &[Machine], entry: &Entry, at: u64) {
         if at < self.writes.jumped_at + CLOCK_JUMP_GRACE_US {
             return;
         }
+        let Some((stored, open)) = machines[by].replica(self.log) else { return };
         let head = entry.header();
-        let Some((_, before)) = machines[by].configurations.range(..head.index.0).next_back() else { return };
+        let Some((_, before)) = stored.configurations.range(..head.index.0).next_back() else { return };
         // The clocks of the nodes that become voters with this entry also count for its timestamp.
         let next = configuration(entry);
         let votes = |node: &NodeId| {
@@ -85,7 +87,7 @@ impl InvariantChecker {
             Some(m.wall(at).0.saturating_sub(m.wall_us).saturating_add(*max))
         };
         let Some(furthest) = others.filter_map(at_most).max() else { return };
-        let previous = process.entries.get((head.index.0 as usize).wrapping_sub(2)).map(|e| e.header().time.0);
+        let previous = open.entries.get((head.index.0 as usize).wrapping_sub(2)).map(|e| e.header().time.0);
         let forced = previous.is_some_and(|previous| head.time.0 <= previous.saturating_add(1));
         let ahead = head.time.0.saturating_sub(furthest);
         self.check(forced || ahead <= AHEAD_MAX_US, Invariant::OneClock, || {
@@ -97,10 +99,10 @@ impl InvariantChecker {
     /// Checks that the total size of the leader's uncommitted entries stays within `cap`. A single uncommitted entry
     /// may exceed `cap`.
     fn check_uncommitted_bytes(&mut self, by: usize, machines: &[Machine], term: Term, cap: u64) {
-        let Some(process) = &machines[by].process else { return };
+        let Some((stored, open)) = machines[by].replica(self.log) else { return };
         let is_counted = |e: &&Entry| e.header().term == term && e.header().kind == EntryKind::Normal;
         let measure = |from: usize| {
-            let sizes = process.entries.iter().skip(from).filter(is_counted).map(|e| e.bytes().len() as u64);
+            let sizes = open.entries.iter().skip(from).filter(is_counted).map(|e| e.bytes().len() as u64);
             sizes.fold((0, 0), |(count, bytes), size| (count + 1, bytes + size))
         };
         let fits = |(count, bytes): (u64, u64)| count <= 1 || bytes <= cap;
@@ -109,14 +111,14 @@ impl InvariantChecker {
         // on a quorum of either the configuration at its index or the newest configuration. A new configuration also
         // applies to earlier entries that were still uncommitted when that configuration was appended (Raft
         // dissertation §4.1).
-        let configurations = &machines[by].configurations;
+        let configurations = &stored.configurations;
         let is_committed = |index: u64, chain: u64| {
             let then = configurations.range(..=index).next_back();
             let now = configurations.iter().next_back();
-            then.into_iter().chain(now).any(|(_, c)| is_synced_on_quorum(machines, c, index, chain))
+            then.into_iter().chain(now).any(|(_, c)| is_synced_on_quorum(machines, self.log, c, index, chain))
         };
         while !fits(waiting)
-            && let Some(entry) = process.entries.get(from)
+            && let Some(entry) = open.entries.get(from)
             && is_committed(from as u64 + 1, entry.header().chain)
         {
             from += 1;

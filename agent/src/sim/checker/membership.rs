@@ -5,7 +5,7 @@
 //! leader.
 
 use super::super::invariant::Invariant;
-use super::super::machine::{Machine, Process};
+use super::super::machine::Machine;
 use super::super::replay::configuration;
 use super::InvariantChecker;
 use crate::codec;
@@ -18,16 +18,10 @@ use std::collections::BTreeSet;
 impl InvariantChecker {
     /// Checks that a quorum of the voters in a new Raft configuration has responded recently, and that the
     /// configuration removes no voter that may be alive.
-    pub(super) fn check_safe_quorum(
-        &mut self,
-        by: usize,
-        machines: &[Machine],
-        process: &Process,
-        entry: &Entry,
-        at: u64,
-    ) {
+    pub(super) fn check_safe_quorum(&mut self, by: usize, machines: &[Machine], entry: &Entry, at: u64) {
         let (machine, index) = (&machines[by], entry.header().index.0);
-        let Some((_, before)) = machine.configurations.range(..index).next_back() else { return };
+        let (Some(process), Some((stored, open))) = (&machine.process, machine.replica(self.log)) else { return };
+        let Some((_, before)) = stored.configurations.range(..index).next_back() else { return };
         let Some(next) = configuration(entry) else { return };
         // Skip two kinds of entries. An entry that ends a joint configuration only completes a change, and that change
         // was checked when it began. A checkpoint marker (an entry at which members save a checkpoint) repeats the
@@ -42,7 +36,7 @@ impl InvariantChecker {
         let answered = next.voters.iter().filter(is_recent).count();
         let (name, voters) = (&machine.name, next.voters.len());
         let replace_after = self.settings.as_ref().map_or(self.replace_after, |s| s.replace_after());
-        let known = registry_of(&process.entries);
+        let known = registry_of(&open.entries);
         let excused = |v: &NodeId| known.has_departed(v.get()) || known.superseded_by(v.get()).is_some();
         let lost =
             before.voters.iter().filter(|v| !next.voters.contains(v) && !next.learners.contains(v) && !excused(v));
@@ -64,7 +58,8 @@ impl InvariantChecker {
     pub(super) fn check_level_raise(&mut self, by: usize, machines: &[Machine], entry: &Entry) {
         let Ok(Command::RaiseLevel { level }) = codec::decode(&entry.payload(), "registry") else { return };
         let index = entry.header().index.0;
-        let Some((_, active)) = machines[by].configurations.range(..index).next_back() else { return };
+        let Some(stored) = machines[by].stored(self.log) else { return };
+        let Some((_, active)) = stored.configurations.range(..index).next_back() else { return };
         let members = active.members();
         let of_group = machines.iter().filter(|m| m.is_participant() && members.contains(&m.node));
         let unsupported: Vec<&str> =
@@ -89,16 +84,9 @@ impl InvariantChecker {
 
     /// Checks a leader's new entry, if that entry changes the Raft configuration or the member registry. The registry
     /// also records the feature level (cluster-wide format version).
-    pub(super) fn check_membership_entry(
-        &mut self,
-        by: usize,
-        machines: &[Machine],
-        process: &Process,
-        entry: &Entry,
-        at: u64,
-    ) {
+    pub(super) fn check_membership_entry(&mut self, by: usize, machines: &[Machine], entry: &Entry, at: u64) {
         match entry.header().kind {
-            EntryKind::Configuration => self.check_safe_quorum(by, machines, process, entry, at),
+            EntryKind::Configuration => self.check_safe_quorum(by, machines, entry, at),
             EntryKind::Registry => self.check_level_raise(by, machines, entry),
             EntryKind::Normal | EntryKind::Noop | EntryKind::Founding => {}
         }

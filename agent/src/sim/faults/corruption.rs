@@ -61,7 +61,7 @@ impl World {
         {
             return false;
         }
-        let durable = &machine.durable;
+        let durable = &machine.main.durable;
         let (held, last) = (durable.log.len() as u64, durable.log.last().map_or(0, |(_, chain)| *chain));
         if held == 0 || held < self.checker.committed_len() {
             return false;
@@ -76,7 +76,9 @@ impl World {
         let holds = |node: &NodeId| {
             let other = self.machines.iter().find(|m| m.node == *node && m.is_participant());
             other.is_some_and(|m| {
-                m.has_state() && m.durable.holds(held, last) && m.durable.hard_state.term >= durable.hard_state.term
+                m.has_state()
+                    && m.main.durable.holds(held, last)
+                    && m.main.durable.hard_state.term >= durable.hard_state.term
             })
         };
         many && voters.all(|v| *v == machine.node || holds(v))
@@ -91,7 +93,7 @@ impl World {
             m.corrupted && m.start_error.is_none() && m.is_up() && m.start_count >= m.corruption_known_at_start
         };
         for (at, machine) in self.machines.iter_mut().enumerate() {
-            if may_be(machine) && !rejected.contains(&at) && machine.durable.holds(committed, chain) {
+            if may_be(machine) && !rejected.contains(&at) && machine.main.durable.holds(committed, chain) {
                 let disk = machine.disk.fork();
                 let verified = wal::verify(disk.attach().as_ref(), &mut |_: VerifyEvent<'_>| None);
                 machine.corrupted = !verified.is_ok_and(|v| v.damaged.is_empty() && v.more_damaged == 0);
@@ -119,7 +121,7 @@ impl World {
     /// Returns all Raft configurations that may currently be used for a quorum decision.
     pub(in crate::sim) fn active_configurations(&self) -> Vec<&Configuration> {
         let mut active: Vec<&Configuration> = self.checker.configuration().into_iter().collect();
-        active.extend(self.machines.iter().filter(|m| m.is_participant()).flat_map(|m| m.configurations.values()));
+        active.extend(self.machines.iter().filter(|m| m.is_participant()).flat_map(|m| m.main.configurations.values()));
         active.retain(|c| !self.checker.is_superseded(c));
         active
     }
@@ -128,7 +130,7 @@ impl World {
     /// of every active configuration.
     pub(in crate::sim) fn may_wipe(&self, agent: usize) -> bool {
         let committed = self.checker.committed_len();
-        self.has_quorum_without(agent, |m| m.durable.log.len() as u64 + 5 >= committed)
+        self.has_quorum_without(agent, |m| m.main.durable.log.len() as u64 + 5 >= committed)
     }
 
     /// Whether a disk that some peers reject as a copy may be wiped. Unlike `may_wipe`, this allows the other voters to
@@ -227,10 +229,12 @@ impl World {
         let machine = &self.machines[agent];
         // Find the entry at which the newest configuration first appears. Checkpoint markers (the entries at which
         // members save a checkpoint) repeat the configuration later in the log.
-        let Some(newest) = machine.configurations.values().next_back() else { return false };
-        let same = machine.configurations.iter().rev().take_while(|(_, c)| *c == newest);
+        let Some(newest) = machine.main.configurations.values().next_back() else { return false };
+        let same = machine.main.configurations.iter().rev().take_while(|(_, c)| *c == newest);
         let since = same.last().map_or(0, |(index, _)| *index);
-        newest.voters.len() > 2 && newest.outgoing.is_empty() && since + TAIL_ENTRIES < machine.durable.log.len() as u64
+        newest.voters.len() > 2
+            && newest.outgoing.is_empty()
+            && since + TAIL_ENTRIES < machine.main.durable.log.len() as u64
     }
 
     /// Returns the name of the segment with the newest entries.
@@ -256,8 +260,8 @@ impl World {
             w.count_disk(agent);
             let machine = &mut w.machines[agent];
             machine.disk_counted = disk.counters();
-            (machine.disk, machine.durable, machine.admitted) = (disk, durable, false);
-            machine.pending_reset = None;
+            (machine.disk, machine.main.durable, machine.admitted) = (disk, durable, false);
+            machine.main.pending_reset = None;
             machine.copied = true;
             machine.corruption_known_at_start = machine.start_count + 1;
             w.start_at(agent, w.at + down_us);
@@ -270,10 +274,11 @@ impl World {
     /// agents would know that the disk is stale.
     fn could_fork_after_rollback(&self, agent: usize, entries: u64) -> bool {
         let machine = &self.machines[agent];
-        let Some((_, known)) = machine.configurations.range(..=entries).next_back() else { return true };
+        let Some((_, known)) = machine.main.configurations.range(..=entries).next_back() else { return true };
         let (held, last) =
-            (machine.durable.log.len() as u64, machine.durable.log.last().map_or(0, |(_, chain)| *chain));
-        let is_behind = |m: &&Machine| m.node == machine.node || (m.is_participant() && !m.durable.holds(held, last));
+            (machine.main.durable.log.len() as u64, machine.main.durable.log.last().map_or(0, |(_, chain)| *chain));
+        let is_behind =
+            |m: &&Machine| m.node == machine.node || (m.is_participant() && !m.main.durable.holds(held, last));
         let behind: BTreeSet<NodeId> = self.machines.iter().filter(is_behind).map(|m| m.node).collect();
         let is_majority = |voters: &BTreeSet<NodeId>| voters.intersection(&behind).count() > voters.len() / 2;
         is_majority(&known.voters) || is_majority(&known.outgoing)

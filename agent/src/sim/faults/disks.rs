@@ -43,7 +43,7 @@ impl World {
             // The copy is crash-consistent: unsynced writes may or may not be in it.
             let copy = machine.disk.fork();
             copy.crash();
-            machine.backup = Some((machine.start_count, copy, machine.durable.clone()));
+            machine.backup = Some((machine.start_count, copy, machine.main.durable.clone()));
         }
         up
     }

@@ -78,7 +78,7 @@ impl World {
     /// Whether the agent may lose its disk, and with it its bootstrap vote, before any log exists. With `--expect` of
     /// at least three, the bootstrap survives one such loss. A second loss might need an operator.
     fn may_lose_during_bootstrap(&self, agent: usize) -> bool {
-        let has_no_log = self.log_ids.is_empty() && self.machines.iter().all(|m| m.configurations.is_empty());
+        let has_no_log = self.log_ids.is_empty() && self.machines.iter().all(|m| m.main.configurations.is_empty());
         let machine = &self.machines[agent];
         has_no_log && self.wiped_at == 0 && machine.is_participant() && machine.expect >= WIPE_EXPECT_MIN
     }
@@ -93,7 +93,9 @@ impl World {
 
     /// Wipes the machine, making it a new node whose join list contains all other agents.
     pub(in crate::sim) fn empty_disk(&mut self, agent: usize) {
-        self.checker.disk_gone(self.machines[agent].node);
+        for checker in self.shard_checkers.values_mut().chain([&mut self.checker]) {
+            checker.disk_gone(self.machines[agent].node);
+        }
         self.count_disk(agent);
         self.machines[agent].wipe(&mut self.streams.ids[agent]);
         let others = (0..self.machines.len()).filter(|m| *m != agent && self.machines[*m].is_participant());

@@ -14,7 +14,8 @@ impl World {
     }
 
     pub(super) fn trim_records(&mut self, behind: u64) -> bool {
-        let next = self.leader().and_then(|leader| Some(self.machines[leader].process.as_ref()?.published.readable));
+        let next =
+            self.leader().and_then(|leader| Some(self.machines[leader].process.as_ref()?.main.published.readable));
         let before = next.unwrap_or(0).saturating_sub(behind);
         before > 0 && self.send_operator_command(OperationKind::Trim { before }).is_some()
     }
@@ -36,7 +37,9 @@ impl World {
         }
         self.kill(agent, down_us);
         let disk = self.machines[agent].disk.attach();
-        for name in self.machines[agent].disk.names().iter().filter(|name| name.ends_with(".ckpt")) {
+        for name in
+            self.machines[agent].disk.names().iter().filter(|name| name.ends_with(".ckpt") && !name.contains('/'))
+        {
             let _ = disk.remove(name);
         }
         let _ = disk.sync_dir();

@@ -38,7 +38,7 @@ fn start_newcomer(w: &mut World) {
 }
 
 fn newcomer_log_len(w: &World) -> usize {
-    w.machines[1].durable.log.len()
+    w.machines[1].main.durable.log.len()
 }
 
 /// The Raft core estimates the size of entries that are not cached in memory, and corrects the estimate after the first

@@ -30,7 +30,7 @@ fn restarted(w: &mut World) -> (u64, usize) {
     w.wait_converged(10 * SECOND);
     w.append_ok(0);
     w.read_ok(0);
-    w.machines[0].process.as_ref().map(|p| (p.resumed_at, p.skipped_checkpoints)).expect("it is up")
+    w.machines[0].process.as_ref().map(|p| (p.main.resumed_at, p.main.skipped_checkpoints)).expect("it is up")
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn graceful_shutdown_saves_final_checkpoint() {
     w.machines[2].restart_delay_us = Some(SECOND);
     w.feed(2, crate::node::Input::Stop);
     w.wait_for("it stops and is back", 10 * SECOND, |w| {
-        w.machines[2].start_count == 2 && w.machines[2].process.as_ref().is_some_and(|p| p.resumed_at > 0)
+        w.machines[2].start_count == 2 && w.machines[2].process.as_ref().is_some_and(|p| p.main.resumed_at > 0)
     });
     w.wait_converged(10 * SECOND);
     w.append_ok(2);
@@ -85,7 +85,7 @@ fn agent_recovers_from_power_loss_at_each_step_of_checkpoint_save() {
         let mut w = with_two_checkpoints();
         let before = saved(&w);
         // Append until a checkpoint save is pending, so that the next disk operations belong to that save.
-        while w.machines[0].process.as_ref().is_some_and(|p| p.saving.is_none()) {
+        while w.machines[0].process.as_ref().is_some_and(|p| p.main.saving.is_none()) {
             w.append_ok(0);
         }
         w.pending_power_loss.insert(0, 100 * MS);
@@ -115,7 +115,7 @@ fn checkpoint_ahead_of_log_is_ignored() {
     }
     w.wait_for("two checkpoints", 5 * SECOND, |w| saved(w).len() == 2);
     let old = w.machines[0].disk.fork();
-    let before = w.machines[0].durable.clone();
+    let before = w.machines[0].main.durable.clone();
     for _ in 0..30 {
         w.append_ok(0);
     }
@@ -143,7 +143,7 @@ fn checkpoint_ahead_of_log_is_ignored() {
 #[test]
 fn checkpoint_save_is_retried_after_disk_full() {
     let mut w = with_two_checkpoints();
-    while w.machines[0].process.as_ref().is_some_and(|p| p.saving.is_none()) {
+    while w.machines[0].process.as_ref().is_some_and(|p| p.main.saving.is_none()) {
         w.append_ok(0);
     }
     let newest = index(&saved(&w)[1]);
@@ -170,7 +170,7 @@ fn members_stagger_their_checkpoint_saves() {
         for _ in 0..1_000 {
             w.run_to(w.at + 10 * MS);
             for (agent, machine) in w.machines.iter().enumerate() {
-                if let Some(saving) = machine.process.as_ref().and_then(|process| process.saving.as_ref()) {
+                if let Some(saving) = machine.process.as_ref().and_then(|process| process.main.saving.as_ref()) {
                     started.entry(saving.index().0).or_default().entry(agent).or_insert(w.at);
                 }
             }

@@ -222,7 +222,7 @@ fn commits_of_10000_consumers_are_batched_into_10_entries_per_second() {
         w.run_to(w.at + 100 * MS);
     }
     let commits = pending.into_iter().filter(|pending| w.wait_for_response(*pending).is_ok()).count();
-    let log = &w.machines[0].process.as_ref().unwrap().entries[before as usize..];
+    let log = &w.machines[0].process.as_ref().unwrap().main.entries[before as usize..];
     let entries = log.iter().filter(|entry| entry.header().kind == quorate_raft::wal::EntryKind::Normal).count();
     println!("figure: {commits} commits of one second in {entries} entries");
     // One second contains ten batch intervals. That allows 11 entries, if one is written at each end of the second.

@@ -2,6 +2,7 @@
 
 use super::plan;
 use crate::node::{ChainPoint, Input, PeerMessage};
+use crate::sim::logs::LogName;
 use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::world::World;
 use quorate_raft::wal::ScrubCursor;
@@ -35,17 +36,17 @@ impl World {
     /// Reads the agent's entire log to detect corruption, as the background scrubber does. Startup alone may miss
     /// corruption, because it reads only the necessary parts of the log.
     pub(super) fn scrub(&mut self, agent: usize) {
-        let reader = self.machines[agent].process.as_ref().unwrap().reader.clone();
+        let reader = self.machines[agent].process.as_ref().unwrap().main.reader.clone();
         let mut cursor = Some(ScrubCursor::default());
         while let Some(from) = cursor {
             cursor = reader.scrub(from, 1 << 20).unwrap().next;
         }
-        self.report_damage(agent);
+        self.report_damage(agent, LogName::Main);
     }
 
     pub(super) fn all_logs_intact(&mut self) -> bool {
         let clean =
-            |m: &crate::sim::machine::Machine| m.process.as_ref().is_some_and(|p| p.reader.damaged().is_empty());
+            |m: &crate::sim::machine::Machine| m.process.as_ref().is_some_and(|p| p.main.reader.damaged().is_empty());
         self.machines.iter().all(clean)
     }
 
@@ -146,12 +147,12 @@ fn leader_with_corrupt_log_transfers_leadership() {
     w.fill(0, 40);
     let old = w.leader().unwrap();
     w.corrupt_segment(old, 0);
-    let node = w.machines[old].process.as_ref().unwrap().reader.clone();
+    let node = w.machines[old].process.as_ref().unwrap().main.reader.clone();
     // Read the log as a tail request or the scrubber would.
     let read = node.read(quorate_raft::LogIndex(1), quorate_raft::LogIndex(u64::MAX - 1), usize::MAX);
     let _ = read.and_then(|entries| node.header(quorate_raft::LogIndex(entries.len() as u64 + 1)));
     assert!(!node.damaged().is_empty(), "the read has found it");
-    w.report_damage(old);
+    w.report_damage(old, LogName::Main);
     w.wait_for("another one leads", 10 * SECOND, |w| w.leader().is_some_and(|leader| leader != old));
     w.wait_for("the log is repaired", 30 * SECOND, |w| w.all_logs_intact() && w.repaired() > 0);
     w.run_to(w.at + 500 * MS);
@@ -170,8 +171,8 @@ fn node_stops_only_if_voter_majority_reports_diverged_log() {
     let leader = w.leader().unwrap();
     let (victim, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let process = w.machines[victim].process.as_ref().unwrap();
-    let index = process.published.readable_index;
-    let header = *process.entries[index.0 as usize - 1].header();
+    let index = process.main.published.readable_index;
+    let header = *process.main.entries[index.0 as usize - 1].header();
     let seed = header.seed;
     let report_divergence = |w: &mut World, from: usize| {
         let mark = ChainPoint { index, term: header.term, chain: header.chain ^ 1 };
@@ -191,7 +192,7 @@ fn node_stops_only_if_voter_majority_reports_diverged_log() {
     w.append_ok(leader);
     w.append_ok(other);
     w.wait_for("readers are sent elsewhere", 5 * SECOND, |w| {
-        w.machines[victim].process.as_ref().is_some_and(|p| !p.published.has_log)
+        w.machines[victim].process.as_ref().is_some_and(|p| !p.main.published.has_log)
     });
 }
 

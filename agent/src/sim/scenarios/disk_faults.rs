@@ -59,7 +59,7 @@ impl World {
     }
 
     fn durable_entries(&self, agent: usize) -> usize {
-        self.machines[agent].durable.log.len()
+        self.machines[agent].main.durable.log.len()
     }
 
     fn leader_other_than(&self, faulty: usize) -> Option<usize> {
@@ -130,7 +130,7 @@ fn follower_votes_while_entry_writes_are_blocked_by_full_disk() {
         w.machines[leader].restart_delay_us = None;
         w.act(&Action::Kill { agent: leader, down_us: 20 * SECOND });
         w.wait_for("the other one leads by its vote", 3 * SECOND, |w| w.leader() == Some(other));
-        assert!(w.machines[full].durable.hard_state.term == w.machines[other].durable.hard_state.term);
+        assert!(w.machines[full].main.durable.hard_state.term == w.machines[other].main.durable.hard_state.term);
         // Only two voters remain, and one has a full disk. The append is rejected, and the error names the agent that
         // needs space.
         w.wait_for("it knows", SECOND, |w| w.problems_of(other).contains("nearly full"));
@@ -320,8 +320,8 @@ fn follower_with_slow_disk_does_not_slow_commits() {
         w.assert_commits_not_slowed(|agent| Action::SlowDisk { agent, sync_us: 5 * SECOND, for_us: 30 * SECOND });
     let window = u64::from(w.plan.knobs.window_bytes) + u64::from(w.plan.knobs.append_bytes_max);
     let process = w.machines[slow].process.as_ref().expect("it is up");
-    let held = w.machines[slow].durable.log.len();
-    let buffered: u64 = process.entries.iter().skip(held).map(|entry| entry.bytes().len() as u64).sum();
+    let held = w.machines[slow].main.durable.log.len();
+    let buffered: u64 = process.main.entries.iter().skip(held).map(|entry| entry.bytes().len() as u64).sum();
     assert!(buffered <= window, "{buffered} bytes wait for a disk that gets {window} at once");
     w.wait_caught_up(leader, slow);
 }

@@ -60,7 +60,7 @@ fn bootstrap_agent_that_lost_log_files_does_not_bootstrap_again() {
         let mut w = World::formed(agents);
         w.append_ok(0);
         w.wait_converged(10 * SECOND);
-        assert_eq!(w.machines[0].durable.hard_state.term.0, 1, "no other member has been leader");
+        assert_eq!(w.machines[0].main.durable.hard_state.term.0, 1, "no other member has been leader");
         let log_id = w.machines[0].process.as_ref().unwrap().log_id;
         w.act(&Action::Kill { agent: 0, down_us: SECOND });
         let disk = &w.machines[0].disk;

@@ -31,7 +31,7 @@ impl World {
     }
 
     fn is_disk_full(&mut self, agent: usize) -> bool {
-        self.machines[agent].process.as_ref().is_none_or(|process| process.published.is_short)
+        self.machines[agent].process.as_ref().is_none_or(|process| process.main.published.is_short)
     }
 
     fn trim_frees_all_disks(&mut self, behind: u64) {

@@ -56,7 +56,7 @@ impl World {
 
     /// Returns how far the newest timestamp in the agent's log is ahead of true time, in microseconds.
     fn log_ahead_us(&self, agent: usize) -> i64 {
-        let ordered = self.machines[agent].process.as_ref().map(|p| &p.entries).expect("it is up");
+        let ordered = self.machines[agent].process.as_ref().map(|p| &p.main.entries).expect("it is up");
         let true_time = self.machines[agent].clock(self.at).wall.0 - self.machines[agent].wall_us;
         ordered.last().expect("there is an entry").header().time.0 - true_time
     }
@@ -260,7 +260,7 @@ fn clock_jump_on_disconnected_leader_does_not_skew_log_timestamps() {
     w.append_ok(faulty);
     w.act(&Action::Clock { agent: faulty, by_us: 44 * SECOND as i64 });
     w.act(&Action::Reset { agent: faulty });
-    let ordered = |w: &World| w.machines[faulty].process.as_ref().map_or(0, |p| p.entries.len());
+    let ordered = |w: &World| w.machines[faulty].process.as_ref().map_or(0, |p| p.main.entries.len());
     let before = ordered(&w);
     let append = w.begin_append(faulty, 5 * SECOND);
     w.wait_for("it is stamped", SECOND, |w| ordered(w) > before);

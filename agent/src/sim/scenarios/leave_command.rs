@@ -229,6 +229,6 @@ fn simulator_does_not_corrupt_voters_needed_by_joint_configuration() {
         outgoing: [leaves, stays, stays_too].into(),
         ..Configuration::default()
     };
-    w.machines[1].configurations.insert(w.checker.committed_len() + 1, joint);
+    w.machines[1].main.configurations.insert(w.checker.committed_len() + 1, joint);
     assert_eq!([1, 2].map(|agent| w.may_corrupt(agent)), [false, false]);
 }

@@ -103,7 +103,7 @@ fn full_disks_grant_no_lock_twice_and_explain_refusals() {
     for agent in 0..3 {
         w.act(&Action::FullDisk { agent, free: 32 << 10, for_us: 20 * SECOND });
     }
-    let is_full = |w: &World, agent: usize| w.machines[agent].process.as_ref().unwrap().published.is_short;
+    let is_full = |w: &World, agent: usize| w.machines[agent].process.as_ref().unwrap().main.published.is_short;
     w.wait_for("all disks are full", 3 * SECOND, |w| (0..3).all(|agent| is_full(w, agent)));
     w.run_to(w.at + 8 * SECOND);
     let commands = [(1, LockAction::Renew), (1, LockAction::Release), (2, acquire(SECOND, true))];

@@ -37,7 +37,7 @@ impl World {
 
     /// Returns the number of committed entries that are not on the agent's disk.
     fn missing_entries(&self, agent: usize) -> usize {
-        self.checker.committed_len() as usize - self.machines[agent].durable.log.len()
+        self.checker.committed_len() as usize - self.machines[agent].main.durable.log.len()
     }
 }
 
@@ -88,9 +88,9 @@ fn voters_are_added_while_member_catches_up_after_log_reset() {
     }
     w.wait_for("five vote", 60 * SECOND, |w| w.voters() == 5);
     assert!(w.missing_entries(member) > 20, "it has read of that already");
-    assert_eq!(w.machines[member].configurations.values().next_back().map(|known| known.voters.len()), Some(3));
+    assert_eq!(w.machines[member].main.configurations.values().next_back().map(|known| known.voters.len()), Some(3));
     w.wait_for("it knows all five", 90 * SECOND, |w| {
-        let known = &w.machines[member].configurations;
+        let known = &w.machines[member].main.configurations;
         known.values().any(quorate_raft::Configuration::is_joint)
             && known.values().next_back().is_some_and(|last| last.voters.len() == 5)
     });
@@ -155,7 +155,7 @@ fn member_rejoins_after_all_voters_it_knew_were_replaced() {
         w.machines[agent].retired = true;
         w.run_to(w.at + 5 * SECOND);
     }
-    while (3..6).any(|agent| w.trimmed_index(agent) <= w.machines[2].durable.log.len() as u64) {
+    while (3..6).any(|agent| w.trimmed_index(agent) <= w.machines[2].main.durable.log.len() as u64) {
         w.fill(3, 25);
         w.act(&Action::Trim { behind: 0 });
         w.run_to(w.at + 3 * SECOND);
@@ -177,7 +177,7 @@ fn lagging_member_stops_blocking_trim_when_leader_disk_is_full() {
     w.act(&Action::Trim { behind: 0 });
     w.run_to(w.at + 5 * SECOND);
     assert_eq!(w.holders(leader), [(HolderKind::Member, w.machines[member].name.clone())]);
-    let holds = w.machines[member].durable.log.len() as u64;
+    let holds = w.machines[member].main.durable.log.len() as u64;
     assert!(w.trimmed_index(leader) <= holds);
     w.act(&Action::FullDisk { agent: leader, free: 60 << 10, for_us: 10 * SECOND });
     w.wait_for("its entries go", SECOND, |w| w.trimmed_index(leader) > holds + 50);

@@ -41,7 +41,7 @@ impl World {
     fn save_checkpoints(&mut self, agent: usize) -> LogIndex {
         self.fill(agent, 25);
         self.run_to(self.at + 3 * SECOND);
-        *self.machines[agent].process.as_ref().unwrap().store.list().unwrap().last().unwrap()
+        *self.machines[agent].process.as_ref().unwrap().main.store.list().unwrap().last().unwrap()
     }
 }
 

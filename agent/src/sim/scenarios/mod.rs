@@ -36,6 +36,7 @@ mod rejoin;
 mod retention;
 mod services;
 mod slow_links;
+mod topics;
 mod trim;
 mod unreadable_entries;
 mod upgrades;

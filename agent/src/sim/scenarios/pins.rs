@@ -70,7 +70,7 @@ impl World {
     /// Sends `command`, and returns when it is in the leader's log but not committed.
     fn begin_in_flight(&mut self, command: PinCommand) -> Option<usize> {
         let leader = self.leader().unwrap();
-        let entries = |w: &Self| w.machines[leader].process.as_ref().unwrap().entries.len() as u64;
+        let entries = |w: &Self| w.machines[leader].process.as_ref().unwrap().main.entries.len() as u64;
         let (before, operation) = (entries(self), self.begin_call(PinRequest::Command(command)));
         for _ in 0..1_000 {
             if entries(self) > before {

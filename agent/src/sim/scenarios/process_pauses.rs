@@ -11,7 +11,7 @@ const PAUSE: u64 = 60 * SECOND;
 /// Returns the durable term of each agent, and the agents that consider themselves leader.
 fn terms(w: &World) -> (Vec<u64>, Vec<usize>) {
     let leads = |at: &usize| w.machines[*at].process.as_ref().is_some_and(|p| p.node.is_leader());
-    let terms = w.machines.iter().map(|m| m.durable.hard_state.term.0).collect();
+    let terms = w.machines.iter().map(|m| m.main.durable.hard_state.term.0).collect();
     (terms, (0..w.machines.len()).filter(leads).collect())
 }
 

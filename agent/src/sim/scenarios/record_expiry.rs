@@ -42,7 +42,7 @@ impl World {
         let is_in_range = |w: &mut Self| {
             w.machines
                 .iter()
-                .all(|machine| machine.process.as_ref().is_some_and(|p| range.contains(&p.published.first)))
+                .all(|machine| machine.process.as_ref().is_some_and(|p| range.contains(&p.main.published.first)))
         };
         self.wait_for("the policy applies", 10 * SECOND, is_in_range);
         self.run_to(self.at + 10 * SECOND);

@@ -59,6 +59,7 @@ fn simulator_does_not_corrupt_disks_while_copied_disk_is_rejected() {
     w.run_to(w.at + 2 * SECOND);
     assert!(
         w.machines[copied]
+            .main
             .durable
             .holds(w.checker.committed_len(), w.checker.chain(w.checker.committed_len()).unwrap_or(0))
     );

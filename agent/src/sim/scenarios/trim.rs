@@ -12,7 +12,7 @@ const CHECKPOINT_WITHIN_US: u64 = 20 * SECOND;
 impl World {
     /// Returns the index of the last entry that was trimmed from the agent's disk.
     pub(super) fn trimmed_index(&self, agent: usize) -> u64 {
-        self.machines[agent].process.as_ref().map_or(0, |process| process.reader.first_index().0 - 1)
+        self.machines[agent].process.as_ref().map_or(0, |process| process.main.reader.first_index().0 - 1)
     }
 
     /// Trims all but the last `behind` records, and waits until every running agent has deleted entries.
@@ -30,7 +30,7 @@ impl World {
     pub(super) fn fall_behind_trim(&mut self, agent: usize) {
         self.act(&Action::Kill { agent, down_us: 60 * SECOND });
         let other = (agent + 1) % 3;
-        let had = self.machines[agent].durable.log.len() as u64;
+        let had = self.machines[agent].main.durable.log.len() as u64;
         // An agent keeps all entries after the older of its two checkpoints, so several rounds of appends and trims are
         // needed.
         while self.trimmed_index(other) <= had {
@@ -51,12 +51,12 @@ fn member_behind_trim_point_resets_log_and_keeps_its_persisted_vote() {
     w.append_ok(leader);
     let away = (leader + 1) % 3;
     w.fall_behind_trim(away);
-    let before = w.machines[away].durable.hard_state;
+    let before = w.machines[away].main.durable.hard_state;
     assert!(before.vote.is_some());
     w.wait_for("the log is reset and the snapshot is installed", 90 * SECOND, |w| {
         w.machines[away].has_state() && w.counters.get("logs begun anew") == 1
     });
-    assert_eq!(w.machines[away].durable.hard_state, before);
+    assert_eq!(w.machines[away].main.durable.hard_state, before);
     w.wait_converged(CHECKPOINT_WITHIN_US);
     w.append_ok(away);
     w.read_ok(away);
@@ -77,7 +77,7 @@ fn member_without_snapshot_reduces_reported_fault_tolerance() {
     w.wait_for("it is back without a state", 5 * SECOND, |w| {
         w.machines[stateless].is_up() && !w.machines[stateless].has_state()
     });
-    let record_limit = w.machines[stateless].process.as_ref().map(|process| process.published.record_bytes_max);
+    let record_limit = w.machines[stateless].process.as_ref().map(|process| process.main.published.record_bytes_max);
     assert_eq!(record_limit, Some(64 << 10));
     w.wait_for("it gets one", CHECKPOINT_WITHIN_US, |w| w.machines[stateless].has_state());
     // The member got a snapshot before the test could observe the drop in fault tolerance. So send the member's "no
@@ -188,11 +188,11 @@ fn corrupt_checkpoint_found_by_scrubber_is_replaced() {
     let mut w = World::formed(3);
     w.fill(0, 60);
     w.trim_and_wait(0);
-    let checkpoints = |w: &World| w.machines[1].process.as_ref().unwrap().store.list().unwrap();
+    let checkpoints = |w: &World| w.machines[1].process.as_ref().unwrap().main.store.list().unwrap();
     w.wait_for("two states", CHECKPOINT_WITHIN_US, |w| checkpoints(w).len() == 2);
     let oldest = w.machines[1].disk.names().into_iter().find(|name| name.ends_with(".ckpt")).unwrap();
     assert!(w.machines[1].disk.flip_bit(&oldest, 200, 3));
-    let (intact, damaged) = w.machines[1].process.as_ref().unwrap().store.scrub().unwrap();
+    let (intact, damaged) = w.machines[1].process.as_ref().unwrap().main.store.scrub().unwrap();
     assert_eq!((intact.len(), damaged.len()), (1, 1));
     w.feed(1, Input::StatesDamaged { kept: intact, damaged });
     assert!(w.status(1).unwrap().problems.iter().any(|problem| problem.contains(&oldest)));

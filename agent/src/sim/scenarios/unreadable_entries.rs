@@ -9,14 +9,14 @@ use quorate_raft::wal::{Entry, EntryFields};
 impl World {
     /// Returns the index of the agent's last durable entry.
     fn last_durable_index(&self, agent: usize) -> u64 {
-        self.machines[agent].durable.log.len() as u64
+        self.machines[agent].main.durable.log.len() as u64
     }
 
     /// Makes an entry on a stopped agent's disk unidentifiable, so that not even its term can be read. Corrupts the
     /// entry's frame header and deletes the auxiliary files of its segment.
     fn destroy_entry_header(&mut self, agent: usize, index: u64) {
         let machine = &self.machines[agent];
-        let entry = machine.archive[index as usize - 1].bytes();
+        let entry = machine.main.archive[index as usize - 1].bytes();
         let segments = machine.disk.names().into_iter().filter(|name| name.ends_with(".wal")).rev();
         let (name, at) = segments
             .filter_map(|name| {
@@ -42,7 +42,7 @@ impl World {
             return entries;
         }
         self.counters.add("entries forged", entries.len() as u64);
-        let mut before = self.machines[machine].durable.log[index - 2].1;
+        let mut before = self.machines[machine].main.durable.log[index - 2].1;
         let mut forge = |entry: &Entry| {
             let forged = forged_entry(entry, before);
             before = forged.header().chain;
@@ -54,7 +54,7 @@ impl World {
     /// Returns the index ranges that the agent cannot read.
     fn unreadable(&self, agent: usize) -> Vec<(u64, u64)> {
         let process = self.machines[agent].process.as_ref().expect("it is up");
-        process.reader.damaged().iter().map(|range| (range.first.0, range.last.0)).collect()
+        process.main.reader.damaged().iter().map(|range| (range.first.0, range.last.0)).collect()
     }
 }
 
@@ -86,7 +86,7 @@ fn corrupt_entry_at_term_boundary_is_repaired_with_correct_term() {
     w.wait_for("another one leads", 5 * SECOND, |w| w.leader().is_some_and(|leader| leader != old));
     w.fill(victim, 3);
     w.wait_converged(10 * SECOND);
-    let log = w.machines[victim].durable.log.clone();
+    let log = w.machines[victim].main.durable.log.clone();
     let change = log.windows(2).rposition(|pair| pair[0].0 != pair[1].0).unwrap() as u64 + 2;
     w.act(&Action::Kill { agent: victim, down_us: SECOND });
     w.destroy_entry_header(victim, change);
@@ -129,7 +129,7 @@ fn corrupt_unreplicated_log_tail_is_truncated_entirely() {
 #[test]
 fn log_tail_survives_restart_while_full_disk_blocks_truncation() {
     let (mut w, old, shared) = with_unreplicated_tail();
-    let tail = w.machines[old].durable.log.clone();
+    let tail = w.machines[old].main.durable.log.clone();
     w.leave_free(old, 0);
     w.wait_for("another one leads", 5 * SECOND, |w| w.leader().is_some_and(|leader| leader != old));
     let other = w.leader().unwrap();
@@ -137,15 +137,17 @@ fn log_tail_survives_restart_while_full_disk_blocks_truncation() {
     w.act(&Action::Heal);
     let waits = |w: &mut World| {
         let process = w.machines[old].process.as_ref();
-        process.is_some_and(|p| p.waits_for_space && p.queue.front().is_some_and(|batch| batch.truncate_from.is_some()))
+        process.is_some_and(|p| {
+            p.main.waits_for_space && p.main.queue.front().is_some_and(|batch| batch.truncate_from.is_some())
+        })
     };
     w.wait_for("its tail is to be dropped", 5 * SECOND, waits);
-    assert!(w.machines[old].durable.log.starts_with(&tail), "the tail is still stored");
+    assert!(w.machines[old].main.durable.log.starts_with(&tail), "the tail is still stored");
     w.act(&Action::Kill { agent: old, down_us: SECOND });
     w.destroy_entry_header(old, shared + 1);
     w.wait_for("it is up, and has found it", 5 * SECOND, |w| w.machines[old].is_up());
     assert_eq!(w.unreadable(old), [(shared + 1, shared + 1)]);
-    assert!(w.machines[old].durable.log.starts_with(&tail), "the tail is still stored after a restart");
+    assert!(w.machines[old].main.durable.log.starts_with(&tail), "the tail is still stored after a restart");
     w.free_disk(old);
     w.wait_for("nothing is left of it", 20 * SECOND, |w| w.all_logs_intact() && w.last_durable_index(old) > shared + 3);
     assert_eq!(w.repaired(), 0, "no member had a copy to repair from");
@@ -179,10 +181,10 @@ fn repair_rejects_forged_entries_and_asks_another_member() {
     w.act(&Action::Heal);
     w.wait_for("given back by the other one", 20 * SECOND, |w| w.repaired() == 1 && w.all_logs_intact());
     let process = w.machines[victim].process.as_ref().unwrap();
-    let entry = process.reader.read(LogIndex(index), LogIndex(index), 0).unwrap().remove(0);
+    let entry = process.main.reader.read(LogIndex(index), LogIndex(index), 0).unwrap().remove(0);
     assert_eq!(
         entry.header().chain,
-        w.machines[victim].durable.log[index as usize - 1].1,
+        w.machines[victim].main.durable.log[index as usize - 1].1,
         "the repaired entry matches the original"
     );
     w.forger = None;
@@ -226,11 +228,11 @@ fn entry_corrupt_on_all_members_is_reported_and_cluster_keeps_serving() {
         }
     };
     serves(&mut w);
-    let durable_term = |w: &World| w.machines[0].durable.hard_state.term;
+    let durable_term = |w: &World| w.machines[0].main.durable.hard_state.term;
     let before = durable_term(&w);
     w.run_to(w.at + 60 * SECOND);
     assert_eq!(durable_term(&w), before, "leadership goes nowhere: nobody leads better");
-    let reader = w.machines[1].process.as_ref().unwrap().reader.clone();
+    let reader = w.machines[1].process.as_ref().unwrap().main.reader.clone();
     let error = reader.read(LogIndex(index), LogIndex(index), 0).unwrap_err();
     assert!(
         matches!(error, quorate_raft::wal::Error::Corrupt { entries: Some((first, last)), .. } if first == last),

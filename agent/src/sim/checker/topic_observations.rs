@@ -1,0 +1,43 @@
+//! The invariant checker's observations of topics and shards.
+
+use crate::machine::catalog::Catalog;
+use crate::machine::registry::Registry;
+use crate::node::ShardKey;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// Observations of the main log's catalog.
+#[derive(Debug, Default)]
+pub(super) struct TopicObservations {
+    pub(super) registry: Registry,
+    pub(super) catalog: Catalog,
+    /// Every committed version of the catalog.
+    pub(super) versions: BTreeMap<u64, Catalog>,
+    /// Every shard that was ever created, by number.
+    pub(super) shards: BTreeMap<u32, KnownShard>,
+}
+
+/// A shard that a committed entry has created.
+#[derive(Clone, Debug)]
+pub(in crate::sim) struct KnownShard {
+    pub(in crate::sim) key: ShardKey,
+    /// The numbers of all shards of its topic.
+    pub(in crate::sim) topic: Range<u32>,
+    /// The nodes that should hold the replicas, as last committed. The first should lead.
+    pub(in crate::sim) target: Vec<u64>,
+    /// Whether a committed entry has deleted its topic.
+    pub(in crate::sim) is_deleted: bool,
+    /// Whether an operator was told that its topic is deleted.
+    pub(in crate::sim) is_reported_deleted: bool,
+}
+
+/// Observations of the keys in one shard.
+#[derive(Debug, Default)]
+pub(super) struct KeyOrder {
+    /// The shard's index in its topic, and the topic's number of shards. `None` for the main log.
+    pub(super) position: Option<(u32, u32)>,
+    /// The last committed value of each key. A key has one client, whose values increase.
+    pub(super) last: BTreeMap<String, u64>,
+    /// The values whose append ended with an unknown outcome, and was not retried.
+    pub(super) abandoned: BTreeSet<u64>,
+}
