@@ -254,7 +254,8 @@ async fn follow_leader(shared: Arc<Shared>, session: Arc<Session>, age_max: Dura
     let mut slot = shared.session.lock().await;
     if is_current(&slot) {
         let deadline = Instant::now() + DRAIN_TIMEOUT.min(shared.timeout / 4);
-        while session.awaits_response() && Instant::now() < deadline {
+        // A silent agent may be dead, and waiting for it would delay the failover.
+        while session.awaits_response() && session.is_usable() && Instant::now() < deadline {
             sleep(Duration::from_millis(1)).await;
         }
         shared.install(&mut slot, new);
