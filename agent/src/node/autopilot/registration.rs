@@ -19,6 +19,9 @@ pub(super) type Rejections = BTreeMap<u64, (String, String)>;
 pub(super) fn registration(group: &Group<'_>) -> (Option<Step>, Rejections) {
     let mut refused = BTreeMap::new();
     let registry = &group.state.registry;
+    if let Some(step) = own_registration(group) {
+        return (Some(step), refused);
+    }
     for Peer { node, name, epoch, boot, log_id, .. } in group.host.peers.up() {
         if !group.is_present(*node) || registry.has_departed(*node) {
             continue;
@@ -38,6 +41,18 @@ pub(super) fn registration(group: &Group<'_>) -> (Option<Step>, Rejections) {
         return (Some(Step::Registry(Command::Register(new), why)), refused);
     }
     (None, refused)
+}
+
+/// Registers the leader of a restored log, which no entry names, because only registered agents get replicas of shards.
+fn own_registration(group: &Group<'_>) -> Option<Step> {
+    let (registry, node, name) = (&group.state.registry, group.host.me.get(), &group.host.options.name);
+    let is_missing =
+        || registry.node(node).is_none() && !registry.has_departed(node) && registry.holder(name).is_none();
+    (group.state.catalog.is_enabled() && is_missing()).then(|| {
+        // Epoch zero names no boot. A later leader registers the current one.
+        let own = Registration { node, name: name.clone(), epoch: 0, boot: 0 };
+        Step::Registry(Command::Register(own), format!("registering {name} as node {node:016x}"))
+    })
 }
 
 fn rejection_reason(group: &Group<'_>, new: &Registration, log_id: Option<[u8; 16]>) -> Option<String> {
