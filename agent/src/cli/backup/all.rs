@@ -27,7 +27,14 @@ struct Manifest {
     files: Vec<FileObject>,
     topics: Vec<TopicObject>,
     /// The logs that have no file. Always empty in a manifest.
-    failed: Vec<u32>,
+    failed: Vec<FailureObject>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct FailureObject {
+    shard: u32,
+    code: String,
+    message: String,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -163,7 +170,12 @@ impl Run<'_> {
             replicas: topic.replicas,
             shards: topic.shards.iter().map(|shard| shard.shard).collect(),
         };
-        let failed = self.failed.iter().map(|(shard, _)| *shard).collect();
+        let failure = |(shard, error): &(u32, CliError)| FailureObject {
+            shard: *shard,
+            code: error.exit.code().into(),
+            message: error.message.clone(),
+        };
+        let failed = self.failed.iter().map(failure).collect();
         let manifest = Manifest { v: 1, files: self.files, topics: topics.iter().map(topic).collect(), failed };
         if manifest.failed.is_empty() {
             let path = self.dir.join(MANIFEST);
