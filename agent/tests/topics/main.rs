@@ -24,4 +24,5 @@ mod fixture;
 mod binding;
 mod commands;
 mod library;
+mod operations;
 mod storage;

@@ -4,6 +4,7 @@
 mod features;
 mod keys;
 mod load;
+mod topics;
 
 use crate::cluster::{Cluster, wait_until};
 use crate::programs::{Program, current_build, released};
