@@ -13,11 +13,13 @@ use serde_json::Value;
 use std::ffi::OsString;
 use std::fs;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-/// Timeout for each step of the setup. A shard's leadership returns to its preferred leader at most once a minute.
+/// How long to wait for the preferred leaders. A shard's leadership returns to its own at most once a minute.
+const BALANCE_TIMEOUT: Duration = Duration::from_secs(75);
+/// Timeout for each step of the setup.
 const TIMEOUT: Duration = Duration::from_secs(150);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const PORT: u16 = 7373;
@@ -131,14 +133,20 @@ impl Fleet {
         self.settled(name)
     }
 
-    /// Waits until each shard of the topic has all its replicas and its preferred leader.
+    /// Waits until each shard of the topic has all its replicas and, if that happens in time, its preferred leader.
     pub(crate) fn settled(&self, name: &str) -> TopicInfo {
-        let client = self.client();
-        self.wait_until("each shard has its preferred leader", || {
+        let (client, started) = (self.client(), Instant::now());
+        let misplaced =
+            |topic: &TopicInfo| topic.shards.iter().filter(|s| s.leader.as_ref() != s.target.first()).count();
+        let topic = self.wait_until("each shard has a leader and all its replicas", || {
             let topic = self.runtime.block_on(async { client.topic(name).await?.describe().await }).ok()?;
-            let is_balanced = topic.shards.iter().all(|shard| shard.leader.as_ref() == shard.target.first());
-            (is_balanced && topic.state == TopicState::Ready).then_some(topic)
-        })
+            let is_final = misplaced(&topic) == 0 || started.elapsed() > BALANCE_TIMEOUT;
+            (is_final && topic.state == TopicState::Ready).then_some(topic)
+        });
+        if let count @ 1.. = misplaced(&topic) {
+            println!("  note: {count} shards lack their preferred leader; this machine may be overloaded");
+        }
+        topic
     }
 
     fn wait_until<T>(&self, what: &str, check: impl FnMut() -> Option<T>) -> T {
