@@ -1,7 +1,8 @@
 //! The active segment: its write position, its durable position, and the zero-filled space preallocated for new frames.
 //! This module writes only the zeros.
 
-use std::sync::Arc;
+use std::io;
+use std::sync::{Arc, LazyLock};
 
 use super::disk::{self, File};
 use super::entry::EntryHeader;
@@ -53,17 +54,27 @@ impl ActiveSegment {
             let to_boundary = step - (self.prepared + phase) % step;
             let len = to_boundary.min(self.capacity - self.prepared);
             let needed = len.min(min_end - self.prepared);
-            match self.file.write_at(&vec![0; len as usize], self.prepared) {
+            match self.write_zeros(len) {
                 Ok(()) => self.prepared += len,
                 // The disk is nearly full, so allocate only as much as this write needs. A new leader's first entry may
                 // need the remaining free bytes.
                 Err(error) if disk::is_full(&error) && needed < len => {
-                    self.file.write_at(&vec![0; needed as usize], self.prepared).growing(&self.name)?;
+                    self.write_zeros(needed).growing(&self.name)?;
                     self.prepared += needed;
                 }
                 failed => failed.growing(&self.name)?,
             }
         }
         Ok(self.prepared - before)
+    }
+
+    /// Writes `len` zeros after the preallocated space.
+    fn write_zeros(&self, len: u64) -> io::Result<()> {
+        // All logs share one buffer. The allocator would retain a temporary one for each writer thread.
+        static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; 1 << 20]);
+        match ZEROS.get(..len as usize) {
+            Some(zeros) => self.file.write_at(zeros, self.prepared),
+            None => self.file.write_at(&vec![0; len as usize], self.prepared),
+        }
     }
 }

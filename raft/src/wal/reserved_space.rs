@@ -34,8 +34,9 @@ const FREE_SPACE_DIVISOR: u64 = 8;
 /// Minimum useful size of a filler file. Releasing a smaller one would not help, since a write needs more file system
 /// space than the bytes written.
 const PART_BYTES_MIN: u64 = 64 << 10;
-/// Size of each write when creating a filler file, in bytes.
-const STEP_BYTES: u64 = 1 << 20;
+/// Size of each write when creating a filler file, in bytes. It is small because the allocator retains the buffer for
+/// each writer thread, and a process may have a hundred logs.
+const STEP_BYTES: u64 = 64 << 10;
 
 pub(super) struct ReservedSpace {
     disk: Arc<dyn Disk>,
