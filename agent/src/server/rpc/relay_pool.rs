@@ -18,8 +18,9 @@ use tokio::sync::OnceCell;
 
 /// The number of connections above which clients share connections with each other.
 const CONNECTIONS_MAX: usize = 64;
-/// Maximum number of relayed streams per connection. An agent allows 64, and the rest are for probes.
-const STREAMS_MAX: usize = 60;
+/// Maximum number of relayed streams per connection. An agent allows 64, but makes closed streams available again
+/// only once there are more than eight. The rest are for probes and for streams that are closing.
+const STREAMS_MAX: usize = 48;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the response to `BIND`, which the holder may delay by a second.
 const BIND_TIMEOUT: Duration = Duration::from_secs(3);
@@ -164,6 +165,13 @@ mod tests {
 
     fn addr(port: u16) -> SocketAddr {
         SocketAddr::from(([127, 0, 0, 1], port))
+    }
+
+    /// quinn raises the stream limit only once more than an eighth of it has been closed.
+    #[test]
+    fn probes_of_a_full_connection_never_wait_for_a_stream() {
+        let allowed = quorate_transport::Limits::default().streams_max as usize;
+        assert!(STREAMS_MAX + allowed / 8 < allowed);
     }
 
     #[test]
