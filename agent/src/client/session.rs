@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 /// The maximum number of requests queued for writing. Further callers wait for capacity.
@@ -96,11 +97,14 @@ pub(super) struct ShardBinding {
     /// Notified when the session is used or dropped.
     pub(super) activity: Arc<Notify>,
     is_relayed: bool,
+    /// The task that reads the responses. It ends with the session, so that the agent frees the stream of `_slot`.
+    reader: AbortHandle,
     _slot: StreamSlot,
 }
 
 impl Drop for ShardBinding {
     fn drop(&mut self) {
+        self.reader.abort();
         self.activity.notify_one();
     }
 }
@@ -114,18 +118,20 @@ impl Session {
     /// Opens the request stream and spawns its reader and writer tasks.
     pub(super) async fn start(connection: RpcConnection) -> Result<Self, ClientError> {
         let stream = connection.open().await.map_err(|e| ClientError::Unreachable { why: e.to_string() })?;
-        Ok(Self::on_stream(connection, stream))
+        Ok(Self::on_stream(connection, stream).0)
     }
 
     /// Starts a session on a stream that is bound to the shard of `target`.
     pub(super) fn of_shard(BoundStream { stream, slot, is_relayed }: BoundStream, target: ShardTarget) -> Self {
-        let session = Self::on_stream(RpcConnection::clone(&slot), stream);
+        let (session, reader) = Self::on_stream(RpcConnection::clone(&slot), stream);
         let log_id = Arc::<str>::from(hex::encode(target.bind.log_id)).into();
-        let binding = ShardBinding { target, since: Instant::now(), activity: Arc::default(), is_relayed, _slot: slot };
+        let (since, activity) = (Instant::now(), Arc::default());
+        let binding = ShardBinding { target, since, activity, is_relayed, reader, _slot: slot };
         Self { log_id, binding: Some(binding), ..session }
     }
 
-    fn on_stream(connection: RpcConnection, stream: RpcStream) -> Self {
+    /// Also returns the handle of the task that reads the responses.
+    fn on_stream(connection: RpcConnection, stream: RpcStream) -> (Self, AbortHandle) {
         let (recv, send) = stream.split();
         let state = Arc::new(Mutex::new(SessionState {
             next_id: 1,
@@ -135,10 +141,10 @@ impl Session {
         }));
         let (queue, outgoing) = mpsc::channel(QUEUE_MAX);
         tokio::spawn(write(send, outgoing, state.clone()));
-        tokio::spawn(read(recv, state.clone()));
+        let reader = tokio::spawn(read(recv, state.clone())).abort_handle();
         let tail_connections = TailConnections::new(connection.clone());
         let (log_id, health) = Default::default();
-        Self { connection, state, queue, tail_connections, log_id, health, binding: None }
+        (Self { connection, state, queue, tail_connections, log_id, health, binding: None }, reader)
     }
 
     pub(super) fn binding(&self) -> Option<&ShardBinding> {

@@ -70,6 +70,20 @@ fn agent_without_a_replica_relays_streams_in_the_name_of_their_clients() {
     // More streams than the holder allows on one connection, so the relay must end those that the client has dropped.
     (0..100).for_each(|_| drop(follow(n2.relayed(&shard))));
 
+    // Streams that were dropped with a pending request do not count either. If they did, the first wait would time out.
+    for (connection, is_relayed, next) in [(&n1, false, 3), (&n2, true, 4)] {
+        let waiting = || {
+            let mut stream = if is_relayed { connection.relayed(&shard) } else { connection.local(&shard) };
+            stream.send(&Request::Ask(RequestKind::Await { next }));
+            stream.status().unwrap();
+            stream
+        };
+        let mut first = waiting();
+        (0..70).for_each(|_| drop(waiting()));
+        append_once(&mut n1.local(&shard), &format!("id-{next}")).unwrap();
+        assert!(matches!(first.recv(), Some(Response::Answer(_))));
+    }
+
     let streams = [follow(n1.local(&shard)), follow(n2.relayed(&shard)), n1.local(&shard), reader];
     cluster.block_on(cluster.client("n1").delete_topic("orders")).unwrap();
     for mut stream in streams {

@@ -124,8 +124,21 @@ pub(super) async fn write_responses(
     // The reading task must not wait for permits that are never released.
     let _closer = CloseOnDrop(&in_flight);
     let mut ready = Vec::with_capacity(RESPONSE_BATCH_MAX);
-    // Batch the responses that are ready, so that they share a packet.
-    while responses.recv_many(&mut ready, RESPONSE_BATCH_MAX).await > 0 {
+    loop {
+        // Batch the responses that are ready, so that they share a packet.
+        let next = responses.recv_many(&mut ready, RESPONSE_BATCH_MAX);
+        let count = match &shard {
+            None => next.await,
+            // Bound streams share their connection's stream limit, so an abandoned one must not wait for its responses.
+            Some(_) => tokio::select! {
+                biased;
+                count = next => count,
+                () = send.closed() => return,
+            },
+        };
+        if count == 0 {
+            break;
+        }
         let (mut completed, mut released_bytes) = (0, 0);
         for Reply { id, response, cost, is_last } in ready.drain(..) {
             released_bytes += cost;
