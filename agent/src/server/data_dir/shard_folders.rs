@@ -71,7 +71,14 @@ impl ShardFolders {
             let key = name.strip_suffix(NEW_SUFFIX).or_else(|| name.strip_suffix(DELETED_SUFFIX));
             key.is_some_and(|key| key.parse::<ShardKey>().is_ok())
         };
-        for name in names(&self.data).unwrap_or_default().iter().filter(is_temporary) {
+        let names = names(&self.data).unwrap_or_default();
+        // A killed process may have renamed a folder without a sync, and the node is about to rely on these names.
+        if !names.is_empty()
+            && let Err(error) = self.sync()
+        {
+            tracing::warn!("{error}");
+        }
+        for name in names.iter().filter(is_temporary) {
             if let Err(error) = remove(&self.data.join(SHARDS).join(name)) {
                 tracing::warn!("{error}");
             }
