@@ -237,7 +237,8 @@ pub enum Input {
     Request(Request),
     /// Starts a graceful shutdown. The node transfers leadership, finishes pending requests and then emits `Stopped`.
     Stop,
-    /// A storage result or a client's request that concerns a shard instead of the main log.
+    /// A storage result or a client's request that concerns a shard instead of the main log, or `FramesLost` if the
+    /// shard's entries did not fit into the queue of the bulk connection.
     #[doc(hidden)]
     Shard {
         /// The first eight bytes of the shard's log id.
@@ -248,6 +249,20 @@ pub enum Input {
     /// The result of an `Output::Shards`.
     #[doc(hidden)]
     Shards(ShardInput),
+}
+
+impl Input {
+    /// Returns the input that reports that `message` could not be queued, if it carries entries of a shard on the bulk
+    /// connection. All shards share that queue, and each may have one large entry in it.
+    #[cfg(any(feature = "agent", feature = "sim"))]
+    pub(crate) fn for_dropped_entries(node: u64, class: Class, message: &PeerMessage) -> Option<Self> {
+        match (class, message) {
+            (Class::Bulk, PeerMessage::Shard { seed, message }) if matches!(**message, PeerMessage::Raft(_)) => {
+                Some(Self::Shard { seed: *seed, input: Box::new(Self::FramesLost { node }) })
+            }
+            _ => None,
+        }
+    }
 }
 
 /// A value that the node no longer needs, and that may take long to free.

@@ -180,6 +180,7 @@ impl Node {
             Input::Peer { node, message } => {
                 return self.shards.handle_log_message(&self.host, now, node, seed, message);
             }
+            Input::FramesLost { node } => return self.shards.entries_dropped(now, seed, node),
             input => return self.shards.handle_storage(&self.host, now, seed, input),
         };
         let (id, deadline) = (request.id, request.deadline);

@@ -126,7 +126,7 @@ pub(super) fn frame(node: u64, bytes: Bytes) -> Input {
 
 /// Sends a message to a peer. If the message is a forwarded append and cannot even be queued, returns an input that
 /// reports the failure to the node. The node then knows that the append was never sent, instead of treating its outcome
-/// as unknown.
+/// as unknown. Entries of a shard that do not fit into the queue are reported too.
 pub(super) fn send(endpoint: &Endpoint, node: u64, class: Class, message: &PeerMessage) -> Option<Input> {
     let parts = encode_peer(message);
     let sent = match class {
@@ -135,7 +135,8 @@ pub(super) fn send(endpoint: &Endpoint, node: u64, class: Class, message: &PeerM
     };
     let error = sent.err()?;
     tracing::debug!("message to node {node:016x} dropped: {error}");
-    never_sent_response(message).map(|message| Input::Peer { node, message })
+    let refusal = never_sent_response(message).map(|message| Input::Peer { node, message });
+    refusal.or_else(|| Input::for_dropped_entries(node, class, message))
 }
 
 /// Returns the response which reports that `message` was never sent, if it is a forwarded write.

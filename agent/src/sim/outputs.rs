@@ -152,6 +152,7 @@ impl World {
         let waiting = self.network.links.get(&link).map_or(0, |l| l.stalled[to].len() as u64);
         if waiting >= self.plan.knobs.queue_frames {
             self.counters.count("queue full");
+            self.inbox.extend(Input::for_dropped_entries(node, class, message).map(|input| (machine, input)));
             return self.inbox.extend(refusal_of(message).map(|message| (machine, Input::Peer { node, message })));
         }
         let bytes = Bytes::from(encode_peer(message).concat());

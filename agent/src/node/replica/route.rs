@@ -114,7 +114,8 @@ impl Replica {
         self.abandon_forwarded(host, now, node);
     }
 
-    fn restart_replication(&mut self, host: &Host, now: Now, node: u64) {
+    /// On the leader, sends `node` all entries again that it has not acknowledged.
+    pub(crate) fn restart_replication(&mut self, host: &Host, now: Now, node: u64) {
         if let (Some(peer), Some(connected)) = (NodeId::new(node), host.peers.get(node)) {
             self.cx.raft.handle(now, RaftInput::PeerUp { peer, boot: BootId(connected.boot) });
         }

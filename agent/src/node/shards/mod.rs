@@ -121,6 +121,13 @@ impl Shards {
         }
     }
 
+    /// Makes the shard `seed` send its entries to `node` again, because they did not fit into the send queue.
+    pub(super) fn entries_dropped(&mut self, now: Now, seed: u64, node: u64) {
+        if let Some(shard) = self.replicas.get_mut(seed) {
+            shard.entries_dropped(now.mono, node);
+        }
+    }
+
     /// Handles a message about the log `seed`. The sender's catalog may be newer or older, so an unknown log is no error.
     pub(super) fn handle_log_message(&mut self, host: &Host, now: Now, node: u64, seed: u64, message: PeerMessage) {
         if let Some(shard) = self.replicas.get_mut(seed) {

@@ -14,6 +14,10 @@ use crate::node::shard_io::{OpenedShard, ShardKey};
 use crate::node::shard_message::LedShard;
 use quorate_raft::{Mono, Now};
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The delay before entries are sent again that did not fit into the send queue.
+const RESEND_DELAY: Duration = Duration::from_millis(100);
 
 /// A shard's replica with everything that exists once for each log.
 #[derive(Debug)]
@@ -31,6 +35,8 @@ pub(super) struct OpenShard {
     duties: Duties,
     /// The unanswered requests of clients, with the effect that each has if the replica closes.
     requests: BTreeMap<u64, Effect>,
+    /// When to restart the replication to each peer whose send queue was full.
+    resend_at: BTreeMap<u64, Mono>,
 }
 
 /// When a replica must run next.
@@ -60,8 +66,8 @@ impl OpenShard {
         }
         host.peers.up().for_each(|peer| replica.handle_peer_up(host, now, peer.node));
         let publisher = Publisher::new(replica.cx.raft.committed());
-        let (duties, requests) = (Duties::default(), BTreeMap::new());
-        Self { key, identity, replica, has_input: true, bytes: 0, led: None, publisher, duties, requests }
+        let (duties, requests, resend_at) = (Duties::default(), BTreeMap::new(), BTreeMap::new());
+        Self { key, identity, replica, has_input: true, bytes: 0, led: None, publisher, duties, requests, resend_at }
     }
 
     /// Serves a client's request. Returns it if it does not concern the log, or asks for a report.
@@ -101,6 +107,11 @@ impl OpenShard {
         }
     }
 
+    /// Records that entries for `node` were dropped. Raft would assume for up to a minute that they are in transit.
+    pub(super) fn entries_dropped(&mut self, now: Mono, node: u64) {
+        self.resend_at.entry(node).or_insert(now.after(RESEND_DELAY));
+    }
+
     /// Drives the Raft core, applies committed entries, and runs the tick if it is due. Returns whether the replica has
     /// gained or lost leadership.
     pub(super) fn run(&mut self, host: &Host, now: Now) -> bool {
@@ -125,6 +136,12 @@ impl OpenShard {
     }
 
     fn tick(&mut self, host: &Host, now: Now) {
+        self.resend_at.retain(|node, at| {
+            if *at <= now.mono && host.peers.is_up(*node) {
+                self.replica.restart_replication(host, now, *node);
+            }
+            *at > now.mono
+        });
         self.replica.tick_clocks(host, now);
         self.replica.cx.track_leadership_start(host, now);
         self.replica.tick_log(host, now);

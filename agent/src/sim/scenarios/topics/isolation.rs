@@ -77,6 +77,25 @@ fn trimmed_shard_resets_one_replica_and_no_other_log_notices() {
     assert_eq!((w.checker.term(), w.shard_leader(shards[1])), terms);
 }
 
+/// All logs share the send queues to a peer, so the large entries of other shards can fill them.
+#[test]
+fn large_entry_that_does_not_fit_into_the_send_queue_is_soon_sent_again() {
+    let mut plan = topic_plan(3);
+    plan.knobs.segment_bytes = 1 << 20;
+    let mut w = cluster(plan);
+    let shard = w.create_topic_ok(0, 1)[0];
+    w.wait_for("the preferred agents lead", 15 * SECOND, |w| w.unsettled_shard().is_none());
+    let leader = w.holders_of(shard)[0];
+    w.append_to_shard(leader, shard, 0).unwrap();
+    w.run_to(w.at + SECOND);
+    let (queue_frames, sent_at) = (std::mem::replace(&mut w.plan.knobs.queue_frames, 0), w.at);
+    let append = w.begin_shard_append(leader, shard, "", 60_000);
+    w.run_to(w.at + 20 * MS);
+    w.plan.knobs.queue_frames = queue_frames;
+    w.await_answer(append).unwrap();
+    assert!((100 * MS..450 * MS).contains(&(w.at - sent_at)), "after {} us of simulated time", w.at - sent_at);
+}
+
 /// Each agent leads eight shards. With a send window for each, their appends would delay heartbeats for seconds.
 #[test]
 fn busy_shards_on_slow_links_keep_their_leaders() {
