@@ -56,9 +56,11 @@ pub use options::{
     Boot, CHECKPOINT_BYTES_DEFAULT, CHECKPOINT_ENTRIES_DEFAULT, Formation, GROWTH_DELAY_DEFAULT, LOOK_FOR_DEFAULT,
     NAME_HOLD_DEFAULT, Options, REPLICAS_MAX_DEFAULT, others_in,
 };
-pub(crate) use shard_io::ShardBoot;
 #[cfg(any(feature = "agent", feature = "sim"))]
-pub(crate) use shard_io::{CatalogFile, Route};
+pub(crate) use shard_io::CatalogFile;
+#[cfg(feature = "agent")]
+pub(crate) use shard_io::Route;
+pub(crate) use shard_io::ShardBoot;
 #[doc(hidden)]
 pub use shard_io::{OpenedShard, Routes, ShardInput, ShardKey, ShardOutput};
 #[doc(hidden)]

@@ -20,6 +20,10 @@ pub enum ShardsMessage {
     Probe(u64),
     /// The immediate response to a `Probe`.
     Probed(u64),
+    /// Asks the leader of the main log for the version of its catalog.
+    GetVersion,
+    /// The response to `GetVersion`, from a leader that has applied all entries of earlier leaders.
+    Version(u64),
 }
 
 /// Identifies one version of the catalog.

@@ -42,11 +42,22 @@ pub(super) struct Distribution {
     fetching: Option<(u64, Mono)>,
     /// The last catalog that was fetched. It matches its sender's digest.
     fetched: Option<Hashed>,
+    /// The version of the main leader's catalog at some time after this process started, if it was requested.
+    current_version: Option<u64>,
+    version_requested_at: Option<Mono>,
 }
 
 /// Sends a message about shards.
 pub(super) fn send(cx: &mut Context, node: u64, class: Class, message: ShardsMessage) {
     cx.send(node, class, PeerMessage::Shards(Box::new(message)));
+}
+
+/// Answers a request for the version of the catalog, if this agent leads the main log and is up to date.
+pub(super) fn send_version(cx: &mut Context, node: u64) {
+    if cx.is_ready_leader() && cx.state.catalog.is_enabled() {
+        let version = cx.state.catalog.version();
+        send(cx, node, Class::Peer, ShardsMessage::Version(version));
+    }
 }
 
 /// Returns the connected agents of this cluster that understand messages about shards.
@@ -104,6 +115,29 @@ impl Distribution {
         let Some(digest) = self.digests.get(&node).filter(|digest| digest.hash == hash).copied() else { return };
         if let Some(catalog) = Catalog::decode(bytes).ok().filter(|catalog| catalog.version() == digest.version) {
             (self.fetched, self.fetching) = (Some(Hashed { digest, catalog }), None);
+        }
+    }
+
+    /// Returns a version of the catalog that is at least as new as any that this disk has stored. Asks the main leader
+    /// for it if necessary.
+    ///
+    /// The announcements cannot replace this: after a restart, the members agree on the state of their checkpoints.
+    pub(super) fn current_version(&mut self, host: &Host, cx: &mut Context, now: Mono) -> Option<u64> {
+        if cx.is_ready_leader() {
+            self.current_version.get_or_insert(cx.state.catalog.version());
+        }
+        let is_due = self.version_requested_at.is_none_or(|at| now.since(at) >= FETCH_INTERVAL);
+        let leader = cx.reachable_leader(host).filter(|leader| host.supports(*leader) >= Some(LEVEL_TOPICS));
+        if let Some(leader) = leader.filter(|_| is_due && self.current_version.is_none()) {
+            self.version_requested_at = Some(now);
+            send(cx, leader, Class::Peer, ShardsMessage::GetVersion);
+        }
+        self.current_version
+    }
+
+    pub(super) fn on_version(&mut self, host: &Host, cx: &Context, node: u64, version: u64) {
+        if self.version_requested_at.is_some() && cx.leader(host) == Some(node) {
+            self.current_version.get_or_insert(version);
         }
     }
 

@@ -28,6 +28,7 @@ use super::report;
 use super::shard_io::{CatalogFile, OpenedShard, Routes, ShardBoot, ShardInput, ShardKey, ShardOutput};
 use super::shard_message::{ReplicaReport, ShardsMessage};
 use crate::api::{Code, RequestKind};
+use crate::machine::catalog::Catalog;
 use distribution::Distribution;
 use folders::{Folders, Operation};
 use open_shard::OpenShard;
@@ -150,6 +151,8 @@ impl Shards {
             ShardsMessage::Probe(id) => return distribution::send(main, node, Class::Peer, ShardsMessage::Probed(id)),
             ShardsMessage::Probed(id) => return self.replicas.probed(now.mono, node, id),
             ShardsMessage::Fetch => return self.distribution.on_fetch(main, now.mono, node),
+            ShardsMessage::GetVersion => return distribution::send_version(main, node),
+            ShardsMessage::Version(version) => self.distribution.on_version(host, main, node, version),
             ShardsMessage::Digest(digest) => self.distribution.on_digest(node, digest),
             ShardsMessage::Catalog(bytes) => self.distribution.on_catalog(node, &bytes),
             ShardsMessage::Report(report) => {
@@ -298,14 +301,19 @@ impl Shards {
     fn update_catalog(&mut self, host: &mut Host, main: &mut Replica, now: Now) {
         let (has_state, me) = (main.has_valid_state(), host.me.get());
         let main = &mut main.cx;
+        // A lost file is rebuilt from the first catalog, which must therefore list every shard that this disk has had.
+        let version_min =
+            if self.store.is_lost() { self.distribution.current_version(host, main, now.mono) } else { Some(0) };
+        let is_recent = |catalog: &Catalog| version_min.is_some_and(|version| catalog.version() >= version);
         if let Some(main_log) = main.log_id.filter(|_| has_state && main.state.catalog.is_enabled()) {
             self.distribution.announce(host, main, main_log);
-            // A lost file is rebuilt from the first catalog, which must therefore list every shard that this disk has had.
-            if !self.store.is_lost() || main.raft.knows_commit() && main.is_applied() {
+            if is_recent(&main.state.catalog) {
                 self.store.offer(me, main_log, &main.state.catalog);
             }
         }
-        if let Some((main_log, catalog)) = self.distribution.confirmed(host, main, self.store.latest()) {
+        if let Some((main_log, catalog)) = self.distribution.confirmed(host, main, self.store.latest())
+            && is_recent(catalog)
+        {
             self.store.offer(me, main_log, catalog);
         }
         self.distribution.fetch(host, main, now.mono, self.store.latest());

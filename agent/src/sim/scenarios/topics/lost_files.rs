@@ -1,6 +1,6 @@
 //! Agents whose folders of shards or catalog file are missing, damaged or outdated.
 
-use super::{TIMEOUT_US, cluster_with_topic};
+use super::{TIMEOUT_US, cluster, cluster_with_topic, topic_plan};
 use crate::api::Code;
 use crate::node::ShardKey;
 use crate::sim::plan::{Action, MS, SECOND};
@@ -49,6 +49,28 @@ fn removed_folder_is_not_created_again_after_the_catalog_file_is_lost_too() {
     w.assert_only_one_replica_is_lost(1, shards[0], shards[1]);
     let later = w.create_topic_ok(1, 1);
     w.assert_shard_serves(later[0], &[]);
+}
+
+/// After a restart, all members of the main log announce the catalog of their checkpoints, which lacks the newer topic.
+#[test]
+fn lost_catalog_file_is_not_rebuilt_from_an_outdated_catalog() {
+    let mut plan = topic_plan(3);
+    plan.knobs.checkpoint_entries = 10_000;
+    let mut w = cluster(plan);
+    let older = w.create_topic_ok(0, 1)[0];
+    for agent in 0..3 {
+        w.act(&Action::Stop { agent, down_us: 100 * MS });
+        w.wait_for("it restarts from a checkpoint", TIMEOUT_US, |w| w.machines[agent].start_count == 2);
+        w.wait_converged(TIMEOUT_US);
+    }
+    w.run_to(w.at + 2 * SECOND);
+    let newer = w.create_topic_ok(1, 1)[0];
+    w.assert_shard_serves(newer, &[]);
+    w.act(&Action::CrashAll { down_us: 100 * MS });
+    w.act(&Action::LoseShardFolder { agent: 1, shard: 1, down_us: 100 * MS });
+    w.act(&Action::LoseCatalog { agent: 1, down_us: 100 * MS });
+    w.wait_for_problem(0, 1, newer, ReplicaProblemKind::Lost);
+    w.assert_shard_serves(older, &[]);
 }
 
 #[test]
