@@ -54,6 +54,8 @@ impl World {
     /// Checks in some runs that the preferred leaders take over. The wait takes longer than the rest of a run.
     pub(super) fn check_leaders_settle(&mut self) {
         if Random::of(self.plan.seed, "leaders settle", 0).chance(200) {
+            // An agent whose clock differs from the others does not lead.
+            self.machines.iter_mut().for_each(|machine| machine.wall_us = 0);
             self.counters.count("waits for preferred leaders");
             self.expect_within(SETTLE_WITHIN_US, Invariant::LeadersSettle, Self::unsettled_shard);
         }

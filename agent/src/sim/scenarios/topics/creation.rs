@@ -44,6 +44,7 @@ fn shard_raises_its_level_although_an_initial_member_never_started() {
     while w.checker.catalog().topics.is_empty() && !w.is_finished(creation.unwrap()) {
         w.run_to(w.at + 100);
     }
+    w.act(&Action::Reset { agent: dead });
     w.hold_down(dead);
     w.await_answer(creation).unwrap();
     let shard = w.shards_of(0)[0];
