@@ -102,10 +102,12 @@ pub(super) fn run(global: &Global, args: &RestoreArgs, ui: &Ui) -> Result<(), Cl
 fn report(restored: &Restored, data: &str, ui: &Ui) -> Result<(), CliError> {
     let Restored { log_id, cluster, first, next, level, facts, keys, machines, pins, .. } = *restored;
     let retention_commands = retention_commands(restored);
+    // The shard's former cluster may still run, and these commands would then limit its main log.
+    let through = if restored.origin.is_some() { " in the new cluster" } else { "" };
     for command in &retention_commands {
         ui.warn(
             "retention_not_restored",
-            &format!("a retention limit is not restored; to set it again, run: {command}"),
+            &format!("a retention limit is not restored; to set it again{through}, run: {command}"),
         );
     }
     if facts.is_none() {

@@ -35,7 +35,13 @@ pub(crate) async fn run(global: &Global, args: &TransferArgs, ui: &Ui) -> Result
         check_name(name).map_err(|e| CliError::new(Exit::Usage, e.to_string(), "list names with `quorate members`"))?;
     }
     let client = args.log.connect(global, ui).await?;
-    let done = client.transfer(args.name.as_deref()).await.map_err(transfer_error)?;
+    let done = client.transfer(args.name.as_deref()).await.map_err(|error| match transfer_error(error) {
+        // `quorate members` shows only the voters of the main log.
+        error if error.exit == Exit::Refused && args.name.is_some() && client.shard_number() > 0 => {
+            CliError { hint: format!("{}; `quorate status` lists the voters of the shard", error.hint), ..error }
+        }
+        error => error,
+    })?;
     if ui.is_json() {
         ui.json(&TransferObject { v: 1, from: &done.from, to: &done.to, ms: done.ms })?;
     } else if done.from == done.to {

@@ -159,7 +159,10 @@ async fn operate(client: &Client, database: Database, args: &ViewArgs, ui: &Ui) 
     };
     let unfinished = || CliError::new(Exit::Interrupted, "interrupted", "run this again");
     if args.check || args.rebuild {
-        let replayed = view.replay(args.rebuild, stop).await.map_err(view_error)?.ok_or_else(unfinished)?;
+        let replayed = match view.replay(args.rebuild, stop).await {
+            Ok(replayed) => replayed.ok_or_else(unfinished)?,
+            Err(error) => return Err(run_error(client, error).await),
+        };
         if args.check {
             return print_comparison(&args.name, &replayed, ui);
         }
@@ -167,10 +170,11 @@ async fn operate(client: &Client, database: Database, args: &ViewArgs, ui: &Ui) 
         ui.note("start the view again to apply new records");
         return Ok(());
     }
-    match view.follow(args.until_end, stop).await.map_err(view_error)? {
+    match view.follow(args.until_end, stop).await {
+        Err(error) => Err(run_error(client, error).await),
         // A signal is the normal end of a view that follows the log.
         _ if !args.until_end => Ok(()),
-        Some(position) if !is_interrupted => print_position(&args.name, "up to date", position, ui),
+        Ok(Some(position)) if !is_interrupted => print_position(&args.name, "up to date", position, ui),
         _ => Err(unfinished()),
     }
 }
@@ -213,6 +217,27 @@ fn print_comparison(name: &str, comparison: &Comparison, ui: &Ui) -> Result<(), 
 
 fn mapping_error(error: ViewError) -> CliError {
     CliError::from_parts(Exit::Config, error.what_and_next())
+}
+
+/// Converts the error of a view that follows the log of `client`. If the view was made from another log of this cluster,
+/// the hint names that log. A rebuild would replace the tables with the records of the wrong one.
+async fn run_error(client: &Client, error: ViewError) -> CliError {
+    let ViewError::OtherLog { expected, .. } = &error else { return view_error(error) };
+    let Ok(topics) = client.topics().await else { return view_error(error) };
+    let shard = topics.iter().flat_map(|topic| &topic.shards).find(|shard| hex::encode(shard.log_id) == *expected);
+    let main_log_id = async { client.shard(0).await?.log_id().await };
+    let (log, hint) = match shard {
+        Some(shard) => (format!("shard {}", shard.shard), format!("give --shard {}", shard.shard)),
+        None if client.shard_number() == 0 => return view_error(error),
+        None if main_log_id.await.is_ok_and(|id| id == *expected) => ("the main log".into(), "omit --shard".into()),
+        None => ("a deleted or replaced log".into(), "to replace its tables, rebuild the view (--rebuild)".into()),
+    };
+    let selected = match client.shard_number() {
+        0 => "the main log".into(),
+        number => format!("shard {number}"),
+    };
+    let what = format!("the view was made from {log}, not from {selected}");
+    CliError::new(Exit::Refused, what, format!("{hint}; a second view needs another --name"))
 }
 
 fn view_error(error: ViewError) -> CliError {

@@ -54,7 +54,7 @@ struct TopicObject {
     shards: Vec<u32>,
 }
 
-fn file_name(shard: u32) -> String {
+pub(super) fn file_name(shard: u32) -> String {
     if shard == 0 { "main.backup".into() } else { format!("shard-{shard}.backup") }
 }
 
@@ -154,8 +154,10 @@ impl Run<'_> {
             Err(error) if shard == 0 && matches!(error.exit, Exit::NotAuthorised | Exit::Unreachable) => {
                 return Err(error);
             }
-            // Another command writes into the directory.
-            Err(error) if error.exit == Exit::Refused && self.dir.join(&name).exists() => return Err(error),
+            Err(error) if error.exit == Exit::Refused && self.dir.join(&name).exists() => {
+                let message = format!("another command writes into {} ({name} exists already)", input::name(self.dir));
+                return Err(CliError { message, hint: "give a new directory".into(), ..error });
+            }
             Err(error) => {
                 self.ui.warn("not_backed_up", &format!("{name} is missing: {}", error.message));
                 self.failed.push((shard, error));
@@ -186,8 +188,11 @@ impl Run<'_> {
         let printed = if self.ui.is_json() { self.ui.json(&manifest) } else { self.ui.line(&manifest.total()) };
         let mut failures = Failures::default();
         self.failed.into_iter().for_each(|(shard, error)| failures.push(shard, error));
-        let incomplete =
-            |error: CliError| CliError { message: format!("the backup is incomplete: {}", error.message), ..error };
+        let incomplete = |error: CliError| CliError {
+            message: format!("the backup is incomplete: {}", error.message),
+            hint: format!("{}; the next attempt needs a new or empty directory", error.hint),
+            ..error
+        };
         failures.into_result().map_err(incomplete).and(printed)
     }
 }

@@ -1,5 +1,6 @@
 //! Reading backup files in commands: standard input, progress bars, and error messages.
 
+use super::all;
 use crate::backup::{self, BackupError, UnusableBackup, VerifiedBackup};
 use crate::cli::output::{self, CliError, Exit};
 use crate::cli::recover::server_error;
@@ -53,6 +54,14 @@ pub(super) fn name(path: &Path) -> String {
 /// input, for use in the hint.
 pub(in crate::cli) fn error(unusable: UnusableBackup, piped: Option<&str>) -> CliError {
     match unusable {
+        UnusableBackup::Invalid { path, .. } if !is_stdio(&path) && path.join(all::file_name(0)).exists() => {
+            let what = format!("{} is a directory with the backups of several logs", name(&path));
+            let hint = format!(
+                "give one file, such as {}; only `backup --all` takes directories",
+                name(&path.join(all::file_name(0)))
+            );
+            CliError::new(Exit::Usage, what, hint)
+        }
         UnusableBackup::Unopened { path, source } => {
             CliError::system(&format!("cannot open {}", name(&path)), &source, "give a file that `quorate backup` made")
         }

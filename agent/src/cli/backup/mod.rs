@@ -140,6 +140,7 @@ pub(super) async fn run(global: &Global, args: &BackupArgs, ui: &Ui) -> Result<(
     }
     args.log.prepare("a file holds one log; `quorate backup DIR --all` saves all logs", ui)?;
     let since = args.since.as_deref().map(file::read_one).transpose()?.flatten();
+    since.as_ref().map_or(Ok(()), |since| check_same_shard(since, args.log.shard.unwrap_or(0)))?;
     let client = args.log.connect(global, ui).await?;
     let origin = match client.shard_number() {
         0 => None,
@@ -158,6 +159,18 @@ pub(super) async fn run(global: &Global, args: &BackupArgs, ui: &Ui) -> Result<(
         (false, false) => ui.line(&contents.line())?,
     }
     Ok(())
+}
+
+/// Fails unless `since` is a backup of the shard `selected`, which is 0 for the main log.
+fn check_same_shard(since: &VerifiedBackup, selected: u32) -> Result<(), CliError> {
+    let saved = since.header.origin.as_ref().map_or(0, |origin| origin.shard);
+    if saved == selected {
+        return Ok(());
+    }
+    let log = |shard| if shard == 0 { "the main log".into() } else { format!("shard {shard}") };
+    let what = format!("that backup is of {}, not of {}", log(saved), log(selected));
+    let hint = format!("to continue it, give --shard {saved}; otherwise make a full backup, without --since");
+    Err(CliError::new(Exit::Conflict, what, hint))
 }
 
 /// Warns if there are topics, whose records a backup of the main log lacks. Returns their names.
