@@ -9,7 +9,7 @@ use super::output::{CliError, Exit, Ui};
 use super::shards::{Shards, number_range};
 use crate::client::{Client, ClientError};
 use crate::spelling;
-use crate::topics::check_topic_name;
+use crate::topics::{TopicState, check_topic_name};
 use clap::Args;
 
 /// The flags of a command that works on one log or on all shards of a topic.
@@ -136,6 +136,10 @@ pub(super) async fn lookup_error(client: &Client, name: &str, error: ClientError
         return error;
     }
     let topics = client.topics().await.unwrap_or_default();
+    // The name is right, but the topic cannot be used.
+    if topics.iter().any(|topic| topic.name == name && topic.state >= TopicState::Restoring) {
+        return error;
+    }
     let others = topics.iter().map(|topic| topic.name.as_str()).filter(|known| *known != name);
     let hint = match spelling::nearest(name, others) {
         Some(nearest) => format!("did you mean {nearest}?"),

@@ -141,14 +141,19 @@ impl Client {
     }
 
     async fn find_routes(&self, filter: TopicFilter) -> Result<Arc<Routes>, ClientError> {
-        let mut found = self.find_topic(filter).await?;
+        let mut found = self.find_topic(filter.clone()).await?;
         let topic = found.topics.pop().filter(|topic| !topic.shards.is_empty()).ok_or_else(|| unexpected("topics"))?;
-        if topic.state == TopicState::Deleting {
-            let (what, hint) =
-                (format!("the topic {} is being deleted", topic.name), "see `quorate topic list`".into());
-            return Err(ClientError::Failed(Failure { code: Code::NotFound, effect: Effect::NotApplied, what, hint }));
-        }
-        Ok(Arc::new(Routes::new(topic)))
+        let is_selected = |number: u32| !matches!(filter, TopicFilter::Shard(wanted) if wanted != number);
+        let selected = topic.shards.iter().filter(|shard| is_selected(shard.shard));
+        let (what, hint) = if topic.state == TopicState::Deleting {
+            (format!("the topic {} is being deleted", topic.name), "see `quorate topic list`")
+        } else if selected.map(|shard| shard.state).min() == Some(TopicState::Restoring) {
+            let why = "only the main log was restored, or its agents were removed";
+            (format!("the replicas of the topic {} are missing ({why})", topic.name), "see `quorate explain E0176`")
+        } else {
+            return Ok(Arc::new(Routes::new(topic)));
+        };
+        Err(ClientError::Failed(Failure { code: Code::NotFound, effect: Effect::NotApplied, what, hint: hint.into() }))
     }
 
     /// Looks a topic up. Prefers the answer of the main log's leader, because the connected agent may not have learned

@@ -268,12 +268,13 @@ impl PendingOperations {
                     cx.respond(operation.requester, Ok(LeaderResponse::Removed));
                     continue;
                 }
-                OperationKind::Operate { .. }
-                | OperationKind::CreateTopic { .. }
-                | OperationKind::DeleteTopic { .. }
-                    if operation.is_proposed =>
-                {
+                OperationKind::Operate { .. } if operation.is_proposed => {
                     Failure { effect: Effect::Unknown, ..not_leading() }
+                }
+                OperationKind::CreateTopic { .. } | OperationKind::DeleteTopic { .. } if operation.is_proposed => {
+                    let what = "the main log lost its leader before the command was finished".into();
+                    let hint = "repeat the command: that is safe, even if the first one was carried out".into();
+                    Failure { effect: Effect::Unknown, what, hint, ..not_leading() }
                 }
                 OperationKind::Leave { .. }
                 | OperationKind::Operate { .. }

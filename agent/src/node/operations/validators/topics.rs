@@ -10,7 +10,7 @@ use crate::node::failures::not_applied;
 use crate::node::group::Group;
 use crate::node::placement::{self, Candidate};
 use crate::node::report;
-use crate::topics::{CLUSTER_SHARDS_MAX, HOLDERS_MAX, TopicFilter, TopicOptions, TopicResponse};
+use crate::topics::{CLUSTER_SHARDS_MAX, HOLDERS_MAX, TopicFilter, TopicOptions, TopicResponse, TopicState};
 use quorate_raft::{Mono, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -90,6 +90,10 @@ fn existing(group: &Group<'_>, name: &str, topic: &Topic, options: TopicOptions,
         return OperationVerdict::Wait(format!("the shards on {} to elect their leaders", names(group, holders)));
     }
     match report::topics(group.host, catalog, &TopicFilter::Name(name.to_owned())) {
+        Ok(listed) if listed.topics.iter().any(|topic| topic.state == TopicState::Restoring) => conflict(
+            format!("the topic {name} exists, but has shards of which no agent has a replica"),
+            "see `quorate explain E0176`, or choose another name",
+        ),
         Ok(listed) => OperationVerdict::Done(TopicResponse { is_created: topic.nonce == nonce, ..listed }.into()),
         Err(failure) => OperationVerdict::Refused(failure),
     }
