@@ -155,6 +155,10 @@ pub struct ShardInfo {
     pub(crate) addrs: Vec<std::net::SocketAddr>,
     /// The names of the agents whose replicas do not help to commit: they are down, far behind, full or lost.
     pub(crate) impaired: Vec<String>,
+    /// The names of the agents that were removed or wiped, and whose replicas therefore never return. An agent that now
+    /// has such a name holds no replica of the shard.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) removed: Vec<String>,
 }
 
 /// A request about topics.

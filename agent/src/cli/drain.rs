@@ -9,7 +9,7 @@ use super::output::{CliError, Exit, Outcome, Ui};
 use super::shard_health;
 use crate::client::{Operated, Verb};
 use crate::limits::printable;
-use crate::topics::{ShardInfo, TopicState};
+use crate::topics::ShardInfo;
 use clap::Args;
 use serde::Serialize;
 use std::time::Duration;
@@ -68,8 +68,7 @@ impl HeldShards {
             let is_out = |voter: &&String| *voter == name || draining.contains(voter) || shard.impaired.contains(voter);
             shard.voters.iter().filter(|voter| !is_out(voter)).count().saturating_sub(shard.voters.len() / 2 + 1)
         };
-        let live = topics.iter().flat_map(|topic| &topic.shards).filter(|shard| shard.state < TopicState::Restoring);
-        let held = live.filter(|shard| shard.voters.iter().any(|voter| voter == name));
+        let held = topics.iter().flat_map(|topic| &topic.shards).filter(|shard| shard_health::holds(shard, name));
         Some(Self { held: held.clone().count(), tolerates: held.map(margin).min()? })
     }
 

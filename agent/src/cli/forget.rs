@@ -5,7 +5,7 @@
 use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
-use super::remove::rejoin_hint;
+use super::remove::{rejoin_hint, warn_about_replicas};
 use crate::limits::{check_name, printable};
 use clap::Args;
 use serde::Serialize;
@@ -38,6 +38,7 @@ pub(crate) async fn run(global: &Global, args: &ForgetArgs, ui: &Ui) -> Result<(
     } else {
         ui.line(&format!("{} is forgotten", printable(name)))?;
     }
+    warn_about_replicas(&client, name, ui).await;
     ui.note("this is final: the cluster refuses its old data directory; its certificate stays valid");
     ui.note(&rejoin_hint(&printable(name)));
     client.close().await;

@@ -15,6 +15,12 @@ pub(super) async fn fetch(client: &Client, timeout: Duration) -> Result<ShardCas
     Ok(ShardCase { topics: listed.topics, problems: listed.problems, ..ShardCase::default() })
 }
 
+/// Returns whether the agent that now has this name holds a replica of `shard`.
+pub(super) fn holds(shard: &ShardInfo, name: &str) -> bool {
+    let is_in = |agents: &[String]| agents.iter().any(|agent| agent == name);
+    shard.state < TopicState::Restoring && is_in(&shard.target) && !is_in(&shard.removed)
+}
+
 /// Adds the problems of shards to those of the main log.
 pub(super) fn add_problems(shards: &ShardCase, status: &mut Status) {
     for finding in shards.findings() {
@@ -49,9 +55,7 @@ impl ShardCounts {
         let count = |matches: &dyn Fn(&ShardInfo) -> bool| shards.iter().filter(|shard| matches(shard)).count() as u64;
         (!shards.is_empty()).then(|| Self {
             total: shards.len() as u64,
-            held: count(&|shard| {
-                shard.state != TopicState::Restoring && shard.target.iter().any(|agent| agent == name)
-            }),
+            held: count(&|shard| holds(shard, name)),
             led: count(&|shard| shard.leader.as_deref() == Some(name)),
             moving: 0,
             degraded: count(&|shard| shard.leader.is_some() && shard.state == TopicState::Degraded),

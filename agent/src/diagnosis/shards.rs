@@ -88,14 +88,24 @@ fn no_quorum(topic: &TopicInfo) -> Option<Finding> {
     let shards = select(topic, |shard| shard.leader.is_none() && shard.state != TopicState::Restoring)?;
     let title = format!("the topic {} has no leader for {}", topic.name, count(shards.len() as u64, "shard"));
     let describe = |shard: &ShardInfo| {
-        let needed = format!("needs {} of {}", shard.target.len() / 2 + 1, list(&shard.target));
-        if shard.impaired.is_empty() { needed } else { format!("{needed}; impaired: {}", list(&shard.impaired)) }
+        format!("needs {} of {}{}", shard.target.len() / 2 + 1, list(&shard.target), missing_replicas(shard))
     };
-    Some(
-        with_shards(Finding::new(Cause::ShardNoQuorum, &topic.name, title), &shards, describe)
+    let mut finding = with_shards(Finding::new(Cause::ShardNoQuorum, &topic.name, title), &shards, describe);
+    let is_lost = |shard: &&&ShardInfo| shard.removed.len() * 2 >= shard.target.len();
+    if !shards.iter().all(|shard| is_lost(&shard)) {
+        finding = finding
             .next("start the agents that are down, with their data directories; `quorate members` shows which run")
-            .next("if they all run, ask again in some seconds: an election may be in progress"),
-    )
+            .next("if they all run, ask again in some seconds: an election may be in progress");
+    }
+    if let Some(lost) = shards.iter().find(is_lost) {
+        finding = finding
+            .next(format!(
+                "a shard whose majority was removed or wiped never gets a leader again; save what is left of each: `quorate export FILE --shard {}`",
+                lost.shard
+            ))
+            .next("then create a new topic, and direct the writers to it");
+    }
+    Some(finding)
 }
 
 fn degraded(topic: &TopicInfo) -> Option<Finding> {
@@ -103,14 +113,32 @@ fn degraded(topic: &TopicInfo) -> Option<Finding> {
     let title =
         format!("the topic {} has too few working replicas of {}", topic.name, count(shards.len() as u64, "shard"));
     let describe = |shard: &ShardInfo| {
-        let tolerance = format!("tolerates {}", count(shard.tolerates.into(), "more failure"));
-        if shard.impaired.is_empty() { tolerance } else { format!("{tolerance}; impaired: {}", list(&shard.impaired)) }
+        format!("tolerates {}{}", count(shard.tolerates.into(), "more failure"), missing_replicas(shard))
     };
-    Some(
-        with_shards(Finding::new(Cause::ShardDegraded, &topic.name, title), &shards, describe)
+    let mut finding = with_shards(Finding::new(Cause::ShardDegraded, &topic.name, title), &shards, describe);
+    if let Some(shard) = shards.iter().find(|shard| !may_return(shard).is_empty()) {
+        finding = finding
             .next("start the impaired agents with their data directories, free space on them, or wait until they have caught up")
-            .next(format!("see the problems of a shard: `quorate status --shard {}`", shards[0].shard)),
-    )
+            .next(format!("see the problems of a shard: `quorate status --shard {}`", shard.shard));
+    }
+    if shards.iter().any(|shard| !shard.removed.is_empty()) {
+        finding = finding
+            .next("the replicas of a removed or wiped agent are not replaced; save the records: `quorate backup DIR --all`")
+            .next("to get all replicas again, create a new topic, and direct the writers to it");
+    }
+    Some(finding)
+}
+
+/// Returns the agents whose replicas do not work now, but can recover.
+fn may_return(shard: &ShardInfo) -> Vec<String> {
+    shard.impaired.iter().filter(|agent| !shard.removed.contains(agent)).cloned().collect()
+}
+
+/// Lists the replicas that do not work, as the continuation of a sentence.
+fn missing_replicas(shard: &ShardInfo) -> String {
+    let groups = [("impaired", may_return(shard)), ("removed or wiped", shard.removed.clone())];
+    let named = groups.iter().filter(|(_, agents)| !agents.is_empty());
+    named.map(|(label, agents)| format!("; {label}: {}", list(agents))).collect::<Vec<_>>().concat()
 }
 
 fn of_replica(problem: &ReplicaProblem) -> Finding {
@@ -157,4 +185,9 @@ fn protect_replicas(finding: &mut Finding) {
     };
     let warning = "this cluster has topics: do not wipe, move or forget a data directory unless each of its shards has a leader without it (`quorate topic show NAME`); its replicas are not replaced, and `quorate recover` is refused";
     finding.next.insert(at, warning.into());
+    if finding.cause == Cause::QuorumDown
+        && let Some(recovery) = finding.next.last_mut()
+    {
+        *recovery = "only if their disks are lost for good: save the shards that have a leader with `quorate backup DIR --all` and the other logs with `quorate export`, then restore backups into a new cluster".into();
+    }
 }

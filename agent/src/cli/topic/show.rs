@@ -43,6 +43,8 @@ struct ShardObject<'a> {
     voters: &'a [String],
     learners: &'a [String],
     target: &'a [String],
+    #[serde(skip_serializing_if = "<[String]>::is_empty")]
+    removed: &'a [String],
     tolerates: u32,
     first: Option<u64>,
     next: Option<u64>,
@@ -60,6 +62,7 @@ impl<'a> ShardObject<'a> {
             voters: &info.voters,
             learners: &info.learners,
             target: &info.target,
+            removed: &info.removed,
             tolerates: info.tolerates,
             first: from_leader(info.first),
             next: from_leader(info.next),
@@ -69,8 +72,9 @@ impl<'a> ShardObject<'a> {
 
     fn cells(&self) -> [String; 8] {
         // Without a leader's report, the catalog still knows where the replicas are.
-        let replicas =
+        let mut replicas =
             if self.voters.is_empty() { self.target.to_vec() } else { [self.voters, self.learners].concat() };
+        replicas.iter_mut().filter(|name| self.removed.contains(name)).for_each(|name| name.push_str("(removed)"));
         [
             self.shard.to_string(),
             self.state.to_string(),

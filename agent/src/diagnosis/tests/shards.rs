@@ -22,6 +22,7 @@ fn topic(states: &[TopicState]) -> ShardCase {
         bytes: 0,
         addrs: Vec::new(),
         impaired: vec!["n3".into()],
+        removed: Vec::new(),
     };
     let (state, shards) = (*states.iter().max().unwrap(), (1..).zip(states).map(shard).collect());
     ShardCase { topics: vec![TopicInfo { name: "t".into(), state, replicas: 3, shards }], ..ShardCase::default() }
@@ -41,6 +42,23 @@ fn shards_are_reported_once_for_each_topic_and_cause() {
     assert_eq!(causes_of(&mixed), [Cause::ShardNoQuorum, Cause::ShardDegraded]);
     assert_eq!(mixed.findings()[0].evidence, ["shard 3: needs 2 of n1, n2 and n3; impaired: n3"]);
     assert_eq!(topic(&[Unavailable; 12]).findings()[0].evidence.last().unwrap(), "and 4 more");
+}
+
+#[test]
+fn removed_agents_are_not_to_be_started() {
+    let finding = |state, removed: &[&str]| {
+        let mut shards = topic(&[state]);
+        shards.topics[0].shards[0].removed = removed.iter().map(|name| (*name).into()).collect();
+        shards.findings().remove(0)
+    };
+    let advises = |finding: &Finding, text: &str| finding.next.iter().any(|step| step.contains(text));
+    let degraded = finding(TopicState::Degraded, &["n3"]);
+    assert_eq!(degraded.evidence, ["shard 1: tolerates 0 more failures; removed or wiped: n3"]);
+    assert!(advises(&degraded, "create a new topic") && !advises(&degraded, "start the"), "{degraded:?}");
+    let repairable = finding(TopicState::Unavailable, &["n2"]);
+    assert!(advises(&repairable, "start the") && !advises(&repairable, "quorate export"), "{repairable:?}");
+    let lost = finding(TopicState::Unavailable, &["n2", "n3"]);
+    assert!(advises(&lost, "`quorate export FILE --shard 1`") && !advises(&lost, "start the"), "{lost:?}");
 }
 
 #[test]
@@ -72,4 +90,14 @@ fn advice_to_forget_a_voter_follows_a_warning_only_if_there_are_topics() {
     topic(&[TopicState::Ready]).add_to(&mut with);
     let [.., warning, forget] = &with.findings[0].next[..] else { panic!("{with:?}") };
     assert!(warning.starts_with("this cluster has topics") && forget.contains("quorate forget"), "{with:?}");
+}
+
+#[test]
+fn lost_quorum_is_not_answered_with_a_recovery_that_would_be_refused() {
+    let mut diagnosis = diagnose(&case(healthy(), vec![]));
+    let steps = Finding::new(Cause::QuorumDown, "voters", "no quorum").next("start").next("run `quorate recover`");
+    diagnosis.findings.push(steps);
+    topic(&[TopicState::Ready]).add_to(&mut diagnosis);
+    let [start, _warning, last] = &diagnosis.findings[0].next[..] else { panic!("{diagnosis:?}") };
+    assert!(start == "start" && last.contains("quorate backup") && !last.contains("quorate recover"), "{last}");
 }

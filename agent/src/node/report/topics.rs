@@ -97,6 +97,7 @@ fn shard_info(host: &Host, catalog: &Content, topic: &Topic, number: u32, shard:
         bytes: led.map_or(0, |led| led.bytes),
         addrs: holders_by_preference(host, catalog, shard).filter_map(|node| addr_of(host, node)).collect(),
         impaired,
+        removed: sorted(&mut voters.iter().filter(|node| catalog.is_gone(**node))),
     }
 }
 

@@ -10,10 +10,14 @@ pub(super) fn refuse_departure(group: &Group<'_>, node: u64) -> Option<Operation
     let (number, _) = catalog.held_by(node).next()?;
     let is_running = node == group.host.me.get() || group.host.peers.is_up(node) || group.is_alive(node);
     let (name, held, (topic, _)) = (group.name_of(node), catalog.held_by(node).count(), catalog.topic_of(number)?);
-    let what = format!(
-        "{name} holds replicas of {held} shards, such as shard {number} of {topic}, and replicas cannot be moved"
-    );
-    let hint = format!("delete those topics first; to stop the agent for a while, use `quorate drain {name}`");
+    let shards = if held == 1 { String::new() } else { format!("{held} shards, such as ") };
+    let what = format!("{name} holds replicas of {shards}shard {number} of {topic}, and replicas cannot be moved");
+    // A connection outlives a killed agent by some seconds.
+    let hint = if group.is_present(node) {
+        format!("delete those topics first; to stop the agent for a while, use `quorate drain {name}`")
+    } else {
+        "it may still be running; if it has failed for good, ask again in some seconds".into()
+    };
     is_running.then(|| OperationVerdict::refused(what, hint))
 }
 
@@ -25,10 +29,11 @@ pub(super) fn refuse_drain(group: &Group<'_>, node: u64) -> Option<OperationVerd
         is_usable(group, shard, node) && remaining.count() * 2 <= shard.holders.len()
     })?;
     let (name, (topic, _)) = (group.name_of(node), catalog.topic_of(number)?);
-    let unusable = shard.holders.iter().filter(|other| !is_usable(group, shard, **other));
+    let remaining = shard.holders.iter().filter(|other| !catalog.is_gone(**other));
+    let unusable = remaining.clone().filter(|other| !is_usable(group, shard, **other));
     let unusable: Vec<String> = unusable.map(|other| group.name_of(*other)).collect();
     let (why, hint) = if unusable.is_empty() {
-        let why = format!("it has only {} of the 3 replicas that tolerate a failure", shard.holders.len());
+        let why = format!("it has only {} of the 3 replicas that tolerate a failure", remaining.count());
         (why, "stop the agent without a drain, if the topic may be unavailable meanwhile".into())
     } else {
         let why = format!("its replicas on {} are down, drained, full or behind", unusable.join(" and "));
