@@ -176,6 +176,19 @@ fn drain_and_sigterm_hand_over_all_shards_and_holders_cannot_depart() {
 }
 
 #[test]
+fn removed_holder_is_reported_as_gone_for_good() {
+    let mut cluster = cluster_of(3);
+    create_topic(&cluster, 1);
+    wait_topic(&cluster, "n1", "all replicas work", |topic| topic.state == TopicState::Ready);
+    cluster.kill("n3");
+    wait_until("the removal warns", || run(&cluster, "n1", "remove n3").err.contains("replicas_lost").then_some(()));
+    wait_until("the reports name the removed agent", || {
+        let is_listed = output(&run(&cluster, "n1", "topic show t"))["shards"][0]["removed"] == json!(["n3"]);
+        (is_listed && evidence(&run(&cluster, "n1", "doctor"), "E0172")?.contains("removed or wiped: n3")).then_some(())
+    });
+}
+
+#[test]
 fn bench_loads_and_verifies_each_shard() {
     let cluster = cluster_of(1);
     create_topic(&cluster, 3);
@@ -218,6 +231,12 @@ fn backups_cover_all_logs_and_each_restores_as_a_cluster() {
     assert_eq!(column(&full["files"], "records"), [1, 1, 2]);
     assert_eq!(full["topics"], json!([{"name": "t", "replicas": 3, "shards": [1, 2]}]));
     assert_fails(&run(&cluster, "n1", "backup monday --all"), 10, "is not empty");
+    assert_fails(&offline(&cluster, "backup --verify monday"), 2, "is a directory with the backups of several logs");
+    assert_fails(&run(&cluster, "n1", "backup x --since one.backup"), 5, "is of shard 2, not of the main log");
+    let view = |flags: &str| run(&cluster, "n1", &format!("view sqlite --url v.db --name v --until-end{flags}"));
+    view(" --shard 1").ok();
+    assert_fails(&view(""), 10, "made from shard 1, not from the main log");
+    assert_fails(&view(" --shard 2"), 10, "made from shard 1, not from shard 2");
     run(&cluster, "n1", "append later --shard 2").ok();
     let next = run(&cluster, "n1", "backup tuesday --all --since monday").json();
     assert_eq!(column(&next["files"], "records"), [0, 0, 1]);
@@ -257,6 +276,11 @@ fn backups_cover_all_logs_and_each_restores_as_a_cluster() {
     wait_topic(&cluster, "n3", "the topic is listed as restoring", |topic| topic.state == TopicState::Restoring);
     assert!(evidence(&run(&cluster, "n3", "doctor"), "E0176").is_some());
     assert!(shard_folders(&cluster, "n3").is_empty());
+    for line in ["append x --topic t", "tail --shard 2"] {
+        assert_fails(&run(&cluster, "n3", line), 8, "the replicas of the topic t are missing");
+    }
+    assert!(run(&cluster, "n3", "tail --topic t").err.contains("quorate explain E0176"));
+    assert_fails(&run(&cluster, "n3", "topic create t --shards 2"), 5, "no agent has a replica");
     run(&cluster, "n3", "topic delete t --yes").ok();
     assert_eq!(run(&cluster, "n3", "topic create t --shards 1").json()["shards"], json!([3]));
 }
