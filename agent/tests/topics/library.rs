@@ -236,6 +236,23 @@ fn shards_with_a_majority_serve_while_others_and_the_main_log_have_no_leader() {
         assert_ordered(&topic, &take(&mut tail, 20).await, 1, 20);
     });
 
+    // Records without a key skip the shards that have no leader, and are spread evenly over the others.
+    let led: Vec<u32> = info.shards.iter().filter(|shard| holds(shard, survivors)).map(|shard| shard.shard).collect();
+    wait_until("only the shards with a majority take turns", || {
+        let topic = cluster.block_on(client.topic("orders")).ok()?;
+        let mut turns: Vec<u32> = (0..2 * led.len()).map(|_| topic.next_shard().shard_number()).collect();
+        turns.sort_unstable();
+        turns.into_iter().eq(led.iter().flat_map(|shard| [*shard; 2])).then(|| {
+            cluster.block_on(async {
+                let mut writer = topic.writer();
+                for _ in 0..256 * info.shards.len() {
+                    assert!(led.contains(&writer.send(&Record::of("no key")).await.unwrap().shard()));
+                }
+                writer.finish().await.unwrap()
+            })
+        })
+    });
+
     // Once that shard has stopped, its records are refused, and the errors name it.
     let impatient = client_via(&cluster, &survivors[1], Duration::from_secs(2));
     let topic = wait_until("the topic is found", || cluster.block_on(impatient.topic("orders")).ok());

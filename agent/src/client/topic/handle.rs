@@ -124,7 +124,8 @@ impl Topic {
         self.of_key(id)
     }
 
-    /// Returns the client of each shard in turn, for records without a key.
+    /// Returns the client of each shard in turn, for records without a key. Shards that were last reported without a
+    /// leader are skipped, unless that applies to all.
     #[must_use]
     pub fn next_shard(&self) -> &Client {
         &self.0.shards[self.next_index()]
@@ -135,7 +136,17 @@ impl Topic {
     }
 
     pub(super) fn next_index(&self) -> usize {
-        self.0.turn.fetch_add(1, Ordering::Relaxed) % self.0.shards.len()
+        let (topic, count) = (self.last_report(), self.0.shards.len());
+        let first = self.0.turn.fetch_add(1, Ordering::Relaxed) % count;
+        let skipped = (0..count).position(|i| topic.shards[(first + i) % count].leader.is_some()).unwrap_or(0);
+        // The skipped shards use up their turns. Otherwise the shard after them would get all their records.
+        self.0.turn.fetch_add(skipped, Ordering::Relaxed);
+        (first + skipped) % count
+    }
+
+    /// Returns the topic as an agent last reported it. The report is refreshed while any shard is in use.
+    pub(super) fn last_report(&self) -> Arc<TopicInfo> {
+        self.0.routes.topic()
     }
 
     /// Appends `records` atomically to one shard: the shard of their keys, or the next in turn if none has a key.

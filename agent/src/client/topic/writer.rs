@@ -132,7 +132,8 @@ impl TopicWriter {
     /// Submits one record. The returned [`ShardPending`] resolves to its result; awaiting it is optional.
     ///
     /// Waits while the buffer of the record's shard is full, until that shard makes progress or stops. The other shards
-    /// continue to append what they have. A record without a key skips shards that are full or have stopped.
+    /// continue to append what they have. A record without a key skips shards that are full, have stopped, or were last
+    /// reported without a leader.
     ///
     /// # Errors
     /// Fails if the record's shard has stopped. The record is then not appended, and the writer remains usable for other
@@ -168,10 +169,14 @@ impl TopicWriter {
         }
         let (count, first) = (self.writers.len(), self.run.index + usize::from(self.run.is_complete()));
         let running = (first..first + count).map(|i| i % count).filter(|i| !self.writers[*i].has_stopped());
-        let with_capacity = running.clone().find(|i| !self.writers[*i].is_full_for(record));
+        let topic = self.topic.last_report();
+        let has_leader = |i: &usize| topic.shards[*i].leader.is_some();
+        let is_any_led = running.clone().any(|i| has_leader(&i));
+        let usable = running.filter(|i| has_leader(i) || !is_any_led);
+        let with_capacity = usable.clone().find(|i| !self.writers[*i].is_full_for(record));
         // If all are full, wait for the shard that accepted the last record: it is the least likely to have no leader.
-        let last = Some(self.run.index).filter(|last| !self.writers[*last].has_stopped());
-        with_capacity.or(last).or_else(|| running.clone().next()).unwrap_or(self.run.index)
+        let last = || usable.clone().find(|i| *i == self.run.index);
+        with_capacity.or_else(last).or_else(|| usable.clone().next()).unwrap_or(self.run.index)
     }
 
     /// Waits until each shard has committed all its records or has stopped. Returns the total number of records.
