@@ -49,7 +49,7 @@ pub(crate) struct ShardBoot {
     pub(crate) catalog: CatalogFile,
     /// The folders of shards that exist. None is open yet.
     pub(crate) folders: BTreeSet<ShardKey>,
-    /// The setting `shard_replicas_max`.
+    /// The setting `shard_replicas_max`, or less if the limit on open files is low.
     pub(crate) replicas_max: u32,
 }
 

@@ -42,7 +42,7 @@ pub struct CatalogDigest {
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaReport {
-    /// The agent's setting `shard_replicas_max`.
+    /// The agent's setting `shard_replicas_max`, or less if the limit on open files is low.
     pub(crate) replicas_max: u32,
     /// The number of further replicas that fit on the agent's disk.
     pub(crate) disk_slots: u32,

@@ -3,7 +3,7 @@
 //! The operations run on blocking threads. Nothing is started or written until the node requests the first one.
 
 use super::data_dir::catalog_file::CatalogStore;
-use super::data_dir::files::raise_open_files_max;
+use super::data_dir::files::{open_files_hard_max, raise_open_files_max};
 use super::data_dir::shard_folders::ShardFolders;
 use super::disk::completion::{Completions, DiskEvent};
 use super::disk::workers::{Pace, Workers};
@@ -27,6 +27,10 @@ const CONCURRENT_OPERATIONS_MAX: usize = 2;
 /// The additional open files that the agent requests for shards. An empty replica needs 7, and one that is being read
 /// up to 25.
 const OPEN_FILES_FOR_SHARDS: u64 = 4096;
+/// The open files that are set aside for the main log and the sockets, and for each replica, if the hard limit is low.
+/// A limit of 1,024 then allows the default number of replicas.
+const OPEN_FILES_FOR_AGENT: u64 = 128;
+const OPEN_FILES_PER_REPLICA: u64 = 14;
 
 /// A notification from a thread that works on this agent's storage.
 #[derive(Debug)]
@@ -268,6 +272,14 @@ impl StoppedShards {
 fn cause(error: Error) -> String {
     let [what, _] = error.what_and_next();
     what
+}
+
+/// Lowers `replicas_max` to what the hard limit on open files allows, so that a large topic is refused before it takes
+/// the descriptors that the other logs need.
+pub(super) fn within_open_files(replicas_max: u32) -> u32 {
+    let files = open_files_hard_max().unwrap_or(u64::MAX).saturating_sub(OPEN_FILES_FOR_AGENT);
+    // Zero would mean that the agent only relays, and topics would be created with fewer replicas.
+    replicas_max.min(u32::try_from(files / OPEN_FILES_PER_REPLICA).unwrap_or(u32::MAX).max(1))
 }
 
 /// Raises the process's limit on open files, once.

@@ -197,6 +197,22 @@ fn holder_outside_the_main_group_bootstraps_no_log() {
 
 #[cfg(target_os = "linux")]
 #[test]
+fn topic_that_exceeds_the_limit_on_open_files_is_refused() {
+    let mut cluster = Cluster::new();
+    let agent = cluster.agent_command("n1", "127.0.0.1:0", &["--bootstrap"]);
+    let mut limited = std::process::Command::new("sh");
+    limited.args(["-c", "ulimit -n 160; exec \"$0\" \"$@\""]).arg(agent.get_program()).args(agent.get_args());
+    crate::environment::copy(&agent, &mut limited);
+    cluster.spawn("n1", limited).unwrap();
+    wait_for_level(&cluster);
+    create_topic(&cluster, "small", 1);
+    let options = quorate::topics::TopicOptions::new(48);
+    let refusal = cluster.block_on(cluster.client("n1").create_topic("large", options)).unwrap_err().to_string();
+    assert!(refusal.contains("n1 can take 1") && refusal.contains("ulimit"), "{refusal}");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
 fn topic_that_fills_the_disk_can_be_deleted() {
     use crate::small_disk::{self, NO_DISK, SmallDisk};
 

@@ -68,6 +68,14 @@ pub(in crate::server) fn open_files_max() -> Option<usize> {
     None
 }
 
+/// Returns how far this process may raise its limit on open files; `None` if there is no limit.
+pub(in crate::server) fn open_files_hard_max() -> Option<u64> {
+    #[cfg(unix)]
+    return rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
+    #[cfg(not(unix))]
+    None
+}
+
 /// Raises the soft limit on open files by `more`, as far as the hard limit allows. The limit is not simply set to the
 /// hard limit, because child processes inherit it and some of them close every possible descriptor when they start.
 #[cfg(unix)]

@@ -30,7 +30,7 @@ use crate::server::rpc::diagnostics::facts;
 use crate::server::rpc::diagnostics::leader_status;
 use crate::server::rpc::diagnostics::path_probe;
 use crate::server::rpc::peers::Peers;
-use crate::server::shards::{Shards, StorageEvent};
+use crate::server::shards::{Shards, StorageEvent, within_open_files};
 use crate::services::Service;
 use crate::start::PersistedState;
 use crate::topics::{SHARD_REPLICAS_MAX_CEILING, SHARD_REPLICAS_MAX_DEFAULT};
@@ -151,8 +151,8 @@ impl RunningAgent {
         let persisted = data.read(opened, store.as_ref())?;
         data.refuse_unrepairable(&persisted)?;
         let shard_folders = ShardFolders::new(data.path(), identity.cluster().to_bytes(), data.node()?);
-        let replicas_max =
-            extras.shard_replicas_max.unwrap_or(SHARD_REPLICAS_MAX_DEFAULT).min(SHARD_REPLICAS_MAX_CEILING);
+        let replicas_max = extras.shard_replicas_max.unwrap_or(SHARD_REPLICAS_MAX_DEFAULT);
+        let replicas_max = within_open_files(replicas_max.min(SHARD_REPLICAS_MAX_CEILING));
         let shards = ShardBoot { catalog, folders: shard_folders.recover(), replicas_max };
         let boot_id = u64_at(&random, 8).max(1);
         let level = extras.feature_level_max.unwrap_or(u32::MAX).min(node::level::FEATURE_LEVEL);

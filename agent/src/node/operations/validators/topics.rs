@@ -129,7 +129,7 @@ fn place(group: &Group<'_>, options: TopicOptions) -> Result<Vec<Vec<u64>>, Oper
             "the topic needs {needed} replicas, {replicas} of each shard on different agents, but the agents can take only {capacity}: {}",
             obstacles.join(", ")
         );
-        let hint = "start or add agents, choose fewer shards, raise `shard_replicas_max`, or free disk space";
+        let hint = "start or add agents, choose fewer shards, raise `shard_replicas_max` and `ulimit -Hn`, or free disk space";
         OperationVerdict::refused(what, hint)
     })
 }
@@ -150,7 +150,7 @@ fn candidate(group: &Group<'_>, node: u64) -> Result<Candidate, String> {
     let held = shards().count() as u32;
     let led = shards().filter(|(_, shard)| shard.target.first() == Some(&node)).count() as u32;
     match (report.replicas_max.saturating_sub(held), report.disk_slots) {
-        (0, _) => Err(format!("has reached its `shard_replicas_max` of {}", report.replicas_max)),
+        (0, _) => Err(format!("has reached its limit of {} replicas", report.replicas_max)),
         (_, 0) => Err("has too little disk space".into()),
         (slots, disk_slots) => {
             Ok(Candidate { node, zone: group.zone_of(node), slots: slots.min(disk_slots), held, led })
