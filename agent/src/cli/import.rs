@@ -35,6 +35,8 @@ use tokio::sync::mpsc;
 /// Maximum number of messages queued between the reader thread and the writer.
 const READ_AHEAD: usize = 4;
 const RETRY_HINT: &str = "run the same command again: it skips the records that are in the log";
+const OTHER_SHARD_HINT: &str = "an import does not route records by key: import the export of one shard into the same \
+    shard of a topic with as many shards, or append keys and values as lines, with --topic and --key-separator";
 
 /// Arguments of `quorate import`.
 #[derive(Debug, Args)]
@@ -292,6 +294,8 @@ impl Importer<'_> {
         let error = find::error(stopped.cause, true);
         let message = line.map_or(error.message.clone(), |line| format!("line {line}: {}", error.message));
         let hint = match error.outcome {
+            // A retry would stop at the same key.
+            Outcome::NotApplied if error.hint.starts_with("append through the topic") => OTHER_SHARD_HINT.to_owned(),
             Outcome::NotApplied if error.exit != Exit::NoQuorum && !error.hint.is_empty() => {
                 format!("{}, then {RETRY_HINT}", error.hint)
             }

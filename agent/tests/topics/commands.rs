@@ -252,6 +252,9 @@ fn one_log_commands_use_the_shard(shell: &Shell<'_>) {
     let exported = shell.run("export - --shard 1 --stream late");
     assert_eq!(shell.pipe(exported.ok(), "import - --id copy --shard 4").ok(), "2 records appended\n");
     assert_eq!(shell.values("--shard 4 --stream late"), ["w", "y"]);
+    let of_other_shard = shell.run("export - --shard 5");
+    let refused = shell.pipe(of_other_shard.ok(), "import - --id misplaced --shard 4");
+    assert!(refused.one_error(1).contains("does not route records by key"), "{}", refused.err);
     shell.run("kv put colour blue --shard 4").ok();
     assert_eq!(shell.run("kv get colour --shard 4").ok(), "blue");
     shell.fails("kv get colour", 8, "colour");
