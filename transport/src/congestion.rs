@@ -11,6 +11,10 @@
 //! quinn's BBR is not used because it adds as much delay as Cubic and reaches half of Cubic's throughput on a 200 ms
 //! path.
 
+mod short_queue;
+
+pub(crate) use short_queue::ShortQueueFactory;
+
 use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

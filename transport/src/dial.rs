@@ -63,6 +63,11 @@ impl Dialler {
         Self { quinn, transport, scopes }
     }
 
+    /// Returns a dialler for the same socket with other transport settings.
+    pub(crate) fn with_transport(self, transport: Arc<TransportConfig>) -> Self {
+        Self { transport, ..self }
+    }
+
     /// Connects to `addr`. When this returns, the peer has *not* verified our certificate yet.
     pub(crate) async fn open(
         &self,

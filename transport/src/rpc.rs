@@ -384,6 +384,15 @@ impl RpcClient {
         })
     }
 
+    /// Makes new connections send more cautiously: they start with a small window, and back off when a queue builds up.
+    /// Use this for traffic that can saturate an agent's link, so that it does not delay the agent's heartbeats.
+    #[must_use]
+    pub fn with_short_queue(self) -> Self {
+        // The same limits were accepted when this client was created.
+        let Ok(transport) = tuning::dialling_rpc_with_short_queue(&self.limits) else { return self };
+        Self { dialler: self.dialler.with_transport(transport), ..self }
+    }
+
     /// Makes one attempt to connect to `addr`. Returns once the agent has accepted our certificate and sent its
     /// Welcome.
     ///

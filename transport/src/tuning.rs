@@ -7,7 +7,7 @@ use quinn::{AckFrequencyConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig,
 use quinn_proto::HashedConnectionIdGenerator;
 use ring::hmac;
 
-use crate::congestion::YieldingCubicFactory;
+use crate::congestion::{ShortQueueFactory, YieldingCubicFactory};
 use crate::{BindError, Limits, Secrets};
 
 /// Initial RTT estimate, above that of any LAN. It makes the first handshake retransmission happen after about 60 ms
@@ -128,13 +128,24 @@ pub(crate) fn dialling_bulk(limits: &Limits) -> Result<Arc<TransportConfig>, Bin
 /// Returns the transport settings for outgoing RPC connections. Keep-alives prevent a client that tails an idle log
 /// from timing out.
 pub(crate) fn dialling_rpc(limits: &Limits) -> Result<Arc<TransportConfig>, BindError> {
+    rpc(limits).map(Arc::new)
+}
+
+/// Returns the transport settings for outgoing RPC connections that keep the queue in front of the agent short.
+pub(crate) fn dialling_rpc_with_short_queue(limits: &Limits) -> Result<Arc<TransportConfig>, BindError> {
+    let mut config = rpc(limits)?;
+    config.congestion_controller_factory(Arc::new(ShortQueueFactory));
+    Ok(Arc::new(config))
+}
+
+fn rpc(limits: &Limits) -> Result<TransportConfig, BindError> {
     let mut config = common(limits, false);
     config
         .max_idle_timeout(Some(idle(limits.rpc_idle)?))
         .keep_alive_interval(Some(limits.rpc_idle / 3))
         .datagram_receive_buffer_size(None)
         .max_concurrent_bidi_streams(VarInt::from_u32(0));
-    Ok(Arc::new(config))
+    Ok(config)
 }
 
 /// Raises a connection's window and stream limits after the peer has completed the handshake and been admitted.

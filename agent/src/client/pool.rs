@@ -131,7 +131,8 @@ impl Link {
         if let Some(slot) = self.available_slot(dialler, lane) {
             return Ok(slot);
         }
-        let connection = Arc::new(connect_any(&dialler.rpc, std::slice::from_ref(&self.addr), deadline).await?.1);
+        let rpc = dialler.rpc.clone().with_short_queue();
+        let connection = Arc::new(connect_any(&rpc, std::slice::from_ref(&self.addr), deadline).await?.1);
         let mut state = lock(&self.state);
         state.name = Some(connection.welcome().name.clone());
         let (generation, used_at) = (dialler.generation, Instant::now());

@@ -115,7 +115,7 @@ pub struct EntryHeader {
     pub time: Wall,
     /// The Lamport clock of the entry's last record.
     pub lamport: u64,
-    /// The shard, currently always 0.
+    /// The number of the shard, or 0 for the main log.
     pub shard: u32,
     /// The producer's session id, or 0 if there is none.
     pub session: u64,
@@ -169,7 +169,7 @@ pub struct EntryFields {
     pub time: Wall,
     /// The Lamport clock of the entry's last record.
     pub lamport: u64,
-    /// The shard, currently always 0.
+    /// The number of the shard, or 0 for the main log.
     pub shard: u32,
     /// The producer's session id, or 0 if there is none.
     pub session: u64,

@@ -77,7 +77,7 @@ impl Peers {
 
     /// Opens a stream to the holder at `addr` and binds it, to relay a stream of the client connection `owner`.
     pub(super) async fn bind(&self, addr: SocketAddr, owner: u64, bind: Bind) -> Result<(RpcStream, Lease), Failure> {
-        self.relays.bind(self.rpc_client(), addr, owner, bind).await
+        self.relays.bind(self.rpc_client().with_short_queue(), addr, owner, bind).await
     }
 }
 
