@@ -2,12 +2,12 @@
 //!
 //! The caller decides when the load starts, so that all processes start together.
 
+use super::connect::{connect_with, is_forwarding};
 use super::keys::{Getter, KeyLoad, KeyRange, Putter, STORE};
 use super::load::{self, Appender, Measurements, Sink, Window};
 use super::pacer::Pacer;
 use super::payload::Payload;
 use super::shards::LoadedShard;
-use super::target;
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit};
 use crate::client::{Client, ConnectOptions};
@@ -122,7 +122,7 @@ impl LoadGenerator {
     pub(super) async fn connect(job: Job, identity: &Arc<Identity>) -> Result<Self, CliError> {
         let connect = |_| {
             let options = ConnectOptions::new(job.addrs.clone(), identity.clone()).timeout(job.timeout);
-            target::connect_with(if job.is_pinned { options.pinned() } else { options })
+            connect_with(if job.is_pinned { options.pinned() } else { options })
         };
         let clients: Vec<_> = (0..job.clients.min(job.appends_in_flight())).map(connect).collect::<Result<_, _>>()?;
         let job = Arc::new(job);
@@ -169,7 +169,7 @@ impl LogLoad {
                 Some(shard) => client.shard(shard.number).await.map_err(|e| find::error(e, false))?,
                 None => client.clone(),
             };
-            forwarding.push(target::is_forwarding(&client).await?);
+            forwarding.push(is_forwarding(&client).await?);
             let producer = if job.producer {
                 let name = format!("bench.{:x}.{}.{number}", job.run, job.process.0);
                 let producer = client.producer(&name).await.map_err(find::idempotent_error)?;
@@ -195,7 +195,7 @@ impl LogLoad {
             return Err(CliError::new(Exit::Error, what, "measure for a shorter time, or omit --verify"));
         }
         for (sink, forwarding) in self.sinks.iter().zip(&mut self.forwarding) {
-            *forwarding |= target::is_forwarding(&sink.client).await?;
+            *forwarding |= is_forwarding(&sink.client).await?;
         }
         measured.forwarded = self.forwarding.iter().map(|&forwarding| u32::from(forwarding)).sum();
         Ok(measured)

@@ -4,6 +4,7 @@
 //! so.
 
 use super::arguments::{BenchArgs, Via};
+use super::connect::connect_with;
 use super::shards::Selection;
 use crate::api::{Member, Status};
 use crate::cli::find::{self, Route};
@@ -170,14 +171,4 @@ fn median_round_trip_us(voting: &[&Member]) -> Option<f64> {
 /// Creates a client that tries `addrs` in order.
 pub(super) fn connect(addrs: Vec<String>, identity: &Arc<Identity>, timeout: Duration) -> Result<Client, CliError> {
     connect_with(ConnectOptions::new(addrs, identity.clone()).timeout(timeout))
-}
-
-pub(super) fn connect_with(options: ConnectOptions) -> Result<Client, CliError> {
-    Client::new(options).map_err(|e| CliError::from_parts(Exit::Error, e.what_and_next()))
-}
-
-/// Returns whether the agent that `client` is connected to forwards appends, because it is not the leader.
-pub(super) async fn is_forwarding(client: &Client) -> Result<bool, CliError> {
-    let status = client.status().await.map_err(|e| find::error(e, false))?;
-    Ok(status.leader.as_ref() != Some(&status.name))
 }
