@@ -41,6 +41,8 @@ use store::CatalogStore;
 
 /// The interval at which the routes are rebuilt for changed addresses. A new leader or catalog rebuilds them at once.
 const ROUTES_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval at which digests and reports are repeated. A full send queue drops messages without notice.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The replicas of shards on this agent, and its copy of the catalog.
 #[derive(Debug)]
@@ -53,6 +55,7 @@ pub(super) struct Shards {
     reporting: Reporting,
     routes: Arc<Routes>,
     routes_due: Mono,
+    repeat_at: Mono,
     /// The number of replicas that this process has opened.
     openings: u64,
 }
@@ -73,6 +76,7 @@ impl Shards {
             reporting: Reporting::default(),
             routes: Arc::default(),
             routes_due: Mono(0),
+            repeat_at: Mono(0),
             openings: 0,
         }
     }
@@ -218,8 +222,7 @@ impl Shards {
     }
 
     pub(super) fn peer_up(&mut self, host: &Host, now: Now, node: u64) {
-        self.distribution.frames_lost(node);
-        self.reporting.frames_lost(node);
+        self.repeat_to(node);
         self.replicas.for_each(|shard| shard.replica.handle_peer_up(host, now, node));
     }
 
@@ -233,9 +236,14 @@ impl Shards {
     }
 
     pub(super) fn frames_lost(&mut self, host: &Host, now: Now, node: u64) {
+        self.repeat_to(node);
+        self.replicas.for_each(|shard| shard.replica.handle_frames_lost(host, now, node));
+    }
+
+    /// Makes the next tick send this agent's digest and report to `node` again.
+    fn repeat_to(&mut self, node: u64) {
         self.distribution.frames_lost(node);
         self.reporting.frames_lost(node);
-        self.replicas.for_each(|shard| shard.replica.handle_frames_lost(host, now, node));
     }
 
     /// Makes every replica tick now, because state that they read from the host has changed.
@@ -268,6 +276,10 @@ impl Shards {
         let is_enabled = main.cx.state.catalog.is_enabled() || host.shards.catalog.is_enabled();
         if !is_enabled && !self.distribution.has_digests() && self.folders.is_empty() {
             return;
+        }
+        if now.mono >= self.repeat_at {
+            self.repeat_at = now.mono.after(REPEAT_INTERVAL);
+            host.peers.up().for_each(|peer| self.repeat_to(peer.node));
         }
         self.update_catalog(host, main, now);
         let (main, me) = (&mut main.cx, host.me.get());

@@ -1,6 +1,6 @@
 //! Sends this agent's report on its replicas to the other agents, and bounds the reports that it receives.
 //!
-//! A report is sent only when it has changed: at once for a new leader or problem, and with a delay for new offsets.
+//! Apart from a rare repetition, a report is sent only when it has changed: at once for a new leader or problem, and with a delay for new offsets.
 
 use super::distribution::{recipients, send};
 use crate::limits::printable;
