@@ -126,14 +126,14 @@ impl World {
         machine: usize,
         log: LogName,
         kind: OperationKind,
-    ) -> Result<(), Option<OperationOutcome>> {
+    ) -> Result<(), Option<Box<OperationOutcome>>> {
         let operation = self.send_to_log(machine, log, kind, REQUEST_TIMEOUT_US).ok_or(None)?;
         if !self.run_until(REQUEST_TIMEOUT_US + SECOND, |w| w.operations[operation].outcome.is_some()) {
             self.checker.report_violation(Invariant::OneAnswer, format!("{} never answered {kind:?}", log.on(machine)));
         }
         match self.operations[operation].outcome.clone() {
             Some(OperationOutcome::Answered(Ok(_))) => Ok(()),
-            other => Err(other),
+            other => Err(other.map(Box::new)),
         }
     }
 

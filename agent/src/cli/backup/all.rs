@@ -54,10 +54,6 @@ struct TopicObject {
     shards: Vec<u32>,
 }
 
-pub(super) fn file_name(shard: u32) -> String {
-    if shard == 0 { "main.backup".into() } else { format!("shard-{shard}.backup") }
-}
-
 /// Backs up all logs into `dir`. Each continues its file in the directory `since`, if that has one.
 pub(super) async fn run(client: &Client, dir: &Path, since: Option<&Path>, ui: &Ui) -> Result<(), CliError> {
     if let Some(since) = since.filter(|since| !since.is_dir()) {
@@ -137,7 +133,7 @@ impl Run<'_> {
         log: Result<Client, CliError>,
         origin: Option<ShardOrigin>,
     ) -> Result<(), CliError> {
-        let name = file_name(shard);
+        let name = input::file_name(shard);
         let written = async {
             let previous = self.since.map(|since| since.join(&name)).filter(|path| path.exists());
             let previous = previous.as_deref().map(file::read_one).transpose()?.flatten();
@@ -231,7 +227,7 @@ pub(super) fn chains(dirs: &[PathBuf]) -> Result<Vec<Chain>, CliError> {
     let chain = |shard: u32| {
         let listed = dirs.iter().zip(&mut manifests).filter_map(|(dir, manifest)| {
             let at = manifest.files.iter().position(|file| file.shard == shard)?;
-            Some((dir.join(file_name(shard)), manifest.files.remove(at).contents))
+            Some((dir.join(input::file_name(shard)), manifest.files.remove(at).contents))
         });
         listed.collect()
     };

@@ -1,6 +1,5 @@
 //! Reading backup files in commands: standard input, progress bars, and error messages.
 
-use super::all;
 use crate::backup::{self, BackupError, UnusableBackup, VerifiedBackup};
 use crate::cli::output::{self, CliError, Exit};
 use crate::cli::recover::server_error;
@@ -9,6 +8,11 @@ use crate::server::Error;
 use indicatif::ProgressBar;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
+
+/// Returns the name of a log's file in a directory of `backup --all`.
+pub(super) fn file_name(shard: u32) -> String {
+    if shard == 0 { "main.backup".into() } else { format!("shard-{shard}.backup") }
+}
 
 pub(super) fn is_stdio(path: &Path) -> bool {
     path == Path::new("-")
@@ -54,11 +58,11 @@ pub(super) fn name(path: &Path) -> String {
 /// input, for use in the hint.
 pub(in crate::cli) fn error(unusable: UnusableBackup, piped: Option<&str>) -> CliError {
     match unusable {
-        UnusableBackup::Invalid { path, .. } if !is_stdio(&path) && path.join(all::file_name(0)).exists() => {
+        UnusableBackup::Invalid { path, .. } if !is_stdio(&path) && path.join(file_name(0)).exists() => {
             let what = format!("{} is a directory with the backups of several logs", name(&path));
             let hint = format!(
                 "give one file, such as {}; only `backup --all` takes directories",
-                name(&path.join(all::file_name(0)))
+                name(&path.join(file_name(0)))
             );
             CliError::new(Exit::Usage, what, hint)
         }

@@ -28,13 +28,15 @@ const CLIENT_RELAYS_MAX: usize = 512;
 /// back any longer would fill the flow control window that all streams of the client's connection share.
 const STALL_TIMEOUT: Duration = Duration::from_millis(500);
 
+type Shares = BTreeMap<(Subject, u64), Arc<Share>>;
+
 /// The request and tail limits shared by all clients. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(in crate::server) struct Backlog {
     requests: Pool,
     shard_requests: Pool,
     /// The usage of `shard_requests` by each client, for each shard's seed.
-    shares: Arc<Mutex<BTreeMap<(Subject, u64), Arc<Share>>>>,
+    shares: Arc<Mutex<Shares>>,
     tails: Pool,
     relays: Pool,
     first_tail: Arc<OnceLock<Instant>>,

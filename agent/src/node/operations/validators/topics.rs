@@ -207,6 +207,6 @@ pub(crate) fn reported_progress(group: &Group<'_>) -> Option<(Command, String)> 
         let released = tombstones.filter(|(_, shard)| report.released.contains(&shard.seed()));
         let shards: Vec<u32> = released.map(|(number, _)| *number).collect();
         let why = format!("{} has deleted {} replicas", group.name_of(node), shards.len());
-        (!shards.is_empty()).then(|| (Command::Catalog(CatalogCommand::Released { node, shards }), why))
+        (!shards.is_empty()).then_some((Command::Catalog(CatalogCommand::Released { node, shards }), why))
     })
 }
