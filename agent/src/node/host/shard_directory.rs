@@ -20,6 +20,11 @@ impl ShardDirectory {
         self.catalog.content()
     }
 
+    /// Returns whether `node` reports that its replica of `shard` is lost or unusable.
+    pub(crate) fn has_problem(&self, shard: &Shard, node: u64) -> bool {
+        self.reports.get(&node).is_some_and(|report| report.problems.iter().any(|problem| problem.seed == shard.seed()))
+    }
+
     /// Returns the holder that reports to lead `shard` in the highest term, and its report.
     pub(crate) fn leader_of(&self, shard: &Shard) -> Option<(u64, &LedShard)> {
         let seed = shard.seed();

@@ -62,12 +62,8 @@ fn shard_info(host: &Host, catalog: &Content, topic: &Topic, number: u32, shard:
         names
     };
     let (leader, led) = host.shards.leader_of(shard).filter(|_| !shard.is_deleted).unzip();
-    let has_problem = |node: &u64| {
-        let report = host.shards.reports.get(node);
-        report.is_some_and(|report| report.problems.iter().any(|problem| problem.seed == shard.seed()))
-    };
     let is_impaired = |node: &&u64| match led {
-        _ if has_problem(node) => true,
+        _ if host.shards.has_problem(shard, **node) => true,
         Some(led) => led.impaired.contains(node),
         None => **node != host.me.get() && !host.peers.is_up(**node),
     };

@@ -48,6 +48,8 @@ pub(super) fn refuse_drain(group: &Group<'_>, node: u64) -> Option<OperationVerd
 /// Returns whether the replica on `node` helps `shard` to commit, and is not about to be stopped.
 fn is_usable(group: &Group<'_>, shard: &Shard, node: u64) -> bool {
     let is_impaired = group.host.shards.leader_of(shard).is_some_and(|(_, led)| led.impaired.contains(&node));
+    // A new leader needs seconds to notice a replica that never responds, but its holder knows at once.
+    let is_impaired = is_impaired || group.host.shards.has_problem(shard, node);
     group.is_present(node) && !group.state.registry.is_draining(node) && !is_impaired
 }
 
