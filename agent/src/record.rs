@@ -287,7 +287,7 @@ impl Outline<'_> {
     }
 
     /// Returns the number of headers.
-    #[cfg(feature = "cli")]
+    #[cfg(feature = "client")]
     pub(crate) fn headers(&self) -> usize {
         self.lens[5]
     }

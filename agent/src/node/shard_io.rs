@@ -61,6 +61,7 @@ impl Default for ShardBoot {
 
 /// The result of reading the catalog file.
 #[derive(Debug)]
+#[cfg_attr(not(any(feature = "agent", feature = "sim")), expect(dead_code, reason = "only the I/O layers read files"))]
 pub(crate) enum CatalogFile {
     /// This disk has never stored a catalog.
     Absent,

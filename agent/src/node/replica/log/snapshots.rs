@@ -244,7 +244,6 @@ impl Snapshots {
     }
 
     /// Marks the state loaded at startup as not confirmed by a majority, because it was still unconfirmed at shutdown.
-    #[cfg(any(feature = "agent", feature = "sim"))]
     pub(crate) fn resumed_unconfirmed(&mut self) {
         self.is_unconfirmed = true;
     }
