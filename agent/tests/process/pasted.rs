@@ -50,6 +50,7 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ),
     ("docs/cli.md", "quorate tail", WITH_AGENT),
     ("docs/consumers.md", "seq 1 5", WITH_AGENT),
+    ("docs/topics.md", "quorate topic", WITH_AGENT),
     ("docs/views.md", "quorate append", WITH_AGENT),
     ("docs/reliable-appends.md", "quorate append --id", WITH_AGENT),
     ("docs/deploy.md", "quorate certs init", NO_SETUP),
