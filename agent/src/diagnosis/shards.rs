@@ -171,7 +171,7 @@ fn of_damage(damaged: &DamagedReplica) -> Finding {
 /// Adds a warning to a finding whose steps discard a data directory or its node, or recover the main log.
 fn protect_replicas(finding: &mut Finding) {
     let at = match finding.cause {
-        // Only the last step of these gives up a disk.
+        // Only the last step of these discards a disk.
         Cause::QuorumDown | Cause::VoterDown | Cause::RaftHalted | Cause::DirectoryCopied => {
             finding.next.len().saturating_sub(1)
         }

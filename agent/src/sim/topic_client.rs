@@ -31,7 +31,7 @@ pub(super) struct KeyedAppend {
     /// The machines that the client knows as the shard's holders.
     pub(super) holders: Vec<usize>,
     pub(super) retries_left: u8,
-    /// Whether an operator was told before the first attempt that the topic is deleted.
+    /// Whether a deletion of the topic had succeeded before the first attempt.
     pub(super) is_after_delete: bool,
 }
 

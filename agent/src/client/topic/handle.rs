@@ -204,7 +204,7 @@ impl Topic {
             .and_then(|mut found| found.topics.pop().ok_or_else(|| unexpected("topics")));
         let known = self.0.routes.topic();
         if !topic.as_ref().is_ok_and(|topic| is_same_topic(topic, &known)) {
-            // Either the topic was deleted or the connected agent is behind. A holder can tell which.
+            // Either the topic was deleted or the connected agent is behind. A holder knows which.
             topic = report_of_holder(first.clone(), Instant::now() + first.timeout()).await.map(|(_, topic)| topic);
         }
         let mut topic = topic?;

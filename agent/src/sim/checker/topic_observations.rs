@@ -27,7 +27,7 @@ pub(in crate::sim) struct KnownShard {
     pub(in crate::sim) target: Vec<u64>,
     /// Whether a committed entry has deleted its topic.
     pub(in crate::sim) is_deleted: bool,
-    /// Whether an operator was told that its topic is deleted.
+    /// Whether a deletion of its topic has reported success.
     pub(in crate::sim) is_reported_deleted: bool,
 }
 
