@@ -64,7 +64,7 @@ use alloc::vec::Vec;
 use crate::message::Body;
 use crate::role::RoleState;
 use crate::vote_floor::VoteFloor;
-use crate::{Configuration, LogIndex, NodeId, Output, PersistTicket, Position, Raft, Run, Suspect, mutant};
+use crate::{Configuration, HardState, LogIndex, NodeId, Output, PersistTicket, Position, Raft, Run, Suspect, mutant};
 
 impl Raft {
     /// The leader sends `Missing` to a peer that has lost entries. The peer acknowledged the position `promised` before
@@ -214,6 +214,13 @@ impl Raft {
         self.vote_floor_position().filter(|floor| floor.is_at_least_as_up_to_date_as(last)).unwrap_or(last)
     }
 
+    /// Returns what a node must keep if it deletes its log and may join the group again: its term and vote, and the
+    /// position that becomes its vote floor ([`Saved::suspect`](crate::Saved::suspect)).
+    #[must_use]
+    pub fn voting_state(&self) -> (HardState, Position) {
+        (self.hard_state, self.min_candidate_position())
+    }
+
     fn durable_position(&self) -> Position {
         self.log.position(self.frontier.last()).unwrap_or_else(|| self.log.start())
     }
@@ -234,7 +241,7 @@ pub(crate) fn unreadable_range_start(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{BootId, HardState, Now, Options, Saved, Term};
+    use crate::{BootId, Now, Options, Saved, Term};
 
     fn at(index: u64) -> LogIndex {
         LogIndex(index)

@@ -413,6 +413,12 @@ mutants! {
     HolderBootstraps,
     /// Each shard has a send window of its own.
     WindowNotShared,
+    /// An agent that gets a replica again has forgotten the term, vote and last position of its earlier one.
+    KeptVoteIgnored,
+    /// A shard's leader moves replicas by its own copy of the catalog instead of the placement in the shard's log.
+    PlacementFromCatalog,
+    /// A shard's leader reports a move as finished as soon as the placement is in its log.
+    DroppedBeforeSettled,
 
     // Deliberate bugs in the bootstrap protocol (`agent/src/bootstrap`).
     /// A node sends its vote for a proposal to bootstrap the cluster before that vote is durable.

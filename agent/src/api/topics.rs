@@ -151,6 +151,9 @@ pub struct ShardInfo {
     pub next: u64,
     /// The size of the leader's replica on disk, in bytes.
     pub bytes: u64,
+    /// The move of replicas that is in progress, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moving: Option<MoveInfo>,
     /// The addresses of the agents with a replica, the leader first.
     pub(crate) addrs: Vec<std::net::SocketAddr>,
     /// The names of the agents whose replicas do not help to commit: they are down, far behind, full or lost.
@@ -159,6 +162,20 @@ pub struct ShardInfo {
     /// has such a name holds no replica of the shard.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) removed: Vec<String>,
+}
+
+/// A move of a shard's replicas to other agents.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MoveInfo {
+    /// The names of the agents that give up their replicas, sorted. Empty if the shard only gains replicas.
+    pub from: Vec<String>,
+    /// The names of the agents that receive replicas, sorted. Empty if the shard only loses replicas.
+    pub to: Vec<String>,
+    /// The part of the log that the slowest new replica has, from 0 to 99.
+    pub percent: u8,
+    /// The seconds since the move last made progress, or zero if the shard has no leader.
+    pub stalled_secs: u32,
 }
 
 /// A request about topics.

@@ -4,7 +4,7 @@
 //! from the member registry. Its commands are registry entries, because only the leader writes them.
 
 use super::bootstrap::{Bootstrap, Registration};
-use super::catalog_command::CatalogCommand;
+use super::catalog_command::{CatalogCommand, Departure, Placement, TargetChange};
 use super::registry::Registry;
 use super::settings::Settings;
 use super::traits::{ApplyContext, Machine};
@@ -53,10 +53,26 @@ pub(crate) struct Shard {
     pub(crate) initial_members: BTreeMap<u64, String>,
     /// The agents that should hold the replicas. The first should lead.
     pub(crate) target: Vec<u64>,
-    /// All agents that may have data.
+    /// All agents that may be members of the shard's Raft group.
     pub(crate) holders: BTreeSet<u64>,
-    /// Whether this is a tombstone. It stays until no holder is left.
+    /// Whether this is a tombstone. It stays until every replica is deleted.
     pub(crate) is_deleted: bool,
+    /// The version of the catalog that last changed the members of the target, or zero.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) placed: u64,
+    /// The members before the current move. Empty if the shard is not moving.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) previous: BTreeSet<u64>,
+    /// The agents that are no longer members, and have yet to confirm that they have deleted their replicas.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) former: BTreeSet<u64>,
+    /// The agents that have lost a replica, and with it their votes. They never get this shard again.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) lost: BTreeSet<u64>,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 impl Shard {
@@ -82,7 +98,47 @@ impl Shard {
 
     /// Returns whether the remaining holders could still form a majority.
     pub(crate) fn may_have_quorum(&self) -> bool {
-        self.holders.len() * 2 > self.target.len()
+        let voters = if self.is_moving() { self.target.len().min(self.previous.len()) } else { self.target.len() };
+        self.holders.len() * 2 > voters
+    }
+
+    pub(crate) fn is_moving(&self) -> bool {
+        !self.previous.is_empty()
+    }
+
+    /// Returns the agents that the current move adds.
+    pub(crate) fn newcomers(&self) -> impl Iterator<Item = u64> {
+        self.target.iter().copied().filter(|node| self.is_moving() && !self.previous.contains(node))
+    }
+
+    /// Returns every agent whose name and condition the catalog must list for this shard.
+    fn named(&self) -> impl Iterator<Item = u64> {
+        self.holders.iter().chain(&self.target).chain(&self.former).copied()
+    }
+
+    /// Sets the target. Other members start a move with the given `version`, and another order does not.
+    fn set_target(&mut self, target: Vec<u64>, version: u64) {
+        let (old, new): (BTreeSet<u64>, BTreeSet<u64>) =
+            (self.target.iter().copied().collect(), target.iter().copied().collect());
+        self.target = target;
+        if old != new {
+            self.placed = version;
+            self.add_holders(new);
+            if !self.is_moving() {
+                self.previous = old;
+            }
+        }
+    }
+
+    fn add_holders(&mut self, nodes: impl IntoIterator<Item = u64>) {
+        self.holders.extend(nodes);
+        self.former.retain(|node| !self.holders.contains(node));
+    }
+
+    /// Ends the move. The holders outside the target must delete their replicas.
+    fn settle(&mut self) {
+        self.former.extend(self.holders.extract_if(.., |node| !self.target.contains(node)));
+        self.previous.clear();
     }
 }
 
@@ -108,6 +164,9 @@ pub(crate) struct Content {
     pub(crate) topics: BTreeMap<String, Topic>,
     pub(crate) shards: BTreeMap<u32, Shard>,
     pub(crate) holders: BTreeMap<u64, Holder>,
+    /// The agents that depart once their replicas have moved.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) retiring: BTreeMap<u64, Departure>,
 }
 
 /// The topics and the placement of their shards. Clones share the content.
@@ -144,13 +203,17 @@ impl Catalog {
             return;
         }
         let mut next = Content::clone(&self.0);
+        // A recovered catalog must overtake the placements that the shards have logged, even if the clock is behind.
+        let followed =
+            if let Some(CatalogCommand::Follow { placement, .. }) = &command { placement.version } else { 0 };
+        let version = u64::try_from(time.0).unwrap_or(0).max(next.version.max(followed).saturating_add(1));
         if let Some(command) = command {
-            next.execute(registry, command);
+            next.execute(registry, command, version);
         }
         next.copy_from(registry);
         next.remove_finished();
         if next != *self.0 {
-            next.version = u64::try_from(time.0).unwrap_or(0).max(next.version.saturating_add(1));
+            next.version = version;
             self.0 = Arc::new(next);
         }
     }
@@ -193,7 +256,12 @@ impl Content {
         self.topics.values_mut().find(|topic| topic.first_shard == first_shard)
     }
 
-    fn execute(&mut self, registry: &Registry, command: CatalogCommand) {
+    fn live_shard_mut(&mut self, number: u32) -> Option<&mut Shard> {
+        self.shards.get_mut(&number).filter(|shard| !shard.is_deleted)
+    }
+
+    /// Executes a command. `version` is the version that the catalog gets if it changes.
+    fn execute(&mut self, registry: &Registry, command: CatalogCommand, version: u64) {
         match command {
             // Copying the level from the registry changes the empty catalog, which gives it a version.
             CatalogCommand::Enable => {}
@@ -226,39 +294,79 @@ impl Content {
             }
             CatalogCommand::Released { node, shards } => {
                 for number in shards {
-                    if let Some(shard) = self.shards.get_mut(&number).filter(|shard| shard.is_deleted) {
+                    let Some(shard) = self.shards.get_mut(&number) else { continue };
+                    shard.former.remove(&node);
+                    if shard.is_deleted {
                         shard.holders.remove(&node);
                     }
                 }
             }
+            CatalogCommand::Place(changes) => {
+                for TargetChange { shard, target, lost } in changes {
+                    if let Some(shard) = self.live_shard_mut(shard).filter(|_| !target.is_empty()) {
+                        shard.lost.extend(lost);
+                        shard.set_target(target, version);
+                    }
+                }
+            }
+            CatalogCommand::Settled(moves) => {
+                for (number, placed) in moves {
+                    self.live_shard_mut(number)
+                        .filter(|shard| shard.placed == placed)
+                        .into_iter()
+                        .for_each(Shard::settle);
+                }
+            }
+            CatalogCommand::Follow { shard, placement: Placement { version, target }, members } => {
+                let is_valid = !target.is_empty() && !members.is_empty();
+                if let Some(shard) = self.live_shard_mut(shard).filter(|shard| is_valid && shard.placed < version) {
+                    shard.add_holders(members.iter().chain(&target).copied());
+                    (shard.target, shard.placed, shard.previous) = (target, version, members.into_iter().collect());
+                }
+            }
+            CatalogCommand::Evict { node, shards } => {
+                for number in shards {
+                    if let Some(shard) = self.live_shard_mut(number).filter(|shard| !shard.holders.contains(&node)) {
+                        shard.former.insert(node);
+                    }
+                }
+            }
+            CatalogCommand::Retire { node, departure: Some(departure) } => drop(self.retiring.insert(node, departure)),
+            CatalogCommand::Retire { node, departure: None } => drop(self.retiring.remove(&node)),
         }
     }
 
     fn copy_from(&mut self, registry: &Registry) {
         (self.level, self.settings) = (registry.level(), registry.settings().cloned());
-        let named = self.shards.values().flat_map(|shard| shard.holders.iter().chain(&shard.target));
+        let is_registered = |node: &u64| registry.node(*node).is_some();
+        self.retiring.retain(|node, _| is_registered(node));
+        for shard in self.shards.values_mut() {
+            shard.former.retain(is_registered);
+            shard.lost.retain(is_registered);
+        }
+        let named = self.shards.values().flat_map(Shard::named);
         let holder = |node: u64| {
             let registered = registry.node(node).map(|registration| &registration.name);
             let name = registered.or_else(|| self.holders.get(&node).map(|holder| &holder.name));
             let name = name.cloned().unwrap_or_default();
             (node, Holder { name, is_draining: registry.is_draining(node), is_gone: registered.is_none() })
         };
-        self.holders = named.copied().collect::<BTreeSet<u64>>().into_iter().map(holder).collect();
+        self.holders = named.collect::<BTreeSet<u64>>().into_iter().map(holder).collect();
     }
 
-    /// Removes the tombstones without holders, and frees the names of deleted topics.
+    /// Removes the tombstones without replicas, and frees the names of deleted topics.
     fn remove_finished(&mut self) {
         let gone: BTreeSet<u64> = self.holders.keys().copied().filter(|node| self.is_gone(*node)).collect();
         self.shards.retain(|_, shard| {
             if shard.is_deleted {
                 shard.holders.retain(|node| !gone.contains(node));
             }
-            !shard.is_deleted || !shard.holders.is_empty()
+            !shard.is_deleted || !shard.holders.is_empty() || !shard.former.is_empty()
         });
         let may_serve = |topic: &Topic| self.shards.range(topic.shards()).any(|(_, shard)| shard.may_have_quorum());
         self.topics.retain(|_, topic| topic.phase != Phase::Deleting || may_serve(topic));
-        let is_named = |node: &u64| self.shards.values().any(|s| s.holders.contains(node) || s.target.contains(node));
-        self.holders.retain(|node, _| is_named(node));
+        let named: BTreeSet<u64> = self.shards.values().flat_map(Shard::named).collect();
+        self.holders.retain(|node, _| named.contains(node));
     }
 }
 
@@ -269,7 +377,7 @@ fn new_shard(registry: &Registry, nonce: [u8; 16], number: u32, target: Vec<u64>
         initial_members: target.iter().map(|node| (*node, name(node))).collect(),
         holders: target.iter().copied().collect(),
         target,
-        is_deleted: false,
+        ..Shard::default()
     }
 }
 
@@ -282,16 +390,18 @@ impl Machine for Catalog {
     }
 
     fn items(&self) -> usize {
-        let Content { topics, shards, holders, .. } = &*self.0;
-        if self.is_enabled() { 1 + topics.len() + shards.len() + holders.len() } else { 0 }
+        let Content { topics, shards, holders, retiring, .. } = &*self.0;
+        if self.is_enabled() { 1 + topics.len() + shards.len() + holders.len() + retiring.len() } else { 0 }
     }
 
     fn save<E>(&self, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
-        let Content { version, level, settings, last_shard, topics, shards, holders } = Content::clone(&self.0);
+        let Content { version, level, settings, last_shard, topics, shards, holders, retiring } =
+            Content::clone(&self.0);
         std::iter::once(Item::Head { version, level, settings, last_shard })
             .chain(topics.into_iter().map(|(name, topic)| Item::Topic(name, topic)))
             .chain(shards.into_iter().map(|(number, shard)| Item::Shard(number, shard)))
             .chain(holders.into_iter().map(|(node, holder)| Item::Holder(node, holder)))
+            .chain(retiring.into_iter().map(|(node, departure)| Item::Retiring(node, departure)))
             .try_for_each(|item| sink(&codec::encode_named(&item)))
     }
 
@@ -304,6 +414,7 @@ impl Machine for Catalog {
             Item::Topic(name, topic) => drop(content.topics.insert(name, topic)),
             Item::Shard(number, shard) => drop(content.shards.insert(number, shard)),
             Item::Holder(node, holder) => drop(content.holders.insert(node, holder)),
+            Item::Retiring(node, departure) => drop(content.retiring.insert(node, departure)),
         }
         self.is_enabled().then_some(())
     }
@@ -316,6 +427,7 @@ enum Item {
     Topic(String, Topic),
     Shard(u32, Shard),
     Holder(u64, Holder),
+    Retiring(u64, Departure),
 }
 
 #[cfg(test)]

@@ -32,11 +32,70 @@ pub enum CatalogCommand {
         /// The number of the topic's first shard.
         first_shard: u32,
     },
-    /// Records that an agent has deleted its replicas of these tombstones.
+    /// Records that an agent has deleted its replicas of these shards, which are tombstones or have moved.
     Released {
         /// The agent's node id.
         node: u64,
         /// The numbers of the shards.
         shards: Vec<u32>,
+    },
+    /// Changes the targets of shards.
+    Place(Vec<TargetChange>),
+    /// Records that the voters of these shards are the targets of the placements with these versions.
+    Settled(Vec<(u32, u64)>),
+    /// Takes the placement from a shard's log, which is newer than that of a recovered catalog.
+    Follow {
+        /// The shard's number.
+        shard: u32,
+        /// The placement in the shard's log.
+        placement: Placement,
+        /// The shard's voters and learners.
+        members: Vec<u64>,
+    },
+    /// Orders an agent to delete replicas that it runs although it is not among their holders.
+    Evict {
+        /// The agent's node id.
+        node: u64,
+        /// The numbers of the shards.
+        shards: Vec<u32>,
+    },
+    /// Starts or cancels moving all replicas away from an agent.
+    Retire {
+        /// The agent's node id.
+        node: u64,
+        /// What follows the last move, or `None` to cancel.
+        departure: Option<Departure>,
+    },
+}
+
+/// A new target for one shard.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TargetChange {
+    pub(crate) shard: u32,
+    pub(crate) target: Vec<u64>,
+    /// The agents whose replicas are lost.
+    pub(crate) lost: Vec<u64>,
+}
+
+/// The agents that should hold a shard, as the shard's own log records them.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Placement {
+    /// The version of the catalog that chose the target. It is zero, without a target, until the first move.
+    pub(crate) version: u64,
+    pub(crate) target: Vec<u64>,
+}
+
+/// The command that waits for an agent's replicas to move.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Departure {
+    /// The agent has asked to leave.
+    Leave,
+    /// An operator removes the agent.
+    Remove {
+        /// The name of the learner that should get its vote in the main log.
+        replace_with: Option<String>,
     },
 }

@@ -7,7 +7,7 @@
 
 use super::bootstrap::Bootstrap;
 pub use super::bootstrap::Registration;
-use super::catalog_command::CatalogCommand;
+use super::catalog_command::{CatalogCommand, Placement};
 use super::settings::Settings;
 use super::traits::{ApplyContext, Machine};
 use crate::codec;
@@ -74,6 +74,9 @@ pub enum Command {
     /// Changes the catalog of topics, and leaves the registry as it is. Requires feature level 8.
     #[doc(hidden)]
     Catalog(CatalogCommand),
+    /// In the log of a shard, records the agents that should hold its replicas. An older placement is ignored.
+    #[doc(hidden)]
+    Place(Placement),
 }
 
 /// A Raft role that an operator has pinned. The autopilot does not change it.
@@ -124,6 +127,9 @@ pub enum RegistryItem {
     Settings(Settings),
     /// The feature level (cluster-wide format version), if it was ever raised.
     Level(u32),
+    /// The placement of a shard, if it has ever moved.
+    #[doc(hidden)]
+    Placed(Placement),
 }
 
 /// The member registry after the commands applied so far.
@@ -142,6 +148,8 @@ pub struct Registry {
     settings: Option<Settings>,
     /// The feature level (cluster-wide format version), or zero if it was never raised.
     level: u32,
+    /// In the log of a shard, the newest placement.
+    placement: Placement,
 }
 
 impl Machine for Registry {
@@ -193,7 +201,8 @@ impl Registry {
         let settings = self.settings.clone().map(RegistryItem::Settings);
         let level = Some(self.level).filter(|level| *level > 0).map(RegistryItem::Level);
         let node_items = holds.chain(departed).chain(superseded).chain(forgotten);
-        node_items.chain(draining).chain(pinned).chain(removed).chain(settings).chain(level)
+        let placed = (self.placement.version > 0).then(|| RegistryItem::Placed(self.placement.clone()));
+        node_items.chain(draining).chain(pinned).chain(removed).chain(settings).chain(level).chain(placed)
     }
 
     /// Loads one item from a checkpoint.
@@ -208,6 +217,7 @@ impl Registry {
             RegistryItem::Removed(node, heir) => drop(self.removed.insert(node, heir)),
             RegistryItem::Settings(settings) => self.settings = Some(settings),
             RegistryItem::Level(level) => self.level = level,
+            RegistryItem::Placed(placement) => self.placement = placement,
         }
     }
 
@@ -262,7 +272,8 @@ impl Registry {
             }
             Command::Configure(settings) => self.settings = Some(settings),
             Command::RaiseLevel { level } => self.level = self.level.max(level),
-            Command::Catalog(_) => {}
+            Command::Place(placement) if placement.version > self.placement.version => self.placement = placement,
+            Command::Catalog(_) | Command::Place(_) => {}
         }
     }
 
@@ -325,6 +336,11 @@ impl Registry {
     #[must_use]
     pub fn level(&self) -> u32 {
         self.level.max(LEVEL_BASE)
+    }
+
+    /// Returns the newest placement in the log of a shard.
+    pub(crate) fn placement(&self) -> &Placement {
+        &self.placement
     }
 
     /// Returns whether an operator has forgotten or removed this node.

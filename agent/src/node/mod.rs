@@ -14,7 +14,7 @@
 //! | `operations` | drain, promote, remove, leave, and the other operations on members |
 //! | `autopilot` | membership changes by the leader, one step at a time |
 //! | `shards` | the catalog of topics, and this agent's replicas of shards |
-//! | `placement` | choosing the agents that hold a shard |
+//! | `placement` | choosing the agents that hold a shard, at first and when agents come and go |
 //! | `report` | status, members and diagnostics |
 
 mod admission;
@@ -76,6 +76,7 @@ use broadcast::Broadcaster;
 use host::Host;
 use links::Links;
 use operations::{Operations, OwnTags};
+use placement::Planner;
 use quorate_raft::{Mono, Now};
 use replica::Replica;
 use report::{Publisher, ReportSources};
@@ -90,6 +91,7 @@ pub struct Node {
     formation: formation::Formation,
     operations: Operations,
     autopilot: Autopilot,
+    planner: Planner,
     broadcast: Broadcaster,
     shards: Shards,
     publisher: Publisher,
@@ -128,6 +130,7 @@ impl Node {
             links: Links::new(formation.is_local()),
             operations: Operations::new(own_tags),
             autopilot: Autopilot::default(),
+            planner: Planner::default(),
             publisher: Publisher::new(replica.cx.raft.committed()),
             pending_input_at: None,
             host,
@@ -340,6 +343,7 @@ impl Node {
             return;
         }
         let requested = self.operations.next_command(&self.host, &self.replica.cx, now);
+        let requested = requested.or_else(|| self.planner.next_command(&self.host, &self.replica.cx, now));
         let Some((ticket, step)) = self.autopilot.next(&self.host, &mut self.replica.cx, now, requested) else {
             return self.replica.propose_marker(&self.host, now);
         };

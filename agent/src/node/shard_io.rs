@@ -91,7 +91,7 @@ pub enum ShardInput {
     Created(ShardKey, Result<(), String>),
     /// Answers `Open`. Storage inputs of the opened log may follow, but none of an earlier opening.
     Opened(ShardKey, Result<Box<OpenedShard>, String>),
-    /// Answers `Delete`.
+    /// Answers `Delete` and `Release`.
     Deleted(ShardKey, Result<(), String>),
     /// The size of an open shard on disk, in bytes. It may be reported at any time.
     Size(ShardKey, u64),
@@ -117,6 +117,8 @@ pub enum ShardOutput {
     },
     /// Close the log if it is open, and remove its folder durably. Report success if there is none.
     Delete(ShardKey),
+    /// Like `Delete`, but the shard continues on other agents.
+    Release(ShardKey),
     /// The routes have changed. No input answers this.
     Routes(Arc<Routes>),
 }

@@ -1,6 +1,7 @@
 //! The messages between agents about the catalog and about their replicas of shards. They are sent only after topics
 //! have been enabled, which requires feature level 8.
 
+use crate::machine::catalog_command::Placement;
 use crate::topics::ReplicaProblemKind;
 use serde::{Deserialize, Serialize};
 
@@ -44,12 +45,15 @@ pub struct CatalogDigest {
 pub struct ReplicaReport {
     /// The agent's setting `shard_replicas_max`, or less if the limit on open files is low.
     pub(crate) replicas_max: u32,
-    /// The number of further replicas that fit on the agent's disk.
+    /// The number of further empty replicas that fit on the agent's disk.
     pub(crate) disk_slots: u32,
     /// The shards that the agent leads.
     pub(crate) led: Vec<LedShard>,
-    /// The seeds of the tombstones that name the agent, and whose folders are gone.
+    /// The seeds of the replicas that the agent must delete, and whose folders are gone.
     pub(crate) released: Vec<u64>,
+    /// The seeds of the replicas that the agent runs although the catalog does not name it for them.
+    #[serde(default)]
+    pub(crate) unlisted: Vec<u64>,
     pub(crate) problems: Vec<FolderProblem>,
 }
 
@@ -65,6 +69,26 @@ pub(crate) struct LedShard {
     pub(crate) first: u64,
     pub(crate) next: u64,
     pub(crate) bytes: u64,
+    /// The members that are not connected and do not respond.
+    #[serde(default)]
+    pub(crate) silent: Vec<u64>,
+    /// The newest committed placement in the shard's log.
+    #[serde(default)]
+    pub(crate) placement: Placement,
+    /// The progress towards that placement. `None` means that its target is the committed configuration.
+    #[serde(default)]
+    pub(crate) progress: Option<MoveProgress>,
+}
+
+/// The progress of a move, as the shard's leader sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MoveProgress {
+    /// The new members that cannot become voters yet.
+    pub(crate) lagging: Vec<u64>,
+    /// The part of the log's entries that the slowest of them has.
+    pub(crate) percent: u8,
+    /// The time since the slowest of them last received an entry.
+    pub(crate) stalled_secs: u32,
 }
 
 /// A problem with the folder of a shard.

@@ -143,8 +143,10 @@ impl Shards {
                     Err(error) => ShardInput::Opened(key, Err(cause(error))).into(),
                 });
             }
-            ShardOutput::Delete(key) => {
-                let closing = self.remove(key, shard_table::deleted(key.number));
+            ShardOutput::Delete(key) | ShardOutput::Release(key) => {
+                let why =
+                    if matches!(output, ShardOutput::Delete(_)) { shard_table::deleted } else { shard_table::moved };
+                let closing = self.remove(key, why(key.number));
                 self.set_pending(key, false);
                 self.spawn(Arc::clone(&self.delete_permits), closing, move || {
                     ShardInput::Deleted(key, folders.delete(key).map_err(cause)).into()

@@ -396,7 +396,7 @@ impl InvariantChecker {
                 }
                 self.superseded.extend(former);
             }
-            Ok(Command::Catalog(_)) => {}
+            Ok(Command::Catalog(_) | Command::Place(_)) => {}
             Ok(Command::Configure(settings)) => self.settings = Some(settings),
             Ok(Command::RaiseLevel { level }) => {
                 let before = self.level.replace((level, entry.header().index.0)).map_or(0, |(level, _)| level);

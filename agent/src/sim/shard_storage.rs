@@ -48,7 +48,7 @@ impl World {
                 self.machines[machine].close_shard(key);
                 reset.map_or(FolderStep::Open(key), |start| FolderStep::Reset(key, log_id, start))
             }
-            ShardOutput::Delete(key) => {
+            ShardOutput::Delete(key) | ShardOutput::Release(key) => {
                 self.checker.on_folder_delete(&self.machines[machine], key);
                 self.machines[machine].close_shard(key);
                 FolderStep::RenameAway(key)

@@ -20,6 +20,7 @@ fn topic(states: &[TopicState]) -> ShardCase {
         first: 0,
         next: 0,
         bytes: 0,
+        moving: None,
         addrs: Vec::new(),
         impaired: vec!["n3".into()],
         removed: Vec::new(),

@@ -24,16 +24,20 @@ pub(super) struct Observer {
 impl Observer {
     /// Updates the member health tracker, and reports unreachable members to the leader if a report is due.
     pub(super) fn tick(&mut self, host: &mut Host, cx: &mut Context, now: Now) {
-        let (gone, unresponsive) = {
+        let (gone, gone_agents, unresponsive) = {
             let group = Group::new(host, cx, now);
             let members = cx.raft.configuration().members().into_iter().filter(|n| *n != host.me);
             let gone: BTreeSet<NodeId> = members.filter(|n| is_gone(&group, *n)).collect();
-            (gone, unresponsive(&group))
+            // Any registered agent may hold replicas of shards, or be expected to take some.
+            let agents = cx.state.catalog.is_enabled().then(|| cx.state.registry.nodes()).into_iter().flatten();
+            let agents = agents.filter_map(|it| NodeId::new(it.node)).filter(|n| *n != host.me && is_gone(&group, *n));
+            let gone_agents: BTreeSet<NodeId> = agents.chain(gone.iter().copied()).collect();
+            (gone, gone_agents, unresponsive(&group))
         };
         host.liveness.tick(now.mono);
         host.liveness.renewed(host.members.renewals());
         unresponsive.into_iter().for_each(|node| host.liveness.mark_unresponsive(node));
-        host.liveness.down(&gone);
+        host.liveness.down(&gone_agents);
         self.report_to_leader(host, cx, now, &gone);
     }
 

@@ -53,8 +53,24 @@ impl Group<'_> {
             let name = self.name_of(not_confirming[0].get());
             return Some(format!("is unknown to gossip, and {name} does not confirm that it is gone"));
         }
-        let leading_for = self.host.liveness.since(self.leading.watched_from);
-        (leading_for < NEW_LEADER_GRACE.min(dead_after))
+        self.is_new_leader(dead_after)
             .then(|| format!("has been watched by this leader for less than {}", format_duration(NEW_LEADER_GRACE)))
+    }
+
+    /// Returns whether this leader has found the agent `node` gone for `replace_after`. The caller needs a witness.
+    pub(crate) fn seems_dead(&self, node: u64) -> bool {
+        let dead_after = self.settings(self.host).replace_after();
+        self.host.liveness.down_for(node).is_some_and(|gone| gone >= dead_after) && !self.is_new_leader(dead_after)
+    }
+
+    /// Returns whether `node` has been up for the stabilization time.
+    pub(crate) fn is_stable(&self, node: u64) -> bool {
+        let liveness = &self.host.liveness;
+        let up_for = if node == self.host.me.get() { liveness.clock() } else { liveness.stable_for(node) };
+        up_for >= self.settings(self.host).stabilization(self.flap_count(node))
+    }
+
+    fn is_new_leader(&self, dead_after: Duration) -> bool {
+        self.host.liveness.since(self.leading.watched_from) < NEW_LEADER_GRACE.min(dead_after)
     }
 }

@@ -25,10 +25,12 @@ impl ShardDirectory {
         self.reports.get(&node).is_some_and(|report| report.problems.iter().any(|problem| problem.seed == shard.seed()))
     }
 
-    /// Returns the holder that reports to lead `shard` in the highest term, and its report.
+    /// Returns the agent that reports to lead `shard` in the highest term, and its report. That agent is a holder unless
+    /// this catalog is older than the shard's last move.
     pub(crate) fn leader_of(&self, shard: &Shard) -> Option<(u64, &LedShard)> {
         let seed = shard.seed();
         let claim = |node: &u64| Some((*node, self.reports.get(node)?.led.iter().find(|led| led.seed == seed)?));
-        shard.holders.iter().filter_map(claim).max_by_key(|(_, led)| led.term)
+        let by_holder = shard.holders.iter().filter_map(claim).max_by_key(|(_, led)| led.term);
+        by_holder.or_else(|| self.reports.keys().filter_map(claim).max_by_key(|(_, led)| led.term))
     }
 }

@@ -106,7 +106,9 @@ impl Leaving {
 
     /// Publishes the lifecycle flags to the other components and re-arms the timer.
     fn publish(&self, host: &mut Host, cx: &mut Context, now: Now) {
-        host.lifecycle.is_leaving = !matches!(self, Self::Staying);
+        // Moving the replicas may take hours, during which the agent must serve its shards.
+        let serves = matches!(self, Self::Requesting { .. }) && replicas_held(host) > 0;
+        host.lifecycle.is_leaving = !matches!(self, Self::Staying) && !serves;
         host.lifecycle.is_shut_out = matches!(self, Self::Removed { until } if *until <= now.mono);
         let deadline = match self {
             Self::Requesting { deadline, .. } => Some(*deadline),
@@ -163,7 +165,7 @@ impl Leaving {
             }
             // A rejection is final only if this was the first removal request. Otherwise an earlier request may already
             // have recorded the departure.
-            Err(failure) if failure.code == Code::Refused && *tries == 1 => {
+            Err(failure) if failure.code == Code::Refused && *tries == 1 || failure.code == Code::Conflict => {
                 cx.answer(*request, Err(failure));
                 *self = Self::Staying;
             }
@@ -230,7 +232,19 @@ fn is_removed(host: &Host, cx: &Context) -> bool {
     leader_says_departed || (cx.is_out_of_group(host) && cx.state.registry.has_departed(host.me.get()))
 }
 
+fn replicas_held(host: &Host) -> usize {
+    host.shards.content().held_by(host.me.get()).count()
+}
+
 fn not_left_in_time(host: &Host, cx: &Context, tries: u32) -> Failure {
+    if host.shards.content().retiring.contains_key(&host.me.get()) {
+        let what = format!("it has begun, but this agent still holds {} replicas of shards", replicas_held(host));
+        let hint = format!(
+            "keep the agent running: it leaves by itself once they have moved. Repeat the command to wait for it, or cancel it with `quorate drain --undo {}`",
+            host.options.name
+        );
+        return Failure { code: Code::Unknown, effect: Effect::Unknown, what, hint };
+    }
     let why = cx.why_no_leader(host);
     if tries == 0 {
         let hint = "the agent stays a member; repeat the command when `quorate status` shows a leader";

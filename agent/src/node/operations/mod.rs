@@ -142,10 +142,10 @@ impl Operations {
         self.pending.leadership_lost(host, cx);
     }
 
-    /// Returns the next member registry command to propose for a pending operation or for the progress of a topic, with a
+    /// Returns the next member registry command to propose for a pending operation or for an agent whose replicas have moved, with a
     /// description for operators.
     pub(crate) fn next_command(&mut self, host: &Host, cx: &Context, now: Now) -> Option<(Command, String)> {
-        self.pending.next_command().or_else(|| validators::topics::reported_progress(&Group::new(host, cx, now)))
+        self.pending.next_command().or_else(|| validators::retirement::next_departure(&Group::new(host, cx, now)))
     }
 
     // Responses and connection events.

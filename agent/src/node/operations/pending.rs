@@ -74,8 +74,27 @@ impl PendingOperations {
         let checked =
             cx.needs_level(host, level::LEVEL_OPERATE).and_then(|()| resolve_target(host, cx, &name, node, &verb));
         match checked {
-            Ok(node) => self.add(cx, now, requester, deadline, OperationKind::Operate { name, node, verb }),
+            Ok(node) => {
+                if matches!(verb, Verb::Undrain) && cx.state.catalog.content().retiring.contains_key(&node) {
+                    self.cancel_departure(cx, node);
+                }
+                self.add(cx, now, requester, deadline, OperationKind::Operate { name, node, verb });
+            }
             Err(failure) => cx.respond(requester, Err(failure)),
+        }
+    }
+
+    /// Fails the pending `remove` and `leave` of `node`, which would otherwise start again.
+    fn cancel_departure(&mut self, cx: &mut Context, node: u64) {
+        let is_departure = |operation: &mut PendingOperation| match operation.kind {
+            OperationKind::Leave { node: it } | OperationKind::Operate { node: it, verb: Verb::Remove { .. }, .. } => {
+                it == node
+            }
+            _ => false,
+        };
+        for operation in self.all.extract_if(.., is_departure) {
+            let what = "an operator has cancelled the departure with `quorate drain --undo`";
+            cx.respond(operation.requester, Err(not_applied(Code::Conflict, what, "the agent stays a member")));
         }
     }
 

@@ -78,6 +78,7 @@ impl Replica {
         let cx = Context {
             raft: RaftHandle::new(restore_raft(host, &boot, seed, now)),
             shard,
+            is_outside_shard: false,
             log_id: boot.meta.log_id,
             had_log: boot.meta.log_id.is_some(),
             record_bytes_max: options.record_bytes_max,

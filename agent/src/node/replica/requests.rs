@@ -48,7 +48,12 @@ impl Replica {
         kind: RequestKind,
     ) -> Option<RequestKind> {
         let operator = (Requester::Operator(id), deadline);
+        let is_outside = self.cx.is_outside_shard;
         let mut to_leader = |request| {
+            // A replica outside the shard's group knows no leader.
+            if let Some(failure) = self.cx.refusal_for_clients(host).filter(|_| is_outside) {
+                return self.cx.reply(id, Err(failure));
+            }
             let unserved = self.route_to_leader(host, now, operator, request);
             assert!(unserved.is_none(), "a replica serves the requests about its log");
         };
@@ -60,8 +65,9 @@ impl Replica {
             RequestKind::Machine { request, .. } => to_leader(LeaderRequest::Machine(request)),
             RequestKind::Transfer { to, .. } => to_leader(LeaderRequest::Transfer { to }),
             RequestKind::Keys { request, .. } => self.request_keys(host, now, operator, request),
-            RequestKind::Barrier | RequestKind::Await { .. } if host.lifecycle.is_drained => {
-                let failure = host.drained_failure().map(|failure| Failure { effect: Effect::None, ..failure });
+            RequestKind::Barrier | RequestKind::Await { .. } if host.lifecycle.is_drained || is_outside => {
+                let failure =
+                    self.cx.refusal_for_clients(host).map(|failure| Failure { effect: Effect::None, ..failure });
                 failure.into_iter().for_each(|failure| self.cx.reply(id, Err(failure)));
             }
             RequestKind::Barrier => self.read_barrier(host, now, (Requester::Client(id), deadline)),

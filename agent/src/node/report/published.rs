@@ -54,11 +54,12 @@ impl Publisher {
             next.log_id = cx.log_id.or(cx.outside_view(host).map(|view| view.log_id));
             next.has_log = (cx.in_raft(host) || cx.applied.index > LogIndex::ZERO && !is_outside)
                 && !log.divergence.is_outvoted()
-                && !cx.applied.lacks_state;
+                && !cx.applied.lacks_state
+                && !cx.is_outside_shard;
             next.record_bytes_max = cx.record_bytes_max;
             next.stopping = host.lifecycle.is_leaving || host.lifecycle.is_stopping;
             next.is_short = cx.disk.is_low();
-            next.drained = host.lifecycle.is_drained;
+            next.drained = host.lifecycle.is_drained || cx.is_outside_shard;
             next.replicas = replicas(host, cx).into();
             next.lost = log.repair.lost();
         }

@@ -6,7 +6,7 @@ use crate::machine::catalog::{Content, Phase, Shard, Topic};
 use crate::node::host::Host;
 use crate::node::shard_io::{Route, Routes};
 use crate::spelling::nearest;
-use crate::topics::{ReplicaProblem, ShardInfo, TopicFilter, TopicInfo, TopicResponse, TopicState};
+use crate::topics::{MoveInfo, ReplicaProblem, ShardInfo, TopicFilter, TopicInfo, TopicResponse, TopicState};
 use std::net::SocketAddr;
 
 /// The maximum number of problems in one response.
@@ -67,7 +67,8 @@ fn shard_info(host: &Host, catalog: &Content, topic: &Topic, number: u32, shard:
         Some(led) => led.impaired.contains(node),
         None => **node != host.me.get() && !host.peers.is_up(**node),
     };
-    let voters: Vec<u64> = led.map_or_else(|| shard.holders.iter().copied().collect(), |led| led.voters.clone());
+    let members = if shard.is_moving() && !shard.is_deleted { &shard.previous } else { &shard.holders };
+    let voters: Vec<u64> = led.map_or_else(|| members.iter().copied().collect(), |led| led.voters.clone());
     let impaired = sorted(&mut voters.iter().filter(is_impaired));
     let state = match leader {
         _ if shard.is_deleted => TopicState::Deleting,
@@ -78,6 +79,17 @@ fn shard_info(host: &Host, catalog: &Content, topic: &Topic, number: u32, shard:
         None => TopicState::Unavailable,
     };
     let margin = (voters.len() - impaired.len()).saturating_sub(voters.len() / 2 + 1);
+    let moving = (shard.is_moving() && !shard.is_deleted).then(|| {
+        let current = led.filter(|led| led.placement.version == shard.placed);
+        let progress = current.map(|led| led.progress.as_ref().map_or((99, 0), |it| (it.percent, it.stalled_secs)));
+        let (percent, stalled_secs) = progress.unwrap_or_default();
+        MoveInfo {
+            from: sorted(&mut shard.previous.iter().filter(|node| !shard.target.contains(node))),
+            to: sorted(&mut shard.target.iter().filter(|node| !shard.previous.contains(node))),
+            percent: percent.min(99),
+            stalled_secs,
+        }
+    });
     ShardInfo {
         shard: number,
         log_id: shard.log_id,
@@ -91,6 +103,7 @@ fn shard_info(host: &Host, catalog: &Content, topic: &Topic, number: u32, shard:
         first: led.map_or(0, |led| led.first),
         next: led.map_or(0, |led| led.next),
         bytes: led.map_or(0, |led| led.bytes),
+        moving,
         addrs: holders_by_preference(host, catalog, shard).filter_map(|node| addr_of(host, node)).collect(),
         impaired,
         removed: sorted(&mut voters.iter().filter(|node| catalog.is_gone(**node))),
@@ -118,13 +131,15 @@ pub(crate) fn routes(host: &Host) -> Routes {
     Routes { last_shard: catalog.last_shard, shards: catalog.live_shards().map(route).collect() }
 }
 
-/// Returns the holders of a shard: the leader first, and those that are drained or not connected last.
+/// Returns the holders of a shard: the leader first, and those that are new, drained or not connected last.
 fn holders_by_preference(host: &Host, catalog: &Content, shard: &Shard) -> impl Iterator<Item = u64> {
     let leader = host.shards.leader_of(shard).map(|(node, _)| node);
     let mut holders: Vec<u64> = shard.holders.iter().copied().filter(|node| !catalog.is_gone(*node)).collect();
+    holders.extend(leader.filter(|leader| !holders.contains(leader)));
     holders.sort_by_key(|node| {
         let is_connected = *node == host.me.get() || host.peers.is_up(*node);
-        (Some(*node) != leader, !is_connected, catalog.is_draining(*node), shard.target.first() != Some(node))
+        let may_refuse = catalog.is_draining(*node) || shard.is_moving() && !shard.previous.contains(node);
+        (Some(*node) != leader, !is_connected, may_refuse, shard.target.first() != Some(node))
     });
     holders.into_iter()
 }

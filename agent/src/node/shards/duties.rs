@@ -1,24 +1,32 @@
-//! What the leader of a shard does in place of the main log's autopilot: it raises the feature level, and hands
-//! leadership to the preferred agent or, at shutdown, to any other.
+//! What the leader of a shard does in place of the main log's autopilot: it raises the feature level, moves
+//! replicas, and hands leadership to the preferred agent or, before it stops or moves away, to any other.
 
+use super::moves::{self, ProgressMeter, Step};
 use crate::machine::registry::Command;
 use crate::node::group::Group;
 use crate::node::host::Host;
+use crate::node::io::Level;
 use crate::node::replica::Replica;
 use crate::node::replica::context::{Signal, Transfer};
-use quorate_raft::{LogIndex, Mono, NodeId, Now, mutant};
+use quorate_raft::{LogIndex, Mono, NodeId, Now, Term, mutant};
 use std::time::Duration;
 
 /// How long a leader leads before it transfers to the preferred agent, and between two attempts. It bounds how often
 /// balancing interrupts appends, and how soon it undoes an operator's transfer.
 const PREFERRED_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval between the attempts of a leader that moves away to transfer leadership.
+const MOVING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The progress of the leader's duties.
 #[derive(Debug, Default)]
 pub(super) struct Duties {
-    /// The ticket of the uncommitted entry that raises the level.
-    raising: Option<u64>,
+    pub(super) progress: ProgressMeter,
+    /// The ticket of the uncommitted entry that was proposed here.
+    proposed: Option<u64>,
+    /// The term that this replica leads, and the preferred leader at its start. That is forgotten after a move.
+    term: Option<(Term, Option<u64>)>,
     preferred_not_before: Mono,
+    moving_not_before: Mono,
     has_transferred_to_stop: bool,
     /// The last time at which this replica was transferring leadership.
     transferring_at: Option<Mono>,
@@ -35,12 +43,22 @@ impl Duties {
                 self.transferring_at = Some(now.mono);
                 cx.signal(Signal::Transfer(Transfer::Stopping));
             }
-        } else if cx.is_ready_leader()
-            && now.mono >= self.preferred_not_before
-            && let Some(preferred) = preferred_successor(&Group::new(host, cx, now))
-        {
-            self.preferred_not_before = now.mono.after(PREFERRED_INTERVAL);
-            cx.signal(Signal::TransferToOneOf([preferred].into(), Transfer::Preferred));
+        } else if cx.is_ready_leader() && self.proposed.is_none() {
+            let (term, preferred) = (cx.raft.term(), cx.preferred_leader(host));
+            self.term.take_if(|(led, _)| *led != term);
+            let is_planned = self.term.get_or_insert((term, preferred)).1 != preferred;
+            let group = Group::new(host, cx, now);
+            if now.mono >= self.preferred_not_before
+                && let Some(preferred) = preferred_successor(&group, is_planned)
+            {
+                self.preferred_not_before = now.mono.after(PREFERRED_INTERVAL);
+                cx.signal(Signal::TransferToOneOf([preferred].into(), Transfer::Preferred));
+            } else if now.mono >= self.moving_not_before
+                && let Some(successor) = moves::successor_of_moving_leader(&group)
+            {
+                self.moving_not_before = now.mono.after(MOVING_INTERVAL);
+                cx.signal(Signal::TransferToOneOf([successor].into(), Transfer::Moving));
+            }
         }
     }
 
@@ -51,37 +69,47 @@ impl Duties {
         has_lingered && !must_transfer && !replica.cx.leading.is_transferring
     }
 
-    /// Proposes the entry that raises the level, or else a checkpoint marker if one is due.
+    /// Proposes the entry that raises the level, the next step of a move, or a checkpoint marker, if one is due.
     pub(super) fn propose(&mut self, host: &Host, replica: &mut Replica, now: Now) {
         let cx = &mut replica.cx;
         let is_settled =
             cx.raft.configuration_index() <= cx.raft.committed() && cx.raft.configuration().outgoing.is_empty();
-        if !cx.is_ready_leader() || !cx.is_applied() || !is_settled || self.raising.is_some() {
+        if !cx.is_ready_leader() || !cx.is_applied() || !is_settled || self.proposed.is_some() {
             return;
         }
         // The catalog has the level. Asking the members would block a shard whose initial member died before it started.
         let level = host.shards.content().level;
         let waits = mutant!(ShardLevelWaitsForAll) && cx.least_support(host).is_none_or(|(least, _)| least.is_none());
         if cx.state.registry.level() < level && !waits {
-            let ticket = *self.raising.insert(cx.token());
-            replica.propose_registry(host, now, ticket, &Command::RaiseLevel { level });
-        } else {
-            replica.propose_marker(host, now);
+            let ticket = *self.proposed.insert(cx.token());
+            return replica.propose_registry(host, now, ticket, &Command::RaiseLevel { level });
+        }
+        let step = if cx.leading.is_transferring { None } else { moves::next_step(&Group::new(host, cx, now)) };
+        let Some(step) = step else { return replica.propose_marker(host, now) };
+        self.term = Some((cx.raft.term(), None));
+        let ticket = *self.proposed.insert(cx.token());
+        match step {
+            Step::Record(placement) => replica.propose_registry(host, now, ticket, &Command::Place(placement)),
+            Step::Change { voters, learners, why } => {
+                cx.note(Level::Info, why);
+                replica.propose_configuration(now, ticket, voters, learners);
+            }
         }
     }
 
     /// Returns whether `ticket` belonged to an entry that was proposed here.
     pub(super) fn on_outcome(&mut self, ticket: u64) -> bool {
-        self.raising.take_if(|raising| *raising == ticket).is_some()
+        self.proposed.take_if(|proposed| *proposed == ticket).is_some()
     }
 }
 
-/// Returns the first agent of the shard's target, if it should take over now.
-fn preferred_successor(group: &Group<'_>) -> Option<NodeId> {
+/// Returns the first agent of the shard's target, if it should take over now. `is_planned` means that the placement has
+/// changed under this leader, which therefore need not have led for a while.
+fn preferred_successor(group: &Group<'_>, is_planned: bool) -> Option<NodeId> {
     let preferred = NodeId::new(group.preferred_leader(group.host)?).filter(|node| *node != group.host.me)?;
     let (term, since) = group.leading.since?;
     let is_first_leader = group.raft.term_at(LogIndex(2)) == Some(term);
-    if !is_first_leader && group.now.mono.since(since) < PREFERRED_INTERVAL {
+    if !is_first_leader && !is_planned && group.now.mono.since(since) < PREFERRED_INTERVAL {
         return None;
     }
     let (node, flaps) = (preferred.get(), group.flap_count(preferred.get()));

@@ -1,7 +1,7 @@
 //! Decides which folders of shards this agent creates, opens and deletes.
 //!
-//! A disk creates the folder of a log at most once, and records that in its catalog file before the replica sends
-//! anything. Only a tombstone deletes a folder.
+//! A disk records in its catalog file that it has a folder for a log before the replica sends anything. It creates another
+//! only if the file has the vote of the last one. Only a tombstone or a finished move deletes a folder.
 
 use super::store::CatalogStore;
 use crate::checkpoint;
@@ -11,9 +11,10 @@ use crate::machine::bootstrap::Bootstrap;
 use crate::machine::catalog::{Content, Shard};
 use crate::node::shard_io::{ShardKey, ShardOutput};
 use crate::node::shard_message::FolderProblem;
+use crate::node::stored_catalog::KeptVote;
 use crate::topics::ReplicaProblemKind;
 use quorate_raft::wal::{Batch, CHAIN_GENESIS, Entry, EntryFields, EntryKind};
-use quorate_raft::{HardState, LogIndex, Mono, Term, Wall, mutant};
+use quorate_raft::{HardState, LogIndex, Mono, NodeId, Position, Term, Wall, mutant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -70,29 +71,36 @@ impl Folders {
     pub(super) fn next_operations(&mut self, me: u64, store: &mut CatalogStore, now: Mono) -> Vec<ShardOutput> {
         let catalog = store.durable().catalog.clone();
         let (content, mut outputs) = (catalog.content(), Vec::new());
-        for (&number, shard) in content.shards.iter().filter(|(_, shard)| shard.holders.contains(&me)) {
+        for (&number, shard) in &content.shards {
             let key = key_of(number, shard);
-            let failed = match self.all.get(&key) {
+            let (folder, is_holder) = (self.all.get(&key), shard.holders.contains(&me));
+            let must_go = shard.is_deleted || shard.former.contains(&me);
+            let failed = match folder {
+                None if must_go || !is_holder => continue,
                 Some(Folder::Busy) => continue,
                 Some(Folder::Open) if !shard.is_deleted => continue,
-                Some(Folder::Failed { operation: Operation::Open, .. }) if shard.is_deleted => None,
+                Some(Folder::Failed { operation: Operation::Open, .. }) if must_go => Some(Operation::Open),
                 Some(Folder::Failed { retry_at, .. }) if now < *retry_at => continue,
                 Some(Folder::Failed { operation, .. }) => Some(*operation),
                 Some(Folder::Open | Folder::Closed) | None => None,
             };
-            let is_listed = self.all.contains_key(&key);
-            let was_created = || store.durable().created.contains(&key.seed);
+            let (was_created, kept) =
+                (store.durable().created.contains(&key.seed), store.durable().kept.get(&key.seed));
             let output = if shard.is_deleted {
-                (is_listed && !mutant!(TombstoneIgnored)).then_some(ShardOutput::Delete(key))
-            } else if !is_listed || failed == Some(Operation::Create) {
-                let may_create =
-                    shard.initial_members.contains_key(&me) && (!was_created() || mutant!(ShardCreatedTwice));
-                let bootstrap = content.topic_of(number).filter(|_| may_create).and_then(|(_, it)| shard.bootstrap(it));
-                bootstrap.map(|bootstrap| ShardOutput::Create(key, first_batch(number, &bootstrap)))
-            } else if was_created() {
+                (!mutant!(TombstoneIgnored)).then_some(ShardOutput::Delete(key))
+            } else if store.is_saving_vote(key.seed) {
+                None
+            } else if must_go && (kept.is_some() || failed.is_some() || !was_created) {
+                Some(ShardOutput::Release(key))
+            } else if folder.is_none() || failed == Some(Operation::Create) {
+                let may_create = is_holder && (!was_created || kept.is_some() || mutant!(ShardCreatedTwice));
+                may_create.then(|| ShardOutput::Create(key, first_batch(me, content, (number, shard), kept)))
+            } else if was_created && kept.is_none() {
+                // A replica that must go opens too, because only its log has the vote that must be kept.
                 Some(ShardOutput::Open { key, log_id: shard.log_id, reset: None })
             } else {
                 store.note_created(key.seed);
+                store.keep_vote(key.seed, None);
                 None
             };
             if let Some(output) = output {
@@ -114,6 +122,11 @@ impl Folders {
         self.all.insert(key, Folder::Busy);
     }
 
+    /// Records that the replica of an open folder has stopped.
+    pub(super) fn closed(&mut self, key: ShardKey) {
+        self.all.insert(key, Folder::Closed);
+    }
+
     /// Records the result of an operation. Returns whether it is an error that differs from the last one.
     pub(super) fn finished(&mut self, now: Mono, key: ShardKey, operation: Operation, error: Option<&str>) -> bool {
         let Some(error) = error else {
@@ -131,11 +144,18 @@ impl Folders {
         self.errors.insert(key, error.clone()) != Some(error)
     }
 
-    /// Returns the seeds of the tombstones that name this agent, and whose folders are gone.
+    /// Returns the seeds of the replicas that this agent must delete, and whose folders are gone.
     pub(super) fn released(&self, me: u64, catalog: &Content) -> Vec<u64> {
-        let tombstones = catalog.shards.iter().filter(|(_, shard)| shard.is_deleted && shard.holders.contains(&me));
-        let keys = tombstones.map(|(number, shard)| key_of(*number, shard));
+        let must_go = |shard: &Shard| shard.former.contains(&me) || shard.is_deleted && shard.holders.contains(&me);
+        let keys = catalog.shards.iter().filter(|(_, shard)| must_go(shard)).map(|(number, it)| key_of(*number, it));
         keys.filter(|key| !self.all.contains_key(key) || mutant!(TombstoneIgnored)).map(|key| key.seed).collect()
+    }
+
+    /// Returns the seeds of the folders whose shards are in the catalog, but do not name this agent.
+    pub(super) fn unlisted(&self, me: u64, catalog: &Content) -> Vec<u64> {
+        let others = catalog.live_shards().filter(|(_, it)| !it.holders.contains(&me) && !it.former.contains(&me));
+        let keys = others.map(|(number, shard)| key_of(number, shard));
+        keys.filter(|key| self.all.contains_key(key)).map(|key| key.seed).collect()
     }
 
     /// Returns the folders that are missing, unusable, or not in the stored catalog.
@@ -143,7 +163,8 @@ impl Folders {
         let (stored, content) = (store.durable(), store.durable().catalog.content());
         let problem = |key: ShardKey, kind, what| FolderProblem { shard: key.number, seed: key.seed, kind, what };
         let held = content.held_by(me).map(|(number, shard)| key_of(number, shard));
-        let missing = held.filter(|key| !self.all.contains_key(key) && stored.created.contains(&key.seed));
+        let has_forgotten = |seed: &u64| stored.created.contains(seed) && !stored.kept.contains_key(seed);
+        let missing = held.filter(|key| !self.all.contains_key(key) && has_forgotten(&key.seed));
         let missing =
             missing.map(|key| problem(key, ReplicaProblemKind::Lost, format!("the folder shards/{key} is gone")));
         let failed = self.errors.iter().map(|(key, (operation, error))| {
@@ -167,8 +188,26 @@ impl Folders {
     }
 }
 
-/// Builds the first write of a shard's log. It has no local time, so that all initial members write the same bytes.
-fn first_batch(number: u32, bootstrap: &Bootstrap) -> Batch {
+/// Builds the first write of this agent's replica of a shard. Only an initial member of a shard that has never moved
+/// writes the first entry. Every other replica starts empty, with the vote that an earlier one has left.
+fn first_batch(me: u64, catalog: &Content, (number, shard): (u32, &Shard), kept: Option<&KeptVote>) -> Batch {
+    let is_initial = shard.placed == 0 && shard.initial_members.contains_key(&me) && kept.is_none();
+    let topic = catalog.topic_of(number).filter(|_| is_initial);
+    if let Some(bootstrap) = topic.and_then(|(_, topic)| shard.bootstrap(topic)) {
+        return bootstrap_batch(number, &bootstrap);
+    }
+    let kept = kept.filter(|_| !mutant!(KeptVoteIgnored));
+    let last = kept.map(|kept| Position { index: LogIndex(kept.last.0), term: Term(kept.last.1) });
+    Batch {
+        log_id: Some(shard.log_id),
+        hard_state: kept.map(|kept| HardState { term: Term(kept.term), vote: kept.vote.and_then(NodeId::new) }),
+        suspect: last.filter(|last| last.index > LogIndex::ZERO).map(Some),
+        ..Batch::default()
+    }
+}
+
+/// Builds the write of a log's first entry. It has no local time, so that all initial members write the same bytes.
+fn bootstrap_batch(number: u32, bootstrap: &Bootstrap) -> Batch {
     let fields = EntryFields {
         seed: checkpoint::seed(&bootstrap.log_id),
         index: LogIndex(1),

@@ -6,12 +6,14 @@
 //! | `store` | the catalog file |
 //! | `folders` | creating, opening and deleting the folders of replicas |
 //! | `replicas` | running the open replicas, each an `open_shard` with its leader's `duties` |
+//! | `moves` | the membership changes with which a leader follows the catalog |
 //! | `window` | the send window that the replicas share |
 //! | `reporting` | reports on the replicas, for other agents |
 
 mod distribution;
 mod duties;
 mod folders;
+mod moves;
 mod open_shard;
 mod replicas;
 mod reporting;
@@ -31,7 +33,7 @@ use crate::api::{Code, RequestKind};
 use crate::machine::catalog::Catalog;
 use distribution::Distribution;
 use folders::{Folders, Operation};
-use open_shard::OpenShard;
+use open_shard::{Closing, OpenShard};
 use quorate_raft::{Mono, Now, mutant};
 use replicas::Replicas;
 use reporting::Reporting;
@@ -265,7 +267,7 @@ impl Shards {
             return;
         }
         for (key, reset) in self.replicas.run(host, main, now) {
-            self.replicas.close(main, key.seed, false);
+            self.replicas.close(main, key.seed, Closing::Reset);
             self.folders.reopening(key);
             main.emit(Output::Shards(ShardOutput::Open { key, log_id: reset.log_id, reset: Some(reset.start) }));
         }
@@ -284,9 +286,10 @@ impl Shards {
         self.update_catalog(host, main, now);
         let (main, me) = (&mut main.cx, host.me.get());
         if !host.lifecycle.is_stopping {
+            self.close_moved(host, main, now.mono);
             for output in self.folders.next_operations(me, &mut self.store, now.mono) {
                 if let ShardOutput::Delete(key) = output {
-                    self.replicas.close(main, key.seed, true);
+                    self.replicas.close(main, key.seed, Closing::Deleted);
                 }
                 main.emit(Output::Shards(output));
             }
@@ -309,9 +312,25 @@ impl Shards {
         }
     }
 
+    /// Stops the replicas that have moved away, and stores their votes. Their folders are deleted once that is durable.
+    fn close_moved(&mut self, host: &Host, main: &mut Context, now: Mono) {
+        let catalog = self.store.durable().catalog.clone();
+        let releasable = |replica: &OpenShard| {
+            let shard = catalog.content().shards.get(&replica.key.number).filter(|it| it.seed() == replica.key.seed)?;
+            let has_moved = !shard.is_deleted && shard.former.contains(&host.me.get());
+            (has_moved && replica.may_release(shard.placed, now)).then(|| (replica.key, replica.vote()))
+        };
+        for (key, vote) in self.replicas.iter().filter_map(releasable).collect::<Vec<_>>() {
+            main.note(Level::Info, format!("shard {} has moved away, so this agent deletes its replica", key.number));
+            self.store.keep_vote(key.seed, Some(vote));
+            self.replicas.close(main, key.seed, Closing::Moved);
+            self.folders.closed(key);
+        }
+    }
+
     /// Stores the newest catalog that this agent can trust, and selects the one that it acts on.
     fn update_catalog(&mut self, host: &mut Host, main: &mut Replica, now: Now) {
-        let (has_state, me) = (main.has_valid_state(), host.me.get());
+        let has_state = main.has_valid_state();
         let main = &mut main.cx;
         // A lost file is rebuilt from the first catalog, which must therefore list every shard that this disk has had.
         let version_min =
@@ -320,13 +339,13 @@ impl Shards {
         if let Some(main_log) = main.log_id.filter(|_| has_state && main.state.catalog.is_enabled()) {
             self.distribution.announce(host, main, main_log);
             if is_recent(&main.state.catalog) {
-                self.store.offer(me, main_log, &main.state.catalog);
+                self.store.offer(main_log, &main.state.catalog);
             }
         }
         if let Some((main_log, catalog)) = self.distribution.confirmed(host, main, self.store.latest())
             && is_recent(catalog)
         {
-            self.store.offer(me, main_log, catalog);
+            self.store.offer(main_log, catalog);
         }
         self.distribution.fetch(host, main, now.mono, self.store.latest());
         let stored = self.store.durable();
@@ -344,9 +363,10 @@ impl Shards {
         let disk_slots = main.disk.replica_slots(host.options.disk_reserve_bytes, held);
         reporting::bounded(ReplicaReport {
             replicas_max: self.replicas_max,
-            disk_slots: disk_slots.min(self.replicas_max.into()) as u32,
+            disk_slots: u32::try_from(disk_slots).unwrap_or(u32::MAX),
             led: self.replicas.iter().filter_map(|shard| shard.led.clone()).collect(),
             released: self.folders.released(me, catalog),
+            unlisted: self.folders.unlisted(me, catalog),
             problems: self.folders.problems(me, &self.store),
         })
     }

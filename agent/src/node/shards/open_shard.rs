@@ -1,6 +1,7 @@
 //! Runs the replica of one shard, as `Node` runs that of the main log.
 
 use super::duties::Duties;
+use super::moves;
 use crate::api::{Code, Effect, Failure, RequestKind};
 use crate::node::failures::not_leading;
 use crate::node::group::Group;
@@ -12,12 +13,15 @@ use crate::node::replica::context::{Requester, ShardIdentity, Signal};
 use crate::node::report::Publisher;
 use crate::node::shard_io::{OpenedShard, ShardKey};
 use crate::node::shard_message::LedShard;
-use quorate_raft::{Mono, Now};
+use crate::node::stored_catalog::KeptVote;
+use quorate_raft::{Mono, NodeId, Now};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The delay before entries are sent again that did not fit into the send queue.
 const RESEND_DELAY: Duration = Duration::from_millis(100);
+/// How long a replica that has moved away waits for the responses to requests that it has forwarded.
+const FORWARDED_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A shard's replica with everything that exists once for each log.
 #[derive(Debug)]
@@ -37,6 +41,21 @@ pub(super) struct OpenShard {
     requests: BTreeMap<u64, Effect>,
     /// When to restart the replication to each peer whose send queue was full.
     resend_at: BTreeMap<u64, Mono>,
+    /// The version of the newest placement that the log had when it was opened, whether or not that is committed.
+    placed_at_open: u64,
+    /// The last time at which this replica was a member.
+    member_at: Mono,
+}
+
+/// Why a replica is closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Closing {
+    /// It restarts from a snapshot.
+    Reset,
+    /// Another agent has taken over.
+    Moved,
+    /// Its topic was deleted.
+    Deleted,
 }
 
 /// When a replica must run next.
@@ -60,14 +79,57 @@ impl OpenShard {
         now: Now,
     ) -> Self {
         let OpenedShard { boot, measured, is_unconfirmed } = opened;
+        let placed_at_open = moves::newest_placement(&boot.control);
         let mut replica = Replica::restore(host, boot, measured, Some((identity.clone(), seed)), now);
         if is_unconfirmed {
             replica.resume_unconfirmed_state();
         }
         host.peers.up().for_each(|peer| replica.handle_peer_up(host, now, peer.node));
         let publisher = Publisher::new(replica.cx.raft.committed());
-        let (duties, requests, resend_at) = (Duties::default(), BTreeMap::new(), BTreeMap::new());
-        Self { key, identity, replica, has_input: true, bytes: 0, led: None, publisher, duties, requests, resend_at }
+        let mut shard = Self {
+            key,
+            identity,
+            replica,
+            has_input: true,
+            bytes: 0,
+            led: None,
+            publisher,
+            duties: Duties::default(),
+            requests: BTreeMap::new(),
+            resend_at: BTreeMap::new(),
+            placed_at_open,
+            member_at: now.mono,
+        };
+        shard.update_membership(host, now.mono);
+        shard
+    }
+
+    /// Returns the version of the newest placement that this replica's log is known to have.
+    fn placed(&self) -> u64 {
+        self.placed_at_open.max(self.replica.cx.state.registry.placement().version)
+    }
+
+    /// Determines whether this replica serves clients. One that was removed may never receive the entry that says so.
+    fn update_membership(&mut self, host: &Host, now: Mono) {
+        let (me, shard) = (host.me.get(), host.shards.content().shards.get(&self.key.number));
+        let has_moved = shard.is_some_and(|shard| shard.former.contains(&me) && shard.placed >= self.placed());
+        let cx = &mut self.replica.cx;
+        cx.is_outside_shard = has_moved || !cx.is_in_configuration(me);
+        if !cx.is_outside_shard {
+            self.member_at = now;
+        }
+    }
+
+    /// Returns whether this replica may be deleted by the order of a catalog whose placement has the version `placed`.
+    pub(super) fn may_release(&self, placed: u64, now: Mono) -> bool {
+        let has_answered = self.requests.values().all(|effect| *effect == Effect::None) && self.replica.is_idle();
+        placed >= self.placed() && (has_answered || now.since(self.member_at) >= FORWARDED_TIMEOUT)
+    }
+
+    /// Returns what must remain of this replica if it is deleted.
+    pub(super) fn vote(&self) -> KeptVote {
+        let (hard_state, last) = self.replica.cx.raft.voting_state();
+        KeptVote { term: hard_state.term.0, vote: hard_state.vote.map(NodeId::get), last: (last.index.0, last.term.0) }
     }
 
     /// Serves a client's request. Returns it if it does not concern the log, or asks for a report.
@@ -113,14 +175,15 @@ impl OpenShard {
     }
 
     /// Drives the Raft core, applies committed entries, and runs the tick if it is due. Returns whether the replica has
-    /// gained or lost leadership.
+    /// gained or lost leadership, or has finished a move.
     pub(super) fn run(&mut self, host: &Host, now: Now) -> bool {
         self.has_input = false;
         self.replica.handle_timeout(now);
         self.process_pending(host, now);
         self.replica.apply(host, now);
         self.process_pending(host, now);
-        let (is_tick_due, term_led) = (self.replica.cx.timers.is_due(now.mono), self.led.as_ref().map(|led| led.term));
+        let phase = |led: &LedShard| (led.term, led.placement.version, led.progress.is_some());
+        let (is_tick_due, before) = (self.replica.cx.timers.is_due(now.mono), self.led.as_ref().map(phase));
         if is_tick_due {
             self.replica.cx.timers.begin_tick(now.mono);
             self.tick(host, now);
@@ -132,7 +195,7 @@ impl OpenShard {
         if let Some(published) = self.publisher.next(host, &self.replica, now, is_tick_due) {
             self.replica.cx.emit(self.publisher.publish(published));
         }
-        term_led != self.led.as_ref().map(|led| led.term)
+        before != self.led.as_ref().map(phase)
     }
 
     fn tick(&mut self, host: &Host, now: Now) {
@@ -142,6 +205,7 @@ impl OpenShard {
             }
             *at > now.mono
         });
+        self.update_membership(host, now.mono);
         self.replica.tick_clocks(host, now);
         self.replica.cx.track_leadership_start(host, now);
         self.replica.tick_log(host, now);
@@ -180,18 +244,22 @@ impl OpenShard {
         }
     }
 
-    fn describe(&self, host: &Host, now: Now) -> Option<LedShard> {
+    fn describe(&mut self, host: &Host, now: Now) -> Option<LedShard> {
         let cx = Some(&self.replica.cx).filter(|cx| cx.raft.is_leader())?;
         let (voters, learners) = cx.settled_group(host);
+        let group = Group::new(host, cx, now);
         Some(LedShard {
             seed: self.key.seed,
             term: cx.raft.term().0,
-            impaired: self.replica.tolerance().impaired(&Group::new(host, cx, now)),
+            impaired: self.replica.tolerance().impaired(&group),
             voters: voters.into_iter().collect(),
             learners: learners.into_iter().collect(),
             first: self.replica.log().first_offset(cx),
             next: cx.state.log.next_offset(),
             bytes: self.bytes,
+            silent: moves::silent_members(&group),
+            placement: cx.state.registry.placement().clone(),
+            progress: self.duties.progress.measure(&group),
         })
     }
 
@@ -232,19 +300,20 @@ impl OpenShard {
     }
 
     /// Closes the replica. Returns the responses to its pending requests, and its state, which may take long to free.
-    pub(super) fn close(self, is_deleted: bool) -> impl Iterator<Item = Output> {
+    pub(super) fn close(self, why: Closing) -> impl Iterator<Item = Output> {
         let Self { identity: ShardIdentity { number, topic, .. }, requests, replica, .. } = self;
         let answer = move |(request, effect)| {
+            let action = if why == Closing::Moved { "given up" } else { "reset" };
+            let closed = format!("this agent has {action} its replica of shard {number}");
             let (code, what, hint) = match effect {
-                _ if is_deleted => {
+                _ if why == Closing::Deleted => {
                     (Code::NotFound, format!("the topic {topic} was deleted"), "see `quorate topic list`")
                 }
                 Effect::Unknown => {
-                    let what =
-                        format!("the outcome is unknown, because this agent has reset its replica of shard {number}");
+                    let what = format!("the outcome is unknown, because {closed}");
                     (Code::Unknown, what, "check the result before you repeat the request")
                 }
-                _ => (Code::Unavailable, format!("this agent is resetting its replica of shard {number}"), "retry"),
+                _ => (Code::Unavailable, closed, "retry"),
             };
             Output::Answer { request, result: Err(Failure { code, effect, what, hint: hint.into() }) }
         };

@@ -4,7 +4,7 @@
 //! shards cause few wake-ups and share packets.
 
 use super::distribution::send;
-use super::open_shard::OpenShard;
+use super::open_shard::{Closing, OpenShard};
 use super::window::SharedWindow;
 use crate::node::host::Host;
 use crate::node::io::{Class, LogReset, Output};
@@ -45,9 +45,9 @@ impl Replicas {
     }
 
     /// Closes a replica if it is open, and answers its pending requests.
-    pub(super) fn close(&mut self, main: &mut Context, seed: u64, is_deleted: bool) {
+    pub(super) fn close(&mut self, main: &mut Context, seed: u64, why: Closing) {
         if let Some(Scheduled { shard, .. }) = self.open.remove(&seed) {
-            shard.close(is_deleted).for_each(|output| main.emit(output));
+            shard.close(why).for_each(|output| main.emit(output));
             self.has_input = true;
         }
     }

@@ -58,13 +58,14 @@ impl Reporting {
     }
 }
 
-/// Returns whether two reports differ in more than offsets, sizes and free space.
+/// Returns whether two reports differ in more than offsets, sizes, free space and the progress of moves.
 pub(super) fn differs_in_health(a: &ReplicaReport, b: &ReplicaReport) -> bool {
-    fn health(led: &LedShard) -> (u64, u64, [&[u64]; 3]) {
-        (led.seed, led.term, [&led.voters, &led.learners, &led.impaired])
+    fn health(led: &LedShard) -> ([u64; 3], bool, [&[u64]; 4]) {
+        let members: [&[u64]; 4] = [&led.voters, &led.learners, &led.impaired, &led.silent];
+        ([led.seed, led.term, led.placement.version], led.progress.is_some(), members)
     }
     a.replicas_max != b.replicas_max
-        || (&a.released, &a.problems) != (&b.released, &b.problems)
+        || (&a.released, &a.unlisted, &a.problems) != (&b.released, &b.unlisted, &b.problems)
         || !a.led.iter().map(health).eq(b.led.iter().map(health))
 }
 
@@ -76,9 +77,12 @@ pub(super) fn bounded(mut report: ReplicaReport) -> ReplicaReport {
     }
     limit(&mut report.led, LIST_MAX);
     limit(&mut report.released, LIST_MAX);
+    limit(&mut report.unlisted, LIST_MAX);
     limit(&mut report.problems, LIST_MAX);
     for led in &mut report.led {
-        [&mut led.voters, &mut led.learners, &mut led.impaired].into_iter().for_each(|list| limit(list, MEMBERS_MAX));
+        let lists = [&mut led.voters, &mut led.learners, &mut led.impaired, &mut led.silent, &mut led.placement.target];
+        let lagging = led.progress.as_mut().map(|progress| &mut progress.lagging);
+        lists.into_iter().chain(lagging).for_each(|list| limit(list, MEMBERS_MAX));
     }
     for problem in &mut report.problems {
         problem.what = printable(&problem.what.chars().take(WHAT_CHARS_MAX).collect::<String>());

@@ -2,7 +2,7 @@
 
 use crate::machine::catalog::Catalog;
 use crate::node::shard_io::CatalogFile;
-use crate::node::stored_catalog::StoredCatalog;
+use crate::node::stored_catalog::{KeptVote, StoredCatalog};
 use quorate_raft::{Mono, mutant};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -49,16 +49,17 @@ impl CatalogStore {
     }
 
     /// Replaces the catalog with a trusted one, unless that is an older version from the same main log.
-    pub(super) fn offer(&mut self, me: u64, main_log: [u8; 16], catalog: &Catalog) {
+    pub(super) fn offer(&mut self, main_log: [u8; 16], catalog: &Catalog) {
         if self.latest.main_log == Some(main_log) && catalog.version() <= self.latest.catalog.version() {
             return;
         }
         (self.latest.main_log, self.latest.catalog, self.is_changed) = (Some(main_log), catalog.clone(), true);
         if std::mem::take(&mut self.is_lost) {
-            // This disk may have voted in any shard that names it.
-            catalog.content().held_by(me).for_each(|(_, shard)| self.note_created(shard.seed()));
+            // This disk may have voted in any shard, also in one that has moved away since.
+            catalog.content().live_shards().for_each(|(_, shard)| self.note_created(shard.seed()));
         }
         let listed: BTreeSet<u64> = catalog.content().shards.values().map(|shard| shard.seed()).collect();
+        self.latest.kept.retain(|seed, _| listed.contains(seed));
         let mut excess = self.latest.created.len().saturating_sub(FORMER_LOGS_MAX + listed.len());
         self.latest.created.retain(|seed| {
             let is_dropped = excess > 0 && !listed.contains(seed);
@@ -73,6 +74,21 @@ impl CatalogStore {
             self.latest.created.push(seed);
             self.is_changed = true;
         }
+    }
+
+    /// Records the vote of a replica that is about to be deleted, or with `None`, that the replica runs again.
+    pub(super) fn keep_vote(&mut self, seed: u64, vote: Option<KeptVote>) {
+        let before = match vote {
+            Some(vote) => self.latest.kept.insert(seed, vote),
+            None => self.latest.kept.remove(&seed),
+        };
+        self.is_changed |= before != vote;
+    }
+
+    /// Returns whether a change of the kept vote of the log `seed` is not durable yet.
+    pub(super) fn is_saving_vote(&self, seed: u64) -> bool {
+        let durable = self.durable().kept.get(&seed);
+        self.saving.iter().chain([&self.latest]).any(|content| content.kept.get(&seed) != durable)
     }
 
     /// Returns the content to save, if a save is due.

@@ -237,7 +237,7 @@ mod tests {
             initial_members: [(7, "a1".into())].into(),
             target: vec![7],
             holders: [7].into(),
-            is_deleted: false,
+            ..Shard::default()
         };
         let content = Content {
             version: 5,

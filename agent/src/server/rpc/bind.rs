@@ -40,7 +40,7 @@ pub(super) async fn resolve(bind: &Bind, context: &Context) -> Result<Target, Fa
 fn look_up(table: &ShardTable, bind: &Bind) -> (Result<Target, Failure>, bool) {
     let Bind { shard, log_id, relayed_for } = bind;
     let key = ShardKey { number: *shard, seed: log_seed(log_id) };
-    if let Some(local) = table.open.get(&key).filter(|local| local.opening.log_id == *log_id) {
+    if let Some(local) = table.open.get(&key).filter(|local| local.opening.log_id == *log_id && local.is_member()) {
         return (Ok(Target::Local(local.clone())), true);
     }
     let is_pending = table.pending.contains(&key);

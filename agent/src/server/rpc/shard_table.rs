@@ -35,6 +35,12 @@ impl LocalShard {
     ) -> Self {
         Self { opening, published, disk, key_feed: KeyFeed::default() }
     }
+
+    /// Returns false while the replica is arriving or leaving. Its streams are then relayed to a member.
+    pub(super) fn is_member(&self) -> bool {
+        let published = self.published.borrow();
+        published.has_log || !published.drained
+    }
 }
 
 /// One opening of a replica. Requests and disk events refer to it, so that none of them reaches a later opening.
@@ -74,6 +80,11 @@ impl Opening {
 pub(in crate::server) fn deleted(shard: u32) -> Failure {
     let (what, hint) = (format!("shard {shard} was deleted"), "`quorate topic list` shows the topics".into());
     Failure { code: Code::NotFound, effect: Effect::NotApplied, what, hint }
+}
+
+/// Returns the error for a request to a replica that has moved to another agent.
+pub(in crate::server) fn moved(shard: u32) -> Failure {
+    unavailable(format!("this agent's replica of shard {shard} has moved to another agent"))
 }
 
 /// Returns the error for a request to a replica that was closed so that its log can be reset.

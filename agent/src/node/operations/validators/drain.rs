@@ -7,6 +7,7 @@
 use super::super::operation::OperationVerdict;
 use super::{holders, not_admitted};
 use crate::limits::printable;
+use crate::machine::catalog_command::CatalogCommand;
 use crate::machine::registry::Command;
 use crate::node::group::Group;
 use crate::node::message::LeaderResponse;
@@ -71,11 +72,16 @@ fn begin(group: &Group<'_>, name: &str, id: NodeId) -> OperationVerdict {
     )
 }
 
+/// Ends a drain, and cancels a `remove` or `leave` that still waits for replicas to move.
 pub(in super::super) fn undrain(
     group: &Group<'_>,
     (name, node): (&str, u64),
     done: impl FnOnce() -> LeaderResponse,
 ) -> OperationVerdict {
+    if group.state.catalog.content().retiring.contains_key(&node) {
+        let why = format!("{} stays in the cluster, as an operator asked", printable(name));
+        return OperationVerdict::Write(Command::Catalog(CatalogCommand::Retire { node, departure: None }), why);
+    }
     if !group.state.registry.is_draining(node) {
         return OperationVerdict::Done(done());
     }

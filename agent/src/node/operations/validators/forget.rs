@@ -61,6 +61,9 @@ pub(in super::super) fn forget(group: &Group<'_>, name: &str, nodes: &BTreeSet<u
             hint,
         );
     }
+    if let Some(refusal) = left.clone().find_map(|node| super::holders::refuse_loss(group, node)) {
+        return refusal;
+    }
     let why = "removing a failed agent, as an operator asked".into();
     OperationVerdict::Write(Command::Forget { node: next, name: name.to_owned() }, why)
 }

@@ -2,35 +2,120 @@
 
 use super::super::operation::OperationVerdict;
 use crate::machine::catalog::Shard;
+use crate::machine::catalog_command::{CatalogCommand, Departure};
+use crate::machine::registry::Command;
 use crate::node::group::Group;
+use crate::node::placement;
 
-/// Refuses to remove a running agent that holds replicas, because they cannot be moved to another agent.
-pub(super) fn refuse_departure(group: &Group<'_>, node: u64) -> Option<OperationVerdict> {
+/// Returns what must happen before `node` departs, or `None` if it may depart now.
+///
+/// The replicas of a running agent move first. Those of an agent that is down are replaced afterwards.
+pub(super) fn before_departure(group: &Group<'_>, node: u64, departure: Departure) -> Option<OperationVerdict> {
     let catalog = group.state.catalog.content();
-    let (number, _) = catalog.held_by(node).next()?;
-    let is_running = node == group.host.me.get() || group.host.peers.is_up(node) || group.is_alive(node);
-    let (name, held, (topic, _)) = (group.name_of(node), catalog.held_by(node).count(), catalog.topic_of(number)?);
-    let shards = if held == 1 { String::new() } else { format!("{held} shards, such as ") };
-    let what = format!("{name} holds replicas of {shards}shard {number} of {topic}, and replicas cannot be moved");
-    // A connection outlives a killed agent by some seconds.
-    let hint = if group.is_present(node) {
-        format!("delete those topics first; to stop the agent for a while, use `quorate drain {name}`")
-    } else {
-        "it may still be running; if it has failed for good, ask again in some seconds".into()
+    let has_replica = |(_, shard): &(u32, &Shard)| shard.holders.contains(&node) || shard.former.contains(&node);
+    let replicas = catalog.live_shards().filter(has_replica).count();
+    if replicas == 0 {
+        return None;
+    }
+    if !group.is_present(node) {
+        return refuse_loss(group, node);
+    }
+    let name = group.name_of(node);
+    let replicas = if replicas == 1 { "1 replica".into() } else { format!("{replicas} replicas") };
+    let refusal = catalog.held_by(node).find_map(|(number, shard)| refuse_move(group, node, number, shard));
+    Some(match refusal {
+        Some(OperationVerdict::Refused(failure)) if catalog.retiring.contains_key(&node) => {
+            OperationVerdict::Wait(format!("{replicas} to move away from {name}; {}", failure.what))
+        }
+        Some(refusal) => refusal,
+        None if catalog.retiring.contains_key(&node) => {
+            OperationVerdict::Wait(format!("{replicas} to move away from {name}"))
+        }
+        None => OperationVerdict::Write(
+            Command::Catalog(CatalogCommand::Retire { node, departure: Some(departure) }),
+            format!("moving {replicas} away from {name} before it departs"),
+        ),
+    })
+}
+
+/// Refuses if the replica of `node` can neither move nor be dropped without the shard losing its majority.
+fn refuse_move(group: &Group<'_>, node: u64, number: u32, shard: &Shard) -> Option<OperationVerdict> {
+    let (catalog, voters) = (group.state.catalog.content(), voters(group, shard));
+    let is_majority = |nodes: &[u64]| nodes.iter().filter(|it| responds(group, shard, **it)).count() * 2 > nodes.len();
+    let stays = |other: &u64| *other != node && !catalog.retiring.contains_key(other);
+    let remaining: Vec<u64> = voters.iter().copied().filter(stays).collect();
+    let takes_it = |other: u64| {
+        let is_new = !voters.contains(&other) && !shard.lost.contains(&other);
+        stays(&other) && is_new && (shard.target.contains(&other) || placement::may_take(group, other))
     };
-    is_running.then(|| OperationVerdict::refused(what, hint))
+    let has_taker = || group.state.registry.nodes().any(|registration| takes_it(registration.node));
+    if is_majority(&voters) && (is_majority(&remaining) || has_taker()) || is_beyond_repair(group, &voters) {
+        return None;
+    }
+    let (name, (topic, _)) = (group.name_of(node), catalog.topic_of(number)?);
+    let failing = voters.iter().filter(|other| !responds(group, shard, **other)).map(|other| group.name_of(*other));
+    let (why, hint) = match failing.collect::<Vec<_>>().join(" and ") {
+        failing if failing.is_empty() => (
+            "no other agent can take its last replica".into(),
+            format!("add an agent first, or run `quorate topic delete {topic}`"),
+        ),
+        failing => (
+            format!("its replicas on {failing} are down, full or behind"),
+            format!("restore those or add an agent first; `quorate topic show {topic}` shows the state"),
+        ),
+    };
+    let what = format!("without {name}, shard {number} of {topic} would have no majority: {why}");
+    Some(OperationVerdict::refused(what, hint))
+}
+
+/// Refuses to give up the replicas on `node`, which is down, if a shard needs its vote to elect a leader again.
+pub(super) fn refuse_loss(group: &Group<'_>, node: u64) -> Option<OperationVerdict> {
+    let catalog = group.state.catalog.content();
+    let (number, _) = catalog.held_by(node).find(|(_, shard)| {
+        let voters = voters(group, shard);
+        let responding = voters.iter().filter(|other| **other != node && responds(group, shard, **other));
+        voters.contains(&node) && responding.count() * 2 <= voters.len() && !is_beyond_repair(group, &voters)
+    })?;
+    let (name, (topic, _)) = (group.name_of(node), catalog.topic_of(number)?);
+    Some(OperationVerdict::refused(
+        format!("shard {number} of {topic} has no majority without {name}, so its replica cannot be replaced"),
+        format!(
+            "start the shard's agents; if they are lost, run `quorate recover --shard {number}` on one that is left, restore the shard from a backup, or delete the topic"
+        ),
+    ))
+}
+
+/// Returns whether most `voters` have departed already, so that no further departure can make it worse.
+fn is_beyond_repair(group: &Group<'_>, voters: &[u64]) -> bool {
+    let catalog = group.state.catalog.content();
+    voters.iter().filter(|node| !catalog.is_gone(**node)).count() * 2 <= voters.len()
+}
+
+/// Returns the voters of `shard`, as well as the main leader knows them.
+fn voters(group: &Group<'_>, shard: &Shard) -> Vec<u64> {
+    match group.host.shards.leader_of(shard) {
+        Some((_, led)) => led.voters.clone(),
+        None if shard.is_moving() => shard.previous.iter().copied().collect(),
+        None => shard.target.clone(),
+    }
 }
 
 /// Refuses to drain `node` if a shard that has a majority with it would have none without it and the drained agents.
 pub(super) fn refuse_drain(group: &Group<'_>, node: u64) -> Option<OperationVerdict> {
     let catalog = group.state.catalog.content();
-    let (number, shard) = catalog.held_by(node).find(|(_, shard)| {
-        let remaining = shard.holders.iter().filter(|other| **other != node && is_usable(group, shard, **other));
-        is_usable(group, shard, node) && remaining.count() * 2 <= shard.holders.len()
-    })?;
+    let is_usable = |shard, node| responds(group, shard, node) && !group.state.registry.is_draining(node);
+    // During a move, the shard needs a majority of its voters and of its target.
+    let groups = catalog
+        .held_by(node)
+        .flat_map(|(number, shard)| [voters(group, shard), shard.target.clone()].map(|voters| (number, shard, voters)));
+    let (number, shard, voters) =
+        groups.filter(|(_, _, voters)| voters.contains(&node)).find(|(_, shard, voters)| {
+            let remaining = voters.iter().filter(|other| **other != node && is_usable(shard, **other));
+            is_usable(shard, node) && remaining.count() * 2 <= voters.len()
+        })?;
     let (name, (topic, _)) = (group.name_of(node), catalog.topic_of(number)?);
-    let remaining = shard.holders.iter().filter(|other| !catalog.is_gone(**other));
-    let unusable = remaining.clone().filter(|other| !is_usable(group, shard, **other));
+    let remaining = voters.iter().filter(|other| !catalog.is_gone(**other));
+    let unusable = remaining.clone().filter(|other| !is_usable(shard, **other));
     let unusable: Vec<String> = unusable.map(|other| group.name_of(*other)).collect();
     let (why, hint) = if unusable.is_empty() {
         let why = format!("it has only {} of the 3 replicas that tolerate a failure", remaining.count());
@@ -45,12 +130,12 @@ pub(super) fn refuse_drain(group: &Group<'_>, node: u64) -> Option<OperationVerd
     ))
 }
 
-/// Returns whether the replica on `node` helps `shard` to commit, and is not about to be stopped.
-fn is_usable(group: &Group<'_>, shard: &Shard, node: u64) -> bool {
+/// Returns whether the replica on `node` helps `shard` to commit.
+fn responds(group: &Group<'_>, shard: &Shard, node: u64) -> bool {
     let is_impaired = group.host.shards.leader_of(shard).is_some_and(|(_, led)| led.impaired.contains(&node));
     // A new leader needs seconds to notice a replica that never responds, but its holder knows at once.
     let is_impaired = is_impaired || group.host.shards.has_problem(shard, node);
-    group.is_present(node) && !group.state.registry.is_draining(node) && !is_impaired
+    group.is_present(node) && !is_impaired
 }
 
 /// Waits while the drained agent `node` leads a shard.

@@ -2,7 +2,9 @@
 //! safe.
 
 use super::super::operation::OperationVerdict;
+use super::holders;
 use crate::api::{Code, Failure};
+use crate::machine::catalog_command::Departure;
 use crate::machine::registry::Command;
 use crate::node::failures::not_applied;
 use crate::node::group::Group;
@@ -16,13 +18,11 @@ pub(in super::super) fn leave(group: &Group<'_>, node: u64, others: &BTreeSet<No
         let is_done = !group.is_in_configuration(node) && group.status().configuration_committed;
         return OperationVerdict::done_if(is_done, || LeaderResponse::Removed, "the change to be safe");
     }
-    if let Some(refusal) = super::holders::refuse_departure(group, node) {
-        return refusal;
+    if let Err(failure) = may_leave(group, node, others) {
+        return OperationVerdict::Refused(failure);
     }
-    match may_leave(group, node, others) {
-        Ok(()) => OperationVerdict::Write(Command::Depart { node }, format!("{} asks to leave", group.name_of(node))),
-        Err(failure) => OperationVerdict::Refused(failure),
-    }
+    let depart = || OperationVerdict::Write(Command::Depart { node }, format!("{} asks to leave", group.name_of(node)));
+    holders::before_departure(group, node, Departure::Leave).unwrap_or_else(depart)
 }
 
 /// Checks that the Raft group stays safe without `node` and without all other nodes that are leaving.

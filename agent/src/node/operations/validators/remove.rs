@@ -3,8 +3,10 @@
 //! The last voter is never removed, nor is a voter without which the group would lose its quorum.
 
 use super::super::operation::OperationVerdict;
+use super::holders;
 use crate::api::Failure;
 use crate::limits::printable;
+use crate::machine::catalog_command::Departure;
 use crate::machine::registry::Command;
 use crate::node::group::Group;
 use crate::node::message::LeaderResponse;
@@ -29,9 +31,6 @@ pub(in super::super) fn remove(
             (true, _) => OperationVerdict::wait("the change to be safe"),
         };
     }
-    if let Some(refusal) = super::holders::refuse_departure(group, node) {
-        return refusal;
-    }
     let shown = printable(name);
     let votes = id.filter(|id| configuration.voters.contains(id));
     let successor = match (replace_with, votes) {
@@ -45,13 +44,16 @@ pub(in super::super) fn remove(
             Err(verdict) => return verdict,
         },
     };
-    if let (Some(id), false) = (votes, mutant!(RemovesTheQuorum)) {
-        if let Some(verdict) = why_not(group, id, successor) {
-            return verdict;
-        }
-        if id == group.host.me && !has_transferred && group.successor().is_some() {
-            return OperationVerdict::TransferFirst;
-        }
+    if let Some(verdict) = votes.filter(|_| !mutant!(RemovesTheQuorum)).and_then(|id| why_not(group, id, successor)) {
+        return verdict;
+    }
+    let departure = Departure::Remove { replace_with: replace_with.map(str::to_owned) };
+    if let Some(verdict) = holders::before_departure(group, node, departure) {
+        return verdict;
+    }
+    let leads = votes == Some(group.host.me) && !mutant!(RemovesTheQuorum);
+    if leads && !has_transferred && group.successor().is_some() {
+        return OperationVerdict::TransferFirst;
     }
     let to = successor.map(|h| format!(" and giving its vote to {}", group.name_of(h.get()))).unwrap_or_default();
     let why = format!("removing {shown}{to}, as an operator asked");

@@ -1,4 +1,4 @@
-//! Validates the creation and deletion of topics, and records the progress that the holders report.
+//! Validates the creation and deletion of topics.
 
 use super::super::operation::OperationVerdict;
 use crate::api::Code;
@@ -142,6 +142,9 @@ fn candidate(group: &Group<'_>, node: u64) -> Result<Candidate, String> {
     if group.state.registry.is_draining(node) {
         return Err("is drained".into());
     }
+    if group.state.catalog.content().retiring.contains_key(&node) {
+        return Err("is leaving".into());
+    }
     if group.is_flapping(node) {
         return Err("fails too often".into());
     }
@@ -192,21 +195,4 @@ fn names<'a>(group: &Group<'_>, nodes: impl Iterator<Item = &'a u64>) -> String 
     let nodes: BTreeSet<&u64> = nodes.collect();
     let names: BTreeSet<String> = nodes.into_iter().map(|node| group.name_of(*node)).collect();
     names.into_iter().collect::<Vec<_>>().join(", ")
-}
-
-/// Returns the next command that records what the holders have reported: a new topic's leaders, or deleted replicas.
-pub(crate) fn reported_progress(group: &Group<'_>) -> Option<(Command, String)> {
-    let (catalog, directory) = (group.state.catalog.content(), &group.host.shards);
-    let is_led = |topic: &Topic| catalog.shards.range(topic.shards()).all(|(_, it)| directory.leader_of(it).is_some());
-    if let Some((name, topic)) = catalog.topics.iter().find(|(_, it)| it.phase == Phase::Creating && is_led(it)) {
-        let ready = CatalogCommand::Ready { first_shard: topic.first_shard };
-        return Some((Command::Catalog(ready), format!("every shard of the topic {name} has a leader")));
-    }
-    directory.reports.iter().filter(|(_, report)| !report.released.is_empty()).find_map(|(&node, report)| {
-        let tombstones = catalog.shards.iter().filter(|(_, shard)| shard.is_deleted && shard.holders.contains(&node));
-        let released = tombstones.filter(|(_, shard)| report.released.contains(&shard.seed()));
-        let shards: Vec<u32> = released.map(|(number, _)| *number).collect();
-        let why = format!("{} has deleted {} replicas", group.name_of(node), shards.len());
-        (!shards.is_empty()).then_some((Command::Catalog(CatalogCommand::Released { node, shards }), why))
-    })
 }

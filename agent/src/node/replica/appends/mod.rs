@@ -190,7 +190,7 @@ impl Appends {
             let failure = not_applied(Code::Unavailable, "this agent is leaving or stopping", "ask another agent");
             return fail(cx, &pending, failure);
         }
-        if let Some(failure) = host.drained_failure().filter(|_| is_client) {
+        if let Some(failure) = cx.refusal_for_clients(host).filter(|_| is_client) {
             return fail(cx, &pending, failure);
         }
         if cx.raft.is_leader() {

@@ -34,6 +34,8 @@ const SNAPSHOT_SHARE: u64 = 2;
 const REPLICA_MARGIN_BYTES: u64 = 8 << 20;
 /// The size of an empty replica on disk.
 const EMPTY_REPLICA_BYTES: u64 = 9 << 20;
+/// The unit in which agents report the space for further replicas.
+pub(crate) const REPLICA_SLOT_BYTES: u64 = EMPTY_REPLICA_BYTES + REPLICA_MARGIN_BYTES;
 /// How long the leader relies on a [`SnapshotSpace`].
 const SNAPSHOT_SPACE_TTL: Duration = Duration::from_secs(1);
 
@@ -123,7 +125,7 @@ impl DiskUsage {
     pub(crate) fn replica_slots(&self, reserve: u64, held: u64) -> u64 {
         let Some(space) = self.space else { return u64::MAX };
         let reserved = self.high(reserve) + self.configured(reserve) + held * REPLICA_MARGIN_BYTES;
-        space.free.saturating_sub(reserved) / (EMPTY_REPLICA_BYTES + REPLICA_MARGIN_BYTES)
+        space.free.saturating_sub(reserved) / REPLICA_SLOT_BYTES
     }
 
     /// Returns the space that a shard leaves for the other logs on this disk.

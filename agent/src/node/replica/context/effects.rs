@@ -54,6 +54,8 @@ pub(crate) enum Transfer {
     Upgrade,
     /// The catalog names another agent as the shard's leader.
     Preferred,
+    /// The leader's replica of a shard moves to another agent.
+    Moving,
 }
 
 /// A notification from one component of the node to others. `Node` dispatches it, because components never call each

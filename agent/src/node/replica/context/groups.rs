@@ -2,6 +2,8 @@
 //! otherwise.
 
 use super::Context;
+use crate::api::{Code, Failure};
+use crate::node::failures::not_applied;
 use crate::node::host::Host;
 use crate::node::message::View;
 use quorate_raft::{Configuration, LogIndex, NodeId, Role};
@@ -103,6 +105,15 @@ impl Context {
         }
     }
 
+    /// Returns the failure that sends a client to another agent, if this one is drained or not a member of the shard.
+    #[inline]
+    pub(crate) fn refusal_for_clients(&self, host: &Host) -> Option<Failure> {
+        if self.is_outside_shard {
+            return Some(not_applied(Code::Unavailable, "this agent's replica is being moved", "ask another agent"));
+        }
+        host.drained_failure()
+    }
+
     /// Returns whether an operator has requested a drain of `node`.
     pub(crate) fn is_draining(&self, host: &Host, node: u64) -> bool {
         match self.outside_view(host) {
@@ -161,8 +172,12 @@ impl Context {
     /// that holds no replica of it.
     pub(crate) fn is_of_another_log(&self, host: &Host, node: u64) -> bool {
         if let Some(identity) = &self.shard {
-            let is_holder =
-                host.shards.content().shards.get(&identity.number).is_some_and(|it| it.holders.contains(&node));
+            let is_holder = host
+                .shards
+                .content()
+                .shards
+                .get(&identity.number)
+                .is_some_and(|it| it.holders.contains(&node) || it.former.contains(&node));
             return !is_holder && !self.is_in_configuration(node);
         }
         let theirs = host.peers.get(node).and_then(|p| p.log_id);

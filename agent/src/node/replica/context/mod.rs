@@ -21,7 +21,7 @@ mod timers;
 
 pub(crate) use clocks::{Clocks, format_skew, is_skewed, log_ahead_warning};
 pub(crate) use counts::Counters;
-pub(crate) use disk_usage::{DiskUsage, SnapshotSpace};
+pub(crate) use disk_usage::{DiskUsage, REPLICA_SLOT_BYTES, SnapshotSpace};
 pub(crate) use effects::{Effects, Requester, Signal, Transfer};
 pub(crate) use lease_clock::LeaseClock;
 pub(crate) use log_limiter::{LOG_REPEAT_INTERVAL, LogLimiter};
@@ -54,6 +54,8 @@ pub(crate) struct Context {
     pub(crate) raft: RaftHandle,
     /// The shard that this log is, or `None` for the main log.
     pub(crate) shard: Option<ShardIdentity>,
+    /// Whether this is a replica of a shard that is not a member yet, or no longer.
+    pub(crate) is_outside_shard: bool,
     /// The id of the log that this agent belongs to, if any.
     pub(crate) log_id: Option<[u8; 16]>,
     /// Whether the log id was already on disk at startup. If so, every handshake message (Hello) that this process has

@@ -112,7 +112,7 @@ fn admit(
         if host.lifecycle.is_leaving || host.lifecycle.is_stopping {
             return Err(not_applied(Code::Unavailable, "this agent is leaving or stopping", "ask another agent"));
         }
-        host.drained_failure().map_or(Ok(()), Err)?;
+        cx.refusal_for_clients(host).map_or(Ok(()), Err)?;
     }
     // Only the leader knows why the feature level is too low.
     let can_read = has_state && cx.state.registry.level() >= LEVEL_KEYS;
