@@ -18,6 +18,7 @@ mod request;
 mod response;
 mod status;
 mod tail;
+mod workers;
 
 pub use crate::append_options::{AppendOptions, Expect, Idempotency, OpenProducerRequest, OpenProducerResponse};
 pub use crate::consumers::{CONSUMERS_PAGE_MAX, Commit, ConsumerInfo, ConsumerRequest};
@@ -41,6 +42,8 @@ pub use request::RequestKind;
 pub use response::ResponseKind;
 pub use status::Status;
 pub use tail::{ReadLevel, Start, TailFrom};
+#[cfg(any(feature = "client", feature = "node"))]
+pub(crate) use workers::{Directive, WorkerRequest};
 
 // Aliases that keep the names of earlier releases working.
 #[doc(hidden)]

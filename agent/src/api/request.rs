@@ -4,6 +4,7 @@ use super::autopilot::AutopilotRequest;
 use super::machine::MachineRequest;
 use super::members::{TagsChange, Verb};
 use super::progress::ProducerLookup;
+use super::workers::WorkerRequest;
 use crate::append_options::OpenProducerRequest;
 use crate::consumers::ConsumerRequest;
 use crate::kv::request::KeysRequest;
@@ -213,6 +214,14 @@ pub enum RequestKind {
     Topics {
         /// The request.
         request: TopicRequest,
+        /// The client's timeout, in milliseconds.
+        timeout_ms: u32,
+    },
+    /// A request about the worker groups of a shard. Requires an agent that supports feature level 8.
+    #[doc(hidden)]
+    Workers {
+        /// The request.
+        request: WorkerRequest,
         /// The client's timeout, in milliseconds.
         timeout_ms: u32,
     },

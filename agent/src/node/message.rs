@@ -9,6 +9,7 @@ use super::state_message::StateMessage;
 use crate::api::{
     Append, AppendOptions, Appended, AutopilotRequest, AutopilotResponse, Code, ConsumerInfo, ConsumerRequest, Effect,
     Failure, MachineRequest, OpenProducerRequest, OpenProducerResponse, Operated, TagsChange, TagsOf, Verb,
+    WorkerRequest,
 };
 use crate::bootstrap::Report;
 use crate::kv::request::KeysRequest;
@@ -232,6 +233,9 @@ pub enum LeaderRequest {
     /// Lists, creates or deletes topics. Sent only to a leader that supports feature level 8.
     #[doc(hidden)]
     Topics(TopicRequest),
+    /// A request about the worker groups of a shard. Sent only to a leader that supports feature level 8.
+    #[doc(hidden)]
+    Workers(WorkerRequest),
 }
 
 /// The leader's response to a request from another agent.

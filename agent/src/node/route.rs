@@ -282,6 +282,7 @@ impl Node {
             | RequestKind::Producers { .. }
             | RequestKind::Machine { .. }
             | RequestKind::Keys { .. }
+            | RequestKind::Workers { .. }
             | RequestKind::Transfer { .. } => unreachable!("a replica serves the requests about its log"),
         }
     }

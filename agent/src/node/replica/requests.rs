@@ -63,6 +63,7 @@ impl Replica {
             RequestKind::Open { opening, .. } => to_leader(LeaderRequest::Open(opening)),
             RequestKind::Producers { lookup, .. } => to_leader(LeaderRequest::Producers(lookup)),
             RequestKind::Machine { request, .. } => to_leader(LeaderRequest::Machine(request)),
+            RequestKind::Workers { request, .. } => to_leader(LeaderRequest::Workers(request)),
             RequestKind::Transfer { to, .. } => to_leader(LeaderRequest::Transfer { to }),
             RequestKind::Keys { request, .. } => self.request_keys(host, now, operator, request),
             RequestKind::Barrier | RequestKind::Await { .. } if host.lifecycle.is_drained || is_outside => {
@@ -139,6 +140,9 @@ impl Replica {
             Err(LeaderRequest::Transfer { to }) => {
                 self.leadership.on_transfer_request(host, &mut self.cx, now, requester, to.as_deref());
             }
+            Err(LeaderRequest::Workers(request)) => {
+                self.commands.serve_worker(host, &mut self.cx, now, requester.0, &request);
+            }
             Err(request) => return Some(request),
         }
         None
@@ -191,7 +195,7 @@ fn required_level(request: &LeaderRequest) -> Option<u32> {
         LeaderRequest::Keep(request) => Some(request.level()),
         LeaderRequest::Open(_) | LeaderRequest::Consume(_) => Some(LEVEL_DEDUP),
         LeaderRequest::Keys(_) => Some(LEVEL_KEYS),
-        LeaderRequest::Topics(_) => Some(LEVEL_TOPICS),
+        LeaderRequest::Topics(_) | LeaderRequest::Workers(_) => Some(LEVEL_TOPICS),
         LeaderRequest::Producers(_) => Some(LEVEL_PROGRESS),
         LeaderRequest::Machine(request) => Some(State::machine_level(request.machine).unwrap_or(u32::MAX)),
         _ => None,

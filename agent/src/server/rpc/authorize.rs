@@ -2,7 +2,7 @@
 
 use super::caller::Caller;
 use super::source::malformed;
-use crate::api::{Code, ConsumerRequest, Effect, Failure, RequestKind, RetentionRequest};
+use crate::api::{Code, ConsumerRequest, Effect, Failure, RequestKind, RetentionRequest, WorkerRequest};
 use crate::codec::Malformed;
 use crate::events::EVENTS_STREAM;
 use crate::kv::request::{Action, Mutation, Write};
@@ -52,6 +52,8 @@ pub(super) fn authorize(caller: &Caller, request: &Request) -> Result<(), Failur
                 Action::Write(Write { mutation: Mutation::Txn(_) | Mutation::DeletePrefix(_), .. }) => Role::Append,
                 Action::Write(Write { mutation: Mutation::SetLimit { .. }, .. }) => Role::Admin,
             },
+            RequestKind::Workers { request: WorkerRequest::Owners, .. } => Role::Read,
+            RequestKind::Workers { .. } => Role::Append,
             RequestKind::Topics { request, .. } => match request {
                 TopicRequest::List { .. } => Role::Read,
                 TopicRequest::Create { .. } | TopicRequest::Delete { .. } => Role::Admin,

@@ -240,6 +240,7 @@ fn requested_timeout(request: &RequestKind) -> Option<Duration> {
         | RequestKind::Machine { timeout_ms, .. }
         | RequestKind::Keys { timeout_ms, .. }
         | RequestKind::Topics { timeout_ms, .. }
+        | RequestKind::Workers { timeout_ms, .. }
         | RequestKind::Query { timeout_ms, .. }
         | RequestKind::QueryWithFailures { timeout_ms, .. }
         | RequestKind::Leave { timeout_ms }

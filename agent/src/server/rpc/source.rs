@@ -1,6 +1,6 @@
 //! The interface through which the dispatcher receives requests, and the memory that each request reserves.
 
-use crate::api::{Code, ConsumerRequest, Effect, Failure, RequestKind};
+use crate::api::{Code, ConsumerRequest, Effect, Failure, RequestKind, WorkerRequest};
 use crate::codec::Malformed;
 use crate::kv::request::RESPONSE_BYTES_MAX;
 use crate::progress::LOOKUP_NAMES_MAX;
@@ -75,7 +75,8 @@ fn response_reserve_bytes(what: &Request) -> usize {
             RequestKind::Facts { .. }
             | RequestKind::SharedFacts { .. }
             | RequestKind::Streams(_)
-            | RequestKind::Topics { .. },
+            | RequestKind::Topics { .. }
+            | RequestKind::Workers { request: WorkerRequest::Owners, .. },
         ) => LARGE_RESPONSE_BYTES,
         Request::Ask(RequestKind::Consume { ask: ConsumerRequest::List { .. }, .. }) => LARGE_RESPONSE_BYTES,
         // A producer's state takes at most 50 bytes in a response.

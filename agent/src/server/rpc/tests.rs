@@ -8,7 +8,7 @@ use super::sink::{Closed, ResponseSink};
 use super::source::{DecodedRequest, RequestSource};
 use crate::api::{
     Append, AutopilotRequest, Code, ConsumerRequest, Failure, MachineRequest, OpenProducerRequest, ReadLevel,
-    RequestKind, RetentionRequest, Start, StreamsRequest, TagsChange, TailFrom, Verb,
+    RequestKind, RetentionRequest, Start, StreamsRequest, TagsChange, TailFrom, Verb, WorkerRequest,
 };
 use crate::config::{AgentOptions, Config};
 use crate::events::{EVENTS_STREAM, Event, Notification};
@@ -188,6 +188,7 @@ fn requests_with_required_role() -> Vec<(Role, Request)> {
         key_write(Mutation::Txn(Txn { operations: vec![Operation::Get(name())], ..Txn::default() })),
         RequestKind::Await { next: 0 },
         topics(TopicRequest::List { filter: TopicFilter::All, from_leader: true }),
+        RequestKind::Workers { request: WorkerRequest::Owners, timeout_ms },
         RequestKind::Facts { others: false },
         RequestKind::Streams(StreamsRequest::named("orders")),
         RequestKind::Watch { kinds: Vec::new() },
@@ -214,6 +215,11 @@ fn requests_with_required_role() -> Vec<(Role, Request)> {
         key_write(Mutation::DeletePrefix(name())),
         RequestKind::SharedFacts { change: Some((name(), None)) },
         RequestKind::Consume { ask: open_consumer, timeout_ms },
+        RequestKind::Workers {
+            request: WorkerRequest::Heartbeat { group: name(), worker: 1, token: None },
+            timeout_ms,
+        },
+        RequestKind::Workers { request: WorkerRequest::Leave { group: name(), worker: 1 }, timeout_ms },
         RequestKind::Machine { request: MachineRequest::command::<Counter>(&1), timeout_ms },
         RequestKind::Open { opening: OpenProducerRequest { who: String::new(), name: name(), claim: 1 }, timeout_ms },
         RequestKind::Producers {

@@ -50,7 +50,20 @@ const LEVEL_6: [&str; 14] = [
 /// Enum variants that need feature level 7. The precondition `Machine` does too, but has the name of a request above.
 const LEVEL_7: [&str; 1] = ["SnapshotSpace"];
 /// Enum variants that need feature level 8: `Topics`, `Catalog`, and the variants inside them that have new names.
-const LEVEL_8: [&str; 9] = ["All", "Catalog", "Create", "Enable", "Name", "Ready", "Released", "Shard", "Topics"];
+const LEVEL_8: [&str; 12] = [
+    "All",
+    "Catalog",
+    "Create",
+    "Enable",
+    "Name",
+    "Ready",
+    "Released",
+    "Shard",
+    "Topics",
+    "Heartbeat",
+    "Owners",
+    "Workers",
+];
 
 /// One line of a fixture file: the kind of frame, its bytes, and what the released version decoded from them.
 struct ReleasedFrame {

@@ -20,6 +20,7 @@ mod producers;
 mod request;
 mod retention;
 mod validator;
+mod workers;
 
 pub(super) use batch::Batch;
 pub(crate) use request::Request;
@@ -27,7 +28,7 @@ pub(crate) use request::Request;
 use super::context::{Context, Requester, Timer};
 use super::log::RetentionChange;
 use super::verdict::Verdict;
-use crate::api::{Code, Failure};
+use crate::api::{Code, Failure, WorkerRequest};
 use crate::node::failures::{not_applied, not_leading};
 use crate::node::host::Host;
 use crate::node::message::LeaderResponse;
@@ -38,6 +39,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use validator::Validator;
+use workers::WorkerGroups;
 
 /// Minimum interval between two batches of consumer commands. Thousands of consumers then cost ten entries a second.
 const CONSUMER_INTERVAL: Duration = Duration::from_millis(100);
@@ -106,6 +108,7 @@ pub(crate) struct Commands {
     consumers_not_before: Mono,
     /// The lease clock in this term's last batch.
     clock_written_us: Option<u64>,
+    workers: WorkerGroups,
 }
 
 impl Commands {
@@ -138,9 +141,26 @@ impl Commands {
         }
     }
 
+    /// Answers a request of a worker group, which needs neither an entry nor a quorum.
+    pub(super) fn serve_worker(
+        &mut self,
+        host: &Host,
+        cx: &mut Context,
+        now: Now,
+        who: Requester,
+        request: &WorkerRequest,
+    ) {
+        if !cx.is_ready_leader() {
+            return cx.respond(who, Err(not_leading()));
+        }
+        let result = self.workers.serve(&Validator::new(host, cx, now), request);
+        cx.respond(who, result.map(LeaderResponse::Machine));
+    }
+
     /// Validates all queued commands, answers those that have finished, and returns the next batch to propose.
     pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) -> Option<Batch> {
         self.marker = None;
+        self.workers.expire(cx.lease_clock.us());
         let (mut batch, mut replies, mut unconfirmed) = (Batch::default(), Vec::new(), Vec::new());
         let consumers_are_due = now.mono >= self.consumers_not_before;
         let validator = Validator::new(host, cx, now);
