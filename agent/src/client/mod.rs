@@ -86,6 +86,7 @@ mod entries;
 mod error;
 mod events;
 mod failover;
+mod group;
 mod health;
 mod item;
 mod kv;
@@ -130,6 +131,9 @@ pub use consumer::{Consume, Consumer};
 pub use entries::EntryTail;
 pub use error::{ClientError, StartError};
 pub use events::{Monitor, Query, Replies, ServiceWatch, Watch};
+#[cfg(feature = "cli")]
+pub(crate) use group::SHARD_PAUSE;
+pub use group::{Worker, WorkerGroup};
 pub use item::Item;
 pub use kv::{KeyWatch, Kv, ListBuilder, PutBuilder, Txn};
 pub use lock::{Lock, LockBuilder};

@@ -119,8 +119,39 @@ impl Consumer {
         &self.client
     }
 
-    /// Fails if the lease is permanently lost.
+    /// Returns the stream that the consumer reads, or `None` if it reads all records.
     #[cfg(feature = "cli")]
+    pub(crate) fn stream(&self) -> Option<&str> {
+        self.stream.as_deref()
+    }
+
+    /// Returns `false` if the lease may have expired.
+    pub(in crate::client) fn is_lease_certain(&self) -> bool {
+        self.lease.watcher().is_certain()
+    }
+
+    /// Returns the offset after the last record that is marked as done.
+    pub(crate) fn done_position(&self) -> u64 {
+        self.lease.done()
+    }
+
+    /// Returns whether every returned record is marked as done.
+    pub(in crate::client) fn is_all_done(&self) -> bool {
+        self.done_position() >= self.position()
+    }
+
+    pub(in crate::client) fn has_buffered(&self) -> bool {
+        !self.buffer.is_empty()
+    }
+
+    /// Sets the offset before which reading ends.
+    pub(in crate::client) fn until(mut self, until: Option<u64>) -> Self {
+        self.until = until;
+        self.restart_reading();
+        self
+    }
+
+    /// Fails if the lease is permanently lost.
     pub(crate) fn check_lease(&self) -> Result<(), ClientError> {
         self.lease.watcher().check()
     }
@@ -200,10 +231,9 @@ impl Consumer {
     ///
     /// # Cancel safety
     /// Dropping the future drops the consumer, which releases its lease.
-    pub async fn until_end(mut self) -> Result<Self, ClientError> {
-        self.until = Some(self.client.barrier().await?);
-        self.restart_reading();
-        Ok(self)
+    pub async fn until_end(self) -> Result<Self, ClientError> {
+        let end = self.client.barrier().await?;
+        Ok(self.until(Some(end)))
     }
 
     /// Marks `item` and all earlier records as processed, without waiting for the commit.
@@ -302,7 +332,7 @@ impl Consumer {
         Err(ClientError::Invalid { why: format!("the record at offset {} {why}", item.offset) })
     }
 
-    fn pop(&mut self) -> Option<Item> {
+    pub(in crate::client) fn pop(&mut self) -> Option<Item> {
         let item = self.buffer.pop_front()?;
         self.returned = Some(Cursor::after(&item, self.stream.is_some()));
         Some(item)
@@ -313,7 +343,7 @@ impl Consumer {
     }
 
     /// Polls until the buffer contains a record, or until the end is reached, which leaves the buffer empty.
-    fn poll_fill(&mut self, context: &mut Context<'_>) -> Poll<Result<(), ClientError>> {
+    pub(in crate::client) fn poll_fill(&mut self, context: &mut Context<'_>) -> Poll<Result<(), ClientError>> {
         self.lease.watcher().check()?;
         if !self.buffer.is_empty() {
             return Poll::Ready(Ok(()));

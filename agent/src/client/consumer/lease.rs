@@ -105,6 +105,11 @@ impl Lease {
         self.desired.borrow().seek
     }
 
+    /// Returns the position after the last processed record.
+    pub(super) fn done(&self) -> u64 {
+        self.desired.borrow().done.position
+    }
+
     /// Schedules a commit of the position `to`, unless a later position is already scheduled.
     pub(super) fn advance(&self, to: Cursor) {
         self.desired.send_if_modified(|desired| {
@@ -174,6 +179,11 @@ impl LeaseWatcher {
         self.0.borrow().end.clone().unwrap_or(Ok(()))
     }
 
+    /// Returns whether the last confirmed renewal is so recent that the lease cannot have expired.
+    pub(super) fn is_certain(&self) -> bool {
+        self.0.borrow().renewed + VALID_FOR > Instant::now()
+    }
+
     /// Waits until the lease is permanently lost, and returns the reason.
     pub(super) async fn ended(&self) -> ClientError {
         match self.wait(|_| false).await {
@@ -224,7 +234,7 @@ impl LeaseWatcher {
     }
 }
 
-pub(super) fn runtime_ended() -> ClientError {
+pub(in crate::client) fn runtime_ended() -> ClientError {
     ClientError::Unknown { why: "the runtime of the consumer has ended".into() }
 }
 

@@ -6,12 +6,13 @@ mod reader;
 mod request;
 
 pub use handle::Consumer;
+pub(super) use lease::runtime_ended;
 
 use super::error::ClientError;
 use super::{Client, unexpected};
 use crate::api::{CONSUMERS_PAGE_MAX, Code, ConsumerInfo, ConsumerRequest, Failure, Start};
 use crate::client::nonce::new_nonce;
-use lease::{Lease, runtime_ended};
+use lease::Lease;
 use reader::{Cursor, resolve_cursor};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -36,7 +37,6 @@ pub struct Consume {
 enum IfOwned {
     Wait,
     TakeOver,
-    #[cfg(feature = "cli")]
     Fail,
 }
 
@@ -132,7 +132,6 @@ impl Consume {
 
     /// Like [`open`](Self::open), but fails with [`Code::Late`] if another program still owns the consumer after a
     /// short wait.
-    #[cfg(feature = "cli")]
     pub(crate) async fn try_open(self) -> Result<Consumer, ClientError> {
         self.open_detached(IfOwned::Fail).await
     }

@@ -1,0 +1,35 @@
+//! Sends the requests of worker groups to the leader of a shard.
+
+use crate::api::{RequestKind, WorkerRequest};
+use crate::client::error::ClientError;
+use crate::client::session::Expectation;
+use crate::client::shard_stream::REQUIRED_LEVEL;
+use crate::client::{Client, unexpected};
+use crate::codec;
+use crate::wire::rpc::{Request, Response};
+use serde::de::DeserializeOwned;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a request waits for one agent. A worker can try several before its membership expires.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Client {
+    /// Sends a request through one agent. If that agent cannot reach the leader, the next request goes to another one.
+    pub(super) async fn worker_request<T: DeserializeOwned>(&self, request: WorkerRequest) -> Result<T, ClientError> {
+        let frame =
+            |id, timeout_ms| Request::Ask(RequestKind::Workers { request: request.clone(), timeout_ms }).encode(id);
+        let limits = (ATTEMPT_TIMEOUT, Instant::now() + ATTEMPT_TIMEOUT);
+        match self.attempt(REQUIRED_LEVEL, frame, limits, true, Expectation::Prompt).await? {
+            Response::Machine(body) => codec::decode(&body, "response").map_err(|_| unexpected("workers")),
+            _ => Err(unexpected("workers")),
+        }
+    }
+
+    /// Returns the ids of the workers that own consumers of this shard, by fencing token. A new leader learns them
+    /// within a second.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn workers_by_token(&self) -> Result<std::collections::BTreeMap<u64, u64>, ClientError> {
+        self.worker_request::<Vec<(u64, u64)>>(WorkerRequest::Owners).await.map(Vec::into_iter).map(Iterator::collect)
+    }
+}
