@@ -28,7 +28,7 @@ pub(crate) struct Fleet {
     /// The process on each machine, or `None` while its agent is down.
     agents: Vec<Option<AgentProcess>>,
     layout: Layout,
-    admin: PathBuf,
+    pub(crate) admin: PathBuf,
     pub(crate) runtime: Runtime,
     network: Network,
     dir: TempDir,
@@ -95,7 +95,7 @@ impl Fleet {
         format!("{}:{PORT}", self.network.ip(machine))
     }
 
-    fn addrs(&self) -> Vec<String> {
+    pub(crate) fn addrs(&self) -> Vec<String> {
         self.running().into_iter().map(|machine| self.addr(machine)).collect()
     }
 

@@ -12,6 +12,7 @@
 //! | `idle` | the CPU time and memory of agents with 64 idle replicas, and with none |
 //! | `failover` | the time until 20 shards serve again after `kill -9` of their leader |
 //! | `main-down` | whether the shards of nine agents serve without the voters of the main log |
+//! | `workers` | a group of 4 workers and of 1, and the pauses after a join, a clean stop and `kill -9` |
 //!
 //! `--seconds N` sets the length of each measurement. `QUORATE_BENCH_PROGRAM` selects the binary that runs the agents
 //! and generates the load, so the benchmark itself can be built without optimisation (`--profile dev`).
@@ -25,6 +26,7 @@ mod idle;
 mod launcher;
 mod network;
 mod throughput;
+mod workers;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -32,16 +34,21 @@ use std::time::Duration;
 /// Runs one case. The argument overrides the length of its measurements.
 type Case = fn(Option<Duration>);
 
-const CASES: [(&str, Case); 6] = [
+const CASES: [(&str, Case); 7] = [
     ("agents", throughput::agents),
     ("overload", throughput::overload),
     ("single", throughput::single),
     ("idle", idle::measure),
     ("failover", availability::failover),
     ("main-down", availability::main_down),
+    ("workers", workers::measure),
 ];
 
 fn main() -> ExitCode {
+    if let Ok(target) = std::env::var(workers::WORKER_VARIABLE) {
+        workers::run_worker(&target);
+        return ExitCode::SUCCESS;
+    }
     run().unwrap_or_else(|error| {
         eprintln!("error: {error}");
         ExitCode::from(2)
