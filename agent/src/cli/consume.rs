@@ -5,11 +5,12 @@
 
 mod dead_letter;
 mod exec;
+mod group;
 
-use super::find::{self, AgentTarget};
+use super::find;
 use super::output::{CliError, Exit, Ui, now};
 use super::record::{RecordObject, line};
-use super::target::OneLog;
+use super::target::{Logs, Target};
 use super::{Global, switch};
 use crate::client::{Client, ClientError, Code, Consumer, Item};
 use crate::limits::{Illegal, check_id, check_readable_stream, check_stream};
@@ -20,6 +21,7 @@ use clap::builder::NonEmptyStringValueParser;
 use dead_letter::DeadLetters;
 use exec::{BatchError, Exec};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 /// How long a batch waits for more records. A batch is also complete once it reaches `BATCH_BYTES_MAX`.
@@ -29,7 +31,8 @@ const BATCH_BYTES_MAX: usize = 16 << 20;
 /// Arguments of `quorate consume`.
 #[derive(Debug, Args)]
 pub(crate) struct ConsumeArgs {
-    /// The consumer name, under which its offset is stored in the log
+    /// The consumer name, under which its offset is stored in the log. With --topic, all processes that use this name
+    /// form a group and share the shards
     #[arg(value_name = "NAME")]
     name: String,
     /// For a new consumer: read only this stream
@@ -61,7 +64,7 @@ pub(crate) struct ConsumeArgs {
     #[arg(long, env = "QUORATE_TAKE_OVER", hide_env = true, value_parser = switch())]
     take_over: bool,
     #[command(flatten)]
-    log: OneLog,
+    target: Target,
 }
 
 pub(super) fn parse_start(text: &str) -> Result<LogPosition, String> {
@@ -75,11 +78,16 @@ pub(crate) async fn run(global: &Global, args: &ConsumeArgs, ui: &Ui) -> Result<
     args.stream.as_deref().map_or(Ok(()), check_readable_stream).map_err(usage_error)?;
     args.dead_letter.as_deref().map_or(Ok(()), check_stream).map_err(usage_error)?;
     check_dead_letter(args, args.stream.as_deref())?;
-    args.log.prepare("a consumer reads one shard; this version has no worker groups that share a topic", ui)?;
-    let client = args.log.resolve(&find::client(global, AgentTarget::Any)?).await?;
-    let result = open_and_consume(&client, args, ui).await;
-    client.close().await;
-    result
+    let is_group = args.target.topic.is_some() && args.target.shard.is_none();
+    if is_group {
+        group::check_flags(args)?;
+    }
+    let command = async |logs| match logs {
+        Logs::Topic(shards) if is_group => group::run(&shards, args, ui).await,
+        Logs::Topic(shards) => open_and_consume(shards.require_one("a consumer")?, args, ui).await,
+        Logs::One(client) => open_and_consume(&client, args, ui).await,
+    };
+    args.target.run(global, ui, command).await
 }
 
 /// Rejects a dead-letter stream that is the same as `reads`, the stream that the consumer reads.
@@ -120,15 +128,15 @@ async fn open_and_consume(client: &Client, args: &ConsumeArgs, ui: &Ui) -> Resul
     if args.until_end {
         consumer = consumer.until_end().await.map_err(|error| consumer_error(error, false))?;
     }
-    let dead_letters = args.dead_letter.clone().map(|stream| DeadLetters { client: consumer.client().clone(), stream });
     let gone = ui.stdout_closed();
     let mut child = None;
+    let mut processor = Processor { args, ui, child: &mut child, stopping: None };
     let result = tokio::select! {
         // Check for a signal first: the `--exec` command may have received the same signal, which makes its exit status
         // meaningless.
         biased;
         _ = &mut stopped => Err(interrupted()),
-        result = consume(&mut consumer, args, dead_letters.as_ref(), &mut child, ui) => result,
+        result = processor.process_all(&mut consumer) => result,
         () = gone => Ok(()),
     };
     // Keep the consumer's lease until the `--exec` command has exited, so that the command never runs concurrently with
@@ -179,36 +187,60 @@ pub(super) fn consumer_error(error: ClientError, lacks_start: bool) -> CliError 
     }
 }
 
-async fn consume(
-    consumer: &mut Consumer,
-    args: &ConsumeArgs,
-    dead_letters: Option<&DeadLetters>,
-    child: &mut Option<Child>,
-    ui: &Ui,
-) -> Result<(), CliError> {
-    let mut remaining = args.number.unwrap_or(u64::MAX);
-    while remaining > 0 {
-        let (mut batch, read_error) = next_batch(consumer, remaining.min(args.batch)).await;
+/// Prints batches, or passes them to the `--exec` command.
+struct Processor<'a> {
+    args: &'a ConsumeArgs,
+    ui: &'a Ui,
+    child: &'a mut Option<Child>,
+    /// Set for the worker of a group. It becomes `true` after a signal.
+    stopping: Option<&'a watch::Receiver<bool>>,
+}
+
+impl Processor<'_> {
+    /// Processes batches until the end, or until the limit set by `--number`.
+    async fn process_all(&mut self, consumer: &mut Consumer) -> Result<(), CliError> {
+        let mut remaining = self.args.number.unwrap_or(u64::MAX);
+        while remaining > 0 {
+            match self.process_batch(consumer, &mut remaining).await {
+                Ok(true) => {}
+                Ok(false) => break,
+                Err(BatchError::Client(error)) => return Err(consumer_error(error, false)),
+                Err(BatchError::Record(error) | BatchError::Fatal(error)) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Processes up to `remaining` records as one batch, and subtracts those that are done. Returns `false` at the end.
+    async fn process_batch(&mut self, consumer: &mut Consumer, remaining: &mut u64) -> Result<bool, BatchError> {
+        let Self { args, ui, stopping, .. } = *self;
+        let dead_letters =
+            args.dead_letter.clone().map(|stream| DeadLetters { client: consumer.client().clone(), stream });
+        let dead_letters = dead_letters.as_ref();
+        let (mut batch, read_error) = next_batch(consumer, args.batch.min(*remaining)).await;
         let last = batch.last().cloned();
         batch.retain(|item| dead_letters.is_none_or(|dead_letters| !dead_letters.contains(item)));
         if let Some(last) = &last {
-            match &args.exec {
-                Some(command) => match (Exec { command, dead_letters, ui, child }).process(consumer, &batch).await {
-                    Ok(()) => {}
-                    Err(BatchError::Client(error)) => return Err(consumer_error(error, false)),
-                    Err(BatchError::Command(error)) => return Err(error),
-                },
-                None => print(&batch, ui)?,
+            let processed = match &args.exec {
+                Some(command) => {
+                    Exec { command, dead_letters, ui, child: self.child, stopping }.process(consumer, &batch).await
+                }
+                None => {
+                    print(&batch, args.target.topic.is_some(), ui).map_err(BatchError::Fatal)?;
+                    batch.last().into_iter().for_each(|item| consumer.done(item));
+                    Ok(())
+                }
+            };
+            let done = batch.partition_point(|item| item.offset < consumer.done_position());
+            *remaining -= done as u64;
+            processed?;
+            // Also mark the dead letters that were left out at the end, unless a signal has interrupted the batch.
+            if done == batch.len() {
+                consumer.done(last);
             }
-            consumer.done(last);
         }
-        match read_error {
-            Some(error) => return Err(consumer_error(error, false)),
-            None if last.is_none() => break,
-            None => remaining -= batch.len() as u64,
-        }
+        read_error.map_or(Ok(last.is_some()), |error| Err(BatchError::Client(error)))
     }
-    Ok(())
 }
 
 /// Waits for one record, then batches those that arrive within `LINGER`. Also returns the error that ended the batch,
@@ -230,9 +262,15 @@ async fn next_batch(consumer: &mut Consumer, max_records: u64) -> (Vec<Item>, Op
     }
 }
 
-fn print(batch: &[Item], ui: &Ui) -> Result<(), CliError> {
-    batch
-        .iter()
-        .try_for_each(|item| if ui.is_json() { ui.json(&RecordObject::of(item)) } else { ui.line(&line(item)) })?;
+fn print(batch: &[Item], shows_shard: bool, ui: &Ui) -> Result<(), CliError> {
+    for item in batch {
+        if ui.is_json() {
+            ui.json(&RecordObject::of(item))?;
+        } else if shows_shard {
+            ui.line(&format!("{}/{}", item.shard, line(item)))?;
+        } else {
+            ui.line(&line(item))?;
+        }
+    }
     ui.flush()
 }

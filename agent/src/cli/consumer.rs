@@ -13,6 +13,7 @@ use crate::offsets::LogPosition;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -82,6 +83,15 @@ enum ConsumerCommand {
 struct ConsumersObject {
     v: u32,
     consumers: Vec<ConsumerObject>,
+}
+
+/// A consumer in one shard of a topic.
+#[derive(Serialize)]
+struct ShardConsumerObject {
+    #[serde(flatten)]
+    consumer: ConsumerObject,
+    /// The id of the group's worker that owns the consumer, if any.
+    worker: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -188,8 +198,25 @@ async fn execute_on_shards(shards: &Shards, command: &ConsumerCommand, ui: &Ui) 
             dropped
         }
     };
-    let consumers = consumers.then(async |shard, consumers| Ok(with_ages(shard, consumers).await)).await;
-    consumers.print(("consumers", &consumers.rows_by(|consumer| &consumer.name)), HEADER, |row| cells(row), ui)
+    let consumers = consumers.then(async |shard, consumers| Ok(with_workers(shard, consumers).await)).await;
+    let header = std::array::from_fn(|column| HEADER.get(column).copied().unwrap_or("WORKER"));
+    let cells = |row: &&ShardConsumerObject| {
+        let [name, stream, position, lag, age, owner, holds] = cells(&row.consumer);
+        [name, stream, position, lag, age, owner, holds, cell(row.worker.as_deref())]
+    };
+    consumers.print(("consumers", &consumers.rows_by(|row| &row.consumer.name)), header, cells, ui)
+}
+
+/// Adds the ages, and the workers that own the consumers. A worker that the leader does not report is left unknown.
+async fn with_workers(shard: &Client, consumers: Vec<ConsumerInfo>) -> Vec<ShardConsumerObject> {
+    let tokens: Vec<Option<u64>> = consumers.iter().map(|info| info.is_owned.then_some(info.token)).collect();
+    let has_owner = tokens.iter().any(Option::is_some);
+    let workers = if has_owner { shard.workers_by_token().await.unwrap_or_default() } else { BTreeMap::new() };
+    let object = |(consumer, token): (ConsumerObject, Option<u64>)| ShardConsumerObject {
+        consumer,
+        worker: token.and_then(|token| workers.get(&token)).map(|id| format!("{id:016x}")),
+    };
+    with_ages(shard, consumers).await.into_iter().zip(tokens).map(object).collect()
 }
 
 async fn find_in_shards(shards: &Shards, name: &str) -> Result<PerShard<ConsumerInfo>, CliError> {

@@ -99,7 +99,7 @@ fn invalid_flags_are_refused_without_an_agent() {
         ("append x --key-separator :", "--key"),
         ("append - --key-separator : --key a", "only one"),
         ("append - --key-separator=", "one or more characters"),
-        ("consume c --topic orders", "add --shard N"),
+        ("consume c --topic orders --take-over", "add --shard N"),
         ("import - --id i --topic orders", "add --shard N"),
         ("view sqlite --url v.db --name v --topic orders", "add --shard N"),
         ("machine list --topic orders", "add --shard N"),

@@ -23,6 +23,7 @@ mod fixture;
 
 mod binding;
 mod commands;
+mod groups;
 mod library;
 mod operations;
 mod storage;
