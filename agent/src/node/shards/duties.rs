@@ -11,9 +11,9 @@ use crate::node::replica::context::{Signal, Transfer};
 use quorate_raft::{LogIndex, Mono, NodeId, Now, Term, mutant};
 use std::time::Duration;
 
-/// How long a leader leads before it transfers to the preferred agent, and between two attempts. It bounds how often
-/// balancing interrupts appends, and how soon it undoes an operator's transfer.
-const PREFERRED_INTERVAL: Duration = Duration::from_secs(60);
+/// The bounds of [`preferred_interval`].
+const PREFERRED_INTERVAL_MIN: Duration = Duration::from_secs(2);
+const PREFERRED_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// The interval between the attempts of a leader that moves away to transfer leadership.
 const MOVING_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -51,7 +51,7 @@ impl Duties {
             if now.mono >= self.preferred_not_before
                 && let Some(preferred) = preferred_successor(&group, is_planned)
             {
-                self.preferred_not_before = now.mono.after(PREFERRED_INTERVAL);
+                self.preferred_not_before = now.mono.after(preferred_interval(&group));
                 cx.signal(Signal::TransferToOneOf([preferred].into(), Transfer::Preferred));
             } else if now.mono >= self.moving_not_before
                 && let Some(successor) = moves::successor_of_moving_leader(&group)
@@ -103,13 +103,20 @@ impl Duties {
     }
 }
 
+/// Returns how long a leader leads before it transfers to the preferred agent, and between two attempts: a minute with
+/// the default settings. It bounds how often balancing interrupts appends, and how soon it undoes an operator's transfer.
+fn preferred_interval(group: &Group<'_>) -> Duration {
+    let stabilization = group.settings(group.host).stabilization(0);
+    stabilization.saturating_mul(6).clamp(PREFERRED_INTERVAL_MIN, PREFERRED_INTERVAL_MAX)
+}
+
 /// Returns the first agent of the shard's target, if it should take over now. `is_planned` means that the placement has
 /// changed under this leader, which therefore need not have led for a while.
 fn preferred_successor(group: &Group<'_>, is_planned: bool) -> Option<NodeId> {
     let preferred = NodeId::new(group.preferred_leader(group.host)?).filter(|node| *node != group.host.me)?;
     let (term, since) = group.leading.since?;
     let is_first_leader = group.raft.term_at(LogIndex(2)) == Some(term);
-    if !is_first_leader && !is_planned && group.now.mono.since(since) < PREFERRED_INTERVAL {
+    if !is_first_leader && !is_planned && group.now.mono.since(since) < preferred_interval(group) {
         return None;
     }
     let (node, flaps) = (preferred.get(), group.flap_count(preferred.get()));
