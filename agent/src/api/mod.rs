@@ -35,7 +35,7 @@ pub use measures::{AppendStages, DamagedEntries, DiskHealth, DiskSpace, Histogra
 pub use members::{Member, Operated, TagsChange, TagsOf, Transferred, Verb};
 pub use overview::{Counts, Overview};
 #[cfg(feature = "node")]
-pub(crate) use overview::{KeyMetrics, PinMetrics};
+pub(crate) use overview::{KeyMetrics, PinMetrics, ShardMetrics};
 pub use pins::{Divergence, MACHINES_MAX, MachineInfo, PINS_MAX, PinInfo, SnapshotInfo};
 pub use record_filter::RecordFilter;
 pub use request::RequestKind;

@@ -35,6 +35,25 @@ pub struct Overview {
     /// The metrics of state machines and pins, if the agent has a copy of them. They stay in the agent's process too.
     #[serde(skip)]
     pub(crate) pins: Option<PinMetrics>,
+    /// The metrics of the agent's open replicas of shards. They stay in the agent's process too.
+    #[serde(skip)]
+    pub(crate) shards: Vec<ShardMetrics>,
+}
+
+/// An agent's metrics of its replica of one shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ShardMetrics {
+    pub(crate) topic: String,
+    pub(crate) shard: u32,
+    /// The number of further voters that may fail, or `None` if the replica does not lead.
+    pub(crate) tolerates: Option<u32>,
+    /// For how many seconds a move has made no progress, or `None` if the replica does not lead a moving shard.
+    pub(crate) move_stalled_secs: Option<u32>,
+    /// The offset after the last committed record.
+    pub(crate) next: u64,
+    pub(crate) bytes: u64,
+    /// The appends and leader changes since the replica was opened.
+    pub(crate) counts: Counts,
 }
 
 /// An agent's metrics of state machines and pins.
@@ -103,6 +122,7 @@ impl Overview {
             certificate_ends: None,
             keys,
             pins: None,
+            shards: Vec::new(),
         }
     }
 }

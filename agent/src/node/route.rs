@@ -221,7 +221,9 @@ impl Node {
                 self.broadcast.on_facts_request(&self.host, &mut self.replica.cx, now, id, change)
             }
             RequestKind::Overview => {
-                let overview = report::overview(self.parts(now), self.replica.tolerance(), self.broadcast.services());
+                let mut overview =
+                    report::overview(self.parts(now), self.replica.tolerance(), self.broadcast.services());
+                overview.shards = self.shards.metrics(&self.host, now);
                 self.replica.cx.emit(Output::Answer { request: id, result: Ok(Reply::Overview(Box::new(overview))) });
             }
             // The server handles these requests on a dedicated stream, so they should never reach the node. Reject such

@@ -129,6 +129,31 @@ groups:
         annotations:
           summary: "The replicas of a state machine of {{ $labels.job }} disagree"
           description: "The log grows until this is resolved. `quorate machine list` names the machine, and `quorate machine show` explains what to do."
+      # Each holder of a replica reports the shard. If all are down, there is no series, and QuorateAgentDown fires.
+      - alert: QuorateShardNoLeader
+        expr: max by (job, namespace, cluster, topic, shard) (quorate_shard_is_leader) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Shard {{ $labels.shard }} of the topic {{ $labels.topic }} has no leader: its keys cannot be appended"
+          description: "`quorate topic show {{ $labels.topic }}` lists the agents with its replicas. Start those that are down."
+      # A dead agent's replicas are replaced after `replace_after`, if another agent can take them.
+      - alert: QuorateShardNoFailureTolerated
+        expr: |
+          min by (job, namespace, cluster, topic, shard) (quorate_shard_tolerates) < 1
+          and count by (job, namespace, cluster, topic, shard) (quorate_shard_is_leader) > 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "If one more replica of shard {{ $labels.shard }} of the topic {{ $labels.topic }} fails, the shard stops"
+          description: "Bring the failed agents back, or start another agent: it gets the replicas by itself."
+      - alert: QuorateShardMoveStuck
+        expr: max by (job, namespace, cluster, topic, shard) (quorate_shard_move_stalled_seconds) > 60
+        for: 4m
+        labels: { severity: warning }
+        annotations:
+          summary: "A move of shard {{ $labels.shard }} of the topic {{ $labels.topic }} makes no progress"
+          description: "`quorate doctor` names the agent that should receive the replica. Check that it runs and has disk space."
       - alert: QuorateCertificateEnds
         expr: quorate_tls_not_after_seconds - time() < 14 * 86400
         for: 1h

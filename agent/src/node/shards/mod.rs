@@ -29,7 +29,7 @@ use super::replica::context::{Context, LOG_REPEAT_INTERVAL, ShardIdentity};
 use super::report;
 use super::shard_io::{CatalogFile, OpenedShard, Routes, ShardBoot, ShardInput, ShardKey, ShardOutput};
 use super::shard_message::{ReplicaReport, ShardsMessage};
-use crate::api::{Code, RequestKind};
+use crate::api::{Code, RequestKind, ShardMetrics};
 use crate::machine::catalog::Catalog;
 use distribution::Distribution;
 use folders::{Folders, Operation};
@@ -86,6 +86,13 @@ impl Shards {
     /// Returns the open replica of the log `seed`.
     pub(super) fn replica(&self, seed: u64) -> Option<&Replica> {
         self.replicas.get(seed).map(|shard| &shard.replica)
+    }
+
+    /// Returns the metrics of the open replicas, by shard number.
+    pub(super) fn metrics(&self, host: &Host, now: Now) -> Vec<ShardMetrics> {
+        let mut all: Vec<ShardMetrics> = self.replicas.iter().map(|shard| shard.metrics(host, now)).collect();
+        all.sort_by_key(|metrics| metrics.shard);
+        all
     }
 
     /// Returns whether no replica has a pending request or an unfinished leadership transfer.

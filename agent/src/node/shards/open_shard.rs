@@ -2,7 +2,7 @@
 
 use super::duties::Duties;
 use super::moves;
-use crate::api::{Code, Effect, Failure, RequestKind};
+use crate::api::{Code, Effect, Failure, RequestKind, ShardMetrics};
 use crate::node::failures::not_leading;
 use crate::node::group::Group;
 use crate::node::host::Host;
@@ -45,6 +45,8 @@ pub(super) struct OpenShard {
     placed_at_open: u64,
     /// The last time at which this replica was a member.
     member_at: Mono,
+    /// The last leader that this replica has known.
+    leader: Option<NodeId>,
 }
 
 /// Why a replica is closed.
@@ -99,6 +101,7 @@ impl OpenShard {
             resend_at: BTreeMap::new(),
             placed_at_open,
             member_at: now.mono,
+            leader: None,
         };
         shard.update_membership(host, now.mono);
         shard
@@ -219,6 +222,24 @@ impl OpenShard {
         self.replica.tick_requests(host, now);
         self.process_pending(host, now);
         self.led = self.describe(host, now);
+        if let Some(leader) = self.replica.cx.raft.leader()
+            && self.leader.replace(leader) != Some(leader)
+        {
+            self.replica.cx.counts.leader_changed();
+        }
+    }
+
+    pub(super) fn metrics(&self, host: &Host, now: Now) -> ShardMetrics {
+        let (cx, progress) = (&self.replica.cx, self.led.as_ref().and_then(|led| led.progress.as_ref()));
+        ShardMetrics {
+            topic: self.identity.topic.clone(),
+            shard: self.identity.number,
+            tolerates: cx.raft.is_leader().then(|| self.replica.tolerance().tolerates(&Group::new(host, cx, now))),
+            move_stalled_secs: progress.map(|progress| progress.stalled_secs),
+            next: cx.state.log.next_offset(),
+            bytes: self.bytes,
+            counts: cx.counts.all(now.mono),
+        }
     }
 
     fn process_pending(&mut self, host: &Host, now: Now) {

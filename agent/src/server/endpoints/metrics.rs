@@ -1,6 +1,6 @@
 //! Defines the agent's metrics and renders them in the Prometheus or OpenMetrics text format.
 
-use crate::api::{Histogram, KeyMetrics, Overview, PinMetrics, RequestKind};
+use crate::api::{Counts, Histogram, KeyMetrics, Overview, PinMetrics, RequestKind, ShardMetrics};
 use crate::server::rpc::context::Context;
 use crate::services::ServiceState;
 use crate::wire::rpc::Response;
@@ -139,6 +139,41 @@ fn flag(is: bool) -> f64 {
     f64::from(u8::from(is))
 }
 
+/// Returns a series for each result of appends, with `labels` in addition.
+fn appends_by_result(counts: &Counts, labels: &[(&'static str, String)]) -> [(u64, Labels); 3] {
+    let all =
+        [("acked", counts.appends_acked), ("refused", counts.appends_refused), ("unknown", counts.appends_unknown)];
+    all.map(|(result, count)| (count, [labels, &[("result", result.to_owned())]].concat()))
+}
+
+fn encode_shards(page: &mut Page<'_>, shards: &[ShardMetrics]) -> fmt::Result {
+    let labels = |shard: &ShardMetrics| vec![("topic", shard.topic.clone()), ("shard", shard.shard.to_string())];
+    let mut gauges = |name: &str, help: &str, value: fn(&ShardMetrics) -> Option<f64>| {
+        page.gauges(name, help, shards.iter().filter_map(|shard| Some((value(shard)?, labels(shard)))))
+    };
+    gauges("quorate_shard_is_leader", "1 if this agent leads the shard", |shard| {
+        Some(flag(shard.tolerates.is_some()))
+    })?;
+    gauges(
+        "quorate_shard_tolerates",
+        "Voters of the shard that may still fail; reported only by its leader",
+        |shard| shard.tolerates.map(f64::from),
+    )?;
+    gauges("quorate_shard_committed_offset", "The offset after the last committed record of the shard", |shard| {
+        Some(shard.next as f64)
+    })?;
+    gauges("quorate_shard_bytes", "Bytes of the shard on the disk of this agent", |shard| Some(shard.bytes as f64))?;
+    gauges(
+        "quorate_shard_move_stalled_seconds",
+        "Time for which a move of the shard has made no progress; reported only by its leader, during a move",
+        |shard| shard.move_stalled_secs.map(f64::from),
+    )?;
+    let changes = shards.iter().map(|shard| (shard.counts.leader_changes, labels(shard)));
+    page.counters("quorate_shard_leader_changes", "Leader changes that this replica has observed", changes)?;
+    let appends = shards.iter().flat_map(|shard| appends_by_result(&shard.counts, &labels(shard)));
+    page.counters("quorate_shard_appends", "Appends to the shard by clients of this agent, by result", appends)
+}
+
 fn encode_pins(page: &mut Page<'_>, pins: PinMetrics) -> fmt::Result {
     page.gauge("quorate_machines", "State machines in the log", pins.machines as f64)?;
     page.gauge("quorate_machines_diverged", "State machines whose replicas disagree", pins.diverged_machines as f64)?;
@@ -221,9 +256,7 @@ impl Collector for Metrics {
             disk.repaired_entries,
         )?;
 
-        let appends =
-            [("acked", counts.appends_acked), ("refused", counts.appends_refused), ("unknown", counts.appends_unknown)];
-        let appends = appends.map(|(result, count)| (count, vec![("result", result.to_owned())]));
+        let appends = appends_by_result(counts, &Labels::new());
         page.counters("quorate_appends", "Appends by clients of this agent, by result", appends)?;
         let stages =
             [("queue", &self.overview.queue), ("replicate", &self.overview.replicate), ("total", &self.overview.total)];
@@ -237,6 +270,7 @@ impl Collector for Metrics {
 
         encode_keys(&mut page, &self.overview.keys)?;
         self.overview.pins.map_or(Ok(()), |pins| encode_pins(&mut page, pins))?;
+        encode_shards(&mut page, &self.overview.shards)?;
 
         let known = status.space.free.zip(status.space.total);
         if let Some((free, total)) = known {

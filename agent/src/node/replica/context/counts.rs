@@ -58,6 +58,11 @@ impl Counters {
         }
     }
 
+    /// Counts a new leader of a shard, for which there is no event.
+    pub(crate) fn leader_changed(&mut self) {
+        self.counts.leader_changes += 1;
+    }
+
     pub(crate) fn suspected(&mut self) {
         self.counts.suspicions += 1;
     }
