@@ -33,6 +33,22 @@ fn demo_succeeds_and_removes_temporary_files() {
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "the temporary directory is empty again");
 }
 
+/// The demo of topics keeps six agents busy, so `.ci/nightly` runs this test.
+#[test]
+#[ignore = "takes half a minute"]
+fn demo_of_topics_spreads_the_replicas_and_removes_temporary_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let output = demo(&["--topics", "--format", "json"]).env("TMPDIR", dir.path()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let shares = (1..=6).map(|n| serde_json::json!({"name": format!("n{n}"), "replicas": 6, "leaders": 2}));
+    assert_eq!(report["agents"], shares.collect::<serde_json::Value>());
+    assert!(["lost", "duplicated", "reordered"].iter().all(|count| report[count] == 0), "{report}");
+    assert!(report["records"].as_u64() > Some(0) && report["moved"].as_u64() >= Some(18), "{report}");
+    println!("{report}");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "the temporary directory is empty again");
+}
+
 /// Ctrl-C during the demo stops every agent and removes all temporary files.
 #[cfg(unix)]
 #[test]

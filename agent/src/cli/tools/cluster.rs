@@ -35,8 +35,20 @@ struct Agent {
     log: PathBuf,
 }
 
+impl Agent {
+    fn prepare(layout: &Layout, number: usize) -> Result<Self, CliError> {
+        let name = format!("n{number}");
+        let AgentPaths { certs, data, log } = layout.prepare_agent(&name).map_err(|error| match error {
+            LayoutError::Certs(e) => certs_error(&e),
+            LayoutError::Directory { source, .. } => CliError::system("cannot make a directory", &source, ""),
+        })?;
+        Ok(Self { name, addr: None, process: None, killed: false, certs, data, log })
+    }
+}
+
 /// The agents of a local cluster, and a client identity for connecting to them.
 pub(crate) struct Cluster {
+    layout: Layout,
     runtime: PathBuf,
     agents: Vec<Agent>,
     client: PathBuf,
@@ -52,19 +64,11 @@ impl Cluster {
     pub(crate) fn prepare(home: &Path, nodes: usize) -> Result<Self, CliError> {
         let layout = Layout::create(home).map_err(|e| certs_error(&e))?;
         let runtime = layout.runtime_dir();
-        let mut agents = Vec::with_capacity(nodes);
-        for i in 1..=nodes {
-            let agent = format!("n{i}");
-            let AgentPaths { certs, data, log } = layout.prepare_agent(&agent).map_err(|error| match error {
-                LayoutError::Certs(e) => certs_error(&e),
-                LayoutError::Directory { source, .. } => CliError::system("cannot make a directory", &source, ""),
-            })?;
-            agents.push(Agent { name: agent, addr: None, process: None, killed: false, certs, data, log });
-        }
+        let agents = (1..=nodes).map(|number| Agent::prepare(&layout, number)).collect::<Result<_, _>>()?;
         let client = layout.issuer.client("app", Role::Append).map_err(|e| certs_error(&e))?;
         let identity = Arc::new(Identity::load(&client).map_err(|e| certs_error(&e))?);
         descriptor::usable(&runtime, true).map_err(|e| CliError::from_parts(Exit::Error, e.what_and_next()))?;
-        Ok(Self { runtime, agents, client, identity })
+        Ok(Self { layout, runtime, agents, client, identity })
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -93,6 +97,19 @@ impl Cluster {
             self.wait_for_address(i, timeout).await?;
         }
         Ok(())
+    }
+
+    /// Starts `count` further agents, which join the running ones. Returns their names.
+    pub(crate) async fn add_agents(&mut self, count: usize, timeout: Duration) -> Result<Vec<String>, CliError> {
+        let first = self.len();
+        for i in first..first + count {
+            self.agents.push(Agent::prepare(&self.layout, i + 1)?);
+            self.spawn(i)?;
+        }
+        for i in first..self.len() {
+            self.wait_for_address(i, timeout).await?;
+        }
+        Ok(self.names().split_off(first))
     }
 
     fn spawn(&mut self, i: usize) -> Result<(), CliError> {
@@ -133,6 +150,11 @@ impl Cluster {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Fails if an agent has exited without being killed.
+    pub(crate) fn ensure_all_running(&mut self) -> Result<(), CliError> {
+        (0..self.len()).try_for_each(|i| self.ensure_running(i))
     }
 
     fn ensure_running(&mut self, i: usize) -> Result<(), CliError> {
@@ -223,6 +245,13 @@ impl Cluster {
         self.connect(addrs, false, Duration::from_secs(10))
     }
 
+    /// Returns a client with the role `admin`.
+    pub(crate) fn admin_client(&self, timeout: Duration) -> Result<Client, CliError> {
+        let identity = self.layout.issuer.client_in_memory("admin", Role::Admin).map_err(|e| certs_error(&e))?;
+        let options = ConnectOptions::new(self.agents.iter().filter_map(|agent| agent.addr.clone()), identity);
+        Client::new(options.timeout(timeout)).map_err(|e| CliError::from_parts(Exit::Error, e.what_and_next()))
+    }
+
     /// Returns a client that connects only to the agent `name`.
     pub(crate) fn pinned(&self, name: &str) -> Result<Client, CliError> {
         let addrs = self.agents[self.index_of(name)?].addr.iter().cloned().collect();
@@ -246,9 +275,7 @@ impl Cluster {
         let deadline = Instant::now() + timeout;
         let mut last = "no agent answered".to_owned();
         for i in 0.. {
-            for j in 0..self.len() {
-                self.ensure_running(j)?;
-            }
+            self.ensure_all_running()?;
             let addrs: Vec<_> = self.live_addr(i).into_iter().collect();
             if !addrs.is_empty() {
                 let client = self.connect(addrs, true, REQUEST_TIMEOUT)?;

@@ -4,9 +4,11 @@ pub(super) mod bench;
 mod cluster;
 pub(super) mod demo;
 mod home;
+mod keyed_load;
 mod launcher;
 mod process;
 mod replica;
+mod spread;
 mod timeline;
 #[cfg(unix)]
 pub(super) mod torture;

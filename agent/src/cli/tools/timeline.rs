@@ -45,7 +45,15 @@ impl<'a> Timeline<'a> {
 
     fn line(&self, mark: char, text: &str) {
         let seconds = self.began.elapsed().as_secs_f64();
-        let line = format!("{DIM}{seconds:>7.2} s{DIM:#}  {GOOD}{mark}{GOOD:#} {text}");
+        self.print(&format!("{DIM}{seconds:>7.2} s{DIM:#}  {GOOD}{mark}{GOOD:#} {text}"));
+    }
+
+    /// Prints several lines without a time, between two empty ones.
+    pub(crate) fn figure(&self, lines: &str) {
+        self.print(&format!("\n{lines}\n"));
+    }
+
+    fn print(&self, line: &str) {
         self.bar.suspend(|| {
             if self.ui.is_json() {
                 // stdout is reserved for the JSON report, but a person can still follow on stderr.
@@ -53,7 +61,7 @@ impl<'a> Timeline<'a> {
             } else {
                 // Ignore a closed stdout: the command must still run to the end, so that its exit code reports the
                 // result.
-                let _ = self.ui.line(&line).and_then(|()| self.ui.flush());
+                let _ = self.ui.line(line).and_then(|()| self.ui.flush());
             }
         });
     }
@@ -65,6 +73,14 @@ impl<'a> Timeline<'a> {
         }
         self.bar.set_message(message.to_owned());
         self.bar.enable_steady_tick(Duration::from_millis(100));
+    }
+
+    /// Shows a spinner with a message, and below it a figure that the next call replaces.
+    pub(crate) fn show(&self, message: &str, figure: &str) {
+        if let Ok(style) = ProgressStyle::with_template("          {spinner} {msg}") {
+            self.bar.set_style(style);
+        }
+        self.bar.set_message(format!("{message}\n\n{figure}"));
     }
 
     /// Shows a bar of `total` steps.

@@ -1,9 +1,11 @@
 //! `quorate demo`: starts a real cluster on this machine, kills its agents under load, and verifies the log.
 //!
 //! Nothing is simulated. The agents are processes of this executable, use mutual TLS and are killed with `kill -9`. All
-//! results are measured through the client.
+//! results are measured through the client. `topics.rs` has the steps of `--topics`.
 
+mod grid;
 mod load;
+mod topics;
 mod verify;
 
 use super::cluster::Cluster;
@@ -51,6 +53,15 @@ pub(crate) struct DemoArgs {
         value_parser = clap::value_parser!(u64).range(1..=10_000_000)
     )]
     records: u64,
+    /// Show topics instead: three agents grow to six under load, and the replicas of 12 shards spread over them
+    #[arg(
+        long,
+        env = "QUORATE_TOPICS",
+        hide_env = true,
+        conflicts_with_all = ["nodes", "records"],
+        value_parser = crate::cli::switch()
+    )]
+    topics: bool,
     /// Keep certificates, data and logs in this directory, which must not exist yet
     #[arg(long, env = "QUORATE_KEEP", hide_env = true, value_name = "DIR")]
     keep: Option<PathBuf>,
@@ -75,6 +86,19 @@ struct Report {
 
 /// Runs the demo. Succeeds only if no acknowledged record was lost or duplicated and all replicas are identical.
 pub(crate) fn run(global: &Global, args: &DemoArgs, ui: &Ui) -> Result<(), CliError> {
+    if args.topics {
+        return run_on_cluster(global, args, ui, async |cluster, narrator| topics::run_steps(cluster, narrator).await);
+    }
+    run_on_cluster(global, args, ui, async |cluster, narrator| run_steps(args, cluster, narrator).await)
+}
+
+/// Runs `steps` on a new cluster, prints their report, and cleans up however they end.
+fn run_on_cluster<R: Serialize>(
+    global: &Global,
+    args: &DemoArgs,
+    ui: &Ui,
+    steps: impl AsyncFnOnce(&mut Cluster, &Timeline<'_>) -> Result<R, CliError>,
+) -> Result<(), CliError> {
     crate::cli::logging::start_client(global.log.as_deref())?;
     let home = match &args.keep {
         Some(dir) => ClusterDir::keep_in(dir)?,
@@ -86,7 +110,7 @@ pub(crate) fn run(global: &Global, args: &DemoArgs, ui: &Ui) -> Result<(), CliEr
     let result = crate::cli::runtime()?.block_on(async {
         let mut cluster = Cluster::prepare(home.path(), args.nodes.into()).map_err(|e| (e, Vec::new()))?;
         let result = tokio::select! {
-            result = run_steps(args, &mut cluster, &narrator) => result,
+            result = steps(&mut cluster, &narrator) => result,
             signal = interrupt::interrupted() => Err(CliError::new(
                 Exit::Interrupted,
                 format!("interrupted ({signal})"),
