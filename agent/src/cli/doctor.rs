@@ -241,8 +241,7 @@ async fn request_diagnostics(global: &Global, ui: &Ui) -> Result<(ClusterDiagnos
     let picture = response?;
     let warn =
         |error: &ClientError| ui.warn("shards_unchecked", &format!("the shards were not checked: {}", error.what()));
-    let agents = 1 + picture.others.iter().filter(|peer| peer.facts.is_some()).count();
-    Ok((picture, ShardCase { agents, ..listed.inspect_err(warn).unwrap_or_default() }))
+    Ok((picture, listed.inspect_err(warn).unwrap_or_default()))
 }
 
 /// Requests diagnostics from the agent that holds the lock on the `--data` directory. Returns what it knows about shards.

@@ -21,7 +21,8 @@ pub(crate) struct DrainArgs {
     /// The name of the agent
     #[arg(value_name = "NAME", value_parser = super::name)]
     name: String,
-    /// End the drain: the agent serves clients again, and may vote and lead
+    /// End the drain: the agent serves clients again, and may vote and lead. Also cancels a `remove` or `leave` that
+    /// still waits for replicas to move
     #[arg(long, env = "QUORATE_UNDO", hide_env = true, value_parser = super::switch())]
     undo: bool,
     /// If draining is not safe yet, wait until it is, up to --timeout

@@ -43,7 +43,7 @@ pub(crate) struct Route {
 /// scripts that launch an agent and a command at the same time.
 const GRACE: Duration = Duration::from_secs(2);
 /// Minimum request timeout. It applies if finding the agent has used up most of `--timeout`.
-const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+pub(super) const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// Polling interval while waiting for a local agent.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

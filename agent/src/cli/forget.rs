@@ -3,9 +3,10 @@
 //! It never removes a live agent, which should use `quorate leave` instead.
 
 use super::Global;
+use super::departure::depart;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
-use super::remove::{rejoin_hint, warn_about_replicas};
+use super::remove::rejoin_hint;
 use crate::limits::{check_name, printable};
 use clap::Args;
 use serde::Serialize;
@@ -30,17 +31,20 @@ struct ForgottenObject<'a> {
 pub(crate) async fn run(global: &Global, args: &ForgetArgs, ui: &Ui) -> Result<(), CliError> {
     let name = &args.name;
     check_name(name).map_err(|e| CliError::new(Exit::Usage, e.to_string(), "list names with `quorate members`"))?;
-    let client = find::client(global, AgentTarget::Any)?;
-    let nodes = client.forget(name).await.map_err(find::idempotent_error)?;
+    let request = async |global: &Global| {
+        let client = find::client(global, AgentTarget::Any)?;
+        let nodes = client.forget(name).await;
+        client.close().await;
+        nodes.map_err(find::idempotent_error)
+    };
+    let nodes = depart(global, ui, Some(name), request).await?;
     if ui.is_json() {
         let nodes = nodes.iter().map(|node| format!("{node:016x}")).collect();
         ui.json(&ForgottenObject { v: 1, forgotten: name, nodes, certificate_revoked: false })?;
     } else {
         ui.line(&format!("{} is forgotten", printable(name)))?;
     }
-    warn_about_replicas(&client, name, ui).await;
     ui.note("this is final: the cluster refuses its old data directory; its certificate stays valid");
     ui.note(&rejoin_hint(&printable(name)));
-    client.close().await;
     Ok(())
 }

@@ -50,6 +50,9 @@ pub(crate) struct Global {
     /// The command's start time. All waits for a local agent share one deadline, which is this time plus `timeout`.
     #[arg(skip = Instant::now())]
     pub(crate) begun: Instant,
+    /// Whether neither `--timeout` nor its variable is given.
+    #[arg(skip)]
+    pub(crate) has_default_timeout: bool,
 }
 
 impl Global {

@@ -3,6 +3,7 @@
 //! If several agents run on this machine, the operator must name one.
 
 use super::Global;
+use super::departure::depart;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Ui};
 use serde::Serialize;
@@ -15,8 +16,13 @@ struct LeftObject {
 
 /// Asks the agent to leave and waits until its removal is committed.
 pub(crate) async fn run(global: &Global, ui: &Ui) -> Result<(), CliError> {
-    let client = find::client(global, AgentTarget::One)?;
-    client.leave().await.map_err(find::idempotent_error)?;
+    let request = async |global: &Global| {
+        let client = find::client(global, AgentTarget::One)?;
+        let left = client.leave().await;
+        client.close().await;
+        left.map_err(find::idempotent_error)
+    };
+    depart(global, ui, None, request).await?;
     if ui.is_json() {
         ui.json(&LeftObject { v: 1, left: true })?;
     } else {
@@ -24,6 +30,5 @@ pub(crate) async fn run(global: &Global, ui: &Ui) -> Result<(), CliError> {
     }
     ui.note("this is final: the agent is removed; it moves its data into left-TIME in its data directory, and stops");
     ui.note("to let it join again, start it with --join HOST:PORT: it joins as a new node, under the same name");
-    client.close().await;
     Ok(())
 }

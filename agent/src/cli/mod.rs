@@ -14,6 +14,7 @@ mod consume;
 mod consumer;
 mod consumer_gaps;
 mod deletion;
+mod departure;
 mod dev;
 mod doctor;
 mod drain;
@@ -88,6 +89,7 @@ mod watch;
 use crate::config::paths;
 use crate::limits::printable;
 use clap::error::ContextValue;
+use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 pub(crate) use global::{Global, address, name, pair, runtime, switch};
 use output::{CliError, Exit, Format, Ui};
@@ -184,6 +186,7 @@ enum Command {
     /// Show the round trip time between two agents
     Rtt(rtt::RttArgs),
     /// Make a running agent leave the cluster permanently
+    #[command(after_help = departure::HELP)]
     Leave,
     /// Remove a failed agent from the cluster permanently
     Forget(forget::ForgetArgs),
@@ -192,6 +195,7 @@ enum Command {
     /// Move clients, leadership and the voter role away from an agent, so that you can stop it without an interruption
     Drain(drain::DrainArgs),
     /// Remove an agent from the cluster permanently, whether or not it is running
+    #[command(after_help = departure::HELP)]
     Remove(remove::RemoveArgs),
     /// Promote a learner to voter, and keep it in that role
     Promote(promote::RoleChangeArgs),
@@ -239,7 +243,11 @@ pub fn main() -> ExitCode {
 }
 
 fn run(args: Vec<OsString>) -> ExitCode {
-    let parsed = command().try_get_matches_from(&args).and_then(|matches| Cli::from_arg_matches(&matches));
+    let parsed = command().try_get_matches_from(&args).and_then(|matches| {
+        let mut cli = Cli::from_arg_matches(&matches)?;
+        cli.global.has_default_timeout = matches.value_source("timeout") == Some(ValueSource::DefaultValue);
+        Ok(cli)
+    });
     let cli = match parsed {
         Ok(cli) => cli,
         Err(error) => return usage(&args, error),

@@ -3,22 +3,61 @@
 use super::output::thousands;
 use crate::client::{Client, ClientError, Status};
 use crate::diagnosis::shards::ShardCase;
-use crate::topics::{ShardInfo, TopicFilter, TopicState};
+use crate::limits::printable;
+use crate::topics::{MoveInfo, ShardInfo, TopicFilter, TopicState};
 use serde::Serialize;
 use std::fmt;
 use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// A move is described as stalled after this many seconds without progress.
+const STALLED_SECS_MIN: u32 = 10;
+/// The maximum number of moves that `status` and `top` list.
+const LISTED_MOVES_MAX: usize = 3;
 
 /// Asks the connected agent about all topics. This needs no leader. The result is empty for an agent that is too old.
 pub(super) async fn fetch(client: &Client, timeout: Duration) -> Result<ShardCase, ClientError> {
-    let listed = tokio::time::timeout(timeout, client.list_topics(TopicFilter::All, false)).await;
+    let deadline = Instant::now() + timeout;
+    let listed = timeout_at(deadline, client.list_topics(TopicFilter::All, false)).await;
     let listed = listed.map_err(|_| ClientError::TimedOut { why: "the agent did not list its topics".into() })??;
-    Ok(ShardCase { topics: listed.topics, problems: listed.problems, ..ShardCase::default() })
+    let mut shards = ShardCase { topics: listed.topics, problems: listed.problems, ..ShardCase::default() };
+    if shards.has_short_shard()
+        && let Ok(Ok(members)) = timeout_at(deadline, client.members()).await
+    {
+        shards.agents = members.iter().filter(|member| member.state == "alive").count();
+    }
+    Ok(shards)
 }
 
 /// Returns whether the agent that now has this name holds a replica of `shard`.
 pub(super) fn holds(shard: &ShardInfo, name: &str) -> bool {
     let is_in = |agents: &[String]| agents.iter().any(|agent| agent == name);
-    shard.state < TopicState::Restoring && is_in(&shard.target) && !is_in(&shard.removed)
+    let is_member = is_in(&shard.target) || is_in(&shard.voters) || is_in(&shard.learners);
+    shard.state < TopicState::Restoring && is_member && !is_in(&shard.removed)
+}
+
+/// Describes a move in a few words, such as `n1 -> n4 40%`.
+pub(super) fn describe_move(moving: &MoveInfo) -> String {
+    let (from, to, percent) = (printable(&moving.from.join(",")), printable(&moving.to.join(",")), moving.percent);
+    let what = match (from.is_empty(), to.is_empty()) {
+        (true, true) => "finishing".to_owned(),
+        (false, true) => format!("dropping {from}"),
+        (true, false) => format!("adding {to} {percent}%"),
+        (false, false) => format!("{from} -> {to} {percent}%"),
+    };
+    if moving.stalled_secs < STALLED_SECS_MIN { what } else { format!("{what}, stalled for {} s", moving.stalled_secs) }
+}
+
+/// Describes the moves that have stalled longest, one in each line.
+pub(super) fn list_moves(shards: &ShardCase) -> Vec<String> {
+    let all = shards.topics.iter().flat_map(|topic| topic.shards.iter().map(move |shard| (&topic.name, shard)));
+    let mut moves: Vec<_> =
+        all.filter_map(|(topic, shard)| Some((topic, shard.shard, shard.moving.as_ref()?))).collect();
+    moves.sort_by_key(|(.., moving)| std::cmp::Reverse(moving.stalled_secs.max(STALLED_SECS_MIN)));
+    let listed = moves.into_iter().take(LISTED_MOVES_MAX);
+    listed
+        .map(|(topic, shard, moving)| format!("shard {shard} of {}: {}", printable(topic), describe_move(moving)))
+        .collect()
 }
 
 /// Adds the problems of shards to those of the main log.
@@ -37,10 +76,10 @@ pub(super) fn add_problems(shards: &ShardCase, status: &mut Status) {
 pub(super) struct ShardCounts {
     total: u64,
     /// Shards with a replica on the connected agent.
-    held: u64,
+    pub(super) held: u64,
     /// Shards that the connected agent leads.
-    led: u64,
-    /// Always zero, because replicas do not move.
+    pub(super) led: u64,
+    /// Shards that are getting or dropping a replica.
     moving: u64,
     degraded: u64,
     /// Shards without a leader.
@@ -57,7 +96,7 @@ impl ShardCounts {
             total: shards.len() as u64,
             held: count(&|shard| holds(shard, name)),
             led: count(&|shard| shard.leader.as_deref() == Some(name)),
-            moving: 0,
+            moving: count(&|shard| shard.moving.is_some()),
             degraded: count(&|shard| shard.leader.is_some() && shard.state == TopicState::Degraded),
             unavailable: count(&|shard| shard.leader.is_none()),
         })
@@ -66,8 +105,11 @@ impl ShardCounts {
 
 impl fmt::Display for ShardCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [total, held, led, degraded, unavailable] =
-            [self.total, self.held, self.led, self.degraded, self.unavailable].map(thousands);
-        write!(f, "{total}, {degraded} degraded, {unavailable} unavailable  (this agent holds {held} and leads {led})")
+        let [total, held, led, moving, degraded, unavailable] =
+            [self.total, self.held, self.led, self.moving, self.degraded, self.unavailable].map(thousands);
+        write!(
+            f,
+            "{total}, {moving} moving, {degraded} degraded, {unavailable} unavailable  (here {held} held, {led} led)"
+        )
     }
 }

@@ -112,9 +112,13 @@ pub(crate) async fn run(global: &Global, args: &StatusArgs, ui: &Ui) -> Result<(
         })?;
     } else {
         let held = held_by.iter().flatten().map(|holder| format!("held by   {holder}"));
+        let moves = shards.iter().flat_map(shard_health::list_moves).map(|moving| format!("moving    {moving}"));
         let scope = shard.map_or(Scope::Cluster(counts), Scope::Shard);
-        for line in
-            screen(&status, level, keys, scope).into_iter().chain(held).chain(pins::rows(&pins.unwrap_or_default()))
+        for line in screen(&status, level, keys, scope)
+            .into_iter()
+            .chain(moves)
+            .chain(held)
+            .chain(pins::rows(&pins.unwrap_or_default()))
         {
             ui.line(&line)?;
         }

@@ -187,8 +187,12 @@ causes! {
     ShardNoQuorum = 171, Critical, "a shard has no quorum";
     /// No node of the cluster has a replica of a shard.
     TopicRestoring = 176, Error, "no agent has the replicas of a topic";
-    /// A shard has fewer working replicas than its topic asks for.
-    ShardDegraded = 172, Warning, "a shard has too few replicas";
+    /// A replica of a shard is down, far behind, full or lost.
+    ShardDegraded = 172, Warning, "a replica of a shard does not work";
+    /// The move of a replica to another agent makes no progress.
+    MoveStuck = 177, Warning, "the move of a replica is stuck";
+    /// A shard has fewer replicas than its topic asks for, and no agent takes another.
+    ShardUnderReplicated = 178, Warning, "a shard has too few replicas";
     /// A data directory has the folder of a shard that its catalog does not list.
     UnknownFolder = 174, Warning, "the folder of a shard is not in the catalog";
     /// The agent reports a problem that has no dedicated code.

@@ -1,21 +1,23 @@
-//! Rules for the shards of topics: missing quorums, missing replicas, and problems with their folders.
+//! Rules for the shards of topics: missing quorums, missing replicas, stuck moves, and problems with their folders.
 //!
-//! Replicas do not move, so a data directory that is discarded takes a replica of each of its shards with it for good.
-//! No step here discards one, and the steps of other rules that do get a warning.
+//! Only a shard that has a leader replaces a replica. The steps of other rules that discard a data directory therefore
+//! get a warning.
 
-use super::humanize::{count, list};
+use super::humanize::{count, format_duration, list};
 use super::{Cause, Diagnosis, Finding, order};
 use crate::topics::{ReplicaProblem, ReplicaProblemKind, ShardInfo, TopicInfo, TopicState};
 
 /// The maximum number of shards that one finding describes.
 const DESCRIBED_MAX: usize = 8;
+/// A move counts as stuck after this many seconds without progress.
+const STUCK_SECS: u32 = 60;
 
 /// What is known about topics.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ShardCase {
     pub(crate) topics: Vec<TopicInfo>,
     pub(crate) problems: Vec<ReplicaProblem>,
-    /// The number of agents that run, or zero if it is unknown.
+    /// The number of agents that run, or zero if it is unknown. Needed only if a shard has too few replicas.
     pub(crate) agents: usize,
     /// Whether the inspected data directory has replicas, or a catalog with topics.
     pub(crate) has_stored_topics: bool,
@@ -34,7 +36,8 @@ pub(crate) struct DamagedReplica {
 impl ShardCase {
     /// Returns the findings about shards, the most severe first.
     pub(crate) fn findings(&self) -> Vec<Finding> {
-        let of_topic = |topic| [no_replicas(topic), no_quorum(topic), degraded(topic), self.created_small(topic)];
+        let of_topic =
+            |topic| [no_replicas(topic), no_quorum(topic), degraded(topic), stuck(topic), self.too_few_replicas(topic)];
         let topics = self.topics.iter().filter(|topic| topic.state != TopicState::Deleting).flat_map(of_topic);
         let replicas = self.problems.iter().map(of_replica).chain(self.damaged.iter().map(of_damage));
         order::roots_first(topics.flatten().chain(replicas).collect())
@@ -49,16 +52,49 @@ impl ShardCase {
         diagnosis.findings.sort_by_key(|finding| (std::cmp::Reverse(finding.severity), finding.cause));
     }
 
-    /// Reports a topic that was created while the cluster had too few agents, once it has enough.
-    fn created_small(&self, topic: &TopicInfo) -> Option<Finding> {
-        let wanted = topic.replicas as usize;
-        let is_small = |shard: &ShardInfo| shard.target.len() < wanted && self.agents >= wanted;
-        let shards = select(topic, |shard| shard.state == TopicState::Ready && is_small(shard))?;
-        let title = format!("{} of the topic {} got too few replicas", count(shards.len() as u64, "shard"), topic.name);
-        let describe = |shard: &ShardInfo| format!("only on {}, of {wanted} wanted agents", list(&shard.target));
-        let finding = with_shards(Finding::new(Cause::ShardDegraded, &topic.name, title), &shards, describe);
-        Some(finding.next("replicas are not added later: create a new topic, and direct the writers to it"))
+    /// Returns whether a shard has fewer replicas than its topic asks for, and is not getting another.
+    pub(crate) fn has_short_shard(&self) -> bool {
+        self.topics.iter().any(|topic| topic.shards.iter().any(|shard| is_short(topic, shard)))
     }
+
+    /// Reports the shards that lack replicas, unless they are as large as the cluster allows.
+    fn too_few_replicas(&self, topic: &TopicInfo) -> Option<Finding> {
+        // Groups grow to odd sizes only, so an even one has lost a replica.
+        let could_be_larger = |replicas: usize| replicas.is_multiple_of(2) || self.agents >= replicas + 2;
+        let shards = select(topic, |shard| is_short(topic, shard) && could_be_larger(shard.target.len()))?;
+        let title = format!("the topic {} has too few replicas of {}", topic.name, count(shards.len() as u64, "shard"));
+        let describe =
+            |shard: &ShardInfo| format!("only on {}, of {} wanted agents", list(&shard.target), topic.replicas);
+        Some(
+            with_shards(Finding::new(Cause::ShardUnderReplicated, &topic.name, title), &shards, describe)
+                .next("start another agent with --join: it gets the replicas by itself, once it is stable")
+                .next("if enough agents run, check that they are not drained, have free disk space, and are below `shard_replicas_max`"),
+        )
+    }
+}
+
+fn is_short(topic: &TopicInfo, shard: &ShardInfo) -> bool {
+    shard.leader.is_some() && shard.moving.is_none() && shard.target.len() < topic.replicas as usize
+}
+
+fn stuck(topic: &TopicInfo) -> Option<Finding> {
+    let is_stuck = |shard: &ShardInfo| shard.moving.as_ref().is_some_and(|moving| moving.stalled_secs >= STUCK_SECS);
+    let shards = select(topic, |shard| shard.leader.is_some() && is_stuck(shard))?;
+    let title = format!("the move of {} of the topic {} is stuck", count(shards.len() as u64, "shard"), topic.name);
+    let describe = |shard: &ShardInfo| {
+        let Some(moving) = &shard.moving else { return String::new() };
+        let state = match &moving.to[..] {
+            [] => format!("the replica on {} is not dropped", list(&moving.from)),
+            to => format!("the copy on {} is at {}%", list(to), moving.percent),
+        };
+        let stalled = format_duration(u64::from(moving.stalled_secs) * 1_000);
+        format!("{state}, without progress for {stalled}{}", missing_replicas(shard))
+    };
+    Some(
+        with_shards(Finding::new(Cause::MoveStuck, &topic.name, title), &shards, describe)
+            .next("check that these agents run, have free disk space, and reach each other: `quorate members`, `quorate reachability`")
+            .next("or wait: after ten minutes without progress, the replica goes to another agent, if one can take it"),
+    )
 }
 
 /// Returns the shards of `topic` that match, or `None` if none does.
@@ -113,7 +149,10 @@ fn degraded(topic: &TopicInfo) -> Option<Finding> {
     let title =
         format!("the topic {} has too few working replicas of {}", topic.name, count(shards.len() as u64, "shard"));
     let describe = |shard: &ShardInfo| {
-        format!("tolerates {}{}", count(shard.tolerates.into(), "more failure"), missing_replicas(shard))
+        let successors = shard.moving.iter().filter(|moving| !moving.to.is_empty());
+        let copy: String =
+            successors.map(|it| format!("; {}% copied to {}", it.percent, list(&it.to))).collect::<Vec<_>>().concat();
+        format!("tolerates {}{}{copy}", count(shard.tolerates.into(), "more failure"), missing_replicas(shard))
     };
     let mut finding = with_shards(Finding::new(Cause::ShardDegraded, &topic.name, title), &shards, describe);
     if let Some(shard) = shards.iter().find(|shard| !may_return(shard).is_empty()) {
@@ -121,12 +160,9 @@ fn degraded(topic: &TopicInfo) -> Option<Finding> {
             .next("start the impaired agents with their data directories, free space on them, or wait until they have caught up")
             .next(format!("see the problems of a shard: `quorate status --shard {}`", shard.shard));
     }
-    if shards.iter().any(|shard| !shard.removed.is_empty()) {
-        finding = finding
-            .next("the replicas of a removed or wiped agent are not replaced; save the records: `quorate backup DIR --all`")
-            .next("to get all replicas again, create a new topic, and direct the writers to it");
-    }
-    Some(finding)
+    Some(finding.next(
+        "another agent takes over a replica that is lost or removed, or whose agent is dead for `replace_after`; if each agent has the shard already, start one more",
+    ))
 }
 
 /// Returns the agents whose replicas do not work now, but can recover.
@@ -146,8 +182,8 @@ fn of_replica(problem: &ReplicaProblem) -> Finding {
     let finding = match kind {
         ReplicaProblemKind::Lost => Finding::new(Cause::ReplicaLost, agent, format!("{agent} has lost a replica"))
             .next(format!("if the folder is intact but was moved or unreadable, correct that and restart {agent}; never use an older copy"))
-            .next("save the records while the other replicas serve: `quorate backup DIR --all`")
-            .next(format!("keep the data directory of {agent}: its other replicas work, and wiping it would lose them too")),
+            .next("otherwise wait: another agent gets the replica by itself, if the shard has a leader (`quorate topic show NAME`)")
+            .next(format!("if there is no other agent, start one; or, while all shards of {agent} have a leader without it, wipe its data directory and let it join again")),
         ReplicaProblemKind::Disk => {
             Finding::new(Cause::ShardFolderFailed, agent, format!("{agent} cannot create or delete the folder of a shard"))
                 .next(format!("check the free space and the permissions of DATA/shards on {agent}; it retries by itself"))
@@ -183,7 +219,7 @@ fn protect_replicas(finding: &mut Finding) {
         | Cause::DamageLost => 0,
         _ => return,
     };
-    let warning = "this cluster has topics: do not wipe, move or forget a data directory unless each of its shards has a leader without it (`quorate topic show NAME`); its replicas are not replaced, and `quorate recover` is refused";
+    let warning = "this cluster has topics: do not wipe, move or forget a data directory unless each of its shards has a leader without it (`quorate topic show NAME`); only then are its replicas replaced";
     finding.next.insert(at, warning.into());
     if finding.cause == Cause::QuorumDown
         && let Some(recovery) = finding.next.last_mut()

@@ -139,13 +139,10 @@ fn status_and_doctor_follow_the_shards_as_agents_fail() {
 }
 
 #[test]
-fn drain_and_sigterm_hand_over_all_shards_and_holders_cannot_depart() {
+fn drain_and_sigterm_hand_over_all_shards() {
     let mut cluster = cluster_of(3);
     create_topic(&cluster, 6);
     wait_topic(&cluster, "n1", "n2 leads a shard", |topic| topic.state == TopicState::Ready && leads(topic, "n2"));
-    for line in ["remove n2", "leave"] {
-        assert_fails(&run(&cluster, "n2", line), 10, "n2 holds replicas of 6 shards");
-    }
 
     let drained = run(&cluster, "n1", "drain n2 --when-safe").json();
     assert_eq!(drained["shards"], json!({"held": 6, "tolerates": 0}));
@@ -176,15 +173,15 @@ fn drain_and_sigterm_hand_over_all_shards_and_holders_cannot_depart() {
 }
 
 #[test]
-fn removed_holder_is_reported_as_gone_for_good() {
+fn removed_holder_that_no_agent_replaces_is_reported() {
     let mut cluster = cluster_of(3);
     create_topic(&cluster, 1);
     wait_topic(&cluster, "n1", "all replicas work", |topic| topic.state == TopicState::Ready);
     cluster.kill("n3");
     wait_until("the removal warns", || run(&cluster, "n1", "remove n3").err.contains("replicas_lost").then_some(()));
-    wait_until("the reports name the removed agent", || {
-        let is_listed = output(&run(&cluster, "n1", "topic show t"))["shards"][0]["removed"] == json!(["n3"]);
-        (is_listed && evidence(&run(&cluster, "n1", "doctor"), "E0172")?.contains("removed or wiped: n3")).then_some(())
+    wait_until("the shard has shrunk", || {
+        let is_dropped = output(&run(&cluster, "n1", "topic show t"))["shards"][0]["voters"] == json!(["n1", "n2"]);
+        (is_dropped && evidence(&run(&cluster, "n1", "doctor"), "E0178")?.contains("of 3 wanted agents")).then_some(())
     });
 }
 

@@ -17,6 +17,8 @@ use std::collections::BTreeMap;
 const PROBLEMS_MAX: usize = 3;
 /// Minimum number of lines reserved for events, including their title.
 const EVENTS_MIN: u16 = 4;
+/// The screen width at which the table of agents has space for the column of shards.
+const WIDE: u16 = 89;
 
 pub(super) fn draw(frame: &mut Frame<'_>, view: &View) {
     let head = head(view);
@@ -28,12 +30,17 @@ pub(super) fn draw(frame: &mut Frame<'_>, view: &View) {
     // The agent table has priority, but the service table may take up to a third of the remaining lines.
     let agent_lines = (lines(view.cluster.members.len()) + 2).min(left.saturating_sub(service_lines.min(left / 3)));
     let service_lines = service_lines.min(left.saturating_sub(agent_lines));
-    let heights = [head_lines, agent_lines, service_lines].map(Constraint::Length);
-    let [top, agents, below, events] =
+    // The moves come and go quickly, so they are below the tables, which they would otherwise shift.
+    let moves: Vec<Line<'_>> = view.moves().into_iter().map(|moving| format!("moving: {moving}").into()).collect();
+    let move_lines = if moves.is_empty() { 0 } else { lines(moves.len()) + 1 };
+    let move_lines = move_lines.min(left.saturating_sub(agent_lines + service_lines));
+    let heights = [head_lines, agent_lines, service_lines, move_lines].map(Constraint::Length);
+    let [top, agents, below, moving, events] =
         Layout::vertical(heights.into_iter().chain([Constraint::Fill(1)])).areas(frame.area());
     frame.render_widget(Paragraph::new(head), top);
     draw_agents(frame, agents, view);
     draw_services(frame, below, services);
+    frame.render_widget(Paragraph::new([vec![Line::default()], moves].concat()), moving);
     draw_events(frame, events, view);
 }
 
@@ -74,7 +81,7 @@ fn head(view: &View) -> Vec<Line<'static>> {
     let (records, rate, size) = (thousands(status.next), thousands(view.rate as u64), bytes(status.bytes));
     let second = format!("{records} records   {rate}/s   {latency_text}   {size} on disk");
     let mut all = vec![Line::from(first), Line::from(second)];
-    all.extend(view.shard_counts().map(|counts| Line::from(format!("shards: {counts}"))));
+    all.extend(view.shard_counts(&status.name).map(|counts| Line::from(format!("shards: {counts}"))));
     if status.problems.is_empty() {
         all.push(Line::from(format!("no problem; {} more voters may fail", status.tolerates)));
     }
@@ -102,7 +109,7 @@ fn draw_agents(frame: &mut Frame<'_>, area: Rect, view: &View) {
         let dash = || "-".to_owned();
         let of_disk = |latency: &Latency| (latency.count > 0).then(|| span(latency.p99_us));
         let raft = if member.draining { format!("{},drained", member.raft) } else { member.raft.clone() };
-        Row::new([
+        let cells = [
             printable(&member.name),
             printable(&member.state),
             printable(&raft),
@@ -111,11 +118,19 @@ fn draw_agents(frame: &mut Frame<'_>, area: Rect, view: &View) {
             agent.map_or_else(dash, |agent| thousands(agent.appends as u64)),
             agent.and_then(|agent| of_disk(&agent.overview.status.append.fsync)).unwrap_or_else(dash),
             agent.and_then(|agent| agent.overview.status.space.free).map_or_else(dash, bytes),
-        ])
-        .style(alarm(member.state != "alive"))
+        ];
+        let share = view.shard_counts(&member.name).map(|counts| format!("{}/{}", counts.led, counts.held));
+        Row::new(cells.into_iter().chain(share)).style(alarm(member.state != "alive"))
     };
-    let widths = [12, 7, 14, 7, 7, 9, 8].map(Constraint::Length).into_iter().chain([Constraint::Fill(1)]);
-    let header = Row::new(["AGENT", "STATE", "RAFT", "LAG", "RTT", "APPENDS/s", "SYNC p99", "FREE"]).style(title());
+    let has_shards = view.shard_counts("").is_some();
+    // On a narrow screen, the column for shards takes what the names and roles do not need.
+    let (members, is_narrow) = (&view.cluster.members, has_shards && area.width < WIDE);
+    let name = if is_narrow { members.iter().map(|it| lines(it.name.len())).fold(5, u16::max).min(12) } else { 12 };
+    let raft = if is_narrow && members.iter().all(|member| !member.draining) { 7 } else { 14 };
+    let widths = [name, 7, raft, 7, 7, 9, 8].into_iter().chain(has_shards.then_some(9));
+    let widths = widths.map(Constraint::Length).chain([Constraint::Fill(1)]);
+    let titles = ["AGENT", "STATE", "RAFT", "LAG", "RTT", "APPENDS/s", "SYNC p99", "FREE"];
+    let header = Row::new(titles.into_iter().chain(has_shards.then_some("LED/HELD"))).style(title());
     let table = Table::new(view.cluster.members.iter().map(row), widths).header(header.top_margin(1));
     frame.render_widget(table, area);
 }

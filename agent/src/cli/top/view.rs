@@ -87,9 +87,14 @@ impl View {
         }
     }
 
-    /// Returns the numbers of shards, or `None` if there are no topics.
-    pub(super) fn shard_counts(&self) -> Option<ShardCounts> {
-        ShardCounts::of(&self.shards, &self.cluster.status.name)
+    /// Returns the numbers of shards for the agent `name`, or `None` if there are no topics.
+    pub(super) fn shard_counts(&self, name: &str) -> Option<ShardCounts> {
+        ShardCounts::of(&self.shards, name)
+    }
+
+    /// Describes some of the moves in progress.
+    pub(super) fn moves(&self) -> Vec<String> {
+        shard_health::list_moves(&self.shards)
     }
 
     /// Adds an event to the list of recent events.

@@ -2,11 +2,12 @@
 
 use crate::cli::find;
 use crate::cli::output::{CliError, Ui, bytes};
+use crate::cli::shard_health::describe_move;
 use crate::cli::table::{cell, table};
 use crate::cli::target::lookup_error;
 use crate::client::{Client, ClientError};
 use crate::limits::printable;
-use crate::topics::{ShardInfo, TopicFilter, TopicInfo, TopicState};
+use crate::topics::{MoveInfo, ShardInfo, TopicFilter, TopicInfo, TopicState};
 use serde::Serialize;
 
 #[derive(Serialize)]
@@ -23,6 +24,8 @@ struct TopicRow<'a> {
     state: TopicState,
     /// The size of one replica of each shard that has a leader.
     bytes: u64,
+    /// The number of shards that move.
+    moving: usize,
 }
 
 #[derive(Serialize)]
@@ -49,6 +52,7 @@ struct ShardObject<'a> {
     first: Option<u64>,
     next: Option<u64>,
     bytes: Option<u64>,
+    moving: Option<&'a MoveInfo>,
 }
 
 impl<'a> ShardObject<'a> {
@@ -67,10 +71,11 @@ impl<'a> ShardObject<'a> {
             first: from_leader(info.first),
             next: from_leader(info.next),
             bytes: from_leader(info.bytes),
+            moving: info.moving.as_ref(),
         }
     }
 
-    fn cells(&self) -> [String; 8] {
+    fn cells(&self) -> [String; 9] {
         // Without a leader's report, the catalog still knows where the replicas are.
         let mut replicas =
             if self.voters.is_empty() { self.target.to_vec() } else { [self.voters, self.learners].concat() };
@@ -84,6 +89,7 @@ impl<'a> ShardObject<'a> {
             cell(self.first),
             cell(self.next),
             cell(self.bytes.map(bytes)),
+            cell(self.moving.map(describe_move)),
         ]
     }
 }
@@ -96,6 +102,7 @@ pub(super) async fn list(client: &Client, ui: &Ui) -> Result<(), CliError> {
         replicas: topic.replicas,
         state: topic.state,
         bytes: topic.shards.iter().fold(0, |sum, shard| shard.bytes.saturating_add(sum)),
+        moving: topic.shards.iter().filter(|shard| shard.moving.is_some()).count(),
     });
     if ui.is_json() {
         return ui.json(&TopicsObject { v: 1, topics: topics.collect() });
@@ -106,9 +113,17 @@ pub(super) async fn list(client: &Client, ui: &Ui) -> Result<(), CliError> {
             _ => cell(topic.shards.first()),
         };
         let (count, replicas) = (topic.shards.len().to_string(), topic.replicas.to_string());
-        [printable(topic.name), topic.state.to_string(), count, numbers, replicas, bytes(topic.bytes)]
+        [
+            printable(topic.name),
+            topic.state.to_string(),
+            count,
+            numbers,
+            replicas,
+            bytes(topic.bytes),
+            topic.moving.to_string(),
+        ]
     };
-    ui.line(&table(["NAME", "STATE", "SHARDS", "NUMBERS", "REPLICAS", "BYTES"], topics.map(cells)))?;
+    ui.line(&table(["NAME", "STATE", "SHARDS", "NUMBERS", "REPLICAS", "BYTES", "MOVING"], topics.map(cells)))?;
     if all.is_empty() {
         ui.note("there are no topics; create one with `quorate topic create NAME --shards N`");
     }
@@ -121,7 +136,7 @@ pub(super) async fn show(client: &Client, name: &str, ui: &Ui) -> Result<(), Cli
     if ui.is_json() {
         return ui.json(&TopicObject { v: 1, name, state: topic.state, replicas: topic.replicas, shards });
     }
-    let header = ["SHARD", "STATE", "LEADER", "REPLICAS", "TOLERATES", "FIRST", "NEXT", "BYTES"];
+    let header = ["SHARD", "STATE", "LEADER", "REPLICAS", "TOLERATES", "FIRST", "NEXT", "BYTES", "MOVING"];
     ui.line(&table(header, shards.iter().map(ShardObject::cells)))?;
     if matches!(topic.state, TopicState::Degraded | TopicState::Unavailable) {
         ui.note(&format!("the topic {name} is {}; `quorate doctor` shows why", topic.state));

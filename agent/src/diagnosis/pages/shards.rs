@@ -17,13 +17,36 @@ pub(in crate::diagnosis) const ShardNoQuorum: Page = Page {
 
 pub(in crate::diagnosis) const ShardDegraded: Page = Page {
     meaning: "The shard serves, but fewer of its replicas store new records than the topic asks for. It tolerates fewer failures, or none.",
-    detection: "The shard's leader reports a replica that is down, far behind, full or lost. Or the topic was created while fewer agents could take replicas than run now.",
+    detection: "The shard's leader reports a replica that is down, far behind, full or lost.",
     steps: &[
         "See the replicas and their problems: `quorate topic show NAME`, `quorate status --shard N`.",
         "Start the agents that are down, with their data directories, or free space on their disks. They catch up by themselves.",
-        "Replicas are neither moved nor added. If one is missing for good, save the records with `quorate backup DIR --all`, create a new topic, and direct the writers to it.",
+        "If an agent does not return, another one takes over its replicas after `replace_after`, or at once after `quorate remove NAME`. If each agent has the shard already, start one more.",
     ],
     avoid: "Do not stop another agent meanwhile without `quorate drain`, which refuses if a shard would lose its majority.",
+};
+
+pub(in crate::diagnosis) const MoveStuck: Page = Page {
+    meaning: "A replica of the shard should move to another agent, but the move does not advance. The shard serves from its old replicas meanwhile. A `remove` or `leave` that waits for the move does not finish, and the receiving agent gets no other replica.",
+    detection: "The shard's leader reports that the move has made no progress for a minute.",
+    steps: &[
+        "See which agent should receive the replica: `quorate topic show NAME`.",
+        "Check that it runs, has free disk space, and reaches the shard's leader: `quorate members`, `quorate reachability`.",
+        "If the copy is complete, start the shard's other agents. The voters change only while a majority of the old and of the new ones works.",
+        "After ten minutes without progress, the replica goes to another agent, if one can take it. If the receiving agent is gone for good, `quorate remove NAME` has that effect at once.",
+    ],
+    avoid: "Do not stop the agent that the replica moves away from, and do not delete its folder: it votes until the move has finished.",
+};
+
+pub(in crate::diagnosis) const ShardUnderReplicated: Page = Page {
+    meaning: "The shard has fewer replicas than its topic asks for, so it tolerates fewer failures, or none. The topic was created on a smaller cluster, or an agent has departed and no other could take its replica.",
+    detection: "The shard is not moving, and either its number of replicas is even, or the cluster has enough agents for the next odd number.",
+    steps: &[
+        "If an agent has just joined, wait: it gets replicas once it has been healthy for `stabilization`.",
+        "Otherwise start another agent with --join. A shard with one replica needs two more agents, because it grows to odd sizes only.",
+        "If enough agents run, check that they are not drained or flapping (`quorate autopilot state`), have free disk space, and are below `shard_replicas_max`. An agent that has lost its replica of the shard does not get it again.",
+    ],
+    avoid: "Do not stop or remove another agent of the shard meanwhile: with two replicas, it needs both.",
 };
 
 pub(in crate::diagnosis) const ReplicaLost: Page = Page {
@@ -31,14 +54,14 @@ pub(in crate::diagnosis) const ReplicaLost: Page = Page {
     detection: "The catalog file of the agent lists the folder as created, and the folder is missing or cannot be opened.",
     steps: &[
         "If the folder is intact, but was moved, unmounted or made unreadable, correct that and restart the agent.",
-        "Otherwise the shard continues with its other replicas, while they are a majority. Save its records: `quorate backup DIR --all`.",
-        "A lost replica is not replaced. To get all replicas again, create a new topic, and direct the writers to it.",
+        "Otherwise wait. While the other replicas are a majority, another agent gets the replica by itself: `quorate topic show NAME` shows the move.",
+        "This node never gets the shard again. If there is no other agent, start one. Or stop this one, move its data directory away, and start it with --join: it joins as a new node, and gets all its replicas again.",
     ],
-    avoid: "Do not put back an older copy of the folder, or that of another agent: it can undo acknowledged records. Do not wipe the data directory: that loses the agent's other replicas too, and brings none back.",
+    avoid: "Do not put back an older copy of the folder, or that of another agent: it can undo acknowledged records. Do not wipe the data directory while another of its shards needs it for a majority.",
 };
 
 pub(in crate::diagnosis) const ShardFolderFailed: Page = Page {
-    meaning: "The agent should create the folder of a new shard, or delete that of a deleted topic, and the file system refuses. Until it succeeds, the shard has one replica less, or its disk space is not freed.",
+    meaning: "The agent should create the folder of a new replica, or delete that of a moved replica or a deleted topic, and the file system refuses. Until it succeeds, the shard has one replica less, or its disk space is not freed.",
     detection: "The agent reports the error of its last attempt.",
     steps: &[
         "Check the free space, the quota and the permissions of DATA/shards.",

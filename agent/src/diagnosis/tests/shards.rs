@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::diagnosis::shards::ShardCase;
-use crate::topics::{ReplicaProblem, ReplicaProblemKind, ShardInfo, TopicInfo, TopicState};
+use crate::topics::{MoveInfo, ReplicaProblem, ReplicaProblemKind, ShardInfo, TopicInfo, TopicState};
 
 /// Returns a case with one topic, whose shards have these states and are on n1, n2 and n3.
 fn topic(states: &[TopicState]) -> ShardCase {
@@ -55,7 +55,7 @@ fn removed_agents_are_not_to_be_started() {
     let advises = |finding: &Finding, text: &str| finding.next.iter().any(|step| step.contains(text));
     let degraded = finding(TopicState::Degraded, &["n3"]);
     assert_eq!(degraded.evidence, ["shard 1: tolerates 0 more failures; removed or wiped: n3"]);
-    assert!(advises(&degraded, "create a new topic") && !advises(&degraded, "start the"), "{degraded:?}");
+    assert!(advises(&degraded, "another agent takes over") && !advises(&degraded, "start the"), "{degraded:?}");
     let repairable = finding(TopicState::Unavailable, &["n2"]);
     assert!(advises(&repairable, "start the") && !advises(&repairable, "quorate export"), "{repairable:?}");
     let lost = finding(TopicState::Unavailable, &["n2", "n3"]);
@@ -67,7 +67,31 @@ fn topic_with_one_replica_is_reported_once_the_cluster_has_enough_agents() {
     let mut shards = topic(&[TopicState::Ready]);
     shards.topics[0].shards[0].target.truncate(1);
     assert_eq!(causes_of(&ShardCase { agents: 2, ..shards.clone() }), []);
-    assert_eq!(causes_of(&ShardCase { agents: 3, ..shards }), [Cause::ShardDegraded]);
+    assert_eq!(causes_of(&ShardCase { agents: 3, ..shards }), [Cause::ShardUnderReplicated]);
+}
+
+#[test]
+fn shrunk_shard_is_reported_unless_it_is_getting_a_replica() {
+    let mut shards = ShardCase { agents: 2, ..topic(&[TopicState::Ready]) };
+    shards.topics[0].shards[0].target.truncate(2);
+    assert_eq!(shards.findings()[0].evidence, ["shard 1: only on n1 and n2, of 3 wanted agents"]);
+    shards.topics[0].shards[0].moving = Some(moving(0));
+    assert_eq!(causes_of(&shards), []);
+}
+
+fn moving(stalled_secs: u32) -> MoveInfo {
+    MoveInfo { from: vec!["n3".into()], to: vec!["n4".into()], percent: 40, stalled_secs }
+}
+
+#[test]
+fn move_is_stuck_after_a_minute_without_progress() {
+    let mut shards = topic(&[TopicState::Ready; 2]);
+    shards.topics[0].shards[0].moving = Some(moving(59));
+    assert_eq!(causes_of(&shards), []);
+    shards.topics[0].shards[1].moving = Some(moving(180));
+    assert_eq!(causes_of(&shards), [Cause::MoveStuck]);
+    let evidence = "shard 2: the copy on n4 is at 40%, without progress for 3 min; impaired: n3";
+    assert_eq!(shards.findings()[0].evidence, [evidence]);
 }
 
 #[test]

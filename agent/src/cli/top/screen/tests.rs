@@ -104,6 +104,7 @@ fn top_counts_shards_and_lists_their_problems_once() {
     let shard = serde_json::json!({
         "shard": 1, "log_id": vec![0; 16], "state": "unavailable", "leader": null, "term": 0, "voters": [], "learners": [],
         "target": ["a1"], "tolerates": 0, "first": 0, "next": 0, "bytes": 0, "addrs": [], "impaired": [],
+        "moving": { "from": ["a3"], "to": ["a1"], "percent": 40, "stalled_secs": 12 },
     });
     let topics = serde_json::json!([{ "name": "t", "state": "unavailable", "replicas": 3, "shards": [shard] }]);
     let topics = serde_json::from_value(topics).unwrap();
@@ -112,8 +113,10 @@ fn top_counts_shards_and_lists_their_problems_once() {
     view.update(None, Default::default(), Instant::now());
     view.update_shards(None);
     let shown = screen(&view, 80, 24);
-    assert_eq!(shown[2], "shards: 1, 0 degraded, 1 unavailable  (this agent holds 1 and leads 0)");
+    assert_eq!(shown[2], "shards: 1, 1 moving, 0 degraded, 1 unavailable  (here 1 held, 0 led)");
     assert_eq!(shown[4..6], ["problem: the topic t has no leader for 1 shard", ""]);
+    assert!(shown[6].ends_with(" LED/HELD") && shown[7].ends_with("36.0 GiB  0/1"), "{shown:#?}");
+    assert!(shown.contains(&"moving: shard 1 of t: a3 -> a1 40%, stalled for 12 s".to_owned()), "{shown:#?}");
 }
 
 #[test]
