@@ -1,7 +1,8 @@
-//! A cluster with one agent on each emulated machine. The agents are killed when it is dropped.
+//! A cluster with one agent on each emulated machine, or with all on the loopback interface.
+//! The agents are killed when it is dropped.
 
 use crate::launcher::child::AgentProcess;
-use crate::launcher::command::{Launch, isolated, set_runtime_dir};
+use crate::launcher::command::{ANY_PORT, Launch, isolated, set_runtime_dir};
 use crate::launcher::layout::{AgentPaths, Layout, log_path};
 use crate::launcher::logs::last_lines;
 use crate::launcher::wait::poll_until;
@@ -30,25 +31,37 @@ pub(crate) struct Fleet {
     layout: Layout,
     pub(crate) admin: PathBuf,
     pub(crate) runtime: Runtime,
-    network: Network,
+    /// The address of each agent. On the loopback interface, its first start chooses the port.
+    addrs: Vec<String>,
+    network: Option<Network>,
     dir: TempDir,
 }
 
 impl Fleet {
     /// Starts `agents` agents, of which three vote in the main log. `rate` limits each agent's link.
     pub(crate) fn new(agents: usize, rate: Option<&str>) -> Self {
-        let dir = tempfile::tempdir_in(SCRATCH).unwrap();
-        fs::write(dir.path().join("config.toml"), "voters_target = 3\n").unwrap();
+        let network = Network::try_new(agents, rate).unwrap();
+        Self::start(agents, Some(network), tempfile::tempdir_in(SCRATCH).unwrap(), "voters_target = 3\n")
+    }
+
+    /// Starts three or four agents with default settings. It needs no namespaces.
+    pub(crate) fn on_loopback(agents: usize) -> Self {
+        Self::start(agents, None, tempfile::tempdir().unwrap(), "")
+    }
+
+    fn start(agents: usize, network: Option<Network>, dir: TempDir, config: &str) -> Self {
+        fs::write(dir.path().join("config.toml"), config).unwrap();
         let layout = Layout::create(dir.path()).unwrap();
         let mut fleet = Self {
-            agents: (0..agents).map(|_| None).collect(),
+            agents: Vec::new(),
             admin: layout.issuer.client("bench", Role::Admin).unwrap(),
             layout,
             runtime: tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap(),
-            network: Network::try_new(agents, rate).unwrap(),
+            addrs: Vec::new(),
+            network,
             dir,
         };
-        (0..agents).for_each(|machine| fleet.launch(machine, machine == 0));
+        (0..agents).for_each(|_| fleet.add_agent());
         fleet.run(&format!("members --wait voters=3,alive={agents} --timeout {}s", TIMEOUT.as_secs()));
         fleet
     }
@@ -66,6 +79,14 @@ impl Fleet {
         self.agents.iter().flatten().map(AgentProcess::pid).collect()
     }
 
+    /// Starts an agent on the next machine.
+    pub(crate) fn add_agent(&mut self) {
+        let machine = self.agents.len();
+        self.agents.push(None);
+        self.addrs.push(self.network.as_ref().map_or(ANY_PORT.into(), |it| format!("{}:{PORT}", it.ip(machine))));
+        self.launch(machine, machine == 0);
+    }
+
     /// Starts an agent again, with its data directory.
     pub(crate) fn restart(&mut self, machine: usize) {
         self.launch(machine, false);
@@ -80,19 +101,21 @@ impl Fleet {
         let (name, runtime, bind) = (Self::name(machine), self.layout.runtime_dir(), self.addr(machine));
         let AgentPaths { certs, data, log } = self.layout.prepare_agent(&name).unwrap();
         let join = if machine == 0 { Vec::new() } else { vec![self.addr(0)] };
-        let (ip, enter) = self.network.enter(machine);
-        let mut command = isolated(ip);
-        command.args(enter).arg(program());
+        let mut command = isolated(program());
+        if let Some((ip, enter)) = self.network.as_ref().map(|network| network.enter(machine)) {
+            command = isolated(ip);
+            command.args(enter).arg(program());
+        }
         let (name, certs, data, log, runtime, bind, join) = (&name, &certs, &data, &log, &runtime, &bind, &join);
         let launch = Launch { name, certs, data, log, runtime, bind, advertise: None, join, bootstrap };
         launch.configure(&mut command).unwrap();
         let mut agent = AgentProcess::spawn(command.arg("--config").arg(self.dir.path().join("config.toml"))).unwrap();
-        agent.wait_listening(runtime, TIMEOUT, Duration::from_millis(20)).unwrap();
+        self.addrs[machine] = agent.wait_listening(runtime, TIMEOUT, Duration::from_millis(20)).unwrap();
         self.agents[machine] = Some(agent);
     }
 
     fn addr(&self, machine: usize) -> String {
-        format!("{}:{PORT}", self.network.ip(machine))
+        self.addrs[machine].clone()
     }
 
     pub(crate) fn addrs(&self) -> Vec<String> {
@@ -103,6 +126,12 @@ impl Fleet {
     pub(crate) fn client(&self) -> Client {
         let _guard = self.runtime.enter();
         Client::new(ConnectOptions::new(self.addrs(), Identity::load(&self.admin).unwrap())).unwrap()
+    }
+
+    /// Like [`client`](Self::client), with a timeout for its requests.
+    pub(crate) fn client_with_timeout(&self, timeout: Duration) -> Client {
+        let _guard = self.runtime.enter();
+        Client::new(ConnectOptions::new(self.addrs(), Identity::load(&self.admin).unwrap()).timeout(timeout)).unwrap()
     }
 
     /// Runs a `quorate` command that must succeed, and returns its JSON output.
@@ -119,7 +148,7 @@ impl Fleet {
     pub(crate) fn create_topic(&self, name: &str, shards: u32) -> TopicInfo {
         let client = self.client();
         let wanted = self.agents.len().min(3 * shards as usize);
-        // An agent gets replicas only once it has been stable for a while, and replicas do not move.
+        // An agent gets replicas only once it has been stable for a while. A new topic is quicker than moves.
         self.wait_until("all agents can take replicas", || {
             let created = self.runtime.block_on(client.create_topic(name, TopicOptions::new(shards))).ok()?.info;
             let holds = |machine: &usize| created.shards.iter().any(|s| s.target.contains(&Self::name(*machine)));

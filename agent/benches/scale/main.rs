@@ -13,8 +13,13 @@
 //! | `failover` | the time until 20 shards serve again after `kill -9` of their leader |
 //! | `main-down` | whether the shards of nine agents serve without the voters of the main log |
 //! | `workers` | a group of 4 workers and of 1, and the pauses after a join, a clean stop and `kill -9` |
+//! | `grow` | the moves, pauses and records while 12 shards go from 3 agents to 6 and back |
+//! | `heal` | the moves after restarts, and the time until the replicas of a dead agent are replaced |
 //!
-//! `--seconds N` sets the length of each measurement. `QUORATE_BENCH_PROGRAM` selects the binary that runs the agents
+//! `grow` and `heal` run on the loopback interface, with data in the temporary directory, and need no namespaces.
+//!
+//! `--seconds N` sets the length of each measurement: for `grow` the quiet period (600), and for `heal` the setting
+//! `replace_after` (30). `QUORATE_BENCH_PROGRAM` selects the binary that runs the agents
 //! and generates the load, so the benchmark itself can be built without optimisation (`--profile dev`).
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
@@ -22,19 +27,27 @@
 mod availability;
 mod fleet;
 mod idle;
+#[path = "../../src/cli/tools/keyed_load.rs"]
+mod keyed_load;
 #[path = "../../src/cli/tools/launcher/mod.rs"]
 mod launcher;
+mod moves;
 mod network;
+#[allow(dead_code)]
+#[path = "../../src/cli/tools/spread.rs"]
+mod spread;
 mod throughput;
 mod workers;
 
+// The included files import these from the root of their crate.
+use quorate::{client, record, topics};
 use std::process::ExitCode;
 use std::time::Duration;
 
 /// Runs one case. The argument overrides the length of its measurements.
 type Case = fn(Option<Duration>);
 
-const CASES: [(&str, Case); 7] = [
+const CASES: [(&str, Case); 9] = [
     ("agents", throughput::agents),
     ("overload", throughput::overload),
     ("single", throughput::single),
@@ -42,7 +55,11 @@ const CASES: [(&str, Case); 7] = [
     ("failover", availability::failover),
     ("main-down", availability::main_down),
     ("workers", workers::measure),
+    ("grow", moves::grow),
+    ("heal", moves::heal),
 ];
+/// The cases that need no namespaces.
+const ON_LOOPBACK: [&str; 2] = ["grow", "heal"];
 
 fn main() -> ExitCode {
     if let Ok(target) = std::env::var(workers::WORKER_VARIABLE) {
@@ -68,10 +85,12 @@ fn run() -> Result<ExitCode, String> {
         let unknown = || format!("there is no case {arg:?}; choose from {}", CASES.map(|(name, _)| name).join(", "));
         selected.push(CASES.into_iter().find(|(name, _)| *name == arg).ok_or_else(unknown)?);
     }
-    if !network::is_isolated() {
-        return network::run_isolated();
+    if selected.is_empty() || selected.iter().any(|(name, _)| !ON_LOOPBACK.contains(name)) {
+        if !network::is_isolated() {
+            return network::run_isolated();
+        }
+        network::prepare()?;
     }
-    network::prepare()?;
     for (_, case) in if selected.is_empty() { CASES.to_vec() } else { selected } {
         case(duration);
         println!();
