@@ -7,6 +7,8 @@ mod cluster;
 #[cfg(target_os = "linux")]
 #[path = "../process/environment.rs"]
 mod environment;
+#[path = "../../src/cli/tools/keyed_load.rs"]
+mod keyed_load;
 #[allow(dead_code)]
 #[path = "../process/program.rs"]
 mod program;
@@ -17,6 +19,12 @@ mod said;
 #[allow(dead_code)]
 #[path = "../process/small_disk.rs"]
 mod small_disk;
+#[allow(dead_code)]
+#[path = "../../src/cli/tools/spread.rs"]
+mod spread;
+
+// `keyed_load` and `spread` import these from the root of their crate.
+use quorate::{client, record, topics};
 
 mod bound_stream;
 mod fixture;
@@ -25,5 +33,6 @@ mod binding;
 mod commands;
 mod groups;
 mod library;
+mod moves;
 mod operations;
 mod storage;

@@ -36,7 +36,7 @@ fn flip_bit(file: &Path) {
 }
 
 /// Returns how often the log in `folder` has been opened, and whether it was closed cleanly.
-fn openings(folder: &Path) -> (u64, bool) {
+pub(crate) fn openings(folder: &Path) -> (u64, bool) {
     let meta = wal::peek(&OsDisk::open_to_look(folder.join("log")).unwrap()).unwrap();
     (meta.boot_epoch, meta.tail.is_none_or(|tail| tail.ends))
 }
