@@ -107,3 +107,49 @@ fn log_ids_never_change() {
     let cluster = Cluster::with_topic();
     assert_eq!(hex::encode(cluster.catalog.content().shards[&1].log_id), "5b2fe66048a2b02cb9838081a7806aa2");
 }
+
+impl Cluster {
+    fn execute(&mut self, command: CatalogCommand) {
+        self.apply(Command::Catalog(command));
+    }
+
+    /// Registers `n4`, and changes the target of the first shard. Returns the shard.
+    fn retarget(&mut self, target: &[u64]) -> Shard {
+        self.apply(Command::Register(Registration { node: 4, name: "n4".into(), epoch: 1, boot: 1 }));
+        self.execute(CatalogCommand::Place(vec![TargetChange { shard: 1, target: target.into(), lost: Vec::new() }]));
+        self.first()
+    }
+
+    fn first(&self) -> Shard {
+        self.catalog.content().shards[&1].clone()
+    }
+}
+
+#[test]
+fn old_holder_is_dropped_only_when_the_current_move_has_finished() {
+    let mut cluster = Cluster::with_topic();
+    assert!(!cluster.retarget(&[3, 2, 1]).is_moving(), "another order is no move");
+    let abandoned = cluster.retarget(&[1, 2, 4]).placed;
+    let current = cluster.retarget(&[1, 3, 4]);
+    assert_eq!((&current.holders, &current.previous), (&[1, 2, 3, 4].into(), &[1, 2, 3].into()));
+    cluster.execute(CatalogCommand::Settled(vec![(1, abandoned)]));
+    cluster.release(2);
+    assert_eq!(cluster.first(), current);
+    cluster.execute(CatalogCommand::Settled(vec![(1, current.placed)]));
+    assert_eq!((cluster.first().holders, cluster.first().former), ([1, 3, 4].into(), [2].into()));
+
+    cluster.execute(CatalogCommand::Delete { first_shard: 1 });
+    [1, 3, 4].into_iter().for_each(|node| cluster.release(node));
+    assert!(cluster.numbers().contains(&1), "the former holder still has its replica");
+    cluster.release(2);
+    assert!(cluster.numbers().is_empty());
+}
+
+#[test]
+fn recovered_catalog_overtakes_a_placement_from_the_future() {
+    let mut cluster = Cluster::with_topic();
+    let placement = Placement { version: 9_000_000, target: vec![4, 2, 3] };
+    cluster.execute(CatalogCommand::Follow { shard: 1, placement, members: vec![2, 3, 4] });
+    assert_eq!((cluster.first().placed, cluster.first().holders), (9_000_000, [1, 2, 3, 4].into()));
+    assert!(cluster.retarget(&[1, 2, 3]).placed > 9_000_000);
+}

@@ -34,7 +34,8 @@ pub(super) fn layout(group: &Group<'_>, is_avoided: impl Fn(u64) -> bool, stall_
         let describe = |(number, it)| shard(group, &index, it, stall_timeout, (number, at, topic.options.replicas));
         shards.map(|(number, shard)| (*number, shard)).map(describe).collect::<Vec<_>>()
     };
-    let shards: Vec<Shard> = catalog.topics.values().enumerate().flat_map(shards_of).collect();
+    let shards: Vec<Shard> =
+        catalog.topics.values().enumerate().flat_map(shards_of).filter(|it| !it.target.is_empty()).collect();
     // Space beyond the largest shard makes no difference, and would make every layout differ from the last one.
     let space_max = shards.iter().map(|shard| shard.size).max().unwrap_or(1);
     let mut zones: BTreeMap<String, usize> = BTreeMap::new();

@@ -49,7 +49,7 @@ fn refuse_move(group: &Group<'_>, node: u64, number: u32, shard: &Shard) -> Opti
         stays(&other) && is_new && (shard.target.contains(&other) || placement::may_take(group, other))
     };
     let has_taker = || group.state.registry.nodes().any(|registration| takes_it(registration.node));
-    if is_majority(&voters) && (is_majority(&remaining) || has_taker()) || is_beyond_repair(group, &voters) {
+    if is_majority(&voters) && (is_majority(&remaining) || has_taker()) {
         return None;
     }
     let (name, (topic, _)) = (group.name_of(node), catalog.topic_of(number)?);
@@ -59,6 +59,7 @@ fn refuse_move(group: &Group<'_>, node: u64, number: u32, shard: &Shard) -> Opti
             "no other agent can take its last replica".into(),
             format!("add an agent first, or run `quorate topic delete {topic}`"),
         ),
+        _ if !is_majority(&voters) => ("it has none now, so its replicas cannot move".into(), recovery_hint(number)),
         failing => (
             format!("its replicas on {failing} are down, full or behind"),
             format!("restore those or add an agent first; `quorate topic show {topic}` shows the state"),
@@ -79,10 +80,14 @@ pub(super) fn refuse_loss(group: &Group<'_>, node: u64) -> Option<OperationVerdi
     let (name, (topic, _)) = (group.name_of(node), catalog.topic_of(number)?);
     Some(OperationVerdict::refused(
         format!("shard {number} of {topic} has no majority without {name}, so its replica cannot be replaced"),
-        format!(
-            "start the shard's agents; if they are lost, run `quorate recover --shard {number}` on one that is left, restore the shard from a backup, or delete the topic"
-        ),
+        recovery_hint(number),
     ))
+}
+
+fn recovery_hint(shard: u32) -> String {
+    format!(
+        "start the shard's agents; if they are lost, run `quorate recover --shard {shard}` on one that is left, restore the shard from a backup, or delete the topic"
+    )
 }
 
 /// Returns whether most `voters` have departed already, so that no further departure can make it worse.
