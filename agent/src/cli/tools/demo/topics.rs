@@ -139,7 +139,7 @@ async fn wait_until_even(
     client: &Client,
     mut observe: impl FnMut(&TopicInfo, &[String]),
 ) -> Result<TopicInfo, CliError> {
-    let (agents, deadline) = (cluster.names(), Instant::now() + STEP_TIMEOUT);
+    let (agents, mut targets, mut deadline) = (cluster.names(), Vec::new(), Instant::now() + STEP_TIMEOUT);
     while Instant::now() < deadline {
         cluster.ensure_all_running()?;
         if let Some(topic) = client.topics().await.map_err(|error| find::error(error, false))?.pop() {
@@ -147,10 +147,15 @@ async fn wait_until_even(
             if is_even(&topic, &agents) {
                 return Ok(topic);
             }
+            // Each move that starts shows that a slow machine still makes progress.
+            let current: Vec<_> = topic.shards.into_iter().map(|shard| shard.target).collect();
+            if current != targets {
+                (targets, deadline) = (current, Instant::now() + STEP_TIMEOUT);
+            }
         }
         sleep(POLL_INTERVAL).await;
     }
-    let what = format!("the replicas and leaders did not spread evenly within {} s", STEP_TIMEOUT.as_secs());
+    let what = format!("the replicas and leaders are not even, and nothing has moved for {} s", STEP_TIMEOUT.as_secs());
     Err(CliError::new(Exit::Error, what, ""))
 }
 
