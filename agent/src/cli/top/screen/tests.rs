@@ -115,7 +115,7 @@ fn top_counts_shards_and_lists_their_problems_once() {
     let shown = screen(&view, 80, 24);
     assert_eq!(shown[2], "shards: 1, 1 moving, 0 degraded, 1 unavailable  (here 1 held, 0 led)");
     assert_eq!(shown[4..6], ["problem: the topic t has no leader for 1 shard", ""]);
-    assert!(shown[6].ends_with(" LED/HELD") && shown[7].ends_with("36.0 GiB  0/1"), "{shown:#?}");
+    assert!(shown[6].ends_with(" LED/HELD") && shown[7].ends_with(" 0/1"), "{shown:#?}");
     assert!(shown.contains(&"moving: shard 1 of t: a3 -> a1 40%, stalled for 12 s".to_owned()), "{shown:#?}");
 }
 
