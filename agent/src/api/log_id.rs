@@ -2,6 +2,8 @@
 //! a hash that identifies the source log.
 //!
 //! Given two log ids, it is therefore possible to check whether one log was restored from a backup of the other.
+//!
+//! The last 8 bytes of a shard's log id never change. They identify the shard across any number of recoveries.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -20,6 +22,20 @@ pub(crate) fn restored(fresh: [u8; 16], from: &[u8; 16]) -> [u8; 16] {
 /// Returns `true` if the log `id` was restored from a backup of the log `from`.
 pub(crate) fn is_restored(id: &[u8; 16], from: &[u8; 16]) -> bool {
     id[8..] == origin_hash(&id[..8], from)
+}
+
+/// Derives the id of a shard's log that is recovered or restored from the log `from`. `fresh` must be random.
+#[cfg(any(feature = "cli", test))]
+pub(crate) fn of_recovered_shard(fresh: [u8; 8], from: &[u8; 16]) -> [u8; 16] {
+    let mut id = *from;
+    id[..8].copy_from_slice(&fresh);
+    id
+}
+
+/// Returns `true` if both are ids of one shard, possibly before and after a recovery.
+#[cfg(feature = "node")]
+pub(crate) fn is_same_shard(a: &[u8; 16], b: &[u8; 16]) -> bool {
+    a[8..] == b[8..]
 }
 
 #[cfg(test)]

@@ -255,6 +255,10 @@ pub(crate) enum ReplicaProblemKind {
     Disk,
     /// The agent has a folder that is not in the catalog. It is neither opened nor deleted.
     UnknownFolder,
+    /// `recover` or `restore` has made the folder, and the catalog has neither adopted nor declined it.
+    Offered,
+    /// The folder was renamed, because its log was replaced or declined.
+    SetAside,
 }
 
 /// The first frame of a stream whose requests concern a shard.

@@ -5,6 +5,7 @@
 //! | create a backup through a client | [`Backup::prepare`], then [`Backup::write_to`] |
 //! | verify backup files | [`verify`], or [`check_written`] for a file that was just created |
 //! | restore into a data directory | [`RestoreTarget::claim`], then [`restore()`] |
+//! | restore shards on a stopped agent | [`restore_shards`] |
 //!
 //! Nothing here prints or handles signals. Callers receive progress through callbacks.
 //!
@@ -19,7 +20,8 @@ mod read_back;
 mod restore;
 
 pub(crate) use crate::server::offline::restore::{
-    RestoreError, RestoreTarget, Restored, UnusableBackup, VerifiedBackup, verify,
+    LogBackup, RestoreError, RestoreSources, RestoreTarget, Restored, RestoredLog, UnusableBackup, VerifiedBackup,
+    restore_shards, verify,
 };
 pub(crate) use create::{Backup, CreateEvent, Created};
 pub(crate) use error::CreateError;

@@ -1,8 +1,7 @@
 //! Restores backup files into a data directory, and rolls the directory back on failure.
 
-use crate::server::offline::restore::{self, RestoreError, RestoreTarget, Restored};
+use crate::server::offline::restore::{self, RestoreError, RestoreSources, RestoreTarget, Restored};
 use quorate_certs::ClusterId;
-use std::path::PathBuf;
 
 /// The progress of a restore.
 #[derive(Clone, Copy, Debug)]
@@ -13,20 +12,20 @@ pub(crate) enum RestoreEvent {
     RollingBack,
 }
 
-/// Restores `files`, a full backup followed by its continuations, into `target`.
+/// Restores `sources` into `target`.
 ///
-/// `cluster` overrides the cluster id in the backup. `entropy` provides the id and the seed of the new log.
+/// `cluster` overrides the cluster id in the backup. `entropy` provides the id and the seed of the new main log.
 ///
 /// # Errors
 /// Fails if a file is unusable or the directory cannot be written. The partial data is then removed.
 pub(crate) fn restore(
     target: &RestoreTarget,
-    files: &[PathBuf],
+    sources: &RestoreSources,
     cluster: Option<ClusterId>,
     entropy: ([u8; 16], u64),
     on_event: &dyn Fn(RestoreEvent),
 ) -> Result<Restored, RestoreError> {
-    let restored = restore::restore(target, files, cluster, entropy, &|bytes| on_event(RestoreEvent::Read { bytes }));
+    let restored = restore::restore(target, sources, cluster, entropy, &|bytes| on_event(RestoreEvent::Read { bytes }));
     if restored.is_err() {
         on_event(RestoreEvent::RollingBack);
         target.roll_back();

@@ -193,7 +193,7 @@ async fn collect_diagnostics(global: &Global, args: &DoctorArgs, ui: &Ui) -> Res
         if !local.locked {
             shards = inspect_shards(data, &stored, local.name.as_deref().unwrap_or("the agent"), checks);
         }
-        shards.has_stored_topics = !stored.folders.is_empty() || !stored.topics.is_empty();
+        shards.has_stored_topics = stored.has_topics();
     }
     if case.picture.is_none() {
         probe(global, args, &mut case).await;

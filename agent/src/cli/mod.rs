@@ -217,7 +217,7 @@ enum Command {
     /// Manage log retention and pins, and list the log of a stopped agent
     #[command(subcommand)]
     Log(log::LogCommand),
-    /// Recover the cluster from one data directory after the quorum is permanently lost
+    /// Recover the cluster or a shard from one data directory after the quorum is permanently lost
     Recover(recover::RecoverArgs),
     /// Benchmark appends, and compare the results with the limits of the disk and the network
     Bench(bench::BenchArgs),
@@ -426,7 +426,8 @@ mod tests {
     /// time. The `tail` filters `--type`, `--header` and `--correlation` have none either. Scripts set those variables
     /// for `append`, and they must not also filter the output of `tail`. Of the flags of `kv` and `lock`, only `--store`
     /// has a variable: a time to live or a prefix that was exported for one command must not delete keys in another.
-    /// `--topic` and `--shard` have none, because they choose what is deleted.
+    /// `--topic` and `--shard` have none, because they choose what is deleted, and neither have the flags that choose what
+    /// is recovered or restored.
     #[test]
     fn flag_environment_variables_are_named_after_flags() {
         fn walk(command: &clap::Command) {
@@ -438,6 +439,7 @@ mod tests {
                 };
                 if ["topic", "shard", "key-separator"].contains(&long)
                     || [("export", "key"), ("backup", "all")].contains(&(command.get_name(), long))
+                    || ["recover", "restore"].contains(&command.get_name()) && !["data", "confirm"].contains(&long)
                 {
                     assert_eq!(arg.get_env(), None, "--{long} of {}", command.get_name());
                     continue;

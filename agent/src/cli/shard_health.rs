@@ -4,7 +4,7 @@ use super::output::thousands;
 use crate::client::{Client, ClientError, Status};
 use crate::diagnosis::shards::ShardCase;
 use crate::limits::printable;
-use crate::topics::{MoveInfo, ShardInfo, TopicFilter, TopicState};
+use crate::topics::{MoveInfo, ReplicaProblemKind, ShardInfo, TopicFilter, TopicState};
 use serde::Serialize;
 use std::fmt;
 use std::time::Duration;
@@ -60,8 +60,11 @@ pub(super) fn list_moves(shards: &ShardCase) -> Vec<String> {
         .collect()
 }
 
-/// Adds the problems of shards to those of the main log.
+/// Adds the problems of shards to those of the main log. A folder that was set aside does not affect any shard, so only
+/// `doctor` reports it.
 pub(super) fn add_problems(shards: &ShardCase, status: &mut Status) {
+    let mut shards = shards.clone();
+    shards.problems.retain(|problem| problem.kind != ReplicaProblemKind::SetAside);
     for finding in shards.findings() {
         // Older agents report no codes.
         status.codes.resize(status.problems.len(), None);

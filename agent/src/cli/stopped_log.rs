@@ -1,9 +1,9 @@
-//! Opens the main log or a shard in the data directory of a stopped agent, for `quorate verify` and `quorate log dump`.
+//! Opens the main log or a shard in the data directory of a stopped agent, for the commands that work offline.
 
 use super::output::{CliError, Exit};
 use super::shards::number_list;
 use crate::limits::printable;
-use crate::server::offline::shards::StoredShards;
+use crate::server::offline::shards::{ShardFolder, StoredShards};
 use crate::server::{Error, OfflineDataDir};
 use std::path::Path;
 
@@ -11,15 +11,19 @@ use std::path::Path;
 pub(super) fn open(data: &Path, shard: Option<u32>) -> Result<Option<OfflineDataDir>, CliError> {
     let Some(number @ 1..) = shard else { return OfflineDataDir::open(data).map_err(open_error) };
     let shards = StoredShards::read(data).map_err(open_error)?;
-    let Some(folder) = shards.folder(number) else {
+    OfflineDataDir::open_folder(data, &folder(data, &shards, number)?.path).map_err(open_error)
+}
+
+/// Returns the folder of the shard `number` among `shards`, which are those of the directory `data`.
+pub(super) fn folder<'a>(data: &Path, shards: &'a StoredShards, number: u32) -> Result<&'a ShardFolder, CliError> {
+    shards.folder(number).ok_or_else(|| {
         let what = format!("{} has no replica of shard {number}", printable(&data.display().to_string()));
         let hint = match shards.folders.as_slice() {
             [] => "give the --data directory of an agent that `quorate topic show` lists for it".into(),
             folders => format!("it has {}", number_list(folders.iter().map(|folder| folder.key.number))),
         };
-        return Err(CliError::new(Exit::NotFound, what, hint));
-    };
-    OfflineDataDir::open_folder(data, &folder.path).map_err(open_error)
+        CliError::new(Exit::NotFound, what, hint)
+    })
 }
 
 pub(super) fn open_error(error: Error) -> CliError {

@@ -115,7 +115,8 @@ fn no_replicas(topic: &TopicInfo) -> Option<Finding> {
     let describe = |shard: &ShardInfo| format!("its replicas were on the former nodes {}", list(&shard.target));
     Some(
         with_shards(Finding::new(Cause::TopicRestoring, &topic.name, title), &shards, describe)
-            .next("to read the records of a shard, restore its backup as a separate cluster: `quorate restore FILE --data DIR`")
+            .next("if those agents still have their disks: `quorate recover --rejoin LOG-ID --data DIR` on each, with the id of the main log")
+            .next("otherwise stop one agent, restore the backup of each shard there, and start it: `quorate restore FILE --data DIR`")
             .next(format!("to use the name again, delete the topic with all its shards: `quorate topic delete {}`", topic.name)),
     )
 }
@@ -133,15 +134,13 @@ fn no_quorum(topic: &TopicInfo) -> Option<Finding> {
             .next("start the agents that are down, with their data directories; `quorate members` shows which run")
             .next("if they all run, ask again in some seconds: an election may be in progress");
     }
-    if let Some(lost) = shards.iter().find(is_lost) {
-        finding = finding
-            .next(format!(
-                "a shard whose majority was removed or wiped never gets a leader again; save what is left of each: `quorate export FILE --shard {}`",
-                lost.shard
-            ))
-            .next("then create a new topic, and direct the writers to it");
-    }
-    Some(finding)
+    let lost = shards.iter().find(is_lost);
+    let reason =
+        if lost.is_some() { "its majority was removed or wiped" } else { "most of its disks are lost for good" };
+    Some(finding.next(format!(
+        "if {reason}, a shard needs a recovery: stop the agent with its last replica, run `quorate recover --shard {} --data DIR`, and start it",
+        lost.unwrap_or(&shards[0]).shard
+    )))
 }
 
 fn degraded(topic: &TopicInfo) -> Option<Finding> {
@@ -191,7 +190,17 @@ fn of_replica(problem: &ReplicaProblem) -> Finding {
         ReplicaProblemKind::UnknownFolder => {
             Finding::new(Cause::UnknownFolder, agent, format!("{agent} has a shard folder that is not in its catalog"))
                 .next(format!("see whether the shard exists: `quorate topic list`; {agent} opens the folder once its catalog lists it"))
+                .next(format!("if the shard is listed with another log id and has no leader: `quorate recover --shard {shard} --data DIR`"))
                 .next("if the records are not needed, stop the agent and move only that folder out of DATA/shards")
+        }
+        ReplicaProblemKind::Offered => {
+            Finding::new(Cause::UnknownFolder, agent, format!("{agent} has a recovered log that is not adopted yet"))
+                .next(format!("keep {agent} running: the leader of the main log decides within a minute"))
+        }
+        ReplicaProblemKind::SetAside => {
+            Finding::new(Cause::UnknownFolder, agent, format!("{agent} has set a replica aside after a recovery"))
+                .next("it may have records that the shard lacks; `quorate log dump --data DATA/shards/FOLDER` lists their offsets")
+                .next(format!("if they are not needed, delete that folder; {agent} reports it until its next start"))
         }
     };
     finding.evidence(format!("shard {shard}: {what}"))
@@ -219,11 +228,6 @@ fn protect_replicas(finding: &mut Finding) {
         | Cause::DamageLost => 0,
         _ => return,
     };
-    let warning = "this cluster has topics: do not wipe, move or forget a data directory unless each of its shards has a leader without it (`quorate topic show NAME`); only then are its replicas replaced";
+    let warning = "this cluster has topics: do not wipe, move or forget a data directory unless each of its shards has a leader without it (`quorate topic show NAME`); after a recovery of the main log, run `quorate recover --rejoin` on it instead";
     finding.next.insert(at, warning.into());
-    if finding.cause == Cause::QuorumDown
-        && let Some(recovery) = finding.next.last_mut()
-    {
-        *recovery = "only if their disks are lost for good: save the shards that have a leader with `quorate backup DIR --all` and the other logs with `quorate export`, then restore backups into a new cluster".into();
-    }
 }

@@ -3,6 +3,8 @@
 //! Most agents do not have the main log, so they receive the catalog as a whole. It therefore repeats what they need
 //! from the member registry. Its commands are registry entries, because only the leader writes them.
 
+mod recovery;
+
 use super::bootstrap::{Bootstrap, Registration};
 use super::catalog_command::{CatalogCommand, Departure, Placement, TargetChange};
 use super::registry::Registry;
@@ -69,6 +71,9 @@ pub(crate) struct Shard {
     /// The agents that have lost a replica, and with it their votes. They never get this shard again.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) lost: BTreeSet<u64>,
+    /// The seeds of the logs that a recovery has replaced, or that were declined, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) superseded: Vec<u64>,
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -213,7 +218,8 @@ impl Catalog {
         next.copy_from(registry);
         next.remove_finished();
         if next != *self.0 {
-            next.version = version;
+            // A replacement brings its own version, which may be later than this entry's time.
+            next.version = version.max(next.version);
             self.0 = Arc::new(next);
         }
     }
@@ -329,6 +335,21 @@ impl Content {
                     if let Some(shard) = self.live_shard_mut(number).filter(|shard| !shard.holders.contains(&node)) {
                         shard.former.insert(node);
                     }
+                }
+            }
+            CatalogCommand::Adopt { shard, log_id, node } => {
+                if let Some(shard) = self.shards.get_mut(&shard).filter(|shard| shard.may_adopt(&log_id)) {
+                    shard.adopt(log_id, node, version);
+                }
+            }
+            CatalogCommand::Decline { shard, log_id } => {
+                if let Some(shard) = self.shards.get_mut(&shard).filter(|shard| shard.may_adopt(&log_id)) {
+                    shard.supersede(crate::checkpoint::seed(&log_id));
+                }
+            }
+            CatalogCommand::Replace { catalog } => {
+                if let Ok(catalog) = Catalog::decode(&catalog) {
+                    *self = Arc::unwrap_or_clone(catalog.0);
                 }
             }
             CatalogCommand::Retire { node, departure: Some(departure) } => drop(self.retiring.insert(node, departure)),

@@ -66,6 +66,30 @@ pub enum CatalogCommand {
         /// What follows the last move, or `None` to cancel.
         departure: Option<Departure>,
     },
+    /// Replaces the log of a shard with one that was recovered or restored from it.
+    Adopt {
+        /// The shard's number.
+        shard: u32,
+        /// The id of the new log.
+        #[serde(with = "serde_bytes")]
+        log_id: [u8; 16],
+        /// The node id of its only member.
+        node: u64,
+    },
+    /// Records that a recovered or restored log never replaces that of the shard.
+    Decline {
+        /// The shard's number.
+        shard: u32,
+        /// The id of the declined log.
+        #[serde(with = "serde_bytes")]
+        log_id: [u8; 16],
+    },
+    /// Replaces the whole catalog with a newer copy. Only `quorate recover` writes this.
+    Replace {
+        /// The encoded catalog.
+        #[serde(with = "serde_bytes")]
+        catalog: Vec<u8>,
+    },
 }
 
 /// A new target for one shard.

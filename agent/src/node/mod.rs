@@ -58,11 +58,11 @@ pub use options::{
 };
 #[cfg(any(feature = "agent", feature = "sim"))]
 pub(crate) use shard_io::CatalogFile;
-#[cfg(feature = "agent")]
-pub(crate) use shard_io::Route;
 pub(crate) use shard_io::ShardBoot;
 #[doc(hidden)]
 pub use shard_io::{OpenedShard, Routes, ShardInput, ShardKey, ShardOutput};
+#[cfg(feature = "agent")]
+pub(crate) use shard_io::{Route, SUPERSEDED_SUFFIX};
 #[doc(hidden)]
 pub use shard_message::{CatalogDigest, ReplicaReport, ShardsMessage};
 pub use state_message::{LogStart, StateHash, StateMessage};

@@ -14,6 +14,9 @@ use std::net::SocketAddr;
 use std::str::FromStr;
 use std::sync::Arc;
 
+/// What follows the name of a folder that was set aside.
+pub(crate) const SUPERSEDED_SUFFIX: &str = ".superseded";
+
 /// Identifies a shard on a disk. It is displayed as the name of the shard's folder: `NUMBER-SEED`.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,6 +24,13 @@ pub struct ShardKey {
     pub(crate) number: u32,
     /// The first eight bytes of the log id.
     pub(crate) seed: u64,
+}
+
+impl ShardKey {
+    /// Describes this folder after it was set aside.
+    pub(crate) fn describe_superseded(self) -> String {
+        format!("the folder shards/{self}{SUPERSEDED_SUFFIX} has a log that was replaced or declined")
+    }
 }
 
 impl fmt::Display for ShardKey {
@@ -51,11 +61,24 @@ pub(crate) struct ShardBoot {
     pub(crate) folders: BTreeSet<ShardKey>,
     /// The setting `shard_replicas_max`, or less if the limit on open files is low.
     pub(crate) replicas_max: u32,
+    /// The log ids of the folders that `recover` or `restore` has made.
+    pub(crate) offered: BTreeMap<ShardKey, [u8; 16]>,
+    /// The folders that were set aside.
+    pub(crate) set_aside: BTreeSet<ShardKey>,
+    /// The main log that `recover --rejoin` has named.
+    pub(crate) rejoins: Option<[u8; 16]>,
 }
 
 impl Default for ShardBoot {
     fn default() -> Self {
-        Self { catalog: CatalogFile::Absent, folders: BTreeSet::new(), replicas_max: SHARD_REPLICAS_MAX_DEFAULT }
+        Self {
+            catalog: CatalogFile::Absent,
+            folders: BTreeSet::new(),
+            replicas_max: SHARD_REPLICAS_MAX_DEFAULT,
+            offered: BTreeMap::new(),
+            set_aside: BTreeSet::new(),
+            rejoins: None,
+        }
     }
 }
 
@@ -93,6 +116,8 @@ pub enum ShardInput {
     Opened(ShardKey, Result<Box<OpenedShard>, String>),
     /// Answers `Delete` and `Release`.
     Deleted(ShardKey, Result<(), String>),
+    /// Answers `SetAside`.
+    SetAside(ShardKey, Result<(), String>),
     /// The size of an open shard on disk, in bytes. It may be reported at any time.
     Size(ShardKey, u64),
 }
@@ -119,6 +144,8 @@ pub enum ShardOutput {
     Delete(ShardKey),
     /// Like `Delete`, but the shard continues on other agents.
     Release(ShardKey),
+    /// Close the log if it is open, and rename its folder durably, so that it is never opened again.
+    SetAside(ShardKey),
     /// The routes have changed. No input answers this.
     Routes(Arc<Routes>),
 }
@@ -128,7 +155,7 @@ pub enum ShardOutput {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Routes {
     /// The highest number that a shard has had. A shard with a higher number is newer than this agent's catalog. Any
-    /// other shard that is not listed with the expected log id was deleted.
+    /// other shard that is not listed was deleted.
     pub(crate) last_shard: u32,
     pub(crate) shards: BTreeMap<u32, Route>,
 }
@@ -137,6 +164,8 @@ pub struct Routes {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Route {
     pub(crate) log_id: [u8; 16],
+    /// The seeds of the shard's earlier logs.
+    pub(crate) superseded: Vec<u64>,
     /// The addresses of the other agents with a replica, the leader first.
     pub(crate) addrs: Vec<SocketAddr>,
 }

@@ -55,6 +55,16 @@ pub struct ReplicaReport {
     #[serde(default)]
     pub(crate) unlisted: Vec<u64>,
     pub(crate) problems: Vec<FolderProblem>,
+    #[serde(default)]
+    pub(crate) offers: Vec<OfferedLog>,
+}
+
+/// A log that `recover` or `restore` has made for a shard, and whose only member is the reporting agent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OfferedLog {
+    pub(crate) shard: u32,
+    #[serde(with = "serde_bytes")]
+    pub(crate) log_id: [u8; 16],
 }
 
 /// A shard as its leader sees it.

@@ -152,6 +152,13 @@ impl Shards {
                     ShardInput::Deleted(key, folders.delete(key).map_err(cause)).into()
                 });
             }
+            ShardOutput::SetAside(key) => {
+                let closing = self.remove(key, shard_table::superseded(key.number));
+                self.set_pending(key, false);
+                self.spawn(Arc::clone(&self.delete_permits), closing, move || {
+                    ShardInput::SetAside(key, folders.set_aside(key).map_err(cause)).into()
+                });
+            }
             ShardOutput::Routes(routes) => self.table.send_modify(|table| table.routes = routes),
         }
     }

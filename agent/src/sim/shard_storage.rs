@@ -35,6 +35,10 @@ impl World {
     pub(super) fn folder_output(&mut self, machine: usize, output: ShardOutput) {
         let step = match output {
             ShardOutput::Routes(_) => return,
+            ShardOutput::SetAside(key) => {
+                let what = format!("{} sets the folder {key} aside, although no shard was recovered", letter(machine));
+                return self.checker.report_violation(Invariant::NoCrash, what);
+            }
             ShardOutput::SaveCatalog(catalog) => {
                 self.checker.on_catalog_save(&self.machines[machine], &catalog);
                 FolderStep::SaveCatalog(catalog)

@@ -26,6 +26,7 @@ const WITH_AGENT: BlockTest =
     Pasted { before: "quorate agent --dev & quorate append hello --stream orders", after: "" };
 const BUILDS: BlockTest = Skipped("it builds the program");
 const THREE_MACHINES: BlockTest = Skipped("it needs three machines: `.ci/three-machines` has them");
+const RESTORED_CLUSTER: BlockTest = Skipped("it needs a cluster with topics: `topics/recovery.rs` runs it");
 const CONTAINERS: BlockTest =
     Skipped("it needs a container engine: `containers.rs` runs the image and the pods in namespaces");
 
@@ -48,6 +49,8 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
             after: "quorate verify --data restored",
         },
     ),
+    ("docs/backup.md", "quorate backup monday --all", RESTORED_CLUSTER),
+    ("docs/backup.md", "# on the first machine", RESTORED_CLUSTER),
     ("docs/cli.md", "quorate tail", WITH_AGENT),
     ("docs/consumers.md", "seq 1 5", WITH_AGENT),
     ("docs/topics.md", "quorate topic", WITH_AGENT),

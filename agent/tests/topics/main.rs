@@ -35,4 +35,5 @@ mod groups;
 mod library;
 mod moves;
 mod operations;
+mod recovery;
 mod storage;

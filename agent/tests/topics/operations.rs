@@ -129,13 +129,6 @@ fn status_and_doctor_follow_the_shards_as_agents_fail() {
     assert!(backup.code != 0 && backup.err.contains("the backup is incomplete: shard 1: "), "{}", backup.err);
     assert_eq!(column(&output(&backup)["files"], "shard"), [0, 2, 3]);
     assert_fails(&offline(&cluster, &format!("backup --verify partial{attempt} --all")), 11, "not a complete backup");
-
-    cluster.kill("n1");
-    assert_fails(&offline(&cluster, "recover --data data/n1"), 10, "the cluster has topics: t");
-    // The main log lists the topic too. Its recovered node would create empty replicas.
-    fs::remove_dir_all(cluster.data("n1").join("shards")).unwrap();
-    ["catalog", "catalog.copy"].iter().for_each(|file| fs::remove_file(cluster.data("n1").join(file)).unwrap());
-    assert_fails(&offline(&cluster, "recover --data data/n1"), 10, "the cluster has topics: t");
 }
 
 #[test]

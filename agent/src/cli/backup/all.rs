@@ -5,13 +5,14 @@
 
 use super::file::{self, Contents};
 use super::input;
-use crate::backup::ShardOrigin;
+use crate::backup::{LogBackup, ShardOrigin};
 use crate::cli::new_file::NewFile;
 use crate::cli::output::{self, CliError, Exit, Ui, bytes};
 use crate::cli::{find, shards::Failures};
 use crate::client::Client;
 use crate::topics::{TopicFilter, TopicInfo, TopicState};
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -62,15 +63,24 @@ pub(super) async fn run(client: &Client, dir: &Path, since: Option<&Path>, ui: &
     }
     claim(dir)?;
     let mut run = Run { dir, since, ui, files: Vec::new(), failed: Vec::new() };
-    run.back_up(0, Ok(client.clone()), None).await?;
-    // The shards serve without the main log. Only the connected agent can list them then.
-    let from_leader = run.failed.is_empty();
-    let listed = client.list_topics(TopicFilter::All, from_leader).await.map_err(|error| find::error(error, false))?;
+    // The topics are listed first, because a restore can use only the shards that the saved catalog has.
+    let listed = match client.list_topics(TopicFilter::All, true).await.map_err(|error| find::error(error, false)) {
+        Err(error) if matches!(error.exit, Exit::NotAuthorised | Exit::Unreachable) => return Err(error),
+        // The shards serve without the main log. Only the connected agent can list them then.
+        Err(error) => {
+            run.back_up(0, Err(error), None).await?;
+            client.list_topics(TopicFilter::All, false).await.map_err(|error| find::error(error, false))?
+        }
+        Ok(listed) => {
+            run.back_up(0, Ok(client.clone()), None).await?;
+            listed
+        }
+    };
     let topics: Vec<_> = listed.topics.into_iter().filter(|topic| topic.state != TopicState::Deleting).collect();
     for topic in &topics {
         for shard in &topic.shards {
             let log = if shard.state == TopicState::Restoring {
-                let hint = format!("if the topic is not needed: `quorate topic delete {}`", topic.name);
+                let hint = format!("restore the shard, or delete its topic: `quorate topic delete {}`", topic.name);
                 Err(CliError::new(Exit::NotFound, "no agent has a replica", hint))
             } else {
                 client.shard(shard.shard).await.map_err(|error| find::error(error, false))
@@ -201,7 +211,7 @@ impl Manifest {
     }
 
     fn read(dir: &Path) -> Result<Self, CliError> {
-        let (path, hint) = (dir.join(MANIFEST), "check single files with `quorate backup --verify FILE`");
+        let (path, hint) = (dir.join(MANIFEST), "each file in it can be verified and restored by itself");
         let file = File::open(&path).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound if dir.is_dir() => {
                 let what = format!("{} is not a complete backup (it has no {MANIFEST})", input::name(dir));
@@ -220,16 +230,25 @@ impl Manifest {
 /// The files of one log in successive backups, each with the contents that its manifest lists.
 pub(super) type Chain = Vec<(PathBuf, Contents)>;
 
-/// Returns the files of each log that the last of `dirs` has.
-pub(super) fn chains(dirs: &[PathBuf]) -> Result<Vec<Chain>, CliError> {
+/// Returns the files of each log that the last of `dirs` has, by shard number.
+pub(super) fn chains(dirs: &[PathBuf]) -> Result<BTreeMap<u32, Chain>, CliError> {
     let mut manifests: Vec<Manifest> = dirs.iter().map(|dir| Manifest::read(dir)).collect::<Result<_, _>>()?;
-    let shards: Vec<u32> = manifests.last().iter().flat_map(|last| &last.files).map(|file| file.shard).collect();
+    let shards: BTreeSet<u32> = manifests.last().iter().flat_map(|last| &last.files).map(|file| file.shard).collect();
     let chain = |shard: u32| {
         let listed = dirs.iter().zip(&mut manifests).filter_map(|(dir, manifest)| {
             let at = manifest.files.iter().position(|file| file.shard == shard)?;
             Some((dir.join(input::file_name(shard)), manifest.files.remove(at).contents))
         });
-        listed.collect()
+        (shard, listed.collect())
     };
     Ok(shards.into_iter().map(chain).collect())
+}
+
+/// Like [`chains`], in the form that a restore reads.
+pub(in crate::cli) fn logs(dirs: &[PathBuf]) -> Result<BTreeMap<u32, LogBackup>, CliError> {
+    let backup = |(shard, chain): (u32, Chain)| {
+        let (files, listed) = chain.into_iter().map(|(file, contents)| (file, contents.sha256)).unzip();
+        (shard, LogBackup { files, listed })
+    };
+    Ok(chains(dirs)?.into_iter().map(backup).collect())
 }

@@ -22,7 +22,7 @@ pub(super) struct Contents {
     first: u64,
     /// The offset of the last record, or `None` if the backup has no records.
     last: Option<u64>,
-    sha256: String,
+    pub(super) sha256: String,
 }
 
 impl Contents {

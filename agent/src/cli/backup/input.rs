@@ -14,7 +14,7 @@ pub(super) fn file_name(shard: u32) -> String {
     if shard == 0 { "main.backup".into() } else { format!("shard-{shard}.backup") }
 }
 
-pub(super) fn is_stdio(path: &Path) -> bool {
+pub(in crate::cli) fn is_stdio(path: &Path) -> bool {
     path == Path::new("-")
 }
 
@@ -30,6 +30,13 @@ pub(in crate::cli) fn check_stdin(files: &[PathBuf]) -> Result<(), CliError> {
         )),
         _ => Err(CliError::new(Exit::Usage, "standard input can hold only one backup", "give the others as files")),
     }
+}
+
+/// Fails if one of `files`, which a manifest lists, is missing.
+pub(in crate::cli) fn check_listed_exist(files: &[PathBuf]) -> Result<(), CliError> {
+    let Some(missing) = files.iter().find(|file| !file.exists()) else { return Ok(()) };
+    let what = format!("{} is missing", name(missing));
+    Err(CliError::new(Exit::Corrupt, what, "copy it into the directory, or make another backup"))
 }
 
 /// Returns a progress bar sized to the total length of `files`.
@@ -61,7 +68,7 @@ pub(in crate::cli) fn error(unusable: UnusableBackup, piped: Option<&str>) -> Cl
         UnusableBackup::Invalid { path, .. } if !is_stdio(&path) && path.join(file_name(0)).exists() => {
             let what = format!("{} is a directory with the backups of several logs", name(&path));
             let hint = format!(
-                "give one file, such as {}; only `backup --all` takes directories",
+                "give one file, such as {}; only `backup --all` and `restore` take directories",
                 name(&path.join(file_name(0)))
             );
             CliError::new(Exit::Usage, what, hint)

@@ -1,6 +1,6 @@
 //! `quorate backup`: writes all records of a log to one file, through any agent, or verifies such files.
 
-mod all;
+pub(super) mod all;
 mod file;
 pub(super) mod input;
 
@@ -87,7 +87,7 @@ pub(super) fn verify(args: &BackupArgs, ui: &Ui) -> Result<(), CliError> {
     if !args.all {
         return verify_chain(&paths, &[], ui);
     }
-    all::chains(&paths)?.into_iter().try_for_each(|chain| {
+    all::chains(&paths)?.into_values().try_for_each(|chain| {
         let (files, listed): (Vec<_>, Vec<_>) = chain.into_iter().unzip();
         verify_chain(&files, &listed, ui)
     })
@@ -95,9 +95,8 @@ pub(super) fn verify(args: &BackupArgs, ui: &Ui) -> Result<(), CliError> {
 
 /// Verifies the successive backups of one log. `listed` has their contents according to the manifests, if there are any.
 fn verify_chain(files: &[PathBuf], listed: &[Contents], ui: &Ui) -> Result<(), CliError> {
-    if let Some(missing) = files.iter().find(|file| !listed.is_empty() && !file.exists()) {
-        let what = format!("{} is missing", input::name(missing));
-        return Err(CliError::new(Exit::Corrupt, what, "copy it into the directory, or make another backup"));
+    if !listed.is_empty() {
+        input::check_listed_exist(files)?;
     }
     let verified = input::verify(files, Some("quorate backup --verify -"))?;
     for (n, (file, VerifiedBackup { header, summary, level, facts })) in files.iter().zip(verified).enumerate() {

@@ -10,9 +10,10 @@ pub(in crate::diagnosis) const ShardNoQuorum: Page = Page {
     steps: &[
         "See which agents hold the replicas: `quorate topic show NAME`.",
         "Start those that are down, with their data directories. If a machine is lost but its disk is not, move the disk to another machine.",
-        "If a majority of the disks is lost for good, the shard cannot be repaired. Save what the last replica has with `quorate export FILE --shard N`, create a new topic, and direct the writers to it.",
+        "If a majority of the disks is lost for good, stop the agent with the last replica, run `quorate recover --shard N --data DIR`, and start it. Records that only the lost disks had are lost.",
+        "If no replica is left, stop any agent, run `quorate restore FILE --data DIR` with the shard's backup, and start it.",
     ],
-    avoid: "Do not wipe, forget or remove an agent that may come back: its replicas are not replaced, and other shards may need them for their majority.",
+    avoid: "Do not wipe, forget or remove an agent that may come back: a shard without a leader cannot replace a replica, and needs that one for its majority.",
 };
 
 pub(in crate::diagnosis) const ShardDegraded: Page = Page {
@@ -55,13 +56,14 @@ pub(in crate::diagnosis) const ReplicaLost: Page = Page {
     steps: &[
         "If the folder is intact, but was moved, unmounted or made unreadable, correct that and restart the agent.",
         "Otherwise wait. While the other replicas are a majority, another agent gets the replica by itself: `quorate topic show NAME` shows the move.",
+        "If the others are no majority, recover the shard from one of them: `quorate recover --shard N --data DIR`.",
         "This node never gets the shard again. If there is no other agent, start one. Or stop this one, move its data directory away, and start it with --join: it joins as a new node, and gets all its replicas again.",
     ],
     avoid: "Do not put back an older copy of the folder, or that of another agent: it can undo acknowledged records. Do not wipe the data directory while another of its shards needs it for a majority.",
 };
 
 pub(in crate::diagnosis) const ShardFolderFailed: Page = Page {
-    meaning: "The agent should create the folder of a new replica, or delete that of a moved replica or a deleted topic, and the file system refuses. Until it succeeds, the shard has one replica less, or its disk space is not freed.",
+    meaning: "The agent should create the folder of a new replica, set a replaced one aside, or delete that of a moved replica or a deleted topic, and the file system refuses. Until it succeeds, the shard has one replica less, or its disk space is not freed.",
     detection: "The agent reports the error of its last attempt.",
     steps: &[
         "Check the free space, the quota and the permissions of DATA/shards.",
@@ -71,11 +73,12 @@ pub(in crate::diagnosis) const ShardFolderFailed: Page = Page {
 };
 
 pub(in crate::diagnosis) const UnknownFolder: Page = Page {
-    meaning: "DATA/shards has a folder that the agent's catalog of topics does not list. The catalog may be old or unreadable, or the folder was copied here. It may hold acknowledged records, so the agent neither opens nor deletes it.",
+    meaning: "DATA/shards has a folder that the agent's catalog of topics does not list. The catalog may be old or unreadable, or the folder was copied here. It may also be a recovered log that waits for its adoption, or one that a recovery has replaced or declined, whose name ends in .superseded. It may hold acknowledged records, so the agent neither opens nor deletes it.",
     detection: "The name of the folder, which has the shard's number and the start of its log id, matches no shard in the catalog.",
     steps: &[
         "Compare the name with the log ids in `quorate topic show NAME`. If the shard exists, let the agent reach the voters of the main log: it then gets the current catalog.",
-        "See what the folder holds, with the agent stopped: `quorate log dump --data DIR --shard N`.",
+        "See what the folder holds, with the agent stopped: `quorate log dump --data DIR --shard N`. For a folder that was set aside, give that folder as --data, without --shard.",
+        "If a restored main log lists the shard with an earlier log id, make this replica the shard's log: `quorate recover --shard N --data DIR`.",
         "If the records are not needed, move only that folder out of DATA/shards, with the agent stopped.",
     ],
     avoid: "Do not delete the folder while its shard may exist: it may be part of that shard's majority.",
@@ -85,7 +88,8 @@ pub(in crate::diagnosis) const TopicRestoring: Page = Page {
     meaning: "The catalog lists the topic, but no node of this cluster has a replica of these shards. Either the main log was restored from a backup, or all their agents were removed. The shards are not created empty, because readers would take that for the loss of their records.",
     detection: "None of the nodes that held a replica is a member.",
     steps: &[
-        "To read the records of a shard, restore its backup as the main log of a separate cluster: `quorate restore FILE --data DIR`.",
+        "If the agents with the replicas still have their disks, stop each, run `quorate recover --rejoin LOG-ID --data DIR` with the id of the main log, and start it.",
+        "Otherwise stop one agent, run `quorate restore FILE --data DIR` with the backup of each shard, and start it.",
         "To use the name again, delete the topic and create it: `quorate topic delete NAME`.",
     ],
     avoid: "Do not delete the topic while some of its shards still serve and have no backup: all of them are deleted.",

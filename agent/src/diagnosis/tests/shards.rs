@@ -57,9 +57,9 @@ fn removed_agents_are_not_to_be_started() {
     assert_eq!(degraded.evidence, ["shard 1: tolerates 0 more failures; removed or wiped: n3"]);
     assert!(advises(&degraded, "another agent takes over") && !advises(&degraded, "start the"), "{degraded:?}");
     let repairable = finding(TopicState::Unavailable, &["n2"]);
-    assert!(advises(&repairable, "start the") && !advises(&repairable, "quorate export"), "{repairable:?}");
+    assert!(advises(&repairable, "start the") && !advises(&repairable, "majority was removed"), "{repairable:?}");
     let lost = finding(TopicState::Unavailable, &["n2", "n3"]);
-    assert!(advises(&lost, "`quorate export FILE --shard 1`") && !advises(&lost, "start the"), "{lost:?}");
+    assert!(advises(&lost, "`quorate recover --shard 1 --data DIR`") && !advises(&lost, "start the"), "{lost:?}");
 }
 
 #[test]
@@ -115,14 +115,4 @@ fn advice_to_forget_a_voter_follows_a_warning_only_if_there_are_topics() {
     topic(&[TopicState::Ready]).add_to(&mut with);
     let [.., warning, forget] = &with.findings[0].next[..] else { panic!("{with:?}") };
     assert!(warning.starts_with("this cluster has topics") && forget.contains("quorate forget"), "{with:?}");
-}
-
-#[test]
-fn lost_quorum_is_not_answered_with_a_recovery_that_would_be_refused() {
-    let mut diagnosis = diagnose(&case(healthy(), vec![]));
-    let steps = Finding::new(Cause::QuorumDown, "voters", "no quorum").next("start").next("run `quorate recover`");
-    diagnosis.findings.push(steps);
-    topic(&[TopicState::Ready]).add_to(&mut diagnosis);
-    let [start, _warning, last] = &diagnosis.findings[0].next[..] else { panic!("{diagnosis:?}") };
-    assert!(start == "start" && last.contains("quorate backup") && !last.contains("quorate recover"), "{last}");
 }

@@ -11,6 +11,8 @@ pub(crate) struct ShardDirectory {
     /// Whether the disk had a catalog or shards at startup. If so, the agent belongs to a cluster even if it does not have
     /// the main log, and must not bootstrap another.
     pub(crate) was_on_disk: bool,
+    /// The only main log that this agent may join while it has none. The node has set aside its votes in another one.
+    pub(crate) rejoins: Option<[u8; 16]>,
     /// The reports of this agent and of the connected ones, by node id.
     pub(crate) reports: BTreeMap<u64, ReplicaReport>,
 }

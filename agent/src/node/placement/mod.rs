@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `initial` | the holders of a new topic |
 //! | `progress` | recording what the holders report |
+//! | `adoption` | adopting or declining recovered logs |
 //! | `survey` | describing the cluster as a `layout` |
 //! | `rules` | choosing the replicas that move, as a pure function of the layout |
 //! | `leaders` | choosing the preferred leaders, likewise |
 
+mod adoption;
 mod initial;
 mod layout;
 mod leaders;
@@ -25,6 +27,7 @@ use super::host::Host;
 use super::replica::context::Context;
 use crate::machine::catalog_command::{CatalogCommand, TargetChange};
 use crate::machine::registry::Command;
+use adoption::Adoptions;
 use layout::{Availability, Change, Layout, Reason};
 use quorate_raft::{Mono, Now};
 use std::collections::BTreeMap;
@@ -50,6 +53,7 @@ pub(super) struct Planner {
     avoided: BTreeMap<u64, Mono>,
     /// The time since which some agent without replicas has been about to become available.
     arriving_since: Option<Mono>,
+    adoptions: Adoptions,
 }
 
 impl Planner {
@@ -60,7 +64,8 @@ impl Planner {
             return None;
         }
         let group = Group::new(host, cx, now);
-        let (command, why) = progress::reported(&group).or_else(|| self.plan(&group))?;
+        let adoption = self.adoptions.next_command(&group);
+        let (command, why) = adoption.or_else(|| progress::reported(&group)).or_else(|| self.plan(&group))?;
         Some((Command::Catalog(command), why))
     }
 

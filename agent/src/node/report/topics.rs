@@ -126,7 +126,8 @@ pub(crate) fn routes(host: &Host) -> Routes {
     let catalog = host.shards.content();
     let route = |(number, shard): (u32, &Shard)| {
         let others = holders_by_preference(host, catalog, shard).filter(|node| *node != host.me.get());
-        (number, Route { log_id: shard.log_id, addrs: others.filter_map(|node| addr_of(host, node)).collect() })
+        let addrs = others.filter_map(|node| addr_of(host, node)).collect();
+        (number, Route { log_id: shard.log_id, superseded: shard.superseded.clone(), addrs })
     };
     Routes { last_shard: catalog.last_shard, shards: catalog.live_shards().map(route).collect() }
 }

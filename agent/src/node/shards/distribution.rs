@@ -192,8 +192,19 @@ impl Distribution {
     }
 }
 
-/// Returns whether `digest` names a later version of the catalog of this agent's cluster.
+/// Returns whether `digest` names a later version of the catalog of this agent's cluster. Any catalog of a recovered or
+/// restored main log is later than those of the old one.
 fn is_newer(host: &Host, cx: &Context, digest: &CatalogDigest, stored: &StoredCatalog) -> bool {
-    let main_log = stored.main_log.or_else(|| cx.followed_log_id(host));
-    main_log.is_none_or(|id| id == digest.main_log) && digest.version > stored.catalog.version()
+    let main_log = own_main_log(host, cx).or(stored.main_log).or_else(|| cx.followed_log_id(host));
+    main_log.is_none_or(|id| id == digest.main_log)
+        && (digest.version > stored.catalog.version() || has_other_main_log(host, cx, stored))
+}
+
+fn own_main_log(host: &Host, cx: &Context) -> Option<[u8; 16]> {
+    cx.log_id.or(host.shards.rejoins)
+}
+
+/// Returns whether `stored` belongs to a main log that a recovery has replaced.
+pub(super) fn has_other_main_log(host: &Host, cx: &Context, stored: &StoredCatalog) -> bool {
+    own_main_log(host, cx).zip(stored.main_log).is_some_and(|(own, stored)| own != stored)
 }

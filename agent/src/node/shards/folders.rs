@@ -44,6 +44,7 @@ pub(super) enum Operation {
     Create,
     Open,
     Delete,
+    SetAside,
 }
 
 /// The folders of shards on this disk.
@@ -65,6 +66,27 @@ impl Folders {
 
     pub(super) fn is_empty(&self) -> bool {
         self.all.is_empty()
+    }
+
+    pub(super) fn contains(&self, key: ShardKey) -> bool {
+        self.all.contains_key(&key)
+    }
+
+    /// Returns the folders whose logs `catalog` has replaced or declined. The caller must set them aside.
+    pub(super) fn next_superseded(&mut self, catalog: &Content, now: Mono) -> Vec<ShardKey> {
+        let mut keys = Vec::new();
+        for (key, folder) in &mut self.all {
+            let is_ready = match folder {
+                Folder::Busy => false,
+                Folder::Failed { operation: Operation::SetAside, retry_at } => now >= *retry_at,
+                Folder::Closed | Folder::Open | Folder::Failed { .. } => true,
+            };
+            if is_ready && catalog.shards.get(&key.number).is_some_and(|shard| shard.superseded.contains(&key.seed)) {
+                *folder = Folder::Busy;
+                keys.push(*key);
+            }
+        }
+        keys
     }
 
     /// Starts the operations that bring the folders closer to the stored catalog.
@@ -134,7 +156,7 @@ impl Folders {
             match operation {
                 Operation::Create => self.all.insert(key, Folder::Closed),
                 Operation::Open => self.all.insert(key, Folder::Open),
-                Operation::Delete => self.all.remove(&key),
+                Operation::Delete | Operation::SetAside => self.all.remove(&key),
             };
             return false;
         };
@@ -172,6 +194,7 @@ impl Folders {
                 Operation::Create => (ReplicaProblemKind::Disk, "created"),
                 Operation::Open => (ReplicaProblemKind::Lost, "opened"),
                 Operation::Delete => (ReplicaProblemKind::Disk, "deleted"),
+                Operation::SetAside => (ReplicaProblemKind::Disk, "renamed"),
             };
             problem(*key, kind, format!("the folder shards/{key} cannot be {verb}: {error}"))
         });

@@ -7,6 +7,7 @@
 //! | `folders` | creating, opening and deleting the folders of replicas |
 //! | `replicas` | running the open replicas, each an `open_shard` with its leader's `duties` |
 //! | `moves` | the membership changes with which a leader follows the catalog |
+//! | `offers` | offering recovered logs to the catalog |
 //! | `window` | the send window that the replicas share |
 //! | `reporting` | reports on the replicas, for other agents |
 
@@ -14,6 +15,7 @@ mod distribution;
 mod duties;
 mod folders;
 mod moves;
+mod offers;
 mod open_shard;
 mod replicas;
 mod reporting;
@@ -33,6 +35,7 @@ use crate::api::{Code, RequestKind, ShardMetrics};
 use crate::machine::catalog::Catalog;
 use distribution::Distribution;
 use folders::{Folders, Operation};
+use offers::Offers;
 use open_shard::{Closing, OpenShard};
 use quorate_raft::{Mono, Now, mutant};
 use replicas::Replicas;
@@ -53,6 +56,7 @@ pub(super) struct Shards {
     distribution: Distribution,
     store: CatalogStore,
     folders: Folders,
+    offers: Offers,
     replicas: Replicas,
     reporting: Reporting,
     routes: Arc<Routes>,
@@ -67,6 +71,7 @@ impl Shards {
         let has_shards = !matches!(boot.catalog, CatalogFile::Absent) || !boot.folders.is_empty();
         host.shards.was_on_disk = has_shards && !mutant!(HolderBootstraps);
         host.has_seen_log |= host.shards.was_on_disk;
+        host.shards.rejoins = boot.rejoins;
         let store = CatalogStore::new(boot.catalog);
         host.shards.catalog = store.durable().catalog.clone();
         Self {
@@ -74,6 +79,7 @@ impl Shards {
             distribution: Distribution::default(),
             store,
             folders: Folders::new(boot.folders),
+            offers: Offers::new(boot.offered, boot.set_aside),
             replicas: Replicas::default(),
             reporting: Reporting::default(),
             routes: Arc::default(),
@@ -204,6 +210,13 @@ impl Shards {
             }
             ShardInput::Created(key, result) => (key, Operation::Create, result.err()),
             ShardInput::Deleted(key, result) => (key, Operation::Delete, result.err()),
+            ShardInput::SetAside(key, result) => {
+                if result.is_ok() {
+                    self.offers.on_set_aside(key);
+                    main.note(Level::Warn, key.describe_superseded());
+                }
+                (key, Operation::SetAside, result.err())
+            }
             ShardInput::Opened(key, Ok(opened)) => {
                 self.start_replica(host, now, key, *opened);
                 (key, Operation::Open, None)
@@ -294,6 +307,11 @@ impl Shards {
         let (main, me) = (&mut main.cx, host.me.get());
         if !host.lifecycle.is_stopping {
             self.close_moved(host, main, now.mono);
+            self.offers.tick(&self.folders, &mut self.store);
+            for key in self.folders.next_superseded(self.store.durable().catalog.content(), now.mono) {
+                self.replicas.close(main, key.seed, Closing::Superseded);
+                main.emit(Output::Shards(ShardOutput::SetAside(key)));
+            }
             for output in self.folders.next_operations(me, &mut self.store, now.mono) {
                 if let ShardOutput::Delete(key) = output {
                     self.replicas.close(main, key.seed, Closing::Deleted);
@@ -340,8 +358,9 @@ impl Shards {
         let has_state = main.has_valid_state();
         let main = &mut main.cx;
         // A lost file is rebuilt from the first catalog, which must therefore list every shard that this disk has had.
-        let version_min =
-            if self.store.is_lost() { self.distribution.current_version(host, main, now.mono) } else { Some(0) };
+        // A recovered main log replays catalogs that are far older than the stored one, and none of them may be acted on.
+        let needs_current = self.store.is_lost() || distribution::has_other_main_log(host, main, self.store.latest());
+        let version_min = if needs_current { self.distribution.current_version(host, main, now.mono) } else { Some(0) };
         let is_recent = |catalog: &Catalog| version_min.is_some_and(|version| catalog.version() >= version);
         if let Some(main_log) = main.log_id.filter(|_| has_state && main.state.catalog.is_enabled()) {
             self.distribution.announce(host, main, main_log);
@@ -368,13 +387,16 @@ impl Shards {
         let (me, catalog) = (host.me.get(), self.store.durable().catalog.content());
         let held = catalog.held_by(me).count() as u64;
         let disk_slots = main.disk.replica_slots(host.options.disk_reserve_bytes, held);
-        reporting::bounded(ReplicaReport {
+        let mut report = ReplicaReport {
             replicas_max: self.replicas_max,
             disk_slots: u32::try_from(disk_slots).unwrap_or(u32::MAX),
             led: self.replicas.iter().filter_map(|shard| shard.led.clone()).collect(),
             released: self.folders.released(me, catalog),
             unlisted: self.folders.unlisted(me, catalog),
             problems: self.folders.problems(me, &self.store),
-        })
+            offers: Vec::new(),
+        };
+        self.offers.add_to(&mut report, &self.store);
+        reporting::bounded(report)
     }
 }

@@ -56,6 +56,8 @@ pub(super) enum Closing {
     Reset,
     /// Another agent has taken over.
     Moved,
+    /// A recovered log has replaced it.
+    Superseded,
     /// Its topic was deleted.
     Deleted,
 }
@@ -324,7 +326,11 @@ impl OpenShard {
     pub(super) fn close(self, why: Closing) -> impl Iterator<Item = Output> {
         let Self { identity: ShardIdentity { number, topic, .. }, requests, replica, .. } = self;
         let answer = move |(request, effect)| {
-            let action = if why == Closing::Moved { "given up" } else { "reset" };
+            let action = match why {
+                Closing::Moved => "given up",
+                Closing::Superseded => "set aside",
+                Closing::Reset | Closing::Deleted => "reset",
+            };
             let closed = format!("this agent has {action} its replica of shard {number}");
             let (code, what, hint) = match effect {
                 _ if why == Closing::Deleted => {

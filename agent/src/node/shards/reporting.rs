@@ -65,6 +65,7 @@ pub(super) fn differs_in_health(a: &ReplicaReport, b: &ReplicaReport) -> bool {
         ([led.seed, led.term, led.placement.version], led.progress.is_some(), members)
     }
     a.replicas_max != b.replicas_max
+        || a.offers != b.offers
         || (&a.released, &a.unlisted, &a.problems) != (&b.released, &b.unlisted, &b.problems)
         || !a.led.iter().map(health).eq(b.led.iter().map(health))
 }
@@ -79,6 +80,7 @@ pub(super) fn bounded(mut report: ReplicaReport) -> ReplicaReport {
     limit(&mut report.released, LIST_MAX);
     limit(&mut report.unlisted, LIST_MAX);
     limit(&mut report.problems, LIST_MAX);
+    limit(&mut report.offers, LIST_MAX);
     for led in &mut report.led {
         let lists = [&mut led.voters, &mut led.learners, &mut led.impaired, &mut led.silent, &mut led.placement.target];
         let lagging = led.progress.as_mut().map(|progress| &mut progress.lagging);

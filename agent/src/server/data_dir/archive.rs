@@ -18,7 +18,7 @@ pub(in crate::server) const LOG: &str = "log";
 /// Directory of checkpoints. With a checkpoint, startup need not replay the whole log.
 pub(in crate::server) const CHECKPOINTS: &str = "checkpoints";
 /// Directory of the per-stream index.
-pub(super) const STREAMS: &str = "streams";
+pub(in crate::server) const STREAMS: &str = "streams";
 /// Directory with one folder for each replica of a shard.
 pub(in crate::server) const SHARDS: &str = "shards";
 /// The two copies of the catalog of topics and shards.
@@ -36,6 +36,10 @@ pub(in crate::server) const RECOVERING: &str = "log.recovering";
 pub(in crate::server) const CHECKPOINTS_RECOVERING: &str = "checkpoints.recovering";
 /// Marker file, written when the staged recovery is complete.
 pub(in crate::server) const RECOVERED: &str = "RECOVERED";
+/// The start of the name of a directory in which a recovery archives the old log.
+pub(in crate::server) const RECOVERED_PREFIX: &str = "recovered-";
+/// File with the id of the main log that this node must join.
+pub(super) const REJOIN: &str = "rejoin";
 /// Marker file, present from the start of a restore until its data is complete.
 pub(in crate::server) const RESTORING: &str = "RESTORING";
 
@@ -89,11 +93,16 @@ pub(in crate::server) fn remove_dir(path: &Path) -> Result<(), Error> {
     }
 }
 
+/// Returns the directory in which the recovery at `time` archives the old log.
+pub(in crate::server) fn recovery_archive(path: &Path, time: &str) -> PathBuf {
+    let is_plain = !time.is_empty() && time.bytes().all(|b| b.is_ascii_alphanumeric());
+    path.join(format!("{RECOVERED_PREFIX}{}", if is_plain { time } else { "unknown" }))
+}
+
 /// Completes a recovery marked by `RECOVERED`: archives the old log and moves the new one into place. Returns the
 /// archive directory.
 pub(in crate::server) fn finish_recovery(path: &Path, time: &str) -> Result<PathBuf, Error> {
-    let is_plain = !time.is_empty() && time.bytes().all(|b| b.is_ascii_alphanumeric());
-    let target = path.join(format!("recovered-{}", if is_plain { time } else { "unknown" }));
+    let target = recovery_archive(path, time);
     let rename = |from: &Path, to: &Path| fs::rename(from, to).map_err(at("move", from));
     let staged = [(RECOVERING, LOG), (CHECKPOINTS_RECOVERING, CHECKPOINTS)];
     // While the new log is still staged, `log` is the old one and must be archived.
@@ -101,8 +110,7 @@ pub(in crate::server) fn finish_recovery(path: &Path, time: &str) -> Result<Path
         create_dir(&target).map_err(at("create", &target))?;
     }
     // Skip steps that are already done, because a crash may have happened between any two.
-    // The catalog names the old log. It lists no topic, or the recovery would have been refused.
-    for name in [CATALOG, CATALOG_COPY, CHECKPOINTS, LOG] {
+    for name in [CHECKPOINTS, LOG] {
         let (from, to) = (path.join(name), target.join(name));
         if path.join(RECOVERING).exists() && !to.exists() && from.exists() {
             rename(&from, &to)?;
@@ -125,7 +133,7 @@ pub(super) fn finish_leaving(path: &Path, time: &str) -> Result<PathBuf, Error> 
     let is_plain = !time.is_empty() && time.bytes().all(|b| b.is_ascii_alphanumeric());
     let target = path.join(format!("left-{}", if is_plain { time } else { "unknown" }));
     create_dir(&target).map_err(at("create", &target))?;
-    let logs = [LOG, CHECKPOINTS, STREAMS, SHARDS, CATALOG, CATALOG_COPY];
+    let logs = [LOG, CHECKPOINTS, STREAMS, SHARDS, CATALOG, CATALOG_COPY, REJOIN];
     for name in logs.into_iter().chain([FORMATION, PEERS, TAGS, SERVICES, QUIC_KEY, NODE_KEY_COPY, NODE_KEY]) {
         let from = path.join(name);
         match fs::rename(&from, target.join(name)) {

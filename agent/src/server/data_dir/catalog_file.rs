@@ -68,16 +68,18 @@ fn decode(bytes: &[u8]) -> Result<CatalogCopy, Unusable> {
 
 /// Reads both copies in the data directory `data`, and returns each with its file name. Changes nothing.
 pub(in crate::server) fn read_copies(data: &Path) -> [(&'static str, Result<CatalogCopy, Unusable>); 2] {
-    NAMES.map(|name| {
-        let copy = match files::read_up_to(&data.join(name), FILE_BYTES_MAX) {
-            Ok(bytes) => bytes.map_or(Err(Unusable::Missing), |bytes| decode(&bytes)),
-            Err(error) => {
-                let [what, _] = error.what_and_next();
-                Err(Unusable::Damaged(what))
-            }
-        };
-        (name, copy)
-    })
+    NAMES.map(|name| (name, read_copy(&data.join(name))))
+}
+
+/// Reads the copy in the file `path`.
+pub(in crate::server) fn read_copy(path: &Path) -> Result<CatalogCopy, Unusable> {
+    match files::read_up_to(path, FILE_BYTES_MAX) {
+        Ok(bytes) => bytes.map_or(Err(Unusable::Missing), |bytes| decode(&bytes)),
+        Err(error) => {
+            let [what, _] = error.what_and_next();
+            Err(Unusable::Damaged(what))
+        }
+    }
 }
 
 /// Returns the newer of the intact copies.

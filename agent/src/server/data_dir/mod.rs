@@ -16,6 +16,7 @@
 //! DATA/log.recovering/  new log staged by `quorate recover`; valid only with `RECOVERED`
 //! DATA/RECOVERED        marker that the staged log is complete; the next start completes its move
 //! DATA/recovered-TIME/  archive of the old log after a recovery
+//! DATA/rejoin           the id of the main log to join, after `quorate recover --rejoin`
 //! DATA/RESTORING        present until `quorate restore` has written everything; blocks agent startup
 //! DATA/log.beginning/   new log staged by a reset to a snapshot; valid only with `BEGUN`
 //! DATA/BEGUN            marker that the staged log is complete; it replaces `log/` now or at the next start
@@ -32,6 +33,8 @@ pub(super) mod log_folder;
 pub(super) mod ownership;
 #[cfg(unix)]
 mod permissions;
+pub(super) mod recovered_shards;
+pub(super) mod rejoin_file;
 pub(super) mod shard_folders;
 
 use super::error::Error;

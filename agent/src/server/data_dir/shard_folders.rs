@@ -11,7 +11,7 @@
 use super::archive::{BEGUN, LOG, SHARDS, finish_log_reset, remove_dir};
 use super::files::{at, create_dir, sync_dir};
 use super::keys::fill_random;
-use super::log_folder;
+use super::{log_folder, recovered_shards};
 use crate::node::{LogReset, OpenedShard, ShardKey};
 use crate::server::disk::LogFiles;
 use crate::server::error::Error;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io, thread};
 
-const NEW_SUFFIX: &str = ".new";
+pub(in crate::server) const NEW_SUFFIX: &str = ".new";
 const DELETED_SUFFIX: &str = ".deleted";
 /// The bytes at the end of a shard's log that are verified when it opens. This is less than for the main log, because
 /// an agent opens many shards, and several times what a shard may have uncommitted.
@@ -42,7 +42,7 @@ pub(in crate::server) fn list(data: &Path) -> Result<BTreeSet<ShardKey>, Error> 
     Ok(names(data)?.iter().filter_map(|name| name.parse().ok()).collect())
 }
 
-fn names(data: &Path) -> Result<Vec<String>, Error> {
+pub(super) fn names(data: &Path) -> Result<Vec<String>, Error> {
     let dir = data.join(SHARDS);
     let entries = match fs::read_dir(&dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -192,6 +192,11 @@ impl ShardFolders {
         Err(Error::Foreign { path: log.into(), what, next: "wipe the data directory to join as a new node" })
     }
 
+    /// Durably renames a folder, whose log must be closed. Succeeds if there is none.
+    pub(in crate::server) fn set_aside(&self, key: ShardKey) -> Result<(), Error> {
+        recovered_shards::set_aside(&self.data, key)
+    }
+
     /// Durably removes a folder, whose log must be closed. Succeeds if there is none.
     pub(in crate::server) fn delete(&self, key: ShardKey) -> Result<(), Error> {
         if !exists(&self.data.join(SHARDS))? {
@@ -216,7 +221,7 @@ fn wal_options(disk: &dyn Disk) -> Result<wal::Options, Error> {
 }
 
 /// Returns whether anything has this name, including a dangling symlink.
-fn exists(path: &Path) -> Result<bool, Error> {
+pub(super) fn exists(path: &Path) -> Result<bool, Error> {
     match fs::symlink_metadata(path) {
         Ok(_) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),

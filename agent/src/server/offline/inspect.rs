@@ -9,12 +9,13 @@
 //! longer than that for its lock (`data_dir/mod.rs`). This check is repeated after the log was read. If an agent has
 //! started meanwhile, the results from the log are discarded.
 
-use super::shards::{ShardFolder, StoredShards};
+use super::shards::{FolderState, ShardFolder, StoredShards};
 use crate::api::{DamagedEntries, DiskSpace};
 use crate::descriptor::{self, Descriptor};
 use crate::diagnosis::shards::{DamagedReplica, ShardCase};
 use crate::diagnosis::{LocalFacts, LocalTrouble};
 use crate::diagnostics::{CertificateDiagnostics, ConnectFailure};
+use crate::node::ShardKey;
 use crate::server::data_dir::archive::LOCK;
 use crate::server::data_dir::gossip_state;
 use crate::server::data_dir::keys::{NODE_KEY, NODE_KEY_COPY};
@@ -106,15 +107,18 @@ pub(crate) fn inspect_shards(data: &Path, stored: &StoredShards, agent: &str, op
     let problem = |shard, kind, what| ReplicaProblem { agent: agent.into(), shard, kind, what };
     let missing = stored.missing.iter().map(|key| (key.number, format!("the folder shards/{key} is missing")));
     case.problems.extend(missing.map(|(shard, what)| problem(shard, ReplicaProblemKind::Lost, what)));
+    let superseded = |key: &ShardKey| problem(key.number, ReplicaProblemKind::SetAside, key.describe_superseded());
+    case.problems.extend(stored.superseded.iter().map(superseded));
     let mut budget = if options.verify { u64::MAX } else { AUTO_VERIFY_BYTES_MAX };
-    for ShardFolder { key, path, is_listed } in &stored.folders {
+    for ShardFolder { key, path, state } in &stored.folders {
         let (shard, name) = (key.number, format!("the folder shards/{key}"));
-        if !is_listed {
-            case.problems.push(problem(
-                shard,
-                ReplicaProblemKind::UnknownFolder,
-                format!("{name} is not in the catalog"),
-            ));
+        let unused = match state {
+            FolderState::Listed => None,
+            FolderState::Unknown => Some((ReplicaProblemKind::UnknownFolder, "is not in the catalog")),
+            FolderState::Offered => Some((ReplicaProblemKind::Offered, "is offered when the agent runs")),
+        };
+        if let Some((kind, what)) = unused {
+            case.problems.push(problem(shard, kind, format!("{name} {what}")));
             continue;
         }
         match first_damage(&path.join(crate::server::data_dir::archive::LOG), &mut budget) {

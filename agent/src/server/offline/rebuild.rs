@@ -27,13 +27,14 @@ pub(super) struct LogBuilder {
 }
 
 impl LogBuilder {
-    /// Creates an empty log in the directory `path`. `meta` must contain a log id.
-    pub(super) fn create(path: &Path, meta: Meta, seed: u64) -> Result<Self, Error> {
+    /// Creates an empty log in the directory `path`. `meta` must contain a log id. `has_shards` marks it as the main log
+    /// of a directory that has stored a catalog.
+    pub(super) fn create(path: &Path, meta: Meta, seed: u64, has_shards: bool) -> Result<Self, Error> {
         let log_error = |error| Error::from_wal(path, error);
         let disk = OsDisk::open(path).map_err(at("open", path))?;
         // The data directory lock already excludes other processes.
         let disk: Arc<dyn Disk> = Arc::new(disk.guarded_otherwise());
-        wal::create(&disk, meta).map_err(log_error)?;
+        wal::create_marked(&disk, meta, has_shards).map_err(log_error)?;
         let opened = wal::open(disk, wal::Options { seed, ..wal::Options::default() }).map_err(log_error)?;
         let (log_id, chain) = (meta.log_id.unwrap_or_default(), meta.start.chain);
         let path = path.to_path_buf();
@@ -91,14 +92,7 @@ impl LogBuilder {
 
 /// Returns the fields for the entry after `last`, with the same kind and record count.
 fn next(last: &EntryHeader) -> EntryFields {
-    EntryFields {
-        index: last.index.next(),
-        base_offset: last.next_offset(),
-        shard: 0,
-        session: 0,
-        seq: 0,
-        ..fields_of(last)
-    }
+    EntryFields { index: last.index.next(), base_offset: last.next_offset(), session: 0, seq: 0, ..fields_of(last) }
 }
 
 /// Returns the fields from which the entry with this header was built.

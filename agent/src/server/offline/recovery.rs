@@ -8,21 +8,27 @@
 //! log id, so that no agent of the old log can exchange Raft messages with the new one. If the old log is trimmed, its
 //! newest matching checkpoint is carried over to cover the trimmed entries. Two kinds of entries are then appended: one
 //! removal for every other registered node, and valid configuration changes that make this node the only voter.
+//!
+//! If there are topics, no node is removed: any of them may hold replicas, also if this log's catalog does not say so.
+//! The log of a shard is recovered in the same way, but into a new folder.
 
 use super::key_losses::KeyLosses;
+use super::newer_catalog;
 use super::rebuild::{LogBuilder, fields_of};
-use super::stopped_dir::OfflineDataDir;
+use super::shard_target::{NewShardLog, ShardTarget};
+use super::stopped_dir::{OfflineDataDir, save_staged_checkpoint};
 use crate::checkpoint::Checkpoint;
 use crate::codec;
 use crate::machine::catalog::Catalog;
 use crate::machine::registry::{Command, Registry};
 use crate::node::Bootstrap;
 use crate::node::level::FEATURE_LEVEL;
+use crate::server::data_dir::archive::RECOVERING;
 use crate::server::error::Error;
 use quorate_raft::wal::{self, Damage, Entry, EntryHeader, EntryKind, Meta, Start, Verified, VerifyEvent};
 use quorate_raft::{Configuration, HardState, NodeId, Term, Wall};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The result of scanning a log for recovery: what would be kept and what would be lost.
 #[derive(Debug)]
@@ -45,8 +51,10 @@ pub(crate) struct RecoveryPlan {
     pub(crate) configuration: Configuration,
     /// The registered members and their names as of the last kept entry.
     pub(crate) registry: Registry,
-    /// The names of the topics as of the last kept entry.
-    pub(crate) topics: Vec<String>,
+    /// The catalog as of the last kept entry, or a newer copy.
+    pub(crate) catalog: Catalog,
+    /// Whether `catalog` is a newer copy.
+    pub(crate) has_newer_catalog: bool,
     /// Number of entries that are lost because they follow the first corruption.
     pub(crate) entries_after_damage: u64,
     /// Number of records in the lost entries.
@@ -57,6 +65,33 @@ pub(crate) struct RecoveryPlan {
     pub(crate) keys: KeyLosses,
     /// The checkpoint that covers the trimmed entries, if the log is trimmed.
     checkpoint: Option<Box<Checkpoint>>,
+}
+
+impl RecoveryPlan {
+    /// Makes the recovered main log use `catalog`, a catalog of the old log, if it is the newest so far.
+    pub(crate) fn offer_catalog(&mut self, catalog: &Catalog) {
+        if catalog.version() > self.catalog.version() {
+            (self.catalog, self.has_newer_catalog) = (catalog.clone(), true);
+        }
+    }
+
+    /// Returns whether the other nodes stay registered, so that they can rejoin with their shards.
+    pub(crate) fn has_topics(&self) -> bool {
+        !self.catalog.content().topics.is_empty()
+    }
+
+    /// Returns the registry commands with which the recovered main log ends.
+    fn final_commands(&self) -> Vec<Command> {
+        let me = self.meta.node.get();
+        let mut commands = if self.has_newer_catalog {
+            newer_catalog::commands(&self.catalog, &self.registry, me)
+        } else {
+            Vec::new()
+        };
+        let dropped = self.registry.nodes().filter(|r| r.node != me && !self.has_topics());
+        commands.extend(dropped.map(|r| Command::Forget { node: r.node, name: r.name.clone() }));
+        commands
+    }
 }
 
 /// Scans a data directory for recovery without changing it. Returns `None` if its log is empty. `progress` receives the
@@ -90,7 +125,8 @@ pub(crate) fn plan_recovery(
         bytes: scan.bytes,
         configuration: scan.configuration,
         registry: scan.registry,
-        topics: scan.catalog.content().topics.keys().cloned().collect(),
+        catalog: scan.catalog,
+        has_newer_catalog: false,
         entries_after_damage: scan.entries_lost,
         records_after_damage: scan.records_lost,
         damage: verified.damaged.into_iter().next(),
@@ -110,7 +146,43 @@ pub(crate) fn recover(
     time: &str,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<PathBuf, Error> {
-    let staged = dir.prepare_recovery()?;
+    dir.prepare_recovery()?;
+    rebuild(&dir, plan, dir.path(), (new_id, seed), &plan.final_commands(), progress)?;
+    dir.finish_recovery(time)
+}
+
+/// Builds a new log for each of `replicas`, which are the folders of shards with their plans. Returns the ids of the new
+/// logs. The old folders stay unchanged.
+pub(crate) fn recover_shards(
+    target: &ShardTarget<'_>,
+    replicas: &[(OfflineDataDir, RecoveryPlan)],
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<Vec<[u8; 16]>, Error> {
+    let mut logs = Vec::new();
+    for (folder, plan) in replicas {
+        target.check(plan.last.shard, &plan.log_id)?;
+        if (plan.meta.cluster, plan.meta.node) != (target.cluster, target.node) {
+            let (what, next) = ("belongs to another node".into(), "recover it in the data directory that it came from");
+            return Err(Error::Foreign { path: folder.path().into(), what, next });
+        }
+        let log = NewShardLog::stage(target.path(), plan.last.shard, &plan.log_id)?;
+        rebuild(folder, plan, log.folder.path(), (log.log_id, log.wal_seed), &[], progress)?;
+        logs.push(log);
+    }
+    logs.into_iter().map(|log| log.folder.install().map(|()| log.log_id)).collect()
+}
+
+/// Writes the new log and its checkpoint under their staging names in the directory `into`. `commands` follow the kept
+/// entries.
+fn rebuild(
+    dir: &OfflineDataDir,
+    plan: &RecoveryPlan,
+    into: &Path,
+    (new_id, seed): ([u8; 16], u64),
+    commands: &[Command],
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<(), Error> {
+    let staged = into.join(RECOVERING);
     let term = plan.meta.hard_state.term.max(plan.last.term).next();
     let meta = Meta {
         log_id: Some(new_id),
@@ -120,21 +192,18 @@ pub(crate) fn recover(
         ..Meta::new(plan.meta.cluster, plan.meta.node)
     };
     let mut copy = LogCopier {
-        log: LogBuilder::create(&staged, meta, seed)?,
+        log: LogBuilder::create(&staged, meta, seed, dir.has_shards()?)?,
         new_id,
         referenced_entries: referenced_entries(plan),
     };
-    let mut scan = LogScan::new(&dir)?;
-    scan.run(&dir, progress, &mut |entry, payload| copy.copy_entry(entry, payload))?;
+    let mut scan = LogScan::new(dir)?;
+    scan.run(dir, progress, &mut |entry, payload| copy.copy_entry(entry, payload))?;
     if scan.last != Some(plan.last) {
         let what = "was changed during the recovery".to_owned();
         return Err(Error::Foreign { path: staged, what, next: "run the command again" });
     }
-    copy.finish(term, plan)?;
-    if let Some(state) = &plan.checkpoint {
-        dir.save_recovered(&copy.resealed(state))?;
-    }
-    dir.finish_recovery(time)
+    copy.finish(term, plan, commands)?;
+    plan.checkpoint.as_ref().map_or(Ok(()), |state| save_staged_checkpoint(into, &copy.resealed(state)))
 }
 
 /// Returns the indexes of the entries whose hashes the checkpoint stores. These are the last entry that the checkpoint
@@ -294,15 +363,12 @@ impl LogCopier {
         Ok(())
     }
 
-    /// Appends the entries that remove all other nodes and make this node the only voter, in the new `term`.
-    fn finish(&mut self, term: Term, plan: &RecoveryPlan) -> Result<(), Error> {
-        let me = plan.meta.node;
-        let others = plan.registry.nodes().filter(|r| r.node != me.get());
-        let dropped: Vec<_> = others.map(|r| Command::Forget { node: r.node, name: r.name.clone() }).collect();
-        for command in dropped {
-            self.control(term, EntryKind::Registry, codec::encode(&command))?;
+    /// Appends `commands` and the entries that make this node the only voter, in the new `term`.
+    fn finish(&mut self, term: Term, plan: &RecoveryPlan, commands: &[Command]) -> Result<(), Error> {
+        for command in commands {
+            self.control(term, EntryKind::Registry, codec::encode(command))?;
         }
-        for step in plan.configuration.steps_to_sole(me) {
+        for step in plan.configuration.steps_to_sole(plan.meta.node) {
             self.control(term, EntryKind::Configuration, codec::encode(&step))?;
         }
         self.log.flush()

@@ -1,9 +1,10 @@
 //! Lists the catalog copies and the shard folders of a data directory. Nothing is locked or changed.
 
+use crate::machine::catalog::Catalog;
 use crate::node::ShardKey;
 use crate::server::data_dir::archive::LOG;
 use crate::server::data_dir::catalog_file::{self, Unusable};
-use crate::server::data_dir::shard_folders;
+use crate::server::data_dir::{recovered_shards, shard_folders};
 use crate::server::error::Error;
 use quorate_raft::wal::{self, OsDisk};
 use std::path::{Path, PathBuf};
@@ -13,11 +14,14 @@ use std::path::{Path, PathBuf};
 pub(crate) struct StoredShards {
     /// The file name of each copy of the catalog, with its version or the reason why it is unusable.
     pub(crate) catalogs: Vec<(&'static str, Result<u64, String>)>,
-    /// The names of the topics in the newer copy.
-    pub(crate) topics: Vec<String>,
+    /// The catalog in the newer copy, and the main log that it belongs to.
+    pub(crate) catalog: Catalog,
+    pub(crate) main_log: Option<[u8; 16]>,
     pub(crate) folders: Vec<ShardFolder>,
     /// The shards for which this disk has created a folder that is gone.
     pub(crate) missing: Vec<ShardKey>,
+    /// The folders that the agent has set aside.
+    pub(crate) superseded: Vec<ShardKey>,
 }
 
 /// The folder of one replica.
@@ -25,8 +29,17 @@ pub(crate) struct StoredShards {
 pub(crate) struct ShardFolder {
     pub(crate) key: ShardKey,
     pub(crate) path: PathBuf,
-    /// Whether the catalog lists the shard or its tombstone.
-    pub(crate) is_listed: bool,
+    pub(crate) state: FolderState,
+}
+
+/// How a folder relates to the catalog. Later variants are more current.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum FolderState {
+    Unknown,
+    /// The catalog lists the log or its tombstone.
+    Listed,
+    /// `recover` or `restore` has made the log, and the catalog has not adopted it.
+    Offered,
 }
 
 impl StoredShards {
@@ -39,24 +52,33 @@ impl StoredShards {
         }
         let stored = catalog_file::newest(&copies).map(|copy| copy.content.clone()).unwrap_or_default();
         let content = stored.catalog.content();
-        let folder = |key: &ShardKey| ShardFolder {
-            key: *key,
-            path: shard_folders::path(data, *key),
-            is_listed: content.shards.get(&key.number).is_some_and(|shard| shard.seed() == key.seed),
+        let state = |key: ShardKey| match content.shards.get(&key.number) {
+            Some(shard) if shard.seed() == key.seed => FolderState::Listed,
+            Some(shard) if shard.superseded.contains(&key.seed) => FolderState::Unknown,
+            _ if recovered_shards::offered_log(data, key).is_some() => FolderState::Offered,
+            _ => FolderState::Unknown,
         };
+        let folder = |&key: &ShardKey| ShardFolder { key, path: shard_folders::path(data, key), state: state(key) };
         let live = content.live_shards().map(|(number, shard)| ShardKey { number, seed: shard.seed() });
         let versions = copies
             .map(|(name, copy)| (name, copy.map(|copy| copy.content.catalog.version()).map_err(|why| why.to_string())));
         Ok(Self {
             catalogs: versions.into(),
-            topics: content.topics.keys().cloned().collect(),
+            catalog: stored.catalog.clone(),
+            main_log: stored.main_log,
+            superseded: recovered_shards::list_superseded(data).into_iter().collect(),
             folders: keys.iter().map(folder).collect(),
             missing: live.filter(|key| stored.created.contains(&key.seed) && !keys.contains(key)).collect(),
         })
     }
 
-    /// Returns the folder of the shard `number`. If there are several, the one that the catalog lists is preferred.
+    /// Returns whether the directory has replicas, or a catalog with topics.
+    pub(crate) fn has_topics(&self) -> bool {
+        !self.folders.is_empty() || !self.catalog.content().topics.is_empty()
+    }
+
+    /// Returns the folder of the shard `number`. If there are several, the most current one is preferred.
     pub(crate) fn folder(&self, number: u32) -> Option<&ShardFolder> {
-        self.folders.iter().filter(|folder| folder.key.number == number).max_by_key(|folder| folder.is_listed)
+        self.folders.iter().filter(|folder| folder.key.number == number).max_by_key(|folder| folder.state)
     }
 }

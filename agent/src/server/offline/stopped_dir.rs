@@ -9,7 +9,7 @@ use crate::server::data_dir::archive::{
 };
 use crate::server::data_dir::files::{at, read, sync_dir, write};
 use crate::server::error::Error;
-use quorate_raft::wal::OsDisk;
+use quorate_raft::wal::{self, Meta, OsDisk};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -73,6 +73,23 @@ impl OfflineDataDir {
         }
     }
 
+    /// Opens the log in `folder`, a shard's folder in this directory. It is protected by the lock of `self`.
+    pub(crate) fn shard(&self, folder: &Path) -> Result<Self, Error> {
+        let log = folder.join(LOG);
+        let log = OsDisk::open_read_only(&log).map_err(at("open", &log))?;
+        Ok(Self { path: folder.into(), log, lock: None, supports_locks: self.supports_locks })
+    }
+
+    /// Reads the log's metadata.
+    pub(crate) fn meta(&self) -> Result<Meta, Error> {
+        wal::peek(&self.log).map_err(|error| Error::from_wal(self.log.path(), error))
+    }
+
+    /// Returns whether the log has the mark that a catalog was stored.
+    pub(super) fn has_shards(&self) -> Result<bool, Error> {
+        wal::peek_has_shards(&self.log).map_err(|error| Error::from_wal(self.log.path(), error))
+    }
+
     /// Returns whether the file system supports locks, so that a running agent would have been detected.
     pub(crate) fn supports_locks(&self) -> bool {
         self.supports_locks
@@ -104,11 +121,6 @@ impl OfflineDataDir {
         Some(Store::new(Arc::new(OsDisk::open_read_only(self.path.join(CHECKPOINTS)).ok()?)))
     }
 
-    /// Saves the checkpoint of the recovered log in the staging directory.
-    pub(super) fn save_recovered(&self, state: &Checkpoint) -> Result<(), Error> {
-        save_staged_checkpoint(&self.path, state)
-    }
-
     /// Returns the error if the file that stores the node's bootstrap vote is unreadable or corrupt. A missing file is
     /// not an error, because most data directories created by older versions lack this file.
     pub(crate) fn bootstrap_record_error(&self) -> Option<String> {
@@ -120,7 +132,7 @@ impl OfflineDataDir {
     }
 
     /// Upgrades to an exclusive lock, which also excludes other tools. Call this before making any change.
-    fn lock_exclusive(&self) -> Result<(), Error> {
+    pub(super) fn lock_exclusive(&self) -> Result<(), Error> {
         let Some(lock) = &self.lock else { return Ok(()) };
         // Unlock first, because locking a file that is already locked has unspecified behavior.
         let _ = lock.unlock();

@@ -3,6 +3,7 @@
 use super::context::Context;
 use super::shard_table::{self, LocalShard, ShardTable, unavailable};
 use crate::api::{Code, Effect, Failure};
+use crate::log_id::is_same_shard;
 use crate::node::{Route, ShardKey, log_seed};
 use crate::topics::Bind;
 use std::net::SocketAddr;
@@ -44,7 +45,11 @@ fn look_up(table: &ShardTable, bind: &Bind) -> (Result<Target, Failure>, bool) {
         return (Ok(Target::Local(local.clone())), true);
     }
     let is_pending = table.pending.contains(&key);
-    match table.routes.shards.get(shard).filter(|route: &&Route| route.log_id == *log_id) {
+    match table.routes.shards.get(shard).filter(|route: &&Route| is_same_shard(&route.log_id, log_id)) {
+        Some(route) if route.superseded.contains(&key.seed) => (Err(shard_table::superseded(*shard)), true),
+        Some(route) if route.log_id != *log_id => {
+            (Err(unavailable(format!("this agent does not know the new log of shard {shard} yet"))), false)
+        }
         Some(route) if relayed_for.is_none() && !route.addrs.is_empty() => {
             (Ok(Target::Holders(route.addrs.clone())), !is_pending)
         }
@@ -66,7 +71,8 @@ mod tests {
 
     #[test]
     fn only_known_shards_are_relayed_and_only_once() {
-        let route = Route { log_id: [2; 16], addrs: vec![SocketAddr::from(([127, 0, 0, 1], 1))] };
+        let route =
+            Route { log_id: [2; 16], superseded: Vec::new(), addrs: vec![SocketAddr::from(([127, 0, 0, 1], 1))] };
         let routes = Arc::new(Routes { last_shard: 2, shards: [(2, route)].into() });
         let table = ShardTable { routes, ..ShardTable::default() };
         let code = |shard, id, relayed_for| {
@@ -79,5 +85,15 @@ mod tests {
         );
         assert_eq!([code(1, 1, None), code(2, 9, None)], [Some(Code::NotFound); 2]);
         assert_eq!(code(3, 3, None), Some(Code::Unavailable));
+    }
+
+    #[test]
+    fn replaced_log_is_not_found_and_a_newer_one_is_awaited() {
+        let [old, current, newer] = [1, 2, 3].map(|fresh| crate::log_id::of_recovered_shard([fresh; 8], &[9; 16]));
+        let route = Route { log_id: current, superseded: vec![log_seed(&old)], addrs: Vec::new() };
+        let routes = Arc::new(Routes { last_shard: 1, shards: [(1, route)].into() });
+        let table = ShardTable { routes, ..ShardTable::default() };
+        let failure = |log_id| look_up(&table, &Bind { shard: 1, log_id, relayed_for: None }).0.unwrap_err();
+        assert_eq!((failure(old), failure(newer).code), (shard_table::superseded(1), Code::Unavailable));
     }
 }

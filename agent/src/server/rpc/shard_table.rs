@@ -87,6 +87,13 @@ pub(in crate::server) fn moved(shard: u32) -> Failure {
     unavailable(format!("this agent's replica of shard {shard} has moved to another agent"))
 }
 
+/// Returns the error for a request to a log that a recovered one has replaced. Its offsets may refer to other records.
+pub(in crate::server) fn superseded(shard: u32) -> Failure {
+    let what = format!("shard {shard} was recovered, and has a new log");
+    let hint = "open the topic again, or restart the command; the last records of the old log may be lost".into();
+    Failure { code: Code::NotFound, effect: Effect::NotApplied, what, hint }
+}
+
 /// Returns the error for a request to a replica that was closed so that its log can be reset.
 pub(in crate::server) fn restarting(shard: u32) -> Failure {
     unavailable(format!("this agent's replica of shard {shard} restarts from a snapshot"))

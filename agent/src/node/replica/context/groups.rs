@@ -160,12 +160,12 @@ impl Context {
         self.state.registry.is_removed(host.me.get()) || self.view.as_ref().is_some_and(|v| v.departed && v.removed)
     }
 
-    /// Returns the id of this agent's log. If the agent has no log, returns the log id of the last known leader, as
-    /// long as a member of that log is connected. This rule keeps an agent outside the Raft group from alternating
+    /// Returns the id of this agent's log. If the agent has no log, returns the one that it must rejoin, or else that of
+    /// the last known leader, as long as a member of that log is connected. This rule keeps an agent outside the Raft group from alternating
     /// between two logs.
     pub(crate) fn followed_log_id(&self, host: &Host) -> Option<[u8; 16]> {
         let heard = || self.view.as_ref().map(|v| v.log_id).filter(|id| host.peers.up().any(|p| p.log_id == Some(*id)));
-        self.log_id.or_else(heard)
+        self.log_id.or(host.shards.rejoins).or_else(heard)
     }
 
     /// Returns whether the connected agent `node` is known to belong to another log. For a shard, that is every agent

@@ -103,7 +103,8 @@ impl Replication {
         // A node without a log accepts Raft messages only from the first log that contacted it, as long as a member of
         // that log is connected. Otherwise the node's responses to a second log would carry the Raft terms of the
         // first.
-        match cx.log_seed().or_else(|| self.provisional_seed.filter(|seed| host.sees_log(*seed))) {
+        let rejoined = || host.shards.rejoins.as_ref().map(seed);
+        match cx.log_seed().or_else(rejoined).or_else(|| self.provisional_seed.filter(|seed| host.sees_log(*seed))) {
             Some(seed) if seed != raft.seed => {
                 return cx.warn_about_peer(host, now, node, "refused a Raft message of another log");
             }

@@ -76,7 +76,7 @@ impl LogResets {
         log_start: LogStart,
     ) {
         let is_leader = cx.raft.leader().is_none_or(|leader| leader.get() == node);
-        let is_ours = cx.log_id.is_none_or(|id| id == log_start.log_id);
+        let is_ours = cx.log_id.or(host.shards.rejoins).is_none_or(|id| id == log_start.log_id);
         let is_behind = is_behind_trim_point(cx, &log_start.place);
         let is_known =
             self.candidate.as_ref().is_some_and(|known| known.leader == node && known.log_start == log_start);

@@ -35,6 +35,14 @@ fn damaged(path: &Path, why: impl Into<String>) -> UnusableBackup {
     invalid(path)(BackupError::Damaged(why.into()))
 }
 
+/// The backups of one log: a full one, followed by its continuations.
+#[derive(Debug, Default)]
+pub(crate) struct LogBackup {
+    pub(crate) files: Vec<PathBuf>,
+    /// The SHA-256 of each file in hexadecimal, if a manifest lists them.
+    pub(crate) listed: Vec<String>,
+}
+
 /// A summary of a backup file that was fully read and validated.
 #[derive(Debug)]
 pub(crate) struct VerifiedBackup {
@@ -200,8 +208,13 @@ impl<'a> BackupChain<'a> {
         Ok(None)
     }
 
-    pub(super) fn into_contents(self) -> BackupContents {
-        self.contents
+    /// Returns the data other than entries, once all are read. Fails if a file is not the one that `backup` lists.
+    pub(super) fn into_contents(self, backup: &LogBackup) -> Result<BackupContents, UnusableBackup> {
+        let mut files = backup.files.iter().zip(&backup.listed).zip(&self.verified);
+        match files.find(|((_, listed), verified)| **listed != hex::encode(verified.summary.sha256)) {
+            Some(((path, _), _)) => Err(damaged(path, "it is not the file that the manifest lists")),
+            None => Ok(self.contents),
+        }
     }
 
     fn start(&mut self, mut source: BackupFile<'a>) {

@@ -35,6 +35,8 @@ const MARKER_INTERVAL_BYTES: u64 = 16 << 20;
 pub(super) struct RestoredIds {
     pub(super) cluster: ClusterId,
     pub(super) log_id: [u8; 16],
+    /// The number of the shard that the log becomes, or zero for a main log.
+    pub(super) shard: u32,
     /// The node id of the only voter.
     pub(super) node: NodeId,
     /// The random seed for the write-ahead log.
@@ -70,7 +72,7 @@ impl<'a> RestoredLogWriter<'a> {
         (level, lease_clock_us): (u32, u64),
     ) -> Result<Self, Error> {
         let fields = first_entry.map_or_else(|| placeholder(header), |entry| fields_of(entry.header()));
-        let before = placeholder_header(&ids.log_id, EntryFields { shard: 0, ..fields });
+        let before = placeholder_header(&ids.log_id, EntryFields { shard: ids.shard, ..fields });
         let has_markers = level > LEVEL_MIN || header.first > 0;
         let trimmed = Start { position: before.position(), chain: before.chain, next_offset: before.next_offset() };
         let meta = Meta {
@@ -82,7 +84,7 @@ impl<'a> RestoredLogWriter<'a> {
         let mut writer = Self {
             data,
             ids,
-            log: LogBuilder::create(&data.join(RECOVERING), meta, ids.seed)?,
+            log: LogBuilder::create(&data.join(RECOVERING), meta, ids.seed, false)?,
             last: before,
             first: header.first,
             record_bytes_max: header.record_bytes_max,
@@ -107,8 +109,8 @@ impl<'a> RestoredLogWriter<'a> {
         if self.retention.since_milestone().is_some_and(|(bytes, _)| bytes >= MARKER_INTERVAL_BYTES) {
             self.append_marker(0, lease_clock_us)?;
         }
-        // The backup of a shard becomes a main log too.
-        let fields = EntryFields { index: self.last.index.next(), shard: 0, ..fields_of(entry.header()) };
+        // The backup of a shard can also become a main log.
+        let fields = EntryFields { index: self.last.index.next(), shard: self.ids.shard, ..fields_of(entry.header()) };
         let entry = self.log.push(fields, &entry.payload())?;
         self.apply(&entry)
     }
@@ -163,7 +165,7 @@ impl<'a> RestoredLogWriter<'a> {
             record_bytes_max: self.record_bytes_max,
             others: Vec::new(),
         };
-        let fields = EntryFields { kind: EntryKind::Founding, shard: 0, session: 0, seq: 0, ..fields_of(&self.last) };
+        let fields = EntryFields { kind: EntryKind::Founding, session: 0, seq: 0, ..fields_of(&self.last) };
         let entry = self.log.push(fields, &codec::encode(&bootstrap).into())?;
         self.apply(&entry)?;
         self.append_command(&Command::Depart { node: placeholder_node })

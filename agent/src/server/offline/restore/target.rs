@@ -6,8 +6,8 @@
 
 use crate::server::data_dir;
 use crate::server::data_dir::archive::{
-    CHECKPOINTS_RECOVERING, LOCK, LOG, RECOVERED, RECOVERING, RESTORING, finish_recovery, is_restore_unfinished,
-    remove_dir,
+    CHECKPOINTS_RECOVERING, LOCK, LOG, RECOVERED, RECOVERING, RESTORING, SHARDS, finish_recovery,
+    is_restore_unfinished, remove_dir,
 };
 use crate::server::data_dir::files::{at, private_open_options, sync_dir, write};
 use crate::server::data_dir::gossip_state::FACTS;
@@ -55,6 +55,11 @@ impl RestoreTarget {
         Ok(target)
     }
 
+    /// Returns whether a restore into the directory `path` was started and has not completed.
+    pub(crate) fn is_unfinished(path: &Path) -> bool {
+        is_restore_unfinished(path)
+    }
+
     /// Removes the partial data but keeps the `RESTORING` marker file, so that no agent starts on the directory. May be
     /// called while the restore is still writing. Returns `false` if the restore had already ended.
     pub(crate) fn abort(&self) -> bool {
@@ -76,8 +81,8 @@ impl RestoreTarget {
         NodeId::new(key.node()).ok_or_else(|| Error::Options("the node key hashes to zero; try again".into()))
     }
 
-    /// Commits the restore and makes the directory usable. The log and its checkpoint must already be durable under
-    /// their staging names.
+    /// Commits the restore and makes the directory usable. The main log and its checkpoint, if there is one, must
+    /// already be durable under their staging names.
     pub(super) fn commit(&self) -> Result<(), Error> {
         let mut has_ended = self.has_ended.lock().unwrap_or_else(PoisonError::into_inner);
         if *has_ended {
@@ -114,6 +119,7 @@ impl RestoreTarget {
         }
         remove_dir(&self.path.join(CHECKPOINTS_RECOVERING))?;
         remove_dir(&self.path.join(RECOVERING))?;
+        remove_dir(&self.path.join(SHARDS))?;
         sync_dir(&self.path).map_err(at("sync", &self.path))
     }
 

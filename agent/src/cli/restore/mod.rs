@@ -1,0 +1,166 @@
+//! `quorate restore`: creates a new data directory from backups, or restores shards on a stopped agent.
+
+mod report;
+mod selection;
+
+use super::backup::{all, input};
+use super::output::{CliError, Exit, Ui};
+use super::recover::{self, server_error};
+use super::{Global, interrupt};
+use crate::backup::{
+    self, LogBackup, RestoreError, RestoreEvent, RestoreSources, RestoreTarget, Restored, UnusableBackup,
+};
+use crate::limits::printable;
+use crate::server::offline::newer_catalog::CatalogSource;
+use crate::server::offline::shard_target::ShardTarget;
+use crate::server::offline::shards::StoredShards;
+use crate::server::{Error, OfflineDataDir};
+use clap::Args;
+use quorate_certs::Identity;
+use selection::ShardSelection;
+use std::io::Write;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// Arguments of `quorate restore`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Restore the main log on one machine only, and start its agent without --join. All other agents join it.
+The certificates must belong to the backup's cluster; with --certs, the log is created for those certificates' cluster.
+The backup of a shard can also be restored into the data directory of a stopped agent. It replaces that shard if the
+shard has no leader."
+)]
+pub(crate) struct RestoreArgs {
+    /// A full backup, followed by its incremental backups: files, or directories of `backup --all`; - for standard input
+    #[arg(value_name = "FILE", required = true, num_args = 1..)]
+    files: Vec<PathBuf>,
+    /// The data directory to create; for shards, also that of a stopped agent
+    #[arg(long, env = "QUORATE_DATA", hide_env = true, value_name = "DIR")]
+    data: PathBuf,
+    /// Restore only these logs of a directory, such as 0-40 or 3,7. The main log is 0
+    #[arg(long, value_name = "LIST")]
+    shards: Option<ShardSelection>,
+    /// A copy of an agent's file `catalog`, which is used if it is newer than the backup's list of topics
+    #[arg(long, value_name = "FILE")]
+    catalog: Option<PathBuf>,
+}
+
+impl RestoreArgs {
+    fn data_name(&self) -> String {
+        printable(&self.data.display().to_string())
+    }
+}
+
+/// Restores the backups and reports the result.
+pub(super) fn run(global: &Global, args: &RestoreArgs, ui: &Ui) -> Result<(), CliError> {
+    input::check_stdin(&args.files)?;
+    let stored = StoredShards::read(&args.data).unwrap_or_default();
+    let has_catalog = !stored.catalogs.is_empty();
+    // An interrupted restore has folders of shards too, but no main log.
+    let is_agent = has_catalog && !RestoreTarget::is_unfinished(&args.data);
+    let sources = select_sources(args, is_agent)?;
+    selection::check_capacity(&sources, ui)?;
+    let restored = if is_agent { restore_on_agent(args, &sources)? } else { restore_new(global, args, &sources, ui)? };
+    report::print(&restored, (&args.data_name(), is_agent), ui)
+}
+
+/// Decides which backup becomes which log. `is_agent` says whether the data directory belongs to an agent with topics.
+fn select_sources(args: &RestoreArgs, is_agent: bool) -> Result<RestoreSources, CliError> {
+    let mut sources = RestoreSources::default();
+    if args.files.iter().all(|path| path.is_dir() && !input::is_stdio(path)) {
+        let mut logs = all::logs(&args.files)?;
+        if let Some(selection) = &args.shards {
+            selection.retain(&mut logs)?;
+        } else if !logs.contains_key(&0) {
+            let hint = "make another backup, or select its shards with --shards";
+            return Err(CliError::new(Exit::Corrupt, "the manifest lists no main log", hint));
+        }
+        logs.values().try_for_each(|log| input::check_listed_exist(&log.files))?;
+        sources.main = logs.remove(&0);
+        sources.shards = logs.into_values().collect();
+    } else if args.shards.is_some() {
+        let what = "--shards selects logs from the directories of `backup --all`";
+        return Err(CliError::new(Exit::Usage, what, "give only directories, or omit it"));
+    } else if is_agent {
+        sources.shards.push(LogBackup { files: args.files.clone(), listed: Vec::new() });
+    } else {
+        sources.main = Some(LogBackup { files: args.files.clone(), listed: Vec::new() });
+    }
+    if is_agent && sources.main.is_some() {
+        let what = format!("{} is not empty, so it cannot get the main log", args.data_name());
+        return Err(CliError::new(Exit::Config, what, "restore into a new directory, or select shards with --shards"));
+    }
+    if args.catalog.is_some() && sources.main.is_none() {
+        return Err(CliError::new(Exit::Usage, "--catalog applies only to a restore of the main log", "omit it"));
+    }
+    sources.catalog = args.catalog.as_deref().map(CatalogSource::read).transpose().map_err(server_error)?;
+    Ok(sources)
+}
+
+fn progress_bar(sources: &RestoreSources) -> indicatif::ProgressBar {
+    let files: Vec<PathBuf> = sources.main.iter().chain(&sources.shards).flat_map(|log| log.files.clone()).collect();
+    input::progress_bar(&files)
+}
+
+fn restore_on_agent(args: &RestoreArgs, sources: &RestoreSources) -> Result<Restored, CliError> {
+    #[cfg(unix)]
+    super::as_owner::for_directory(&args.data)?;
+    let Some(dir) = OfflineDataDir::open(&args.data).map_err(server_error)? else {
+        let what = format!("{} is not empty, and no agent has run on it", args.data_name());
+        return Err(CliError::new(Exit::Config, what, "start its agent once, or restore into a new directory"));
+    };
+    let target = ShardTarget::claim(&dir).map_err(server_error)?;
+    let bar = progress_bar(sources);
+    let restored = backup::restore_shards(&target, &sources.shards, &|bytes| bar.inc(bytes));
+    bar.finish_and_clear();
+    restored.map_err(|error| restore_error(error, args))
+}
+
+fn restore_new(global: &Global, args: &RestoreArgs, sources: &RestoreSources, ui: &Ui) -> Result<Restored, CliError> {
+    let identity = global.certs.as_deref().map(Identity::load).transpose();
+    let cluster = identity.map_err(|error| server_error(error.into()))?.map(|identity| identity.cluster());
+    let (data, entropy) = (args.data_name(), recover::entropy()?);
+
+    let target = Arc::new(RestoreTarget::claim(&args.data).map_err(|error| match error {
+        Error::InUse { .. } => {
+            let what = format!("another restore or an agent uses {data}");
+            CliError::new(Exit::InUse, what, "wait until it has ended, or choose another --data")
+        }
+        error => server_error(error),
+    })?);
+    let interrupted = format!("the restore was interrupted, and no agent starts on {data}");
+    let interrupted = ui.error_text(&CliError::new(Exit::Interrupted, interrupted, "run the command again"));
+    let aborted = Arc::clone(&target);
+    let _on_signal = interrupt::on_signal(move || {
+        if aborted.abort() {
+            let _ = writeln!(std::io::stderr(), "{interrupted}");
+        }
+    })
+    .map_err(|error| CliError::system("cannot handle signals", &error, "try again"))?;
+
+    let bar = progress_bar(sources);
+    let restored = backup::restore(&target, sources, cluster, entropy, &|event| match event {
+        RestoreEvent::Read { bytes } => bar.inc(bytes),
+        RestoreEvent::RollingBack => {
+            bar.finish_and_clear();
+            // The input may have ended early only because Ctrl-C also killed the program that feeds the pipe. In that
+            // case, let the signal handler abort the restore instead of rolling it back. A rollback would leave an
+            // empty data directory, and an agent would start on it without the backup's records.
+            interrupt::yield_to_signal();
+        }
+    });
+    bar.finish_and_clear();
+    restored.map_err(|error| restore_error(error, args))
+}
+
+fn restore_error(error: RestoreError, args: &RestoreArgs) -> CliError {
+    match error {
+        RestoreError::Backup(error @ UnusableBackup::Unopened { .. }) => {
+            CliError { exit: Exit::Config, ..input::error(error, None) }
+        }
+        RestoreError::Backup(error) => {
+            input::error(error, Some(&format!("quorate restore - --data {}", args.data_name())))
+        }
+        RestoreError::Directory(error) => server_error(error),
+    }
+}
