@@ -7,6 +7,7 @@
 //! cargo run --release --features sim --example simulate -- --seeds 0..1000000 --minutes 30 --require 100
 //! cargo run --release --features sim --example simulate -- --faults membership --minutes 10
 //! cargo run --release --features sim --example simulate -- --faults topics --minutes 10
+//! cargo run --release --features sim --example simulate -- --faults moves --seeds 0..20000 --require 100
 //! ```
 
 use quorate::sim::{Campaign, Faults, Invariant, Plan, Report, Totals, campaign, run, shrink};
@@ -14,13 +15,14 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 const USAGE: &str = "\
-usage: simulate --seed N | --plan FILE  [--faults all|membership|topics] [--trace] [--shrink] [--write-plan FILE] [--check-determinism]
-       simulate --seeds A..B [--faults all|membership|topics] [--minutes M] [--jobs J] [--require N] [--check-determinism]
+usage: simulate --seed N | --plan FILE  [--faults all|membership|topics|moves] [--trace] [--shrink] [--write-plan FILE] [--check-determinism]
+       simulate --seeds A..B [--faults all|membership|topics|moves] [--minutes M] [--jobs J] [--require N] [--check-determinism]
 
   --seed N              run one simulation, generated from this seed
   --plan FILE           run one simulation from a saved plan
   --seeds A..B          run one simulation for each seed
-  --faults F            faults to inject: all, membership (no disk or clock faults), or topics (runs with shards)
+  --faults F            faults to inject: all, membership (no disk or clock faults), topics (runs with shards),
+                        or moves (short runs in which replicas of shards move)
   --minutes M           start no more runs after M minutes of wall-clock time
   --jobs J              run J simulations in parallel (default: the number of cores)
   --require N           fail if any fault took effect fewer than N times
@@ -75,7 +77,8 @@ fn options() -> Result<Options, String> {
                     "all" => Faults::All,
                     "membership" => Faults::Membership,
                     "topics" => Faults::Topics,
-                    other => return Err(format!("{other} is not a fault set; write all, membership or topics")),
+                    "moves" => Faults::Moves,
+                    other => return Err(format!("{other} is not a fault set; write all, membership, topics or moves")),
                 }
             }
             "--minutes" => options.minutes = Some(parse_number(&value()?)?),
@@ -188,6 +191,7 @@ fn run_many(from: u64, to: u64, options: &Options) -> ExitCode {
                 Faults::All => "",
                 Faults::Membership => " --faults membership",
                 Faults::Topics => " --faults topics",
+                Faults::Moves => " --faults moves",
             };
             println!(
                 "seed {seed}: {violation}\n  simulate --seed {seed}{faults} --shrink --write-plan seed-{seed}.json"

@@ -146,6 +146,52 @@ pub enum Action {
     LoseShardFolder { agent: usize, shard: usize, down_us: u64 },
     /// Kills the agent and removes its catalog file.
     LoseCatalog { agent: usize, down_us: u64 },
+    /// Waits until the move of a replica reaches `phase`, and then injects a fault that lasts for `for_us`.
+    DuringMove { phase: MovePhase, victim: MoveVictim, fault: MoveFault, for_us: u64 },
+}
+
+/// A phase of the move of a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MovePhase {
+    /// The main log has committed the new target.
+    Planned,
+    /// The shard has a learner.
+    Learning,
+    /// The shard has a joint configuration.
+    Joint,
+    /// The move is finished, and a former holder must still delete its replica.
+    Releasing,
+}
+
+/// The part that an agent has in the move of a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MoveVictim {
+    /// It receives the replica.
+    Newcomer,
+    /// It gives up its replica.
+    Outgoing,
+    /// It leads the shard.
+    ShardLeader,
+    /// It leads the main log.
+    MainLeader,
+}
+
+/// A fault during the move of a replica. Each is the [`Action`] of that name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[allow(missing_docs)]
+pub enum MoveFault {
+    Crash,
+    CrashAll,
+    Isolate,
+    Deaf,
+    Pause,
+    Wipe,
+    Remove,
+    LoseCatalog,
+    LoseFolder,
 }
 
 impl Action {
@@ -213,6 +259,7 @@ impl Action {
             Self::CrashAtFolderStep { .. } => "crash-at-folder-step",
             Self::LoseShardFolder { .. } => "lose-shard-folder",
             Self::LoseCatalog { .. } => "lose-catalog",
+            Self::DuringMove { .. } => "during-move",
         }
     }
 
@@ -242,6 +289,7 @@ impl Action {
             | Self::CreateTopic { .. }
             | Self::DeleteTopic { .. }
             | Self::TrimShard { .. }
+            | Self::DuringMove { .. }
             | Self::MoveAll { .. } => Vec::new(),
             Self::Crash { agent, .. }
             | Self::Kill { agent, .. }

@@ -57,6 +57,7 @@ impl Machine {
             main: checked.with_handles(writer, reader),
             shards: BTreeMap::new(),
             opening: BTreeMap::new(),
+            openings: 0,
             log_id,
             expects,
             gate: Gate::default(),

@@ -9,6 +9,7 @@ mod leader_writes;
 mod lock_model;
 mod locks;
 mod membership;
+mod moves;
 mod observations;
 mod owners;
 mod pin_model;
@@ -94,6 +95,7 @@ pub(super) struct InvariantChecker {
     stores: observations::Stores,
     pins: pin_observations::PinObservations,
     topics: topic_observations::TopicObservations,
+    moves: topic_observations::MoveObservations,
     key_order: topic_observations::KeyOrder,
     /// The log's feature level (cluster-wide format version), and the index of the entry that raised the log to that
     /// level.
@@ -342,6 +344,7 @@ impl InvariantChecker {
             format!("Lamport time goes back at entry {index}")
         });
         self.elections.on_commit(header.term);
+        self.count_leader_change(header.term);
         self.ledger.push(CommittedEntry {
             term: header.term,
             chain: header.chain,
@@ -396,7 +399,8 @@ impl InvariantChecker {
                 }
                 self.superseded.extend(former);
             }
-            Ok(Command::Catalog(_) | Command::Place(_)) => {}
+            Ok(Command::Catalog(_)) => {}
+            Ok(Command::Place(placement)) => self.on_placement(placement),
             Ok(Command::Configure(settings)) => self.settings = Some(settings),
             Ok(Command::RaiseLevel { level }) => {
                 let before = self.level.replace((level, entry.header().index.0)).map_or(0, |(level, _)| level);
@@ -467,27 +471,10 @@ impl InvariantChecker {
             self.check(legal, Invariant::ConfigurationFollows, || {
                 format!("the configuration of entry {index} does not follow from the one before")
             });
-            let drained = next.voters.difference(&before.voters).find(|v| self.draining.contains(&v.get()));
-            self.check(drained.is_none(), Invariant::SafeMembership, || {
-                format!("entry {index} gives a vote to {drained:?}, which is drained")
-            });
-            let mut gone = before.members().into_iter().filter(|m| !next.is_member(*m));
-            let wrong = gone.find(|m| !self.may_be_removed(*m, &before, &next));
-            self.check(wrong.is_none(), Invariant::SafeMembership, || {
-                format!("entry {index} removes {wrong:?}, which neither left nor lost its disk nor was replaced")
-            });
-            let back = next.members().into_iter().find(|m| !before.is_member(*m) && self.departed.contains(&m.get()));
-            self.check(back.is_none(), Invariant::SafeMembership, || {
-                format!("entry {index} readmits {back:?}, which has left permanently")
-            });
-            let grows = before.outgoing.is_empty() && next.voters.len() > before.voters.len();
-            let odd = next.voters.len() % 2 == 1;
-            let grown: Vec<_> = next.voters.difference(&before.voters).map(|v| v.get()).collect();
-            let pinned = |n: &u64| matches!(self.pinned.get(n), Some(PinnedRole::Voter { even: true }));
-            let allows_even = grown.iter().all(pinned);
-            self.check(!grows || odd || allows_even, Invariant::SafeMembership, || {
-                format!("entry {index} grows the group to {} voters", next.voters.len())
-            });
+            match self.log {
+                LogName::Main => self.check_main_members(index, &before, &next),
+                LogName::Shard(_) => self.check_move(index, &before, &next),
+            }
         }
         let (voters, members) = (next.voters.len(), next.members().len());
         // A bootstrap makes all initial members voters, even if they exceed the target number of voters. After that,
@@ -503,6 +490,31 @@ impl InvariantChecker {
             format!("entry {index} makes {members} members")
         });
         self.configurations.insert(index, next);
+    }
+
+    /// Checks a change to the members of the main log against the rules of the autopilot.
+    fn check_main_members(&mut self, index: u64, before: &Configuration, next: &Configuration) {
+        let drained = next.voters.difference(&before.voters).find(|v| self.draining.contains(&v.get()));
+        self.check(drained.is_none(), Invariant::SafeMembership, || {
+            format!("entry {index} gives a vote to {drained:?}, which is drained")
+        });
+        let mut gone = before.members().into_iter().filter(|m| !next.is_member(*m));
+        let wrong = gone.find(|m| !self.may_be_removed(*m, before, next));
+        self.check(wrong.is_none(), Invariant::SafeMembership, || {
+            format!("entry {index} removes {wrong:?}, which neither left nor lost its disk nor was replaced")
+        });
+        let back = next.members().into_iter().find(|m| !before.is_member(*m) && self.departed.contains(&m.get()));
+        self.check(back.is_none(), Invariant::SafeMembership, || {
+            format!("entry {index} readmits {back:?}, which has left permanently")
+        });
+        let grows = before.outgoing.is_empty() && next.voters.len() > before.voters.len();
+        let odd = next.voters.len() % 2 == 1;
+        let grown: Vec<_> = next.voters.difference(&before.voters).map(|v| v.get()).collect();
+        let pinned = |n: &u64| matches!(self.pinned.get(n), Some(PinnedRole::Voter { even: true }));
+        let allows_even = grown.iter().all(pinned);
+        self.check(!grows || odd || allows_even, Invariant::SafeMembership, || {
+            format!("entry {index} grows the group to {} voters", next.voters.len())
+        });
     }
 
     /// Returns the term of the newest committed entry.

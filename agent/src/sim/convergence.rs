@@ -59,12 +59,22 @@ impl World {
             return;
         }
         self.heal_all_faults();
+        if self.plan.knobs.ends_once_settled {
+            self.check_shards_after_faults();
+            self.check_placement_settles();
+            return self.check_shards();
+        }
         self.check_progress_after_faults();
         let has_topics = self.plan.knobs.topics_us > 0;
         if has_topics {
             self.check_shards_after_faults();
         }
         self.converge();
+        if has_topics {
+            // An agent may still depart, once its replicas have moved.
+            self.check_placement_settles();
+            self.converge();
+        }
         self.check_catch_up();
         self.check_serving();
         if has_topics {
@@ -93,7 +103,7 @@ impl World {
     }
 
     /// Returns the longest time that a flapping standby learner must wait for promotion.
-    fn flap_penalty_us(&self) -> u64 {
+    pub(super) fn flap_penalty_us(&self) -> u64 {
         FLAP_BACKOFF_FACTOR_MAX * self.plan.knobs.stabilization_us + self.plan.knobs.flap_window_us
     }
 

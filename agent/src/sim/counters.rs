@@ -154,6 +154,33 @@ const TOPIC_FAULTS: &[&str] = &[
     "shards without the main log",
     "shards without a minority",
     "waits for preferred leaders",
+    "moves finished",
+    "faults during a move",
+];
+
+/// The counter names of the faults and situations that runs with moves must exercise.
+const MOVE_FAULTS: &[&str] = &[
+    "moves finished",
+    "moves redirected",
+    "shards grown",
+    "shards shrunk",
+    "replicas released",
+    "replicas returned",
+    "lost replicas replaced",
+    "leader changes during a move",
+    "faults during a move",
+    "shard replicas reset",
+    "crashes between folder steps",
+    "lose-shard-folder",
+    "lose-catalog",
+    "wipe",
+    "retire",
+    "removals done",
+    "leaves",
+    "operators refused",
+    "topics deleted",
+    "placements settled",
+    "short restarts",
 ];
 
 /// Occurrence counts by kind.
@@ -209,7 +236,11 @@ impl Counters {
 
     /// Returns the names of the fault counters that a batch of runs with these faults must exercise.
     fn faults(faults: Faults) -> Vec<&'static str> {
-        if faults == Faults::Topics { TOPIC_FAULTS.to_vec() } else { FAULTS.concat() }
+        match faults {
+            Faults::All | Faults::Membership => FAULTS.concat(),
+            Faults::Topics => TOPIC_FAULTS.to_vec(),
+            Faults::Moves => MOVE_FAULTS.to_vec(),
+        }
     }
 
     /// Returns the number of disk faults that took effect.

@@ -36,6 +36,8 @@ pub(super) enum Event {
     Retry { client: usize, call: Call, number: usize },
     /// A step of the plan is due.
     Act { action: Action },
+    /// A fault that waits for a phase of a move looks for one.
+    MoveFault { action: Action },
     /// An agent broadcasts a user event, a query, or a fact (a gossiped key-value pair).
     Broadcast,
     /// A consumer reads its next batch.
@@ -99,7 +101,7 @@ pub(super) enum ProcessEvent {
     ExchangeRequest { from: usize, from_run_id: u64, from_node: u64, bytes: Vec<u8> },
     /// The response to a membership table exchange arrives.
     ExchangeResponse { from: u64, bytes: Vec<u8> },
-    /// An event for the opening of `log` that has this boot epoch. The event is dropped if the log is closed first.
+    /// An event for the opening of `log` that has this epoch. The event is dropped if the log is closed first.
     Log { log: LogName, epoch: u64, what: LogEvent },
     /// An operation on the catalog file or on the folder of a shard takes its next step.
     Folder(FolderStep),

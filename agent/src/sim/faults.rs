@@ -5,6 +5,7 @@
 mod corruption;
 mod disks;
 mod members;
+mod moves;
 mod network;
 mod operators;
 mod processes;
@@ -13,6 +14,7 @@ mod topics;
 
 use super::client::OperationKind;
 use super::counters::Role;
+use super::event::Event;
 use super::plan::Action;
 use super::world::World;
 
@@ -98,6 +100,7 @@ impl World {
             }
             Action::LoseShardFolder { agent, shard, down_us } => self.lose_shard_folder(agent, shard, down_us),
             Action::LoseCatalog { agent, down_us } => self.lose_catalog(agent, down_us),
+            Action::DuringMove { .. } => return self.push(self.at, Event::MoveFault { action: action.clone() }),
         };
         match role {
             Some(role) if took_effect => self.counters.count_for(action.kind(), role),

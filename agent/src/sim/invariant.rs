@@ -175,13 +175,14 @@ invariants! {
     PinAdvances = "pin-advances",
     /// Only a machine's own replicas append to its events and snapshots, and none of its streams has its own policy.
     ReservedStreams = "reserved-streams",
-    /// A disk never gets a second folder for a shard whose replica it has run.
+    /// A disk gets a further folder for a shard only with the term, vote and committed position of the earlier ones.
     OneFolder = "one-folder",
     /// An agent stores only committed versions of the catalog, and never returns to an older one.
     CatalogTrue = "catalog-true",
     /// An agent creates, opens or deletes a replica only once its catalog file justifies that.
     CatalogDurable = "catalog-durable",
-    /// The folder of a shard is deleted only after a committed entry has deleted its topic.
+    /// The folder of a shard is deleted only after a committed entry has deleted its topic, or has removed its agent
+    /// from the shard.
     DeletedByOrder = "deleted-by-order",
     /// A delete reports success only when the remaining replicas of each shard are no majority.
     DeleteIsFinal = "delete-is-final",
@@ -194,6 +195,13 @@ invariants! {
     ShardsServe = "shards-serve",
     /// After all faults are healed, the first agent of each shard's target leads it.
     LeadersSettle = "leaders-settle",
+    /// Each change of a shard's members approaches the newest placement in the shard's own log.
+    MovesFollowLog = "moves-follow-log",
+    /// After all faults are healed, each shard with a majority gets as many intact replicas as the agents allow, and the
+    /// replicas are as even as zones and lost replicas allow.
+    PlacementSettles = "placement-settles",
+    /// Once the placement has settled, nothing moves, even if an agent restarts.
+    PlacementStays = "placement-stays",
     /// Running a plan twice gives byte-identical traces.
     Deterministic = "deterministic",
     /// No assertion in the agent's own code fails.

@@ -94,15 +94,35 @@ pub(super) struct ShardFolder {
     pub(super) log: StoredLog,
     /// Whether the node was ever given this replica, which may then have voted.
     pub(super) was_opened: bool,
-    /// Whether the agent has begun to delete the folder.
+    /// What the earlier folders of this shard on this disk have promised.
+    pub(super) promises: Promises,
+    /// Whether the agent has begun to delete the folder because of a tombstone.
     pub(super) is_deleted: bool,
-    /// Whether a fault has removed the folder.
+    /// Whether a fault has ever removed the folder.
     pub(super) is_erased: bool,
+}
+
+/// What a replica must not forget while it may be asked for a vote.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Promises {
+    pub(super) hard_state: HardState,
+    /// The term and index of the last committed entry that it has stored.
+    pub(super) last: (Term, u64),
+}
+
+impl Promises {
+    /// Adds the promises of a later folder.
+    pub(super) fn extend(&mut self, later: Self) {
+        self.last = self.last.max(later.last);
+        if later.hard_state.term >= self.hard_state.term {
+            self.hard_state = later.hard_state;
+        }
+    }
 }
 
 /// A log that a process has open.
 pub(super) struct OpenLog {
-    /// The log's boot epoch, which distinguishes this opening from earlier ones.
+    /// Distinguishes this opening from earlier ones in the same process.
     pub(super) epoch: u64,
     pub(super) writer: Writer,
     pub(super) repairer: Repairer,

@@ -118,6 +118,8 @@ pub(super) struct Process {
     pub(super) shards: BTreeMap<ShardKey, OpenLog>,
     /// The replicas that were opened, but not yet reported to the node.
     pub(super) opening: BTreeMap<ShardKey, OpenLog>,
+    /// The number of times that a replica of a shard was opened.
+    pub(super) openings: u64,
     pub(super) log_id: Option<[u8; 16]>,
     /// Whether the process's `Hello` announces an `--expect` bootstrap.
     pub(super) expects: bool,
@@ -293,6 +295,12 @@ impl Machine {
     pub(super) fn is_saved_holder(&self, key: ShardKey) -> bool {
         let mut held = self.catalog.iter().flat_map(|saved| saved.catalog.content().held_by(self.node.get()));
         held.any(|(number, shard)| (number, shard.seed()) == (key.number, key.seed))
+    }
+
+    /// Whether the catalog file lists the shard, and does not mark it as deleted.
+    pub(super) fn is_saved_as_live(&self, key: ShardKey) -> bool {
+        let saved = self.catalog.as_ref().and_then(|saved| saved.catalog.content().shards.get(&key.number));
+        saved.is_some_and(|shard| shard.seed() == key.seed && !shard.is_deleted)
     }
 
     /// Returns the open logs, the main log first.

@@ -6,7 +6,7 @@
 //! | `plan`, `action`, `script` | the full description of a run: configuration, faults and requests |
 //! | `generate`, `fault_schedule`, `churn` | plan generation from a seed, with all faults or with membership faults only |
 //! | `bootstrap_plan` | converts some generated plans to an `--expect` bootstrap, with faults during the bootstrap |
-//! | `topic_plan` | generates plans with topics |
+//! | `topic_plan`, `move_plan` | generate plans with topics; small ones with many moves of replicas |
 //! | `plan_file` | the file format of a plan |
 //! | `world`, `event` | the event queue and the ticks of the agents' event loops |
 //! | `lifecycle`, `requests` | process start and exit; client requests and the handling of their responses |
@@ -25,6 +25,7 @@
 //! | `store_request`, `store_requests` | requests about keys and locks, and the handling of their responses |
 //! | `pin_clients`, `pin_request`, `pin_requests` | clients of users' state machines and pins: their steps, requests and responses |
 //! | `topic_client`, `topic_clients`, `topic_progress` | clients of topics: their state and steps; checks that shards serve |
+//! | `placement_progress` | checks that the replicas of shards end up complete and balanced, and then stay |
 //! | `store_progress` | checks that keys are served and that abandoned leases expire |
 //! | `key_histories` | checks the clients' histories of keys with porcupine (tests only) |
 //! | `bootstrap_votes`, `bootstrap_file` | persistence of bootstrap votes |
@@ -92,6 +93,7 @@ mod lock_clients;
 mod log_storage;
 mod logs;
 mod machine;
+mod move_plan;
 #[cfg(any(test, feature = "mutants"))]
 pub mod mutation;
 mod network;
@@ -101,6 +103,7 @@ mod outputs;
 mod pin_clients;
 mod pin_request;
 mod pin_requests;
+mod placement_progress;
 mod plan;
 mod plan_file;
 mod program;
@@ -126,7 +129,7 @@ mod topic_progress;
 mod trace;
 mod world;
 
-pub use action::Action;
+pub use action::{Action, MoveFault, MovePhase, MoveVictim};
 pub use bootstrap::{Founded, founding};
 pub use campaign::{Campaign, Totals, campaign};
 pub use counters::{Counters, FAULTS, Role};

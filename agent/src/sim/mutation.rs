@@ -16,6 +16,8 @@ pub enum Harness {
     Churn,
     /// Generated runs with topics.
     Topics,
+    /// Generated runs in which the replicas of shards move often.
+    Moves,
     /// The bug is caught by the tests of the Raft crate whose names contain this string. Used for bugs that show only
     /// with a lying peer or a corrupt disk, which generated simulation runs do not contain.
     Stories(&'static str),
@@ -194,6 +196,11 @@ pub fn harness(mutant: Mutant) -> Harness {
             Harness::Tales("topics::creation::holder_that_starts_alone_with_bootstrap_creates_no_main_log")
         }
         Mutant::WindowNotShared => Harness::Tales("topics::isolation::busy_shards_on_slow_links_keep_their_leaders"),
+        Mutant::KeptVoteIgnored | Mutant::DroppedBeforeSettled => Harness::Moves,
+        // This bug needs a new leader of a shard that has missed a whole move in the catalog, but not in the shard's log.
+        Mutant::PlacementFromCatalog => {
+            Harness::Tales("topics::moves::leader_with_an_older_catalog_does_not_move_the_replica_back")
+        }
         _ => Harness::Worlds,
     }
 }
@@ -223,6 +230,7 @@ pub fn run_mutant(mutant: Option<Mutant>, seed: u64) -> MutantOutcome {
     let faults = match mutant.map(harness) {
         Some(Harness::Churn) => Faults::Membership,
         Some(Harness::Topics) => Faults::Topics,
+        Some(Harness::Moves) => Faults::Moves,
         _ => Faults::All,
     };
     let plan = Plan::draw_with(seed, faults);

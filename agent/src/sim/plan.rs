@@ -25,6 +25,8 @@ pub enum Faults {
     Membership,
     /// Topics and their shards, with all faults except corrupted or copied disks.
     Topics,
+    /// Small and short runs with a topic, whose replicas move often.
+    Moves,
 }
 
 /// The description of one simulation run.
@@ -154,6 +156,9 @@ pub struct Knobs {
     /// The maximum number of agents that hold the main log.
     #[serde(default = "replicas_max")]
     pub replicas_max: usize,
+    /// Whether a run with topics ends once its replicas have settled and serve, without the final checks that take long.
+    #[serde(default)]
+    pub ends_once_settled: bool,
 }
 
 fn replicas_max() -> usize {
@@ -205,6 +210,7 @@ impl Knobs {
             pins_us: 0,
             topics_us: 0,
             replicas_max: replicas_max(),
+            ends_once_settled: false,
         }
     }
 

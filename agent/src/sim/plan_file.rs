@@ -91,11 +91,13 @@ fn one_line_each(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sim::Faults;
 
     #[test]
     fn plan_round_trips_through_json() {
         for seed in 0..200 {
-            let plan = if seed < 180 { Plan::draw(seed) } else { Plan::draw_with(seed, crate::sim::Faults::Topics) };
+            let faults = [Faults::All, Faults::Topics, Faults::All, Faults::Moves][seed as usize % 4];
+            let plan = Plan::draw_with(seed, faults);
             let text = plan.to_json();
             assert_eq!(Plan::from_json(&text).as_ref(), Ok(&plan), "seed {seed}");
             for step in &plan.steps {

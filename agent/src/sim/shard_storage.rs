@@ -6,7 +6,7 @@ use super::boot::CLUSTER;
 use super::event::{FolderStep, ProcessEvent};
 use super::exit_reason::ExitReason;
 use super::invariant::Invariant;
-use super::logs::{LogName, StoredLog};
+use super::logs::{LogName, OpenLog, StoredLog};
 use super::machine::Machine;
 use super::plan::{MS, letter};
 use super::recovery::wal_options;
@@ -45,6 +45,7 @@ impl World {
             }
             ShardOutput::Create(key, batch) => {
                 self.checker.on_folder_create(&self.machines[machine], key);
+                self.check_further_folder(machine, key, &batch);
                 FolderStep::Build(key, batch)
             }
             ShardOutput::Open { key, log_id, reset } => {
@@ -52,13 +53,31 @@ impl World {
                 self.machines[machine].close_shard(key);
                 reset.map_or(FolderStep::Open(key), |start| FolderStep::Reset(key, log_id, start))
             }
-            ShardOutput::Delete(key) | ShardOutput::Release(key) => {
+            ShardOutput::Release(key) => {
+                self.checker.on_folder_release(&self.machines[machine], key);
+                self.check_log(LogName::Shard(key), |checker, machines| checker.on_replica_release(&machines[machine]));
+                self.counters.count("replicas released");
+                self.machines[machine].close_shard(key);
+                FolderStep::RenameAway(key)
+            }
+            ShardOutput::Delete(key) => {
                 self.checker.on_folder_delete(&self.machines[machine], key);
                 self.machines[machine].close_shard(key);
                 FolderStep::RenameAway(key)
             }
         };
         self.push_folder_step(machine, step);
+    }
+
+    /// Checks that a new folder keeps the promises of those that this disk has had for the shard.
+    fn check_further_folder(&mut self, machine: usize, key: ShardKey, batch: &Batch) {
+        let Machine { shards, disk, .. } = &mut self.machines[machine];
+        let earlier = shards.get_mut(&key).filter(|folder| folder.was_opened && !shard_files::exists(disk, key));
+        let (Some(folder), Some(checker)) = (earlier, self.shard_checkers.get(&key)) else { return };
+        folder.promises.extend(checker.promises_of(&folder.log.durable));
+        let promises = folder.promises;
+        self.counters.count("replicas returned");
+        self.check_log(LogName::Shard(key), |checker, all| checker.on_further_folder(&all[machine], promises, batch));
     }
 
     fn push_folder_step(&mut self, machine: usize, step: FolderStep) {
@@ -103,7 +122,8 @@ impl World {
             FolderStep::Reset(key, log_id, start) => self.start_shard_reset(machine, key, log_id, start),
             FolderStep::Open(key) => self.open_folder(machine, key),
             FolderStep::RenameAway(key) => {
-                self.machines[machine].shards.entry(key).or_default().is_deleted = true;
+                let is_deleted = !self.machines[machine].is_saved_as_live(key);
+                self.machines[machine].shards.entry(key).or_default().is_deleted = is_deleted;
                 match self.survive(machine, shard_files::rename_away(&disk, key)) {
                     Some(Ok(())) => Some(FolderStep::RemoveFiles(key)),
                     failed => failed.and_then(|result| answer(ShardInput::Deleted(key, result))),
@@ -145,7 +165,7 @@ impl World {
             return Ok(());
         }
         let folder = m.shards.entry(key).or_default();
-        (folder.log, folder.is_erased) = (StoredLog { archive: batch.append.clone(), ..StoredLog::default() }, false);
+        folder.log = StoredLog { archive: batch.append.clone(), ..StoredLog::default() };
         let options = wal_options(&self.plan.knobs, self.streams.ids[machine].next(), m.start_count);
         shard_files::build(&m.disk, key, (Meta::new(CLUSTER, m.node), options), batch)
     }
@@ -207,7 +227,9 @@ impl Machine {
         let (found, checked) = stored.recover(&folder, options, self.corrupted)?;
         let (opened, writer, reader) = found.into_shard();
         if let Some(process) = &mut self.process {
-            process.opening.insert(key, checked.with_handles(writer, reader));
+            // The boot epoch is not unique, because it starts again when a replica returns.
+            process.openings += 1;
+            process.opening.insert(key, OpenLog { epoch: process.openings, ..checked.with_handles(writer, reader) });
         }
         Ok(Box::new(opened))
     }

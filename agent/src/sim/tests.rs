@@ -8,6 +8,8 @@ use std::path::Path;
 const SEEDS: Range<u64> = 0..60;
 /// The seeds of the runs with topics.
 const TOPIC_SEEDS: Range<u64> = 0..3;
+/// The seeds of the runs with many moves.
+const MOVE_SEEDS: Range<u64> = 0..4;
 /// The number of trace lines printed for a failed run.
 const TAIL_LINES: usize = 80;
 
@@ -78,6 +80,18 @@ fn simulations_with_topics_violate_no_invariant() {
     println!("{}", totals.counters);
     assert_eq!(totals.failures, [], "run `simulate --faults topics --seed N`");
     for kind in ["topics created", "shard appends acked", "crashes between folder steps"] {
+        assert!(totals.counters.get(kind) > 0, "never happened: {kind}");
+    }
+}
+
+#[test]
+fn simulations_with_moves_violate_no_invariant() {
+    let seeds = selected_seeds(MOVE_SEEDS);
+    let all = Campaign { seeds, faults: Faults::Moves, jobs: 2, within: None, check_determinism_every: 0 };
+    let totals = campaign(&all, |seed, violation| println!("seed {seed}: {violation}"));
+    println!("{}", totals.counters);
+    assert_eq!(totals.failures, [], "run `simulate --faults moves --seed N`");
+    for kind in ["moves finished", "replicas released", "faults during a move", "placements settled"] {
         assert!(totals.counters.get(kind) > 0, "never happened: {kind}");
     }
 }

@@ -5,6 +5,7 @@
 
 use super::fault_schedule::{self, FaultPhase, downtime};
 use super::generate;
+use super::move_plan::move_fault;
 use super::plan::{Action, AgentPlan, Knobs, MS, Plan, SECOND, Step};
 use super::random::{Random, random_index};
 
@@ -29,6 +30,7 @@ pub(super) fn draw(seed: u64) -> Plan {
     let agents = agents.collect();
     let knobs = Knobs {
         replicas_max: 3,
+        replace_after_us: random.pick(&[2, 5, 600]).unwrap_or(5) * SECOND,
         stabilization_us: random.between(500, 2_000) * MS,
         flap_window_us: 10 * SECOND,
         events_us: 0,
@@ -91,7 +93,7 @@ fn life_of_topic(random: &mut Random, phase: &FaultPhase, n: usize, topic: u8) -
 
 fn shard_faults(random: &mut Random, phase: &FaultPhase, n: usize) -> Vec<Step> {
     let mut steps = Vec::new();
-    for kind in 0..5 {
+    for kind in 0..7 {
         let count = if random.chance(500) { random.log_between(1, FAULTS_PER_KIND_MAX) } else { 0 };
         for _ in 0..count {
             let at_us = random.between(6 * SECOND, phase.calm_at_us - SECOND);
@@ -110,6 +112,8 @@ fn shard_faults(random: &mut Random, phase: &FaultPhase, n: usize) -> Vec<Step> 
                     add(0, Action::SlowLinks { bytes_per_second: Some(random.log_between(20_000, 400_000)) });
                     add(random.between(1, 6) * SECOND, Action::SlowLinks { bytes_per_second: None });
                 }
+                4 => add(0, move_fault(random)),
+                5 => add(0, Action::Retire { agent }),
                 _ => add(0, Action::Drain { agent, for_us: random.log_between(300, 8_000) * MS }),
             }
         }

@@ -1,6 +1,6 @@
 //! Progress checks for shards: they serve after healing, and while the main log or a minority is down.
 //!
-//! Lost replicas are not replaced, so only the shards whose intact replicas are a majority must make progress.
+//! Replicas may be lost faster than they are replaced, so only the shards whose intact replicas are a majority must make progress.
 
 use super::checker::KnownShard;
 use super::client::{OperationKind, OperationOutcome};
@@ -41,7 +41,7 @@ impl World {
     pub(super) fn check_shards(&mut self) {
         for shard in self.live_shards() {
             let holders = self.expected_holders(&shard);
-            if !is_majority(&holders, &shard) {
+            if !self.has_majority(&shard, &holders) {
                 self.counters.count("shards without a majority");
                 continue;
             }
@@ -85,7 +85,7 @@ impl World {
             // An agent that lacks its folder or its catalog file may need the main log to get them.
             let mut holders = self.expected_holders(&shard);
             holders.retain(|m| self.machines[*m].is_saved_holder(shard.key) && self.has_folder(*m, shard.key));
-            if is_majority(&holders, &shard) {
+            if self.has_majority(&shard, &holders) {
                 self.counters.count(if is_main_down {
                     "shards without the main log"
                 } else {
@@ -108,6 +108,9 @@ impl World {
                 // A delete that an operator sent in the fault phase may have been committed just now.
                 if self.checker.violation().is_some() || self.checker.known_shard(key).is_some_and(|s| s.is_deleted) {
                     return;
+                }
+                if !self.is_shard_member(machine, key) {
+                    break;
                 }
                 if self.at >= deadline {
                     let down: String = self.held_down.iter().map(|machine| letter(*machine)).collect();
@@ -153,7 +156,7 @@ impl World {
     fn lagging_replica(&self, key: ShardKey, holders: &[usize]) -> Option<String> {
         let log = LogName::Shard(key);
         let committed = self.checker_of(log)?.committed_len();
-        holders.iter().find_map(|machine| {
+        holders.iter().filter(|machine| self.is_shard_member(**machine, key)).find_map(|machine| {
             let open = self.machines[*machine].replica(log).map(|(_, open)| open);
             let (applied, damaged) = open.map_or((0, 0), |open| (open.published.readable_index.0, open.damaged.len()));
             (applied < committed || damaged > 0).then(|| {
@@ -169,7 +172,8 @@ impl World {
     pub(super) fn undeleted_shard(&self) -> Option<String> {
         self.checker.known_shards().filter(|shard| shard.is_deleted).find_map(|shard| {
             let tombstone = self.checker.catalog().shards.get(&shard.key.number);
-            let is_awaited = |node: u64| tombstone.is_some_and(|tombstone| tombstone.holders.contains(&node));
+            let is_awaited =
+                |node: u64| tombstone.is_some_and(|it| it.holders.contains(&node) || it.former.contains(&node));
             let remains = |m: &usize| self.has_folder(*m, shard.key) || is_awaited(self.machines[*m].node.get());
             let machine = self.available_members().find(remains)?;
             Some(format!("{} has not deleted shard {}, or has not confirmed it", letter(machine), shard.key))
@@ -181,7 +185,7 @@ impl World {
         self.live_shards().into_iter().find_map(|shard| {
             let holders = self.expected_holders(&shard);
             let is_first = |machine: &&usize| shard.target.first() == Some(&self.machines[**machine].node.get());
-            let preferred = *holders.iter().find(is_first).filter(|_| is_majority(&holders, &shard))?;
+            let preferred = *holders.iter().find(is_first).filter(|_| self.has_majority(&shard, &holders))?;
             let status = self.status_of(preferred, LogName::Shard(shard.key));
             let leader = status.and_then(|status| status.leader);
             let name = &self.machines[preferred].name;
@@ -193,19 +197,35 @@ impl World {
         self.checker.known_shards().filter(|shard| !shard.is_deleted).cloned().collect()
     }
 
-    /// Returns the machines that have an intact replica of the shard, or can still create one.
+    /// Returns the members of the shard that have an intact replica, or can still create their first one.
     pub(super) fn expected_holders(&self, shard: &KnownShard) -> Vec<usize> {
         let is_intact = |machine: &usize| {
             let m = &self.machines[*machine];
             // Without its catalog file, an agent cannot know whether it has had a folder before.
             let may_create = !m.has_lost_catalog && m.shards.get(&shard.key).is_none_or(|folder| !folder.is_erased);
-            shard.target.contains(&m.node.get()) && (may_create || self.has_folder(*machine, shard.key))
+            self.is_shard_member(*machine, shard.key) && (may_create || self.has_folder(*machine, shard.key))
         };
         self.available_members().filter(is_intact).collect()
     }
 
+    /// Whether the machine is in the shard's committed configuration.
+    pub(super) fn is_shard_member(&self, machine: usize, key: ShardKey) -> bool {
+        let configuration = self.checker.known_shard(key).map(|shard| shard.configuration(&self.shard_checkers));
+        configuration.is_some_and(|c| c.is_member(self.machines[machine].node))
+    }
+
+    /// Whether `holders` are a quorum of the shard's committed configuration, and of any later one in their logs.
+    pub(super) fn has_majority(&self, shard: &KnownShard, holders: &[usize]) -> bool {
+        let log = LogName::Shard(shard.key);
+        let committed = self.checker_of(log).map_or(0, |checker| checker.committed_len());
+        let logs = holders.iter().filter_map(|machine| self.machines[*machine].stored(log));
+        let later = logs.flat_map(|stored| stored.configurations.range(committed + 1..).map(|(_, c)| c.clone()));
+        let is_holder = |node| holders.iter().any(|machine| self.machines[*machine].node == node);
+        later.chain([shard.configuration(&self.shard_checkers)]).all(|c| c.is_true_of_a_quorum(is_holder))
+    }
+
     /// Iterates over the machines that are members of the cluster, and are not kept down.
-    fn available_members(&self) -> impl Iterator<Item = usize> {
+    pub(super) fn available_members(&self) -> impl Iterator<Item = usize> {
         (0..self.machines.len()).filter(|machine| {
             let m = &self.machines[*machine];
             m.is_participant() && !self.held_down.contains(machine) && self.checker.is_registered(m.node.get())
@@ -221,8 +241,4 @@ impl World {
         let is_member = |node| self.checker.configuration().is_some_and(|c| c.is_member(node));
         (0..self.machines.len()).filter(|machine| is_member(self.machines[*machine].node)).collect()
     }
-}
-
-fn is_majority(holders: &[usize], shard: &KnownShard) -> bool {
-    holders.len() > shard.target.len() / 2
 }

@@ -335,7 +335,8 @@ impl World {
             Event::Retry { client, call, number } => self.retry_call(client, call, number),
             // Follow-up actions of a fault are dropped once the fault phase has ended.
             Event::Act { action } if self.clients_run => self.act(&action),
-            Event::Act { .. } => {}
+            Event::MoveFault { action } if self.clients_run => self.poll_move_fault(action),
+            Event::Act { .. } | Event::MoveFault { .. } => {}
             Event::Consume { consumer } => self.consume(consumer),
             Event::Program { program } => self.step_program(program),
             Event::KeyClient { client } => self.step_key_client(client),
@@ -348,7 +349,9 @@ impl World {
             Event::PollTopicCommand { kind, operation, attempts_left } => {
                 self.poll_topic_command(kind, operation, attempts_left);
             }
-            Event::TopicDeleted { first_shard } => self.checker.on_topic_deleted(&self.machines, first_shard),
+            Event::TopicDeleted { first_shard } => {
+                self.checker.on_topic_deleted(&self.machines, &self.shard_checkers, first_shard)
+            }
             Event::Broadcast => self.broadcast_next(),
             Event::DiskSpaceRestored { machine } => self.machines[machine].disk.set_capacity(None),
             Event::ResumeReading { machine } => self.resume_reading(machine),
@@ -450,6 +453,9 @@ impl World {
     pub(super) fn report(mut self) -> Report {
         for machine in 0..self.machines.len() {
             self.count_disk(machine);
+        }
+        for checker in self.shard_checkers.values().chain([&self.checker]) {
+            self.counters.merge(checker.move_counts());
         }
         let trace = std::mem::take(&mut self.trace);
         Report {

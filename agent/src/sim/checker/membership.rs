@@ -5,6 +5,7 @@
 //! leader.
 
 use super::super::invariant::Invariant;
+use super::super::logs::LogName;
 use super::super::machine::Machine;
 use super::super::replay::configuration;
 use super::InvariantChecker;
@@ -46,7 +47,8 @@ impl InvariantChecker {
         self.check(answered > voters / 2, Invariant::SafeQuorum, || {
             format!("{name} writes entry {index} with {voters} voters, of which only {answered} responded recently")
         });
-        self.check(wrong.is_none(), Invariant::SafeQuorum, || {
+        // A shard also removes healthy voters, which `check_move` verifies.
+        self.check(wrong.is_none() || self.log != LogName::Main, Invariant::SafeQuorum, || {
             format!(
                 "entry {index} of {name} removes voter {wrong:?}, last heard from {heard:?} ago, and leaves {voters} voters"
             )

@@ -1,8 +1,10 @@
 //! The invariant checker's observations of topics and shards.
 
 use crate::machine::catalog::Catalog;
+use crate::machine::catalog_command::Placement;
 use crate::machine::registry::Registry;
 use crate::node::ShardKey;
+use crate::sim::counters::Counters;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -25,10 +27,20 @@ pub(in crate::sim) struct KnownShard {
     pub(in crate::sim) topic: Range<u32>,
     /// The nodes that should hold the replicas, as last committed. The first should lead.
     pub(in crate::sim) target: Vec<u64>,
+    /// The nodes that write the first entry.
+    pub(in crate::sim) initial_members: Vec<u64>,
     /// Whether a committed entry has deleted its topic.
     pub(in crate::sim) is_deleted: bool,
     /// Whether a deletion of its topic has reported success.
     pub(in crate::sim) is_reported_deleted: bool,
+}
+
+/// Observations of the moves of replicas.
+#[derive(Debug, Default)]
+pub(super) struct MoveObservations {
+    /// The newest placement that a shard has committed.
+    pub(super) placement: Placement,
+    pub(super) counts: Counters,
 }
 
 /// Observations of the keys in one shard.

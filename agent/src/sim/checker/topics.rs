@@ -13,6 +13,18 @@ use crate::sim::machine::Machine;
 use crate::sim::shard_files;
 use crate::topics::shard_index;
 use quorate_raft::wal::{Entry, EntryKind};
+use quorate_raft::{Configuration, NodeId};
+use std::collections::BTreeMap;
+
+impl KnownShard {
+    /// Returns the shard's committed configuration, or the one that its first entry will have.
+    pub(in crate::sim) fn configuration(&self, checkers: &BTreeMap<ShardKey, InvariantChecker>) -> Configuration {
+        checkers.get(&self.key).and_then(InvariantChecker::configuration).cloned().unwrap_or_else(|| {
+            let voters = self.initial_members.iter().copied().filter_map(NodeId::new).collect();
+            Configuration { voters, ..Configuration::default() }
+        })
+    }
+}
 
 impl InvariantChecker {
     /// Creates the checker of a shard. `self` is the checker of the main log.
@@ -63,6 +75,7 @@ impl InvariantChecker {
             of_topic.for_each(|shard| shard.is_deleted = true);
         }
         topics.registry.command(command);
+        let before = topics.catalog.clone();
         topics.catalog.apply_registry_entry(&topics.registry, entry.header().time, change);
         topics.versions.insert(topics.catalog.version(), topics.catalog.clone());
         for (number, shard) in topics.catalog.content().live_shards() {
@@ -71,11 +84,13 @@ impl InvariantChecker {
                 key: ShardKey { number, seed: shard.seed() },
                 topic: topic.shards(),
                 target: Vec::new(),
+                initial_members: shard.target.clone(),
                 is_deleted: false,
                 is_reported_deleted: false,
             });
             known.target.clone_from(&shard.target);
         }
+        self.count_moves(before.content());
     }
 
     /// Checks that a catalog that an agent stores was committed, and is no older than the one that it replaces. The
@@ -95,9 +110,8 @@ impl InvariantChecker {
     /// Checks a node's request to create a folder.
     pub(in crate::sim) fn on_folder_create(&mut self, by: &Machine, key: ShardKey) {
         self.check_replica_is_wanted(by, key);
-        let was_opened = by.shards.get(&key).is_some_and(|folder| folder.was_opened);
-        self.check(!was_opened || shard_files::exists(&by.disk, key), Invariant::OneFolder, || {
-            format!("{} creates shard {key} again, and forgets its votes and entries", by.name)
+        self.check(by.is_saved_holder(key), Invariant::CatalogDurable, || {
+            format!("{} creates a replica of shard {key}, but its catalog file does not name it as a holder", by.name)
         });
     }
 
@@ -119,15 +133,23 @@ impl InvariantChecker {
         self.check(!was_deleted, Invariant::DeletedStaysDeleted, || {
             format!("{} brings back shard {key}, which it has deleted", by.name)
         });
-        self.check(by.is_saved_holder(key), Invariant::CatalogDurable, || {
-            format!("{} starts a replica of shard {key}, but its catalog file does not name it as a holder", by.name)
+        self.check(by.is_saved_as_live(key), Invariant::CatalogDurable, || {
+            format!("{} starts a replica of shard {key}, but its catalog file does not list that shard", by.name)
         });
         self.check(self.known_shard(key).is_some(), Invariant::CatalogTrue, || {
             format!("{} starts a replica of shard {key}, which no committed entry has created", by.name)
         });
     }
 
-    /// Checks a node's request to delete a folder.
+    /// Checks a node's request to delete the folder of a replica that has moved away.
+    pub(in crate::sim) fn on_folder_release(&mut self, by: &Machine, key: ShardKey) {
+        let saved = by.catalog.as_ref().and_then(|saved| saved.catalog.content().shards.get(&key.number));
+        self.check(saved.is_some_and(|shard| shard.former.contains(&by.node.get())), Invariant::CatalogDurable, || {
+            format!("{} gives up shard {key}, but its catalog file does not name it as a former holder", by.name)
+        });
+    }
+
+    /// Checks a node's request to delete the folder of a deleted shard.
     pub(in crate::sim) fn on_folder_delete(&mut self, by: &Machine, key: ShardKey) {
         let is_ordered = self.known_shard(key).is_some_and(|shard| shard.is_deleted);
         self.check(is_ordered, Invariant::DeletedByOrder, || {
@@ -140,14 +162,21 @@ impl InvariantChecker {
 
     /// Checks, when a delete has reported success, that the remaining replicas of each shard are no majority. A replica
     /// remains if its folder exists, or if its agent would create it. Agents that were removed do not count.
-    pub(in crate::sim) fn on_topic_deleted(&mut self, machines: &[Machine], first_shard: u32) {
+    pub(in crate::sim) fn on_topic_deleted(
+        &mut self,
+        machines: &[Machine],
+        checkers: &BTreeMap<ShardKey, Self>,
+        first_shard: u32,
+    ) {
         let shards: Vec<KnownShard> = self.known_shards().filter(|s| s.topic.start == first_shard).cloned().collect();
-        for KnownShard { key, target, .. } in shards {
+        for shard in &shards {
+            let key = shard.key;
             let may_create = |m: &Machine| m.is_saved_holder(key) && !m.shards.contains_key(&key);
             let members = machines.iter().filter(|m| self.is_registered(m.node.get()));
             let remaining = members.filter(|m| shard_files::exists(&m.disk, key) || may_create(m));
-            let names: Vec<&str> = remaining.map(|m| m.name.as_str()).collect();
-            self.check(names.len() <= target.len() / 2, Invariant::DeleteIsFinal, || {
+            let (names, nodes): (Vec<&str>, Vec<NodeId>) = remaining.map(|m| (m.name.as_str(), m.node)).unzip();
+            let has_quorum = shard.configuration(checkers).is_true_of_a_quorum(|node| nodes.contains(&node));
+            self.check(!has_quorum, Invariant::DeleteIsFinal, || {
                 format!("a delete reports success, but {names:?} still hold shard {key}")
             });
             self.topics.shards.entry(key.number).and_modify(|shard| shard.is_reported_deleted = true);

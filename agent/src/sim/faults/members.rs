@@ -43,7 +43,9 @@ impl World {
 
     /// Whether a voter is being deliberately removed. While this is true, the simulator must not wipe any disk.
     pub(super) fn is_removing_voter(&self) -> bool {
-        self.at < self.leaving_until || self.operations.iter().any(|o| o.kind.removes_voter() && o.outcome.is_none())
+        self.at < self.leaving_until
+            || !self.checker.catalog().retiring.is_empty()
+            || self.operations.iter().any(|o| o.kind.removes_voter() && o.outcome.is_none())
     }
 
     pub(super) fn move_to_another_address(&mut self, agent: usize, down_us: u64) -> bool {

@@ -1,6 +1,6 @@
 //! Operator commands for topics and shards, and faults that destroy an agent's folder of a shard or its catalog file.
 //!
-//! These faults may cost a shard its majority. Its safety is still checked, but not its progress.
+//! These faults may cost a shard its majority before the replica is replaced. Its safety is still checked, but not its progress.
 
 use crate::sim::client::{OperationKind, topic_name};
 use crate::sim::event::Event;
