@@ -16,7 +16,9 @@ use std::cmp::Reverse;
 
 /// Returns the changes that should start now, at most one for each shard. An agent receives one replica at a time.
 pub(super) fn plan(layout: &Layout) -> Vec<Change> {
-    let receives = |agent| layout.shards.iter().any(|shard| shard.is_newcomer(agent));
+    // A move that cannot finish as planned must not keep its new members from other shards.
+    let advances = |shard: &Shard| shard.is_led && !shard.failed.iter().any(|member| shard.is_newcomer(*member));
+    let receives = |agent| layout.shards.iter().any(|shard| shard.is_newcomer(agent) && advances(shard));
     let mut plan = Plan {
         layout,
         counts: Counts::new(layout, usize::MAX),
@@ -105,7 +107,7 @@ impl Plan<'_> {
             self.takers(shard, Availability::Soon).next().is_some() || shard.former.iter().any(is_expected);
         let keeps_majority = others.iter().filter(|other| !shard.impaired.contains(other)).count() * 2 > others.len();
         match best {
-            Some(agent) if self.is_receiving[agent] => self.is_waiting = true,
+            Some(agent) if self.is_receiving[agent] && !shard.previous.contains(&agent) => self.is_waiting = true,
             Some(agent) => self.change(at, swapped(&shard.target, member, agent), reason),
             None if shard.is_newcomer(member) => self.change(at, previous_target(shard), Reason::Cancel),
             None if may_drop && keeps_majority && !expects_taker => self.change(at, others, reason),

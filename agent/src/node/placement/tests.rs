@@ -108,6 +108,27 @@ impl Cluster {
 }
 
 #[test]
+fn move_that_cannot_finish_does_not_block_its_new_member() {
+    let shard = |target: &[usize], previous: &[usize], failed: &[usize]| Shard {
+        replicas: 3,
+        is_led: true,
+        target: target.to_vec(),
+        previous: previous.to_vec(),
+        failed: failed.to_vec(),
+        ..Shard::default()
+    };
+    let mut cluster = Cluster::default();
+    cluster.add(&[None; 3]);
+    cluster.layout.shards = vec![Shard { is_led: false, ..shard(&[0, 1, 2], &[0], &[]) }, shard(&[0], &[], &[])];
+    assert_eq!(plan(&cluster.layout).iter().map(|change| change.reason).collect::<Vec<_>>(), [Reason::Fill]);
+
+    // Each shard needs the agent that has failed to receive the other.
+    cluster.add(&[None]);
+    cluster.layout.shards = vec![shard(&[0, 1, 2], &[0, 1], &[2]), shard(&[0, 1, 3], &[0, 1], &[3])];
+    assert_eq!(cluster.start(), [Reason::Replace; 2]);
+}
+
+#[test]
 fn growth_from_three_to_six_agents_copies_few_replicas_and_shrinking_keeps_the_balance() {
     for random in 0..50 {
         let mut cluster = Cluster { random, ..Cluster::new(3, &[12], 3) };
