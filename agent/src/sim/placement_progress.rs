@@ -3,6 +3,7 @@
 use super::checker::KnownShard;
 use super::invariant::Invariant;
 use super::logs::LogName;
+use super::machine::Machine;
 use super::plan::{Action, MS, SECOND, letter};
 use super::random::{Random, random_index};
 use super::world::World;
@@ -60,8 +61,12 @@ impl World {
         self.checker.catalog().live_shards().map(|(number, shard)| (number, shard.placed)).collect()
     }
 
-    /// Describes a shard that has a majority, and whose replicas should still move.
+    /// Describes a shard that has a majority and whose replicas should still move, or an agent that has yet to join.
     pub(super) fn unsettled_placement(&self) -> Option<String> {
+        let is_waiting = |m: &&Machine| m.is_participant() && !self.checker.is_registered(m.node.get());
+        if let Some(machine) = self.machines.iter().find(is_waiting) {
+            return Some(format!("{} is not a member", machine.name));
+        }
         self.live_shards().iter().find_map(|known| {
             let shard = self.checker.catalog().shards.get(&known.key.number)?;
             let intact = self.expected_holders(known);

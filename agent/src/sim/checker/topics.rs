@@ -123,9 +123,13 @@ impl InvariantChecker {
             format!("{} opens shard {key} before its catalog file lists the folder", by.name)
         });
         let is_open = by.replica(LogName::Shard(key)).is_some();
-        self.check(is_open == is_reset && shard_files::exists(&by.disk, key), Invariant::NoCrash, || {
-            format!("{} opens shard {key} twice, or without a folder", by.name)
-        });
+        // A node that has stopped a replica to delete it opens it again if the order goes away with its own removal.
+        let is_withdrawn = is_open && !by.is_saved_holder(key);
+        self.check(
+            (is_open == is_reset || is_withdrawn) && shard_files::exists(&by.disk, key),
+            Invariant::NoCrash,
+            || format!("{} opens shard {key} twice, or without a folder", by.name),
+        );
     }
 
     fn check_replica_is_wanted(&mut self, by: &Machine, key: ShardKey) {
