@@ -22,7 +22,7 @@ pub(crate) enum LogCommand {
     /// Permanently delete old records on all agents, as a one-off operation
     Trim(trim::TrimArgs),
     /// List the pins of state machines and views; retention and trims delete no record from a pin on
-    Pins(super::target::OneLog),
+    Pins(super::target::Target),
     /// Remove a pin, so that its records can be deleted
     Unpin(pins::UnpinArgs),
     /// Show or set the deduplication window: how long the log recognises a retried append

@@ -2,8 +2,9 @@
 
 use super::find;
 use super::output::{CliError, Exit, Outcome, Ui, thousands};
+use super::shards::{ShardRow, Shards};
 use super::table::table;
-use super::target::OneLog;
+use super::target::{Logs, Target};
 use super::{Global, confirm};
 use crate::api::pins::check_pin_name;
 use crate::client::{Client, ClientError, MachineInfo, PinInfo};
@@ -27,7 +28,7 @@ pub(crate) struct UnpinArgs {
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
-    log: OneLog,
+    target: Target,
 }
 
 fn parse_name(text: &str) -> Result<String, Illegal> {
@@ -111,19 +112,23 @@ pub(super) fn rows(pins: &[Pin]) -> impl Iterator<Item = String> {
 #[derive(Serialize)]
 struct PinsObject<'a> {
     v: u32,
-    pins: &'a [Pin],
+    pins: &'a [Listed],
 }
 
-/// Prints all pins.
-pub(super) async fn list(global: &Global, log: &OneLog, ui: &Ui) -> Result<(), CliError> {
-    let client = log.connect(global, ui).await?;
-    let result = async { Ok((read(&client).await?, client.barrier().await?)) }.await;
-    client.close().await;
-    let (pins, next): (Vec<Pin>, u64) = result.map_err(|error| find::error(error, false))?;
-    if ui.is_json() {
-        return ui.json(&PinsObject { v: 1, pins: &pins });
-    }
-    let row = |pin: &Pin| {
+const HEADER: [&str; 5] = ["NAME", "KIND", "OFFSET", "RECORDS", "RETENTION"];
+
+/// A pin, and the end of its log.
+#[derive(Serialize)]
+struct Listed {
+    #[serde(flatten)]
+    pin: Pin,
+    #[serde(skip)]
+    next: u64,
+}
+
+impl Listed {
+    fn cells(&self) -> [String; 5] {
+        let Self { pin, next } = self;
         [
             printable(&pin.name),
             pin.kind.as_str().into(),
@@ -131,25 +136,75 @@ pub(super) async fn list(global: &Global, log: &OneLog, ui: &Ui) -> Result<(), C
             thousands(next.saturating_sub(pin.offset)),
             if pin.blocks_retention { "blocked" } else { "-" }.into(),
         ]
+    }
+}
+
+async fn read_listed(client: &Client) -> Result<Vec<Listed>, CliError> {
+    let result = async { Ok((read(client).await?, client.barrier().await?)) }.await;
+    let (pins, next): (Vec<Pin>, u64) = result.map_err(|error| find::error(error, false))?;
+    Ok(pins.into_iter().map(|pin| Listed { pin, next }).collect())
+}
+
+/// Prints all pins.
+pub(super) async fn list(global: &Global, target: &Target, ui: &Ui) -> Result<(), CliError> {
+    let list = async |logs| match logs {
+        Logs::One(log) => {
+            let pins = read_listed(&log).await?;
+            if ui.is_json() {
+                return ui.json(&PinsObject { v: 1, pins: &pins });
+            }
+            ui.line(&table(HEADER, pins.iter().map(Listed::cells)))
+        }
+        Logs::Topic(shards) => {
+            let pins = shards.each(read_listed).await;
+            pins.print(("pins", &pins.rows_by(|listed| &listed.pin.name)), HEADER, |listed| listed.cells(), ui)
+        }
     };
-    ui.line(&table(["NAME", "KIND", "OFFSET", "RECORDS", "RETENTION"], pins.iter().map(row)))
+    target.run(global, ui, list).await
 }
 
 /// Removes a named pin.
 pub(super) async fn unpin(global: &Global, args: &UnpinArgs, ui: &Ui) -> Result<(), CliError> {
-    let client = args.log.connect(global, ui).await?;
-    let result = async {
-        let pins = read(&client).await.map_err(|error| find::error(error, false).outcome(Outcome::NotApplied))?;
-        let pin = find_named(&pins, &args.name)?;
-        let what = format!("this removes {pin}, so that retention and trims can permanently delete its records");
-        confirm::deletion(&what, args.yes, ui)?;
-        client.unpin(&args.name).await.map_err(find::idempotent_error)?;
-        ui.note(&format!("removed {pin}"));
-        if ui.is_json() { ui.json(&PinsObject { v: 1, pins: &[] }) } else { Ok(()) }
+    let unpin = async |logs| match logs {
+        Logs::One(log) => unpin_in_log(&log, args, ui).await,
+        Logs::Topic(shards) => unpin_in_shards(&shards, args, ui).await,
+    };
+    args.target.run(global, ui, unpin).await
+}
+
+async fn read_before_change(client: &Client) -> Result<Vec<Pin>, CliError> {
+    read(client).await.map_err(|error| find::error(error, false).outcome(Outcome::NotApplied))
+}
+
+async fn unpin_in_log(client: &Client, args: &UnpinArgs, ui: &Ui) -> Result<(), CliError> {
+    let pins = read_before_change(client).await?;
+    let pin = find_named(&pins, &args.name)?;
+    let what = format!("this removes {pin}, so that retention and trims can permanently delete its records");
+    confirm::deletion(&what, args.yes, ui)?;
+    client.unpin(&args.name).await.map_err(find::idempotent_error)?;
+    ui.note(&format!("removed {pin}"));
+    if ui.is_json() { ui.json(&PinsObject { v: 1, pins: &[] }) } else { Ok(()) }
+}
+
+async fn unpin_in_shards(shards: &Shards, args: &UnpinArgs, ui: &Ui) -> Result<(), CliError> {
+    let name = &args.name;
+    let missing = || {
+        let hint = format!("see `quorate log pins --topic {}`", shards.topic().name());
+        CliError::new(Exit::NotFound, format!("no shard has a pin {name}"), hint).outcome(Outcome::NotApplied)
+    };
+    let find = async |shard: &Client| Ok(find_named(&read_before_change(shard).await?, name).ok().cloned());
+    let pins = shards.each(find).await.found(missing)?;
+    if pins.iter().next().is_some() {
+        let what = "this removes these pins, so that retention and trims can permanently delete their records";
+        confirm::deletion_with_details(&pins.details(|pin| Some(pin.to_string())), what, args.yes, ui)?;
     }
-    .await;
-    client.close().await;
-    result
+    let removed = pins.then(async |shard, pin| shard.unpin(name).await.map(|()| pin).map_err(find::idempotent_error));
+    let removed = removed.await;
+    removed.iter().for_each(|(shard, pin)| ui.note(&format!("shard {shard}: removed {pin}")));
+    if ui.is_json() {
+        return removed.print(("pins", &[] as &[ShardRow<Listed>]), HEADER, Listed::cells, ui);
+    }
+    removed.into_parts().1.into_result()
 }
 
 fn find_named<'a>(pins: &'a [Pin], name: &str) -> Result<&'a Pin, CliError> {

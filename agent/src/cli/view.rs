@@ -1,17 +1,17 @@
-//! `quorate view`: runs, checks or rebuilds a view of the log in PostgreSQL or SQLite.
+//! `quorate view`: runs, checks or rebuilds a view of a log or a topic in PostgreSQL or SQLite.
 
 use super::find::{self, AgentTarget};
 use super::interrupt::interrupted;
 use super::output::{CliError, Exit, Ui};
-use super::target::OneLog;
+use super::shards::in_shard;
+use super::target::{Logs, Target, lookup_error};
 use super::{Global, confirm, switch};
 use crate::client::Client;
 use crate::limits::{check_readable_stream, printable};
-use crate::view::{
-    Comparison, Database, Mapping, Notice, Position, Postgres, Sqlite, TableComparison, View, ViewError,
-};
+use crate::view::{Database, Mapping, Position, Postgres, Sqlite, TableComparison, View, ViewError};
 use clap::{Args, Subcommand};
-use serde_json::json;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
@@ -80,7 +80,7 @@ pub(crate) struct ViewArgs {
     #[arg(long, env = "QUORATE_SKIP_TRIMMED", hide_env = true, value_parser = switch())]
     skip_trimmed: bool,
     #[command(flatten)]
-    log: OneLog,
+    target: Target,
 }
 
 /// Validates the arguments and the mapping, and then runs, checks or rebuilds the view.
@@ -89,7 +89,7 @@ pub(crate) async fn run(global: &Global, command: &ViewCommand, ui: &Ui) -> Resu
     if args.check && args.rebuild {
         return Err(CliError::new(Exit::Usage, "--check and --rebuild cannot be combined", "run one after the other"));
     }
-    args.log.prepare("a view follows one shard; this version has no worker groups that share a topic", ui)?;
+    ui.set_shard(args.target.shard.unwrap_or(0));
     View::check_name(&args.name).map_err(view_error)?;
     args.stream.as_deref().map_or(Ok(()), check_readable_stream).map_err(super::consume::usage_error)?;
     let database = database(command, args.mapping.as_deref().map(read_mapping).transpose()?)?;
@@ -97,8 +97,15 @@ pub(crate) async fn run(global: &Global, command: &ViewCommand, ui: &Ui) -> Resu
         let what = format!("This replaces the tables of the view {}, and stops the process that runs it", args.name);
         confirm::proceed(&what, args.yes, ui)?;
     }
-    let client = args.log.resolve(&find::client(global, AgentTarget::Any)?).await?;
-    let result = operate(&client, database, args, ui).await;
+    let client = find::client(global, AgentTarget::Any)?;
+    let result = match &args.target {
+        // The view looks the topic up by itself, so that it waits for an unavailable cluster.
+        Target { topic: Some(topic), shard: None } => operate(&client, Some(topic), database, args, ui).await,
+        target => match target.resolve(&client, ui).await? {
+            Logs::One(log) => operate(&log, None, database, args, ui).await,
+            Logs::Topic(shards) => operate(shards.require_one("this view")?, None, database, args, ui).await,
+        },
+    };
     client.close().await;
     result
 }
@@ -134,15 +141,44 @@ fn read_text(path: &Path) -> Result<String, CliError> {
     Err(CliError::new(Exit::Config, format!("cannot read {} ({why})", path.display()), "give a text file in UTF-8"))
 }
 
-async fn operate(client: &Client, database: Database, args: &ViewArgs, ui: &Ui) -> Result<(), CliError> {
+/// Where a view continues: in its log, or in each shard of its topic.
+enum Reached {
+    Log(Position),
+    Topic(BTreeMap<u32, Position>),
+}
+
+impl Reached {
+    /// Returns the JSON object that names the view and its position.
+    fn object(&self, name: &str) -> Value {
+        match self {
+            Self::Log(position) => json!({ "v": 1, "view": name, "position": position.offset }),
+            Self::Topic(positions) => {
+                let shards = positions.iter().map(|(shard, at)| json!({ "shard": shard, "position": at.offset }));
+                json!({ "v": 1, "view": name, "shards": shards.collect::<Value>() })
+            }
+        }
+    }
+}
+
+fn offsets(positions: &BTreeMap<u32, Position>) -> String {
+    positions.iter().map(|(shard, position)| format!("{shard}/{}", position.offset)).collect::<Vec<_>>().join(" ")
+}
+
+/// Operates the view of `topic`, or else of the log of `client`.
+async fn operate(
+    client: &Client,
+    topic: Option<&str>,
+    database: Database,
+    args: &ViewArgs,
+    ui: &Ui,
+) -> Result<(), CliError> {
     let (format, shard) = (ui.format, client.shard_number());
     let mut view = View::new(client, &args.name, database).map_err(view_error)?.on_notice(move |notice| {
         let (ui, text) = (Ui::new(format), notice.to_string());
         ui.set_shard(shard);
-        match notice {
-            Notice::Standby | Notice::Started { .. } => ui.note(&text),
-            Notice::Retrying { .. } => ui.warn("view_retrying", &text),
-            Notice::Skipped { .. } => ui.warn("view_skipped", &text),
+        match notice.warning_code() {
+            None => ui.note(&text),
+            Some(code) => ui.warn(code, &text),
         }
     });
     if let Some(stream) = &args.stream {
@@ -159,44 +195,64 @@ async fn operate(client: &Client, database: Database, args: &ViewArgs, ui: &Ui) 
     };
     let unfinished = || CliError::new(Exit::Interrupted, "interrupted", "run this again");
     if args.check || args.rebuild {
-        let replayed = match view.replay(args.rebuild, stop).await {
+        let replayed = match topic {
+            None => {
+                view.replay(args.rebuild, stop).await.map(|done| done.map(|c| (Reached::Log(c.position), c.tables)))
+            }
+            Some(topic) => {
+                let replayed = view.of_topic(topic).replay(args.rebuild, stop).await;
+                replayed.map(|done| done.map(|c| (Reached::Topic(c.positions), c.tables)))
+            }
+        };
+        let (reached, tables) = match replayed {
             Ok(replayed) => replayed.ok_or_else(unfinished)?,
-            Err(error) => return Err(run_error(client, error).await),
+            Err(error) => return Err(run_error(client, topic, error).await),
         };
         if args.check {
-            return print_comparison(&args.name, &replayed, ui);
+            return print_comparison(&args.name, &reached, &tables, ui);
         }
-        print_position(&args.name, "rebuilt", replayed.position, ui)?;
+        print_position(&args.name, "rebuilt", &reached, ui)?;
         ui.note("start the view again to apply new records");
         return Ok(());
     }
-    match view.follow(args.until_end, stop).await {
-        Err(error) => Err(run_error(client, error).await),
+    let followed = match topic {
+        None => view.follow(args.until_end, stop).await.map(|done| done.map(Reached::Log)),
+        Some(topic) => view.of_topic(topic).follow(args.until_end, stop).await.map(|done| done.map(Reached::Topic)),
+    };
+    match followed {
+        Err(error) => Err(run_error(client, topic, error).await),
         // A signal is the normal end of a view that follows the log.
         _ if !args.until_end => Ok(()),
-        Ok(Some(position)) if !is_interrupted => print_position(&args.name, "up to date", position, ui),
+        Ok(Some(reached)) if !is_interrupted => print_position(&args.name, "up to date", &reached, ui),
         _ => Err(unfinished()),
     }
 }
 
-fn print_position(name: &str, state: &str, position: Position, ui: &Ui) -> Result<(), CliError> {
-    if ui.is_json() {
-        return ui.json(&json!({ "v": 1, "view": name, "position": position.offset }));
+fn print_position(name: &str, state: &str, reached: &Reached, ui: &Ui) -> Result<(), CliError> {
+    match reached {
+        _ if ui.is_json() => ui.json(&reached.object(name)),
+        Reached::Log(at) => ui.line(&format!("the view {name} is {state}; its next offset is {}", at.offset)),
+        Reached::Topic(at) => ui.line(&format!("the view {name} is {state}; its next offsets are {}", offsets(at))),
     }
-    ui.line(&format!("the view {name} is {state}; its next offset is {}", position.offset))
 }
 
-fn print_comparison(name: &str, comparison: &Comparison, ui: &Ui) -> Result<(), CliError> {
-    let (offset, is_equal) = (comparison.position.offset, comparison.is_equal());
+fn print_comparison(name: &str, reached: &Reached, tables: &[TableComparison], ui: &Ui) -> Result<(), CliError> {
+    let is_equal = tables.iter().all(TableComparison::is_equal);
+    let source = match reached {
+        Reached::Log(position) => format!("the log before offset {}", position.offset),
+        Reached::Topic(positions) => format!("the topic before the offsets {}", offsets(positions)),
+    };
     if ui.is_json() {
         let table = |table: &TableComparison| {
             let TableComparison { name, has_same_columns, rows, missing, unexpected } = table;
             json!({ "name": name, "same_columns": has_same_columns, "rows": rows, "missing": missing, "unexpected": unexpected })
         };
-        let tables: Vec<_> = comparison.tables.iter().map(table).collect();
-        ui.json(&json!({ "v": 1, "view": name, "position": offset, "equal": is_equal, "tables": tables }))?;
+        let mut object = reached.object(name);
+        object["equal"] = is_equal.into();
+        object["tables"] = tables.iter().map(table).collect();
+        ui.json(&object)?;
     } else {
-        for table @ TableComparison { name, has_same_columns, rows, missing, unexpected } in &comparison.tables {
+        for table @ TableComparison { name, has_same_columns, rows, missing, unexpected } in tables {
             let verdict = match has_same_columns {
                 false => "the table is missing or has other columns".to_owned(),
                 true if table.is_equal() => "equal".to_owned(),
@@ -205,13 +261,13 @@ fn print_comparison(name: &str, comparison: &Comparison, ui: &Ui) -> Result<(), 
             ui.line(&format!("{}: {rows} {}, {verdict}", printable(name), if *rows == 1 { "row" } else { "rows" }))?;
         }
         if is_equal {
-            ui.line(&format!("the view {name} matches the log before offset {offset}"))?;
+            ui.line(&format!("the view {name} matches {source}"))?;
         }
     }
     if is_equal {
         return Ok(());
     }
-    let what = format!("the view {name} differs from the log before offset {offset}");
+    let what = format!("the view {name} differs from {source}");
     Err(CliError::new(Exit::Unhealthy, what, "find what else writes to its tables, and repair them with --rebuild"))
 }
 
@@ -221,7 +277,11 @@ fn mapping_error(error: ViewError) -> CliError {
 
 /// Converts the error of a view that follows the log of `client`. If the view was made from another log of this cluster,
 /// the hint names that log. A rebuild would replace the tables with the records of the wrong one.
-async fn run_error(client: &Client, error: ViewError) -> CliError {
+async fn run_error(client: &Client, topic: Option<&str>, error: ViewError) -> CliError {
+    let error = match (topic, error) {
+        (Some(topic), ViewError::Client(error)) => return lookup_error(client, topic, error).await,
+        (_, error) => error,
+    };
     let ViewError::OtherLog { expected, .. } = &error else { return view_error(error) };
     let Ok(topics) = client.topics().await else { return view_error(error) };
     let shard = topics.iter().flat_map(|topic| &topic.shards).find(|shard| hex::encode(shard.log_id) == *expected);
@@ -243,15 +303,17 @@ async fn run_error(client: &Client, error: ViewError) -> CliError {
 fn view_error(error: ViewError) -> CliError {
     let (exit, code) = match error {
         ViewError::Client(error) => return find::error(error, false),
+        ViewError::Shard { shard, cause } => return in_shard(shard, view_error(*cause)),
         ViewError::Invalid { .. } => (Exit::Usage, None),
         ViewError::Unavailable { .. } | ViewError::Connect { .. } | ViewError::Database { .. } => {
             (Exit::Error, Some("database"))
         }
         ViewError::Rejected { .. } => (Exit::Error, Some("record_rejected")),
         ViewError::NotFound | ViewError::Trimmed { .. } | ViewError::Incomplete { .. } => (Exit::NotFound, None),
-        ViewError::OtherLog { .. } | ViewError::OtherStream { .. } | ViewError::AheadOfLog { .. } => {
-            (Exit::Refused, None)
-        }
+        ViewError::OtherLog { .. }
+        | ViewError::OtherTopic { .. }
+        | ViewError::OtherStream { .. }
+        | ViewError::AheadOfLog { .. } => (Exit::Refused, None),
         ViewError::Fenced | ViewError::Rebuilt => (Exit::Conflict, None),
     };
     CliError { specific_code: code, ..CliError::from_parts(exit, error.what_and_next()) }

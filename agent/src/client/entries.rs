@@ -210,6 +210,13 @@ impl EntryTail {
         }
     }
 
+    /// Lets the tail of a shard share its connection with all tails of the same `group`. One that is not read may then
+    /// delay the others.
+    #[cfg(any(feature = "postgres", feature = "sqlite"))]
+    pub(crate) fn join_group(&mut self, group: u64) {
+        self.lane = Lane::Group(group);
+    }
+
     /// Like [`next`](Self::next), but also returns `Ok(None)` when only the [`position`](Self::position) may have
     /// advanced. Do not mix the two methods on one tail.
     #[cfg(any(feature = "postgres", feature = "sqlite"))]

@@ -11,9 +11,15 @@ pub struct Position {
     pub number: u64,
 }
 
-/// A view's row in `quorate_views`.
+/// The start of the `log_id` in the own row of a view of a topic. The topic's name follows.
+const TOPIC_PREFIX: &str = "topic:";
+
+/// A view's row in `quorate_views`. A view of a topic has its own row, which holds no position, and the row `NAME/SHARD`
+/// for each shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Cursor {
+    /// `None` in the view's own row.
+    pub(super) shard: Option<u32>,
     pub(super) log_id: String,
     pub(super) stream: Option<String>,
     pub(super) position: Position,
@@ -29,11 +35,29 @@ impl Cursor {
     pub(super) const TABLE: &str = "(name text PRIMARY KEY, log_id text NOT NULL, stream text, next_offset bigint NOT \
         NULL, number bigint NOT NULL, token bigint NOT NULL, build bigint NOT NULL, objects text NOT NULL)";
     /// The columns that [`from_columns`](Self::from_columns) takes.
-    pub(super) const COLUMNS: &str = "log_id, stream, next_offset, number, token, build";
+    pub(super) const COLUMNS: &str = "name, log_id, stream, next_offset, number, token, build";
+    /// The condition for all rows of the view whose name is the parameter `$1`.
+    pub(super) const ALL_ROWS: &str = "substr(name || '/', 1, length(CAST($1 AS text)) + 1) = CAST($1 AS text) || '/'";
 
-    pub(super) fn from_columns(log_id: String, stream: Option<String>, numbers: [i64; 4]) -> Self {
+    pub(super) fn from_columns(row: &str, log_id: String, stream: Option<String>, numbers: [i64; 4]) -> Self {
         let [offset, number, token, build] = numbers.map(i64::cast_unsigned);
-        Self { log_id, stream, position: Position { offset, number }, token, build }
+        let shard = row.split_once('/').map(|(_, shard)| shard.parse().unwrap_or(0));
+        Self { shard, log_id, stream, position: Position { offset, number }, token, build }
+    }
+
+    /// Returns the name of a row of the view `view`.
+    pub(super) fn row(view: &str, shard: Option<u32>) -> String {
+        shard.map_or_else(|| view.into(), |shard| format!("{view}/{shard}"))
+    }
+
+    /// Converts the cursor into the own row of a view of `topic`.
+    pub(super) fn of_topic(self, topic: &str) -> Self {
+        Self { shard: None, log_id: format!("{TOPIC_PREFIX}{topic}"), ..self }
+    }
+
+    /// Returns the topic, if this is the own row of a view of one.
+    pub(super) fn topic(&self) -> Option<&str> {
+        self.log_id.strip_prefix(TOPIC_PREFIX)
     }
 
     /// Returns the columns from `next_offset` to `build`.

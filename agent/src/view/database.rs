@@ -19,6 +19,9 @@ pub(super) trait Driver: Debug + Send + Sync {
     /// Returns whether records go into the default table.
     fn has_default_table(&self) -> bool;
 
+    /// Returns this database for a view of a topic, whose default table has the column `shard`.
+    fn for_topic(&self) -> Database;
+
     /// Connects to the live tables of the view `name`. Writes nothing.
     fn connect<'a>(&'a self, name: &'a str) -> Operation<'a, Box<dyn Live>>;
 
@@ -28,14 +31,22 @@ pub(super) trait Driver: Debug + Send + Sync {
 
 /// A connection to the tables that users query.
 pub(super) trait Live: Send {
-    /// Reads the cursor, or returns `None` if the view does not exist.
-    fn cursor(&mut self) -> Operation<'_, Option<Cursor>>;
+    /// Reads the cursor of a shard, or the view's own. Returns `None` if it does not exist.
+    fn cursor(&mut self, shard: Option<u32>) -> Operation<'_, Option<Cursor>>;
 
-    /// Creates the cursor and the view's tables in one transaction, unless the cursor exists.
-    fn create(&mut self, cursor: Cursor) -> Operation<'_, ()>;
+    /// Reads all cursors of the view at one moment.
+    fn cursors(&mut self) -> Operation<'_, Vec<Cursor>>;
 
-    /// Stores `token` if the cursor has this `build` and no later token, and prepares the view's statements.
-    fn claim(&mut self, build: u64, token: u64) -> Operation<'_, ()>;
+    /// Creates the cursors and the view's tables in one transaction, unless the view exists. Its own cursor is the first.
+    fn create(&mut self, cursors: Vec<Cursor>) -> Operation<'_, ()>;
+
+    /// Ends a transaction in which a previous owner holds the lock of a cursor that [`claim`](Self::claim) would change.
+    fn evict(&mut self, _claim: Cursor) -> Operation<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Stores the token of `claim` if the cursor has its build and no later token, and prepares the view's statements.
+    fn claim(&mut self, claim: Cursor) -> Operation<'_, ()>;
 
     /// Moves the cursor to `to` and then applies `batch`, in one transaction. If the stored cursor is not `from`, it
     /// changes nothing and returns `false`.
@@ -52,15 +63,15 @@ pub(super) enum Purpose {
 pub(super) trait Scratch: Send {
     fn apply(&mut self, batch: Vec<Item>) -> Operation<'_, ()>;
 
-    /// Returns the live cursor, and keeps it valid: a check takes a snapshot of the live tables, and a rebuild locks
-    /// the cursor.
-    fn freeze(&mut self) -> Operation<'_, Option<Cursor>>;
+    /// Returns the live cursors, and keeps them valid: a check takes a snapshot of the live tables, and a rebuild locks
+    /// the cursors.
+    fn freeze(&mut self) -> Operation<'_, Vec<Cursor>>;
 
     /// Compares the tables with the snapshot of the live ones.
     fn compare(&mut self) -> Operation<'_, Vec<TableComparison>>;
 
-    /// Replaces the live tables and their cursor in one transaction.
-    fn swap(&mut self, cursor: Cursor) -> Operation<'_, ()>;
+    /// Replaces the live tables and all their cursors in one transaction.
+    fn swap(&mut self, cursors: Vec<Cursor>) -> Operation<'_, ()>;
 
     /// Deletes the tables, unless they were swapped in.
     fn discard(&mut self) -> Operation<'_, ()>;

@@ -13,7 +13,7 @@ use std::time::Duration;
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Everything that the user has specified about a view.
+/// Everything that the user has specified about a view, and which part of it this is.
 #[derive(Clone)]
 pub(super) struct Definition {
     pub(super) client: Client,
@@ -25,6 +25,14 @@ pub(super) struct Definition {
     pub(super) takes_over: bool,
     pub(super) skips_trimmed: bool,
     pub(super) notify: Arc<dyn Fn(&Notice) + Send + Sync>,
+    /// The shard, if this is the part of a topic's view that follows it.
+    pub(super) shard: Option<u32>,
+    /// The build that the process serves, if that is known before it follows the log.
+    pub(super) build: Option<u64>,
+    /// The memory size at which a batch takes no further entry. The feed reads as much again while the database works.
+    pub(super) batch_bytes: usize,
+    /// Identifies the tails that share connections.
+    pub(super) tail_group: Option<u64>,
 }
 
 impl Definition {
@@ -51,6 +59,9 @@ impl Definition {
 
     /// Checks that a stored cursor was made for this log and this stream.
     pub(super) fn verify(&self, cursor: &Cursor, log_id: &str) -> Result<(), ViewError> {
+        if let Some(topic) = cursor.topic() {
+            return Err(ViewError::OtherTopic { stored: Some(topic.into()), requested: None });
+        }
         if cursor.log_id != log_id {
             return Err(ViewError::OtherLog { expected: cursor.log_id.clone(), current: log_id.into() });
         }
@@ -63,7 +74,14 @@ impl Definition {
     /// Returns the cursor for a new set of tables.
     pub(super) fn new_cursor(&self, log_id: &str, position: Position) -> Result<Cursor, ViewError> {
         let build = getrandom::u64().map_err(|error| ViewError::invalid(format!("no random numbers ({error})")))?;
-        Ok(Cursor { log_id: log_id.into(), stream: self.stream.clone(), position, token: 0, build: build >> 1 })
+        Ok(Cursor {
+            shard: None,
+            log_id: log_id.into(),
+            stream: self.stream.clone(),
+            position,
+            token: 0,
+            build: build >> 1,
+        })
     }
 
     /// Moves the view's pin to `offset`, or to the first available offset if that is later.

@@ -53,6 +53,14 @@ pub enum ViewError {
         /// The id of the cluster's log.
         current: String,
     },
+    /// The view was made from another topic. `None` is a single log. If the names are equal, the topic was deleted and
+    /// created again.
+    OtherTopic {
+        /// The topic that the view was made from.
+        stored: Option<String>,
+        /// The topic that the caller asked for.
+        requested: Option<String>,
+    },
     /// The view was made for another stream. `None` is the whole log.
     OtherStream {
         /// The stream that the view was made for.
@@ -81,6 +89,13 @@ pub enum ViewError {
     Fenced,
     /// The view was rebuilt or removed while this process ran.
     Rebuilt,
+    /// An error that concerns one shard of a topic. Its offsets are those of that shard.
+    Shard {
+        /// The shard's number.
+        shard: u32,
+        /// The error, which is not of this variant.
+        cause: Box<Self>,
+    },
 }
 
 impl ViewError {
@@ -90,7 +105,22 @@ impl ViewError {
         let scope = |stream: &Option<String>| {
             stream.as_ref().map_or("the whole log".into(), |stream| format!("the stream {}", printable(stream)))
         };
+        let source = |topic: &Option<String>| {
+            topic.as_ref().map_or("a single log".into(), |topic| format!("the topic {}", printable(topic)))
+        };
         let (what, next) = match self {
+            Self::Shard { shard, cause } => {
+                let [what, next] = cause.what_and_next();
+                return [format!("shard {shard}: {what}"), next];
+            }
+            Self::OtherTopic { stored, requested } if stored == requested => (
+                format!("{} was deleted and created again since the view was made", source(stored)),
+                "to replace its tables with the new records, rebuild the view (--rebuild)",
+            ),
+            Self::OtherTopic { stored, requested } => (
+                format!("the view was made from {}, not from {}", source(stored), source(requested)),
+                "give the same --topic and --shard as before, use another name, or rebuild the view (--rebuild)",
+            ),
             Self::Invalid { why } => (why.clone(), ""),
             Self::Client(error) => return error.what_and_next(),
             Self::Unavailable { cause } => (
@@ -154,9 +184,24 @@ impl ViewError {
         Self::Invalid { why: why.into() }
     }
 
+    /// Names the shard, if there is one and the error does not concern the whole view.
+    pub(super) fn in_shard(self, shard: Option<u32>) -> Self {
+        match (shard, &self) {
+            (None, _)
+            | (_, Self::Unavailable { .. } | Self::Connect { .. } | Self::Database { .. })
+            | (_, Self::Invalid { .. } | Self::Fenced | Self::Rebuilt | Self::Shard { .. }) => self,
+            (Some(shard), _) => Self::Shard { shard, cause: Box::new(self) },
+        }
+    }
+
     /// Returns whether the same operation may succeed later without intervention.
     pub(super) fn is_temporary(&self) -> bool {
-        matches!(self, Self::Unavailable { .. }) || matches!(self, Self::Client(error) if error.is_temporary())
+        match self {
+            Self::Unavailable { .. } => true,
+            Self::Client(error) => error.is_temporary(),
+            Self::Shard { cause, .. } => cause.is_temporary(),
+            _ => false,
+        }
     }
 }
 

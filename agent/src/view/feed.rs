@@ -11,9 +11,8 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinHandle;
 
-/// The memory size at which a batch takes no further entry. It is large enough to make the commit a small part of a
-/// transaction. The feed reads as much again while the database works.
-const BATCH_BYTES: usize = 8 << 20;
+/// The size of a batch in a view of one log. It is large enough to make the commit a small part of a transaction.
+pub(super) const BATCH_BYTES: usize = 8 << 20;
 
 /// The records of consecutive entries. A batch without records only advances the position.
 #[derive(Debug)]
@@ -48,7 +47,7 @@ impl Feed {
     /// Reads from `position` to the offset `until`. Without `until`, it follows the log through any outage.
     pub(super) fn start(definition: &Definition, position: Position, until: Option<u64>) -> Self {
         let (sender, receiver) = mpsc::unbounded_channel();
-        let budget = Arc::new(Semaphore::new(BATCH_BYTES));
+        let budget = Arc::new(Semaphore::new(definition.batch_bytes));
         let reader = Reader { definition: definition.clone(), position, until, sender, budget: Arc::clone(&budget) };
         Self { receiver, budget, error: None, task: tokio::spawn(reader.run()) }
     }
@@ -126,6 +125,9 @@ impl Reader {
         let from = TailFrom { start, stream: stream.clone(), until: self.until, follow: true, ..TailFrom::default() };
         let tail = self.definition.client.entries(from);
         let mut tail = if self.until.is_none() { tail.persistent() } else { tail };
+        if let Some(group) = self.definition.tail_group {
+            tail.join_group(group);
+        }
         while !self.is_done() {
             let Some(entry) = tail.next_or_progress().await.transpose()? else {
                 self.skip_to(tail.position().unwrap_or(0).min(until)).await;
@@ -170,7 +172,7 @@ impl Reader {
 
     async fn send(&mut self, items: Vec<Item>, end: Position) {
         let bytes: usize = items.iter().map(|item| size_of::<Item>() + item.stored.record.encoded_len()).sum();
-        let permits = (size_of::<Message>() + bytes).min(BATCH_BYTES) as u32;
+        let permits = (size_of::<Message>() + bytes).min(self.definition.batch_bytes) as u32;
         if let Ok(acquired) = self.budget.acquire_many(permits).await {
             acquired.forget();
         }

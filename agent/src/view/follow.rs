@@ -106,7 +106,10 @@ async fn start(definition: &Definition, progress: &Progress, until: Until) -> Re
 
 async fn try_start(definition: &Definition, progress: &Progress, until: Until) -> Result<Started, ViewError> {
     let (log_id, definition) = definition.bind().await?;
-    let stored = definition.connect().await?.cursor().await?;
+    let stored = definition.connect().await?.cursor(definition.shard).await?;
+    if definition.build.is_some() && stored.as_ref().map(|cursor| cursor.build) != definition.build {
+        return Err(ViewError::Rebuilt);
+    }
     match &stored {
         Some(cursor) => definition.verify(cursor, &log_id)?,
         // Refuse an impossible view before it leaves a consumer behind.
@@ -150,7 +153,7 @@ async fn open_consumer(definition: &Definition, is_obsolete: bool) -> Result<Con
 
 /// Returns the position at which a new view begins. The default table derives nothing from earlier records, so it may
 /// begin at the oldest one that remains.
-async fn first_position(definition: &Definition) -> Result<Position, ViewError> {
+pub(super) async fn first_position(definition: &Definition) -> Result<Position, ViewError> {
     match locate(definition, Position::default()).await? {
         Located::Intact(offset) => Ok(Position { offset, number: 0 }),
         Located::Gap(first) if definition.skips_trimmed || definition.database.0.has_default_table() => Ok(first),
@@ -255,7 +258,7 @@ impl Owner<'_> {
                 items.remove(0);
             }
             let is_current = if read == cursor.position {
-                live.cursor().await?.as_ref() == Some(&cursor)
+                live.cursor(cursor.shard).await?.as_ref() == Some(&cursor)
             } else {
                 let to = if mutant!(ViewCursorNotAdvanced) { cursor.position } else { read };
                 match live.advance(cursor.clone(), to, items).await {
@@ -286,17 +289,20 @@ impl Owner<'_> {
     /// Creates the view if necessary, and fences its previous owners. Returns the cursor to continue from.
     async fn claim(&mut self, live: &mut dyn Live) -> Result<Cursor, ViewError> {
         let Plan { definition, log_id, build, .. } = &mut self.plan;
-        if build.is_none() && live.cursor().await?.is_none() {
+        if build.is_none() && live.cursor(None).await?.is_none() {
             let first = first_position(definition).await?;
-            live.create(definition.new_cursor(log_id, first)?).await?;
+            live.create(vec![definition.new_cursor(log_id, first)?]).await?;
         }
-        let stored = live.cursor().await?.ok_or(ViewError::Rebuilt)?;
+        let stored = live.cursor(definition.shard).await?.ok_or(ViewError::Rebuilt)?;
         if *build.get_or_insert(stored.build) != stored.build {
             return Err(ViewError::Rebuilt);
         }
         definition.verify(&stored, log_id)?;
-        live.claim(stored.build, self.token).await?;
-        let cursor = live.cursor().await?.filter(|cursor| cursor.build == stored.build).ok_or(ViewError::Rebuilt)?;
+        let claim = Cursor { token: self.token, ..stored.clone() };
+        live.evict(claim.clone()).await?;
+        live.claim(claim).await?;
+        let cursor =
+            live.cursor(stored.shard).await?.filter(|cursor| cursor.build == stored.build).ok_or(ViewError::Rebuilt)?;
         if cursor.token != self.token {
             return Err(ViewError::Fenced);
         }

@@ -4,10 +4,13 @@ use super::cursor::Position;
 use super::database::{Database, Purpose};
 use super::definition::Definition;
 use super::error::ViewError;
+use super::feed::BATCH_BYTES;
 use super::follow::{Until, follow};
 use super::progress::Progress;
 use super::replay::replay;
 use super::report::{Comparison, Notice};
+use super::sources::Sources;
+use super::topic::TopicView;
 use crate::client::Client;
 use crate::limits::shown;
 use std::future::pending;
@@ -43,9 +46,9 @@ impl View {
     pub fn new(client: &Client, name: &str, database: impl Into<Database>) -> Result<Self, ViewError> {
         Self::check_name(name)?;
         let logged = name.to_owned();
-        let log = move |notice: &Notice| match notice {
-            Notice::Standby | Notice::Started { .. } => tracing::info!(view = logged, "{notice}"),
-            Notice::Retrying { .. } | Notice::Skipped { .. } => tracing::warn!(view = logged, "{notice}"),
+        let log = move |notice: &Notice| match notice.warning_code() {
+            None => tracing::info!(view = logged, "{notice}"),
+            Some(_) => tracing::warn!(view = logged, "{notice}"),
         };
         let definition = Definition {
             client: client.clone(),
@@ -57,6 +60,10 @@ impl View {
             takes_over: false,
             skips_trimmed: false,
             notify: Arc::new(log),
+            shard: None,
+            build: None,
+            batch_bytes: BATCH_BYTES,
+            tail_group: None,
         };
         Ok(Self { definition, progress: Arc::default() })
     }
@@ -116,6 +123,12 @@ impl View {
     pub fn on_notice(mut self, notify: impl Fn(&Notice) + Send + Sync + 'static) -> Self {
         self.definition.notify = Arc::new(notify);
         self
+    }
+
+    /// Makes the view follow all shards of `topic` instead of the client's log. Its settings apply to each shard.
+    #[must_use]
+    pub fn of_topic(self, topic: &str) -> TopicView {
+        TopicView::new(self.definition, topic)
     }
 
     /// Creates the view if necessary, and applies records until a permanent error occurs. Outages of the database and
@@ -218,6 +231,7 @@ impl View {
         stop: impl Future<Output = ()>,
     ) -> Result<Option<Comparison>, ViewError> {
         let purpose = if is_rebuild { Purpose::Rebuild } else { Purpose::Check };
-        Box::pin(replay(&self.definition, &self.progress, purpose, stop)).await
+        let replayed = Box::pin(replay(&self.definition, Sources::of_log(&self.definition), purpose, stop)).await?;
+        Ok(replayed.map(|replayed| Comparison { position: replayed.positions[0], tables: replayed.tables }))
     }
 }

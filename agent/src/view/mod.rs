@@ -1,4 +1,4 @@
-//! SQL views: tables in PostgreSQL or SQLite that follow the log.
+//! SQL views: tables in PostgreSQL or SQLite that follow a log or a topic.
 //!
 //! Each record's effect on the database is committed exactly once, because the effect and the view's position are
 //! committed in one transaction of that database. The effect is a row in a default table, the statements of a
@@ -49,9 +49,12 @@ mod postgres;
 mod progress;
 mod replay;
 mod report;
+mod shared;
+mod sources;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 mod statement;
+mod topic;
 
 pub use cursor::Position;
 pub use database::Database;
@@ -60,10 +63,11 @@ pub use handle::View;
 pub use mapping::Mapping;
 #[cfg(feature = "postgres")]
 pub use postgres::{Postgres, Transaction};
-pub use report::{Comparison, Notice, TableComparison};
+pub use report::{Comparison, Notice, TableComparison, TopicComparison};
 #[cfg(feature = "sqlite")]
 pub use rusqlite;
 #[cfg(feature = "sqlite")]
 pub use sqlite::Sqlite;
 #[cfg(feature = "postgres")]
 pub use tokio_postgres;
+pub use topic::TopicView;

@@ -12,6 +12,7 @@ use time::OffsetDateTime;
 /// A part of a record that a statement can use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Parameter {
+    Shard,
     Offset,
     Number,
     Time,
@@ -35,6 +36,7 @@ impl Parameter {
     /// Parses a name that was split at its dots. The error lists the valid names.
     pub(super) fn parse(path: &[String]) -> Result<Self, String> {
         Ok(match path.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+            ["shard"] => Self::Shard,
             ["offset"] => Self::Offset,
             ["number"] => Self::Number,
             ["time"] => Self::Time,
@@ -51,7 +53,7 @@ impl Parameter {
             ["value", ..] => Self::Field(path[1..].to_vec()),
             _ => {
                 return Err(format!(
-                    "{} is not a parameter; use :offset, :number, :time, :stream, :key, :type, :correlation, \
+                    "{} is not a parameter; use :shard, :offset, :number, :time, :stream, :key, :type, :correlation, \
                      :causation, :headers, :header.NAME, :value, :value.FIELD, :json or :bytes",
                     shown(&format!(":{}", path.join(".")))
                 ));
@@ -107,6 +109,7 @@ impl<'a> Arguments<'a> {
     pub(super) fn get(&mut self, parameter: &Parameter) -> Result<Value<'a>, Failure> {
         let (item, record) = (self.item, &self.item.stored.record);
         Ok(match parameter {
+            Parameter::Shard => Value::Integer(item.shard.into()),
             Parameter::Offset => Value::Integer(item.offset.cast_signed()),
             Parameter::Number => Value::Integer(item.stored.seq.cast_signed()),
             Parameter::Time => Value::Text(timestamp(item.time).into()),

@@ -28,17 +28,22 @@ impl Progress {
         self.seen.send_replace(Some(cursor.clone()));
     }
 
+    /// Returns whether a cursor was published.
+    pub(super) fn is_known(&self) -> bool {
+        self.seen.borrow().is_some()
+    }
+
     /// Reads the cursor from the database.
     pub(super) async fn read(&self, definition: &Definition) -> Result<Option<Cursor>, ViewError> {
         let mut slot = self.connection.lock().await;
         // The database may have closed an idle connection, so its failure is not reported.
         if let Some(connection) = &mut *slot
-            && let Ok(cursor) = connection.cursor().await
+            && let Ok(cursor) = connection.cursor(definition.shard).await
         {
             return Ok(cursor);
         }
         *slot = None;
-        Ok(slot.insert(definition.connect().await?).cursor().await?)
+        Ok(slot.insert(definition.connect().await?).cursor(definition.shard).await?)
     }
 
     /// Waits until the view's position in the log `log_id` satisfies `is_reached`.

@@ -1,6 +1,7 @@
 //! What a view reports to its caller: notices while it runs, and the result of a check.
 
 use super::cursor::Position;
+use std::collections::BTreeMap;
 use std::fmt;
 
 /// A change in the state of a running view. See [`View::on_notice`](super::View::on_notice).
@@ -26,6 +27,25 @@ pub enum Notice {
         /// The offset at which it continues.
         to: u64,
     },
+    /// A notice that concerns one shard of a topic.
+    Shard {
+        /// The shard's number.
+        shard: u32,
+        /// The notice, which is not of this variant.
+        notice: Box<Self>,
+    },
+}
+
+impl Notice {
+    /// Returns the code under which the notice is a warning, or `None` if it is only information.
+    pub(crate) fn warning_code(&self) -> Option<&'static str> {
+        match self {
+            Self::Standby | Self::Started { .. } => None,
+            Self::Retrying { .. } => Some("view_retrying"),
+            Self::Skipped { .. } => Some("view_skipped"),
+            Self::Shard { notice, .. } => notice.warning_code(),
+        }
+    }
 }
 
 impl fmt::Display for Notice {
@@ -35,6 +55,7 @@ impl fmt::Display for Notice {
             Self::Started { offset } => write!(f, "applying records from offset {offset}"),
             Self::Retrying { why } => write!(f, "{why}; retrying"),
             Self::Skipped { from, to } => write!(f, "records from offset {from} on were trimmed; continuing at {to}"),
+            Self::Shard { shard, notice } => write!(f, "shard {shard}: {notice}"),
         }
     }
 }
@@ -51,6 +72,24 @@ pub struct Comparison {
 
 impl Comparison {
     /// Returns `true` if every table has exactly the rows that the log produces.
+    #[must_use]
+    pub fn is_equal(&self) -> bool {
+        self.tables.iter().all(TableComparison::is_equal)
+    }
+}
+
+/// The result of [`TopicView::check`](super::TopicView::check).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TopicComparison {
+    /// The view's positions at the moment of the comparison, by shard number.
+    pub positions: BTreeMap<u32, Position>,
+    /// The result for each table, sorted by name.
+    pub tables: Vec<TableComparison>,
+}
+
+impl TopicComparison {
+    /// Returns `true` if every table has exactly the rows that the topic produces.
     #[must_use]
     pub fn is_equal(&self) -> bool {
         self.tables.iter().all(TableComparison::is_equal)

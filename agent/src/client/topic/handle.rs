@@ -131,6 +131,12 @@ impl Topic {
         &self.0.shards[self.next_index()]
     }
 
+    /// Returns the ids of the shards' logs, as [`Client::log_id`] reports them.
+    #[cfg(any(feature = "postgres", feature = "sqlite"))]
+    pub(crate) fn log_ids(&self) -> Vec<String> {
+        self.last_report().shards.iter().map(|shard| hex::encode(shard.log_id)).collect()
+    }
+
     pub(super) fn index_of(&self, key: &[u8]) -> usize {
         shard_index(key, self.0.shards.len() as u32) as usize
     }

@@ -4,6 +4,7 @@ use super::connection::{COMMIT, Connection};
 use crate::view::cursor::Cursor;
 use crate::view::database::{Failure, quoted};
 use serde::{Deserialize, Serialize};
+use tokio_postgres::Row;
 use tokio_postgres::error::SqlState;
 
 /// The first key of this program's advisory locks.
@@ -58,15 +59,25 @@ impl Connection {
         Ok(())
     }
 
-    pub(super) async fn cursor(&self, name: &str) -> Result<Option<Cursor>, Failure> {
-        let sql = format!("SELECT {} FROM {} WHERE name = $1", Cursor::COLUMNS, self.cursors());
-        let row = match async { self.tx.query_opt(&self.tx.prepare_cached(&sql).await?, &[&name]).await }.await {
-            Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => None,
-            row => row?,
+    pub(super) async fn cursor(&self, name: &str, shard: Option<u32>) -> Result<Option<Cursor>, Failure> {
+        Ok(self.select_cursors("name = $1", &Cursor::row(name, shard)).await?.pop())
+    }
+
+    pub(super) async fn all_cursors(&self, name: &str) -> Result<Vec<Cursor>, Failure> {
+        self.select_cursors(Cursor::ALL_ROWS, name).await
+    }
+
+    async fn select_cursors(&self, condition: &str, name: &str) -> Result<Vec<Cursor>, Failure> {
+        let sql = format!("SELECT {} FROM {} WHERE {condition}", Cursor::COLUMNS, self.cursors());
+        let rows = match async { self.tx.query(&self.tx.prepare_cached(&sql).await?, &[&name]).await }.await {
+            Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => Vec::new(),
+            rows => rows?,
         };
-        let Some(row) = row else { return Ok(None) };
-        let numbers = [row.try_get(2)?, row.try_get(3)?, row.try_get(4)?, row.try_get(5)?];
-        Ok(Some(Cursor::from_columns(row.try_get(0)?, row.try_get(1)?, numbers)))
+        let cursor = |row: &Row| {
+            let numbers = [row.try_get(3)?, row.try_get(4)?, row.try_get(5)?, row.try_get(6)?];
+            Ok(Cursor::from_columns(row.try_get(0)?, row.try_get(1)?, row.try_get(2)?, numbers))
+        };
+        rows.iter().map(cursor).collect()
     }
 
     /// Fails if the view exists in a later schema of the `search_path`. A second cursor would apply its records again.
@@ -85,13 +96,23 @@ impl Connection {
         Ok(())
     }
 
-    /// Inserts a cursor that owns no objects. Returns `false` if the view has a cursor already.
-    pub(super) async fn insert_cursor(&self, name: &str, cursor: &Cursor) -> Result<bool, Failure> {
-        let sql =
-            format!("INSERT INTO {} VALUES ($1, $2, $3, $4, $5, $6, $7, '[]') ON CONFLICT DO NOTHING", self.cursors());
-        let [offset, number, token, build] = cursor.numbers();
-        Ok(self.tx.execute(&sql, &[&name, &cursor.log_id, &cursor.stream, &offset, &number, &token, &build]).await?
-            == 1)
+    /// Inserts the cursors of a view that owns no objects, its own first. Returns `false` if the view exists already.
+    pub(super) async fn insert_cursors(&self, name: &str, cursors: &[Cursor]) -> Result<bool, Failure> {
+        let table = self.cursors();
+        let sql = format!("INSERT INTO {table} VALUES ($1, $2, $3, $4, $5, $6, $7, '[]') ON CONFLICT DO NOTHING");
+        for cursor in cursors {
+            let (row, [offset, number, token, build]) = (Cursor::row(name, cursor.shard), cursor.numbers());
+            let Cursor { log_id, stream, .. } = cursor;
+            if self.tx.execute(&sql, &[&row, log_id, stream, &offset, &number, &token, &build]).await? == 0 {
+                return Ok(false);
+            }
+            // The user may have removed an earlier view by deleting only its own row.
+            if cursor.shard.is_none() {
+                let sql = format!("DELETE FROM {table} WHERE {} AND name <> $1", Cursor::ALL_ROWS);
+                self.tx.execute(&sql, &[&name]).await?;
+            }
+        }
+        Ok(true)
     }
 
     pub(super) async fn objects_in(&self, schema: &str) -> Result<Vec<Object>, Failure> {

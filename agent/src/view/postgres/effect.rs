@@ -38,7 +38,7 @@ type Applying = Pin<Box<dyn Future<Output = Result<(), BoxError>> + Send>>;
 /// What records do to the database.
 #[derive(Clone)]
 pub(super) enum Effect {
-    DefaultTable,
+    DefaultTable { has_shard: bool },
     Mapping { schema: String, rules: Arc<Rules> },
     Handler { schema: String, apply: Arc<dyn Fn(Transaction, Vec<Item>) -> Applying + Send + Sync> },
 }
@@ -47,7 +47,13 @@ impl Effect {
     /// Returns the statements that create the tables of the view `name`.
     pub(super) fn schema(&self, name: &str) -> String {
         match self {
-            Self::DefaultTable => format!(
+            Self::DefaultTable { has_shard: true } => format!(
+                "CREATE TABLE {} (shard integer, \"offset\" bigint, time timestamptz NOT NULL, stream text NOT NULL, \
+                 key text, type text, headers jsonb NOT NULL, value jsonb, value_bytes bytea, \
+                 PRIMARY KEY (shard, \"offset\"))",
+                quoted(name)
+            ),
+            Self::DefaultTable { has_shard: false } => format!(
                 "CREATE TABLE {} (\"offset\" bigint PRIMARY KEY, time timestamptz NOT NULL, stream text NOT NULL, \
                  key text, type text, headers jsonb NOT NULL, value jsonb, value_bytes bytea)",
                 quoted(name)
@@ -70,7 +76,7 @@ impl Effect {
     pub(super) async fn apply(&self, tx: &Transaction, name: &str, batch: Vec<Item>) -> Result<(), Failure> {
         match self {
             _ if batch.is_empty() => Ok(()),
-            Self::DefaultTable => copy(tx, name, &batch).await,
+            Self::DefaultTable { has_shard } => copy(tx, name, *has_shard, &batch).await,
             Self::Mapping { rules, .. } => execute(tx, rules, &self.prepare(tx).await?, &batch).await,
             Self::Handler { apply, .. } => {
                 apply(tx.lend(), batch).await.map_err(classify)?;
@@ -83,13 +89,14 @@ impl Effect {
     }
 }
 
-async fn copy(tx: &Transaction, name: &str, batch: &[Item]) -> Result<(), Failure> {
-    let columns = "\"offset\", time, stream, key, type, headers, value, value_bytes";
+async fn copy(tx: &Transaction, name: &str, has_shard: bool, batch: &[Item]) -> Result<(), Failure> {
+    let shard = if has_shard { "shard, " } else { "" };
+    let columns = format!("{shard}\"offset\", time, stream, key, type, headers, value, value_bytes");
     let statement = tx.prepare_cached(&format!("COPY {} ({columns}) FROM STDIN (FORMAT binary)", quoted(name))).await?;
     let mut sink = pin!(tx.copy_in::<_, Bytes>(&statement).await?);
     let mut rows = BytesMut::from(COPY_HEADER);
     for item in batch {
-        encode_row(item, &mut rows);
+        encode_row(item, has_shard, &mut rows);
         if rows.len() >= COPY_CHUNK_BYTES {
             sink.send(rows.split().freeze()).await?;
             rows.reserve(2 * COPY_CHUNK_BYTES);
@@ -102,13 +109,14 @@ async fn copy(tx: &Transaction, name: &str, batch: &[Item]) -> Result<(), Failur
 }
 
 /// Appends a row of the default table in the binary `COPY` format.
-fn encode_row(item: &Item, rows: &mut BytesMut) {
+fn encode_row(item: &Item, has_shard: bool, rows: &mut BytesMut) {
     const JSONB_VERSION: &[u8] = &[1];
     let record = &item.stored.record;
     let (headers, json) = (json::headers(&record.headers), json::storable(&record.value));
     let label = |text: &'_ str| !text.is_empty();
     // Each column is whether it has a value, and the value in two parts.
-    let columns: [(bool, &[u8], &[u8]); 8] = [
+    let columns: [(bool, &[u8], &[u8]); 9] = [
+        (true, &[], &item.shard.to_be_bytes()),
         (true, &[], &item.offset.to_be_bytes()),
         (true, &[], &item.time.saturating_sub(EPOCH_MICROS).to_be_bytes()),
         (true, &[], record.stream.as_bytes()),
@@ -118,8 +126,9 @@ fn encode_row(item: &Item, rows: &mut BytesMut) {
         (json.is_some(), JSONB_VERSION, &record.value),
         (json.is_none(), &[], &record.value),
     ];
+    let columns = &columns[usize::from(!has_shard)..];
     rows.put_i16(columns.len() as i16);
-    for (has_value, prefix, bytes) in columns {
+    for &(has_value, prefix, bytes) in columns {
         if has_value {
             rows.put_i32((prefix.len() + bytes.len()) as i32);
             rows.put_slice(prefix);

@@ -10,6 +10,9 @@ use crate::view::error::causes;
 use futures_util::future::try_join;
 use tokio_postgres::types::ToSql;
 
+/// The condition for a cursor that may be claimed, given its name, a build and a token.
+const CLAIMABLE: &str = "name = $1 AND build = $2 AND token <= $3";
+
 pub(super) struct LiveTables {
     connection: Connection,
     effect: Effect,
@@ -37,18 +40,22 @@ async fn diagnose(tx: &Transaction, failure: Failure) -> Failure {
 }
 
 impl Live for LiveTables {
-    fn cursor(&mut self) -> Operation<'_, Option<Cursor>> {
-        Box::pin(self.connection.watch(self.connection.cursor(&self.name)))
+    fn cursor(&mut self, shard: Option<u32>) -> Operation<'_, Option<Cursor>> {
+        Box::pin(self.connection.watch(self.connection.cursor(&self.name, shard)))
     }
 
-    fn create(&mut self, cursor: Cursor) -> Operation<'_, ()> {
+    fn cursors(&mut self) -> Operation<'_, Vec<Cursor>> {
+        Box::pin(self.connection.watch(self.connection.all_cursors(&self.name)))
+    }
+
+    fn create(&mut self, cursors: Vec<Cursor>) -> Operation<'_, ()> {
         let Self { connection, effect, name } = &*self;
         Box::pin(connection.watch(async move {
             connection.refuse_hidden_cursor(name).await?;
             connection.create_cursors().await?;
             // The snapshot hides what other sessions create meanwhile, so every new object is the view's.
             connection.tx.batch_execute("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
-            if connection.insert_cursor(name, &cursor).await? {
+            if connection.insert_cursors(name, &cursors).await? {
                 let before = connection.objects_in(&connection.schema).await?;
                 connection.tx.batch_execute(&effect.schema(name)).await?;
                 effect.prepare(&connection.tx).await?;
@@ -60,20 +67,29 @@ impl Live for LiveTables {
         }))
     }
 
-    fn claim(&mut self, build: u64, token: u64) -> Operation<'_, ()> {
-        let Self { connection, effect, name } = &*self;
+    fn evict(&mut self, claim: Cursor) -> Operation<'_, ()> {
+        let Self { connection, name, .. } = &*self;
         Box::pin(connection.watch(async move {
-            let (cursors, condition) = (connection.cursors(), "name = $1 AND build = $2 AND token <= $3");
-            let values: [&(dyn ToSql + Sync); 3] = [name, &build.cast_signed(), &token.cast_signed()];
             // A previous owner that is paused or cut off in a transaction would hold the cursor's lock indefinitely.
             // The row's `xmax` identifies that transaction.
-            let evict = format!(
+            let sql = format!(
                 "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = current_user \
                  AND application_name = current_setting('application_name') \
-                 AND backend_xid = (SELECT xmax FROM {cursors} WHERE {condition})"
+                 AND backend_xid = (SELECT xmax FROM {} WHERE {CLAIMABLE})",
+                connection.cursors()
             );
-            connection.tx.execute(&evict, &values).await?;
-            connection.tx.execute(&format!("UPDATE {cursors} SET token = $3 WHERE {condition}"), &values).await?;
+            let [.., token, build] = claim.numbers();
+            connection.tx.execute(&sql, &[&Cursor::row(name, claim.shard), &build, &token]).await?;
+            Ok(())
+        }))
+    }
+
+    fn claim(&mut self, claim: Cursor) -> Operation<'_, ()> {
+        let Self { connection, effect, name } = &*self;
+        Box::pin(connection.watch(async move {
+            let sql = format!("UPDATE {} SET token = $3 WHERE {CLAIMABLE}", connection.cursors());
+            let [.., token, build] = claim.numbers();
+            connection.tx.execute(&sql, &[&Cursor::row(name, claim.shard), &build, &token]).await?;
             effect.prepare(&connection.tx).await.map(drop)
         }))
     }
@@ -88,8 +104,9 @@ impl Live for LiveTables {
                 connection.cursors()
             );
             let (statement, [offset, _, token, build]) = (tx.prepare_cached(&sql).await?, from.numbers());
+            let row = Cursor::row(name, from.shard);
             let values: [&(dyn ToSql + Sync); 6] =
-                [&to.offset.cast_signed(), &to.number.cast_signed(), name, &offset, &token, &build];
+                [&to.offset.cast_signed(), &to.number.cast_signed(), &row, &offset, &token, &build];
             // Both requests are sent at once, in this order.
             let ((), advanced) = try_join(tx.batch_execute("BEGIN"), tx.execute(&statement, &values)).await?;
             if advanced == 1

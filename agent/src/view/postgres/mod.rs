@@ -46,7 +46,7 @@ impl Postgres {
     /// # Errors
     /// Fails if the URL is invalid, or a certificate file cannot be read. The error never contains the password.
     pub fn new(url: &str) -> Result<Self, ViewError> {
-        Ok(Self { server: Server::parse(url)?, effect: Effect::DefaultTable })
+        Ok(Self { server: Server::parse(url)?, effect: Effect::DefaultTable { has_shard: false } })
     }
 
     /// Sets the password, in place of one from the URL or from `PGPASSWORD`.
@@ -91,7 +91,15 @@ impl From<Postgres> for Database {
 
 impl Driver for Postgres {
     fn has_default_table(&self) -> bool {
-        matches!(self.effect, Effect::DefaultTable)
+        matches!(self.effect, Effect::DefaultTable { .. })
+    }
+
+    fn for_topic(&self) -> Database {
+        let mut database = self.clone();
+        if let Effect::DefaultTable { has_shard } = &mut database.effect {
+            *has_shard = true;
+        }
+        database.into()
     }
 
     fn connect<'a>(&'a self, name: &'a str) -> Operation<'a, Box<dyn Live>> {

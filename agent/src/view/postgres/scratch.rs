@@ -127,7 +127,7 @@ impl ScratchTables {
         Ok(TableComparison::new(unquoted.replace("\"\"", "\""), rows, differences))
     }
 
-    async fn replace_live(&self, cursor: &Cursor) -> Result<(), Failure> {
+    async fn replace_live(&self, cursors: &[Cursor]) -> Result<(), Failure> {
         let Self { connection, name, schema, .. } = self;
         let tx = &connection.tx;
         self.refuse_foreign_writes().await?;
@@ -153,8 +153,8 @@ impl ScratchTables {
         for statement in settings {
             tx.batch_execute(&statement).await?;
         }
-        tx.execute(&format!("DELETE FROM {} WHERE name = $1", connection.cursors()), &[name]).await?;
-        if !connection.insert_cursor(name, cursor).await? {
+        tx.execute(&format!("DELETE FROM {} WHERE {}", connection.cursors(), Cursor::ALL_ROWS), &[name]).await?;
+        if !connection.insert_cursors(name, cursors).await? {
             return Err(Failure::temporary("another process has created the view during the rebuild"));
         }
         connection.set_owned_objects(name, &new).await?;
@@ -200,7 +200,7 @@ impl Scratch for ScratchTables {
         }))
     }
 
-    fn freeze(&mut self) -> Operation<'_, Option<Cursor>> {
+    fn freeze(&mut self) -> Operation<'_, Vec<Cursor>> {
         self.is_frozen = true;
         let Self { connection, name, purpose, .. } = &*self;
         Box::pin(connection.watch(async move {
@@ -208,10 +208,11 @@ impl Scratch for ScratchTables {
                 connection.tx.batch_execute("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
             } else {
                 connection.tx.batch_execute("BEGIN ISOLATION LEVEL READ COMMITTED").await?;
-                let lock = format!("SELECT FROM {} WHERE name = $1 FOR UPDATE", connection.cursors());
+                let lock =
+                    format!("SELECT FROM {} WHERE {} ORDER BY name FOR UPDATE", connection.cursors(), Cursor::ALL_ROWS);
                 connection.tx.execute(&lock, &[name]).await?;
             }
-            connection.cursor(name).await
+            connection.all_cursors(name).await
         }))
     }
 
@@ -230,9 +231,9 @@ impl Scratch for ScratchTables {
         }))
     }
 
-    fn swap(&mut self, cursor: Cursor) -> Operation<'_, ()> {
+    fn swap(&mut self, cursors: Vec<Cursor>) -> Operation<'_, ()> {
         let this = &*self;
-        Box::pin(this.connection.watch(async move { this.replace_live(&cursor).await }))
+        Box::pin(this.connection.watch(async move { this.replace_live(&cursors).await }))
     }
 
     fn discard(&mut self) -> Operation<'_, ()> {

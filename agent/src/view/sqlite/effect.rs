@@ -19,7 +19,7 @@ type Apply = dyn Fn(&Connection, &[Item]) -> Result<(), BoxError> + Send + Sync;
 /// What records do to the database.
 #[derive(Clone)]
 pub(super) enum Effect {
-    DefaultTable,
+    DefaultTable { has_shard: bool },
     Mapping { schema: String, rules: Arc<Rules> },
     Handler { schema: String, apply: Arc<Apply> },
 }
@@ -29,7 +29,13 @@ impl Effect {
     pub(super) fn schema(&self, name: &str) -> String {
         match self {
             // `value` has no type, so SQLite never converts it.
-            Self::DefaultTable => format!(
+            Self::DefaultTable { has_shard: true } => format!(
+                "CREATE TABLE {} (shard INTEGER NOT NULL, \"offset\" INTEGER NOT NULL, time TEXT NOT NULL, \
+                 stream TEXT NOT NULL, key TEXT, type TEXT, headers TEXT NOT NULL, value NOT NULL, \
+                 PRIMARY KEY (shard, \"offset\"))",
+                quoted(name)
+            ),
+            Self::DefaultTable { has_shard: false } => format!(
                 "CREATE TABLE {} (\"offset\" INTEGER PRIMARY KEY, time TEXT NOT NULL, stream TEXT NOT NULL, \
                  key TEXT, type TEXT, headers TEXT NOT NULL, value NOT NULL)",
                 quoted(name)
@@ -48,7 +54,7 @@ impl Effect {
     pub(super) fn apply(&self, connection: &Connection, name: &str, batch: &[Item]) -> Result<(), Failure> {
         match self {
             _ if batch.is_empty() => Ok(()),
-            Self::DefaultTable => insert(connection, name, batch),
+            Self::DefaultTable { has_shard } => insert(connection, name, *has_shard, batch),
             Self::Mapping { rules, .. } => {
                 let mut prepared = self.prepare(connection)?;
                 batch.iter().try_for_each(|item| execute(rules, &mut prepared, item).map_err(|e| e.at(item.offset)))
@@ -58,20 +64,27 @@ impl Effect {
     }
 }
 
-fn insert(connection: &Connection, name: &str, batch: &[Item]) -> Result<(), Failure> {
+fn insert(connection: &Connection, name: &str, has_shard: bool, batch: &[Item]) -> Result<(), Failure> {
     let (many, rest) = batch.split_at(batch.len() - batch.len() % ROWS_PER_INSERT);
-    insert_rows(connection, name, many, ROWS_PER_INSERT)?;
-    insert_rows(connection, name, rest, 1)
+    insert_rows(connection, name, has_shard, many, ROWS_PER_INSERT)?;
+    insert_rows(connection, name, has_shard, rest, 1)
 }
 
 /// Inserts `items` into the default table, with `rows` in each statement.
-fn insert_rows(connection: &Connection, name: &str, items: &[Item], rows: usize) -> Result<(), Failure> {
+fn insert_rows(
+    connection: &Connection,
+    name: &str,
+    has_shard: bool,
+    items: &[Item],
+    rows: usize,
+) -> Result<(), Failure> {
     let Some(first) = items.first() else { return Ok(()) };
+    let (shard, row) = if has_shard { ("shard, ", "(?, ?, ?, ?, ?, ?, ?, ?)") } else { ("", "(?, ?, ?, ?, ?, ?, ?)") };
     // `OR FAIL` saves the journal that could undo a part of a statement. A failure rolls back the whole batch anyway.
     let mut statement = connection.prepare_cached(&format!(
-        "INSERT OR FAIL INTO {} (\"offset\", time, stream, key, type, headers, value) VALUES {}",
+        "INSERT OR FAIL INTO {} ({shard}\"offset\", time, stream, key, type, headers, value) VALUES {}",
         quoted(name),
-        vec!["(?, ?, ?, ?, ?, ?, ?)"; rows].join(", ")
+        vec![row; rows].join(", ")
     ))?;
     let (mut micros, mut time) = (first.time, timestamp(first.time));
     for chunk in items.chunks(rows) {
@@ -81,6 +94,7 @@ fn insert_rows(connection: &Connection, name: &str, items: &[Item], rows: usize)
             }
             let record = &item.stored.record;
             let values = [
+                Value::Integer(item.shard.into()),
                 Value::Integer(item.offset.cast_signed()),
                 Value::label(&time),
                 Value::label(&record.stream),
@@ -89,6 +103,7 @@ fn insert_rows(connection: &Connection, name: &str, items: &[Item], rows: usize)
                 Value::Text(json::headers(&record.headers)),
                 json::storable(&record.value).map_or(Value::Bytes(&record.value), Value::label),
             ];
+            let values = &values[usize::from(!has_shard)..];
             for (position, value) in (row * values.len() + 1..).zip(values) {
                 statement.raw_bind_parameter(position, value)?;
             }

@@ -4,7 +4,7 @@ use crate::limits::printable;
 use crate::view::cursor::Cursor;
 use crate::view::database::{Failure, Operation};
 use crate::view::error::{BoxError, causes};
-use rusqlite::{Connection, Error, ErrorCode, OptionalExtension, ffi, params};
+use rusqlite::{Connection, Error, ErrorCode, ffi, params};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -80,33 +80,53 @@ pub(super) fn configure(connection: &Connection) -> Result<(), Failure> {
     Ok(connection.execute_batch("PRAGMA synchronous = FULL")?)
 }
 
-/// Reads the cursor of the view `name` from the attached database `database`.
-pub(super) fn cursor(connection: &Connection, database: &str, name: &str) -> Result<Option<Cursor>, Failure> {
-    let exists = format!("SELECT 1 FROM {database}.sqlite_schema WHERE name = 'quorate_views'");
-    if !connection.prepare_cached(&exists)?.exists([])? {
-        return Ok(None);
-    }
-    let sql = format!("SELECT {} FROM {database}.quorate_views WHERE name = ?1", Cursor::COLUMNS);
-    let cursor = connection.prepare_cached(&sql)?.query_row([name], |row| {
-        Ok(Cursor::from_columns(row.get(0)?, row.get(1)?, [row.get(2)?, row.get(3)?, row.get(4)?, row.get(5)?]))
-    });
-    Ok(cursor.optional()?)
+/// Reads one cursor of the view `name` from the main database.
+pub(super) fn cursor(connection: &Connection, name: &str, shard: Option<u32>) -> Result<Option<Cursor>, Failure> {
+    Ok(select_cursors(connection, "main", "name = $1", &Cursor::row(name, shard))?.pop())
 }
 
-/// Stores the cursor of the view `name` and the objects that it owns.
-pub(super) fn put_cursor(
+/// Reads all cursors of the view `name` from the attached database `database`.
+pub(super) fn cursors(connection: &Connection, database: &str, name: &str) -> Result<Vec<Cursor>, Failure> {
+    select_cursors(connection, database, Cursor::ALL_ROWS, name)
+}
+
+fn select_cursors(
+    connection: &Connection,
+    database: &str,
+    condition: &str,
+    name: &str,
+) -> Result<Vec<Cursor>, Failure> {
+    let exists = format!("SELECT 1 FROM {database}.sqlite_schema WHERE name = 'quorate_views'");
+    if !connection.prepare_cached(&exists)?.exists([])? {
+        return Ok(Vec::new());
+    }
+    let sql = format!("SELECT {} FROM {database}.quorate_views WHERE {condition}", Cursor::COLUMNS);
+    let mut statement = connection.prepare_cached(&sql)?;
+    let cursors = statement.query_map([name], |row| {
+        let numbers = [row.get(3)?, row.get(4)?, row.get(5)?, row.get(6)?];
+        Ok(Cursor::from_columns(&row.get::<_, String>(0)?, row.get(1)?, row.get(2)?, numbers))
+    })?;
+    Ok(cursors.collect::<Result<_, _>>()?)
+}
+
+/// Replaces all cursors of the view `name`, and stores the objects that it owns.
+pub(super) fn put_cursors(
     connection: &Connection,
     name: &str,
-    cursor: &Cursor,
+    cursors: &[Cursor],
     objects: &[Object],
 ) -> Result<(), Failure> {
     let objects = serde_json::to_string(objects).map_err(Failure::permanent)?;
-    let [offset, number, token, build] = cursor.numbers();
     connection.execute_batch(&format!("CREATE TABLE IF NOT EXISTS quorate_views {}", Cursor::TABLE))?;
-    connection.execute(
-        "INSERT OR REPLACE INTO quorate_views VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)",
-        params![name, cursor.log_id, cursor.stream, offset, number, token, build, objects],
-    )?;
+    connection.execute(&format!("DELETE FROM quorate_views WHERE {}", Cursor::ALL_ROWS), [name])?;
+    for cursor in cursors {
+        let (row, [offset, number, token, build]) = (Cursor::row(name, cursor.shard), cursor.numbers());
+        let objects = if cursor.shard.is_none() { objects.as_str() } else { "[]" };
+        connection.execute(
+            "INSERT INTO quorate_views VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)",
+            params![row, cursor.log_id, cursor.stream, offset, number, token, build, objects],
+        )?;
+    }
     Ok(())
 }
 

@@ -32,6 +32,19 @@ impl LiveTables {
         Ok(Self(Blocking::new(state)))
     }
 
+    /// Runs `call` with the connection and the view's name. Returns an empty result if the file does not exist.
+    fn read<R: Default + Send + 'static>(
+        &self,
+        call: impl FnOnce(&Connection, &str) -> Result<R, Failure> + Send + 'static,
+    ) -> Operation<'_, R> {
+        Box::pin(async move {
+            if self.0.run(|state| Ok(state.connection.is_none() && !state.path.exists())).await? {
+                return Ok(R::default());
+            }
+            self.run(|connection, _, name| call(connection, name)).await
+        })
+    }
+
     /// Runs `call` with the connection, the effect and the view's name.
     fn run<R: Send + 'static>(
         &self,
@@ -55,37 +68,36 @@ fn begin(connection: &Connection) -> rusqlite::Result<Transaction<'_>> {
 }
 
 impl Live for LiveTables {
-    fn cursor(&mut self) -> Operation<'_, Option<Cursor>> {
-        let this = &*self;
-        Box::pin(async move {
-            if this.0.run(|state| Ok(state.connection.is_none() && !state.path.exists())).await? {
-                return Ok(None);
-            }
-            this.run(|connection, _, name| file::cursor(connection, "main", name)).await
-        })
+    fn cursor(&mut self, shard: Option<u32>) -> Operation<'_, Option<Cursor>> {
+        self.read(move |connection, name| file::cursor(connection, name, shard))
     }
 
-    fn create(&mut self, cursor: Cursor) -> Operation<'_, ()> {
+    fn cursors(&mut self) -> Operation<'_, Vec<Cursor>> {
+        self.read(|connection, name| file::cursors(connection, "main", name))
+    }
+
+    fn create(&mut self, cursors: Vec<Cursor>) -> Operation<'_, ()> {
         self.run(move |connection, effect, name| {
             file::configure(connection)?;
             let tx = begin(connection)?;
-            if file::cursor(&tx, "main", name)?.is_none() {
+            if file::cursor(&tx, name, None)?.is_none() {
                 let before = file::objects(&tx)?;
                 tx.execute_batch(&effect.schema(name))?;
                 effect.prepare(&tx)?;
                 let mut objects = file::objects(&tx)?;
                 objects.retain(|object| !before.contains(object));
-                file::put_cursor(&tx, name, &cursor, &objects)?;
+                file::put_cursors(&tx, name, &cursors, &objects)?;
             }
             Ok(tx.commit()?)
         })
     }
 
-    fn claim(&mut self, build: u64, token: u64) -> Operation<'_, ()> {
+    fn claim(&mut self, claim: Cursor) -> Operation<'_, ()> {
         self.run(move |connection, effect, name| {
             file::configure(connection)?;
             let sql = "UPDATE quorate_views SET token = ?3 WHERE name = ?1 AND build = ?2 AND token <= ?3";
-            connection.execute(sql, params![name, build.cast_signed(), token.cast_signed()])?;
+            let [.., token, build] = claim.numbers();
+            connection.execute(sql, params![Cursor::row(name, claim.shard), build, token])?;
             effect.prepare(connection).map(drop)
         })
     }
@@ -95,8 +107,8 @@ impl Live for LiveTables {
             let tx = begin(connection)?;
             let sql = "UPDATE quorate_views SET next_offset = ?1, number = ?2 \
                 WHERE name = ?3 AND next_offset = ?4 AND token = ?5 AND build = ?6";
-            let [offset, _, token, build] = from.numbers();
-            let values = params![to.offset.cast_signed(), to.number.cast_signed(), name, offset, token, build];
+            let (row, [offset, _, token, build]) = (Cursor::row(name, from.shard), from.numbers());
+            let values = params![to.offset.cast_signed(), to.number.cast_signed(), row, offset, token, build];
             if tx.prepare_cached(sql)?.execute(values)? != 1 {
                 return Ok(false);
             }

@@ -35,7 +35,7 @@ impl Sqlite {
     /// Uses the file at `path`. The view creates it if necessary, and puts it into WAL mode, so that other connections
     /// can read while the view writes.
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self { path: path.into(), effect: Effect::DefaultTable }
+        Self { path: path.into(), effect: Effect::DefaultTable { has_shard: false } }
     }
 
     /// Applies records with the statements of `mapping`.
@@ -69,7 +69,15 @@ impl From<Sqlite> for Database {
 
 impl Driver for Sqlite {
     fn has_default_table(&self) -> bool {
-        matches!(self.effect, Effect::DefaultTable)
+        matches!(self.effect, Effect::DefaultTable { .. })
+    }
+
+    fn for_topic(&self) -> Database {
+        let mut database = self.clone();
+        if let Effect::DefaultTable { has_shard } = &mut database.effect {
+            *has_shard = true;
+        }
+        database.into()
     }
 
     fn connect<'a>(&'a self, name: &'a str) -> Operation<'a, Box<dyn Live>> {

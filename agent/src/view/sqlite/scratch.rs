@@ -79,7 +79,7 @@ impl Replay {
         Ok(self.scratch.execute_batch("RELEASE batch")?)
     }
 
-    fn freeze(&self) -> Result<Option<Cursor>, Failure> {
+    fn freeze(&self) -> Result<Vec<Cursor>, Failure> {
         let (connection, begin, database) = match &self.writer {
             Some(writer) => (writer, "BEGIN IMMEDIATE", "main"),
             None => (&self.scratch, "BEGIN", "live"),
@@ -87,7 +87,7 @@ impl Replay {
         // Keep waiting for the lock, because a failure would repeat the whole replay.
         connection.busy_timeout(Duration::from_secs(30))?;
         connection.execute_batch(begin)?;
-        file::cursor(connection, database, &self.name)
+        file::cursors(connection, database, &self.name)
     }
 
     /// Returns the names of the replayed tables of these kinds: `table`, `virtual` or `shadow`.
@@ -125,9 +125,9 @@ impl Replay {
     }
 
     /// Replaces the live objects, within the transaction that [`freeze`](Self::freeze) has begun.
-    fn swap(&self, cursor: &Cursor) -> Result<(), Failure> {
+    fn swap(&self, cursors: &[Cursor]) -> Result<(), Failure> {
         let writer = self.writer.as_ref().ok_or_else(|| Failure::permanent("a check cannot replace tables"))?;
-        if file::cursor(writer, "main", &self.name)?.is_some() {
+        if file::cursor(writer, &self.name, None)?.is_some() {
             let sql = "SELECT objects FROM quorate_views WHERE name = ?1";
             let owned: String = writer.query_row(sql, [&self.name], |row| row.get(0))?;
             let owned: Vec<Object> = serde_json::from_str(&owned).map_err(Failure::permanent)?;
@@ -151,7 +151,7 @@ impl Replay {
         for object in new.iter().filter(|object| object.kind != "table") {
             writer.execute_batch(&self.definition(object)?)?;
         }
-        file::put_cursor(writer, &self.name, cursor, &new)?;
+        file::put_cursors(writer, &self.name, cursors, &new)?;
         Ok(writer.execute_batch("COMMIT")?)
     }
 
@@ -214,7 +214,7 @@ impl Scratch for ScratchTables {
         self.run(move |replay| replay.apply(&batch))
     }
 
-    fn freeze(&mut self) -> Operation<'_, Option<Cursor>> {
+    fn freeze(&mut self) -> Operation<'_, Vec<Cursor>> {
         self.run(Replay::freeze)
     }
 
@@ -222,8 +222,8 @@ impl Scratch for ScratchTables {
         self.run(|replay| replay.tables(["table", "virtual"])?.into_iter().map(|name| replay.compare(name)).collect())
     }
 
-    fn swap(&mut self, cursor: Cursor) -> Operation<'_, ()> {
-        self.run(move |replay| replay.swap(&cursor))
+    fn swap(&mut self, cursors: Vec<Cursor>) -> Operation<'_, ()> {
+        self.run(move |replay| replay.swap(&cursors))
     }
 
     fn discard(&mut self) -> Operation<'_, ()> {
