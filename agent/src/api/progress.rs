@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 /// The minimum feature level (cluster-wide format version) at which leaders store how far a producer has read its
 /// input.
-#[cfg(any(feature = "node", feature = "cli"))]
+#[cfg(any(feature = "node", feature = "client"))]
 pub(crate) const LEVEL_PROGRESS: u32 = 5;
 /// The maximum number of producer names in one lookup. With names of 256 bytes, the request stays below 70 KiB.
-#[cfg(any(feature = "node", feature = "cli"))]
+#[cfg(any(feature = "node", feature = "client"))]
 pub(crate) const LOOKUP_NAMES_MAX: usize = 256;
 
 /// The prefix of an input that a producer has read, described by its line count and its hash. The default value means
@@ -26,7 +26,7 @@ pub(crate) struct Progress {
 impl Progress {
     /// Adds `line` to the line count and the hash of the input read so far. The hash is stored in the replicated log,
     /// so the way it is computed must never change.
-    #[cfg(feature = "cli")]
+    #[cfg(feature = "client")]
     pub(crate) fn advance(&mut self, line: &[u8]) {
         use xxhash_rust::xxh3::xxh3_128;
         self.hash = xxh3_128([self.hash.to_le_bytes(), xxh3_128(line).to_le_bytes()].as_flattened());

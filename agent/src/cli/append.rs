@@ -7,6 +7,7 @@ mod encoding;
 mod input;
 mod lines;
 mod printed;
+mod rerun;
 mod topic;
 
 use super::find::{self, AgentTarget};
@@ -222,7 +223,7 @@ pub(crate) async fn run(global: &Global, mut args: AppendArgs, ui: &Ui) -> Resul
         Logs::One(log) => append_to_log(&log, args, values, format, ui).await?,
         Logs::Topic(shards) => match choose_shard(&shards, &args, &values)? {
             Some(shard) => append_to_log(&shard, args, values, format, ui).await?,
-            None => topic::append(shards.topic(), format, ui).await?,
+            None => topic::append(shards.topic(), format, args.id.as_deref(), ui).await?,
         },
     }
     client.close().await;
@@ -282,9 +283,8 @@ fn choose_shard(shards: &Shards, args: &AppendArgs, values: &Values) -> Result<O
         _ if !args.preconditions().is_empty() => refuse("a condition holds within one shard"),
         (Values::One(_), Some(id)) => Ok(Some(topic.of_id(id).clone())),
         (Values::One(_), None) => Ok(Some(topic.next_shard().clone())),
-        (Values::Stdin, Some(_)) => refuse("--id counts the appended lines within one shard"),
-        (Values::Stdin, None) if args.batch > 1 => refuse("--batch is atomic within one shard"),
-        (Values::Stdin, None) => Ok(None),
+        (Values::Stdin, _) if args.batch > 1 => refuse("--batch is atomic within one shard"),
+        (Values::Stdin, _) => Ok(None),
     }
 }
 

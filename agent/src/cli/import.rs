@@ -1,8 +1,10 @@
 //! `quorate import`: idempotently appends the records of a file in the format of `quorate export`.
 //!
 //! For each input, the log stores the length and hash of the part that has been imported so far. If the command is run
-//! again, it verifies that this part is unchanged, skips it and appends the rest.
+//! again, it verifies that this part is unchanged, skips it and appends the rest. In a topic, each shard stores how
+//! far it has the input.
 
+mod destination;
 mod file;
 mod imported;
 mod line;
@@ -10,16 +12,19 @@ mod plan;
 mod reader;
 pub(super) mod source;
 
+use super::backlog::Backlog;
 use super::machine_streams::MachineStreams;
 use super::output::{CliError, Exit, Outcome, Ui, records, thousands};
-use super::resume::{Prefix, warn_skipped};
-use super::target::OneLog;
+use super::resume::{Prefixes, warn_skipped};
+use super::shards::join_all;
+use super::target::Target;
 use super::{Global, find};
 use crate::api::pins::{EVENTS, SNAPSHOTS};
-use crate::client::{Client, InputWriter, Pending, Stopped};
+use crate::client::{InputWriter, Pending, Stopped};
 use crate::events::EVENTS_STREAM;
 use crate::limits::{check_id, check_stream, printable};
 use clap::Args;
+use destination::Destination;
 use file::{CheckedFile, blocking};
 use imported::Imported;
 use plan::Plan;
@@ -35,8 +40,7 @@ use tokio::sync::mpsc;
 /// Maximum number of messages queued between the reader thread and the writer.
 const READ_AHEAD: usize = 4;
 const RETRY_HINT: &str = "run the same command again: it skips the records that are in the log";
-const OTHER_SHARD_HINT: &str = "an import does not route records by key: import the export of one shard into the same \
-    shard of a topic with as many shards, or append keys and values as lines, with --topic and --key-separator";
+const OTHER_SHARD_HINT: &str = "give --topic without --shard, so that each record goes to the shard of its key";
 
 /// Arguments of `quorate import`.
 #[derive(Debug, Args)]
@@ -53,7 +57,7 @@ pub(crate) struct ImportArgs {
     #[arg(long, env = "QUORATE_STREAM", hide_env = true, value_name = "STREAM")]
     stream: Option<String>,
     #[command(flatten)]
-    log: OneLog,
+    target: Target,
 }
 
 #[derive(Serialize)]
@@ -77,39 +81,48 @@ pub(super) async fn run(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(
     let has_id = id.is_some();
     let valid = id.map_or(Ok(()), |id| check_id("id", id)).and(args.stream.as_deref().map_or(Ok(()), check_stream));
     valid.map_err(|e| CliError::new(Exit::Usage, e.to_string(), "nothing was appended; correct it"))?;
-    args.log
-        .prepare("an import stores its progress in one shard; this version has no producer for a whole topic", ui)?;
+    ui.set_shard(args.target.shard.unwrap_or(0));
     let input = open(&args.file, has_id, &selection)?;
-    let client = args.log.resolve(&find::client_with_ids(global, ui)?).await?;
+    let client = find::client_with_ids(global, ui)?;
+    let destination = Destination::from(args.target.resolve(&client, ui).await?);
     let file = if let Input::File(file) = &input { Some(&**file) } else { None };
-    if let Some(file) = file {
-        let status = client.status().await.map_err(find::idempotent_error)?;
-        let value_max = usize::try_from(status.record_bytes_max).unwrap_or(usize::MAX);
-        file.check_values(&selection, value_max).map_err(|error| in_file(&args.file, error))?;
-        refuse_reserved_streams(&client, file, &selection).await?;
+    let (is_topic, mut value_max) = (destination.logs().len() > 1, usize::MAX);
+    if file.is_some() || is_topic {
+        let limits = destination.each(async |_, log| Ok(log.status().await?.record_bytes_max)).await?;
+        value_max = limits.into_iter().min().and_then(|max| usize::try_from(max).ok()).unwrap_or(usize::MAX);
     }
-    let Plan { producer, imported } = plan::plan(&client, id, file, &selection).await?;
+    if let Some(file) = file {
+        file.check_values(&selection, value_max).map_err(|error| in_file(&args.file, error))?;
+        refuse_reserved_streams(&destination, file, &selection).await?;
+    }
+    let Plan { producers, route, has_pieces, imported } = plan::plan(&destination, id, file, &selection).await?;
     // Records from earlier imports must be verified before anything is appended. Normally they form a prefix of the
     // file, which the reader thread verifies before it sends anything. If an earlier import covered only one stream,
-    // that stream's records are interleaved with new ones, so verify them in a separate pass.
-    if let Some(file) = file.filter(|_| selection.0.is_none() && imported.has_stream_parts()) {
+    // that stream's records are interleaved with new ones, so verify them in a separate pass. The same holds if
+    // shards have stopped at different records. A pipe has no second pass, so its new records wait in a backlog.
+    let backlog = (is_topic && file.is_none()).then(Backlog::default);
+    if let Some(file) = file.filter(|_| is_topic || selection.0.is_none() && imported.has_stream_parts()) {
         let (source, imported) = (file.pass()?, imported.clone());
         blocking(move || verify(source, imported, has_id)).await?;
     }
+    if let Some(file) = file.filter(|_| is_topic && has_pieces && selection.0.is_none()) {
+        let (source, imported) = (file.pass()?, imported.clone());
+        blocking(move || require_imported(source, imported)).await?;
+    }
     let mut importer = Importer {
-        client: &client,
+        destination: &destination,
         ui,
         selection: selection.clone(),
         prefixes: imported.prefixes().to_vec(),
         has_id,
         is_pipe: file.is_none(),
         in_flight: VecDeque::new(),
-        acknowledged: 0,
+        acknowledged: vec![0; producers.len()],
         skipped: 0,
         excluded: 0,
     };
     let (sender, messages) = mpsc::channel(READ_AHEAD);
-    let reader = Reader::new(move |message| sender.blocking_send(message).is_ok());
+    let reader = Reader::new(route, value_max, backlog, move |message| sender.blocking_send(message).is_ok());
     // Read the input on a detached thread, because a read from a pipe cannot be cancelled. The thread ends with the
     // process.
     drop(match input {
@@ -119,7 +132,7 @@ pub(super) async fn run(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(
         }
         Input::Pipe(pipe) => std::thread::spawn(move || reader.run(Source::new(pipe), &selection, imported, has_id)),
     });
-    let appended = importer.run(messages, client.input_writer(producer)).await?;
+    let appended = importer.run(messages, destination.writers(producers)).await?;
     client.close().await;
     if ui.is_json() {
         return ui.json(&ImportObject { v: 1, records: appended, skipped: importer.skipped });
@@ -131,7 +144,11 @@ pub(super) async fn run(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(
 
 /// Fails if the import would append to the events or snapshots of a state machine. The leader would refuse those
 /// records only after it has appended the ones before them.
-async fn refuse_reserved_streams(client: &Client, file: &CheckedFile, selection: &Selection) -> Result<(), CliError> {
+async fn refuse_reserved_streams(
+    destination: &Destination,
+    file: &CheckedFile,
+    selection: &Selection,
+) -> Result<(), CliError> {
     let may_be_reserved = |stream: &&String| stream.ends_with(EVENTS) || stream.ends_with(SNAPSHOTS);
     let mut streams = file
         .streams
@@ -142,8 +159,10 @@ async fn refuse_reserved_streams(client: &Client, file: &CheckedFile, selection:
     if streams.peek().is_none() {
         return Ok(());
     }
-    let machines = MachineStreams::read(client).await.map_err(find::idempotent_error)?;
-    let Some(stream) = streams.find(|stream| machines.is_reserved(stream)) else { return Ok(()) };
+    let machines = destination.each(async |_, log| MachineStreams::read(log).await).await?;
+    let Some(stream) = streams.find(|stream| machines.iter().any(|of_log| of_log.is_reserved(stream))) else {
+        return Ok(());
+    };
     let what = format!("the file has records of {stream}, to which only the replicas of a state machine may append");
     let hint = "nothing was appended; import the other streams with --stream, or copy a machine with `quorate backup`";
     Err(CliError::new(Exit::Refused, what, hint).outcome(Outcome::NotApplied))
@@ -182,42 +201,62 @@ fn verify(mut source: Source<impl Read>, mut imported: Imported, has_id: bool) -
     while !imported.is_verified()
         && let Some(line) = source.next(|| {})?
     {
-        imported.covers(&line.record.stream, source.text()).map_err(|mismatch| mismatch.error(has_id))?;
+        imported.covers(&line.record, source.text()).map_err(|mismatch| mismatch.error(has_id))?;
     }
     imported.finish().map_err(|mismatch| mismatch.error(has_id))
 }
 
+/// Fails unless earlier runs imported all records of `source`, whose pieces were imported into a topic separately.
+///
+/// Pieces are found by where the first one ends. Appending the rest would move that position in some shards, and the
+/// next run would append the other pieces to the remaining shards again.
+fn require_imported(mut source: Source<impl Read>, mut imported: Imported) -> Result<(), CliError> {
+    while let Some(line) = source.next_of(&Selection(None))? {
+        if !imported.covers(&line.record, source.text()).map_err(|mismatch| mismatch.error(false))? {
+            let what = format!("pieces of the file were imported separately, but line {} was not", source.number());
+            let hint = "nothing was appended; import the piece with that line and the later pieces, one by one";
+            return Err(CliError::new(Exit::Conflict, what, hint).outcome(Outcome::NotApplied));
+        }
+    }
+    Ok(())
+}
+
 /// Appends the batches that the reader thread sends.
 struct Importer<'a> {
-    client: &'a Client,
+    destination: &'a Destination,
     ui: &'a Ui,
     selection: Selection,
-    prefixes: Vec<Prefix>,
+    prefixes: Vec<Prefixes>,
     has_id: bool,
     is_pipe: bool,
-    /// Unacknowledged batches, each with the line numbers of its records.
-    in_flight: VecDeque<(Pending, Vec<u64>)>,
-    /// Number of acknowledged records. All of them were sent before the batches in `in_flight`.
-    acknowledged: u64,
+    /// Unacknowledged batches, each with the index of its log and the line numbers of its records.
+    in_flight: VecDeque<(Pending, usize, Vec<u64>)>,
+    /// Number of acknowledged records in each log. All of them were sent before the batches in `in_flight`.
+    acknowledged: Vec<u64>,
     skipped: u64,
     excluded: u64,
 }
 
 impl Importer<'_> {
     /// Appends all batches, and returns the number of appended records.
-    async fn run(&mut self, messages: mpsc::Receiver<Message>, mut writer: InputWriter) -> Result<u64, CliError> {
+    async fn run(&mut self, messages: mpsc::Receiver<Message>, mut writers: Vec<InputWriter>) -> Result<u64, CliError> {
         let result = tokio::select! {
-            result = self.send_all(messages, &mut writer) => result,
+            result = self.send_all(messages, &mut writers) => result,
             _ = tokio::signal::ctrl_c() => Err(CliError::new(Exit::Interrupted, "interrupted", RETRY_HINT)),
         };
         let is_interrupted = result.as_ref().is_err_and(|error| error.exit == Exit::Interrupted);
-        let written = if is_interrupted { writer.stop().await } else { writer.finish().await };
+        let end = async |writer: InputWriter| if is_interrupted { writer.stop().await } else { writer.finish().await };
+        let mut written: Vec<_> = join_all(writers.into_iter().map(end)).await.into_iter().enumerate().collect();
+        // An unknown outcome takes precedence over other failures.
+        written.sort_by_key(|(_, result)| !result.as_ref().is_err_and(|stopped| stopped.unknown > 0));
+        let written: Result<u64, _> =
+            written.into_iter().map(|(index, result)| result.map_err(|stopped| (index, stopped))).sum();
         if self.excluded > 0 && !result.as_ref().is_err_and(|error| error.exit == Exit::Conflict) {
             self.warn_excluded(&thousands(self.excluded));
         }
         match (result, written) {
-            (Err(error), Err(stopped)) if is_interrupted && stopped.unknown == 0 => Err(error),
-            (_, Err(stopped)) => Err(self.explain(stopped)),
+            (Err(error), Err((_, stopped))) if is_interrupted && stopped.unknown == 0 => Err(error),
+            (_, Err((index, stopped))) => Err(self.destination.in_log(index, self.explain(index, stopped))),
             (Ok(()), Ok(appended)) => Ok(appended),
             (Err(error), Ok(appended)) if appended == 0 || is_interrupted => Err(error),
             (Err(error), Ok(appended)) => {
@@ -228,16 +267,16 @@ impl Importer<'_> {
     }
 
     /// Sends batches until the input ends or an error occurs. If an append fails, this method still returns `Ok`. The
-    /// caller receives the append's error when it finishes `writer`.
+    /// caller receives the append's error when it finishes `writers`.
     async fn send_all(
         &mut self,
         mut messages: mpsc::Receiver<Message>,
-        writer: &mut InputWriter,
+        writers: &mut [InputWriter],
     ) -> Result<(), CliError> {
         loop {
             let oldest = async {
                 match self.in_flight.front_mut() {
-                    Some((pending, _)) => pending.await.is_ok(),
+                    Some((pending, ..)) => pending.await.is_ok(),
                     None => std::future::pending().await,
                 }
             };
@@ -248,21 +287,23 @@ impl Importer<'_> {
                     if !is_appended {
                         return Ok(());
                     }
-                    self.acknowledged += self.in_flight.pop_front().map_or(0, |(_, lines)| lines.len() as u64);
+                    if let Some((_, index, lines)) = self.in_flight.pop_front() {
+                        self.acknowledged[index] += lines.len() as u64;
+                    }
                     continue;
                 }
                 message = messages.recv() => message,
             };
             match message {
-                Some(Message::Batch(batch)) => match writer.send(&batch.records, batch.progress).await {
-                    Ok(pending) => self.in_flight.push_back((pending, batch.lines)),
+                Some(Message::Batch(index, batch)) => match writers[index].send(&batch.records, batch.progress).await {
+                    Ok(pending) => self.in_flight.push_back((pending, index, batch.lines)),
                     Err(_) => return Ok(()),
                 },
                 Some(Message::Warning(code, text)) => self.ui.warn(code, &text),
                 Some(Message::Skipped(skipped)) => {
                     self.skipped = skipped;
                     let what = format!("skipped {} that earlier runs imported", records(skipped));
-                    warn_skipped(self.client, self.ui, &what, &self.prefixes, self.has_id).await;
+                    warn_skipped(self.destination.logs(), self.ui, &what, &self.prefixes, self.has_id).await;
                 }
                 Some(Message::Excluded(excluded)) => {
                     // Warn as soon as the first record is left out of the import. A pipe may never end, so the warning
@@ -288,9 +329,9 @@ impl Importer<'_> {
         self.ui.warn("excluded", &format!("left out {how_many} of the records: {why}"));
     }
 
-    fn explain(&self, stopped: Stopped) -> CliError {
-        let mut lines = self.in_flight.iter().flat_map(|(_, lines)| lines);
-        let line = stopped.refused.and_then(|record| lines.nth(record.checked_sub(self.acknowledged)? as usize));
+    fn explain(&self, index: usize, stopped: Stopped) -> CliError {
+        let mut lines = self.in_flight.iter().filter(|(_, log, _)| *log == index).flat_map(|(.., lines)| lines);
+        let line = stopped.refused.and_then(|record| lines.nth(record.checked_sub(self.acknowledged[index])? as usize));
         let error = find::error(stopped.cause, true);
         let message = line.map_or(error.message.clone(), |line| format!("line {line}: {}", error.message));
         let hint = match error.outcome {

@@ -7,6 +7,7 @@ mod append;
 #[cfg(unix)]
 mod as_owner;
 mod autopilot;
+mod backlog;
 mod backup;
 mod certs;
 mod confirm;

@@ -2,7 +2,8 @@
 //! appended.
 
 use super::output::Ui;
-use crate::client::{Client, ClientError, Code, Failure, ReadLevel, Start, TailFrom};
+use super::shards::join_all;
+use crate::client::{Client, ClientError, Code, Failure, InputRoute, ReadLevel, Resumed, Start, TailFrom};
 use crate::progress::{ProducerState, Progress};
 
 /// The part of an input that earlier runs appended.
@@ -33,21 +34,69 @@ impl Prefix {
     }
 }
 
-/// Warns that `prefixes` of the input were skipped because earlier runs appended them. Adds a second warning if their
-/// records have since been deleted.
+/// How far earlier runs appended an input to one log, or to each shard of a topic. A shard has those lines of its
+/// prefix that are routed to it.
+#[derive(Clone, Debug)]
+pub(super) struct Prefixes {
+    route: InputRoute,
+    by_log: Vec<Prefix>,
+    lines: u64,
+}
+
+impl Prefixes {
+    /// Combines the prefixes that the logs store for the producer `name`. There is at least one.
+    pub(super) fn new(name: &str, by_log: Vec<Prefix>) -> Self {
+        let lines = by_log.iter().map(|prefix| prefix.lines).max().unwrap_or(0);
+        Self { route: InputRoute::new(name, by_log.len()), by_log, lines }
+    }
+
+    pub(super) fn of(name: &str, producers: &[Resumed]) -> Self {
+        Self::new(name, producers.iter().map(|producer| producer.state.into()).collect())
+    }
+
+    /// Returns the number of the last line that any log has.
+    pub(super) fn lines(&self) -> u64 {
+        self.lines
+    }
+
+    pub(super) fn route(&self) -> InputRoute {
+        self.route
+    }
+
+    /// Returns whether line `number`, whose record has this key, was appended.
+    pub(super) fn contains(&self, key: &str, number: u64) -> bool {
+        number <= self.by_log[self.route.index(key, number)].lines
+    }
+
+    /// Returns whether the input read so far (`read`) differs from a prefix of the same length.
+    pub(super) fn contradicts(&self, read: Progress) -> bool {
+        self.by_log.iter().any(|prefix| prefix.contradicts(read))
+    }
+
+    /// Returns whether a log stores a line count without a hash.
+    pub(super) fn lacks_hash(&self) -> bool {
+        self.by_log.iter().any(|prefix| prefix.lines > 0 && prefix.hash.is_none())
+    }
+}
+
+/// Warns that `parts` of the input were skipped because earlier runs appended them to `logs`. Adds a second warning if
+/// their records have since been deleted.
 /// If the log stores no hash for a prefix and `--id` was given (`has_id`), the warning says that the contents were not
 /// compared. Without `--id`, that remark is unnecessary: a prefix without a hash is then stored under a name derived
 /// from the entire input, so a matching name proves matching contents.
-pub(super) async fn warn_skipped(client: &Client, ui: &Ui, what: &str, prefixes: &[Prefix], has_id: bool) {
-    let has_hashes = prefixes.iter().all(|prefix| prefix.hash.is_some());
+pub(super) async fn warn_skipped(logs: &[Client], ui: &Ui, what: &str, parts: &[Prefixes], has_id: bool) {
+    let has_hashes = !parts.iter().any(Prefixes::lacks_hash);
     let caveat =
         if has_hashes || !has_id { "" } else { " (only their number is stored, so their contents were not compared)" };
     ui.warn("skipped", &format!("{what}{caveat}"));
-    let verb = match prefixes.iter().filter_map(|prefix| prefix.first_offset).min() {
-        Some(offset) if is_deleted(client, offset).await => "were",
-        _ if !has_hashes && client.status().await.is_ok_and(|status| status.first > 0) => "may have been",
-        _ => return,
-    };
+    let verbs = logs.iter().enumerate().map(|(index, log)| async move {
+        match parts.iter().filter_map(|part| part.by_log[index].first_offset).min() {
+            Some(offset) if is_deleted(log, offset).await => Some("were"),
+            _ if !has_hashes && log.status().await.is_ok_and(|status| status.first > 0) => Some("may have been"),
+            _ => None,
+        }
+    });
+    let Some(verb) = join_all(verbs).await.into_iter().flatten().next() else { return };
     let what = format!("some or all of the skipped records {verb} deleted by a trim or a retention policy since");
     ui.warn("deleted", &format!("{what}; to append the whole input again, give it a new --id"));
 }

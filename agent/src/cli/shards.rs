@@ -276,7 +276,7 @@ impl<R: Serialize> Serialize for RowsObject<'_, R> {
 }
 
 /// Polls `futures` concurrently on the current task, and returns their results in order.
-async fn join_all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
+pub(super) async fn join_all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
     let mut slots: Vec<_> = futures.map(|future| (Box::pin(future), None)).collect();
     poll_fn(|context| {
         for (future, result) in slots.iter_mut().filter(|(_, result)| result.is_none()) {

@@ -19,7 +19,6 @@ pub(super) mod builder;
 mod idempotent;
 pub(super) mod ordered;
 pub(super) mod producer;
-#[cfg(feature = "cli")]
 pub(super) mod resumable;
 
 impl Client {

@@ -139,8 +139,11 @@ pub use kv::{KeyWatch, Kv, ListBuilder, PutBuilder, Txn};
 pub use lock::{Lock, LockBuilder};
 pub(crate) use nonce::new_nonce;
 pub use tail::Tail;
+#[cfg(feature = "cli")]
+pub(crate) use topic::InputRoute;
 pub use topic::{
-    CreatedTopic, ShardAppended, ShardError, ShardPending, ShardStopped, Topic, TopicStopped, TopicTail, TopicWriter,
+    CreatedTopic, Produced, ShardAppended, ShardError, ShardPending, ShardStopped, Topic, TopicProducer,
+    TopicProducerError, TopicStopped, TopicTail, TopicWriter,
 };
 
 use crate::api::{RequestKind, ResponseKind};

@@ -54,6 +54,11 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("docs/cli.md", "quorate tail", WITH_AGENT),
     ("docs/consumers.md", "seq 1 5", WITH_AGENT),
     ("docs/topics.md", "quorate topic", WITH_AGENT),
+    (
+        "docs/topics.md",
+        "quorate export",
+        Pasted { before: TOPIC_SETUP, after: "quorate tail --topic orders-24 --read linear | grep apples" },
+    ),
     ("docs/views.md", "quorate append", WITH_AGENT),
     ("docs/reliable-appends.md", "quorate append --id", WITH_AGENT),
     ("docs/deploy.md", "quorate certs init", NO_SETUP),
@@ -105,6 +110,12 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
 
 /// Setup that starts an agent with the tag and query handler that the page expects.
 const QUERY_SETUP: &str = "quorate agent --dev --name dev --tag role=web-1 --event-handler 'query:load=uptime' & quorate members --wait leader";
+
+/// Setup that creates a topic with one record.
+const TOPIC_SETUP: &str = "
+quorate agent --dev & quorate members --wait leader
+until quorate topic create orders --shards 2; do sleep 0.1; done
+quorate append --topic orders --key alice apples";
 
 /// Setup that starts an agent whose own health endpoint acts as the service that the page expects.
 const SERVICE_SETUP: &str = "

@@ -100,12 +100,9 @@ fn invalid_flags_are_refused_without_an_agent() {
         ("append - --key-separator : --key a", "only one"),
         ("append - --key-separator=", "one or more characters"),
         ("consume c --topic orders --take-over", "add --shard N"),
-        ("import - --id i --topic orders", "add --shard N"),
-        ("view sqlite --url v.db --name v --topic orders", "add --shard N"),
         ("machine list --topic orders", "add --shard N"),
         ("kv get a --topic orders", "add --shard N"),
         ("lock a --topic orders -- true", "add --shard N"),
-        ("log pins --topic orders", "add --shard N"),
         ("transfer --topic orders", "add --shard N"),
     ] {
         let output = cluster.run(&line.split(' ').collect::<Vec<_>>());
@@ -168,7 +165,7 @@ fn appends_go_to_the_shard_of_their_key_or_id(shell: &Shell<'_>) {
     assert_eq!(shell.values(&format!("--topic clicks --key {key}")), ["a", "b", "c", "f", "g"]);
     shell.fails(&format!("append x --topic clicks --shard 4 --key {key}"), 2, "belongs to shard 5");
     shell.fails(&format!("append x --shard 4 --key {key}"), 1, "shard");
-    for flags in ["- --batch 2", "- --id i", "x --expect-next 0", "x --id i --expect-next 0"] {
+    for flags in ["- --batch 2", "- --id i --batch 2", "x --expect-next 0", "x --id i --expect-next 0"] {
         shell.fails(&format!("append --topic clicks {flags}"), 2, "--key KEY or --shard N");
     }
 }
@@ -254,7 +251,7 @@ fn one_log_commands_use_the_shard(shell: &Shell<'_>) {
     assert_eq!(shell.values("--shard 4 --stream late"), ["w", "y"]);
     let of_other_shard = shell.run("export - --shard 5");
     let refused = shell.pipe(of_other_shard.ok(), "import - --id misplaced --shard 4");
-    assert!(refused.one_error(1).contains("does not route records by key"), "{}", refused.err);
+    assert!(refused.one_error(1).contains("give --topic without --shard"), "{}", refused.err);
     shell.run("kv put colour blue --shard 4").ok();
     assert_eq!(shell.run("kv get colour --shard 4").ok(), "blue");
     shell.fails("kv get colour", 8, "colour");

@@ -4,11 +4,18 @@
 #[allow(dead_code)]
 #[path = "../process/cluster.rs"]
 mod cluster;
+#[cfg(unix)]
+#[allow(dead_code)]
+#[path = "../views/database.rs"]
+mod database;
 #[cfg(target_os = "linux")]
 #[path = "../process/environment.rs"]
 mod environment;
 #[path = "../../src/cli/tools/keyed_load.rs"]
 mod keyed_load;
+#[cfg(unix)]
+#[path = "../views/postgres_server.rs"]
+mod postgres_server;
 #[allow(dead_code)]
 #[path = "../process/program.rs"]
 mod program;
@@ -36,4 +43,7 @@ mod library;
 mod moves;
 mod operations;
 mod recovery;
+mod producers;
 mod storage;
+#[cfg(unix)]
+mod views;

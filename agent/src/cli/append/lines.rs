@@ -8,7 +8,7 @@ use super::input;
 use super::printed::{Origin, print_offsets};
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Outcome, Ui};
-use crate::cli::resume::{Prefix, warn_skipped};
+use crate::cli::resume::{Prefix, Prefixes, warn_skipped};
 use crate::client::{Client, InputWriter, Pending, Stopped};
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
@@ -69,7 +69,8 @@ pub(super) async fn append(
                         Some(Input::Warning(code, text)) => ui.warn(code, &text),
                         Some(Input::Skipped) => {
                             let what = format!("skipped {}, which earlier runs appended with this id", first_lines(before));
-                            warn_skipped(client, ui, &what, prefix.as_slice(), true).await;
+                            let parts = [Prefixes::new(name.unwrap_or_default(), vec![prefix.unwrap_or_default()])];
+                            warn_skipped(std::slice::from_ref(client), ui, &what, &parts, true).await;
                         }
                         Some(Input::InputError(refused)) => break Err(StopReason::InvalidInput(refused)),
                         None => break Ok(()),
@@ -231,7 +232,8 @@ pub(super) fn final_result(
     Err(CliError { hint, line: Some(committed + 1), ..failed })
 }
 
-const RETRY_HINT: &str = "run the same command again: it resumes after the lines that are already in the log";
+pub(super) const RETRY_HINT: &str =
+    "run the same command again: it resumes after the lines that are already in the log";
 
 fn resume_command(line: u64) -> String {
     format!("`tail -n +{line} FILE | quorate append -` and the other options of this command")
@@ -258,7 +260,7 @@ fn first_lines(count: u64) -> String {
 
 /// Returns the error for a stop that the cluster did not cause, such as invalid input or an interrupt. Its hint says
 /// what to fix before resuming.
-fn local_error(stop_reason: Result<(), StopReason>) -> CliError {
+pub(super) fn local_error(stop_reason: Result<(), StopReason>) -> CliError {
     let (exit, what, next) = match stop_reason {
         Err(StopReason::InvalidInput(InputError::Encoding(name))) => {
             let what = format!("stdin is {name} text, which cannot be split into lines");
@@ -288,7 +290,7 @@ fn local_error(stop_reason: Result<(), StopReason>) -> CliError {
 }
 
 /// Returns the error for a line that was definitely not appended.
-fn failed(stopped: Stopped) -> CliError {
+pub(super) fn failed(stopped: Stopped) -> CliError {
     let line = stopped.refused.unwrap_or(stopped.appended) + 1;
     let error = find::error(stopped.cause, true);
     let hint = match error.exit {

@@ -1,20 +1,24 @@
 //! `quorate append - --topic`: appends the lines of stdin to the shards of their keys.
 //!
 //! Each shard gets its lines in order and without a gap, and so does each key. Shards fail independently, so lines
-//! after a failed one may be in other shards. The output then shows which lines were appended.
+//! after a failed one may be in other shards. The output then shows which lines were appended. With `--id`, a rerun
+//! appends exactly the others.
 
-use super::batches::{Input, InputError, LineFormat};
-use super::lines::{self, StopReason};
+use super::batches::{Batch, Input, InputError, LineFormat};
+use super::lines::{self, RETRY_HINT, StopReason};
 use super::printed::{Origin, print_offsets};
+use super::rerun::{Lines, Rerun};
+use crate::cli::backlog::InputRecord;
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Outcome, Ui, thousands};
+use crate::cli::resume::{Prefix, Prefixes, warn_skipped};
 use crate::cli::shards::{in_shard, number_list};
-use crate::client::{Appended, Client, OrderedWriter, Pending, Stopped, Topic};
-use crate::record::Record;
+use crate::client::{Appended, Client, InputWriter, Pending, Stopped, Topic};
 use std::collections::VecDeque;
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::slice;
 use std::task::Poll;
 
 /// The maximum size of the unacknowledged lines of all shards together. It also bounds how far the other shards get
@@ -23,26 +27,32 @@ const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
 /// The number of bytes that each line counts in addition to its record.
 const LINE_OVERHEAD_BYTES: usize = 256;
 
-/// Appends each line of stdin to the shard of its key. Lines without a key go to the shards in turn.
-pub(super) async fn append(topic: &Topic, format: LineFormat, ui: &Ui) -> Result<(), CliError> {
-    let mut input = lines::read_stdin(topic.next_shard(), format, None, 1, ui);
+/// Appends each line of stdin to the shard of its key. Lines without a key go to the shards in turn. With a producer
+/// `name`, skips the lines that were appended under that name.
+pub(super) async fn append(topic: &Topic, format: LineFormat, name: Option<&str>, ui: &Ui) -> Result<(), CliError> {
     let mut appender = Appender {
         topic,
         ui,
+        rerun: None,
         writers: BTreeMap::new(),
         in_flight: VecDeque::new(),
         in_flight_bytes: 0,
-        submitted: 0,
+        read: 0,
         tally: Tally::default(),
         unprinted: String::new(),
         output_error: None,
     };
+    if let Some(name) = name {
+        appender.resume(name, &format).await?;
+    }
+    // The reader hashes the lines if it gets a prefix. It must skip none, because each shard has its own.
+    let mut input = lines::read_stdin(topic.next_shard(), format, name.map(|_| Prefix::default()), 1, ui);
     let copy = async {
-        let mut records = Vec::new().into_iter();
+        let mut lines: Lines = Box::new(std::iter::empty());
         while !appender.must_stop() {
             let has_capacity = appender.in_flight_bytes < IN_FLIGHT_BYTES_MAX;
-            if has_capacity && let Some(record) = records.next() {
-                appender.submit(record).await?;
+            if has_capacity && let Some(line) = lines.next() {
+                appender.submit(line.map_err(|error| StopReason::InvalidInput(InputError::Failed(error)))?).await?;
                 continue;
             }
             tokio::select! {
@@ -50,13 +60,15 @@ pub(super) async fn append(topic: &Topic, format: LineFormat, ui: &Ui) -> Result
                 () = appender.acknowledge() => {}
                 next = input.recv(), if has_capacity => match next {
                     Some(Input::Batches(batches)) => {
-                        records = batches.into_iter().flat_map(|batch| batch.records).collect::<Vec<_>>().into_iter();
+                        lines = appender.new_lines(batches).await.map_err(StopReason::InvalidInput)?;
                     }
+                    // These concern a line that an earlier run has read.
+                    Some(Input::Note(_) | Input::Warning(..)) if appender.is_verifying() => {}
                     Some(Input::Note(text)) => ui.note(&text),
                     Some(Input::Warning(code, text)) => ui.warn(code, &text),
                     Some(Input::Skipped) => {}
                     Some(Input::InputError(refused)) => return Err(StopReason::InvalidInput(refused)),
-                    None => return Ok(()),
+                    None => return appender.rerun.as_ref().map_or(Ok(()), Rerun::finish).map_err(StopReason::InvalidInput),
                 },
             }
         }
@@ -71,8 +83,10 @@ pub(super) async fn append(topic: &Topic, format: LineFormat, ui: &Ui) -> Result
         appender.acknowledge().await;
     }
     appender.output(|ui| ui.flush());
-    match appender.output_error.filter(|error| error.exit != Exit::Ok) {
-        Some(error) => appender.tally.result(Err(StopReason::OutputFailed(error))),
+    let output_error = appender.output_error.filter(|error| error.exit != Exit::Ok);
+    let stop_reason = output_error.map_or(stop_reason, |error| Err(StopReason::OutputFailed(error)));
+    match appender.rerun {
+        Some(rerun) => appender.tally.result_with_id(stop_reason, &rerun),
         None => appender.tally.result(stop_reason),
     }
 }
@@ -80,11 +94,14 @@ pub(super) async fn append(topic: &Topic, format: LineFormat, ui: &Ui) -> Result
 struct Appender<'a> {
     topic: &'a Topic,
     ui: &'a Ui,
-    writers: BTreeMap<u32, OrderedWriter>,
+    /// `None` without `--id`.
+    rerun: Option<Rerun>,
+    writers: BTreeMap<u32, InputWriter>,
     /// The submitted lines whose results have not been printed, in input order.
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
-    submitted: u64,
+    /// The number of lines that have been read.
+    read: u64,
     tally: Tally,
     /// The rows of failed lines. They are printed only before an appended line, so that the output never ends with one.
     unprinted: String,
@@ -104,19 +121,58 @@ impl Appender<'_> {
         !self.tally.failed.is_empty() || self.output_error.as_ref().is_some_and(|error| error.exit != Exit::Ok)
     }
 
-    /// Submits the next line. Cancel safe: if the future is dropped, the line was not submitted.
-    async fn submit(&mut self, record: Record) -> Result<(), StopReason> {
-        let client: &Client =
-            if record.key.is_empty() { self.topic.next_shard() } else { self.topic.of_key(&record.key) };
-        let (line, shard, records) = (self.submitted + 1, client.shard_number(), [record]);
+    fn is_verifying(&self) -> bool {
+        self.rerun.as_ref().is_some_and(|rerun| !rerun.is_verified())
+    }
+
+    /// Opens the producer `name` in every shard.
+    async fn resume(&mut self, name: &str, format: &LineFormat) -> Result<(), CliError> {
+        // The separator decides which shard a line belongs to.
+        let format = format!("lines {}", format.key_separator.as_deref().unwrap_or_default());
+        let producers = self.topic.resume(name, &format).await;
+        let producers = producers.map_err(|error| in_shard(error.shard, find::idempotent_error(error.cause)))?;
+        self.rerun = Some(Rerun::new(Prefixes::of(name, &producers)));
+        let shards = self.topic.shards().iter().zip(producers);
+        self.writers = shards.map(|(shard, producer)| (shard.shard_number(), shard.input_writer(producer))).collect();
+        Ok(())
+    }
+
+    /// Numbers the lines of `batches`, which have one each, and returns those that are to be appended now.
+    async fn new_lines(&mut self, batches: Vec<Batch>) -> Result<Lines, InputError> {
+        let first = self.read + 1;
+        self.read += batches.len() as u64;
+        let lines = (first..).zip(batches).filter_map(|(line, Batch { mut records, progress })| {
+            Some(InputRecord { line, progress, record: records.pop()? })
+        });
+        let Some(rerun) = self.rerun.as_mut().filter(|rerun| !rerun.is_verified()) else {
+            return Ok(Box::new(lines.map(Ok)));
+        };
+        let lines = rerun.filter(lines)?;
+        if rerun.is_verified() {
+            let (count, last) = (thousands(rerun.skipped), rerun.prefixes.lines());
+            let what =
+                format!("skipped {count} of the lines up to line {last}, which earlier runs appended with this id");
+            warn_skipped(self.topic.shards(), self.ui, &what, slice::from_ref(&rerun.prefixes), true).await;
+        }
+        Ok(lines)
+    }
+
+    /// Submits a line. Cancel safe: if the future is dropped, the line was not submitted.
+    async fn submit(&mut self, InputRecord { line, progress, record }: InputRecord) -> Result<(), StopReason> {
+        let client: &Client = match &self.rerun {
+            Some(rerun) => &self.topic.shards()[rerun.prefixes.route().index(&record.key, line)],
+            None if record.key.is_empty() => self.topic.next_shard(),
+            None => self.topic.of_key(&record.key),
+        };
+        let (shard, records) = (client.shard_number(), [record]);
         // The writer would report an invalid line only after later lines have gone to other shards.
         let checked = records[0].check(client.value_max(&records).await);
         checked.map_err(|why| StopReason::InvalidInput(InputError::Line(line, why.to_string())))?;
-        let writer = self.writers.entry(shard).or_insert_with(|| client.deduplicating_writer());
-        let pending = writer.send(&records).await.map_err(|_| StopReason::WriterStopped)?;
+        let writer = self.writers.entry(shard).or_insert_with(|| client.deduplicating_writer().into());
+        let pending = writer.send(&records, progress).await.map_err(|_| StopReason::WriterStopped)?;
         let bytes = records[0].encoded_len() + LINE_OVERHEAD_BYTES;
         self.in_flight.push_back(InFlight { line, shard, bytes, pending });
-        (self.submitted, self.in_flight_bytes) = (line, self.in_flight_bytes + bytes);
+        self.in_flight_bytes += bytes;
         Ok(())
     }
 
@@ -193,6 +249,37 @@ impl Tally {
         };
         failed.lines += 1;
         failed.lines <= failed.stopped.unknown
+    }
+
+    /// Returns the result of a run with `--id`. The user need not know which lines were appended, since a rerun does.
+    fn result_with_id(self, stop_reason: Result<(), StopReason>, rerun: &Rerun) -> Result<(), CliError> {
+        let (lines, is_unknown) = (rerun.prefixes.lines(), self.failed.values().any(|shard| shard.stopped.unknown > 0));
+        let conflict = |what: String, hint: &str| {
+            let hint = format!("nothing was appended; {hint}");
+            Err(CliError::new(Exit::Conflict, what, hint).outcome(Outcome::NotApplied))
+        };
+        let first = self.failed.into_iter().min_by_key(|(_, failed)| (failed.stopped.unknown == 0, failed.first_line));
+        let error = match (first, stop_reason) {
+            (None, Ok(())) => return Ok(()),
+            (Some((shard, FailedShard { first_line, stopped, .. })), _) => {
+                let error = lines::failed(Stopped { appended: first_line - 1, refused: None, ..stopped });
+                in_shard(shard, if is_unknown { CliError { hint: String::new(), ..error } } else { error })
+            }
+            (None, Err(StopReason::InvalidInput(InputError::Short(found)))) => {
+                let what = format!("stdin has {found} lines, and line {lines} was appended with this id");
+                return conflict(what, "give each file its own id: a file may grow, but must not be replaced");
+            }
+            (None, Err(StopReason::InvalidInput(InputError::Changed))) => {
+                let what =
+                    format!("the first {lines} lines of stdin differ from those that were appended with this id");
+                let hint = "give a new file a new --id, and repeat the same file with the same --key-separator, --key \
+                    and --shard";
+                return conflict(what, hint);
+            }
+            (None, stop_reason) => lines::local_error(stop_reason),
+        };
+        let hint = if error.hint.is_empty() { RETRY_HINT.into() } else { format!("{}, then {RETRY_HINT}", error.hint) };
+        Err(CliError { hint, ..error })
     }
 
     fn result(mut self, stop_reason: Result<(), StopReason>) -> Result<(), CliError> {

@@ -3,8 +3,9 @@
 
 use super::source::Selection;
 use crate::cli::output::{CliError, Exit, Outcome, records};
-use crate::cli::resume::Prefix;
+use crate::cli::resume::Prefixes;
 use crate::progress::Progress;
+use crate::record::Record;
 use std::collections::BTreeMap;
 
 /// The previously imported parts of one input, and how much of each has been read in this run.
@@ -17,7 +18,7 @@ pub(super) struct Imported {
     by_stream: BTreeMap<String, Parts>,
     /// Number of previously imported parts that this run has not yet read to their end.
     unread: usize,
-    prefixes: Vec<Prefix>,
+    prefixes: Vec<Prefixes>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -33,7 +34,7 @@ struct Part {
     /// The position at which this imported part starts in the input. It counts only the records that the earlier run
     /// selected: those of one stream, or those of all streams.
     start: u64,
-    prefix: Prefix,
+    prefix: Prefixes,
     read: Progress,
 }
 
@@ -48,8 +49,8 @@ pub(super) enum Mismatch {
 
 impl Imported {
     /// Registers a previously imported part of the input, which begins after `start` records of `selection`.
-    pub(super) fn add(&mut self, selection: &Selection, start: u64, prefix: Prefix) {
-        if prefix.lines == 0 {
+    pub(super) fn add(&mut self, selection: &Selection, start: u64, prefix: Prefixes) {
+        if prefix.lines() == 0 {
             return;
         }
         let parts = match &selection.0 {
@@ -57,12 +58,12 @@ impl Imported {
             None => &mut self.all_streams,
         };
         let at = parts.open.partition_point(|part| part.start > start);
-        parts.open.insert(at, Part { start, prefix, read: Progress::default() });
+        parts.open.insert(at, Part { start, prefix: prefix.clone(), read: Progress::default() });
         self.unread += 1;
         self.prefixes.push(prefix);
     }
 
-    pub(super) fn prefixes(&self) -> &[Prefix] {
+    pub(super) fn prefixes(&self) -> &[Prefixes] {
         &self.prefixes
     }
 
@@ -77,24 +78,24 @@ impl Imported {
 
     /// Returns the position, counted in input records, at which the last part imported without `--stream` ends.
     pub(super) fn end(&self) -> u64 {
-        self.all_streams.open.iter().map(|part| part.start + part.prefix.lines).max().unwrap_or(0)
+        self.all_streams.open.iter().map(|part| part.start + part.prefix.lines()).max().unwrap_or(0)
     }
 
     /// Consumes the next line of the input, and returns whether an earlier run imported it.
-    pub(super) fn covers(&mut self, stream: &str, text: &[u8]) -> Result<bool, Mismatch> {
-        let mut is_covered = false;
+    pub(super) fn covers(&mut self, record: &Record, text: &[u8]) -> Result<bool, Mismatch> {
+        let (mut is_covered, stream) = (false, record.stream.as_str());
         let all_streams = Selection(None).includes(stream).then_some(&mut self.all_streams);
         for parts in all_streams.into_iter().chain(self.by_stream.get_mut(stream)) {
             let (position, before) = (parts.position, parts.open.len());
             let waiting = parts.open.partition_point(|part| part.start > position);
             for part in &mut parts.open[waiting..] {
-                is_covered = true;
                 part.read.advance(text);
+                is_covered |= part.prefix.contains(&record.key, part.read.lines);
                 if part.prefix.contradicts(part.read) {
-                    return Err(Mismatch::Changed(part.prefix.lines));
+                    return Err(Mismatch::Changed(part.prefix.lines()));
                 }
             }
-            parts.open.extract_if(waiting.., |part| part.read.lines == part.prefix.lines).for_each(drop);
+            parts.open.extract_if(waiting.., |part| part.read.lines == part.prefix.lines()).for_each(drop);
             self.unread -= before - parts.open.len();
             parts.position += 1;
         }
@@ -104,7 +105,8 @@ impl Imported {
     /// Checks, at the end of the input, that the input contained every previously imported part in full.
     pub(super) fn finish(&self) -> Result<(), Mismatch> {
         let mut open = self.by_stream.values().chain([&self.all_streams]).flat_map(|parts| &parts.open);
-        open.next().map_or(Ok(()), |part| Err(Mismatch::Short { found: part.read.lines, imported: part.prefix.lines }))
+        open.next()
+            .map_or(Ok(()), |part| Err(Mismatch::Short { found: part.read.lines, imported: part.prefix.lines() }))
     }
 }
 
@@ -129,6 +131,7 @@ pub(super) fn conflict(what: String) -> CliError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::resume::Prefix;
 
     /// Builds the `Prefix` (count and hash) that importing the space-separated `lines` would store. In these tests, the
     /// first letter of a line names its stream.
@@ -141,11 +144,11 @@ mod tests {
     fn remaining(parts: &[(Option<&str>, u64, Prefix)], input: &str) -> Result<String, Mismatch> {
         let mut imported = Imported::default();
         for (stream, start, prefix) in parts {
-            imported.add(&Selection(stream.map(str::to_owned)), *start, *prefix);
+            imported.add(&Selection(stream.map(str::to_owned)), *start, Prefixes::new("", vec![*prefix]));
         }
         let mut rest = Vec::new();
         for line in input.split(' ') {
-            if !imported.covers(&line[..1], line.as_bytes())? {
+            if !imported.covers(&Record { stream: line[..1].into(), ..Record::default() }, line.as_bytes())? {
                 rest.push(line);
             }
         }

@@ -10,15 +10,16 @@
 //! | `import.streams.HASH` of the base name | nothing: it marks that a run used `--stream` |
 //! | `import.tail.HASH` of the records after the first ones | nothing: it marks that a file with those records was imported |
 //! A run claims its own name first, then the names of other runs that select some of the same records. Claiming a name
-//! fences its previous owner, so two such runs cannot both append.
+//! fences its previous owner, so two such runs cannot both append. In a topic, each name exists in every shard.
 
+use super::destination::Destination;
 use super::file::{CheckedFile, HEAD_RECORDS, blocking};
 use super::imported::{Imported, conflict};
 use super::source::{Selection, Source};
-use crate::cli::find::idempotent_error;
 use crate::cli::output::{CliError, Exit, Outcome};
-use crate::client::{Client, Resumed};
-use crate::progress::{ProducerState, Progress};
+use crate::cli::resume::Prefixes;
+use crate::client::{InputRoute, Resumed};
+use crate::progress::Progress;
 use std::collections::{BTreeSet, VecDeque};
 use std::io::Read;
 use std::slice;
@@ -26,8 +27,18 @@ use xxhash_rust::xxh3::xxh3_128;
 
 /// The producer that this run appends with, and the parts of the input that it skips.
 pub(super) struct Plan {
-    pub(super) producer: Resumed,
+    /// One for each log.
+    pub(super) producers: Vec<Resumed>,
+    pub(super) route: InputRoute,
+    /// Whether later sections of the file were imported as separate files.
+    pub(super) has_pieces: bool,
     pub(super) imported: Imported,
+}
+
+/// A producer name that this run owns in every log.
+struct Claim {
+    producers: Vec<Resumed>,
+    prefixes: Prefixes,
 }
 
 /// Returns the producer name under which the log stores the import progress of the records in `selection`. `base` is
@@ -79,12 +90,13 @@ impl<R: Read> HeadReader<R> {
 
 /// Plans an import. At least one of `id` and `file` must be given.
 pub(super) async fn plan(
-    client: &Client,
+    destination: &Destination,
     id: Option<&str>,
     file: Option<&CheckedFile>,
     selection: &Selection,
 ) -> Result<Plan, CliError> {
-    let planner = Planner { client, selection, file, token: 0, imported: Imported::default() };
+    let tokens = vec![0; destination.logs().len()];
+    let planner = Planner { destination, selection, file, tokens, has_pieces: false, imported: Imported::default() };
     match (id, file) {
         (None, Some(file)) => planner.by_contents(file).await,
         (id, _) => planner.by_id(id.unwrap_or_default()).await,
@@ -92,34 +104,44 @@ pub(super) async fn plan(
 }
 
 struct Planner<'a> {
-    client: &'a Client,
+    destination: &'a Destination,
     selection: &'a Selection,
     file: Option<&'a CheckedFile>,
-    /// The latest fencing token that this run has received.
-    token: u64,
+    /// The latest fencing token that this run has received from each log.
+    tokens: Vec<u64>,
+    has_pieces: bool,
     imported: Imported,
 }
 
 impl Planner<'_> {
     async fn by_id(mut self, id: &str) -> Result<Plan, CliError> {
-        let producer = self.claim_names(id).await?;
-        Ok(Plan { producer, imported: self.imported })
+        let own = self.claim_names(id).await?;
+        Ok(self.into_plan(own))
+    }
+
+    fn into_plan(self, own: Claim) -> Plan {
+        Plan {
+            producers: own.producers,
+            route: own.prefixes.route(),
+            has_pieces: self.has_pieces,
+            imported: self.imported,
+        }
     }
 
     async fn by_contents(mut self, file: &CheckedFile) -> Result<Plan, CliError> {
         let whole_file_name = format!("import.{:032x}", file.hash);
         let (base, tail) = (head_name(file.head), format!("import.tail.{:032x}", file.tail.hash));
         let names = [base.clone(), tail.clone()];
-        let found = self.client.look_up_producers(&names, 0).await.map_err(idempotent_error)?;
+        let found = self.look_up(&names).await?;
         // Below feature level 5 (the cluster-wide format version), the log stores no hash of the imported records. The
         // file can then only be identified by the hash of its entire contents.
-        let Some([known, known_tail]) = found.as_deref() else { return self.by_id(&whole_file_name).await };
-        if known.is_none() && known_tail.is_some() && self.overlaps_full_import() {
+        let [is_known, is_tail_known] = found[..] else { return self.by_id(&whole_file_name).await };
+        if !is_known && is_tail_known && self.overlaps_full_import() {
             let what = format!("the file differs from one that was imported only in its first {HEAD_RECORDS} records");
             return Err(conflict(what));
         }
-        let producer = self.claim_names(&base).await?;
-        if known_tail.is_none() && file.tail.lines > 0 && self.overlaps_full_import() {
+        let own = self.claim_names(&base).await?;
+        if !is_tail_known && file.tail.lines > 0 && self.overlaps_full_import() {
             self.claim(&tail).await?;
         }
         // An earlier run may have stored this file's import progress under another producer name, so check two more.
@@ -137,7 +159,7 @@ impl Planner<'_> {
         if self.overlaps_full_import() {
             self.add_following_parts(file).await?;
         }
-        Ok(Plan { producer, imported: self.imported })
+        Ok(self.into_plan(own))
     }
 
     /// Returns whether this run selects any records that an import without `--stream` would also select.
@@ -148,11 +170,11 @@ impl Planner<'_> {
     /// Claims the producer name under which this run stores its progress. Also claims the names of other runs that
     /// select some of the same records, which stops those runs from appending. `base` is the producer name of the input
     /// as a whole.
-    async fn claim_names(&mut self, base: &str) -> Result<Resumed, CliError> {
-        let producer = self.claim(&name_of(base, self.selection)).await?;
-        self.imported.add(self.selection, 0, producer.state.into());
+    async fn claim_names(&mut self, base: &str) -> Result<Claim, CliError> {
+        let own = self.claim(&name_of(base, self.selection)).await?;
+        self.imported.add(self.selection, 0, own.prefixes.clone());
         if !self.overlaps_full_import() {
-            return Ok(producer);
+            return Ok(own);
         }
         let by_stream = format!("import.streams.{:032x}", xxh3_128(base.as_bytes()));
         if self.selection.0.is_some() {
@@ -160,11 +182,11 @@ impl Planner<'_> {
             // Use the progress stored by an earlier run without `--stream` only if that progress includes a hash. A
             // record count alone may belong to a different input with the same id. Trusting it would skip records that
             // were never imported.
-            let all_streams_state = self.claim(base).await?.state;
-            if all_streams_state.stored.is_some() {
-                self.imported.add(&Selection(None), 0, all_streams_state.into());
+            let all_streams = self.claim(base).await?.prefixes;
+            if !all_streams.lacks_hash() {
+                self.imported.add(&Selection(None), 0, all_streams);
             }
-        } else if self.look_up(slice::from_ref(&by_stream)).await?.iter().any(Option::is_some) {
+        } else if self.look_up(slice::from_ref(&by_stream)).await?.contains(&true) {
             // Earlier runs imported single streams of this input. This run must verify those records before it appends
             // any others, so the input must be a file. A pipe can be read only once, so records of other streams would
             // be appended before the verification is complete.
@@ -176,7 +198,7 @@ impl Planner<'_> {
             let streams = file.streams.iter().map(|stream| Selection(Some(stream.clone())));
             self.add_existing(0, streams.map(|stream| (name_of(base, &stream), stream)).collect()).await?;
         }
-        Ok(producer)
+        Ok(own)
     }
 
     /// For each producer name in `all` that exists in the log, claims the name and registers the part of the input that
@@ -184,9 +206,9 @@ impl Planner<'_> {
     async fn add_existing(&mut self, start: u64, all: Vec<(String, Selection)>) -> Result<(), CliError> {
         let (names, selections): (Vec<_>, Vec<_>) = all.into_iter().unzip();
         let found = self.look_up(&names).await?;
-        for ((name, selection), _) in names.iter().zip(selections).zip(found).filter(|(_, state)| state.is_some()) {
-            let state = self.claim(name).await?.state;
-            self.imported.add(&selection, start, state.into());
+        for ((name, selection), _) in names.iter().zip(selections).zip(found).filter(|(_, exists)| *exists) {
+            let prefixes = self.claim(name).await?.prefixes;
+            self.imported.add(&selection, start, prefixes);
         }
         Ok(())
     }
@@ -207,20 +229,22 @@ impl Planner<'_> {
             if self.imported.end() == start {
                 break;
             }
-            start = self.imported.end();
+            (start, self.has_pieces) = (self.imported.end(), true);
         }
         Ok(())
     }
 
-    async fn claim(&mut self, name: &str) -> Result<Resumed, CliError> {
-        let producer = self.client.resume(name).await.map_err(idempotent_error)?;
-        self.token = producer.token;
-        Ok(producer)
+    async fn claim(&mut self, name: &str) -> Result<Claim, CliError> {
+        let producers = self.destination.resume(name).await?;
+        self.tokens = producers.iter().map(|producer| producer.token).collect();
+        Ok(Claim { prefixes: Prefixes::of(name, &producers), producers })
     }
 
-    /// Looks up the state of each named producer. Returns an empty list if the cluster's feature level (its format
-    /// version) is below 5.
-    async fn look_up(&self, names: &[String]) -> Result<Vec<Option<ProducerState>>, CliError> {
-        Ok(self.client.look_up_producers(names, self.token).await.map_err(idempotent_error)?.unwrap_or_default())
+    /// Returns for each named producer whether any log has it. Returns an empty list if the cluster's feature level (its
+    /// format version) is below 5.
+    async fn look_up(&self, names: &[String]) -> Result<Vec<bool>, CliError> {
+        let found = self.destination.each(async |index, log| log.look_up_producers(names, self.tokens[index]).await);
+        let Some(by_log) = found.await?.into_iter().collect::<Option<Vec<_>>>() else { return Ok(Vec::new()) };
+        Ok((0..names.len()).map(|name| by_log.iter().any(|states| states[name].is_some())).collect())
     }
 }

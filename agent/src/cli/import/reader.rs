@@ -2,11 +2,13 @@
 
 use super::imported::Imported;
 use super::source::{Selection, Source};
-use crate::cli::output::CliError;
+use crate::cli::backlog::{Backlog, InputRecord};
+use crate::cli::output::{CliError, Exit, Outcome};
+use crate::client::InputRoute;
 use crate::limits::{is_reserved_stream, shown};
 use crate::progress::Progress;
 use crate::record::Record;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 
 /// Maximum number of records per batch. A batch is also limited to `BATCH_BYTES`, unless a single record is larger.
@@ -16,10 +18,11 @@ const BATCH_BYTES: usize = 256 << 10;
 /// be any number of distinct names.
 const FIELDS_NAMED_MAX: usize = 32;
 
-/// A message from the reader thread. Messages arrive in input order.
+/// A message from the reader thread. The batches of one log arrive in input order.
 #[derive(Debug)]
 pub(super) enum Message {
-    Batch(Batch),
+    /// A batch for the log with this index.
+    Batch(usize, Batch),
     /// The code and the message of a warning.
     Warning(&'static str, String),
     /// This many selected records were verified and skipped, because earlier runs imported them.
@@ -46,14 +49,22 @@ pub(super) struct Reader<S> {
     /// Sends a message to the command. Returns `false` once the command has stopped receiving.
     send: S,
     is_closed: bool,
-    batch: Batch,
+    route: InputRoute,
+    /// The size of the largest value that may be sent.
+    value_max: usize,
+    /// The batch that is being filled for each log, by index.
+    batches: BTreeMap<usize, Batch>,
+    /// The new records that wait until the input is verified. `None` if they need not wait.
+    backlog: Option<Backlog>,
     excluded: u64,
     dropped: BTreeSet<String>,
 }
 
 impl<S: FnMut(Message) -> bool> Reader<S> {
-    pub(super) fn new(send: S) -> Self {
-        Self { send, is_closed: false, batch: Batch::default(), excluded: 0, dropped: BTreeSet::new() }
+    /// Creates a reader. With a `backlog`, it sends no record before it has verified those of earlier runs.
+    pub(super) fn new(route: InputRoute, value_max: usize, backlog: Option<Backlog>, send: S) -> Self {
+        let (batches, dropped) = (BTreeMap::new(), BTreeSet::new());
+        Self { send, is_closed: false, route, value_max, batches, backlog, excluded: 0, dropped }
     }
 
     /// Reads until the end of the input or the first error. Records before an invalid line are still sent.
@@ -80,14 +91,25 @@ impl<S: FnMut(Message) -> bool> Reader<S> {
             }
             let was_verified = imported.is_verified();
             let is_covered = !was_verified
-                && imported.covers(&line.record.stream, source.text()).map_err(|mismatch| mismatch.error(has_id))?;
+                && imported.covers(&line.record, source.text()).map_err(|mismatch| mismatch.error(has_id))?;
             if selection.includes(&line.record.stream) {
                 progress.advance(source.text());
                 if is_covered {
                     skipped += 1;
                 } else {
+                    // If its shard refused the line, others would have later ones, and it could not be corrected.
+                    if line.record.value.len() > self.value_max
+                        && let Err(why) = line.record.check(self.value_max)
+                    {
+                        let what = format!("line {} was refused ({why})", source.number());
+                        return Err(CliError::new(Exit::Error, what, "shorten it").outcome(Outcome::NotApplied));
+                    }
                     self.report_dropped(source.number(), line.dropped);
-                    self.push(source.number(), line.record, progress);
+                    let record = InputRecord { line: source.number(), progress, record: line.record };
+                    match self.backlog.as_mut().filter(|_| !was_verified) {
+                        Some(backlog) => backlog.push(&record)?,
+                        None => self.push(record),
+                    }
                 }
             } else if selection.0.is_none() && is_reserved_stream(&line.record.stream) {
                 if !std::mem::replace(&mut has_reserved, true) {
@@ -98,28 +120,36 @@ impl<S: FnMut(Message) -> bool> Reader<S> {
             } else {
                 self.excluded += 1;
             }
-            if !was_verified && imported.is_verified() && skipped > 0 {
-                self.emit(Message::Skipped(skipped));
+            if !was_verified && imported.is_verified() {
+                if skipped > 0 {
+                    self.emit(Message::Skipped(skipped));
+                }
+                for record in self.backlog.take().unwrap_or_default().into_records()? {
+                    self.push(record?);
+                }
             }
         }
         imported.finish().map_err(|mismatch| mismatch.error(has_id))
     }
 
-    fn push(&mut self, line: u64, record: Record, progress: Progress) {
-        let len = record.encoded_len();
-        if self.batch.records.len() == BATCH_RECORDS || self.batch.bytes + len > BATCH_BYTES {
-            self.flush();
+    fn push(&mut self, InputRecord { line, progress, record }: InputRecord) {
+        let (index, len) = (self.route.index(&record.key, progress.lines), record.encoded_len());
+        let is_full = |batch: &Batch| batch.records.len() == BATCH_RECORDS || batch.bytes + len > BATCH_BYTES;
+        if self.batches.get(&index).is_some_and(is_full)
+            && let Some(full) = self.batches.remove(&index)
+        {
+            self.emit(Message::Batch(index, full));
         }
-        self.batch.records.push(record);
-        self.batch.lines.push(line);
-        self.batch.progress = progress;
-        self.batch.bytes += len;
+        let batch = self.batches.entry(index).or_default();
+        batch.records.push(record);
+        batch.lines.push(line);
+        batch.progress = progress;
+        batch.bytes += len;
     }
 
     fn flush(&mut self) {
-        if !self.batch.records.is_empty() {
-            let batch = std::mem::take(&mut self.batch);
-            self.emit(Message::Batch(batch));
+        while let Some((index, batch)) = self.batches.pop_first() {
+            self.emit(Message::Batch(index, batch));
         }
         if self.excluded > 0 {
             let excluded = std::mem::take(&mut self.excluded);
@@ -158,7 +188,7 @@ mod tests {
     fn warnings_about_dropped_fields_are_deduplicated_and_bounded() {
         let input: String = (0..200).map(|n| format!("{{\"unit\":1,\"f{}\":1,\"value\":1}}\n", n / 2)).collect();
         let mut warnings = Vec::new();
-        let reader = Reader::new(|message| {
+        let reader = Reader::new(InputRoute::new("", 1), usize::MAX, None, |message| {
             if let Message::Warning(_, text) = message {
                 warnings.push(text);
             }

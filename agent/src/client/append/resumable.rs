@@ -1,5 +1,5 @@
-//! A producer for the commands `append - --id` and `import`. With each append, it stores in the log how far the command
-//! has read its input.
+//! A producer for the commands `append - --id` and `import`, and for each shard of a topic's producer. With each append,
+//! it stores in the log how far the input has been read.
 //!
 //! Unlike [`Producer`](crate::client::Producer), this producer stops permanently at the first failure. The next run of
 //! the command resumes from the input position stored in the log.
@@ -29,6 +29,21 @@ pub(crate) struct Resumed {
     /// Whether the cluster's feature level (its format version) is high enough to store the input position with each
     /// append.
     stores_progress: bool,
+    /// The value that is combined with each hash in the log by XOR.
+    salt: u128,
+}
+
+impl Resumed {
+    /// Returns whether the log stores input positions, and has one for the records that the producer has appended.
+    pub(in crate::client) fn has_position(&self) -> bool {
+        self.stores_progress && (self.state.appended == 0 || self.state.stored.is_some())
+    }
+
+    /// Makes the stored hashes depend on `salt`, so that they match no input of a run with another salt.
+    pub(in crate::client) fn salted(mut self, salt: u128) -> Self {
+        self.state.stored.iter_mut().for_each(|stored| stored.progress.hash ^= salt);
+        Self { salt, ..self }
+    }
 }
 
 /// An [`OrderedWriter`] that tracks the input position at the end of each batch.
@@ -37,6 +52,8 @@ pub(crate) struct InputWriter {
     writer: OrderedWriter,
     /// The input position after each unacknowledged batch. `None` if the writer does not store input positions.
     queue: Option<Arc<Mutex<ProgressQueue>>>,
+    /// Whether the last position in `queue` belongs to a batch that was not submitted, because `send` was cancelled.
+    is_sending: bool,
 }
 
 /// The input position after each batch that was submitted but is not acknowledged yet.
@@ -108,22 +125,27 @@ impl Client {
         // input position then comes from that other run. Use it anyway to verify the input, because it is the most
         // recent position.
         let stored = found.and_then(|mut all| all.pop()??.stored);
-        Ok(Resumed { name, token, state: ProducerState { appended, stored }, stores_progress })
+        Ok(Resumed { name, token, state: ProducerState { appended, stored }, stores_progress, salt: 0 })
     }
 
     /// Returns a writer that continues after the records that earlier runs of the command appended.
     pub(crate) fn input_writer(&self, resumed: Resumed) -> InputWriter {
-        let Resumed { name, token, state, stores_progress } = resumed;
+        self.input_writer_within(resumed, IN_FLIGHT_BYTES_DEFAULT)
+    }
+
+    /// Like [`input_writer`](Self::input_writer), but buffers up to `bytes` of uncommitted batches.
+    pub(crate) fn input_writer_within(&self, resumed: Resumed, bytes: usize) -> InputWriter {
+        let Resumed { name, token, state, stores_progress, salt } = resumed;
         let queue = Arc::new(Mutex::new(ProgressQueue { appended: state.appended, ends: VecDeque::new() }));
         let (client, shared) = (self.clone(), queue.clone());
-        let writer = self.writer_with(IN_FLIGHT_BYTES_DEFAULT, move |batch, records| {
+        let writer = self.writer_with(bytes, move |batch, records| {
             let (client, queue, name) = (client.clone(), shared.clone(), name.clone());
             async move {
                 let options = {
                     let queue = lock(&queue);
                     let idempotency = Idempotency::Producer { name, token, at: queue.appended };
                     AppendOptions {
-                        progress: queue.progress_after(records),
+                        progress: queue.progress_after(records).map(|end| Progress { hash: end.hash ^ salt, ..end }),
                         ..AppendOptions::new(Some(idempotency), Vec::new())
                     }
                 };
@@ -135,14 +157,14 @@ impl Client {
                 client.locate_invalid_record(&batch, result).await
             }
         });
-        InputWriter { writer, queue: stores_progress.then_some(queue) }
+        InputWriter { writer, queue: stores_progress.then_some(queue), is_sending: false }
     }
 }
 
 impl From<OrderedWriter> for InputWriter {
     /// Wraps a writer that has no producer and therefore does not store input positions.
     fn from(writer: OrderedWriter) -> Self {
-        Self { writer, queue: None }
+        Self { writer, queue: None, is_sending: false }
     }
 }
 
@@ -150,20 +172,28 @@ impl InputWriter {
     /// Submits one batch. `progress` is the input position after its last record.
     ///
     /// # Cancel safety
-    /// After dropping the future, call only [`stop`](Self::stop) or [`finish`](Self::finish).
+    /// This method is cancel safe: if the future is dropped, the batch was not submitted.
     pub(crate) async fn send(&mut self, records: &[Record], progress: Progress) -> Result<Pending, Stopped> {
         if let Some(queue) = &self.queue {
-            lock(queue).push(records.len(), progress);
+            let mut queue = lock(queue);
+            if std::mem::replace(&mut self.is_sending, true) {
+                queue.ends.pop_back();
+            }
+            queue.push(records.len(), progress);
         }
-        self.writer.send(records).await
+        let sent = self.writer.send(records).await;
+        self.is_sending = false;
+        sent
     }
 
     /// Waits until all batches are appended, and returns the number of their records.
+    #[cfg(feature = "cli")]
     pub(crate) async fn finish(self) -> Result<u64, Stopped> {
         self.writer.finish().await
     }
 
     /// Stops sending, waits for the request in flight, and returns the number of appended records.
+    #[cfg(feature = "cli")]
     pub(crate) async fn stop(self) -> Result<u64, Stopped> {
         self.writer.stop().await
     }

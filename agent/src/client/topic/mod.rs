@@ -2,10 +2,15 @@
 
 mod handle;
 mod manage;
+mod producer;
+mod resume;
 mod tail;
 mod writer;
 
 pub use handle::{ShardAppended, ShardError, Topic};
 pub use manage::CreatedTopic;
+pub use producer::{Produced, TopicProducer, TopicProducerError};
+#[cfg(feature = "cli")]
+pub(crate) use resume::InputRoute;
 pub use tail::TopicTail;
 pub use writer::{ShardPending, ShardStopped, TopicStopped, TopicWriter};
