@@ -241,18 +241,23 @@ impl TopicView {
     /// Finds the shards, and creates or verifies the view. Also returns its build.
     async fn start(&self, until: Until) -> Result<(Arc<Shards>, u64), ViewError> {
         self.definition.stream.as_deref().map_or(Ok(()), check_readable_stream)?;
-        let mut backoff = Backoff::default();
+        let (mut backoff, mut has_connected) = (Backoff::default(), false);
         loop {
-            match self.try_start().await {
+            match self.try_start(&mut has_connected).await {
                 Err(error) if until == Until::Stopped => backoff.after(error, &self.definition).await?,
+                // Processes that create the view at the same time conflict in the database.
+                Err(error @ ViewError::Unavailable { .. }) if has_connected => {
+                    backoff.after(error, &self.definition).await?;
+                }
                 result => return result,
             }
         }
     }
 
-    async fn try_start(&self) -> Result<(Arc<Shards>, u64), ViewError> {
+    async fn try_start(&self, has_connected: &mut bool) -> Result<(Arc<Shards>, u64), ViewError> {
         let shards = self.look_up().await?;
         let mut live = self.definition.connect().await?;
+        *has_connected = true;
         if live.cursor(None).await?.is_none() {
             live.create(shards.sources.new_cursors(&first_positions(&shards.sources).await?)?).await?;
         }

@@ -129,7 +129,10 @@ fn default_table_has_a_position_and_a_pin_for_each_shard(subject: &Subject<'_>) 
     subject.append(0..300);
     let ends = subject.cluster.block_on(subject.topic.describe()).unwrap().shards;
     let expected: Vec<_> = ends.iter().map(|it| json!({"shard": it.shard, "position": it.next})).collect();
+    // Both processes try to create the view.
+    let other = Program::start(subject.command("VIEW TOPIC --until-end --pin").stdout(Stdio::null()));
     assert_eq!(subject.run("--format json VIEW TOPIC --until-end --pin").json()["shards"], json!(expected));
+    assert!(other.wait().success());
     let expected: Vec<_> = ends.iter().map(|it| format!("{}|{}", it.shard, it.next)).collect();
     assert_eq!(subject.db.query("SELECT shard, count(*) FROM \"all\" GROUP BY shard ORDER BY shard"), expected);
     let rows =
@@ -228,16 +231,22 @@ fn view_continues_while_a_shard_is_unavailable() {
         cluster.block_on(topic.append_once("other", std::slice::from_ref(&other))).ok()
     });
     let view = View::new(&client, "v", Sqlite::new(db.url())).unwrap().of_topic("sqlite");
-    let running = view.clone();
-    let run = cluster.spawn_task(async move { running.run().await });
-    let wait = async || timeout(WAIT_TIMEOUT, view.wait_for(written.shard, 0)).await.unwrap();
-    wait_until("the other shard is applied", || cluster.block_on(wait()).ok());
-    assert_eq!(db.query("SELECT shard FROM v"), [written.shard.to_string()]);
+    wait_until("the other shard catches up", || {
+        let error = cluster.block_on(view.catch_up()).unwrap_err();
+        let is_applied =
+            cluster.block_on(view.positions()).unwrap().get(&written.shard).is_some_and(|at| at.offset == 1);
+        (is_applied && matches!(error, ViewError::Shard { shard: failed, .. } if failed == shard)).then_some(())
+    });
+    let run = cluster.spawn_task(async move { view.run().await });
+    wait_until("the append succeeds", || {
+        cluster.block_on(topic.append_once("later", std::slice::from_ref(&other))).ok()
+    });
+    wait_until("the other shard is followed", || (db.query("SELECT count(*) FROM v") == ["2"]).then_some(()));
 
     cluster.stop("n1");
     fs::rename(&moved, &folder).unwrap();
     cluster.restart("n1", &[]);
-    wait_until("both shards are applied", || (db.query("SELECT count(*) FROM v") == ["2"]).then_some(()));
+    wait_until("both shards are applied", || (db.query("SELECT count(*) FROM v") == ["3"]).then_some(()));
     assert!(!run.is_finished());
 }
 
