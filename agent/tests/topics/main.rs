@@ -42,8 +42,8 @@ mod groups;
 mod library;
 mod moves;
 mod operations;
-mod recovery;
 mod producers;
+mod recovery;
 mod storage;
 #[cfg(unix)]
 mod views;
