@@ -132,7 +132,7 @@ pub(crate) fn measure(duration: Option<Duration>) {
     let duration = duration.unwrap_or(Duration::from_secs(10));
     println!("{SHARDS} shards on 3 agents; worker processes that wait {WORK:?} for each record");
     let fleet = Fleet::new(3, None);
-    fleet.create_topic("t", SHARDS);
+    let created = fleet.create_topic("t", SHARDS);
     // Twice what four workers can process, so that no shard runs out of records.
     let records = 8 * ((2 * duration + 4 * SETTLE + SETTLE_AFTER_KILL).as_millis() / WORK.as_millis()) as u64;
     let client = fleet.client();
@@ -155,6 +155,10 @@ pub(crate) fn measure(duration: Option<Duration>) {
     let four = workers.rate(duration);
     workers.observe("clean stop", Workers::stop_oldest, SETTLE, "2 s, none");
     workers.observe("kill -9", Workers::kill_oldest, SETTLE_AFTER_KILL, "12 s");
+    let elections = created.shards.iter().zip(fleet.settled("t").shards).filter(|(old, new)| old.term != new.term);
+    if let count @ 1.. = elections.count() {
+        println!("  note: {count} shards changed their leader, which extends leases; this machine may be overloaded");
+    }
     println!(
         "1 worker: {one:.1} records/s; 4 workers: {four:.1}, {:.2} times (target 3.5); every key in order",
         four / one

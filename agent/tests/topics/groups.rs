@@ -129,7 +129,7 @@ fn workers_share_a_topic_through_joins_failover_and_deletion() {
     wait_until("the topic is deleted", || cluster.block_on(client.delete_topic("orders")).ok());
     for worker in &mut workers {
         let error = next(&cluster, worker).unwrap_err();
-        assert!(code_of(&error) == Some(Code::NotFound) && error.to_string().contains("deleted"), "{error}");
+        assert!(code_of(&error) == Some(Code::NotFound) && error.to_string().contains("orders was deleted"), "{error}");
         assert_eq!(next(&cluster, worker).unwrap_err(), error);
     }
 }

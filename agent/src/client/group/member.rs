@@ -35,6 +35,8 @@ pub(super) struct Settings {
 pub(super) struct Prepared {
     /// The offset before which the worker stops reading, if any.
     until: Option<u64>,
+    /// Whether the consumer existed before.
+    pub(super) existed: bool,
 }
 
 impl Settings {
@@ -53,6 +55,7 @@ impl Settings {
     /// records that are appended after the worker has joined.
     pub(super) async fn prepare(&self, shard: &Client) -> Result<Prepared, ClientError> {
         let existing = shard.consumer_info(&self.name).await?;
+        let existed = existing.is_some();
         // Opening a consumer of another stream fails, with the leader's explanation.
         if existing.is_none_or(|info| self.stream.is_some() && info.stream != self.stream) {
             match self.consumer(shard).try_open().await {
@@ -62,7 +65,7 @@ impl Settings {
                 Err(error) => return Err(error),
             }
         }
-        Ok(Prepared { until: if self.until_end { Some(shard.barrier().await?) } else { None } })
+        Ok(Prepared { until: if self.until_end { Some(shard.barrier().await?) } else { None }, existed })
     }
 }
 
@@ -90,7 +93,7 @@ impl Member {
             Some(prepared) => Some(prepared),
             None => self.until_leaving(self.prepare()).await,
         };
-        let Some(Prepared { until }) = prepared else { return Ok(()) };
+        let Some(Prepared { until, .. }) = prepared else { return Ok(()) };
         let membership = async {
             self.until_leaving(self.send_heartbeats(admitted)).await;
             // If this fails, the membership expires.
@@ -158,8 +161,11 @@ impl Member {
             }
             let mut closed = Ok(());
             if let Some(consumer) = self.open().await {
+                let (group, shard) = (&self.settings.name, self.slot.client.shard_number());
+                tracing::debug!(group, shard, offset = consumer.position(), "the worker has opened a shard");
                 self.slot.opened(consumer.until(until));
                 closed = self.slot.take_for_close().await.close().await;
+                tracing::debug!(group, shard, result = ?closed, "the worker has closed a shard");
             }
             self.slot.closed();
             if self.slot.read(|state| state.is_leaving) {

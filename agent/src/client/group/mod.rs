@@ -14,11 +14,17 @@ use super::error::ClientError;
 use super::nonce::new_nonce;
 use super::topic::{ShardError, Topic};
 use crate::api::Start;
+use crate::duration::DURATION_MAX;
 use member::{Member, Settings, is_transient};
 use slot::Slot;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout, timeout_at};
+
+/// How long the join of an existing group waits for the remaining shards after the first has responded.
+const SLOW_SHARD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A builder that adds a [`Worker`] to a group. Created by [`Topic::group`].
 #[derive(Clone, Debug)]
@@ -66,7 +72,8 @@ impl WorkerGroup {
 
     /// Creates the group if necessary, and adds a worker to it. The worker acquires its shards in the background.
     ///
-    /// A shard that has no leader delays this call by the client's timeout, and is joined when it has one again.
+    /// A shard without a leader is joined when it has one again. It delays this call by two seconds, or by the client's
+    /// timeout if the group is new.
     ///
     /// # Errors
     /// Fails if the group is new and has no start position, reads another stream, or has 128 workers already, or if no
@@ -86,23 +93,38 @@ impl WorkerGroup {
             let settings = Arc::clone(&settings);
             preparations.spawn(async move { (index, settings.prepare(&client).await) });
         }
-        let mut prepared = preparations.join_all().await;
-        prepared.sort_by_key(|(index, _)| *index);
-        let has_any = prepared.iter().any(|(_, result)| result.is_ok());
-        for (index, result) in &prepared {
-            if let Some(cause) = result.as_ref().err().filter(|cause| !has_any || !is_transient(cause)) {
-                return Err(error_in(*index, cause.clone()));
+        let (mut prepared, mut failure) = (vec![None; shards.len()], None);
+        // A new group waits for all shards, so that its start position refers to this moment in each of them.
+        let mut deadline = Instant::now() + DURATION_MAX;
+        while let Ok(Some(joined)) = timeout_at(deadline, preparations.join_next()).await {
+            match joined.map_err(|_| error_in(0, runtime_ended()))? {
+                (index, Ok(shard)) => {
+                    prepared[index] = Some(shard);
+                    if shard.existed {
+                        deadline = deadline.min(Instant::now() + SLOW_SHARD_TIMEOUT);
+                    }
+                }
+                (index, Err(cause)) if is_transient(&cause) => failure = Some(error_in(index, cause)),
+                (index, Err(cause)) => {
+                    // Wait for the other shards, so that they release the leases of the consumers that they create.
+                    let _ = timeout(SLOW_SHARD_TIMEOUT, preparations.join_all()).await;
+                    return Err(error_in(index, cause));
+                }
             }
+        }
+        drop(preparations);
+        if let Some(error) = failure.filter(|_| prepared.iter().all(Option::is_none)) {
+            return Err(error);
         }
 
         let (wake, mut admissions) = (Arc::new(Notify::new()), Vec::new());
         let (mut slots, mut tasks) = (Vec::new(), Vec::new());
-        for (index, result) in prepared {
+        for (index, prepared) in prepared.into_iter().enumerate() {
             let slot = Arc::new(Slot::new(shards[index].clone(), Arc::clone(&wake)));
             let (admitted, admission) = oneshot::channel();
-            admissions.extend(result.is_ok().then_some((index, admission)));
+            admissions.extend(prepared.is_some().then_some((index, admission)));
             let member = Member { id, settings: Arc::clone(&settings), slot: Arc::clone(&slot) };
-            tasks.push(tokio::spawn(member.run(result.ok(), admitted)));
+            tasks.push(tokio::spawn(member.run(prepared, admitted)));
             slots.push(slot);
         }
         let worker = Worker::new(id, settings.name.clone(), slots, tasks, wake);

@@ -251,7 +251,13 @@ impl Slot {
         self.state.send_modify(|state| (state.token, state.directive) = (None, Directive::Wait));
     }
 
-    pub(super) fn fail(&self, error: ClientError) {
+    pub(super) fn fail(&self, mut error: ClientError) {
+        // The agent names whichever shard the client first found deleted.
+        if let (ClientError::Failed(failure), Some(route)) = (&mut error, self.client.shared.route())
+            && route.routes.deleted.get().is_some()
+        {
+            failure.what = format!("the topic {} was deleted", route.routes.topic().name);
+        }
         self.state.send_modify(|state| {
             state.failure.get_or_insert(error);
             state.is_leaving = true;
