@@ -4,10 +4,11 @@
 
 use super::link::LinkPolicy;
 use super::plan::NAMES;
+use super::topic::SHARDS_MAX;
 use crate::cli::global::span;
 use crate::cli::switch;
 use clap::Args;
-use clap::builder::PossibleValuesParser;
+use clap::builder::{ArgPredicate, PossibleValuesParser};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -40,6 +41,9 @@ Other clients get, put, swap and delete a few keys, watch them, and contend for 
 Every key must be linearizable; no write may be applied twice; the watch may have no gap; tokens must grow; no two \
 clients may hold the lock at once; no former holder may write; all agents must end with the same keys.
 
+With --shards, further clients append to a topic by key, and each shard is checked like the main log. The records of a \
+key must stay in order. Replicas move when an agent leaves, is wiped, loses a replica, or is down for some seconds.
+
 One seed always gives the same schedule, but not the same result, because the timing of real processes differs.
 
 Examples:
@@ -49,6 +53,8 @@ Examples:
     quorate torture --seed 7 --minutes 10 --nodes 5 --dir /var/tmp --keep
   Without two of the faults:
     quorate torture --without wipe,leave
+  With a topic:
+    quorate torture --minutes 10 --shards 6
   Agents in distant places:
     quorate torture --round-trip 40ms --megabits 100
 
@@ -64,16 +70,20 @@ pub(crate) struct TortureArgs {
     /// How long to inject faults, in minutes
     #[arg(long, env = "QUORATE_MINUTES", hide_env = true, value_name = "M", default_value = "1", value_parser = minutes)]
     pub(super) minutes: f64,
-    /// The number of agents: 3 or 5
+    /// The number of agents: 3 or 5. With --shards, the default is 5
     #[arg(
         long,
         env = "QUORATE_NODES",
         hide_env = true,
         value_name = "N",
         default_value = "3",
+        default_value_if("shards", ArgPredicate::IsPresent, "5"),
         value_parser = PossibleValuesParser::new(["3", "5"])
     )]
     pub(super) nodes: String,
+    /// Also test a topic with N shards, whose replicas move between the agents
+    #[arg(long, env = "QUORATE_SHARDS", hide_env = true, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(SHARDS_MAX)))]
+    pub(super) shards: Option<u32>,
     /// The directory for the files of the run [default: the system's directory for temporary files]
     #[arg(long, env = "QUORATE_DIR", hide_env = true, value_name = "DIR")]
     pub(super) dir: Option<PathBuf>,
@@ -172,6 +182,7 @@ mod tests {
         assert_eq!((args.seed, args.nodes(), args.duration()), (Some(7), 5, Duration::from_secs(18)));
         assert_eq!(args.without, ["wipe", "damage"]);
         assert_eq!(args.base_link_policy(), LinkPolicy::default());
+        assert_eq!(["--shards 6", "--shards 6 --nodes 3"].map(|line| parse(line).unwrap().nodes()), [5, 3]);
         let far = parse("--round-trip 40ms --megabits 100").unwrap();
         assert_eq!(far.base_link_policy(), LinkPolicy { delay_ms: 20, rate: 12_500_000, ..LinkPolicy::default() });
     }
@@ -181,7 +192,7 @@ mod tests {
         for line in ["--minutes 0", "--minutes 241", "--minutes x", "--nodes 4", "--seed -1", "--without hope"] {
             assert!(parse(line).is_err(), "{line}");
         }
-        for line in ["--round-trip 40", "--round-trip 1s", "--megabits 0"] {
+        for line in ["--round-trip 40", "--round-trip 1s", "--megabits 0", "--shards 0", "--shards 17"] {
             assert!(parse(line).is_err(), "{line}");
         }
     }

@@ -2,7 +2,7 @@
 
 use super::notes::Shared;
 use super::rng::SplitMix64;
-use crate::cli::output::CliError;
+use crate::cli::output::{CliError, Exit};
 use crate::client::Client;
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ pub(super) const TIMEOUT_MS: (u64, u64) = (300, 5_000);
 
 /// The clients of one worker task: either one client that fails over between agents, or one client per agent that
 /// connects only to that agent.
+#[derive(Clone)]
 pub(super) struct Clients {
     failover: Option<Client>,
     pinned: Vec<Client>,
@@ -33,6 +34,19 @@ impl Clients {
                 Self { failover: None, pinned }
             }
         })
+    }
+
+    /// Returns the corresponding clients of the shard `number`.
+    pub(super) async fn of_shard(&self, number: u32) -> Result<Self, CliError> {
+        let mut clients = Self { failover: None, pinned: Vec::new() };
+        let failed = |e: crate::client::ClientError| CliError::from_parts(Exit::Error, e.what_and_next());
+        if let Some(client) = &self.failover {
+            clients.failover = Some(client.shard(number).await.map_err(failed)?);
+        }
+        for client in &self.pinned {
+            clients.pinned.push(client.shard(number).await.map_err(failed)?);
+        }
+        Ok(clients)
     }
 
     /// Picks the client for the next request. Also returns the index of its agent if the client connects to only one.

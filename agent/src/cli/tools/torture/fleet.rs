@@ -8,7 +8,7 @@ use crate::cli::tools::cluster::certs_error;
 use crate::cli::tools::launcher::command::{ANY_PORT, Launch};
 use crate::cli::tools::launcher::layout::{AgentPaths, Layout, LayoutError};
 use crate::cli::tools::process::Process;
-use crate::client::{Client, ConnectOptions};
+use crate::client::{Client, ClientError, ConnectOptions};
 use crate::descriptor;
 use quorate_certs::{Identity, Role};
 use quorate_transport::BindError;
@@ -26,6 +26,11 @@ use tokio::time::{Instant, sleep};
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which a process is polled for exit.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long an admin request is retried. A cluster cannot serve some of them immediately after its bootstrap.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout of one attempt.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Exit code of an agent whose port is already in use.
 const EXIT_BAD_CONFIG: i32 = 78;
 
@@ -87,6 +92,29 @@ impl AgentDirectory {
     pub(super) fn operator(&self, agent: usize, timeout: Duration) -> Result<Client, CliError> {
         let options = ConnectOptions::new([self.real(agent).to_string()], self.ops.clone());
         connect(options.timeout(timeout).pinned())
+    }
+
+    /// Sends an admin request to each agent in turn until one succeeds. `what` names it in the error.
+    pub(super) async fn retry<T>(
+        &self,
+        what: &str,
+        request: impl AsyncFn(&Client) -> Result<T, ClientError>,
+    ) -> Result<T, CliError> {
+        let (began, mut agent) = (Instant::now(), 0);
+        loop {
+            let client = self.operator(agent, ATTEMPT_TIMEOUT)?;
+            let response = request(&client).await;
+            client.close().await;
+            match response {
+                Ok(response) => return Ok(response),
+                Err(error) if began.elapsed() > RETRY_TIMEOUT => {
+                    let what = format!("no agent accepted {what} within {} s: {error}", RETRY_TIMEOUT.as_secs());
+                    return Err(CliError::new(Exit::Error, what, ""));
+                }
+                Err(_) => sleep(RETRY_DELAY).await,
+            }
+            agent = (agent + 1) % self.public.len();
+        }
     }
 }
 

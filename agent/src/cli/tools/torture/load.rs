@@ -10,8 +10,9 @@ use super::keys::{self, KeyRecording};
 use super::notes::{Shared, lock};
 use super::payload::record;
 use super::rng::SplitMix64;
+use super::topic::{self, Burst, TestedShard};
 use crate::api::{Code, Effect};
-use crate::cli::output::CliError;
+use crate::cli::output::{CliError, Exit};
 use crate::client::{AppendOptions, Client, ClientError, Idempotency, ReadLevel, Start, TailFrom};
 use crate::history::{Append, History, Level, Outcome, Read, Span, Tail};
 use std::sync::Arc;
@@ -39,6 +40,8 @@ const BATCH_MAX: u64 = 6;
 /// Range of delays between a client's appends. The load is light, because the test is about faults and each record is
 /// read back several times.
 const PACE_MS: (u64, u64) = (2, 50);
+/// The clients of a shard wait this many times longer, because there are several shards.
+const SHARD_PACE_FACTOR: u32 = 4;
 /// Range of delays between a client's reads.
 const READ_PACE_MS: (u64, u64) = (5, 60);
 /// Range of delays between two tail requests (streaming reads) of a client.
@@ -51,7 +54,8 @@ const TAIL_MS: (u64, u64) = (50, 4_000);
 
 /// Handle to the running clients.
 pub(super) struct Load {
-    shared: Arc<Shared>,
+    /// The state of the main log, and then that of each shard.
+    logs: Vec<Arc<Shared>>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -59,13 +63,40 @@ pub(super) struct Load {
 pub(super) struct Recording {
     pub(super) history: History<u64>,
     pub(super) keys: KeyRecording,
-    pub(super) unexpected: Vec<String>,
+    pub(super) bursts: Vec<Burst>,
+    unexpected: Vec<String>,
     /// Number of acknowledged producer appends.
     pub(super) produced: u64,
     /// Number of reads and tail requests (streaming reads) that ended in an error.
     pub(super) reads_failed: u64,
     /// One past the highest offset that an agent reported as trimmed in response to a tail request.
-    pub(super) trimmed_before: u64,
+    trimmed_before: u64,
+}
+
+impl Recording {
+    fn take(shared: &Shared) -> Self {
+        Self {
+            history: std::mem::take(&mut *lock(&shared.history)),
+            keys: std::mem::take(&mut *lock(&shared.keys)),
+            bursts: std::mem::take(&mut *lock(&shared.bursts)),
+            unexpected: std::mem::take(&mut *lock(&shared.unexpected)),
+            produced: shared.produced.load(Ordering::Relaxed),
+            reads_failed: shared.reads_failed.load(Ordering::Relaxed),
+            trimmed_before: shared.trimmed_before.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Describes the responses that a correct log with the first offset `first` never gives.
+    pub(super) fn findings(&self, first: u64) -> Vec<String> {
+        let before = self.trimmed_before;
+        let trimmed = (before > first).then(|| {
+            format!(
+                "a record before offset {before} was reported as trimmed, but the first available offset is {first}"
+            )
+        });
+        let unexpected = self.unexpected.iter().map(|what| format!("a client got an unexpected response: {what}"));
+        unexpected.chain(trimmed).collect()
+    }
 }
 
 impl Load {
@@ -75,7 +106,7 @@ impl Load {
         began: Instant,
         rng: &mut SplitMix64,
     ) -> Result<Self, CliError> {
-        let shared = Arc::new(Shared::new(directory.clone(), began));
+        let shared = Arc::new(Shared::new(directory.clone(), began, None));
         let mut tasks = Vec::new();
         for i in 0..APPENDERS {
             let clients = Clients::new(&shared, i.is_multiple_of(2).then_some(i))?;
@@ -102,47 +133,67 @@ impl Load {
         }
         tasks.push(tokio::spawn(keys::watch(shared.clone(), failover_client(1)?)));
         tasks.extend((0..directory.public.len()).map(|agent| tokio::spawn(follow(shared.clone(), agent))));
-        Ok(Self { shared, tasks })
+        Ok(Self { logs: vec![shared], tasks })
+    }
+
+    /// Starts the clients of each shard, and one that writes to the whole topic.
+    pub(super) async fn add_topic(&mut self, shards: &[TestedShard], rng: &mut SplitMix64) -> Result<(), CliError> {
+        let main = self.logs[0].clone();
+        let (failover, pinned) = (Clients::new(&main, Some(0))?, Clients::new(&main, None)?);
+        let client = main.directory.failover_client(1, Duration::from_millis(TIMEOUT_MS.1))?;
+        let topic =
+            client.topic(topic::NAME).await.map_err(|e| CliError::from_parts(Exit::Error, e.what_and_next()))?;
+        for (index, (shard, client)) in (0..).zip(shards.iter().zip(topic.shards())) {
+            let shared = Arc::new(Shared::new(main.directory.clone(), main.began, Some((index, shards.len() as u32))));
+            let (failover, pinned) = (failover.of_shard(shard.number).await?, pinned.of_shard(shard.number).await?);
+            self.tasks.extend([
+                tokio::spawn(append(shared.clone(), failover.clone(), rng.fork())),
+                tokio::spawn(append(shared.clone(), pinned.clone(), rng.fork())),
+                tokio::spawn(produce(shared.clone(), client.clone(), "torture".into(), rng.fork())),
+                tokio::spawn(read(shared.clone(), pinned, rng.fork())),
+                tokio::spawn(tail(shared.clone(), failover, rng.fork())),
+            ]);
+            self.logs.push(shared);
+        }
+        self.tasks.push(tokio::spawn(topic::write(self.logs[1..].to_vec(), topic, rng.fork())));
+        Ok(())
     }
 
     /// Returns the number of appends acknowledged so far.
     pub(super) fn acked(&self) -> u64 {
-        self.shared.acked.load(Ordering::Relaxed)
+        self.logs.iter().map(|log| log.acked.load(Ordering::Relaxed)).sum()
     }
 
     /// Returns the number of requests that have completed or failed so far.
     pub(super) fn operations(&self) -> u64 {
-        self.shared.operations.load(Ordering::Relaxed)
+        self.logs.iter().map(|log| log.operations.load(Ordering::Relaxed)).sum()
     }
 
-    /// Stops the clients, waits for outstanding requests and returns what they recorded.
-    pub(super) async fn finish(self) -> Result<Recording, CliError> {
-        self.shared.stop.store(true, Ordering::Relaxed);
+    /// Stops the clients, waits for outstanding requests and returns what they recorded for the main log and for each shard.
+    pub(super) async fn finish(self) -> Result<(Recording, Vec<Recording>), CliError> {
+        self.logs.iter().for_each(|log| log.stop.store(true, Ordering::Relaxed));
         for task in self.tasks {
             task.await.map_err(|e| CliError::system("a client ended", &e, "report this as a bug"))?;
         }
-        Ok(Recording {
-            history: std::mem::take(&mut *lock(&self.shared.history)),
-            keys: std::mem::take(&mut *lock(&self.shared.keys)),
-            unexpected: std::mem::take(&mut *lock(&self.shared.unexpected)),
-            produced: self.shared.produced.load(Ordering::Relaxed),
-            reads_failed: self.shared.reads_failed.load(Ordering::Relaxed),
-            trimmed_before: self.shared.trimmed_before.load(Ordering::Relaxed),
-        })
+        Ok((Recording::take(&self.logs[0]), self.logs[1..].iter().map(|log| Recording::take(log)).collect()))
     }
+}
+
+/// Waits between two requests of a client.
+async fn pause(shared: &Shared, rng: &mut SplitMix64, range_ms: (u64, u64)) {
+    sleep(millis(rng, range_ms) * if shared.shard.is_some() { SHARD_PACE_FACTOR } else { 1 }).await;
 }
 
 async fn append(shared: Arc<Shared>, clients: Clients, mut rng: SplitMix64) {
     while shared.is_running() {
         let count = if rng.chance(700) { 1 } else { rng.between(2, BATCH_MAX) };
-        let first = shared.numbers.fetch_add(count, Ordering::Relaxed);
-        let values: Vec<_> = (first..first + count).collect();
+        let values: Vec<_> = (0..count).map(|_| shared.next_value()).collect();
         let records: Vec<_> = values.iter().copied().map(record).collect();
         let (client, _) = clients.pick(&mut rng);
         let request_timeout = millis(&mut rng, TIMEOUT_MS);
         let started = shared.now();
         let result = if rng.chance(500) {
-            let idempotency = Idempotency::Id { id: first.to_string(), is_brief: false };
+            let idempotency = Idempotency::Id { id: values[0].to_string(), is_brief: false };
             client.append_on_within(AppendOptions::new(Some(idempotency), Vec::new()), &records, request_timeout).await
         } else {
             client.append_within(&records, request_timeout).await
@@ -161,7 +212,7 @@ async fn append(shared: Arc<Shared>, clients: Clients, mut rng: SplitMix64) {
         };
         shared.count_operation();
         lock(&shared.history).appends.push(Append { values, span, outcome });
-        sleep(millis(&mut rng, PACE_MS)).await;
+        pause(&shared, &mut rng, PACE_MS).await;
     }
 }
 
@@ -171,12 +222,12 @@ async fn produce(shared: Arc<Shared>, client: Client, name: String, mut rng: Spl
     let token = loop {
         match client.producer(&name).await {
             Ok(producer) => break producer.token(),
-            Err(_) if shared.is_running() => sleep(millis(&mut rng, PACE_MS)).await,
+            Err(_) if shared.is_running() => pause(&shared, &mut rng, PACE_MS).await,
             Err(_) => return,
         }
     };
     for at in (0..).take_while(|_| shared.is_running()) {
-        let value = shared.numbers.fetch_add(1, Ordering::Relaxed);
+        let value = shared.next_value();
         let options = AppendOptions::new(Some(Idempotency::Producer { name: name.clone(), token, at }), Vec::new());
         let (started, mut stopped) = (shared.now(), None);
         let outcome = loop {
@@ -196,12 +247,12 @@ async fn produce(shared: Arc<Shared>, client: Client, name: String, mut rng: Spl
                 }
                 Err(error) => shared.check_error(&error, "a producer's append"),
             }
-            sleep(millis(&mut rng, PACE_MS)).await;
+            pause(&shared, &mut rng, PACE_MS).await;
         };
         shared.count_operation();
         let span = Span { asked: started, ended: shared.now() };
         lock(&shared.history).appends.push(Append { values: vec![value], span, outcome });
-        sleep(millis(&mut rng, PACE_MS)).await;
+        pause(&shared, &mut rng, PACE_MS).await;
     }
 }
 
@@ -222,7 +273,8 @@ async fn read(shared: Arc<Shared>, clients: Clients, mut rng: SplitMix64) {
                 // The checker verifies that an agent's end offset never decreases, but that holds only for offsets from
                 // the agent's own log. An agent outside the Raft group reports the leader's end offset. After joining
                 // the group, the agent reports the end of its own log, which is lower at first.
-                is_from_own_log = status.as_ref().is_ok_and(|status| status.raft != "none");
+                // An agent relays the requests for a shard that it does not hold, and its replicas come and go.
+                is_from_own_log = shared.shard.is_none() && status.as_ref().is_ok_and(|status| status.raft != "none");
                 (Level::Committed, status.map(|status| status.next))
             }
             _ if end > 0 => {
@@ -248,7 +300,7 @@ async fn read(shared: Arc<Shared>, clients: Clients, mut rng: SplitMix64) {
             }
             Err(error) => shared.read_failed(&error, "a read"),
         }
-        sleep(millis(&mut rng, READ_PACE_MS)).await;
+        pause(&shared, &mut rng, READ_PACE_MS).await;
     }
 }
 
@@ -297,6 +349,6 @@ async fn tail(shared: Arc<Shared>, clients: Clients, mut rng: SplitMix64) {
             shared.observe_end(last.offset + 1);
         }
         lock(&shared.history).tails.push(tail);
-        sleep(millis(&mut rng, TAIL_PACE_MS)).await;
+        pause(&shared, &mut rng, TAIL_PACE_MS).await;
     }
 }

@@ -22,6 +22,7 @@ mod report;
 mod rng;
 mod small_disk;
 mod tally;
+mod topic;
 mod trims;
 mod verdict;
 mod watch;
@@ -50,6 +51,7 @@ use small_disk::SmallDisk;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use topic::{TestedShard, TopicMonitor};
 use watch::StatusMonitor;
 
 /// Timeout for the cluster to form.
@@ -142,21 +144,31 @@ async fn torture(args: &TortureArgs, seed: u64, home: &Path, narrator: &Timeline
     let (nodes, span) = (args.nodes(), args.duration());
     let proxy = Arc::new(Proxy::start(nodes, args.base_link_policy(), proxy_rng)?);
     let mut fleet = Fleet::prepare(home, nodes, proxy.clone())?;
-    let small_disk = SmallDisk::mount(nodes - 1, &home.join(fleet.name(nodes - 1)), args.minutes);
+    let small_disk =
+        SmallDisk::mount(nodes - 1, &home.join(fleet.name(nodes - 1)), args.minutes, args.shards.unwrap_or(0));
     let mut without = args.without.clone();
     if small_disk.is_none() {
         without.push("disk_full".into());
         narrator.step("cannot mount a small disk (this needs root on Linux), so the disk_full fault is skipped");
     }
-    let plan = Plan::generate(plan_rng, span, nodes, &without);
+    let plan = Plan::generate(plan_rng, span, nodes, args.shards.is_some(), &without);
     announce(&plan, seed, args, home, narrator)?;
 
     let watch = StatusMonitor::begin(&fleet.directory);
     form_cluster(&mut fleet, &watch, narrator).await?;
     let mut nemesis = Nemesis::new(fleet, proxy.clone(), &watch, narrator, &plan, fault_rng, small_disk);
     nemesis.trims.begin(&nemesis.fleet.directory).await?;
+    let mut shards = Vec::new();
+    if let Some(count) = args.shards {
+        narrator.wait("the topic is created");
+        shards = topic::create(&nemesis.fleet.directory, count, plan.retained_records).await?;
+        nemesis.topic = Some(TopicMonitor::begin(&nemesis.fleet.directory));
+    }
     let began = Instant::now();
-    let load = Load::start(&nemesis.fleet.directory, began, &mut load_rng)?;
+    let mut load = Load::start(&nemesis.fleet.directory, began, &mut load_rng)?;
+    if !shards.is_empty() {
+        load.add_topic(&shards, &mut load_rng).await?;
+    }
     let names: Vec<_> = nemesis.fleet.agents.iter().map(|agent| agent.name.clone()).collect();
     let seconds = span.as_secs();
     let progress = |_: &Nemesis<'_>| {
@@ -178,8 +190,28 @@ async fn torture(args: &TortureArgs, seed: u64, home: &Path, narrator: &Timeline
     ));
     tokio::time::sleep(LOAD_AFTER_HEALING).await;
     narrator.wait("waiting for the last requests");
-    let mut recorded = load.finish().await?;
-    check(args, seed, home, nemesis, &mut recorded, &proxy, convergence_time, narrator).await
+    let (mut recorded, of_shards) = load.finish().await?;
+    let topic = check_topic(home, &mut nemesis, &shards, &of_shards, narrator).await?;
+    let report = check(args, seed, home, nemesis, &mut recorded, &proxy, convergence_time, narrator).await?;
+    Ok(Report { topic, ..report })
+}
+
+/// Checks the shards if the run has a topic, and adds the findings to those of `nemesis`.
+async fn check_topic(
+    home: &Path,
+    nemesis: &mut Nemesis<'_>,
+    shards: &[TestedShard],
+    recordings: &[Recording],
+    narrator: &Timeline<'_>,
+) -> Result<Option<topic::TopicCounts>, CliError> {
+    let Some(monitor) = &nemesis.topic else { return Ok(None) };
+    narrator.wait("checking the shards");
+    let (counts, findings) = topic::check(&nemesis.fleet, monitor, shards, recordings).await?;
+    for (shard, recorded) in shards.iter().zip(recordings).filter(|_| !findings.is_empty()) {
+        write_file(&home.join(format!("history-{}", shard.number)), &archive::lines(&recorded.history))?;
+    }
+    nemesis.findings.extend(findings);
+    Ok(Some(counts))
 }
 
 /// Prints the fault schedule and writes it to a file before the run starts.
@@ -245,13 +277,6 @@ async fn check(
 ) -> Result<Report, CliError> {
     let retention = nemesis.trims.end(&nemesis.fleet.directory).await?;
     nemesis.findings.extend(nemesis.trims.violation(retention.first, retention.next));
-    if recorded.trimmed_before > retention.first {
-        let what = format!(
-            "a record before offset {} was reported as trimmed, but the first available offset is {}",
-            recorded.trimmed_before, retention.first
-        );
-        nemesis.findings.push(what);
-    }
     let mut replicas = Vec::new();
     for agent in 0..nemesis.fleet.len() {
         let name = nemesis.fleet.name(agent).to_owned();
@@ -282,7 +307,7 @@ async fn check(
     let mut findings: Vec<_> = verdict.anomalies.iter().map(ToString::to_string).collect();
     findings.extend_from_slice(&key_verdict.violations.descriptions);
     findings.extend(damaged.iter().map(|location| format!("damage remains: {location}")));
-    findings.extend(recorded.unexpected.iter().map(|what| format!("a client got an unexpected response: {what}")));
+    findings.extend(recorded.findings(retention.first));
     findings.append(&mut nemesis.findings);
     if !findings.is_empty() {
         write_file(&home.join("history"), &archive::lines(&recorded.history))?;
@@ -346,6 +371,7 @@ fn report(
         locks: LockCounts::of(&recorded.keys, &recorded.history),
         records: verdict.records,
         trimmed,
+        topic: None,
         blows: Default::default(),
         blows_skipped: 0,
         kills: 0,

@@ -2,10 +2,12 @@
 
 use super::fleet::AgentDirectory;
 use super::keys::KeyRecording;
-use super::payload::number;
+use super::payload::{key, number};
+use super::topic::Burst;
 use crate::api::Code;
 use crate::client::{ClientError, Item};
 use crate::history::{History, ObservedRead, Tail};
+use crate::topics::shard_index;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -13,8 +15,11 @@ use std::time::{Duration, Instant};
 /// Maximum number of unexpected responses that are recorded.
 const UNEXPECTED_MAX: usize = 20;
 
-/// State shared by all torture clients.
+/// State shared by all torture clients of one log.
 pub(super) struct Shared {
+    /// For a shard, its index in the topic and the topic's number of shards.
+    pub(super) shard: Option<(u32, u32)>,
+    pub(super) bursts: Mutex<Vec<Burst>>,
     pub(super) directory: Arc<AgentDirectory>,
     pub(super) began: Instant,
     pub(super) history: Mutex<History<u64>>,
@@ -44,8 +49,10 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Shared {
     /// Creates the shared state. Times in the history are relative to `began`.
-    pub(super) fn new(directory: Arc<AgentDirectory>, began: Instant) -> Self {
+    pub(super) fn new(directory: Arc<AgentDirectory>, began: Instant, shard: Option<(u32, u32)>) -> Self {
         Self {
+            shard,
+            bursts: Mutex::default(),
             directory,
             began,
             history: Mutex::default(),
@@ -60,6 +67,16 @@ impl Shared {
             reads_failed: AtomicU64::new(0),
             unexpected: Mutex::default(),
             stop: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns an unused number whose record belongs in this log.
+    pub(super) fn next_value(&self) -> u64 {
+        loop {
+            let value = self.numbers.fetch_add(1, Ordering::Relaxed);
+            if self.shard.is_none_or(|(index, shards)| shard_index(key(value).as_bytes(), shards) == index) {
+                return value;
+            }
         }
     }
 

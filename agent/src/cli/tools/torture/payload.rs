@@ -12,8 +12,15 @@ const STREAM: &str = "torture";
 const DIGITS: usize = 16;
 /// Minimum and maximum size of a record's value in bytes. Most values are near the minimum; some are near the maximum.
 const BYTES: (usize, usize) = (32, 3_000);
+/// Number of different keys.
+const KEYS: u64 = 128;
 /// The two highest bits of the number of a record of the key-value store.
 const INTERNAL_TAG: u64 = 0b10;
+
+/// Returns the key of the record for `number`.
+pub(super) fn key(number: u64) -> String {
+    format!("k{}", number % KEYS)
+}
 
 /// Returns the record for `number`. Its contents are derived entirely from the number.
 pub(super) fn record(number: u64) -> Record {
@@ -25,7 +32,7 @@ pub(super) fn record(number: u64) -> Record {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         value.push(char::from(b'a' + (state >> 59) as u8 % 26));
     }
-    Record { stream: STREAM.into(), key: format!("k{}", number % 50), ..Record::of(value) }
+    Record { stream: STREAM.into(), key: key(number), ..Record::of(value) }
 }
 
 /// Returns the number that is embedded in the record `of`. If the record was altered or did not come from this test,
@@ -56,6 +63,14 @@ mod tests {
         assert!(is_internal(&of("$kv/torture", "1")) && is_internal(&of("$txn/torture", "1")));
         assert!(!is_internal(&of("$kv/other", "1")) && !is_internal(&number(&record(7), 5)));
         assert_ne!(of("$kv/torture", "1"), of("$kv/torture", "2"));
+    }
+
+    #[test]
+    fn every_shard_has_a_key() {
+        for shards in 1..=crate::cli::tools::torture::topic::SHARDS_MAX {
+            let indexes = (0..KEYS).map(|number| crate::topics::shard_index(key(number).as_bytes(), shards));
+            assert_eq!(indexes.collect::<std::collections::BTreeSet<_>>().len(), shards as usize);
+        }
     }
 
     #[test]

@@ -117,10 +117,12 @@ pub(super) enum FaultKind {
     OfflineDuringTrim(FaultTarget),
     /// Deletes or overwrites the checkpoints (state snapshots) of a stopped agent.
     LoseCheckpoints(FaultTarget, CheckpointLoss),
+    /// Removes the folder of one shard from a stopped agent.
+    LoseReplica(FaultTarget),
 }
 
 /// The names of the fault kinds, as used in the report and by `--without`.
-pub(super) const NAMES: [&str; 20] = [
+pub(super) const NAMES: [&str; 21] = [
     "kill",
     "kill_all",
     "crash_loop",
@@ -141,6 +143,7 @@ pub(super) const NAMES: [&str; 20] = [
     "trim",
     "away",
     "lose_states",
+    "lose_replica",
 ];
 
 impl FaultKind {
@@ -167,6 +170,7 @@ impl FaultKind {
             Self::Trim(_) => "trim",
             Self::OfflineDuringTrim(_) => "away",
             Self::LoseCheckpoints(..) => "lose_states",
+            Self::LoseReplica(_) => "lose_replica",
         }
     }
 
@@ -182,6 +186,7 @@ impl FaultKind {
                 | Self::DamageAll(_)
                 | Self::OfflineDuringTrim(_)
                 | Self::LoseCheckpoints(..)
+                | Self::LoseReplica(_)
         )
     }
 
@@ -197,6 +202,7 @@ impl FaultKind {
             | Self::Wipe(target)
             | Self::OfflineDuringTrim(target)
             | Self::LoseCheckpoints(target, _)
+            | Self::LoseReplica(target)
             | Self::Damage(target, _) => *target == FaultTarget::Leader,
             Self::Transfer => true,
             _ => false,
@@ -238,13 +244,21 @@ pub(super) struct Plan {
 
 impl Plan {
     /// Generates a schedule of length `span` for `nodes` agents. `without` names the fault kinds to exclude.
-    pub(super) fn generate(mut rng: SplitMix64, span: Duration, nodes: usize, without: &[String]) -> Self {
+    pub(super) fn generate(
+        mut rng: SplitMix64,
+        span: Duration,
+        nodes: usize,
+        has_topic: bool,
+        without: &[String],
+    ) -> Self {
         let is_without = |what: &str| without.iter().any(|name| name == what);
         let trims = !is_without("trim");
         let retained_records = trims.then(|| rng.log_between(RETAINED_RECORDS.0, RETAINED_RECORDS.1));
         let allowed =
             |kind: &FaultKind| !is_without(kind.name()) && (trims || !matches!(kind, FaultKind::OfflineDuringTrim(_)));
-        let (mut mild, mut severe) = (Deck::new(mild_faults), Deck::new(severe_faults));
+        // A lost replica never returns to its agent, so three agents could not replace it.
+        let severe = if has_topic && nodes > 3 { severe_faults_with_topic } else { severe_faults };
+        let (mut mild, mut severe) = (Deck::new(mild_faults), Deck::new(severe));
         let longest = (span / FAULT_DURATION_DIVISOR).as_millis() as u64;
         let mut faults = Vec::new();
         let mut at = INITIAL_DELAY;
@@ -365,6 +379,12 @@ fn severe_faults(rng: &mut SplitMix64, nodes: usize) -> Vec<FaultKind> {
     ]
 }
 
+fn severe_faults_with_topic(rng: &mut SplitMix64, nodes: usize) -> Vec<FaultKind> {
+    let mut faults = severe_faults(rng, nodes);
+    faults.extend([(); 3].map(|()| FaultKind::LoseReplica(FaultTarget::Nth(rng.below(nodes as u64) as usize))));
+    faults
+}
+
 fn loss(rng: &mut SplitMix64) -> CheckpointLoss {
     match rng.below(3) {
         0 => CheckpointLoss::Newest,
@@ -482,6 +502,7 @@ impl fmt::Display for FaultKind {
             Self::Trim(per_mille) => write!(f, "trim the oldest {:.1} % of the log", f64::from(*per_mille) / 10.0),
             Self::OfflineDuringTrim(target) => write!(f, "{target} is offline while the log is trimmed"),
             Self::LoseCheckpoints(target, loss) => write!(f, "checkpoints of {target}: {loss}"),
+            Self::LoseReplica(target) => write!(f, "remove the folder of a shard from {target}"),
         }
     }
 }
@@ -499,7 +520,7 @@ mod tests {
 
     fn plan(seed: u64, seconds: u64, without: &[&str]) -> Plan {
         let without: Vec<_> = without.iter().map(|name| (*name).to_owned()).collect();
-        Plan::generate(SplitMix64::new(seed), Duration::from_secs(seconds), 3, &without)
+        Plan::generate(SplitMix64::new(seed), Duration::from_secs(seconds), 3, false, &without)
     }
 
     fn names(plan: &Plan) -> BTreeSet<&'static str> {
@@ -515,7 +536,9 @@ mod tests {
     #[test]
     fn ten_minute_schedule_contains_every_fault_kind() {
         let plan = plan(7, 600, &[]);
-        assert_eq!(names(&plan), NAMES.into_iter().collect());
+        assert_eq!(names(&plan), NAMES.into_iter().filter(|name| *name != "lose_replica").collect());
+        let with_topic = Plan::generate(SplitMix64::new(7), Duration::from_secs(600), 5, true, &[]);
+        assert!(names(&with_topic).contains("lose_replica"));
         assert!(plan.faults.iter().all(|fault| fault.at < Duration::from_secs(600)));
         assert!(plan.faults.is_sorted_by_key(|fault| fault.at));
     }

@@ -6,6 +6,7 @@ use super::keys::{KeyCounts, LockCounts};
 use super::link::LinkCounters;
 use super::plan::NAMES;
 use super::tally::Tally;
+use super::topic::TopicCounts;
 use crate::cli::output::{bytes, thousands};
 use crate::history::Verdict;
 use crate::history::keys::KeyVerdict;
@@ -29,6 +30,8 @@ pub(super) struct Report {
     /// Number of records in the log at the end of the run.
     pub(super) records: u64,
     pub(super) trimmed: Trimmed,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) topic: Option<TopicCounts>,
     /// Number of injected faults, by fault name.
     pub(super) blows: BTreeMap<&'static str, u64>,
     pub(super) blows_skipped: u64,
@@ -194,6 +197,7 @@ impl Report {
                 ),
             ),
         ];
+        lines.extend(self.topic.iter().map(|topic| row("topic", topic.line())));
         if self.good {
             lines.push(row("verdict", format!("nothing lost, duplicated or stale (seed {})", self.seed)));
         } else {

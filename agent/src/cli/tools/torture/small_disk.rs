@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 const BYTES: u64 = 320 << 20;
 /// Additional size per minute of the run: twice what the load appends.
 const BYTES_PER_MINUTE: u64 = 40 << 20;
+/// Additional size for the replica of a shard.
+const BYTES_PER_SHARD: u64 = 100 << 20;
 /// Name of the file that fills the disk.
 const FILLER_FILE: &str = "ballast";
 /// Size of each write to the filler file.
@@ -26,8 +28,8 @@ pub(super) struct SmallDisk {
 impl SmallDisk {
     /// Mounts a small disk on the agent's directory `dir`, which is still empty. Returns `None` if mounting is not
     /// permitted.
-    pub(super) fn mount(agent: usize, dir: &Path, minutes: f64) -> Option<Self> {
-        let bytes = BYTES + (BYTES_PER_MINUTE as f64 * minutes) as u64;
+    pub(super) fn mount(agent: usize, dir: &Path, minutes: f64, shards: u32) -> Option<Self> {
+        let bytes = BYTES + BYTES_PER_SHARD * u64::from(shards) + (BYTES_PER_MINUTE as f64 * minutes) as u64;
         mount(dir, bytes).then(|| Self { agent, dir: dir.to_owned() })
     }
 

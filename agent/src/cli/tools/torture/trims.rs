@@ -5,21 +5,15 @@
 
 use super::fleet::AgentDirectory;
 use crate::api::{Policy, RetentionRequest, RetentionStatus};
-use crate::cli::output::{CliError, Exit};
+use crate::cli::output::CliError;
+use crate::client::Client;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
-use tokio::time::sleep;
-
-/// How long a retention request is retried. Retries are needed because a cluster cannot trim immediately after its
-/// bootstrap.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout of a request to one agent.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The retention policy and the trims that the test has requested.
 #[derive(Debug, Default)]
 pub(super) struct Trims {
+    /// The number of the shard, or 0 for the main log.
+    shard: u32,
     /// Number of records that the retention policy keeps.
     retained_records: Option<u64>,
     /// The highest offset up to which a trim was requested.
@@ -32,6 +26,10 @@ pub(super) struct Trims {
 impl Trims {
     pub(super) fn new(retained_records: Option<u64>) -> Self {
         Self { retained_records, ..Self::default() }
+    }
+
+    pub(super) fn of_shard(self, shard: u32) -> Self {
+        Self { shard, ..self }
     }
 
     /// Notes that the test has requested a trim up to the offset `before`. From now on, the log is allowed to start at
@@ -58,44 +56,24 @@ impl Trims {
         (first < first_min).then(|| format!("the log begins at offset {first} again, after it began at {first_min}"))
     }
 
-    /// Sets the cluster's retention policy.
+    /// Sets the log's retention policy.
     pub(super) async fn begin(&self, directory: &AgentDirectory) -> Result<(), CliError> {
         let Some(retained_records) = self.retained_records else { return Ok(()) };
-        send_retention_request(directory, RetentionRequest::Keep(Policy::new(None, None, Some(retained_records))))
-            .await
-            .map(drop)
+        self.send(directory, RetentionRequest::Keep(Policy::new(None, None, Some(retained_records)))).await.map(drop)
     }
 
     /// Disables retention and returns which records remain.
     pub(super) async fn end(&self, directory: &AgentDirectory) -> Result<RetentionStatus, CliError> {
         if self.retained_records.is_some() {
-            send_retention_request(directory, RetentionRequest::Keep(Policy::default())).await?;
+            self.send(directory, RetentionRequest::Keep(Policy::default())).await?;
         }
-        send_retention_request(directory, RetentionRequest::Show).await
+        self.send(directory, RetentionRequest::Show).await
     }
-}
 
-/// Sends a retention request to each agent in turn until one succeeds.
-async fn send_retention_request(
-    directory: &AgentDirectory,
-    request: RetentionRequest,
-) -> Result<RetentionStatus, CliError> {
-    let began = Instant::now();
-    for agent in (0..directory.public.len()).cycle() {
-        let client = directory.operator(agent, REQUEST_TIMEOUT)?;
-        let response = client.keep(request.clone()).await;
-        client.close().await;
-        match response {
-            Ok(status) => return Ok(status),
-            Err(error) if began.elapsed() > RETRY_TIMEOUT => {
-                let what =
-                    format!("no agent accepted a retention request within {} s: {error}", RETRY_TIMEOUT.as_secs());
-                return Err(CliError::new(Exit::Error, what, ""));
-            }
-            Err(_) => sleep(RETRY_DELAY).await,
-        }
+    async fn send(&self, directory: &AgentDirectory, request: RetentionRequest) -> Result<RetentionStatus, CliError> {
+        let keep = async |client: &Client| client.shard(self.shard).await?.keep(request.clone()).await;
+        directory.retry("a retention request", keep).await
     }
-    Err(CliError::new(Exit::Error, "there is no agent", ""))
 }
 
 #[cfg(test)]

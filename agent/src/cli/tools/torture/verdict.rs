@@ -14,6 +14,7 @@ use crate::cli::tools::replica;
 use crate::history::Replica;
 use crate::record::Record;
 use crate::server::OfflineDataDir;
+use crate::server::offline::shards::StoredShards;
 use quorate_raft::wal;
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
@@ -38,6 +39,7 @@ pub(super) async fn wait_for_convergence(
         let nodes = nemesis.fleet.len();
         let problems: Vec<_> = (0..nodes)
             .filter_map(|agent| Some(format!("{}: {}", nemesis.fleet.name(agent), watch.problem(agent, goal)?)))
+            .chain(nemesis.topic_problem())
             .collect();
         let voters = (0..nodes).filter_map(|agent| watch.of(agent)).all(|status| status.voters.len() == nodes);
         let is_recovered = nemesis.all_replicas_recovered();
@@ -83,19 +85,19 @@ pub(super) async fn read(
 pub(super) fn damaged(fleet: &Fleet) -> Result<Vec<String>, CliError> {
     let mut all = Vec::new();
     for agent in &fleet.agents {
-        let offline_dir = match OfflineDataDir::open(&agent.data) {
-            Ok(Some(offline_dir)) => offline_dir,
-            Ok(None) => {
-                all.push(format!("{} has no log", agent.name));
+        let failed = |error: crate::server::Error| CliError::from_parts(Exit::Error, error.what_and_next());
+        let shards = StoredShards::read(&agent.data).map_err(failed)?.folders;
+        let shards =
+            shards.into_iter().map(|folder| (format!("{}, shard {}", agent.name, folder.key.number), folder.path));
+        for (name, folder) in [(agent.name.clone(), agent.data.clone())].into_iter().chain(shards) {
+            let Some(offline_dir) = OfflineDataDir::open_folder(&agent.data, &folder).map_err(failed)? else {
+                all.push(format!("{name} has no log"));
                 continue;
-            }
-            Err(error) => return Err(CliError::from_parts(Exit::Error, error.what_and_next())),
-        };
-        let verified = wal::verify(offline_dir.log(), &mut |_| None);
-        let verified = verified.map_err(|e| CliError::system(&format!("cannot verify {}", agent.name), &e, ""))?;
-        let locations =
-            verified.damaged.iter().map(|d| format!("{}: {} at byte {}: {}", agent.name, d.file, d.offset, d.what));
-        all.extend(locations);
+            };
+            let verified = wal::verify(offline_dir.log(), &mut |_| None);
+            let verified = verified.map_err(|e| CliError::system(&format!("cannot verify {name}"), &e, ""))?;
+            all.extend(verified.damaged.iter().map(|d| format!("{name}: {} at byte {}: {}", d.file, d.offset, d.what)));
+        }
     }
     Ok(all)
 }

@@ -4,12 +4,13 @@
 
 use super::{ActiveFault, Nemesis, REQUEST_TIMEOUT};
 use crate::api::RetentionRequest;
-use crate::cli::output::CliError;
+use crate::cli::output::{CliError, Exit};
 use crate::cli::tools::torture::damage::{self, LogPart};
 use crate::cli::tools::torture::fleet::copy_dir;
 use crate::cli::tools::torture::lost_checkpoints;
 use crate::cli::tools::torture::partition::Overlay;
 use crate::cli::tools::torture::plan::{CheckpointLoss, Corruption};
+use crate::server::offline::shards::StoredShards;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -66,6 +67,17 @@ impl Nemesis<'_> {
         let lost = lost.map_err(|e| CliError::system("cannot delete or overwrite checkpoints", &e, ""))?;
         self.tally.add("states_lost", lost);
         Ok(())
+    }
+
+    pub(super) fn lose_replica(&mut self, victim: usize) -> Result<(), CliError> {
+        let stored = StoredShards::read(&self.fleet.agents[victim].data);
+        let folders = stored.map_err(|e| CliError::from_parts(Exit::Error, e.what_and_next()))?.folders;
+        let Some(folder) = folders.iter().find(|folder| self.shards_with_loss.insert(folder.key.number)) else {
+            self.narrator.step("  each of its shards has lost a replica already: nothing is removed");
+            return Ok(());
+        };
+        self.narrator.step(&format!("  {} shards/{}", self.fleet.name(victim), folder.key));
+        std::fs::remove_dir_all(&folder.path).map_err(|e| CliError::system("cannot remove a folder", &e, ""))
     }
 
     pub(super) fn overlay(&mut self, number: usize, overlay: Overlay) -> Option<ActiveFault> {

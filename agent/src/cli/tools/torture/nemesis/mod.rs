@@ -14,6 +14,7 @@ use super::proxy::Proxy;
 use super::rng::SplitMix64;
 use super::small_disk::SmallDisk;
 use super::tally::Tally;
+use super::topic::TopicMonitor;
 use super::trims::Trims;
 use super::watch::StatusMonitor;
 use crate::cli::output::CliError;
@@ -21,7 +22,7 @@ use crate::cli::tools::process::Process;
 use crate::cli::tools::timeline::Timeline;
 use crate::client::ClientError;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -96,6 +97,10 @@ pub(super) struct Nemesis<'a> {
     consecutive_exits: Vec<u32>,
     backups: BTreeMap<usize, PathBuf>,
     small_disk: Option<SmallDisk>,
+    /// The state of the topic, if the run has one.
+    pub(super) topic: Option<TopicMonitor>,
+    /// The shards that have lost a replica. Each loses only one, so that enough agents remain for it.
+    shards_with_loss: BTreeSet<u32>,
 }
 
 impl<'a> Nemesis<'a> {
@@ -129,6 +134,8 @@ impl<'a> Nemesis<'a> {
             consecutive_exits,
             backups: BTreeMap::new(),
             small_disk,
+            topic: None,
+            shards_with_loss: BTreeSet::new(),
         }
     }
 
@@ -147,7 +154,9 @@ impl<'a> Nemesis<'a> {
             // wiped rejoins as a new member under its old name. The cluster allows that only after it has seen the old
             // member stay silent for a while, and continuous faults would prevent this.
             let is_recovery_slow = self.damaged.iter().any(|replica| replica.since.elapsed() > PAUSE_SCHEDULE_AFTER);
-            if is_recovery_slow && self.active.is_empty() && waited < span / 2 {
+            // Continuous faults would also keep the topic from ever counting as healthy.
+            let waits_for_topic = self.postponed.len() == POSTPONED_MAX && self.topic_problem().is_some();
+            if (is_recovery_slow || waits_for_topic) && self.active.is_empty() && waited < span / 2 {
                 waited += last_poll.elapsed();
             }
             last_poll = Instant::now();
@@ -195,6 +204,11 @@ impl<'a> Nemesis<'a> {
     /// Returns whether every damaged replica has recovered.
     pub(super) fn all_replicas_recovered(&self) -> bool {
         self.damaged.is_empty()
+    }
+
+    /// Returns why the topic does not count as healthy, if the run has one.
+    pub(super) fn topic_problem(&self) -> Option<String> {
+        self.topic.as_ref()?.problem()
     }
 
     /// Returns the agent that `victim` refers to. If another fault is already affecting that agent, returns the next
@@ -304,6 +318,12 @@ impl<'a> Nemesis<'a> {
                 self.lose_checkpoints(victim, loss)?;
                 active
             }
+            FaultKind::LoseReplica(_) => {
+                self.mark_damaged(victim);
+                let active = self.kill(number, &[victim]).await?;
+                self.lose_replica(victim)?;
+                active
+            }
         };
         if let Some(active) = active {
             let step = self.step(number, &active);
@@ -326,6 +346,7 @@ impl<'a> Nemesis<'a> {
             | FaultKind::Wipe(victim)
             | FaultKind::OfflineDuringTrim(victim)
             | FaultKind::LoseCheckpoints(victim, _)
+            | FaultKind::LoseReplica(victim)
             | FaultKind::Damage(victim, _) => one(victim),
             FaultKind::Trim(_) => one(FaultTarget::Leader),
             FaultKind::DiskFull => match self.small_disk.as_ref().map(SmallDisk::agent) {
@@ -368,6 +389,7 @@ impl<'a> Nemesis<'a> {
     }
 
     fn mark_damaged(&mut self, agent: usize) {
+        self.topic.iter().for_each(TopicMonitor::distrust);
         let start_count = self.fleet.directory.start_count(agent);
         self.damaged.push(DamagedReplica {
             agent,

@@ -107,6 +107,6 @@ impl Nemesis<'_> {
         // agents.
         let is_healthy =
             |agent| self.is_free(agent) && self.watch.problem(agent, goal.saturating_sub(10_000)).is_none();
-        self.damaged.is_empty() && (0..self.fleet.len()).all(is_healthy)
+        self.damaged.is_empty() && (0..self.fleet.len()).all(is_healthy) && self.topic_problem().is_none()
     }
 }
