@@ -5,6 +5,8 @@ mod deletion;
 mod isolation;
 mod leadership;
 mod lost_files;
+mod moves;
+mod placement;
 
 use super::plan;
 use crate::api::Failure;
@@ -17,6 +19,7 @@ use crate::sim::world::World;
 use crate::topics::TopicResponse;
 
 const TIMEOUT_US: u64 = 10 * SECOND;
+const MOVE_TIMEOUT_US: u64 = 40 * SECOND;
 
 fn topic_plan(agents: usize) -> Plan {
     let mut plan = plan(agents);
@@ -26,7 +29,14 @@ fn topic_plan(agents: usize) -> Plan {
 
 /// Returns a converged cluster that supports topics.
 fn cluster(plan: Plan) -> World {
+    let agents = plan.agents.len();
+    cluster_of_first(plan, agents)
+}
+
+/// Like [`cluster`], with only the first `agents` of the plan. The others wait for [`World::join`].
+fn cluster_of_first(plan: Plan, agents: usize) -> World {
     let mut w = World::new(plan);
+    w.machines[agents..].iter_mut().for_each(|machine| machine.retired = true);
     w.wait_converged(15 * SECOND);
     let supports_topics =
         |w: &mut World| w.checker.level().is_some_and(|(level, _)| level >= crate::topics::LEVEL_TOPICS);
@@ -44,7 +54,44 @@ fn cluster_with_topic(agents: usize, shards: u32) -> (World, Vec<ShardKey>) {
     (w, shards)
 }
 
+/// Returns a plan in which a dead agent's replicas soon move.
+fn move_plan(agents: usize) -> Plan {
+    let mut plan = topic_plan(agents);
+    (plan.knobs.replace_after_us, plan.knobs.name_hold_us) = (3 * SECOND, SECOND);
+    plan
+}
+
+/// Returns a cluster of the first `agents` of the plan with topic 0, and the topic's shards.
+fn growing_cluster(plan: Plan, agents: usize, (shards, replicas): (u32, u32)) -> (World, Vec<ShardKey>) {
+    let mut w = cluster_of_first(plan, agents);
+    w.ask_main_leader(OperationKind::CreateTopic { topic: 0, shards, replicas, nonce: 1 }).unwrap();
+    w.check_shards();
+    let shards = w.shards_of(0);
+    (w, shards)
+}
+
 impl World {
+    /// Starts an agent for the first time, and waits until it is a member.
+    #[track_caller]
+    fn join(&mut self, agent: usize) {
+        self.machines[agent].retired = false;
+        self.start_at(agent, self.at);
+        self.wait_for("the agent joins", TIMEOUT_US, |w| w.checker.is_registered(w.machines[agent].node.get()));
+    }
+
+    #[track_caller]
+    fn wait_settled(&mut self) {
+        self.run_until(MOVE_TIMEOUT_US, |w| w.unsettled_placement().is_none());
+        self.assert_no_violation();
+        assert_eq!(self.unsettled_placement(), None);
+    }
+
+    /// Returns the machines that are voters in the shard's committed configuration.
+    fn voters_of(&self, shard: ShardKey) -> Vec<usize> {
+        let voters = &self.shard_checkers[&shard].configuration().unwrap().voters;
+        (0..self.machines.len()).filter(|at| voters.contains(&self.machines[*at].node)).collect()
+    }
+
     #[track_caller]
     fn await_answer(&mut self, operation: Option<usize>) -> Result<Reply, Failure> {
         let operation = operation.expect("the agent is up");
