@@ -254,7 +254,7 @@ impl World {
         if self.operations.iter().any(|o| o.kind == OperationKind::Leave && o.outcome.is_none()) {
             return Err("an agent is leaving".into());
         }
-        if self.at < self.operators_until && !self.clients_run {
+        if self.at < self.operators_until && !self.clients_run && self.may_have_unfinished_command() {
             return Err("an operator command may still be in progress".into());
         }
         let mut all: Vec<Status> = Vec::new();
@@ -303,6 +303,17 @@ impl World {
             return Err(format!("{} voters, {target} could be", configuration.voters.len()));
         }
         self.check_zone_spread(&configuration)
+    }
+
+    /// Whether the leader may still work on an operator's command. Only short runs look at the outcomes to save time.
+    fn may_have_unfinished_command(&self) -> bool {
+        let is_command = |kind: OperationKind| {
+            kind.is_operator_command()
+                || matches!(kind, OperationKind::CreateTopic { .. } | OperationKind::DeleteTopic { .. })
+        };
+        let mut commands = self.operations.iter().filter(|operation| is_command(operation.kind));
+        !self.plan.knobs.ends_once_settled
+            || commands.any(|command| command.outcome.as_ref().is_none_or(|outcome| outcome.label() != "ok"))
     }
 
     /// Checks that a permanently lost node remains a voter only while no standby learner can replace it.

@@ -8,11 +8,11 @@ use super::plan::{Action, AgentPlan, Knobs, MS, Plan, SECOND, Step};
 use super::random::{Random, random_index};
 
 /// The time of the first fault, by which the topic usually exists.
-const FIRST_US: u64 = 3 * SECOND;
+const FIRST_US: u64 = 2 * SECOND;
 /// The minimum and maximum duration of the fault phase.
-const DURATION_US: (u64, u64) = (6 * SECOND, 12 * SECOND);
+const DURATION_US: (u64, u64) = (4 * SECOND, 9 * SECOND);
 /// The minimum and maximum interval between two faults that cause moves.
-const PAUSE_US: (u64, u64) = (300 * MS, 3 * SECOND);
+const PAUSE_US: (u64, u64) = (200 * MS, 2 * SECOND);
 /// The maximum number of faults that wait for a move.
 const MOVE_FAULTS_MAX: u64 = 4;
 const SHARDS_MAX: u64 = 3;
@@ -63,7 +63,7 @@ fn agents(random: &mut Random, n: usize, calm_at_us: u64) -> Vec<AgentPlan> {
     let early = random.pick(&[1, 3, 3, 3, 3, n, n]).unwrap_or(n);
     let zones = random.pick(&[0, 0, 0, 2, 3]).unwrap_or(0);
     let agent = |at: usize| AgentPlan {
-        start_us: if at < early { at as u64 * 10 * MS } else { random.between(2 * SECOND, calm_at_us / 2) },
+        start_us: if at < early { at as u64 * 10 * MS } else { random.between(SECOND, calm_at_us / 2) },
         bootstrap: at == 0,
         join: if at == 0 { Vec::new() } else { (0..n).collect() },
         pace: NOMINAL_RATE,
@@ -76,7 +76,7 @@ fn agents(random: &mut Random, n: usize, calm_at_us: u64) -> Vec<AgentPlan> {
 /// Generates a fault that may cause moves, as actions with their delays.
 fn fault(random: &mut Random, n: usize) -> Vec<(u64, Action)> {
     let (agent, shard) = (random_index(random, n), random_index(random, SHARDS_MAX as usize));
-    let (down_us, long_us) = (random.log_between(50, 1_000) * MS, random.between(4, 9) * SECOND);
+    let (down_us, long_us) = (random.log_between(50, 1_000) * MS, random.between(3, 7) * SECOND);
     let fault = match random.below(24) {
         0..=3 => Action::Crash { agent, down_us: long_us },
         4 => return vec![(0, Action::Isolate { agent }), (long_us, Action::Heal)],

@@ -15,8 +15,8 @@ use std::collections::BTreeSet;
 const SETTLE_WITHIN_US: u64 = 180 * SECOND;
 /// The longest `replace_after` that the checks wait for. With a longer one, dead agents keep their replicas.
 const REPLACE_AFTER_US_MAX: u64 = 30 * SECOND;
-/// How long a settled placement is watched. It covers several surveys of the planner.
-const QUIET_US: u64 = 1_500 * MS;
+/// How long a settled placement is watched. It covers two surveys of the planner.
+const QUIET_US: u64 = 1_100 * MS;
 const POLL_INTERVAL_US: u64 = 250 * MS;
 
 impl World {

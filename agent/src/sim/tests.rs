@@ -96,13 +96,6 @@ fn simulations_with_moves_violate_no_invariant() {
     }
 }
 
-/// In this run, a holder's only report of a deleted replica is lost.
-#[test]
-fn lost_report_is_repeated() {
-    let run = Campaign { seeds: 1645..1646, faults: Faults::Topics, jobs: 1, within: None, check_determinism_every: 0 };
-    assert_eq!(campaign(&run, |seed, violation| println!("seed {seed}: {violation}")).failures, []);
-}
-
 #[test]
 fn same_seed_produces_identical_trace() {
     for seed in [3, 11] {

@@ -2,7 +2,7 @@
 
 use super::{TIMEOUT_US, cluster_with_topic};
 use crate::api::{Code, Effect};
-use crate::sim::plan::{Action, SECOND};
+use crate::sim::plan::{Action, MS, SECOND};
 
 #[test]
 fn holder_that_missed_delete_and_create_of_one_name_deletes_the_old_shard() {
@@ -22,6 +22,22 @@ fn holder_that_missed_delete_and_create_of_one_name_deletes_the_old_shard() {
     assert_eq!(w.append_to_shard(absent, old, 0).unwrap_err().effect, Effect::NotApplied);
     w.check_shards();
     w.assert_no_violation();
+}
+
+#[test]
+fn report_of_a_deleted_replica_is_repeated_if_it_is_lost() {
+    let (mut w, shards) = cluster_with_topic(5, 2);
+    let (holder, shard) = w.holder_outside_main_log(&shards);
+    w.hold_down(holder);
+    w.ask_main_leader(w.deletion_of(0)).unwrap();
+    w.release_held(holder);
+    w.stop_when("the folder is gone", |w| !w.has_folder(holder, shard));
+    let queue_frames = std::mem::replace(&mut w.plan.knobs.queue_frames, 0);
+    w.run_to(w.at + 140 * MS);
+    w.plan.knobs.queue_frames = queue_frames;
+    w.run_to(w.at + SECOND);
+    assert!(w.undeleted_shard().is_some(), "the report was lost");
+    w.wait_for("the tombstone is gone", 2 * TIMEOUT_US, |w| w.undeleted_shard().is_none());
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::sim::world::World;
 impl World {
     /// Like `wait_for`, but stops so soon that no message sent at that moment has arrived.
     #[track_caller]
-    fn stop_when(&mut self, what: &str, condition: impl Fn(&Self) -> bool) {
+    pub(super) fn stop_when(&mut self, what: &str, condition: impl Fn(&Self) -> bool) {
         let deadline = self.at + MOVE_TIMEOUT_US;
         while !condition(self) {
             self.assert_no_violation();
