@@ -32,8 +32,8 @@ fn preferred_leader_takes_over_again_after_its_drain_is_undone() {
     let agent = *preferred.iter().find(|agent| Some(**agent) != w.leader()).unwrap();
     w.ask_main_leader(OperationKind::Drain { agent, undo: false }).unwrap();
     w.ask_main_leader(OperationKind::Drain { agent, undo: true }).unwrap();
-    w.run_to(w.at + 55 * SECOND);
-    assert_ne!(w.leaders_of(&shards), preferred, "a leader leads for a minute first");
+    w.run_to(w.at + 3 * SECOND);
+    assert_ne!(w.leaders_of(&shards), preferred, "a leader first leads for six stabilization times");
     w.wait_for("the preferred agents lead", TIMEOUT_US, |w| w.unsettled_shard().is_none());
 }
 
