@@ -1,7 +1,9 @@
 //! `consume --topic`: joins a worker group, and processes one batch of one shard at a time.
 
+use super::arguments::{ConsumeArgs, check_dead_letter};
+use super::batch::Processor;
+use super::errors::{consumer_error, interrupted};
 use super::exec::BatchError;
-use super::{ConsumeArgs, Processor, check_dead_letter, consumer_error, interrupted};
 use crate::cli::output::{CliError, Exit, Ui};
 use crate::cli::shards::{Failures, Shards, in_shard};
 use crate::cli::{hints, interrupt};
@@ -43,7 +45,8 @@ pub(super) async fn run(shards: &Shards, args: &ConsumeArgs, ui: &Ui) -> Result<
         worker.leave();
         child.terminate(GRACE).await;
     }
-    result.and(worker.close().await.map_err(|error| shard_error(error, false)))
+    let hint = "the shard's next owner repeats the records whose position was not committed";
+    result.and(worker.close().await.map_err(|error| CliError { hint: hint.into(), ..shard_error(error, false) }))
 }
 
 async fn join(shards: &Shards, args: &ConsumeArgs) -> Result<Worker, CliError> {
