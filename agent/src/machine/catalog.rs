@@ -76,6 +76,10 @@ pub(crate) struct Shard {
     pub(crate) superseded: Vec<u64>,
 }
 
+fn seed(log_id: &[u8; 16]) -> u64 {
+    log_id.first_chunk().map_or(0, |seed| u64::from_le_bytes(*seed))
+}
+
 fn is_zero(number: &u64) -> bool {
     *number == 0
 }
@@ -83,7 +87,7 @@ fn is_zero(number: &u64) -> bool {
 impl Shard {
     /// Returns the first eight bytes of the log id, which name the shard on disks and between agents.
     pub(crate) fn seed(&self) -> u64 {
-        self.log_id.first_chunk().map_or(0, |seed| u64::from_le_bytes(*seed))
+        seed(&self.log_id)
     }
 
     /// Returns the payload of the log's first entry, which is the same on all initial members.
@@ -344,7 +348,7 @@ impl Content {
             }
             CatalogCommand::Decline { shard, log_id } => {
                 if let Some(shard) = self.shards.get_mut(&shard).filter(|shard| shard.may_adopt(&log_id)) {
-                    shard.supersede(crate::checkpoint::seed(&log_id));
+                    shard.supersede(log_id);
                 }
             }
             CatalogCommand::Replace { catalog } => {

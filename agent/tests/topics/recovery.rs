@@ -119,6 +119,11 @@ fn lose_all_machines(cluster: &mut Cluster) {
 
 #[test]
 fn lost_cluster_is_restored_with_the_commands_of_the_manual() {
+    lose_and_restore_cluster();
+}
+
+/// Returns the restored cluster and its [`contents`].
+fn lose_and_restore_cluster() -> (Cluster, Vec<String>) {
     let mut cluster = cluster_of(3);
     skip_stabilization(&cluster);
     create_topic(&cluster, "orders", 2);
@@ -161,11 +166,16 @@ fn lost_cluster_is_restored_with_the_commands_of_the_manual() {
         first_addr = cluster.addr("n1").to_string();
     }
     wait_shards(&cluster, "n1", "each shard has three replicas", |all| all.len() == 3 && all.iter().all(is_whole));
-    assert_eq!(contents(&cluster), before);
     let retried = [append_numbered(&cluster, 0..8), append_numbered(&cluster, 8..12)].concat();
-    assert_eq!((retried, contents(&cluster)), (positions, before.clone()), "the ids are remembered");
+    assert_eq!(retried, positions, "the ids are remembered");
+    assert_eq!(contents(&cluster), before);
+    (cluster, before)
+}
 
-    // The same backup over several machines. Shard 3 is left out at first.
+#[test]
+#[ignore = "slow; `.ci/nightly` runs it"]
+fn backup_is_restored_over_several_machines() {
+    let (mut cluster, before) = lose_and_restore_cluster();
     lose_all_machines(&mut cluster);
     let first = offline(&cluster, "restore monday tuesday --shards 0-1 --data data/n1").json();
     assert_eq!(first["topics_not_restored"], json!(["orders", "users"]));
@@ -177,12 +187,8 @@ fn lost_cluster_is_restored_with_the_commands_of_the_manual() {
     assert_eq!(shards[2].state, TopicState::Restoring);
     assert!(cluster.running().iter().all(|name| !shard_folders(&cluster, name).contains_key(&3)));
 
-    let restore = "restore monday/shard-3.backup tuesday/shard-3.backup --data data/n3";
-    assert_eq!(offline(&cluster, restore).code, 75, "the agent runs");
     cluster.stop("n3");
-    assert_fails(&offline(&cluster, "restore monday/main.backup --data data/n3"), 78, "is not empty");
-    offline(&cluster, restore).ok();
-    assert_fails(&offline(&cluster, restore), 78, "already has a recovered log of shard 3");
+    offline(&cluster, "restore monday tuesday --shards 3 --data data/n3").ok();
     cluster.restart("n3", &[]);
     wait_shards(&cluster, "n1", "all shards are whole", |all| all.iter().all(is_whole));
     assert_eq!(contents(&cluster), before);
@@ -190,7 +196,7 @@ fn lost_cluster_is_restored_with_the_commands_of_the_manual() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn interrupted_restore_starts_no_partial_cluster() {
+fn interrupted_restore_does_not_start_and_missing_shard_is_not_created() {
     let mut cluster = cluster_of(1);
     create_topic(&cluster, "t", 2);
     run(&cluster, "n1", "backup all --all").ok();
@@ -205,10 +211,28 @@ fn interrupted_restore_starts_no_partial_cluster() {
     assert_eq!(cluster.spawn("n1", cluster.agent_command("n1", "127.0.0.1:0", &["--bootstrap"])), Err(78));
 
     fs::rename(&saved, &last).unwrap();
-    offline(&cluster, "restore all --data data/n1").ok();
-    assert_eq!(folder_names(&cluster, "n1").len(), 2);
+    offline(&cluster, "restore all --shards 0,1 --data data/n1").ok();
+    assert_eq!(folder_names(&cluster, "n1").len(), 1);
     cluster.start("n1", &[]);
-    wait_shards(&cluster, "n1", "both shards serve", |all| all.iter().all(|shard| shard.leader.is_some()));
+    let seed = cluster.addr("n1").to_string();
+    cluster.start("n2", &["--join", &seed]);
+    let shards = wait_shards(&cluster, "n2", "shard 1 serves", |all| all[0].leader.is_some());
+    assert_eq!(shards[1].state, TopicState::Restoring);
+
+    let restore = "restore all/shard-2.backup --data data/n2";
+    // Until n2 has joined the main log, it resets that log and may release its directory for a moment.
+    cluster.wait_group(1, 1);
+    wait_until("n2 has stored the catalog", || cluster.data("n2").join("catalog.copy").exists().then_some(()));
+    assert_fails(&offline(&cluster, restore), 75, "data/n2");
+    cluster.stop("n2");
+    assert!(["n1", "n2"].iter().all(|name| !shard_folders(&cluster, name).contains_key(&2)));
+    assert_fails(&offline(&cluster, "restore all/main.backup --data data/n2"), 78, "is not empty");
+    let log_id = offline(&cluster, restore).json()["shards"][0]["log_id"].clone();
+    assert_fails(&offline(&cluster, restore), 78, "already has a recovered log of shard 2");
+    cluster.restart("n2", &[]);
+    wait_shards(&cluster, "n1", "shard 2 serves", |all| {
+        all[1].leader.is_some() && hex::encode(all[1].log_id) == log_id
+    });
 }
 
 #[test]
@@ -269,10 +293,12 @@ fn shard_without_majority_is_recovered_and_one_with_a_leader_is_not() {
     assert_eq!(values(&cluster, &shard_client(&cluster, "n1", 2)), ["old", "new"]);
 }
 
-#[test]
-fn holders_rejoin_a_recovered_and_a_restored_main_log_with_their_shards() {
-    const HOLDERS: [&str; 3] = ["n2", "n3", "n4"];
-    const RELAY: [&str; 2] = ["--shard-replicas-max", "0"];
+const HOLDERS: [&str; 3] = ["n2", "n3", "n4"];
+const RELAY: [&str; 2] = ["--shard-replicas-max", "0"];
+
+/// Creates the topic `early` with shard 1, backs up the main log, kills `n1`, and creates `late` with shard 2. Only
+/// [`HOLDERS`] have replicas. Returns the id of the main log too.
+fn cluster_with_stale_first_agent() -> (Cluster, String) {
     let mut cluster = Cluster::new();
     cluster.start("n1", &[&["--bootstrap"], &RELAY[..]].concat());
     let seed = cluster.addr("n1").to_string();
@@ -281,46 +307,59 @@ fn holders_rejoin_a_recovered_and_a_restored_main_log_with_their_shards() {
     wait_for_level(&cluster);
     create_topic(&cluster, "early", 1);
     run(&cluster, "n1", "backup main.backup").ok();
-    let old_id = cluster.status("n1").unwrap().log_id.unwrap();
-    cluster.kill("n1");
+    let log_id = cluster.status("n1").unwrap().log_id.unwrap();
+    cluster.stop("n1");
     create_topic(&cluster, "late", 1);
-    let (early, late) = (shard_client(&cluster, "n2", 1), shard_client(&cluster, "n2", 2));
-    append(&cluster, &late, "first");
-    let folders = HOLDERS.map(|name| folder_names(&cluster, name));
+    (cluster, log_id)
+}
 
-    // The shards accept an append after each holder has rejoined.
-    let rejoin = |cluster: &mut Cluster, leader: &str, log_id: &str, logs: &[&Client]| {
-        for name in HOLDERS {
-            cluster.stop(name);
-            let rejoined = offline(cluster, &format!("recover --rejoin {log_id} --data data/{name}")).json();
-            assert_eq!(rejoined["shards"], json!([1, 2]));
-            let seed = cluster.addr(leader).to_string();
-            cluster.restart(name, &["--join", &seed]);
-            cluster.wait_status(name, "the new log", |status| status.log_id.as_deref() == Some(log_id));
-            logs.iter().for_each(|log| _ = append(cluster, log, &format!("{leader}-{name}")));
-        }
-    };
+/// Lets each holder in turn rejoin the log `log_id` of the agent `leader`, and appends its name to `shard` meanwhile.
+fn rejoin_in_turn(cluster: &mut Cluster, leader: &str, log_id: &str, shard: &Client) {
+    for name in HOLDERS {
+        cluster.stop(name);
+        append(cluster, shard, name);
+        let rejoined = offline(cluster, &format!("recover --rejoin {log_id} --data data/{name}")).json();
+        assert_eq!(rejoined["shards"], json!([1, 2]));
+        let seed = cluster.addr(leader).to_string();
+        cluster.restart(name, &["--join", &seed]);
+        cluster.wait_status(name, "the new log", |status| status.log_id.as_deref() == Some(log_id));
+    }
+}
+
+#[test]
+fn holders_rejoin_a_recovered_main_log_while_their_shards_serve() {
+    let (mut cluster, old_id) = cluster_with_stale_first_agent();
+    let late = shard_client(&cluster, "n2", 2);
     let recover = format!("recover --data data/n1 --confirm {old_id}");
     assert_fails(&offline(&cluster, &format!("{recover} --catalog main.backup")), 78, "is not a usable catalog");
     let recovered = offline(&cluster, &format!("{recover} --catalog data/n2/catalog")).json();
     assert_eq!(recovered["topics"], json!(["early", "late"]));
     let new_id = recovered["log_id"].as_str().unwrap();
     cluster.restart("n1", &RELAY);
-    rejoin(&mut cluster, "n1", new_id, &[&early, &late]);
+    rejoin_in_turn(&mut cluster, "n1", new_id, &late);
     wait_shards(&cluster, "n1", "both topics are whole", |all| all.len() == 2 && all.iter().all(is_whole));
-    assert_eq!(values(&cluster, &shard_client(&cluster, "n1", 2)), ["first", "n1-n2", "n1-n3", "n1-n4"]);
-    cluster.kill("n1");
+    assert_eq!(values(&cluster, &shard_client(&cluster, "n1", 2)), HOLDERS);
     cluster.kill("n2");
     assert_fails(&offline(&cluster, &format!("recover --rejoin {new_id} --data data/n2")), 10, "already");
     assert_fails(&offline(&cluster, &format!("recover --rejoin {old_id} --data data/n2")), 10, "has left the log");
-    cluster.restart("n2", &[]);
+}
 
-    // The backup does not know the topic `late`, whose folders must survive.
+#[test]
+#[ignore = "slow; `.ci/nightly` runs it"]
+fn holders_rejoin_a_restored_main_log_and_its_old_catalog_deletes_nothing() {
+    let (mut cluster, _) = cluster_with_stale_first_agent();
+    let early = shard_client(&cluster, "n2", 1);
+    let folders = HOLDERS.map(|name| folder_names(&cluster, name));
+    let newer = offline(&cluster, "restore main.backup --data unused --catalog data/n2/catalog").json();
+    assert_eq!(newer["topics_not_restored"], json!(["early", "late"]));
     let restored = offline(&cluster, "restore main.backup --data data/n5").json();
     cluster.start("n5", &RELAY);
-    rejoin(&mut cluster, "n5", restored["log_id"].as_str().unwrap(), &[&early]);
+    rejoin_in_turn(&mut cluster, "n5", restored["log_id"].as_str().unwrap(), &early);
     wait_shards(&cluster, "n5", "the old topic is whole", |all| all.len() == 1 && is_whole(&all[0]));
-    assert_eq!(values(&cluster, &shard_client(&cluster, "n5", 1)).len(), 6);
+    assert_eq!(values(&cluster, &shard_client(&cluster, "n5", 1)), HOLDERS);
     wait_until("doctor names the other folders", || run(&cluster, "n5", "doctor").out.contains("E0174").then_some(()));
     assert_eq!(HOLDERS.map(|name| folder_names(&cluster, name)), folders);
+    for name in HOLDERS {
+        assert!(!cluster.log(name).contains("changing the voters"), "{name} has moved a replica");
+    }
 }

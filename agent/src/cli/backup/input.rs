@@ -68,7 +68,7 @@ pub(in crate::cli) fn error(unusable: UnusableBackup, piped: Option<&str>) -> Cl
         UnusableBackup::Invalid { path, .. } if !is_stdio(&path) && path.join(file_name(0)).exists() => {
             let what = format!("{} is a directory with the backups of several logs", name(&path));
             let hint = format!(
-                "give one file, such as {}; only `backup --all` and `restore` take directories",
+                "give one file, such as {}, or only directories, for which `backup` needs --all",
                 name(&path.join(file_name(0)))
             );
             CliError::new(Exit::Usage, what, hint)

@@ -29,13 +29,14 @@ pub(super) fn parse_log_id(text: &str) -> Result<[u8; 16], &'static str> {
 pub(super) fn run(dir: OfflineDataDir, stored: &StoredShards, log_id: &[u8; 16], ui: &Ui) -> Result<(), CliError> {
     let (meta, id) = (dir.meta().map_err(server_error)?, hex::encode(log_id));
     let refused = |what: String, next: &str| Err(CliError::new(Exit::Refused, what, next));
-    if meta.log_id.or(stored.main_log).as_ref() == Some(log_id) {
+    if meta.log_id.as_ref() == Some(log_id) {
         let next = "if that is the new log, start the agent; otherwise give the id that `recover` or `restore` printed";
         return refused(format!("this agent belongs to the log {id} already"), next);
     }
     if rejoin::has_archived(dir.path(), log_id) {
         let what = format!("this agent has left the log {id}, and would return without its votes and entries");
-        return refused(what, "give the id of the new log, as `recover` or `restore` printed it");
+        let next = "give the id of the new log; if this is the current one, move the data directory away and join as a new node";
+        return refused(what, next);
     }
     if !stored.has_topics() {
         let what = "this agent knows no topic and has no replica of a shard".into();

@@ -29,7 +29,7 @@ pub(super) fn one(
     args: &RecoverArgs,
     ui: &Ui,
 ) -> Result<(), CliError> {
-    let replicas = [read(dir, stopped_log::folder(&args.data, stored, number)?)?];
+    let replicas = [read(dir, stored, stopped_log::folder(&args.data, stored, number)?)?];
     let [(_, plan)] = &replicas;
     let object = |new_ids: &[[u8; 16]]| summary::object(plan, new_ids.first(), None);
     recover(dir, &replicas, (&hex::encode(plan.log_id), args), object, ui)
@@ -40,7 +40,7 @@ pub(super) fn all(dir: &OfflineDataDir, stored: &StoredShards, args: &RecoverArg
     let folders = stored.catalog.content().live_shards().filter_map(|(number, _)| stored.folder(number));
     let mut replicas = Vec::new();
     for folder in folders {
-        match read(dir, folder) {
+        match read(dir, stored, folder) {
             Ok(replica) => replicas.push(replica),
             Err(error) => {
                 ui.warn("not_recovered", &format!("shard {} is skipped: {}", folder.key.number, error.message))
@@ -64,13 +64,14 @@ pub(super) fn all(dir: &OfflineDataDir, stored: &StoredShards, args: &RecoverArg
     recover(dir, &replicas, (&main_log, args), object, ui)
 }
 
-fn read(dir: &OfflineDataDir, folder: &ShardFolder) -> Result<Replica, CliError> {
+fn read(dir: &OfflineDataDir, stored: &StoredShards, folder: &ShardFolder) -> Result<Replica, CliError> {
     if folder.state == FolderState::Offered {
         let what = format!("the shard is recovered already, in shards/{}", folder.key);
         return Err(CliError::new(Exit::Refused, what, "start the agent, which offers it to the cluster"));
     }
     let replica = dir.shard(&folder.path).map_err(server_error)?;
-    let plan = plan(&replica)?;
+    let mut plan = plan(&replica)?;
+    plan.name_members(&stored.catalog);
     // A log that the catalog does not list is used only after it was offered.
     if folder.state == FolderState::Listed {
         refuse_if_unnecessary(&plan)?;

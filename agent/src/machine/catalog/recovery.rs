@@ -1,7 +1,6 @@
 //! The changes of the catalog that replace the log of a shard with a recovered or restored one.
 
-use super::Shard;
-use crate::checkpoint::seed;
+use super::{Shard, seed};
 use crate::log_id::is_same_shard;
 
 /// The number of replaced or declined logs that a shard remembers. The folder of an older one stays under its name.
@@ -17,17 +16,17 @@ impl Shard {
     /// Replaces the log with `log_id`, whose only member is `node`. `version` is that of the resulting catalog. It
     /// overrides the placement that the new log has copied from the old one.
     pub(super) fn adopt(&mut self, log_id: [u8; 16], node: u64, version: u64) {
-        self.supersede(self.seed());
+        self.supersede(self.log_id);
         let (target, holders, superseded) = (vec![node], [node].into(), std::mem::take(&mut self.superseded));
         *self = Self { log_id, target, holders, placed: version, superseded, ..Self::default() };
     }
 
-    /// Makes the agents set the folders of the log `seed` aside.
-    pub(super) fn supersede(&mut self, seed: u64) {
+    /// Makes the agents set the folders of the log `log_id` aside.
+    pub(super) fn supersede(&mut self, log_id: [u8; 16]) {
         if self.superseded.len() >= SUPERSEDED_MAX {
             self.superseded.remove(0);
         }
-        self.superseded.push(seed);
+        self.superseded.push(seed(&log_id));
     }
 }
 
@@ -43,11 +42,11 @@ mod tests {
         let [second, third, declined] = [2, 3, 4].map(|fresh| of_recovered_shard([fresh; 8], &first));
         assert!(shard.may_adopt(&second) && !shard.may_adopt(&first) && !shard.may_adopt(&[2; 16]));
         shard.adopt(second, 7, 100);
-        shard.supersede(seed(&declined));
+        shard.supersede(declined);
         assert_eq!((shard.placed, &shard.target[..], shard.initial_members.len()), (100, &[7][..], 0));
         assert_eq!([first, second, declined, third].map(|id| shard.may_adopt(&id)), [false, false, false, true]);
-        (10..30).for_each(|seed| shard.supersede(seed));
-        assert_eq!(shard.superseded, (22..30).collect::<Vec<_>>());
+        (10..30).for_each(|byte| shard.supersede([byte; 16]));
+        assert_eq!(shard.superseded, (22..30).map(|byte| seed(&[byte; 16])).collect::<Vec<_>>());
         assert!(!Shard { is_deleted: true, ..shard }.may_adopt(&third));
     }
 }

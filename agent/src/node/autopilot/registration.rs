@@ -57,7 +57,8 @@ fn own_registration(group: &Group<'_>) -> Option<Step> {
 
 fn rejection_reason(group: &Group<'_>, new: &Registration, log_id: Option<[u8; 16]>) -> Option<String> {
     if log_id.is_some_and(|id| Some(id) != group.log_id) {
-        return Some("it belongs to another log; wipe its data directory to let it join this cluster".into());
+        let advice = group.host.shards.rejoin_advice();
+        return Some(format!("it belongs to another log; wipe its data directory to let it join this cluster{advice}"));
     }
     if log_id.is_some() {
         return Some("its data directory contains this log, but its name is not registered for this node".into());

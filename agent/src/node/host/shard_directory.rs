@@ -22,6 +22,14 @@ impl ShardDirectory {
         self.catalog.content()
     }
 
+    /// Returns what must follow the advice to wipe the data directory of an agent that belongs to another log.
+    pub(crate) fn rejoin_advice(&self) -> &'static str {
+        if self.content().topics.is_empty() {
+            return "";
+        }
+        "; but if the main log was recovered or restored, keep the shards: run `quorate recover --rejoin` instead"
+    }
+
     /// Returns whether `node` reports that its replica of `shard` is lost or unusable.
     pub(crate) fn has_problem(&self, shard: &Shard, node: u64) -> bool {
         self.reports.get(&node).is_some_and(|report| report.problems.iter().any(|problem| problem.seed == shard.seed()))

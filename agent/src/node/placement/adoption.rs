@@ -3,10 +3,10 @@
 //! An offer replaces a log only while that has no leader. Otherwise it is declined for good, so that it cannot win later
 //! during an election.
 
+use crate::checkpoint;
 use crate::machine::catalog::Shard;
 use crate::machine::catalog_command::CatalogCommand;
 use crate::node::group::Group;
-use crate::node::log_seed;
 use crate::topics::SHARD_REPLICAS_MAX_CEILING;
 use quorate_raft::{Mono, Term};
 use std::collections::BTreeMap;
@@ -51,7 +51,7 @@ impl Adoptions {
         let reports = group.host.shards.reports.iter().filter(|(node, _)| group.state.registry.node(**node).is_some());
         let (before, mut decision) = (std::mem::take(&mut self.watched), None);
         for (&node, offer) in reports.flat_map(|(node, report)| report.offers.iter().map(move |offer| (node, offer))) {
-            let (number, log_id, seed) = (offer.shard, offer.log_id, log_seed(&offer.log_id));
+            let (number, log_id, seed) = (offer.shard, offer.log_id, checkpoint::seed(&offer.log_id));
             let Some(shard) = catalog.shards.get(&number).filter(|shard| shard.may_adopt(&log_id)) else { continue };
             let condition = condition(group, shard);
             let seen = Observation { term: group.raft.term(), current_seed: shard.seed(), condition };

@@ -68,6 +68,14 @@ fn availability(group: &Group<'_>, node: u64) -> Availability {
     }
 }
 
+/// Returns whether the holder `node` is unregistered only because the main log was restored from a backup. It keeps its
+/// replicas unless it is dead, so that the holders can rejoin one after the other.
+fn may_rejoin(group: &Group<'_>, node: u64) -> bool {
+    let (registry, holder) = (&group.state.registry, group.state.catalog.content().holders.get(&node));
+    let is_name_free = holder.is_some_and(|holder| registry.holder(&holder.name).is_none());
+    is_name_free && !registry.has_departed(node) && registry.superseded_by(node).is_none()
+}
+
 /// Returns whether `node` takes further replicas now, or is expected to soon.
 pub(in crate::node) fn may_take(group: &Group<'_>, node: u64) -> bool {
     let held = || group.state.catalog.content().held_by(node).count() as u32;
@@ -93,7 +101,8 @@ fn shard(
     let stalled: Vec<u64> = stalled(group, shard, stall_timeout).collect();
     let has_failed = |node: &&u64| {
         let is_dead = led.is_some_and(|led| led.silent.contains(node)) && group.seems_dead(**node);
-        is_dead || catalog.is_gone(**node) || is_lost(node) || stalled.contains(node)
+        let is_gone = catalog.is_gone(**node) && !may_rejoin(group, **node);
+        is_dead || is_gone || is_lost(node) || stalled.contains(node)
     };
     let is_impaired = |node: &&u64| {
         let is_down = !group.is_present(**node) || led.is_some_and(|led| led.impaired.contains(node));

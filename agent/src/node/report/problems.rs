@@ -221,7 +221,8 @@ fn other_logs(host: &Host, cx: &Context, voters: &BTreeSet<u64>) -> Vec<String> 
         };
         let (ours, theirs, names) = (hex::encode(ours), hex::encode(theirs), join_names(names));
         format!(
-            "two logs were bootstrapped with certificates of one authority: log {ours} ({our_agents}) and log {theirs} ({names}){restored}; they share no entries; wipe the data directories of one log to let its agents join the other"
+            "two logs were bootstrapped with certificates of one authority: log {ours} ({our_agents}) and log {theirs} ({names}){restored}; they share no entries; wipe the data directories of one log to let its agents join the other{}",
+            host.shards.rejoin_advice()
         )
     };
     others.into_iter().map(line).collect()

@@ -20,7 +20,7 @@ use super::stopped_dir::{OfflineDataDir, save_staged_checkpoint};
 use crate::checkpoint::Checkpoint;
 use crate::codec;
 use crate::machine::catalog::Catalog;
-use crate::machine::registry::{Command, Registry};
+use crate::machine::registry::{Command, Registration, Registry};
 use crate::node::Bootstrap;
 use crate::node::level::FEATURE_LEVEL;
 use crate::server::data_dir::archive::RECOVERING;
@@ -72,6 +72,14 @@ impl RecoveryPlan {
     pub(crate) fn offer_catalog(&mut self, catalog: &Catalog) {
         if catalog.version() > self.catalog.version() {
             (self.catalog, self.has_newer_catalog) = (catalog.clone(), true);
+        }
+    }
+
+    /// Takes the names of a shard's members from `catalog`. Its own log names only the initial ones.
+    pub(crate) fn name_members(&mut self, catalog: &Catalog) {
+        for (&node, holder) in catalog.content().holders.iter().filter(|(_, holder)| !holder.is_gone) {
+            let registration = Registration { node, name: holder.name.clone(), epoch: 0, boot: 0 };
+            self.registry.command(Command::Register(registration));
         }
     }
 
