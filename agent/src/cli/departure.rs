@@ -13,10 +13,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// The end of the help of `remove` and `leave`.
-pub(super) const HELP: &str = "\
-If the agent holds replicas of shards, they move to other agents first. The command then waits up to 10 minutes,
-unless --timeout is given. After a timeout (exit code 7) or Ctrl-C, the moves and the departure continue by
-themselves. `quorate drain --undo NAME` cancels the departure.";
+pub(super) const HELP: &str = "If the agent holds replicas of shards, they move to other agents first. The command then \
+    waits up to 10 minutes, unless --timeout is given. After a timeout (exit code 7) or Ctrl-C, the moves and the \
+    departure continue by themselves. `quorate drain --undo NAME` cancels the departure.";
 
 /// How long a departure waits for replicas to move if `--timeout` is not given.
 const MOVES_TIMEOUT: Duration = Duration::from_secs(600);
@@ -55,8 +54,7 @@ pub(super) async fn depart<T>(
         holder.warn_about_short_shards(ui).await;
     }
     holder.client.close().await;
-    // An agent that leaves names the next steps itself.
-    result.map_err(|error| if name.is_some() { holder.explain(error) } else { error })
+    result.map_err(|error| holder.explain(error))
 }
 
 /// A departing agent that holds replicas of shards.

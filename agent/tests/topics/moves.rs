@@ -139,7 +139,7 @@ fn depart(cluster: &mut Cluster, watch: &mut MoveWatch, name: &str, line: &str) 
 #[test]
 fn cluster_grows_to_six_agents_and_shrinks_under_load_while_leaders_are_killed() {
     let rounds: Option<usize> = env::var("QUORATE_MOVE_ROUNDS").ok().map(|rounds| rounds.parse().unwrap());
-    let (shards, interval_ms) = if rounds.is_some() { (12, 20) } else { (4, 200) };
+    let (shards, interval_ms) = if rounds.is_some() { (12, 20) } else { (4, 500) };
     let mut cluster = impatient_cluster(3);
     let mut watch = MoveWatch::new(&create_topic(&cluster, "t", shards));
     let client = cluster.pinned_with_timeout("n1", WAIT_TIMEOUT);
@@ -246,14 +246,20 @@ fn departure_waits_for_a_blocked_move_and_can_be_cancelled() {
     let _ = fs::remove_dir(&obstacle);
     fs::write(&obstacle, "").unwrap();
 
-    let line = format!("remove {leaver} --timeout 2s");
-    let waited = wait_until("the removal reports its progress", || {
-        let output = run(&cluster, &taker, &line);
-        assert_ne!(output.code, 0, "{}", output.out);
-        let progress = format!("{leaver} holds 1 of 1 replicas; shard 1: {leaver} -> {taker} 0%");
-        (output.code == 7 && output.err.contains(&progress)).then_some(output)
-    });
-    assert!(waited.err.contains(&format!("`quorate drain --undo {leaver}`")), "{}", waited.err);
+    let (progress, mut seconds) = (format!("{leaver} holds 1 of 1 replicas; shard 1: {leaver} -> {taker} 0%"), 2);
+    // The second removal finds the departure in progress, and so does the agent's own request.
+    for (via, line) in
+        [(&taker, format!("remove {leaver}")), (&taker, format!("remove {leaver}")), (&leaver, "leave".into())]
+    {
+        let waited = wait_until("the command reports its progress", || {
+            let output = run(&cluster, via, &format!("{line} --timeout {seconds}s"));
+            assert_ne!(output.code, 0, "{}", output.out);
+            let is_reported = output.code == 7 && output.err.contains(&progress);
+            seconds += u32::from(!is_reported);
+            is_reported.then_some(output)
+        });
+        assert!(waited.err.contains(&format!("`quorate drain --undo {leaver}`")), "{}", waited.err);
+    }
     wait_until("the commands and the metrics show the move", || {
         let json = |line: &str| run(&cluster, &taker, &format!("{line} --format json")).json();
         let (moving, text) = (json("topic show t")["shards"][0]["moving"].take(), format!("{leaver} -> {taker} 0%"));

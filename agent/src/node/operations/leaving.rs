@@ -238,7 +238,7 @@ fn replicas_held(host: &Host) -> usize {
 
 fn not_left_in_time(host: &Host, cx: &Context, tries: u32) -> Failure {
     if host.shards.content().retiring.contains_key(&host.me.get()) {
-        let what = format!("it has begun, but this agent still holds {} replicas of shards", replicas_held(host));
+        let what = format!("it has begun, but not all replicas of this agent have moved: {} left", replicas_held(host));
         let hint = format!(
             "keep the agent running: it leaves by itself once they have moved. Repeat the command to wait for it, or cancel it with `quorate drain --undo {}`",
             host.options.name

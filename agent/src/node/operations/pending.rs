@@ -376,7 +376,10 @@ fn timeout_failure(cx: &Context, operation: &PendingOperation) -> Failure {
         "" => "the leader did not start it in time".to_owned(),
         waits => format!("still waiting for {waits}"),
     };
-    if operation.is_proposed {
+    // An earlier request may have begun a removal, which continues once the agent's replicas have moved.
+    let is_retiring = matches!(&operation.kind, OperationKind::Operate { node, verb: Verb::Remove { .. }, .. }
+        if cx.state.catalog.content().retiring.contains_key(node));
+    if operation.is_proposed || is_retiring {
         unfinished(name, &what)
     } else {
         not_applied(Code::Late, what, "wait longer with --timeout")
