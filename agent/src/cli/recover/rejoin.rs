@@ -1,6 +1,6 @@
 //! `quorate recover --rejoin`: lets an agent with shards join a recovered or restored main log.
 
-use super::{archive_time, server_error};
+use super::steps::{archive_time, server_error};
 use crate::cli::output::{CliError, Exit, Ui};
 use crate::limits::printable;
 use crate::server::OfflineDataDir;
@@ -18,12 +18,6 @@ struct RejoinObject {
     old_history: String,
     /// The numbers of the shards that have a folder.
     shards: Vec<u32>,
-}
-
-pub(super) fn parse_log_id(text: &str) -> Result<[u8; 16], &'static str> {
-    let mut log_id = [0; 16];
-    let parsed = hex::decode_to_slice(text, &mut log_id);
-    parsed.map(|()| log_id).map_err(|_| "give the 32 digits of the new log, as `recover` or `restore` printed them")
 }
 
 pub(super) fn run(dir: OfflineDataDir, stored: &StoredShards, log_id: &[u8; 16], ui: &Ui) -> Result<(), CliError> {

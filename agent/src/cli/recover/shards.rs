@@ -1,7 +1,8 @@
 //! `quorate recover --shard` and `--all-shards`: turn surviving replicas into new logs, which the agent offers to the cluster.
 
+use super::arguments::{RecoverArgs, confirm};
+use super::steps::{plan, refuse_if_unnecessary, server_error, with_progress};
 use super::summary::{self, RecoverObject};
-use super::{RecoverArgs, confirm, plan, refuse_if_unnecessary, server_error, with_progress};
 use crate::cli::output::{CliError, Exit, Ui};
 use crate::cli::stopped_log;
 use crate::limits::printable;

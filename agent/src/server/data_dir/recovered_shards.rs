@@ -1,18 +1,15 @@
-//! The folders in `DATA/shards/` that the recovery of a shard creates or replaces. All functions block.
+//! Finds the folders in `DATA/shards/` that the recovery of a shard has created or replaced. All functions block.
 //!
 //! ```text
 //! shards/NUMBER-SEED/OFFERED       marks a log that `recover` or `restore` has made, and that the catalog may adopt
 //! shards/NUMBER-SEED.superseded/   a replica whose log was replaced or declined; it is never opened or deleted
 //! ```
 
-use super::archive::{LOG, SHARDS};
-use super::files::{at, sync_dir};
+use super::archive::LOG;
 use super::shard_folders;
 use crate::node::{SUPERSEDED_SUFFIX, ShardKey, log_seed};
-use crate::server::error::Error;
 use quorate_raft::wal::{self, OsDisk};
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::Path;
 
 pub(in crate::server) const OFFERED: &str = "OFFERED";
@@ -28,19 +25,4 @@ pub(in crate::server) fn offered_log(data: &Path, key: ShardKey) -> Option<[u8; 
 pub(in crate::server) fn list_superseded(data: &Path) -> BTreeSet<ShardKey> {
     let names = shard_folders::names(data).unwrap_or_default();
     names.iter().filter_map(|name| name.split_once(SUPERSEDED_SUFFIX)?.0.parse().ok()).collect()
-}
-
-/// Durably renames a folder, whose log must be closed. Succeeds if there is none.
-pub(in crate::server) fn set_aside(data: &Path, key: ShardKey) -> Result<(), Error> {
-    let (folder, shards) = (shard_folders::path(data, key), data.join(SHARDS));
-    if shard_folders::exists(&folder)? {
-        // An operator may have copied the folder back.
-        let (mut target, mut copies) = (shards.join(format!("{key}{SUPERSEDED_SUFFIX}")), 1);
-        while shard_folders::exists(&target)? {
-            copies += 1;
-            target = shards.join(format!("{key}{SUPERSEDED_SUFFIX}-{copies}"));
-        }
-        fs::rename(&folder, &target).map_err(at("move", &folder))?;
-    }
-    sync_dir(&shards).map_err(at("sync", &shards))
 }

@@ -11,8 +11,8 @@
 use super::archive::{BEGUN, LOG, SHARDS, finish_log_reset, remove_dir};
 use super::files::{at, create_dir, sync_dir};
 use super::keys::fill_random;
-use super::{log_folder, recovered_shards};
-use crate::node::{LogReset, OpenedShard, ShardKey};
+use super::log_folder;
+use crate::node::{LogReset, OpenedShard, SUPERSEDED_SUFFIX, ShardKey};
 use crate::server::disk::LogFiles;
 use crate::server::error::Error;
 use crate::start::RecoveredStorage;
@@ -194,7 +194,17 @@ impl ShardFolders {
 
     /// Durably renames a folder, whose log must be closed. Succeeds if there is none.
     pub(in crate::server) fn set_aside(&self, key: ShardKey) -> Result<(), Error> {
-        recovered_shards::set_aside(&self.data, key)
+        let folder = path(&self.data, key);
+        if exists(&folder)? {
+            // An operator may have copied the folder back.
+            let (mut target, mut copies) = (self.temporary_path(key, SUPERSEDED_SUFFIX), 1);
+            while exists(&target)? {
+                copies += 1;
+                target = self.temporary_path(key, &format!("{SUPERSEDED_SUFFIX}-{copies}"));
+            }
+            fs::rename(&folder, &target).map_err(at("move", &folder))?;
+        }
+        self.sync()
     }
 
     /// Durably removes a folder, whose log must be closed. Succeeds if there is none.
@@ -221,7 +231,7 @@ fn wal_options(disk: &dyn Disk) -> Result<wal::Options, Error> {
 }
 
 /// Returns whether anything has this name, including a dangling symlink.
-pub(super) fn exists(path: &Path) -> Result<bool, Error> {
+fn exists(path: &Path) -> Result<bool, Error> {
     match fs::symlink_metadata(path) {
         Ok(_) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
