@@ -51,8 +51,7 @@ pub(super) async fn run(client: &Client, args: &CreateArgs, ui: &Ui) -> Result<(
     if fewest < replicas as usize {
         let has = if fewest == 1 { "1 replica".to_owned() } else { format!("{fewest} replicas") };
         let what = format!("shards of {name} have only {has} instead of {replicas}: too few agents could take one");
-        let next =
-            "this version adds no replicas later, so delete the topic and create it again once more agents have joined";
+        let next = "the shards get more by themselves once enough agents have joined";
         ui.warn("fewer_replicas", &format!("{what}; {next}"));
     }
     if ui.is_json() {
