@@ -55,6 +55,8 @@ pub(super) struct Shard {
     pub(super) impaired: Vec<usize>,
     /// The members of the target that must be replaced: dead, gone, lost, or unable to finish a move.
     pub(super) failed: Vec<usize>,
+    /// The members of the target that are no voters, and have not caught up.
+    pub(super) lagging: Vec<usize>,
     /// The agents that have lost a replica of this shard.
     pub(super) lost: Vec<usize>,
     /// The agents that are still deleting a replica of this shard.

@@ -110,6 +110,8 @@ impl Plan<'_> {
             Some(agent) if self.is_receiving[agent] && !shard.previous.contains(&agent) => self.is_waiting = true,
             Some(agent) => self.change(at, swapped(&shard.target, member, agent), reason),
             None if shard.is_newcomer(member) => self.change(at, previous_target(shard), Reason::Cancel),
+            // A cancellation has come too late, and has restored a failed member that the shard had already removed.
+            None if shard.lagging.contains(&member) && keeps_majority => self.change(at, others, reason),
             None if may_drop && keeps_majority && !expects_taker => self.change(at, others, reason),
             None => {}
         }

@@ -94,6 +94,7 @@ fn shard(
     let (catalog, directory) = (group.state.catalog.content(), &group.host.shards);
     let agents = |nodes: &mut dyn Iterator<Item = &u64>| nodes.filter_map(|node| index.get(node).copied()).collect();
     let led = directory.leader_of(shard).map(|(_, led)| led);
+    let progress = led.filter(|led| led.placement.version == shard.placed).and_then(|led| led.progress.as_ref());
     let is_lost = |node: &u64| {
         let mut problems = directory.reports.get(node).into_iter().flat_map(|report| &report.problems);
         problems.any(|problem| problem.seed == shard.seed() && problem.kind == ReplicaProblemKind::Lost)
@@ -118,6 +119,7 @@ fn shard(
         is_led: led.is_some_and(|led| led.placement.version <= shard.placed),
         impaired: agents(&mut shard.holders.iter().filter(is_impaired)),
         failed: agents(&mut shard.target.iter().filter(has_failed)),
+        lagging: agents(&mut progress.into_iter().flat_map(|progress| &progress.lagging)),
         lost: agents(&mut shard.lost.iter().chain(shard.holders.iter().filter(|node| is_lost(node)))),
         former: agents(&mut shard.former.iter()),
     }

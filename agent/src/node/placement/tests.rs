@@ -108,6 +108,17 @@ impl Cluster {
 }
 
 #[test]
+fn failed_member_is_dropped_if_a_late_cancellation_has_restored_it() {
+    let mut cluster = Cluster::new(3, &[1], 3);
+    cluster.fail(0, Availability::No);
+    cluster.layout.shards[0].previous = vec![0, 1, 2];
+    assert_eq!(cluster.start(), [], "it is still a voter");
+    cluster.layout.shards[0].lagging = vec![0];
+    assert_eq!(cluster.start(), [Reason::Replace]);
+    assert!(!cluster.layout.shards[0].target.contains(&0));
+}
+
+#[test]
 fn move_that_cannot_finish_does_not_block_its_new_member() {
     let shard = |target: &[usize], previous: &[usize], failed: &[usize]| Shard {
         replicas: 3,
