@@ -42,3 +42,9 @@ pub(crate) fn not_committed(disks_full: Option<&Failure>, subject: &str) -> Fail
     };
     unknown_outcome(&format!("{subject} was not committed in time: {cause}"), hint)
 }
+
+/// Returns the failure of a `remove` or `leave` that was cancelled while replicas moved.
+pub(crate) fn departure_cancelled() -> Failure {
+    let what = "an operator has cancelled the departure with `quorate drain --undo`";
+    not_applied(Code::Conflict, what, "the agent stays a member")
+}

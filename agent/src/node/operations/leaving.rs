@@ -6,7 +6,7 @@
 
 use super::validators::leave::may_leave;
 use crate::api::{Code, Effect, Failure, ResponseKind};
-use crate::node::failures::not_applied;
+use crate::node::failures::{departure_cancelled, not_applied};
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::io::{Level, Output};
@@ -42,6 +42,8 @@ pub(super) enum Leaving {
         tries: u32,
         /// Whether this agent was the leader and has already tried to transfer leadership.
         has_transferred: bool,
+        /// Whether the agent has stopped its requests to wait for its replicas to move.
+        awaits_moves: bool,
     },
     /// The removal is committed, and gossip is notifying the other agents.
     Announcing {
@@ -61,6 +63,15 @@ pub(super) enum Leaving {
 impl Leaving {
     /// Handles a client's request that this agent leave.
     pub(super) fn handle_request(&mut self, host: &mut Host, cx: &mut Context, now: Now, request: u64, deadline: Mono) {
+        // The earlier command may have been interrupted, and its deadline can be minutes away.
+        if let Self::Requesting { request: earlier, deadline: until, tries, .. } = self
+            && is_moving_away(host)
+        {
+            let failure = not_left_in_time(host, cx, *tries);
+            cx.answer(std::mem::replace(earlier, request), Err(failure));
+            *until = deadline;
+            return self.publish(host, cx, now);
+        }
         let refusal = match self {
             Self::Removed { .. } => Some(("an operator has removed this agent already", "stop it with Ctrl-C")),
             Self::Staying if cx.log_id.is_none() && cx.view.is_none() => {
@@ -79,7 +90,15 @@ impl Leaving {
             return cx.answer(request, Err(not_applied(Code::Refused, what, hint)));
         }
         let (next_attempt, is_in_flight, tries, has_transferred) = (now.mono, false, 0, false);
-        *self = Self::Requesting { request, deadline, next_attempt, is_in_flight, tries, has_transferred };
+        *self = Self::Requesting {
+            request,
+            deadline,
+            next_attempt,
+            is_in_flight,
+            tries,
+            has_transferred,
+            awaits_moves: false,
+        };
         self.publish(host, cx, now);
         cx.note(Level::Info, "leaving the cluster");
         cx.request_tick(now);
@@ -96,6 +115,14 @@ impl Leaving {
                 let failure = not_left_in_time(host, cx, *tries);
                 cx.answer(*request, Err(failure));
                 *self = Self::Staying;
+            }
+            Self::Requesting { request, awaits_moves: true, .. } if is_cancelled(host) => {
+                cx.answer(*request, Err(departure_cancelled()));
+                *self = Self::Staying;
+            }
+            // The leader has recorded the departure. A further request would start it again after a cancellation.
+            Self::Requesting { awaits_moves, is_in_flight: false, tries: 1.., .. } if is_moving_away(host) => {
+                *awaits_moves = true;
             }
             Self::Requesting { .. } => self.request_removal(host, cx, now, others),
             Self::Announcing { until, .. } if now.mono >= *until => self.finish(cx),
@@ -234,6 +261,17 @@ fn is_removed(host: &Host, cx: &Context) -> bool {
 
 fn replicas_held(host: &Host) -> usize {
     host.shards.content().held_by(host.me.get()).count()
+}
+
+/// Returns whether this agent's departure waits for its replicas to move.
+fn is_moving_away(host: &Host) -> bool {
+    host.shards.content().retiring.contains_key(&host.me.get()) && replicas_held(host) > 0
+}
+
+/// Returns whether this agent, whose replicas were moving away, is to keep the remaining ones.
+fn is_cancelled(host: &Host) -> bool {
+    let (catalog, me) = (host.shards.content(), host.me.get());
+    !catalog.retiring.contains_key(&me) && !catalog.is_gone(me) && replicas_held(host) > 0
 }
 
 fn not_left_in_time(host: &Host, cx: &Context, tries: u32) -> Failure {

@@ -11,7 +11,9 @@ use crate::limits::printable;
 use crate::machine::catalog::Phase;
 use crate::machine::catalog_command::CatalogCommand;
 use crate::machine::registry::Command;
-use crate::node::failures::{REJOIN_HINT, not_applied, not_committed, not_leading, still_pending, unknown_outcome};
+use crate::node::failures::{
+    REJOIN_HINT, departure_cancelled, not_applied, not_committed, not_leading, still_pending, unknown_outcome,
+};
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::level;
@@ -93,8 +95,7 @@ impl PendingOperations {
             _ => false,
         };
         for operation in self.all.extract_if(.., is_departure) {
-            let what = "an operator has cancelled the departure with `quorate drain --undo`";
-            cx.respond(operation.requester, Err(not_applied(Code::Conflict, what, "the agent stays a member")));
+            cx.respond(operation.requester, Err(departure_cancelled()));
         }
     }
 

@@ -53,6 +53,8 @@ pub(super) struct Shard {
     pub(super) is_led: bool,
     /// The members that do not help to commit now, or are drained and may stop at any time.
     pub(super) impaired: Vec<usize>,
+    /// The impaired members whose only fault is a full disk. They still take part in a move.
+    pub(super) full: Vec<usize>,
     /// The members of the target that must be replaced: dead, gone, lost, or unable to finish a move.
     pub(super) failed: Vec<usize>,
     /// The members of the target that are no voters, and have not caught up.

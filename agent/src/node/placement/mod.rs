@@ -20,7 +20,7 @@ mod survey;
 mod tests;
 
 pub(super) use initial::{Candidate, capacity, place};
-pub(super) use survey::may_take;
+pub(super) use survey::{has_space, is_full, may_take};
 
 use super::group::Group;
 use super::host::Host;

@@ -101,8 +101,9 @@ impl Plan<'_> {
                 self.is_receiving[*agent],
             )
         });
-        let is_expected =
-            |agent: &usize| agents[*agent].availability == Availability::Now && !shard.lost.contains(agent);
+        let is_expected = |agent: &usize| {
+            matches!(agents[*agent].availability, Availability::Now | Availability::Soon) && !shard.lost.contains(agent)
+        };
         let expects_taker =
             self.takers(shard, Availability::Soon).next().is_some() || shard.former.iter().any(is_expected);
         let keeps_majority = others.iter().filter(|other| !shard.impaired.contains(other)).count() * 2 > others.len();
@@ -162,11 +163,15 @@ impl Plan<'_> {
     /// Returns the shard and the member whose move to `to` improves the balance most, if any does.
     fn best_move(&self, to: usize, leads: &Counts) -> Option<(usize, usize)> {
         let is_movable = |(at, shard): &(usize, &Shard)| {
-            let is_healthy = shard.is_led && shard.impaired.is_empty() && !shard.is_moving();
-            is_healthy && !self.is_changed[*at] && self.can_take(shard, to)
+            let is_healthy = shard.is_led && shard.impaired.iter().all(|member| shard.full.contains(member));
+            is_healthy && !shard.is_moving() && !self.is_changed[*at] && self.can_take(shard, to)
         };
         let shards = self.layout.shards.iter().enumerate().filter(is_movable);
-        let moves = shards.flat_map(|(at, shard)| shard.target.iter().map(move |from| (at, shard, *from)));
+        let moves = shards.flat_map(|(at, shard)| {
+            // A shard with full members keeps the others, which are the ones that acknowledge its appends.
+            let sources = if shard.full.is_empty() { &shard.target } else { &shard.full };
+            sources.iter().map(move |from| (at, shard, *from))
+        });
         let rate = |(at, shard, from): (usize, &Shard, usize)| {
             let others = || shard.target.iter().filter(move |other| **other != from);
             let zone_gain = self.in_zone(others(), from) - self.in_zone(others(), to);

@@ -84,6 +84,28 @@ pub(in crate::node) fn may_take(group: &Group<'_>, node: u64) -> bool {
         && report.is_none_or(|report| report.disk_slots > 0 && report.replicas_max > 0 && report.replicas_max > held())
 }
 
+/// Returns whether a copy of `shard` fits on the disk of `node`, or might fit because the agent has not reported.
+pub(in crate::node) fn has_space(group: &Group<'_>, shard: &catalog::Shard, node: u64) -> bool {
+    group.host.shards.reports.get(&node).is_none_or(|report| report.disk_slots >= size(group, shard))
+}
+
+/// Returns whether the replica on `node` works, but accepts no appends because its disk is full.
+pub(in crate::node) fn is_full(group: &Group<'_>, shard: &catalog::Shard, node: u64) -> bool {
+    let directory = &group.host.shards;
+    directory.reports.get(&node).is_some_and(|report| report.disk_slots == 0)
+        && directory
+            .leader_of(shard)
+            .is_some_and(|(_, led)| led.impaired.contains(&node) && !led.silent.contains(&node))
+        && group.is_present(node)
+        && !directory.has_problem(shard, node)
+}
+
+/// Returns the number of disk slots that a replica of `shard` needs.
+fn size(group: &Group<'_>, shard: &catalog::Shard) -> u32 {
+    let bytes = group.host.shards.leader_of(shard).map_or(0, |(_, led)| led.bytes);
+    u32::try_from(bytes / REPLICA_SLOT_BYTES).unwrap_or(u32::MAX).saturating_add(1)
+}
+
 fn shard(
     group: &Group<'_>,
     index: &BTreeMap<u64, usize>,
@@ -113,11 +135,12 @@ fn shard(
         number,
         topic,
         replicas: replicas as usize,
-        size: led.map_or(0, |led| u32::try_from(led.bytes / REPLICA_SLOT_BYTES).unwrap_or(u32::MAX)).saturating_add(1),
+        size: size(group, shard),
         target: agents(&mut shard.target.iter()),
         previous: agents(&mut shard.previous.iter()),
         is_led: led.is_some_and(|led| led.placement.version <= shard.placed),
         impaired: agents(&mut shard.holders.iter().filter(is_impaired)),
+        full: agents(&mut shard.holders.iter().filter(|it| is_full(group, shard, **it) && !catalog.is_draining(**it))),
         failed: agents(&mut shard.target.iter().filter(has_failed)),
         lagging: agents(&mut progress.into_iter().flat_map(|progress| &progress.lagging)),
         lost: agents(&mut shard.lost.iter().chain(shard.holders.iter().filter(|node| is_lost(node)))),

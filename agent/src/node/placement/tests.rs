@@ -208,6 +208,28 @@ fn shard_shrinks_only_for_a_departure_without_a_taker_and_with_a_majority() {
 }
 
 #[test]
+fn shard_does_not_shrink_while_a_former_holder_restarts() {
+    let mut cluster = Cluster::new(3, &[1], 3);
+    cluster.add(&[None]);
+    cluster.layout.shards[0].former.push(3);
+    cluster.layout.agents[0].availability = Availability::Retiring;
+    cluster.fail(3, Availability::Soon);
+    assert!(cluster.start().is_empty());
+    cluster.fail(3, Availability::No);
+    assert_eq!(cluster.start(), [Reason::Retire]);
+}
+
+#[test]
+fn new_agent_takes_replicas_from_full_disks_but_not_from_a_shard_with_another_fault() {
+    let mut cluster = Cluster::new(3, &[1], 3);
+    cluster.layout.shards = vec![Shard { impaired: vec![1, 2], full: vec![2], ..cluster.layout.shards[0].clone() }; 4];
+    cluster.add(&[None]);
+    assert!(!cluster.start().contains(&Reason::Spread));
+    cluster.layout.shards.iter_mut().for_each(|shard| shard.impaired = vec![2]);
+    assert_eq!((cluster.start(), cluster.replicas()), (vec![Reason::Spread], vec![4, 4, 3, 1]));
+}
+
+#[test]
 fn shards_fill_to_odd_sizes() {
     let mut cluster = Cluster::new(1, &[3], 5);
     for size in [1, 3, 3, 5, 5] {

@@ -17,19 +17,23 @@ pub(super) fn before_departure(group: &Group<'_>, node: u64, departure: Departur
     if replicas == 0 {
         return None;
     }
-    if !group.is_present(node) {
+    // An agent that restarts while its replicas move is still needed for those that have not moved.
+    let is_retiring = catalog.retiring.contains_key(&node);
+    let is_awaited = is_retiring && catalog.held_by(node).next().is_some() && !group.seems_dead(node);
+    if !group.is_present(node) && !is_awaited {
         return refuse_loss(group, node);
     }
     let name = group.name_of(node);
     let replicas = if replicas == 1 { "1 replica".into() } else { format!("{replicas} replicas") };
     let refusal = catalog.held_by(node).find_map(|(number, shard)| refuse_move(group, node, number, shard));
     Some(match refusal {
-        Some(OperationVerdict::Refused(failure)) if catalog.retiring.contains_key(&node) => {
+        Some(OperationVerdict::Refused(failure)) if is_retiring => {
             OperationVerdict::Wait(format!("{replicas} to move away from {name}; {}", failure.what))
         }
         Some(refusal) => refusal,
-        None if catalog.retiring.contains_key(&node) => {
-            OperationVerdict::Wait(format!("{replicas} to move away from {name}"))
+        None if is_retiring => {
+            let obstacle = absent_taker(group, node).unwrap_or_default();
+            OperationVerdict::Wait(format!("{replicas} to move away from {name}{obstacle}"))
         }
         None => OperationVerdict::Write(
             Command::Catalog(CatalogCommand::Retire { node, departure: Some(departure) }),
@@ -38,30 +42,47 @@ pub(super) fn before_departure(group: &Group<'_>, node: u64, departure: Departur
     })
 }
 
+/// Names an agent that is down and that the next move away from `node` waits for, if there is one.
+fn absent_taker(group: &Group<'_>, node: u64) -> Option<String> {
+    let (_, shard) = group.state.catalog.content().held_by(node).find(|(_, shard)| !shard.is_moving())?;
+    let taker = takers(group, shard).min_by_key(|taker| !group.is_present(*taker))?;
+    (!group.is_present(taker)).then(|| {
+        let (name, why) = (group.name_of(taker), group.why_not_present(taker));
+        format!("; {name} could take over, but {why}: start or remove it")
+    })
+}
+
+/// Returns the agents that are receiving `shard`, or could be given it now or soon.
+fn takers(group: &Group<'_>, shard: &Shard) -> impl Iterator<Item = u64> {
+    let (catalog, voters) = (group.state.catalog.content(), voters(group, shard));
+    group.state.registry.nodes().map(|registration| registration.node).filter(move |node| {
+        let is_new = !voters.contains(node) && !shard.lost.contains(node) && !catalog.retiring.contains_key(node);
+        let has_capacity = || placement::has_space(group, shard, *node) && placement::may_take(group, *node);
+        is_new && (shard.target.contains(node) || has_capacity())
+    })
+}
+
 /// Refuses if the replica of `node` can neither move nor be dropped without the shard losing its majority.
 fn refuse_move(group: &Group<'_>, node: u64, number: u32, shard: &Shard) -> Option<OperationVerdict> {
     let (catalog, voters) = (group.state.catalog.content(), voters(group, shard));
-    let is_majority = |nodes: &[u64]| nodes.iter().filter(|it| responds(group, shard, **it)).count() * 2 > nodes.len();
+    // A full disk accepts the entries of a move.
+    let can_commit = |other: &&u64| responds(group, shard, **other) || placement::is_full(group, shard, **other);
+    let can_move = voters.iter().filter(can_commit).count() * 2 > voters.len();
     let stays = |other: &u64| *other != node && !catalog.retiring.contains_key(other);
-    let remaining: Vec<u64> = voters.iter().copied().filter(stays).collect();
-    let takes_it = |other: u64| {
-        let is_new = !voters.contains(&other) && !shard.lost.contains(&other);
-        stays(&other) && is_new && (shard.target.contains(&other) || placement::may_take(group, other))
-    };
-    let has_taker = || group.state.registry.nodes().any(|registration| takes_it(registration.node));
-    if is_majority(&voters) && (is_majority(&remaining) || has_taker()) {
+    let is_usable = |other: &u64| responds(group, shard, *other) && !catalog.is_draining(*other);
+    let (usable, failing): (Vec<u64>, Vec<u64>) = voters.iter().copied().filter(stays).partition(is_usable);
+    if can_move && (usable.len() > failing.len() || takers(group, shard).any(|taker| taker != node)) {
         return None;
     }
     let (name, (topic, _)) = (group.name_of(node), catalog.topic_of(number)?);
-    let failing = voters.iter().filter(|other| !responds(group, shard, **other)).map(|other| group.name_of(*other));
-    let (why, hint) = match failing.collect::<Vec<_>>().join(" and ") {
+    let (why, hint) = match failing.iter().map(|other| group.name_of(*other)).collect::<Vec<_>>().join(" and ") {
+        _ if !can_move => ("it has none now, so its replicas cannot move".into(), recovery_hint(number)),
         failing if failing.is_empty() => (
             "no other agent can take its last replica".into(),
-            format!("add an agent first, or run `quorate topic delete {topic}`"),
+            format!("add an agent with enough disk space first, or run `quorate topic delete {topic}`"),
         ),
-        _ if !is_majority(&voters) => ("it has none now, so its replicas cannot move".into(), recovery_hint(number)),
         failing => (
-            format!("its replicas on {failing} are down, full or behind"),
+            format!("its replicas on {failing} are down, drained, full or behind"),
             format!("restore those or add an agent first; `quorate topic show {topic}` shows the state"),
         ),
     };
