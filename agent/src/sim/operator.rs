@@ -68,7 +68,11 @@ impl World {
         if machine.start_error.is_some() {
             return Some("it reports that its log is corrupt");
         }
-        if self.checker.has_departed(machine.node.get()) {
+        // If several members depart at once, the leader removes them in turn, and needs the votes of those that wait.
+        let mut departing = self.checker.configuration().map(|c| c.members()).unwrap_or_default();
+        departing.retain(|node| self.checker.has_departed(node.get()));
+        let is_needed = departing.len() > 1 && departing.contains(&machine.node);
+        if self.checker.has_departed(machine.node.get()) && !is_needed {
             return Some("it was forgotten, or has left");
         }
         let is_rejected = machine.corrupted && machine.is_up() && !machine.admitted;
