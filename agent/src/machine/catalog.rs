@@ -146,7 +146,8 @@ impl Shard {
 
     /// Ends the move. The holders outside the target must delete their replicas.
     fn settle(&mut self) {
-        self.former.extend(self.holders.extract_if(.., |node| !self.target.contains(node)));
+        self.former.extend(self.holders.iter().filter(|node| !self.target.contains(node)));
+        self.holders.retain(|node| self.target.contains(node));
         self.previous.clear();
     }
 }
