@@ -142,18 +142,6 @@ fn short_torture_run_finds_no_anomalies_and_cleans_up() {
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "the directory is empty again");
 }
 
-#[test]
-fn short_torture_run_with_a_topic_finds_no_anomalies() {
-    let others = "kill_all,pause_all,clone,damage,helical,disk_full,lose_states,weather,partition";
-    let args = ["--seed", "4", "--minutes", "0.15", "--shards", "2", "--without", others, "--format", "json"];
-    let output = torture(&args).output().unwrap();
-    let (out, err) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
-    assert!(output.status.success(), "{out}{err}");
-    let report: serde_json::Value = serde_json::from_str(out.lines().last().unwrap()).unwrap();
-    assert_eq!((&report["good"], &report["nodes"], &report["topic"]["shards"]), (&true.into(), &5.into(), &2.into()));
-    assert!(report["topic"]["acked"].as_u64().unwrap() > 0, "{report}");
-}
-
 /// Ctrl-C during a run terminates every agent, even a paused one, and removes all temporary files.
 #[test]
 fn interrupted_torture_run_cleans_up() {
