@@ -26,12 +26,9 @@ fn holder_that_missed_delete_and_create_of_one_name_deletes_the_old_shard() {
 
 #[test]
 fn report_of_a_deleted_replica_is_repeated_if_it_is_lost() {
-    let (mut w, shards) = cluster_with_topic(5, 2);
-    let (holder, shard) = w.holder_outside_main_log(&shards);
-    w.hold_down(holder);
-    w.ask_main_leader(w.deletion_of(0)).unwrap();
-    w.release_held(holder);
-    w.stop_when("the folder is gone", |w| !w.has_folder(holder, shard));
+    let (mut w, shards) = cluster_with_topic(3, 1);
+    w.send_request(None, w.leader().unwrap(), w.deletion_of(0), TIMEOUT_US);
+    w.stop_when("all folders are gone", |w| (0..3).all(|holder| !w.has_folder(holder, shards[0])));
     let queue_frames = std::mem::replace(&mut w.plan.knobs.queue_frames, 0);
     w.run_to(w.at + 140 * MS);
     w.plan.knobs.queue_frames = queue_frames;
