@@ -1,6 +1,6 @@
 //! The changes of the catalog that replace the log of a shard with a recovered or restored one.
 
-use super::{Shard, seed};
+use super::shard::{Shard, seed};
 use crate::log_id::is_same_shard;
 
 /// The number of replaced or declined logs that a shard remembers. The folder of an older one stays under its name.

@@ -1,7 +1,7 @@
 //! Tests the catalog's commands, and its checkpoint section.
 
 use super::*;
-use crate::machine::registry::Command;
+use crate::machine::registry::{Command, Registration};
 
 /// A catalog with the registry that it follows.
 #[derive(Default)]

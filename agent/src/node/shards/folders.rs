@@ -216,7 +216,7 @@ impl Folders {
 fn first_batch(me: u64, catalog: &Content, (number, shard): (u32, &Shard), kept: Option<&KeptVote>) -> Batch {
     let is_initial = shard.placed == 0 && shard.initial_members.contains_key(&me) && kept.is_none();
     let topic = catalog.topic_of(number).filter(|_| is_initial);
-    if let Some(bootstrap) = topic.and_then(|(_, topic)| shard.bootstrap(topic)) {
+    if let Some(bootstrap) = topic.and_then(|(_, topic)| shard.bootstrap(topic.record_bytes_max)) {
         return bootstrap_batch(number, &bootstrap);
     }
     let kept = kept.filter(|_| !mutant!(KeptVoteIgnored));

@@ -3,7 +3,6 @@
 use super::fleet::AgentDirectory;
 use super::keys::KeyRecording;
 use super::payload::{key, number};
-use super::topic::Burst;
 use crate::api::Code;
 use crate::client::{ClientError, Item};
 use crate::history::{History, ObservedRead, Tail};
@@ -14,6 +13,9 @@ use std::time::{Duration, Instant};
 
 /// Maximum number of unexpected responses that are recorded.
 const UNEXPECTED_MAX: usize = 20;
+
+/// The values that one writer submitted to one shard, in order.
+pub(super) type Burst = Vec<u64>;
 
 /// State shared by all torture clients of one log.
 pub(super) struct Shared {

@@ -8,7 +8,7 @@ mod writer;
 
 pub(super) use check::{TopicCounts, check};
 pub(super) use monitor::TopicMonitor;
-pub(super) use writer::{Burst, write};
+pub(super) use writer::write;
 
 use super::fleet::AgentDirectory;
 use super::trims::Trims;

@@ -1,7 +1,7 @@
 //! A client that pipelines records with many keys through a topic's writer, and the check of their order.
 
 use crate::cli::tools::torture::clients::millis;
-use crate::cli::tools::torture::notes::{Shared, lock};
+use crate::cli::tools::torture::notes::{Burst, Shared, lock};
 use crate::cli::tools::torture::payload::{key, record};
 use crate::cli::tools::torture::rng::SplitMix64;
 use crate::client::Topic;
@@ -15,9 +15,6 @@ use tokio::time::sleep;
 const BURST_RECORDS: (u64, u64) = (2, 200);
 /// Range of delays between two records, and between two writers.
 const PACE_MS: (u64, u64) = (1, 30);
-
-/// The values that one writer submitted to one shard, in order.
-pub(in crate::cli::tools::torture) type Burst = Vec<u64>;
 
 /// Writes until the run ends, and adds each record to the history of the shard that its key belongs to.
 pub(in crate::cli::tools::torture) async fn write(shards: Vec<Arc<Shared>>, topic: Topic, mut rng: SplitMix64) {
