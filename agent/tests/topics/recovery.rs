@@ -1,10 +1,10 @@
 //! Tests of `recover` and `restore` in a cluster with topics.
 
-use crate::cluster::{Cluster, wait_until};
+use crate::cluster::{Cluster, WAIT_TIMEOUT, wait_until};
 use crate::fixture::{append, cluster_of, create_topic, shard_client, shard_folders, values, wait_for_level};
 use crate::said::CommandOutput;
 use quorate::api::Code;
-use quorate::client::{Client, ClientError};
+use quorate::client::{Client, ClientError, Start};
 use quorate::record::Record;
 use quorate::topics::{ShardInfo, TopicState};
 use quorate_certs::Role;
@@ -241,6 +241,8 @@ fn shard_without_majority_is_recovered_and_one_with_a_leader_is_not() {
     skip_stabilization(&cluster);
     let old = create_topic(&cluster, "t", 2).shards;
     let (lost, healthy) = (shard_client(&cluster, "n1", 1), shard_client(&cluster, "n1", 2));
+    let topic = cluster.block_on(cluster.client("n1").topic("t")).unwrap();
+    let mut worker = cluster.block_on(topic.group("idle").stream("empty").begin(Start::First).join()).unwrap();
     ["a", "b", "last-value"].iter().for_each(|value| _ = append(&cluster, &lost, value));
     append(&cluster, &healthy, "old");
     wait_until("n1 has all records", || {
@@ -287,6 +289,9 @@ fn shard_without_majority_is_recovered_and_one_with_a_leader_is_not() {
             _ => None,
         });
     assert!(failure.what.contains("shard 1 was recovered"), "{failure:?}");
+    let ended = cluster.block_on(async { tokio::time::timeout(WAIT_TIMEOUT, worker.next()).await });
+    let error = ended.expect("the worker ends").unwrap_err();
+    assert!(error.to_string().contains("shard 1 was recovered"), "{error}");
     let recovered = shard_client(&cluster, "n1", 1);
     assert_eq!((append(&cluster, &recovered, "b"), append(&cluster, &recovered, "d")), (1, 3));
     assert_eq!(values(&cluster, &recovered), ["a", "b", "last-value", "d"]);

@@ -252,9 +252,10 @@ impl Slot {
     }
 
     pub(super) fn fail(&self, mut error: ClientError) {
-        // The agent names whichever shard the client first found deleted.
+        // The agent names whichever shard the client first found deleted. A recovery has the same code.
         if let (ClientError::Failed(failure), Some(route)) = (&mut error, self.client.shared.route())
             && route.routes.deleted.get().is_some()
+            && !failure.what.contains("was recovered")
         {
             failure.what = format!("the topic {} was deleted", route.routes.topic().name);
         }

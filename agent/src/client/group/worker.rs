@@ -108,7 +108,7 @@ impl Worker {
     ///   shard for 30 seconds and remains usable. Call [`Client::seek_consumer`](crate::client::Client::seek_consumer)
     ///   on the shard to accept the loss.
     /// - Any other error ends the worker, and later calls return it again. The code is
-    ///   [`NotFound`](crate::api::Code::NotFound) if the topic was deleted.
+    ///   [`NotFound`](crate::api::Code::NotFound) if the topic was deleted, or a shard was recovered.
     ///
     /// # Cancel safety
     /// This method is cancel safe: no record is lost.
