@@ -76,6 +76,29 @@ pub(crate) async fn interrupted() -> &'static str {
     "Ctrl-C"
 }
 
+/// Like [`interrupted`], but also waits for SIGHUP and SIGQUIT, unless they are ignored. A terminal does not send them
+/// to a child in another process group, so the parent must stop that child before it exits.
+pub(super) async fn interrupted_or_hung_up() {
+    #[cfg(unix)]
+    {
+        use tokio::signal::unix::{SignalKind, signal};
+        let received = |kind: SignalKind| async move {
+            let is_fatal = unix::fatal_signals().any(|number| number == kind.as_raw_value());
+            let Some(Ok(mut signals)) = is_fatal.then(|| signal(kind)) else {
+                return std::future::pending::<()>().await;
+            };
+            signals.recv().await;
+        };
+        tokio::select! {
+            _ = interrupted() => {}
+            () = received(SignalKind::hangup()) => {}
+            () = received(SignalKind::quit()) => {}
+        }
+    }
+    #[cfg(not(unix))]
+    interrupted().await;
+}
+
 #[cfg(unix)]
 pub(super) mod unix {
     use super::{Arc, IS_TERMINATING, Ordering, registry};

@@ -31,7 +31,7 @@ pub(super) fn check_flags(args: &ConsumeArgs) -> Result<(), CliError> {
 
 /// Runs a worker until it is interrupted, or until the limit set by `--number` or `--until-end`.
 pub(super) async fn run(shards: &Shards, args: &ConsumeArgs, ui: &Ui) -> Result<(), CliError> {
-    let mut signal = pin!(interrupt::interrupted());
+    let mut signal = pin!(interrupt::interrupted_or_hung_up());
     let mut worker = tokio::select! {
         biased;
         _ = &mut signal => return Err(interrupted()),
@@ -104,6 +104,10 @@ async fn work(
                 // The other shards move now, and this one after its batch, so that no record is processed twice.
                 worker.leave();
                 stop.send_replace(true);
+                if args.exec.is_some() {
+                    let limit = written(STOP_TIMEOUT);
+                    ui.note(&format!("waiting up to {limit} for the running command; Ctrl-C terminates it"));
+                }
                 tokio::select! {
                     _ = batch => {}
                     _ = interrupt::interrupted() => {}
