@@ -148,7 +148,7 @@ impl ViewError {
                     "the view was made from the log {}, but the cluster has the log {current}",
                     printable(expected)
                 ),
-                "if a backup was restored, rebuild the view (--rebuild)",
+                "if the log was recovered or restored, rebuild the view (--rebuild)",
             ),
             Self::OtherStream { stored, requested } => (
                 format!("the view was made for {}, not for {}", scope(stored), scope(requested)),

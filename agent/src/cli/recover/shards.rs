@@ -71,7 +71,13 @@ fn read(dir: &OfflineDataDir, stored: &StoredShards, folder: &ShardFolder) -> Re
         return Err(CliError::new(Exit::Refused, what, "start the agent, which offers it to the cluster"));
     }
     let replica = dir.shard(&folder.path).map_err(server_error)?;
-    let mut plan = plan(&replica)?;
+    let mut plan = plan(&replica).map_err(|error| match error.exit {
+        Exit::NotFound => {
+            let hint = "the shard may have been moving to this agent; recover it on an agent that had it before";
+            CliError { hint: hint.into(), ..error }
+        }
+        _ => error,
+    })?;
     plan.name_members(&stored.catalog);
     // A log that the catalog does not list is used only after it was offered.
     if folder.state == FolderState::Listed {

@@ -212,7 +212,8 @@ fn other_logs(host: &Host, cx: &Context, voters: &BTreeSet<u64>) -> Vec<String> 
             None => {}
         }
     }
-    let our_agents = join_names(our_agents);
+    let is_awaited = our_agents.is_empty() && cx.log_id.is_none();
+    let our_agents = if is_awaited { "only the id given to --rejoin".to_owned() } else { join_names(our_agents) };
     let line = |(theirs, names): ([u8; 16], BTreeSet<String>)| {
         let restored = match () {
             () if log_id::is_restored(&ours, &theirs) => "; the first was restored from a backup of the second",
