@@ -50,18 +50,27 @@ const LEVEL_6: [&str; 14] = [
 /// Enum variants that need feature level 7. The precondition `Machine` does too, but has the name of a request above.
 const LEVEL_7: [&str; 1] = ["SnapshotSpace"];
 /// Enum variants that need feature level 8: `Topics`, `Catalog`, and the variants inside them that have new names.
-const LEVEL_8: [&str; 12] = [
+const LEVEL_8: [&str; 21] = [
+    "Adopt",
     "All",
     "Catalog",
     "Create",
+    "Decline",
     "Enable",
+    "Evict",
+    "Follow",
+    "Heartbeat",
     "Name",
+    "Owners",
+    "Place",
+    "Placed",
     "Ready",
     "Released",
+    "Replace",
+    "Retire",
+    "Settled",
     "Shard",
     "Topics",
-    "Heartbeat",
-    "Owners",
     "Workers",
 ];
 
