@@ -16,7 +16,11 @@ fn path(cluster: &Cluster, name: &str) -> String {
 fn fill_and_trim(cluster: &Cluster, client: &Client) {
     let replica = open(cluster, client, "ledger");
     add(cluster, &replica, [1, 2, 3]);
-    cluster.block_on(replica.snapshot()).unwrap();
+    // A snapshot resumes at the first event that the replica has not read back, which can lag behind `flush`.
+    wait_until("a snapshot covers the commands", || {
+        cluster.block_on(replica.snapshot()).unwrap();
+        (info(cluster, client, "ledger").pin >= 3).then_some(())
+    });
     add(cluster, &replica, [4]);
     let pin = info(cluster, client, "ledger").pin;
     cluster.block_on(client.pin("view/v", pin + 1)).unwrap();
