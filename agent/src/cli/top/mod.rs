@@ -13,13 +13,13 @@ use crate::client::{Client, ConnectOptions, Watch};
 use crate::duration;
 use clap::Args;
 use quorate_certs::Identity;
-use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
+use ratatui::crossterm::event::{Event, KeyCode, KeyModifiers};
 use ratatui::crossterm::style::force_color_output;
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 use std::sync::Arc;
 use std::time::Duration;
-use terminal::{Access, Canvas, Terminal};
+use terminal::{Canvas, Terminal};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
@@ -117,7 +117,7 @@ enum Key {
     Redraw,
 }
 
-/// Reads the keyboard on a dedicated thread, because reading blocks.
+/// Reads the keyboard on a dedicated thread, because any call on the terminal may block.
 fn keyboard(terminal: Arc<Terminal>) -> mpsc::Receiver<io::Result<Key>> {
     let (keys, pressed) = mpsc::channel(8);
     std::thread::spawn(move || {
@@ -133,16 +133,14 @@ fn keyboard(terminal: Arc<Terminal>) -> mpsc::Receiver<io::Result<Key>> {
 /// Waits up to [`KEY_POLL_INTERVAL`] for a key. Also takes over the terminal again if the process has returned to the
 /// foreground. The foreground state must be polled, because `fg` sends no signal to a job that is already running.
 fn poll_key(terminal: &Arc<Terminal>) -> io::Result<Option<Key>> {
-    match terminal.acquire()? {
-        Access::Acquired => return Ok(Some(Key::Redraw)),
-        Access::Held if event::poll(KEY_POLL_INTERVAL)? => {}
-        Access::Held => return Ok(None),
-        Access::Unavailable => {
-            std::thread::sleep(KEY_POLL_INTERVAL);
-            return Ok(None);
-        }
+    if terminal.acquire()? {
+        return Ok(Some(Key::Redraw));
     }
-    Ok(match event::read()? {
+    let Some(event) = terminal.try_read()? else {
+        std::thread::sleep(KEY_POLL_INTERVAL);
+        return Ok(None);
+    };
+    Ok(match event {
         Event::Key(key) => match (key.code, key.modifiers.contains(KeyModifiers::CONTROL)) {
             (KeyCode::Char('q') | KeyCode::Esc, _) | (KeyCode::Char('c'), true) => Some(Key::Quit),
             (KeyCode::Char('z'), true) => {

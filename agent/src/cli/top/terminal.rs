@@ -8,6 +8,7 @@ use crate::cli::interrupt::{self, Cleanup};
 use ratatui::Frame;
 use ratatui::backend::CrosstermBackend;
 use ratatui::crossterm::cursor::Show;
+use ratatui::crossterm::event::{self, Event};
 use ratatui::crossterm::execute;
 use ratatui::crossterm::style::ResetColor;
 use ratatui::crossterm::terminal::{
@@ -25,7 +26,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The state of the terminal, shared by all threads.
 #[derive(Default)]
 pub(super) struct Terminal {
-    /// Locked during every write, so that no frame is written after the terminal is restored.
+    /// Locked during every read and write, so that neither happens after the terminal is restored.
     ownership: Mutex<Ownership>,
     is_suspended: AtomicBool,
     is_closed: AtomicBool,
@@ -38,29 +39,23 @@ struct Ownership {
     epoch: u64,
 }
 
-/// The result of [`Terminal::acquire`].
-pub(super) enum Access {
-    /// The terminal was just acquired, so the screen is blank and must be redrawn.
-    Acquired,
-    Held,
-    /// This process is suspended, in the background or exiting. Another program may be using the terminal, so its input
-    /// must not be read.
-    Unavailable,
-}
-
 impl Terminal {
     fn ownership(&self) -> MutexGuard<'_, Ownership> {
         self.ownership.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Switches to raw mode and the alternate screen, unless the process is suspended, in the background or exiting.
-    pub(super) fn acquire(&self) -> io::Result<Access> {
+    /// Returns `false` if the process is suspended, in the background or exiting.
+    fn is_available(&self) -> bool {
+        !self.is_closed.load(Ordering::SeqCst) && !self.is_suspended.load(Ordering::SeqCst) && job::is_foreground()
+    }
+
+    /// Switches to raw mode and the alternate screen, if the terminal is available and not held yet.
+    ///
+    /// Returns whether it switched. The screen is then blank, and must be redrawn.
+    pub(super) fn acquire(&self) -> io::Result<bool> {
         let mut ownership = self.ownership();
-        if self.is_closed.load(Ordering::SeqCst) || self.is_suspended.load(Ordering::SeqCst) || !job::is_foreground() {
-            return Ok(Access::Unavailable);
-        }
-        if ownership.is_held {
-            return Ok(Access::Held);
+        if ownership.is_held || !self.is_available() {
+            return Ok(false);
         }
         *ownership = Ownership { is_held: true, epoch: ownership.epoch + 1 };
         // Disable raw mode before enabling it. If the terminal was released while the process was in the background,
@@ -68,7 +63,19 @@ impl Terminal {
         disable_raw_mode()?;
         enable_raw_mode()?;
         execute!(io::stdout(), EnterAlternateScreen, Clear(ClearType::All))?;
-        Ok(Access::Acquired)
+        Ok(true)
+    }
+
+    /// Returns the next input event, if the terminal is held and has one.
+    ///
+    /// This does not wait. A wait could span a suspension, and would then read input that is meant for the shell.
+    pub(super) fn try_read(&self) -> io::Result<Option<Event>> {
+        let ownership = self.ownership();
+        if ownership.is_held && self.is_available() && event::poll(Duration::ZERO)? {
+            event::read().map(Some)
+        } else {
+            Ok(None)
+        }
     }
 
     /// Restores the modes, the cursor and the main screen. Errors are ignored: they mean that the terminal is gone.
