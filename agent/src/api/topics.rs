@@ -168,7 +168,7 @@ pub struct ShardInfo {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MoveInfo {
-    /// The names of the agents that give up their replicas, sorted. Empty if the shard only gains replicas.
+    /// The names of the agents that lose their replicas, sorted. Empty if the shard only gains replicas.
     pub from: Vec<String>,
     /// The names of the agents that receive replicas, sorted. Empty if the shard only loses replicas.
     pub to: Vec<String>,

@@ -170,7 +170,7 @@ pub enum MovePhase {
 pub enum MoveVictim {
     /// It receives the replica.
     Newcomer,
-    /// It gives up its replica.
+    /// It releases its replica.
     Outgoing,
     /// It leads the shard.
     ShardLeader,

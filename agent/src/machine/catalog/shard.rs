@@ -1,4 +1,4 @@
-//! What the catalog records about one shard: its log, and the agents that hold, receive or give up its replicas.
+//! What the catalog records about one shard: its log, and the agents that hold, receive or release its replicas.
 
 use crate::machine::bootstrap::{Bootstrap, Registration};
 use quorate_raft::{Configuration, NodeId};

@@ -1,7 +1,7 @@
 //! Reorders targets so that the agents lead equally many shards: within each topic, and then in all.
 //!
 //! Only a member can lead a shard, so a leadership may have to pass along a chain of agents, each of which takes one shard
-//! and gives up another.
+//! and hands over another.
 
 use super::layout::{Change, Counts, Layout, Reason};
 use std::cmp::Reverse;

@@ -327,7 +327,7 @@ impl OpenShard {
         let Self { identity: ShardIdentity { number, topic, .. }, requests, replica, .. } = self;
         let answer = move |(request, effect)| {
             let action = match why {
-                Closing::Moved => "given up",
+                Closing::Moved => "released",
                 Closing::Superseded => "set aside",
                 Closing::Reset | Closing::Deleted => "reset",
             };

@@ -149,7 +149,7 @@ impl InvariantChecker {
     pub(in crate::sim) fn on_folder_release(&mut self, by: &Machine, key: ShardKey) {
         let saved = by.catalog.as_ref().and_then(|saved| saved.catalog.content().shards.get(&key.number));
         self.check(saved.is_some_and(|shard| shard.former.contains(&by.node.get())), Invariant::CatalogDurable, || {
-            format!("{} gives up shard {key}, but its catalog file does not name it as a former holder", by.name)
+            format!("{} releases shard {key}, but its catalog file does not name it as a former holder", by.name)
         });
     }
 

@@ -90,7 +90,7 @@ fn refuse_move(group: &Group<'_>, node: u64, number: u32, shard: &Shard) -> Opti
     Some(OperationVerdict::refused(what, hint))
 }
 
-/// Refuses to give up the replicas on `node`, which is down, if a shard needs its vote to elect a leader again.
+/// Refuses to abandon the replicas on `node`, which is down, if a shard needs its vote to elect a leader again.
 pub(super) fn refuse_loss(group: &Group<'_>, node: u64) -> Option<OperationVerdict> {
     let catalog = group.state.catalog.content();
     let (number, _) = catalog.held_by(node).find(|(_, shard)| {

@@ -8,7 +8,7 @@ use crate::node::group::Group;
 use crate::node::message::LeaderResponse;
 use std::collections::BTreeSet;
 
-/// Returns the command with which an agent that has given up all its replicas departs, if that is safe now.
+/// Returns the command with which an agent that has released all its replicas departs, if that is safe now.
 pub(in super::super) fn next_departure(group: &Group<'_>) -> Option<(Command, String)> {
     let catalog = group.state.catalog.content();
     let mut finished = catalog.retiring.iter().filter(|(node, _)| catalog.held_by(**node).next().is_none());
