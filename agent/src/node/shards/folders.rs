@@ -108,11 +108,13 @@ impl Folders {
             };
             let (was_created, kept) =
                 (store.durable().created.contains(&key.seed), store.durable().kept.get(&key.seed));
+            // Once the file is about to list a folder, deleting it without a kept vote would make it count as lost.
+            let is_listed = store.latest().created.contains(&key.seed);
             let output = if shard.is_deleted {
                 (!mutant!(TombstoneIgnored)).then_some(ShardOutput::Delete(key))
             } else if store.is_saving_vote(key.seed) {
                 None
-            } else if must_go && (kept.is_some() || failed.is_some() || !was_created) {
+            } else if must_go && (kept.is_some() || failed.is_some() || !is_listed) {
                 Some(ShardOutput::Release(key))
             } else if folder.is_none() || failed == Some(Operation::Create) {
                 let may_create = is_holder && (!was_created || kept.is_some() || mutant!(ShardCreatedTwice));
