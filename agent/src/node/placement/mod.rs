@@ -112,6 +112,9 @@ fn describe(group: &Group<'_>, layout: &Layout, change: &Change) -> String {
     let why = match change.reason {
         Reason::Lead => return format!("shard {number} should be led by {}", only_in(&change.target[..1], &[])),
         Reason::Fill => return format!("adding replicas of shard {number} on {to}"),
+        Reason::Cancel if from.is_empty() => {
+            return format!("shard {number} keeps {to}, because another replica has failed");
+        }
         Reason::Cancel => return format!("cancelling the move of shard {number} to {from}, which cannot finish it"),
         Reason::Replace => "its replica has failed",
         Reason::Retire => "it departs",

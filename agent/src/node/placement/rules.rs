@@ -85,7 +85,7 @@ impl Plan<'_> {
     }
 
     /// Takes a shard away from `member`, and returns whether that starts now. If no agent can be expected to take the
-    /// replica, a move to `member` is cancelled, and with `may_drop` the shard shrinks.
+    /// replica, a move that cannot finish without `member` is cancelled, and with `may_drop` the shard shrinks.
     fn evacuate(&mut self, at: usize, member: usize, reason: Reason, may_drop: bool) -> bool {
         let (agents, shard) = (&self.layout.agents, &self.layout.shards[at]);
         let others: Vec<usize> = shard.target.iter().copied().filter(|other| *other != member).collect();
@@ -106,11 +106,16 @@ impl Plan<'_> {
         };
         let expects_taker =
             self.takers(shard, Availability::Soon).next().is_some() || shard.former.iter().any(is_expected);
-        let keeps_majority = others.iter().filter(|other| !shard.impaired.contains(other)).count() * 2 > others.len();
+        let has_majority =
+            |members: &[usize]| members.iter().filter(|it| !shard.impaired.contains(it)).count() * 2 > members.len();
+        let keeps_majority = has_majority(&others);
+        let needs_previous = reason == Reason::Replace && !has_majority(&shard.target) && has_majority(&shard.previous);
         match best {
             Some(agent) if self.is_receiving[agent] && !shard.previous.contains(&agent) => self.is_waiting = true,
             Some(agent) => self.change(at, swapped(&shard.target, member, agent), reason),
-            None if shard.is_newcomer(member) => self.change(at, previous_target(shard), Reason::Cancel),
+            None if shard.is_newcomer(member) || needs_previous => {
+                self.change(at, previous_target(shard), Reason::Cancel)
+            }
             // A cancellation has come too late, and has restored a failed member that the shard had already removed.
             None if shard.lagging.contains(&member) && keeps_majority => self.change(at, others, reason),
             None if may_drop && keeps_majority && !expects_taker => self.change(at, others, reason),
