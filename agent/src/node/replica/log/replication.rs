@@ -249,6 +249,9 @@ impl Replication {
                 RaftOutput::Alarm { from, what, proof: true } => {
                     cx.cut_off(host, now, from.get(), Offence::Malformed, &format!("refused a Raft message: {what}"));
                 }
+                // A former member of a shard deletes its log, which looks like data loss to a leader that still contacts it.
+                RaftOutput::Alarm { from, proof: false, .. }
+                    if cx.shard.is_some() && !cx.is_in_configuration(from.get()) => {}
                 RaftOutput::Alarm { from, what, proof: false } => {
                     cx.warn_about_peer(host, now, from.get(), &format!("alarm of Raft: {what}"));
                 }
