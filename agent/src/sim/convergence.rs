@@ -248,6 +248,18 @@ impl World {
         })
     }
 
+    /// Sorts the members of a status, and replaces the ids of retired machines with their names. An agent without the
+    /// log knows only the id of a member that died before the agent started.
+    fn named<'a>(&'a self, members: &'a [String]) -> Vec<&'a str> {
+        let name = |shown: &'a String| {
+            let retired = self.machines.iter().find(|m| m.retired && format!("{:016x}", m.node.get()) == *shown);
+            retired.map_or(shown, |machine| &machine.name).as_str()
+        };
+        let mut names: Vec<&str> = members.iter().map(name).collect();
+        names.sort_unstable();
+        names
+    }
+
     /// Checks that all agents agree on one leader and one Raft group. The group must contain as many agents as allowed,
     /// and no agent that is gone. Returns the reason if the cluster has not converged.
     pub(super) fn check_converged(&mut self) -> Result<(), String> {
@@ -269,7 +281,9 @@ impl World {
             if !same {
                 return Err(format!("{} says {:?} leads in term {}", status.name, status.leader, status.term));
             }
-            if status.voters != first.voters || status.learners != first.learners {
+            if self.named(&status.voters) != self.named(&first.voters)
+                || self.named(&status.learners) != self.named(&first.learners)
+            {
                 return Err(format!("{} sees voters {:?}, learners {:?}", status.name, status.voters, status.learners));
             }
         }

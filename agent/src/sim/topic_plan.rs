@@ -113,7 +113,8 @@ fn shard_faults(random: &mut Random, phase: &FaultPhase, n: usize) -> Vec<Step> 
                     add(random.between(1, 6) * SECOND, Action::SlowLinks { bytes_per_second: None });
                 }
                 4 => add(0, move_fault(random)),
-                5 => add(0, Action::Retire { agent }),
+                // The first agent may be the only join address of one that starts later.
+                5 => add(0, Action::Retire { agent: agent.max(1) }),
                 _ => add(0, Action::Drain { agent, for_us: random.log_between(300, 8_000) * MS }),
             }
         }
