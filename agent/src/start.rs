@@ -5,7 +5,7 @@
 
 use crate::bootstrap::Record;
 use crate::checkpoint::{Checkpoint, Loaded, RejectedCheckpoint, Store, Written, check_against_log};
-use crate::node::{Boot, KnownPeer, Node, OpenedShard, Options, ShardBoot};
+use crate::node::{AccessFile, Boot, KnownPeer, Node, OpenedShard, Options, ShardBoot};
 use crate::shared_facts::Facts;
 use quorate_raft::wal::{Entry, EntryHeader, Error, Opened, Reader, Recovered, Writer};
 use quorate_raft::{LogIndex, Now};
@@ -38,6 +38,7 @@ pub(crate) struct PersistedState {
     pub(crate) facts: Facts,
     /// The catalog file, and the folders of shards.
     pub(crate) shards: ShardBoot,
+    pub(crate) access: AccessFile,
 }
 
 impl RecoveredStorage {
@@ -68,10 +69,10 @@ impl RecoveredStorage {
         options: Options,
         now: Now,
     ) -> Result<(Node, Writer, Reader), quorate_membership::Error> {
-        let PersistedState { known, tags, record, facts, shards } = remembered;
+        let PersistedState { known, tags, record, facts, shards, access } = remembered;
         let (OpenedShard { boot, measured, is_unconfirmed }, writer, reader) = self.into_shard();
         let boot = Boot { known, tags, record, facts, ..boot };
-        let mut node = Node::restore_with(options, boot, measured, shards, now)?;
+        let mut node = Node::restore_with(options, boot, measured, (shards, access), now)?;
         if is_unconfirmed {
             node.resume_unconfirmed_state();
         }

@@ -5,6 +5,7 @@ use super::machine::MachineRequest;
 use super::members::{TagsChange, Verb};
 use super::progress::ProducerLookup;
 use super::workers::WorkerRequest;
+use crate::access::AccessCall;
 use crate::append_options::OpenProducerRequest;
 use crate::consumers::ConsumerRequest;
 use crate::kv::request::KeysRequest;
@@ -222,6 +223,14 @@ pub enum RequestKind {
     Workers {
         /// The request.
         request: WorkerRequest,
+        /// The client's timeout, in milliseconds.
+        timeout_ms: u32,
+    },
+    /// Reads or changes the access table. Requires an agent that supports feature level 9.
+    #[doc(hidden)]
+    Access {
+        /// The request.
+        call: AccessCall,
         /// The client's timeout, in milliseconds.
         timeout_ms: u32,
     },

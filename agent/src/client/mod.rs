@@ -76,6 +76,7 @@
 //! Reads are cancel safe: dropping [`Tail::next`] loses no record. The client remains usable in all cases. Each async
 //! method documents its cancel safety.
 
+mod access;
 mod admin;
 mod append;
 mod attempts;
@@ -122,6 +123,7 @@ pub use crate::api::{
     ConsumerInfo, Effect, Expect, Failure, Idempotency, MachineInfo, Member, Operated, PinInfo, Policy, ReadLevel,
     RecordFilter, RetentionRequest, RetentionStatus, Start, Status, TagsChange, TagsOf, TailFrom, Transferred, Verb,
 };
+pub use access::AccessList;
 pub use append::builder::AppendBuilder;
 pub use append::ordered::{OrderedWriter, Pending, Stopped};
 pub use append::producer::Producer;

@@ -6,6 +6,8 @@
 //! The leader validates each entry before proposing it. If a machine still rejects a committed entry, the members have
 //! diverged, and the agent stops applying the log.
 
+pub(crate) mod access;
+pub(crate) mod access_command;
 pub mod bootstrap;
 pub(crate) mod catalog;
 pub(crate) mod catalog_command;
@@ -32,6 +34,7 @@ mod traits;
 
 pub use traits::{ApplyContext, Machine, Sections};
 
+use access::AccessTable;
 use catalog::Catalog;
 use command::{CommandContext, EncodedMachine, StateView};
 use consumers::Consumers;
@@ -175,6 +178,8 @@ machines! {
     once: DedupState,
     /// The offsets and leases of consumers.
     consumers: Consumers,
+    /// The credentials, revocations and grants. Only the main log has any.
+    access: AccessTable,
     @optional {
         keep: RetentionState,
         once: DedupState,
@@ -214,10 +219,9 @@ impl State {
         let at = ApplyContext { level: self.registry.level() };
         self.apply_to_all(&at, entry)?;
         if entry.header().kind == EntryKind::Registry {
-            let command = match crate::codec::decode(&entry.payload(), "control entry") {
-                Ok(registry::Command::Catalog(command)) => Some(command),
-                _ => None,
-            };
+            let command = crate::codec::decode(&entry.payload(), "control entry").map_err(|why| why.to_string())?;
+            self.access.apply_registry_command(entry.header().time, &command);
+            let command = if let registry::Command::Catalog(command) = command { Some(command) } else { None };
             self.catalog.apply_registry_entry(&self.registry, entry.header().time, command);
         }
         let EntryContent::Commands(lease_clock_us, commands) = entry_content::of(&at, entry, |_| false)? else {

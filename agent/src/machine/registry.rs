@@ -5,6 +5,7 @@
 //! The registry controls the admission of connections. It never filters Raft traffic, because the registry may lag
 //! behind the log.
 
+use super::access_command::AccessChange;
 use super::bootstrap::Bootstrap;
 pub use super::bootstrap::Registration;
 use super::catalog_command::{CatalogCommand, Placement};
@@ -77,6 +78,9 @@ pub enum Command {
     /// In the log of a shard, records the agents that should hold its replicas. An older placement is ignored.
     #[doc(hidden)]
     Place(Placement),
+    /// Changes the access table. A revoked agent is also removed from the registry. Requires feature level 9.
+    #[doc(hidden)]
+    Access(Box<AccessChange>),
 }
 
 /// A Raft role that an operator has pinned. The autopilot does not change it.
@@ -273,6 +277,11 @@ impl Registry {
             Command::Configure(settings) => self.settings = Some(settings),
             Command::RaiseLevel { level } => self.level = self.level.max(level),
             Command::Place(placement) if placement.version > self.placement.version => self.placement = placement,
+            Command::Access(change) => {
+                if let Some((node, name)) = change.removed_agent() {
+                    self.command(Command::Remove { node, name: name.to_owned(), heir: None });
+                }
+            }
             Command::Catalog(_) | Command::Place(_) => {}
         }
     }

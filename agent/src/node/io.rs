@@ -1,5 +1,6 @@
 //! The inputs and outputs of the node: the interface that both the server and the simulator drive.
 
+use super::access_io::{AccessInput, AccessOutput};
 use super::admission::Gate;
 use super::known::KnownPeer;
 use super::message::{LeaderResponse, PeerMessage};
@@ -249,6 +250,9 @@ pub enum Input {
     /// The result of an `Output::Shards`.
     #[doc(hidden)]
     Shards(ShardInput),
+    /// The result of an `Output::Access`.
+    #[doc(hidden)]
+    Access(AccessInput),
 }
 
 impl Input {
@@ -660,6 +664,9 @@ pub enum Output {
     /// An operation on the folder of a shard or on the catalog file.
     #[doc(hidden)]
     Shards(ShardOutput),
+    /// An action that concerns the access table.
+    #[doc(hidden)]
+    Access(AccessOutput),
 }
 
 /// The position at which a log restarts after it is reset.

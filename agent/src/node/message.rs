@@ -3,9 +3,11 @@
 //!
 //! This module defines only the types. `wire::peer` defines their encoding.
 
+use super::access_io::AccessMessage;
 use super::broadcast_message::BroadcastMessage;
 use super::shard_message::ShardsMessage;
 use super::state_message::StateMessage;
+use crate::access::AccessCall;
 use crate::api::{
     Append, AppendOptions, Appended, AutopilotRequest, AutopilotResponse, Code, ConsumerInfo, ConsumerRequest, Effect,
     Failure, MachineRequest, OpenProducerRequest, OpenProducerResponse, Operated, TagsChange, TagsOf, Verb,
@@ -133,6 +135,9 @@ pub enum PeerMessage {
     /// A message about the catalog or about an agent's replicas.
     #[doc(hidden)]
     Shards(Box<ShardsMessage>),
+    /// A message about the access table. Sent only to agents that support feature level 9.
+    #[doc(hidden)]
+    Access(Box<AccessMessage>),
 }
 
 /// The chain hash of the log at one entry: a running hash of that entry and all earlier ones.
@@ -236,6 +241,9 @@ pub enum LeaderRequest {
     /// A request about the worker groups of a shard. Sent only to a leader that supports feature level 8.
     #[doc(hidden)]
     Workers(WorkerRequest),
+    /// A request about the access table. Sent only to a leader that supports feature level 9.
+    #[doc(hidden)]
+    Access(AccessCall),
 }
 
 /// The leader's response to a request from another agent.

@@ -13,10 +13,13 @@
 //! | `formation` | bootstrapping a log, or finding the one to join |
 //! | `operations` | drain, promote, remove, leave, and the other operations on members |
 //! | `autopilot` | membership changes by the leader, one step at a time |
+//! | `access` | the access table: this agent's copy, requests to change it, and its distribution |
 //! | `shards` | the catalog of topics, and this agent's replicas of shards |
 //! | `placement` | choosing the agents that hold a shard, at first and when agents come and go |
 //! | `report` | status, members and diagnostics |
 
+mod access;
+mod access_io;
 mod admission;
 mod autopilot;
 mod boots;
@@ -46,6 +49,9 @@ mod stored_catalog;
 
 pub use crate::checkpoint::seed as log_seed;
 pub use crate::machine::bootstrap::Bootstrap;
+pub(crate) use access_io::AccessFile;
+#[doc(hidden)]
+pub use access_io::{AccessCopy, AccessInput, AccessMessage, AccessOutput};
 pub use admission::{Caller, Gate};
 pub use broadcast_message::{BroadcastItem, BroadcastKind, BroadcastMessage, Changes, ProcessRun, Progress};
 pub use denied::Denied;
@@ -71,6 +77,7 @@ pub use stored_catalog::StoredCatalog;
 
 use crate::bootstrap::Proposal;
 use crate::checkpoint::Written;
+use access::Access;
 use autopilot::{Autopilot, Step};
 use broadcast::Broadcaster;
 use host::Host;
@@ -94,6 +101,7 @@ pub struct Node {
     planner: Planner,
     broadcast: Broadcaster,
     shards: Shards,
+    access: Access,
     publisher: Publisher,
     /// The time of the latest input, if the components have not run since it arrived.
     pending_input_at: Option<Now>,
@@ -105,16 +113,16 @@ impl Node {
     /// # Errors
     /// Fails if an option is invalid.
     pub fn restore(options: Options, boot: Boot, now: Now) -> Result<Self, quorate_membership::Error> {
-        Self::restore_with(options, boot, None, ShardBoot::default(), now)
+        Self::restore_with(options, boot, None, (ShardBoot::default(), AccessFile::Missing), now)
     }
 
-    /// Like [`restore`](Self::restore), with shards. `measured` is the size and the state hash of the checkpoint in `boot`, which
+    /// Like [`restore`](Self::restore), with shards and the access table. `measured` is the size and the state hash of the checkpoint in `boot`, which
     /// otherwise take as long to compute as saving it.
     pub(crate) fn restore_with(
         options: Options,
         mut boot: Boot,
         measured: Option<Written>,
-        shards: ShardBoot,
+        (shards, access): (ShardBoot, AccessFile),
         now: Now,
     ) -> Result<Self, quorate_membership::Error> {
         let (own_tags, tags, tags_check) = OwnTags::begin(&options.tags, boot.tags.clone());
@@ -132,6 +140,7 @@ impl Node {
             autopilot: Autopilot::default(),
             planner: Planner::default(),
             publisher: Publisher::new(replica.cx.raft.committed()),
+            access: Access::restore(&host, &replica.cx, access),
             pending_input_at: None,
             host,
             replica,
@@ -209,6 +218,7 @@ impl Node {
                 self.shards.request_ticks(now);
             }
             Input::Shard { seed, input } => self.shard_input(now, seed, *input),
+            Input::Access(input) => self.access.handle_input(host, cx, now, input),
             Input::Shards(input) => self.shards.handle_input(host, cx, now, input),
         }
     }
@@ -281,6 +291,12 @@ impl Node {
         self.broadcast.lists_services()
     }
 
+    /// Returns the access table that this node enforces, or `None` if it has no valid copy.
+    #[cfg(any(feature = "agent", feature = "sim"))]
+    pub(crate) fn access_table(&self) -> Option<&crate::machine::access::AccessTable> {
+        self.access.table()
+    }
+
     /// Returns the bootstrap proposal that this node has voted for, if any.
     #[must_use]
     pub fn pledged(&self) -> Option<&Proposal> {
@@ -327,6 +343,7 @@ impl Node {
         self.process_pending(now);
         self.shards.tick(&mut self.host, &mut self.replica, now);
         let is_idle = self.replica.is_idle() && self.shards.is_idle(&self.host, now);
+        self.access.tick(&self.host, &mut self.replica.cx, now);
         self.operations.tick(&mut self.host, &mut self.replica.cx, now, is_idle);
         self.replica.tick_commands(&self.host, now);
         self.process_pending(now);
@@ -343,6 +360,7 @@ impl Node {
             return;
         }
         let requested = self.operations.next_command(&self.host, &self.replica.cx, now);
+        let requested = requested.or_else(|| self.access.next_command(&self.host, &self.replica.cx, now));
         let requested = requested.or_else(|| self.planner.next_command(&self.host, &self.replica.cx, now));
         let Some((ticket, step)) = self.autopilot.next(&self.host, &mut self.replica.cx, now, requested) else {
             return self.replica.propose_marker(&self.host, now);

@@ -91,6 +91,7 @@ impl Node {
         self.links.peer_up(host, cx, now, peer);
         self.broadcast.peer_up(host, cx, node);
         self.operations.peer_up(cx, now, node);
+        self.access.connection_changed(node);
         cx.request_tick(now);
         self.replica.handle_peer_up(host, now, node);
         self.shards.peer_up(host, now, node);
@@ -99,6 +100,7 @@ impl Node {
     pub(super) fn peer_down(&mut self, now: Now, node: u64) {
         if self.links.peer_down(&mut self.host, &mut self.replica.cx, now, node) {
             self.replica.handle_peer_down(&self.host, now, node);
+            self.access.connection_changed(node);
             self.shards.peer_down(&mut self.host, now, node);
             self.operations.peer_lost(&mut self.replica.cx, node);
         }
@@ -107,6 +109,7 @@ impl Node {
     /// Handles the loss of one of several connections to `node`.
     pub(super) fn frames_lost(&mut self, now: Now, node: u64) {
         self.links.frames_lost(node);
+        self.access.connection_changed(node);
         self.replica.handle_frames_lost(&self.host, now, node);
         self.shards.frames_lost(&self.host, now, node);
         self.operations.peer_lost(&mut self.replica.cx, node);
@@ -140,6 +143,7 @@ impl Node {
             PeerMessage::Founding(report) => self.formation.on_bootstrap_report(host, cx, now, node, report),
             PeerMessage::News(message) => self.broadcast.on_message(host, cx, now, node, *message),
             PeerMessage::Shard { seed, message } => self.shards.handle_log_message(host, now, node, seed, *message),
+            PeerMessage::Access(message) => self.access.handle_message(host, cx, now, node, *message),
             PeerMessage::Shards(message) => self.shards.handle_message(host, cx, now, node, *message),
         }
     }
@@ -268,6 +272,9 @@ impl Node {
                 self.operations.forward_command(&self.host, &mut self.replica.cx, now, (id, deadline), name, verb);
             }
             RequestKind::Topics { request, .. } => self.request_topics(now, (id, deadline), request),
+            RequestKind::Access { call, .. } => {
+                self.route_to_leader(now, operator, deadline, LeaderRequest::Access(call))
+            }
             RequestKind::Forget { name, .. } => {
                 self.route_to_leader(now, operator, deadline, LeaderRequest::Forget { name })
             }
@@ -331,6 +338,7 @@ impl Node {
                 };
                 cx.respond(requester, answer.map(|answer| LeaderResponse::Autopilot(Box::new(answer))));
             }
+            LeaderRequest::Access(call) => self.access.request(host, cx, now, (requester, deadline), call),
             request => self.operations.handle_as_leader(host, cx, now, requester, deadline, request),
         }
     }

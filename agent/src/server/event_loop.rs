@@ -1,6 +1,7 @@
 //! The event loop: the task that owns the node, feeds it inputs, executes its outputs and wakes it at its next
 //! deadline. All decisions are made by the node.
 
+use super::access::Access;
 use super::data_dir::archive::FORMATION;
 use super::data_dir::files;
 use super::data_dir::gossip_state;
@@ -110,6 +111,7 @@ pub(super) struct EventLoop {
     pub(super) endpoint: Endpoint,
     pub(super) main: Replica,
     pub(super) shards: Shards,
+    pub(super) access: Access,
     pub(super) gate: Arc<SharedGate>,
     pub(super) summary: watch::Sender<AgentSummary>,
     /// Pending client requests by internal id.
@@ -333,6 +335,7 @@ impl EventLoop {
                     replica.execute(*output);
                 }
             }
+            Output::Access(output) => self.access.execute(output, &self.main.disk, &self.inputs),
             Output::Shards(output) => self.shards.execute(output),
             Output::Pledge { change, record } => self.save_bootstrap_record(change, &record),
             Output::Send { node, class, message } => {

@@ -4,6 +4,7 @@
 //! [`Agent::from_config`] embeds an agent in a program, and [`Agent::dev`] starts one without configuration. [`run`]
 //! implements `quorate agent`.
 
+mod access;
 mod checks;
 mod data_dir;
 pub(crate) mod dev;

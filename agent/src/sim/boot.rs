@@ -45,7 +45,8 @@ impl Machine {
         let record = bootstrap_file::load(&*disk, self.node.get())?;
         let expects = self.expect > 0 || !record.is_empty();
         let (known, tags, facts) = (self.known.clone(), self.tags.clone(), self.facts.clone());
-        let remembered = PersistedState { known, tags, record, facts, shards: self.read_shards() };
+        let remembered =
+            PersistedState { known, tags, record, facts, shards: self.read_shards(), access: self.access.clone() };
         let restored = found.restore(remembered, node_options, now);
         let (node, writer, reader) = restored.map_err(|e| ExitReason::Options(e.to_string()))?;
         self.process = Some(Process {

@@ -380,12 +380,16 @@ impl InvariantChecker {
         self.record_catalog(entry);
     }
 
+    fn on_departure(&mut self, node: u64) {
+        self.departed.insert(node);
+        self.draining.remove(&node);
+        self.pinned.remove(&node);
+    }
+
     fn on_registry_entry(&mut self, entry: &Entry) {
         match codec::decode(&entry.payload(), "registry") {
             Ok(Command::Depart { node } | Command::Forget { node, .. } | Command::Remove { node, .. }) => {
-                self.departed.insert(node);
-                self.draining.remove(&node);
-                self.pinned.remove(&node);
+                self.on_departure(node);
             }
             Ok(Command::Drain { node, on: true }) => drop(self.draining.insert(node)),
             Ok(Command::Drain { node, on: false }) => drop(self.draining.remove(&node)),
@@ -398,6 +402,11 @@ impl InvariantChecker {
                     self.pinned.remove(&former);
                 }
                 self.superseded.extend(former);
+            }
+            Ok(Command::Access(change)) => {
+                if let Some((node, _)) = change.removed_agent() {
+                    self.on_departure(node);
+                }
             }
             Ok(Command::Catalog(_)) => {}
             Ok(Command::Place(placement)) => self.on_placement(placement),

@@ -8,7 +8,7 @@ use super::event::Event;
 use super::logs::{Durable, LogName, OpenLog, ShardFolder, StoredLog};
 use super::plan::{AgentPlan, SECOND, letter};
 use super::random::Random;
-use crate::node::{Gate, KnownPeer, Node, ShardKey, StoredCatalog};
+use crate::node::{AccessFile, Gate, KnownPeer, Node, ShardKey, StoredCatalog};
 use crate::shared_facts::Facts;
 use quorate_raft::wal::Disk;
 use quorate_raft::wal::sim::SimDisk;
@@ -54,6 +54,7 @@ pub(super) struct Machine {
     pub(super) catalog: Option<StoredCatalog>,
     /// Whether a fault has ever removed the catalog file from this disk.
     pub(super) has_lost_catalog: bool,
+    pub(super) access: AccessFile,
     /// If a power loss is planned: the number of steps on the catalog file and the folders of shards that precede it,
     /// and the downtime.
     pub(super) crash_at_folder_step: Option<(u64, u64)>,
@@ -190,6 +191,7 @@ impl Machine {
             shards: BTreeMap::new(),
             catalog: None,
             has_lost_catalog: false,
+            access: AccessFile::Missing,
             crash_at_folder_step: None,
             slow_disk: None,
             hangs_us: None,
@@ -237,6 +239,7 @@ impl Machine {
             addr: address(at, 0),
             join: self.join.clone(),
             known: self.known.clone(),
+            access: self.access.clone(),
             tags: self.tags.clone(),
             facts: self.facts.clone(),
             process: None,
@@ -358,6 +361,7 @@ impl Machine {
         self.main = StoredLog::default();
         self.shards.clear();
         (self.catalog, self.has_lost_catalog) = (None, false);
+        self.access = AccessFile::Missing;
         self.corrupted = false;
         self.corruption_known_at_start = 0;
         self.start_error = None;

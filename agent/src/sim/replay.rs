@@ -7,6 +7,7 @@ use crate::api::pins::{PinCommand, PinProtocol};
 use crate::checkpoint::Checkpoint;
 use crate::codec;
 use crate::kv::locks::{LockCommand, LockProtocol};
+use crate::machine::access::AccessTable;
 use crate::machine::catalog::Catalog;
 use crate::machine::command::{CommandContext, CommandMachine, StateView};
 use crate::machine::consumers::Consumers;
@@ -37,6 +38,7 @@ pub(super) struct ReplayState {
     pins: Pins,
     registry: Registry,
     catalog: Catalog,
+    access: AccessTable,
     lamport: u64,
     record_bytes_max: u64,
     configuration: Option<(LogIndex, Configuration)>,
@@ -95,6 +97,7 @@ impl ReplayState {
     }
 
     fn apply_registry_command(&mut self, command: Command, time: Wall) {
+        self.access.apply_registry_command(time, &command);
         let change = if let Command::Catalog(change) = &command { Some(change.clone()) } else { None };
         match command {
             Command::Register(registration) => self.register(registration),
@@ -137,6 +140,7 @@ impl ReplayState {
             (self.log == from.state.log, "offsets or stream numbers"),
             (self.registry == from.state.registry, "the registry"),
             (self.catalog == from.state.catalog, "the catalog"),
+            (self.access == from.state.access, "the access table"),
             (self.retention == from.state.keep, "what is kept"),
             (self.dedup == from.state.once, "the deduplication state"),
             (self.consumers == from.state.consumers, "the consumers"),

@@ -27,6 +27,7 @@
 //! 42 SHARD            u64 seed of a shard's log id, then any frame except SHARD; only once topics are enabled
 //! 43 SHARDS           a message about the catalog or an agent's replicas, as MessagePack with field names; only once
 //!                     topics are enabled
+//! 44 ACCESS           a message about the access table, as MessagePack with field names; requires feature level 9
 //! ```
 //! Integers are little-endian. Entries are decoded and their checksums verified before the node receives them.
 
@@ -61,6 +62,7 @@ const BROADCAST: u8 = 40;
 const STATE: u8 = 41;
 const SHARD: u8 = 42;
 const SHARDS: u8 = 43;
+const ACCESS: u8 = 44;
 
 /// Encodes a message as a frame in several parts, so that entries and batches are not copied.
 #[must_use]
@@ -131,6 +133,7 @@ pub fn encode_peer(message: &PeerMessage) -> Vec<Bytes> {
             parts.insert(0, [&[SHARD], &seed.to_le_bytes()[..]].concat().into());
             parts
         }
+        PeerMessage::Access(message) => vec![[&[ACCESS], &encode_named(message)[..]].concat().into()],
         PeerMessage::Shards(message) => vec![[&[SHARDS], &encode_named(message)[..]].concat().into()],
     }
 }
@@ -277,6 +280,7 @@ pub fn decode_peer(frame: Bytes) -> Result<PeerMessage, Malformed> {
             Ok(PeerMessage::Shard { seed, message: Box::new(decode_peer(inner)?) })
         }
         SHARDS => Ok(PeerMessage::Shards(Box::new(decode(&fields.rest(), "message about shards")?))),
+        ACCESS => Ok(PeerMessage::Access(Box::new(decode(&fields.rest(), "message about access")?))),
         _ => Err(Malformed("peer frame kind")),
     }
 }

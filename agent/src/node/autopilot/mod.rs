@@ -191,6 +191,7 @@ fn rule_of(command: &Command) -> Rule {
         Command::Depart { .. } | Command::Forget { .. } => "removal",
         Command::Configure(_) => "settings",
         Command::Catalog(_) => "topics",
+        Command::Access(_) => "access",
         _ => "wish",
     }
 }

@@ -57,6 +57,7 @@ impl RequestClass {
             | LeaderRequest::Keep(RetentionRequest::Show)
             | LeaderRequest::Consume(ConsumerRequest::List { .. }) => Self::Read,
             LeaderRequest::Machine(request) if request.is_query => Self::Read,
+            LeaderRequest::Access(call) if call.is_query() => Self::Read,
             LeaderRequest::Keys(request) if request.is_read() => Self::Read,
             LeaderRequest::Machine(_) | LeaderRequest::Keys(_) => Self::Command,
             LeaderRequest::Autopilot(leader_request) if !leader_request.changes() => Self::Read,

@@ -4,6 +4,7 @@ use super::Replica;
 use super::appends::PEER_REQUEST_TIMEOUT_MAX;
 use super::commands::Request as Command;
 use super::context::Requester;
+use crate::access::LEVEL_ACCESS;
 use crate::api::{Code, Effect, Failure, RequestKind};
 use crate::checkpoint::Checkpoint;
 use crate::kv::LEVEL_KEYS;
@@ -196,6 +197,7 @@ fn required_level(request: &LeaderRequest) -> Option<u32> {
         LeaderRequest::Open(_) | LeaderRequest::Consume(_) => Some(LEVEL_DEDUP),
         LeaderRequest::Keys(_) => Some(LEVEL_KEYS),
         LeaderRequest::Topics(_) | LeaderRequest::Workers(_) => Some(LEVEL_TOPICS),
+        LeaderRequest::Access(_) => Some(LEVEL_ACCESS),
         LeaderRequest::Producers(_) => Some(LEVEL_PROGRESS),
         LeaderRequest::Machine(request) => Some(State::machine_level(request.machine).unwrap_or(u32::MAX)),
         _ => None,

@@ -170,7 +170,8 @@ impl OpenShard {
             | PeerMessage::Founding(_)
             | PeerMessage::News(_)
             | PeerMessage::Shard { .. }
-            | PeerMessage::Shards(_) => {}
+            | PeerMessage::Shards(_)
+            | PeerMessage::Access(_) => {}
         }
     }
 

@@ -24,6 +24,8 @@ pub(in crate::server) const SHARDS: &str = "shards";
 /// The two copies of the catalog of topics and shards.
 pub(in crate::server) const CATALOG: &str = "catalog";
 pub(in crate::server) const CATALOG_COPY: &str = "catalog.copy";
+/// File with this agent's copy of the access table.
+pub(in crate::server) const ACCESS: &str = "access";
 /// File with this node's durable promises in the bootstrap protocol.
 pub(crate) const FORMATION: &str = "formation";
 /// File with the services that were added, or put into maintenance, at run time.
@@ -133,7 +135,7 @@ pub(super) fn finish_leaving(path: &Path, time: &str) -> Result<PathBuf, Error> 
     let is_plain = !time.is_empty() && time.bytes().all(|b| b.is_ascii_alphanumeric());
     let target = path.join(format!("left-{}", if is_plain { time } else { "unknown" }));
     create_dir(&target).map_err(at("create", &target))?;
-    let logs = [LOG, CHECKPOINTS, STREAMS, SHARDS, CATALOG, CATALOG_COPY, REJOIN];
+    let logs = [LOG, CHECKPOINTS, STREAMS, SHARDS, CATALOG, CATALOG_COPY, ACCESS, REJOIN];
     for name in logs.into_iter().chain([FORMATION, PEERS, TAGS, SERVICES, QUIC_KEY, NODE_KEY_COPY, NODE_KEY]) {
         let from = path.join(name);
         match fs::rename(&from, target.join(name)) {

@@ -22,6 +22,7 @@
 //! DATA/BEGUN            marker that the staged log is complete; it replaces `log/` now or at the next start
 //! ```
 
+pub(super) mod access_file;
 pub(super) mod archive;
 pub(super) mod catalog_file;
 pub(super) mod checksummed_json;

@@ -8,11 +8,12 @@ use crate::api::{RequestKind, ResponseKind};
 use crate::bootstrap::{Keys, Record};
 use crate::config::{AgentOptions, GossipProfile};
 use crate::machine::settings::Settings;
-use crate::node::{self, Formation, ShardBoot};
+use crate::node::{self, AccessFile, Formation, ShardBoot};
+use crate::server::access::Access;
 use crate::server::data_dir::DataDir;
 use crate::server::data_dir::catalog_file::CatalogStore;
 use crate::server::data_dir::shard_folders::ShardFolders;
-use crate::server::data_dir::{keys, log_folder, recovered_shards, rejoin_file};
+use crate::server::data_dir::{access_file, keys, log_folder, recovered_shards, rejoin_file};
 use crate::server::disk::completion::Completions;
 use crate::server::disk::workers::{Pace, Workers};
 use crate::server::disk::{Disk, LogFiles};
@@ -158,6 +159,9 @@ impl RunningAgent {
         let (offered, set_aside) = (offered.collect(), recovered_shards::list_superseded(data.path()));
         let rejoins = rejoin_file::read(data.path())?;
         let shards = ShardBoot { catalog, folders, replicas_max, offered, set_aside, rejoins };
+        let access_file = access_file::read(data.path());
+        let stored = if let AccessFile::Valid(copy) = &access_file { Some(copy.table.clone()) } else { None };
+        let access = Access::new(data.path().to_path_buf(), stored);
         let boot_id = u64_at(&random, 8).max(1);
         let level = extras.feature_level_max.unwrap_or(u32::MAX).min(node::level::FEATURE_LEVEL);
         let (inputs, input_queue) = mpsc::unbounded_channel();
@@ -188,10 +192,19 @@ impl RunningAgent {
         let clock = Clock::start();
         let keys = Arc::new(keys::BootstrapKeys(data.node_key()?));
         let node_options = node_options(&options, advertise.unwrap_or(addr), &random, (boot_id, level), keys);
-        let persisted_state =
-            PersistedState { known: data.cached_peers(), tags: data.tags(), record, facts: data.facts(), shards };
+        let persisted_state = PersistedState {
+            known: data.cached_peers(),
+            tags: data.tags(),
+            record,
+            facts: data.facts(),
+            shards,
+            access: access_file,
+        };
         let restored = persisted.restore(persisted_state, node_options, clock.now());
         let (mut node, writer, reader) = restored.map_err(|e| Error::Options(e.to_string()))?;
+        if let Some(table) = node.access_table() {
+            access.publish(table.clone());
+        }
         if advertise.unwrap_or(addr).ip().is_unspecified() {
             node.handle(clock.now(), node::Input::LocalAddress(local_address::primary_address(addr.is_ipv6())));
         }
@@ -236,6 +249,7 @@ impl RunningAgent {
             shard: None,
             shards: shards.table(),
             published: main.published.subscribe(),
+            access: access.subscribe(),
             disk,
             key_feed: Default::default(),
             peers: Peers::new(endpoint.clone()),
@@ -279,6 +293,7 @@ impl RunningAgent {
             endpoint: endpoint.clone(),
             main,
             shards,
+            access,
             gate,
             summary: summary_sender,
             waiters: BTreeMap::new(),

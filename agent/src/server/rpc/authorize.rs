@@ -2,6 +2,7 @@
 
 use super::caller::Caller;
 use super::source::malformed;
+use crate::access::AccessRequest;
 use crate::api::{Code, ConsumerRequest, Effect, Failure, RequestKind, RetentionRequest, WorkerRequest};
 use crate::codec::Malformed;
 use crate::events::EVENTS_STREAM;
@@ -54,6 +55,14 @@ pub(super) fn authorize(caller: &Caller, request: &Request) -> Result<(), Failur
             },
             RequestKind::Workers { request: WorkerRequest::Owners, .. } => Role::Read,
             RequestKind::Workers { .. } => Role::Append,
+            RequestKind::Access { call, .. } => match call.request().map_err(malformed)? {
+                AccessRequest::Authority => Role::Read,
+                AccessRequest::List { .. }
+                | AccessRequest::CreateToken(_)
+                | AccessRequest::Revoke(_)
+                | AccessRequest::Grant(_)
+                | AccessRequest::RemoveGrant(_) => Role::Admin,
+            },
             RequestKind::Topics { request, .. } => match request {
                 TopicRequest::List { .. } => Role::Read,
                 TopicRequest::Create { .. } | TopicRequest::Delete { .. } => Role::Admin,

@@ -8,6 +8,7 @@ use super::peers::Peers;
 use super::shard_table::{LocalShard, Opening, ShardTable};
 use crate::api::{Code, Effect, Failure, RequestKind};
 use crate::events::Event;
+use crate::machine::access::AccessTable;
 use crate::node::{Published, RequestBody};
 use crate::server::checks::Checks;
 use crate::server::disk::Disk;
@@ -27,6 +28,8 @@ pub(in crate::server) struct Context {
     pub(in crate::server) shard: Option<Arc<Opening>>,
     pub(in crate::server) shards: watch::Receiver<ShardTable>,
     pub(in crate::server) published: watch::Receiver<Arc<Published>>,
+    /// The newest access table that this agent knows. `None` while it has no valid copy.
+    pub(in crate::server) access: watch::Receiver<Option<AccessTable>>,
     pub(in crate::server) disk: Disk,
     pub(in crate::server) key_feed: KeyFeed,
     pub(in crate::server) peers: Peers,

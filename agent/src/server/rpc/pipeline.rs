@@ -206,6 +206,7 @@ fn client_name(request: &mut RequestKind) -> Option<&mut String> {
         RequestKind::Open { opening: OpenProducerRequest { who, .. }, .. }
         | RequestKind::Producers { lookup: ProducerLookup { who, .. }, .. }
         | RequestKind::Consume { ask: ConsumerRequest::Open { who, .. }, .. } => Some(who),
+        RequestKind::Access { call, .. } => Some(&mut call.caller),
         RequestKind::Machine { request, .. } => Some(&mut request.client),
         RequestKind::Keys { request, .. } => match &mut request.action {
             Action::Write(write) => write.id.as_mut().map(|id| &mut id.client),
@@ -240,6 +241,7 @@ fn requested_timeout(request: &RequestKind) -> Option<Duration> {
         | RequestKind::Machine { timeout_ms, .. }
         | RequestKind::Keys { timeout_ms, .. }
         | RequestKind::Topics { timeout_ms, .. }
+        | RequestKind::Access { timeout_ms, .. }
         | RequestKind::Workers { timeout_ms, .. }
         | RequestKind::Query { timeout_ms, .. }
         | RequestKind::QueryWithFailures { timeout_ms, .. }

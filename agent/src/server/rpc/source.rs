@@ -76,6 +76,7 @@ fn response_reserve_bytes(what: &Request) -> usize {
             | RequestKind::SharedFacts { .. }
             | RequestKind::Streams(_)
             | RequestKind::Topics { .. }
+            | RequestKind::Access { .. }
             | RequestKind::Workers { request: WorkerRequest::Owners, .. },
         ) => LARGE_RESPONSE_BYTES,
         Request::Ask(RequestKind::Consume { ask: ConsumerRequest::List { .. }, .. }) => LARGE_RESPONSE_BYTES,

@@ -32,9 +32,11 @@ pub(crate) enum Timer {
     Commands,
     /// A write of keys is due for a timeout.
     Keys,
+    /// A request about the access table is due for a timeout.
+    Access,
 }
 
-const TIMERS: usize = 9;
+const TIMERS: usize = 10;
 
 /// The next deadline of each timer.
 #[derive(Debug)]

@@ -1,0 +1,21 @@
+//! Access control: credentials, their revocation, and the grants of teams.
+
+mod credential;
+mod grant;
+mod request;
+
+pub use credential::{CredentialId, CredentialInfo, CredentialKind, CredentialState, Owner, OwnerRole};
+pub use grant::{Grant, Resource, Right};
+#[doc(hidden)]
+pub use request::AccessCall;
+#[cfg(any(feature = "client", feature = "node"))]
+pub(crate) use request::{AccessRequest, AccessResponse, JoinTerms, ListPage, NewToken, RowKey};
+pub use request::{AuthorityInfo, RevokeTarget, Revoked};
+
+/// The feature level that introduces the access table.
+#[cfg(any(feature = "client", feature = "node"))]
+pub(crate) const LEVEL_ACCESS: u32 = 9;
+/// The maximum number of credentials and grants. A key that has been renewed does not count.
+pub const ROWS_MAX: usize = 16_384;
+/// The maximum number of revoked credentials and banned names. Revocations of expired credentials do not count.
+pub const REVOCATIONS_MAX: usize = 16_384;

@@ -1,0 +1,135 @@
+//! Reads and changes the access table: grants, revocations and tokens.
+
+use super::error::ClientError;
+use super::level::RequiredLevel;
+use super::session::Expectation;
+use super::{Client, unexpected};
+use crate::access::{
+    AccessCall, AccessRequest, AccessResponse, AuthorityInfo, CredentialInfo, Grant, LEVEL_ACCESS, NewToken,
+    RevokeTarget, Revoked,
+};
+use crate::api::RequestKind;
+use crate::codec;
+use crate::wire::rpc::{Request, Response};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_ACCESS as u64, what: "manage access" };
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// A request with an unknown outcome is repeated only if this much time is left.
+const RETRY_TIME_MIN: Duration = Duration::from_millis(500);
+
+/// The content of the access table.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AccessList {
+    /// The grants, sorted by team.
+    pub grants: Vec<Grant>,
+    /// The keys and tokens, including the revoked ones.
+    pub credentials: Vec<CredentialInfo>,
+}
+
+impl Client {
+    /// Lists the grants and credentials. Needs the role `admin`.
+    ///
+    /// A long list is read in pages, so it may include only some of the changes that are made meanwhile.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn access_list(&self) -> Result<AccessList, ClientError> {
+        let (mut list, mut after) = (AccessList::default(), None);
+        loop {
+            let AccessResponse::List(page) = self.access(&AccessRequest::List { after }).await? else {
+                return Err(unexpected("access list"));
+            };
+            list.grants.extend(page.grants);
+            list.credentials.extend(page.credentials);
+            after = page.next;
+            if after.is_none() {
+                return Ok(list);
+            }
+        }
+    }
+
+    /// Returns the cluster's own certificate authority, or `None` if it has an outside one.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn authority(&self) -> Result<Option<AuthorityInfo>, ClientError> {
+        match self.access(&AccessRequest::Authority).await? {
+            AccessResponse::Authority(authority) => Ok(authority),
+            _ => Err(unexpected("authority")),
+        }
+    }
+
+    /// Adds a grant, and returns whether it is new. Needs the role `admin`.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the grant may still be added. The request is idempotent.
+    pub async fn grant(&self, grant: &Grant) -> Result<bool, ClientError> {
+        self.change_grant(&AccessRequest::Grant(grant.clone())).await
+    }
+
+    /// Removes a grant, and returns whether it existed. Needs the role `admin`.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the grant may still be removed. The request is idempotent.
+    pub async fn remove_grant(&self, grant: &Grant) -> Result<bool, ClientError> {
+        self.change_grant(&AccessRequest::RemoveGrant(grant.clone())).await
+    }
+
+    async fn change_grant(&self, request: &AccessRequest) -> Result<bool, ClientError> {
+        match self.access(request).await? {
+            AccessResponse::Granted { has_changed } => Ok(has_changed),
+            _ => Err(unexpected("grant")),
+        }
+    }
+
+    /// Revokes credentials permanently, and closes their connections. Revoking an agent also removes it. Needs the role
+    /// `admin`.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the revocation may still take effect. The request is idempotent.
+    pub async fn revoke(&self, target: &RevokeTarget) -> Result<Revoked, ClientError> {
+        match self.access(&AccessRequest::Revoke(target.clone())).await? {
+            AccessResponse::Revoked(revoked) => Ok(revoked),
+            _ => Err(unexpected("revocation")),
+        }
+    }
+
+    /// Lists a token, and returns its last second of validity.
+    pub(crate) async fn add_token(&self, token: NewToken) -> Result<i64, ClientError> {
+        match self.access(&AccessRequest::CreateToken(token)).await? {
+            AccessResponse::Token { expires } => Ok(expires),
+            _ => Err(unexpected("token")),
+        }
+    }
+
+    /// Sends a request, and repeats it while its outcome is unknown.
+    pub(crate) async fn access(&self, request: &AccessRequest) -> Result<AccessResponse, ClientError> {
+        let (call, deadline) = (AccessCall::new(request), Instant::now() + self.shared.timeout);
+        let frame = |id, timeout_ms| Request::Ask(RequestKind::Access { call: call.clone(), timeout_ms }).encode(id);
+        let mut unknown = None;
+        loop {
+            match self
+                .request_expecting(REQUIRED_LEVEL, frame, deadline, request.is_query(), Expectation::Delayed)
+                .await
+            {
+                Ok(Response::Machine(body)) => {
+                    return codec::decode(&body, "response").map_err(|_| unexpected("access"));
+                }
+                Ok(_) => return Err(unexpected("access")),
+                Err(error) if error.is_temporary() && !error.is_safe_to_repeat() => {
+                    if Instant::now() + RETRY_TIME_MIN >= deadline {
+                        return Err(error);
+                    }
+                    unknown = Some(error);
+                    sleep(RETRY_PAUSE).await;
+                }
+                // This attempt was not applied, but the outcome of an earlier one is still unknown.
+                Err(error) if error.is_temporary() || error.is_late() => return Err(unknown.unwrap_or(error)),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}

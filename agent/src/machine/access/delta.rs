@@ -1,0 +1,99 @@
+//! The encodings of the access table: the difference between two versions, and the checkpoint section.
+
+use super::rows::{Head, Row};
+use super::table::AccessTable;
+use crate::access::RowKey;
+use crate::codec::{self, Malformed};
+use crate::machine::traits::{ApplyContext, Machine};
+use quorate_raft::wal::Entry;
+use serde::{Deserialize, Serialize};
+
+/// The changes from one version of the table to another. Those from the empty table are the whole table.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Delta {
+    /// The version that the changes apply to.
+    pub(crate) base: u64,
+    head: Head,
+    removed: Vec<RowKey>,
+    rows: Vec<Row>,
+}
+
+impl Delta {
+    pub(crate) fn between(old: &AccessTable, new: &AccessTable) -> Self {
+        let (mut removed, mut rows) = (Vec::new(), Vec::new());
+        let mut old_rows = old.rows().peekable();
+        for row in new.rows() {
+            if old_rows.next_if_eq(&row).is_some() {
+                continue;
+            }
+            let key = row.key();
+            while let Some(gone) = old_rows.next_if(|old| old.key() < key) {
+                removed.push(gone.key());
+            }
+            if old_rows.next_if(|old| old.key() == key).as_ref() != Some(&row) {
+                rows.push(row);
+            }
+        }
+        removed.extend(old_rows.map(|gone| gone.key()));
+        Self { base: old.version(), head: new.head().clone(), removed, rows }
+    }
+
+    /// Returns the new table, or `None` if the changes apply to another version than that of `table`.
+    pub(crate) fn apply_to(self, table: &AccessTable) -> Option<AccessTable> {
+        let mut table = match self.base {
+            0 => AccessTable::default(),
+            base if base == table.version() => table.clone(),
+            _ => return None,
+        };
+        *table.head_mut() = self.head;
+        self.removed.iter().for_each(|key| table.remove(key));
+        self.rows.into_iter().for_each(|row| table.insert(row));
+        Some(table)
+    }
+}
+
+impl AccessTable {
+    /// Encodes the whole table as MessagePack with field names.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        codec::encode_named(&Delta::between(&Self::default(), self))
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
+        let delta: Delta = codec::decode(bytes, "access table")?;
+        delta.apply_to(&Self::default()).ok_or(Malformed("access table"))
+    }
+}
+
+/// An item of the checkpoint section.
+#[derive(Serialize, Deserialize)]
+enum Item {
+    Head(Head),
+    Row(Row),
+}
+
+impl Machine for AccessTable {
+    /// A release that does not know this section must reject the checkpoint, or it would admit revoked keys.
+    const SECTION: u16 = 10;
+
+    /// Does nothing. [`State`](crate::machine::State) decodes registry entries once, and applies them separately.
+    fn apply(&mut self, _at: &ApplyContext, _entry: &Entry) -> Result<(), String> {
+        Ok(())
+    }
+
+    fn items(&self) -> usize {
+        if self.version() == 0 { 0 } else { 1 + self.rows().count() }
+    }
+
+    fn save<E>(&self, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        let mut items = std::iter::once(Item::Head(self.head().clone())).chain(self.rows().map(Item::Row));
+        items.try_for_each(|item| sink(&codec::encode_named(&item)))
+    }
+
+    fn load(&mut self, item: &[u8]) -> Option<()> {
+        match codec::decode(item, "item of the access table").ok()? {
+            Item::Head(head) => *self.head_mut() = head,
+            Item::Row(row) => self.insert(row),
+        }
+        Some(())
+    }
+}

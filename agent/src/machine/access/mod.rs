@@ -1,0 +1,17 @@
+//! The access table, a state machine of the main log: authorities, issued keys, tokens, revocations and grants.
+//!
+//! It holds no secret, only public keys and hashes. Every agent needs it, also one without the log, so the leader sends
+//! its changes as a [`Delta`]. Its commands are registry entries, which full disks accept.
+
+mod apply;
+mod delta;
+mod rows;
+mod table;
+
+pub(crate) use super::access_command::{AccessChange, AccessCommand, Rejection};
+pub(crate) use delta::Delta;
+pub(crate) use rows::{Credential, Revocation, Row};
+pub(crate) use table::AccessTable;
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,45 @@
+//! Enforces and stores the access table that the node provides.
+
+use super::data_dir::access_file;
+use super::disk::Disk;
+use crate::machine::access::AccessTable;
+use crate::node::{AccessInput, AccessOutput, Input};
+use std::path::PathBuf;
+use tokio::sync::{mpsc, watch};
+
+/// Executes the node's outputs about the access table.
+#[derive(Debug)]
+pub(super) struct Access {
+    data: PathBuf,
+    /// `None` while the agent has no valid copy.
+    table: watch::Sender<Option<AccessTable>>,
+}
+
+impl Access {
+    /// Starts with `table`, which was read from the directory `data`.
+    pub(super) fn new(data: PathBuf, table: Option<AccessTable>) -> Self {
+        Self { data, table: watch::Sender::new(table) }
+    }
+
+    pub(super) fn subscribe(&self) -> watch::Receiver<Option<AccessTable>> {
+        self.table.subscribe()
+    }
+
+    /// Enforces `table` from now on.
+    pub(super) fn publish(&self, table: AccessTable) {
+        self.table.send_replace(Some(table));
+    }
+
+    pub(super) fn execute(&self, output: AccessOutput, disk: &Disk, inputs: &mpsc::UnboundedSender<Input>) {
+        match output {
+            AccessOutput::Publish(table) => self.publish(table),
+            AccessOutput::Save(copy) => {
+                let (data, inputs) = (self.data.clone(), inputs.clone());
+                disk.run_in_order(move || {
+                    let result = access_file::write(&data, &copy).map_err(|error| error.to_string());
+                    let _ = inputs.send(Input::Access(AccessInput::Saved(result)));
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,21 @@
+//! Tests of joining, renewal, revocation and teams, with real agent processes.
+#![allow(clippy::unwrap_used)]
+
+#[allow(dead_code)]
+#[path = "../process/cluster.rs"]
+mod cluster;
+#[cfg(target_os = "linux")]
+#[path = "../process/environment.rs"]
+mod environment;
+#[allow(dead_code)]
+#[path = "../process/program.rs"]
+mod program;
+#[allow(dead_code)]
+#[path = "../process/said.rs"]
+mod said;
+#[cfg(target_os = "linux")]
+#[allow(dead_code)]
+#[path = "../process/small_disk.rs"]
+mod small_disk;
+
+mod table;
