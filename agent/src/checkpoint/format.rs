@@ -58,8 +58,9 @@
 //! | 0x8008 | the id and the progress of a producer, MessagePack | any |
 //! | 0x8009 | a row of the key-value store, or a piece of one (see `machine/keys/checkpoint.rs`) | any; no section if unused |
 //! | 0x800A | the clock of locks, or a lease, MessagePack | any; no section if unused |
+//! | 0x800B to 0x800D | an item of the pins, the catalog or the access table, MessagePack | any; no section if unused |
 //!
-//! Keys and locks are in sections that older releases skip, although the state is incomplete without them. An older
+//! Older releases skip the sections from 0x8009 on, although the state is incomplete without them. An older
 //! agent would otherwise set aside every checkpoint before it noticed the log's feature level, and an older `backup`
 //! would fail instead of copying the file.
 //!

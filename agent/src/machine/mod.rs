@@ -68,7 +68,7 @@ macro_rules! apply {
 /// Declares [`State`] from a table of state machines. The table has four parts: the built-in machines, their
 /// [`OptionalSection`]s (`@optional`), the machines whose whole section older releases skip (`@skipped`), and the
 /// machines that clients send commands to (`@commands`). A number (the kind) identifies each section of a checkpoint,
-/// and the parts are in ascending order of these numbers. The catalog's section comes last.
+/// and the parts are in ascending order of these numbers. The catalog and the access table come last.
 macro_rules! machines {
     (
         $($(#[$doc:meta])* $name:ident: $machine:ty $([reads $other:ident])?,)*
@@ -84,6 +84,8 @@ macro_rules! machines {
             $($(#[doc = $command_doc])* $(#[cfg($cfg)])? pub $command_name: $command_machine,)*
             /// The topics and their shards. Only the main log has any.
             pub catalog: Catalog,
+            /// The credentials, revocations and grants. Only the main log has any.
+            pub access: AccessTable,
         }
 
         impl State {
@@ -103,7 +105,8 @@ macro_rules! machines {
                 $(self.$owner.save_section(to)?;)*
                 $(save_section(&self.$skipped_name, to)?;)*
                 $($(#[cfg($cfg)])? save_section(&self.$command_name, to)?;)*
-                save_section(&self.catalog, to)
+                save_section(&self.catalog, to)?;
+                save_section(&self.access, to)
             }
 
             /// Returns whether any state machine stores its state in the checkpoint section `kind`.
@@ -115,6 +118,7 @@ macro_rules! machines {
                     $($(#[cfg($cfg)])? <$command_machine>::SECTION,)*
                     $(<$optional>::KIND,)*
                     Catalog::SECTION,
+                    AccessTable::SECTION,
                 ]
                 .contains(&kind)
             }
@@ -127,6 +131,7 @@ macro_rules! machines {
                     $($(#[cfg($cfg)])? <$command_machine>::SECTION => self.$command_name.load(item),)*
                     $(<$optional>::KIND => self.$owner.load_item(item),)*
                     Catalog::SECTION => self.catalog.load(item),
+                    AccessTable::SECTION => self.access.load(item),
                     _ => None,
                 }
             }
@@ -178,8 +183,6 @@ machines! {
     once: DedupState,
     /// The offsets and leases of consumers.
     consumers: Consumers,
-    /// The credentials, revocations and grants. Only the main log has any.
-    access: AccessTable,
     @optional {
         keep: RetentionState,
         once: DedupState,

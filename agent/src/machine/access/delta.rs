@@ -72,8 +72,8 @@ enum Item {
 }
 
 impl Machine for AccessTable {
-    /// A release that does not know this section must reject the checkpoint, or it would admit revoked keys.
-    const SECTION: u16 = 10;
+    /// Older releases skip this section, so that their `backup` works. The feature level keeps their agents out.
+    const SECTION: u16 = 0x800D;
 
     /// Does nothing. [`State`](crate::machine::State) decodes registry entries once, and applies them separately.
     fn apply(&mut self, _at: &ApplyContext, _entry: &Entry) -> Result<(), String> {

@@ -2,13 +2,15 @@
 
 use super::{AccessTable, Delta, Row};
 use crate::access::{
-    CredentialId, Grant, JoinTerms, NewToken, Owner, OwnerRole, REVOCATIONS_MAX, ROWS_MAX, Resource, RevokeTarget,
-    Right,
+    AccessRequest, CredentialId, Grant, JoinTerms, NewToken, Owner, OwnerRole, REVOCATIONS_MAX, ROWS_MAX, Resource,
+    RevokeTarget, Right,
 };
+use crate::codec;
 use crate::machine::access_command::{AccessChange, AccessCommand, Authority, Issue, Rejection};
 use crate::machine::traits::Machine;
 use proptest::prelude::*;
 use quorate_raft::Wall;
+use std::time::Duration;
 
 const TTL: i64 = 1_000;
 
@@ -168,4 +170,27 @@ proptest! {
             prop_assert!(!table.allows("re", right, (Resource::Stream, ""), b"red/x"));
         }
     }
+}
+
+#[test]
+fn fuzzed_requests_commands_and_tables_are_applied_or_rejected() {
+    let seconds = std::env::var("QUORATE_FUZZ_SECONDS").ok().and_then(|text| text.parse().ok());
+    let time = seconds.map_or(Duration::from_millis(500), Duration::from_secs);
+    let table = example();
+    let commands = [join_token(9, "", OwnerRole::Agent, 2), issue(2, 9, "b"), issue(1, 9, ""), revoke("a")];
+    let changes = commands.map(|command| codec::encode(&AccessChange { by: "a".into(), now: 7, command }));
+    let request = AccessRequest::Grant(Grant::new("red", Right::Write, Resource::Key, "x"));
+    let examples = [&changes[..], &[table.encode(), codec::encode_named(&request)]].concat();
+    bolero::check!().with_test_time(time).with_type::<(u8, Vec<(u16, u8)>)>().for_each(|(which, edits)| {
+        let mut bytes = examples[usize::from(*which) % examples.len()].clone();
+        let len = bytes.len();
+        edits.iter().take(3).for_each(|(at, value)| bytes[usize::from(*at) % len] = *value);
+
+        let _ = codec::decode::<AccessRequest>(&bytes, "");
+        let mut table = AccessTable::decode(&bytes).unwrap_or_else(|_| table.clone());
+        for change in changes.iter().chain([&bytes]).filter_map(|bytes| codec::decode(bytes, "").ok()) {
+            table.apply_change(Wall(0), &change);
+        }
+        assert_eq!(AccessTable::decode(&table.encode()), Ok(table));
+    });
 }

@@ -11,6 +11,7 @@
 //! DATA/checkpoints/     two state machine checkpoints; a cache that saves replaying the log at startup
 //! DATA/catalog          the catalog of topics and shards, once topics are enabled; `catalog.copy` is a second copy
 //! DATA/shards/N-SEED/   the replica of shard N, with its own `log/` and `checkpoints/`
+//! DATA/access           the access table, once the cluster uses it
 //! DATA/LEFT             marker that the node has left; the next start completes the move to `left-TIME/`
 //! DATA/left-TIME/       archive of all of the above after `quorate leave`
 //! DATA/log.recovering/  new log staged by `quorate recover`; valid only with `RECOVERED`
