@@ -60,6 +60,15 @@ impl Anchors {
         Ok(Self { store: Arc::new(store), constraints })
     }
 
+    /// Trusts those of `certificates` that are usable CA certificates, which may be none.
+    pub(crate) fn of(certificates: &[CertificateDer<'_>]) -> Self {
+        let mut store = RootCertStore::empty();
+        let usable =
+            certificates.iter().filter_map(|der| parse_ca(der).ok().filter(|_| store.add(der.clone()).is_ok()));
+        let constraints = usable.collect();
+        Self { store: Arc::new(store), constraints }
+    }
+
     pub(crate) fn store(&self) -> Arc<RootCertStore> {
         self.store.clone()
     }
@@ -115,7 +124,7 @@ impl Anchors {
     }
 
     /// Runs the checks that a standard webpki verification at `now` omits. Skips path building in the usual case: no
-    /// intermediates (Quorate issues none) and all CAs valid.
+    /// intermediates, and all CAs valid.
     pub(crate) fn verify_remaining(
         &self,
         leaf: &CertificateDer<'_>,

@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa,
@@ -15,7 +16,7 @@ use crate::certificates::dates;
 use crate::entropy::entropy;
 use crate::files::{self, Privacy};
 use crate::pem::{self, malformed};
-use crate::{CertsError, ClusterId, Date, Subject};
+use crate::{CertsError, ClusterId, Date, Principal, PrivateKey, Subject};
 
 /// Default lifetime of an agent or client certificate, in days.
 pub const VALIDITY_LEAF_DAYS: i64 = 365;
@@ -23,7 +24,7 @@ pub const VALIDITY_LEAF_DAYS: i64 = 365;
 pub const VALIDITY_CA_DAYS: i64 = 3_650;
 /// How far `not_before` is backdated, in seconds, so that machines with a slow clock accept a new certificate
 /// immediately.
-const BACKDATE_SECONDS: i64 = 60 * 60;
+pub(crate) const BACKDATE_SECONDS: i64 = 60 * 60;
 
 pub(crate) const CA_CERT: &str = "ca.pem";
 const CA_KEY: &str = "ca.key";
@@ -42,6 +43,12 @@ impl Validity {
     pub fn days(days: i64) -> Self {
         let now = Date::now();
         Self { not_before: now.plus_seconds(-BACKDATE_SECONDS), not_after: now.plus_days(days) }
+    }
+
+    /// Returns the period from one hour before `now` until `lifetime` after `now`.
+    pub fn starting(now: Date, lifetime: Duration) -> Self {
+        let seconds = i64::try_from(lifetime.as_secs()).unwrap_or(i64::MAX);
+        Self { not_before: now.plus_seconds(-BACKDATE_SECONDS), not_after: now.plus_seconds(seconds) }
     }
 }
 
@@ -112,19 +119,7 @@ impl Authority {
 
     /// Creates a self-signed CA from `name` and `key`. Verifiers look up the issuer by this name.
     fn self_signed(scope: Scope, name: String, key: KeyPair, validity: Validity) -> Result<Self, CertsError> {
-        let zone = match scope {
-            Scope::Cluster(cluster) => cluster.zone(),
-            Scope::Dev => "quorate.internal".to_owned(),
-        };
-        let mut params = base_params(&name, validity)?;
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        params.use_authority_key_identifier_extension = false;
-        // Constrain DNS names only: webpki rejects every certificate under a URI name constraint.
-        params.name_constraints = Some(NameConstraints {
-            permitted_subtrees: vec![GeneralSubtree::DnsName(zone)],
-            excluded_subtrees: Vec::new(),
-        });
+        let params = authority_params(scope, &name, validity)?;
         let certificate = params.self_signed(&key).map_err(|e| CertsError::crypto("sign the authority", e))?;
         let issuer = Issuer::new(params, key);
         Ok(Self { scope, ca_pem: certificate.pem(), validity, issuer })
@@ -216,30 +211,39 @@ impl Authority {
 
     /// Generates a key and issues a certificate for `subject`. Fails if this CA is limited to another cluster.
     pub fn issue(&self, subject: &Subject, validity: Validity) -> Result<Issued, CertsError> {
+        self.issue_for(&subject.clone().into(), validity)
+    }
+
+    /// Like [`issue`](Self::issue), for a principal, which may be a team's member.
+    pub fn issue_for(&self, principal: &Principal, validity: Validity) -> Result<Issued, CertsError> {
+        let asked = principal.subject().cluster;
         if let Scope::Cluster(ours) = self.scope
-            && ours != subject.cluster
+            && ours != asked
         {
-            return Err(CertsError::OtherCluster { ours, asked: subject.cluster });
+            return Err(CertsError::OtherCluster { ours, asked });
         }
-        let mut params = leaf_params(subject.name().as_str(), validity)?;
-        params.subject_alt_names.push(SanType::URI(ia5(&subject.uri())?));
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        if let Some(dns) = subject.dns() {
-            params.subject_alt_names.push(SanType::DnsName(ia5(&dns)?));
-            params.extended_key_usages.insert(0, ExtendedKeyUsagePurpose::ServerAuth);
-        }
-        self.sign(&params)
+        self.sign(&leaf_params(principal, validity)?)
     }
 
     /// Issues a certificate for `subject` and writes `ca.pem`, `cert.pem` and `key.pem` to the new directory
     /// `out/<name>`. Returns that directory.
     pub fn issue_to(&self, subject: &Subject, validity: Validity, out: &Path) -> Result<PathBuf, CertsError> {
-        files::private_dir(out)?;
-        let dir = out.join(subject.name().as_str());
+        self.issue_for_to(&subject.clone().into(), validity, out)
+    }
+
+    /// Like [`issue_to`](Self::issue_to), for a principal. A team's member gets the directory `out/<team>/<name>`.
+    pub fn issue_for_to(&self, principal: &Principal, validity: Validity, out: &Path) -> Result<PathBuf, CertsError> {
+        let parent = principal.team().map_or_else(|| out.to_owned(), |team| out.join(team.as_str()));
+        // A copy of that identity's directory would include the keys of the team.
+        if principal.team().is_some() && parent.join("cert.pem").exists() {
+            return Err(CertsError::TeamDirectory(parent));
+        }
+        files::private_dir(&parent)?;
+        let dir = parent.join(principal.subject().name().as_str());
         if dir.symlink_metadata().is_ok() {
             return Err(CertsError::Exists(dir));
         }
-        self.issue(subject, validity)?.save(&dir)?;
+        self.issue_for(principal, validity)?.save(&dir)?;
         Ok(dir)
     }
 
@@ -252,6 +256,12 @@ impl Authority {
 }
 
 impl Issued {
+    /// Combines a key with what an [`OwnAuthority`](crate::OwnAuthority) has signed for it. `chain` is the certificate
+    /// followed by the links, newest first. All certificates are DER-encoded. Nothing is validated.
+    pub fn from_parts(key: &PrivateKey, chain: &[impl AsRef<[u8]>], authority: &[u8]) -> Self {
+        Self { cert_pem: pem::write(chain), key_pem: key.pem().to_owned(), ca_pem: pem::write(&[authority]) }
+    }
+
     /// Atomically creates the directory `dir` (mode 0700) with `ca.pem`, `cert.pem` and `key.pem`.
     pub fn save(&self, dir: &Path) -> Result<(), CertsError> {
         files::new_dir(dir, &self.files())
@@ -299,8 +309,33 @@ fn new_key() -> Result<KeyPair, CertsError> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|e| CertsError::crypto("make a key", e))
 }
 
-fn leaf_params(common_name: &str, validity: Validity) -> Result<CertificateParams, CertsError> {
-    let mut params = base_params(common_name, validity)?;
+/// Returns the parameters of a CA that may sign only leaf certificates.
+pub(crate) fn authority_params(scope: Scope, name: &str, validity: Validity) -> Result<CertificateParams, CertsError> {
+    let zone = match scope {
+        Scope::Cluster(cluster) => cluster.zone(),
+        Scope::Dev => "quorate.internal".to_owned(),
+    };
+    let mut params = base_params(name, validity)?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params.use_authority_key_identifier_extension = false;
+    // Constrain DNS names only: webpki rejects every certificate under a URI name constraint.
+    params.name_constraints = Some(NameConstraints {
+        permitted_subtrees: vec![GeneralSubtree::DnsName(zone)],
+        excluded_subtrees: Vec::new(),
+    });
+    Ok(params)
+}
+
+/// Returns the parameters of the certificate of an agent or client.
+pub(crate) fn leaf_params(principal: &Principal, validity: Validity) -> Result<CertificateParams, CertsError> {
+    let mut params = base_params(principal.subject().name().as_str(), validity)?;
+    params.subject_alt_names.push(SanType::URI(ia5(&principal.uri())?));
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    if let Some(dns) = principal.subject().dns() {
+        params.subject_alt_names.push(SanType::DnsName(ia5(&dns)?));
+        params.extended_key_usages.insert(0, ExtendedKeyUsagePurpose::ServerAuth);
+    }
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.use_authority_key_identifier_extension = true;

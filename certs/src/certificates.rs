@@ -3,9 +3,26 @@
 use ring::digest::{SHA256, digest};
 use rustls_pki_types::CertificateDer;
 use x509_parser::extensions::ParsedExtension;
-use x509_parser::prelude::{FromDer, X509Certificate};
+use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
 
-use crate::Date;
+use crate::{ClusterId, Date};
+
+/// The common name of a cluster's own authority is this text and the cluster id.
+pub(crate) const OWN_AUTHORITY_PREFIX: &str = "Quorate cluster CA ";
+
+/// Returns the cluster whose own authority has the name `name`, if it is such a name.
+pub(crate) fn own_authority_cluster(name: &X509Name<'_>) -> Option<ClusterId> {
+    name.iter_common_name().next()?.as_str().ok()?.strip_prefix(OWN_AUTHORITY_PREFIX)?.parse().ok()
+}
+
+/// Whether `certificate` claims to be one generation of an own authority, signed by another generation.
+pub(crate) fn is_link(certificate: &CertificateDer<'_>) -> bool {
+    X509Certificate::from_der(certificate).is_ok_and(|(_, parsed)| {
+        own_authority_cluster(parsed.subject()).is_some()
+            && parsed.subject() == parsed.issuer()
+            && !may_have_issued(&parsed, &parsed)
+    })
+}
 
 /// Returns the certificate's `not_before` and `not_after`.
 pub(crate) fn dates(parsed: &X509Certificate<'_>) -> (Date, Date) {
@@ -28,13 +45,14 @@ pub(crate) fn fingerprint(certificate: &CertificateDer<'_>) -> [u8; 32] {
 
 /// Returns the last second at which the certificate chain presented by a peer is valid: the earliest expiry among the
 /// leaf (the first certificate) and its issuers. Ignores unrelated certificates and those expired at `now`, since TLS
-/// verified a path without them.
+/// verified a path without them. Also ignores the links of an own authority: each outlives the `ca.pem` that needs it.
 pub fn chain_not_after(chain: &[CertificateDer<'_>], now: Date) -> Option<Date> {
     let (leaf, others) = chain.split_first()?;
     let own = not_after(leaf)?;
     // The chain may contain both the old and the renewed certificate of the same issuer. Use the later expiry of the
     // two.
-    let levels = issuers(leaf, others, now).into_iter();
+    let others: Vec<_> = others.iter().filter(|der| !is_link(der)).cloned().collect();
+    let levels = issuers(leaf, &others, now).into_iter();
     Some(levels.filter_map(|level| level.iter().filter_map(|at| not_after(&others[*at])).max()).fold(own, Date::min))
 }
 

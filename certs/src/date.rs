@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use rustls_pki_types::UnixTime;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -45,6 +46,10 @@ impl Date {
     /// Returns the number of whole days from `self` to `later`, rounded towards zero.
     pub fn days_until(self, later: Self) -> i64 {
         later.0.saturating_sub(self.0) / DAY_SECONDS
+    }
+
+    pub(crate) fn of(time: UnixTime) -> Self {
+        Self(i64::try_from(time.as_secs()).unwrap_or(i64::MAX))
     }
 
     pub(crate) fn to_offset_date_time(self) -> Option<OffsetDateTime> {

@@ -133,6 +133,18 @@ pub enum CertsError {
         /// The requested cluster.
         asked: crate::ClusterId,
     },
+    /// The directory for a team's members is the directory of an agent or client with the same name.
+    TeamDirectory(PathBuf),
+    /// A certificate signing request is invalid.
+    SigningRequest {
+        /// The reason why it is invalid.
+        why: &'static str,
+    },
+    /// A key and a certificate do not form a cluster's own authority.
+    SigningKey {
+        /// The reason why they do not.
+        why: &'static str,
+    },
     /// A cryptographic operation failed.
     Crypto {
         /// The operation that failed, such as `sign a certificate`.
@@ -203,6 +215,17 @@ impl CertsError {
                 format!("this authority issues certificates for cluster {ours} only (requested: {asked})"),
                 "use the authority of that cluster".into(),
             ],
+            Self::TeamDirectory(path) => [
+                format!("{} contains an identity, so it cannot also contain the members of a team", path.display()),
+                "choose another name for the team, or move that identity away".into(),
+            ],
+            Self::SigningRequest { why } => [
+                format!("the certificate signing request cannot be used ({why})"),
+                "make it with `quorate login` or `quorate agent`".into(),
+            ],
+            Self::SigningKey { why } => {
+                [format!("the signing key cannot be used ({why})"), "use the ca.key of a voter of this cluster".into()]
+            }
             Self::Crypto { doing, why } => {
                 [format!("cannot {doing} ({why})"), "this may be a bug, please report it".into()]
             }

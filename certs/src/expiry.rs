@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::{Date, Subject, Who};
+use crate::{Date, Principal, Subject, Who};
 
 /// Number of days before a certificate's expiry at which warnings start. For short-lived certificates, the warning
 /// period is capped at a third of the lifetime.
@@ -30,6 +30,9 @@ pub struct ExpiryWarning {
     pub not_after: Date,
     /// The time at which the warning was created.
     pub now: Date,
+    pub(crate) principal: Principal,
+    /// Whether the cluster's own authority issued the certificate.
+    pub(crate) is_renewable: bool,
 }
 
 impl ExpiryWarning {
@@ -37,6 +40,16 @@ impl ExpiryWarning {
     /// and a semicolon.
     #[must_use]
     pub fn next(&self) -> String {
+        if self.is_renewable {
+            let next = match (self.authority, self.principal.is_agent()) {
+                (true, _) => "run `quorate ca rotate`",
+                (false, true) => "its automatic renewal is overdue, run `quorate doctor`",
+                (false, false) => {
+                    "make its directory writable so that it is renewed, or run `quorate login` with a new token"
+                }
+            };
+            return next.to_owned();
+        }
         let reload = match self.subject.who {
             Who::Agent { .. } => " and send SIGHUP",
             Who::Client { .. } => "",
@@ -46,7 +59,7 @@ impl ExpiryWarning {
                 "run `quorate certs renew --authority --out PKI` on the machine that keeps the authority, then copy PKI/ca.pem here{reload}"
             )
         } else {
-            let name = self.subject.name();
+            let name = self.principal.name();
             format!(
                 "run `quorate certs renew {name} --out PKI` on the machine that keeps the authority, then copy the files in PKI/{name} here{reload}"
             )
@@ -56,7 +69,7 @@ impl ExpiryWarning {
 
 impl fmt::Display for ExpiryWarning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { subject, not_after, now, .. } = self;
+        let Self { principal: subject, not_after, now, .. } = self;
         let what = if self.authority { "the authority (CA) that issued the certificate" } else { "the certificate" };
         if now > not_after {
             return write!(f, "{what} of {subject} expired at {not_after}");

@@ -78,16 +78,23 @@ pub(crate) fn new_file(path: &Path, privacy: Privacy, bytes: &[u8]) -> Result<()
 
 /// Atomically replaces the contents of `path` with `bytes`, preserving its owner and mode.
 pub(crate) fn replace(path: &Path, privacy: Privacy, bytes: &[u8]) -> Result<(), CertsError> {
-    // Resolve symlinks, so that the target is replaced and the link is preserved.
     let path = &fs::canonicalize(path).map_err(|source| io_error(path, "replace", source))?;
+    write(path, path, privacy, bytes)
+}
+
+/// Atomically creates or replaces the file `path`. It gets the owner and mode of `template`, if that file exists.
+pub(crate) fn write(path: &Path, template: &Path, privacy: Privacy, bytes: &[u8]) -> Result<(), CertsError> {
+    // Resolve symlinks, so that the target is replaced and the link is preserved.
+    let resolved = fs::canonicalize(path);
+    let (path, doing) = resolved.as_deref().map_or((path, "write"), |path| (path, "replace"));
     let temporary = temporary_path(path)?;
     let replaced = write_synced(&temporary, privacy, bytes)
-        .and_then(|()| copy_owner_and_mode(path, &temporary, privacy))
+        .and_then(|()| copy_owner_and_mode(template, &temporary, privacy))
         .and_then(|()| fs::rename(&temporary, path));
     if replaced.is_err() {
         let _ = fs::remove_file(&temporary);
     }
-    replaced.map_err(|source| io_error(path, "replace", source))?;
+    replaced.map_err(|source| io_error(path, doing, source))?;
     sync_dir(&parent(path))
 }
 

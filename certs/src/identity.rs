@@ -12,16 +12,26 @@ use webpki::{EndEntityCert, KeyUsage};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::anchors::Anchors;
-use crate::certificates::{dates, fingerprint, issuers};
+use crate::authority::BACKDATE_SECONDS;
+use crate::certificates::{dates, fingerprint, issuers, own_authority_cluster};
 use crate::pem::{certificates, keys, malformed};
-use crate::{CertsError, ClusterId, Date, ExpiryWarning, Issued, Refusal, Subject, files, provider, warns_from};
+use crate::{
+    CertsError, ClusterId, Date, ExpiryWarning, Issued, KeyHash, Principal, Refusal, Subject, files, provider,
+    warns_from,
+};
 
 /// Maximum number of attempts to load an identity whose files change while they are read.
 const LOAD_ATTEMPTS_MAX: usize = 8;
 
+/// A function that builds an identity from the contents of `ca.pem`, `cert.pem` and `key.pem`.
+type Build = fn(&Paths, &[u8], &[u8], &[u8], Date) -> Result<Identity, CertsError>;
+
 /// A validated certificate with its private key and the CAs that it trusts.
 pub struct Identity {
-    subject: Subject,
+    principal: Principal,
+    key_hash: KeyHash,
+    /// Whether the cluster's own authority issued the certificate.
+    is_renewable: bool,
     /// The validity period of the leaf certificate.
     leaf_validity: (Date, Date),
     /// The validity period of the CAs and intermediates that the leaf chains to.
@@ -35,7 +45,7 @@ pub struct Identity {
 impl fmt::Debug for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Identity")
-            .field("subject", &self.subject)
+            .field("subject", &self.principal)
             .field("not_after", &self.not_after())
             .finish_non_exhaustive()
     }
@@ -66,26 +76,36 @@ impl Identity {
     /// renewed one. The certificate that matches a key and expires last is used. If the files change during loading,
     /// they are read again.
     pub fn load(dir: &Path) -> Result<Self, CertsError> {
+        Self::load_with(dir, Self::check)
+    }
+
+    /// Loads the identity in `dir` without validating its dates or its chain. Use it only to inspect the identity, and
+    /// to request a new certificate with [`Joiner::for_renewal`](crate::Joiner::for_renewal).
+    pub fn load_for_renewal(dir: &Path) -> Result<Self, CertsError> {
+        Self::load_with(dir, Self::parse)
+    }
+
+    fn load_with(dir: &Path, build: Build) -> Result<Self, CertsError> {
         let paths = Paths::of(dir);
         let mut before = paths.stamps();
         for _ in 1..LOAD_ATTEMPTS_MAX {
-            let loaded = Self::load_once(&paths);
+            let loaded = Self::load_once(&paths, build);
             let after = paths.stamps();
             if before == after {
                 return loaded;
             }
             before = after;
         }
-        Self::load_once(&paths)
+        Self::load_once(&paths, build)
     }
 
-    fn load_once(paths: &Paths) -> Result<Self, CertsError> {
+    fn load_once(paths: &Paths, build: Build) -> Result<Self, CertsError> {
         let next = "copy it from the directory that `quorate certs issue` made";
         let ca = files::read(&paths.ca, "the authority to trust", next)?;
         let cert = files::read(&paths.cert, "the certificate of this agent or client", next)?;
         files::check_key_permissions(&paths.key)?;
         let key = files::read(&paths.key, "the private key of this agent or client", next)?;
-        Self::check(paths, &ca, &cert, &key, Date::now())
+        build(paths, &ca, &cert, &key, Date::now())
     }
 
     /// Validates an in-memory identity against the system clock.
@@ -124,7 +144,8 @@ impl Identity {
             why => malformed(&paths.cert, &file_error_reason(&why)),
         })?;
         // Drop certificates that are not needed for the chain. Otherwise an old certificate left in the file would be
-        // presented to peers too. Peers would then close the connection when that old certificate expires.
+        // presented to peers too. Peers would then close the connection when that old certificate expires. The links of an
+        // own authority are kept, because peers with an older `ca.pem` need them.
         let others = identity.chain.split_off(1);
         let needed = issuers(&identity.chain[0], &others, now).into_iter().flatten();
         identity.chain.extend(needed.map(|at| others[at].clone()));
@@ -155,32 +176,61 @@ impl Identity {
             }
             _ => malformed(&paths.key, "it contains no private key of a supported type"),
         })?;
-        let subject =
-            Subject::from_x509(&parsed).map_err(|source| CertsError::Subject { path: paths.cert.clone(), source })?;
+        let key_hash = KeyHash::of_certificate(leaf).ok_or_else(unreadable)?;
+        let is_renewable = own_authority_cluster(parsed.issuer()).is_some();
+        let principal =
+            Principal::from_x509(&parsed).map_err(|source| CertsError::Subject { path: paths.cert.clone(), source })?;
         let leaf_validity = dates(&parsed);
         let issuer_validity = anchors.chain_validity(leaf, &chain[1..], now);
         let fingerprint = fingerprint(leaf);
-        Ok(Self { subject, leaf_validity, issuer_validity, fingerprint, chain, anchors, key })
+        Ok(Self { principal, key_hash, is_renewable, leaf_validity, issuer_validity, fingerprint, chain, anchors, key })
     }
 
     /// Verifies that the chain leads to a trusted CA and allows client authentication, and for an agent also server
     /// authentication.
     fn verify_chain(&self, now: Date) -> Result<(), Refusal> {
         let mut usages = vec![KeyUsage::client_auth()];
-        if self.subject.is_agent() {
+        if self.principal.is_agent() {
             usages.push(KeyUsage::server_auth());
         }
         usages.into_iter().try_for_each(|usage| self.anchors.verify(&self.chain[0], &self.chain[1..], now, usage))
     }
 
-    /// Returns the agent or client that this identity belongs to.
+    /// Returns the agent or client that this identity belongs to, without its team.
     pub fn subject(&self) -> &Subject {
-        &self.subject
+        self.principal.subject()
+    }
+
+    /// Returns the agent, client or team's member that this identity belongs to.
+    pub fn principal(&self) -> &Principal {
+        &self.principal
+    }
+
+    /// Returns the hash of the certificate's key.
+    pub fn key_hash(&self) -> KeyHash {
+        self.key_hash
+    }
+
+    /// Returns when to request a new certificate from the cluster, or `None` if an outside authority issued this one.
+    ///
+    /// That is after 45 to 55 % of the lifetime. The fraction is derived from the key, so processes that share a
+    /// directory agree on it, and identities that were issued together are not renewed together.
+    pub fn renews_at(&self) -> Option<Date> {
+        let (issued, expires) = self.lifetime();
+        let per_mille = 450 + i64::from(self.key_hash.to_bytes()[0]) * 100 / 255;
+        self.is_renewable.then(|| issued.plus_seconds((expires.unix() - issued.unix()) * per_mille / 1_000))
+    }
+
+    /// Returns the leaf's validity period. For an own authority it excludes the backdating, which can be much longer
+    /// than the lifetime.
+    fn lifetime(&self) -> (Date, Date) {
+        let (begin, end) = self.leaf_validity;
+        (if self.is_renewable { begin.plus_seconds(BACKDATE_SECONDS).min(end) } else { begin }, end)
     }
 
     /// Returns the cluster that this identity belongs to.
     pub fn cluster(&self) -> ClusterId {
-        self.subject.cluster
+        self.subject().cluster
     }
 
     /// Returns the first second at which both the certificate and its CA are valid.
@@ -198,11 +248,12 @@ impl Identity {
     /// reports the earlier expiry.
     pub fn ends_soon(&self, now: Date) -> Option<ExpiryWarning> {
         let near = |(begin, end): (Date, Date)| (now >= warns_from(begin, end)).then_some(end);
-        let (leaf_expiry, issuer_expiry) = (near(self.leaf_validity), near(self.issuer_validity));
+        let (leaf_expiry, issuer_expiry) = (near(self.lifetime()), near(self.issuer_validity));
         let not_after = leaf_expiry.into_iter().chain(issuer_expiry).min()?;
         // If both expire at the same time, report the CA, because renewing only the certificate would not help.
         let authority = issuer_expiry == Some(not_after);
-        Some(ExpiryWarning { subject: self.subject.clone(), authority, not_after, now })
+        let (principal, is_renewable) = (self.principal.clone(), self.is_renewable);
+        Some(ExpiryWarning { subject: self.subject().clone(), authority, not_after, now, principal, is_renewable })
     }
 
     /// Returns the SHA-256 hash of the certificate.

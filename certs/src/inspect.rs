@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
+use rustls_pki_types::CertificateDer;
 use serde::Serialize;
 use webpki::KeyUsage;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -12,7 +13,7 @@ use crate::certificates::{dates, fingerprint};
 use crate::identity::{Paths, find_key_pair};
 use crate::pem::{certificates, keys};
 use crate::renewal::identities;
-use crate::{Authority, CertsError, ClusterId, Date, Identity, Role, Subject, Who, files, warns_from};
+use crate::{Authority, CertsError, ClusterId, Date, Identity, Principal, Role, Who, files, warns_from};
 
 /// The type of a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -41,7 +42,7 @@ pub struct Inspection {
     pub cluster: Option<ClusterId>,
     /// The role, for a client certificate.
     pub role: Option<Role>,
-    /// The name of the agent or client.
+    /// The name of the agent or client; `TEAM/NAME` for a team's member.
     pub name: Option<String>,
     /// The serial number in hexadecimal.
     pub serial: String,
@@ -55,9 +56,13 @@ pub struct Inspection {
     pub issuer: String,
 }
 
-/// Returns the fields of the first certificate in the file `path`. For a directory, uses the certificate in `cert.pem`
-/// that matches `key.pem`, or the first in `ca.pem` if there is no `cert.pem`.
-pub fn inspect(path: &Path) -> Result<Inspection, CertsError> {
+/// Returns the DER-encoded certificate that [`inspect`] describes for `path`.
+pub fn read_certificate(path: &Path) -> Result<Vec<u8>, CertsError> {
+    find_certificate(path).map(|(_, der)| der.to_vec())
+}
+
+/// Returns the file and the certificate that `path` refers to.
+fn find_certificate(path: &Path) -> Result<(PathBuf, CertificateDer<'static>), CertsError> {
     let file = if path.is_dir() {
         let paths = Paths::of(path);
         if paths.cert.exists() { paths.cert } else { paths.ca }
@@ -72,7 +77,13 @@ pub fn inspect(path: &Path) -> Result<Inspection, CertsError> {
     let mut all = certificates(&file, &bytes)?;
     let keys = std::fs::read(path.join("key.pem")).ok().and_then(|pem| keys(path, &pem).ok()).unwrap_or_default();
     let (at, _) = find_key_pair(&all, &keys, Date::now()).unwrap_or_default();
-    let der = all.swap_remove(at);
+    Ok((file, all.swap_remove(at)))
+}
+
+/// Returns the fields of the first certificate in the file `path`. For a directory, uses the certificate in `cert.pem`
+/// that matches `key.pem`, or the first in `ca.pem` if there is no `cert.pem`.
+pub fn inspect(path: &Path) -> Result<Inspection, CertsError> {
+    let (file, der) = find_certificate(path)?;
     let malformed =
         || CertsError::Malformed { path: file.clone(), why: "it is not a well-formed certificate".to_owned() };
     let (_, parsed) = X509Certificate::from_der(&der).map_err(|_| malformed())?;
@@ -81,15 +92,16 @@ pub fn inspect(path: &Path) -> Result<Inspection, CertsError> {
         let text = name.iter_common_name().next().and_then(|cn| cn.as_str().ok()).unwrap_or("?");
         printable(text)
     };
-    let subject = Subject::from_x509(&parsed).ok();
-    let (kind, role) = match subject.as_ref().map(|subject| &subject.who) {
+    let principal = Principal::from_x509(&parsed).ok();
+    let subject = principal.as_ref().map(Principal::subject);
+    let (kind, role) = match subject.map(|subject| &subject.who) {
         Some(Who::Agent { .. }) => (Kind::Agent, None),
         Some(Who::Client { role, .. }) => (Kind::Client, Some(*role)),
         None if parsed.is_ca() => (Kind::Authority, None),
         None => (Kind::Unknown, None),
     };
     let own_name = common_name(parsed.subject());
-    let cluster = match (&subject, kind) {
+    let cluster = match (subject, kind) {
         (Some(subject), _) => Some(subject.cluster),
         (None, Kind::Authority) => {
             own_name.rsplit(' ').next().filter(|_| !own_name.contains(" dev ")).and_then(|id| id.parse().ok())
@@ -98,10 +110,10 @@ pub fn inspect(path: &Path) -> Result<Inspection, CertsError> {
     };
     Ok(Inspection {
         kind,
-        subject: subject.as_ref().map_or(own_name, Subject::uri),
+        subject: principal.as_ref().map_or(own_name, Principal::uri),
         cluster,
         role,
-        name: subject.as_ref().map(|subject| subject.name().to_string()),
+        name: principal.as_ref().map(Principal::name),
         serial: hex::encode(parsed.raw_serial()),
         not_before,
         not_after,
@@ -189,7 +201,7 @@ fn verify_identity(dir: &Path, authority: Option<&[u8]>, findings: &mut Vec<Find
                 let (leaf, intermediates) = (&identity.chain()[0], &identity.chain()[1..]);
                 anchors.verify(leaf, intermediates, Date::now(), KeyUsage::client_auth()).map_err(|e| e.to_string())
             });
-            let subject = identity.subject();
+            let subject = identity.principal();
             if let Err(why) = trusted {
                 (
                     Severity::Error,
@@ -200,7 +212,7 @@ fn verify_identity(dir: &Path, authority: Option<&[u8]>, findings: &mut Vec<Find
             } else if let Some(ending) = identity.ends_soon(Date::now()) {
                 (Severity::Warning, format!("{ending}; {}", ending.next()))
             } else {
-                (Severity::Good, format!("{subject} of cluster {} until {}", subject.cluster, identity.not_after()))
+                (Severity::Good, format!("{subject} of cluster {} until {}", identity.cluster(), identity.not_after()))
             }
         }
     };

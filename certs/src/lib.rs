@@ -30,11 +30,14 @@
 //! one, text around the PEM blocks. If a file is unusable, the [`CertsError`] names the file, the reason and the
 //! remedy. [`Tls`] builds the handshake configurations: TLS 1.3, mutual authentication, no session resumption.
 //!
-//! A certificate names its owner in exactly one URI (see [`Subject`]). The cluster id in that URI is the trust
-//! boundary. Every certificate is parsed into an identity by [`Subject::from_der`], and every rejection is a
-//! [`Refusal`], so that both ends of a failed handshake can log the same reason.
+//! A certificate names its owner in exactly one URI (see [`Subject`] and [`Principal`]). The cluster id in that URI is
+//! the trust boundary. Every rejection is a [`Refusal`], so that both ends of a failed handshake can log the same
+//! reason.
 //!
-//! The crate opens no sockets and contains no authorization policy.
+//! A cluster can also run an [`OwnAuthority`]. A new agent or client then proves a [`JoinToken`] as a [`Joiner`], and
+//! stores its certificate in an [`IdentityDir`]. Handshakes consult a [`Policy`] for revocations and authorities.
+//!
+//! The crate opens no sockets and does not authorize requests.
 #![warn(missing_docs)]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -42,20 +45,32 @@ mod anchors;
 mod authority;
 mod certificates;
 mod date;
+mod dialling;
 mod entropy;
 mod error;
 mod expiry;
 mod fault;
 mod files;
 mod identity;
+mod identity_dir;
 mod inspect;
+mod joining;
+mod key;
 mod name;
+mod own_authority;
+mod peer;
 mod pem;
+mod policy;
+mod principal;
+mod proof;
 mod provider;
 mod refusal;
 mod renewal;
 mod subject;
 mod tls;
+mod token;
+mod trust;
+mod verdict;
 
 pub use authority::{Authority, Issued, Scope, VALIDITY_CA_DAYS, VALIDITY_LEAF_DAYS, Validity};
 pub use certificates::{chain_not_after, not_after};
@@ -64,12 +79,22 @@ pub use error::CertsError;
 pub use expiry::{ExpiryWarning, warns_from};
 pub use fault::Fault;
 pub use identity::Identity;
-pub use inspect::{Finding, Inspection, Kind, Severity, inspect, verify};
+pub use identity_dir::IdentityDir;
+pub use inspect::{Finding, Inspection, Kind, Severity, inspect, read_certificate, verify};
+pub use joining::{JOIN_ALPN, Joiner};
+pub use key::{KeyHash, PrivateKey, PublicKey};
 pub use name::{AgentName, ClusterId, NAME_BYTES_MAX, NameError, Role, valid_name};
+pub use own_authority::OwnAuthority;
+pub use peer::Peer;
+pub use pem::write as certificates_to_pem;
+pub use policy::{KeyStatus, Policy};
+pub use principal::{Principal, PrincipalError};
 pub use provider::provider;
 pub use refusal::Refusal;
 pub use subject::{Subject, SubjectError, Who};
-pub use tls::{Tls, Verdict, client_config, server_config};
+pub use tls::{Tls, client_config, server_config};
+pub use token::{ApiToken, JoinToken, TokenError};
+pub use verdict::Verdict;
 
 // A name from an earlier release, kept so that existing code still compiles.
 #[doc(hidden)]

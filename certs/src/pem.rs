@@ -86,10 +86,10 @@ pub(crate) fn keys(path: &Path, bytes: &[u8]) -> Result<Vec<PrivateKeyDer<'stati
     }
 }
 
-/// Encodes `certificates` as consecutive PEM blocks.
-pub(crate) fn write(certificates: &[CertificateDer<'_>]) -> String {
+/// Encodes DER-encoded `certificates` as consecutive PEM blocks.
+pub fn write(certificates: &[impl AsRef<[u8]>]) -> String {
     let lines = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
-    certificates.iter().map(|der| pem::encode_config(&pem::Pem::new("CERTIFICATE", der.to_vec()), lines)).collect()
+    certificates.iter().map(|der| pem::encode_config(&pem::Pem::new("CERTIFICATE", der.as_ref()), lines)).collect()
 }
 
 /// Returns the error message for a file without a usable PEM block. Recognizes UTF-16, PKCS #12 and DER from the first

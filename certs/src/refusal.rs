@@ -49,6 +49,11 @@ pub enum Refusal {
     Unfit(Fault),
     /// The certificate cannot be parsed, or its signature is invalid.
     Broken,
+    /// The key that was presented for joining or renewal is not in the agent's access table. A token that was created
+    /// a moment ago may not have reached the agent yet.
+    UnknownKey,
+    /// The agent does not offer joining and renewal, or not yet.
+    NoJoining,
     /// Any other handshake failure.
     Handshake {
         /// The TLS alert code.
@@ -150,7 +155,7 @@ impl Refusal {
     /// which the peer recovers the reason with [`from_alert`](Self::from_alert).
     pub(crate) fn to_verification(&self) -> CertificateError {
         match self {
-            Self::OtherCluster { .. } => CertificateError::ApplicationVerificationFailure,
+            Self::OtherCluster { .. } | Self::UnknownKey => CertificateError::ApplicationVerificationFailure,
             Self::WrongRole => CertificateError::InvalidPurpose,
             Self::Nameless(_) => CertificateError::Other(rustls::OtherError(std::sync::Arc::new(NamelessCertificate))),
             Self::OtherAuthority => CertificateError::UnknownIssuer,
@@ -158,9 +163,12 @@ impl Refusal {
             Self::Unfit(Fault::KeyUsage) => CertificateError::InvalidPurpose,
             Self::NotYetValid { .. } | Self::ClocksDiffer => CertificateError::NotValidYet,
             Self::Revoked => CertificateError::Revoked,
-            Self::NoCertificate | Self::NoCommonProtocol | Self::Unfit(_) | Self::Broken | Self::Handshake { .. } => {
-                CertificateError::BadEncoding
-            }
+            Self::NoCertificate
+            | Self::NoCommonProtocol
+            | Self::NoJoining
+            | Self::Unfit(_)
+            | Self::Broken
+            | Self::Handshake { .. } => CertificateError::BadEncoding,
         }
     }
 
@@ -180,6 +188,8 @@ impl Refusal {
             Self::AuthorityDates(_) => "authority_dates",
             Self::Unfit(fault) => fault.code(),
             Self::Broken => "broken",
+            Self::UnknownKey => "unknown_key",
+            Self::NoJoining => "no_joining",
             Self::Handshake { .. } => "handshake",
         }
     }
@@ -212,6 +222,10 @@ impl fmt::Display for Refusal {
             Self::AuthorityDates(None) => f.write_str("the certificate's authority (CA) has expired or is not valid yet"),
             Self::Unfit(fault) => write!(f, "the certificate cannot be used: {fault}"),
             Self::Broken => f.write_str("the certificate cannot be read, or its signature is wrong"),
+            Self::UnknownKey => f.write_str("the cluster does not know the token or key; it may have expired"),
+            Self::NoJoining => f.write_str(
+                "the agent issues no certificates (its cluster was not made with --init, or it is still starting)",
+            ),
             Self::Handshake { alert } => write!(f, "the TLS handshake failed (alert {alert})"),
         }
     }

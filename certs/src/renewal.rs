@@ -10,11 +10,11 @@ use crate::authority::{CA_CERT, VALIDITY_CA_DAYS};
 use crate::files::{self, Privacy};
 use crate::identity::{Paths, find_key_pair};
 use crate::pem::{BLOCKS_MAX, certificates, keys, malformed, write};
-use crate::{Authority, CertsError, Date, Subject, Validity, not_after};
+use crate::{Authority, CertsError, Date, Principal, Validity, not_after};
 
 impl Authority {
     /// Issues a new certificate and key for the identity in `out/<name>`, with the same name, role and cluster. Returns
-    /// the directory.
+    /// the directory. The name of a team's member is `TEAM/NAME`.
     ///
     /// The three identity files are replaced atomically. Other files in the directory, and other CAs in its `ca.pem`,
     /// are kept.
@@ -30,7 +30,7 @@ impl Authority {
                 there: describe_identities(out),
             });
         }
-        let mut issued = self.issue(&subject_in(&dir)?, validity)?;
+        let mut issued = self.issue_for(&principal_in(&dir)?, validity)?;
         issued.ca_pem = self.ca_bundle_for(&dir);
         // Resolve symlinks, so that the target is replaced and the link is preserved.
         let real = fs::canonicalize(&dir).map_err(|source| files::io_error(&dir, "read", source))?;
@@ -73,27 +73,32 @@ fn authorities_in(dir: &Path) -> Vec<CertificateDer<'static>> {
     fs::read(&path).ok().and_then(|pem| certificates(&path, &pem).ok()).unwrap_or_default()
 }
 
-/// Returns the subject of the identity in `dir`, even if its certificate has expired.
-fn subject_in(dir: &Path) -> Result<Subject, CertsError> {
+/// Returns the owner of the identity in `dir`, even if its certificate has expired.
+fn principal_in(dir: &Path) -> Result<Principal, CertsError> {
     let paths = Paths::of(dir);
     let next = "issue it with `quorate certs issue`";
     let all = certificates(&paths.cert, &files::read(&paths.cert, "the certificate to renew", next)?)?;
     // The key is needed only to choose among several certificates. Without it, use the first.
     let keys = fs::read(&paths.key).ok().and_then(|pem| keys(&paths.key, &pem).ok()).unwrap_or_default();
     let (at, _) = find_key_pair(&all, &keys, Date::now()).unwrap_or_default();
-    Subject::from_der(&all[at]).map_err(|source| match source {
+    Principal::from_der(&all[at]).map_err(|source| match source {
         crate::SubjectError::Certificate => malformed(&paths.cert, "it is not a well-formed certificate"),
         source => CertsError::Subject { path: paths.cert.clone(), source },
     })
 }
 
-/// Returns the identity directories in `out`, sorted by name.
+/// Returns the identity directories in `out` and in the directories of its teams, sorted by name.
 pub(crate) fn identities(out: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(out).into_iter().flatten().flatten().map(|entry| entry.path());
-    let hidden = |path: &PathBuf| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
-    let mut found: Vec<_> = entries.filter(|path| !hidden(path) && path.join("cert.pem").exists()).collect();
+    let is_member = |dir: &PathBuf| principal_in(dir).is_ok_and(|owner| out.join(owner.name()) == *dir);
+    let (mut found, others): (Vec<_>, Vec<_>) = visible_entries(out).partition(|path| path.join("cert.pem").exists());
+    found.extend(others.iter().flat_map(|team| visible_entries(team)).filter(is_member));
     found.sort();
     found
+}
+
+fn visible_entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b".")).map(|entry| entry.path())
 }
 
 /// Lists the identities in `out` for an error message. The message puts the word "there" before this text, so the text
@@ -101,7 +106,7 @@ pub(crate) fn identities(out: &Path) -> Vec<PathBuf> {
 fn describe_identities(out: &Path) -> String {
     let names: Vec<_> = identities(out)
         .iter()
-        .filter_map(|path| path.file_name().map(|name| name.to_string_lossy().into_owned()))
+        .filter_map(|path| path.strip_prefix(out).ok().map(|name| name.to_string_lossy().into_owned()))
         .collect();
     match names.len() {
         0 => "is none".to_owned(),

@@ -11,7 +11,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::{AgentName, ClusterId, NameError, Role};
 
 /// Maximum length of a subject URI, in bytes (the SPIFFE limit).
-const URI_BYTES_MAX: usize = 2048;
+pub(crate) const URI_BYTES_MAX: usize = 2048;
 
 /// The owner of a certificate: `spiffe://<cluster-id>.quorate.internal/agent/<name>` or
 /// `spiffe://<cluster-id>.quorate.internal/client/<read|append|admin>/<name>`.
@@ -107,41 +107,46 @@ impl Subject {
     }
 
     /// Extracts the subject from a certificate. This authenticates nothing: TLS must already have verified the chain.
+    ///
+    /// The certificate of a team's member is rejected; [`Principal`](crate::Principal) accepts it.
     pub fn from_der(certificate: &CertificateDer<'_>) -> Result<Self, SubjectError> {
         let (rest, parsed) = X509Certificate::from_der(certificate).map_err(|_| SubjectError::Certificate)?;
         if !rest.is_empty() {
             return Err(SubjectError::Certificate);
         }
-        Self::from_x509(&parsed)
+        let (uri, dns) = names_in(&parsed)?;
+        let subject = Self::from_uri(uri)?;
+        subject.check_dns(&dns)?;
+        Ok(subject)
     }
 
-    pub(crate) fn from_x509(parsed: &X509Certificate<'_>) -> Result<Self, SubjectError> {
-        let names = parsed.subject_alternative_name().map_err(|_| SubjectError::Certificate)?;
-        let names = names.map(|extension| extension.value.general_names.as_slice()).unwrap_or_default();
-        let mut uri = None;
-        let mut uris = 0_usize;
-        let mut dns = Vec::new();
-        for name in names {
-            match name {
-                GeneralName::URI(text) => {
-                    uris += 1;
-                    uri = Some(*text);
-                }
-                GeneralName::DNSName(text) => dns.push(*text),
-                // Reject names that are neither a URI nor a DNS name, because other software might trust them.
-                _ => return Err(SubjectError::OtherNames),
-            }
-        }
-        let subject = match (uri, uris) {
-            (Some(uri), 1) => Self::from_uri(uri)?,
-            _ => return Err(SubjectError::UriCount(uris)),
-        };
-        match (subject.dns(), dns.as_slice()) {
-            (Some(expected), [only]) if expected == *only => Ok(subject),
-            (None, []) => Ok(subject),
+    /// Checks that `dns` are exactly the DNS names that a certificate of this subject must have.
+    pub(crate) fn check_dns(&self, dns: &[&str]) -> Result<(), SubjectError> {
+        match (self.dns(), dns) {
+            (Some(expected), [only]) if expected == *only => Ok(()),
+            (None, []) => Ok(()),
             (Some(_), _) => Err(SubjectError::AgentDns),
             (None, _) => Err(SubjectError::ClientDns),
         }
+    }
+}
+
+/// Returns the only URI name of a certificate, and its DNS names.
+pub(crate) fn names_in<'a>(parsed: &'a X509Certificate<'_>) -> Result<(&'a str, Vec<&'a str>), SubjectError> {
+    let names = parsed.subject_alternative_name().map_err(|_| SubjectError::Certificate)?;
+    let names = names.map(|extension| extension.value.general_names.as_slice()).unwrap_or_default();
+    let (mut uris, mut dns) = (Vec::new(), Vec::new());
+    for name in names {
+        match name {
+            GeneralName::URI(text) => uris.push(*text),
+            GeneralName::DNSName(text) => dns.push(*text),
+            // Reject names that are neither a URI nor a DNS name, because other software might trust them.
+            _ => return Err(SubjectError::OtherNames),
+        }
+    }
+    match uris[..] {
+        [uri] => Ok((uri, dns)),
+        _ => Err(SubjectError::UriCount(uris.len())),
     }
 }
 

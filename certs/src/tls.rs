@@ -2,7 +2,7 @@
 //! provider. This module opens no sockets and has no option that weakens verification.
 
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -10,55 +10,27 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, SignatureScheme};
+use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-use webpki::KeyUsage;
 
-use crate::anchors::Anchors;
-use crate::{CertsError, ClusterId, Date, Fault, Identity, Refusal, Subject, provider};
-
-/// A slot in which the certificate verifier of one handshake records why it rejected the peer. The slot is needed
-/// because the transport reports only a TLS alert code.
-#[derive(Clone, Default)]
-pub struct Verdict(Arc<OnceLock<Refusal>>);
-
-impl Verdict {
-    /// Creates an empty slot.
-    pub fn new() -> Self {
-        Self::default()
-    }
-
-    /// Returns the reason why this side rejected the peer's certificate, if it did.
-    pub fn refusal(&self) -> Option<Refusal> {
-        self.0.get().cloned()
-    }
-
-    fn record(&self, refusal: Refusal) {
-        // Keep the first reason: each handshake is verified only once.
-        let _ = self.0.set(refusal);
-    }
-}
-
-impl fmt::Debug for Verdict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Verdict").field(&self.0.get()).finish()
-    }
-}
+use crate::dialling::dialling_config;
+use crate::joining::{self, Acceptor};
+use crate::trust::{Expected, Trust};
+use crate::{CertsError, Date, Identity, JOIN_ALPN, KeyHash, Peer, Policy, Refusal, Subject, Verdict, proof, provider};
 
 /// The TLS state shared by all handshakes of one identity. Building a configuration from it for each handshake is
 /// cheap.
 #[derive(Clone)]
 pub struct Tls {
-    cluster: ClusterId,
-    certified: Arc<SingleCertAndKey>,
+    certified: Arc<CertifiedKey>,
     clients: Arc<dyn ClientCertVerifier>,
     servers: Arc<WebPkiServerVerifier>,
-    anchors: Anchors,
+    trust: Trust,
 }
 
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tls").field("cluster", &self.cluster).finish_non_exhaustive()
+        f.debug_struct("Tls").field("cluster", &self.trust.cluster).finish_non_exhaustive()
     }
 }
 
@@ -74,19 +46,36 @@ impl Tls {
         let servers = WebPkiServerVerifier::builder_with_provider(identity.roots(), provider())
             .build()
             .map_err(|e| failed(&e))?;
-        let certified = Arc::new(SingleCertAndKey::from(certified));
-        Ok(Self { cluster: identity.cluster(), certified, clients, servers, anchors: identity.anchors().clone() })
+        let trust = Trust::new(identity.cluster(), identity.anchors().clone());
+        Ok(Self { certified: Arc::new(certified), clients, servers, trust })
+    }
+
+    /// Makes all handshakes consult `policy`, in both directions. It replaces any earlier policy.
+    #[must_use]
+    pub fn with_policy(self, policy: Arc<dyn Policy>) -> Self {
+        Self { trust: self.trust.with_policy(policy), ..self }
     }
 
     /// Builds the server configuration for one handshake, offering `alpns` in order of preference.
+    ///
+    /// [`JOIN_ALPN`] is offered only if the policy has authorities. A configuration that offers it must not be used for
+    /// a second handshake, and the caller must pass the peer's chain to [`joining_key`](Self::joining_key) if that
+    /// protocol is negotiated.
     pub fn server(&self, alpns: &[&[u8]], verdict: &Verdict) -> Result<rustls::ServerConfig, CertsError> {
-        let verifier = ClientPolicy { inner: self.clients.clone(), checks: self.checks(verdict) };
-        let mut config = rustls::ServerConfig::builder_with_provider(provider())
+        let verifier = Arc::new(ClientPolicy { inner: self.clients.clone(), checks: self.checks(verdict) });
+        let builder = rustls::ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(|e| CertsError::crypto("prepare TLS", e))?
-            .with_client_cert_verifier(Arc::new(verifier))
-            .with_cert_resolver(self.certified.clone());
-        config.alpn_protocols = alpns.iter().map(|alpn| alpn.to_vec()).collect();
+            .map_err(|e| CertsError::crypto("prepare TLS", e))?;
+        let offers_joining = alpns.contains(&JOIN_ALPN) && self.trust.own_authorities().is_some();
+        let mut config = if offers_joining {
+            let acceptor =
+                Arc::new(Acceptor::new(self.certified.clone(), verifier, self.trust.clone(), verdict.clone()));
+            builder.with_client_cert_verifier(acceptor.clone()).with_cert_resolver(acceptor)
+        } else {
+            builder.with_client_cert_verifier(verifier).with_cert_resolver(self.resolver())
+        };
+        let offered = alpns.iter().filter(|alpn| offers_joining || **alpn != JOIN_ALPN);
+        config.alpn_protocols = offered.map(|alpn| alpn.to_vec()).collect();
         // Disable resumption: a resumed session skips the verifier, and would bypass expiry, revocation and CA changes.
         config.send_tls13_tickets = 0;
         config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -97,27 +86,43 @@ impl Tls {
     /// Builds the client configuration for one handshake, offering only the protocol `alpn`.
     pub fn client(&self, alpn: &[u8], verdict: &Verdict) -> Result<rustls::ClientConfig, CertsError> {
         let verifier = ServerPolicy { inner: self.servers.clone(), checks: self.checks(verdict) };
-        let mut config = rustls::ClientConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(|e| CertsError::crypto("prepare TLS", e))?
-            // Despite `dangerous()`, verification is not weakened: the custom verifier delegates every step to the
-            // standard one and only adds checks.
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier))
-            .with_client_cert_resolver(self.certified.clone());
-        config.alpn_protocols = vec![alpn.to_vec()];
-        config.resumption = rustls::client::Resumption::disabled();
-        config.enable_early_data = false;
-        Ok(config)
+        dialling_config(Arc::new(verifier), self.resolver(), alpn)
+    }
+
+    /// Checks whether the current policy still accepts a peer that has completed a handshake.
+    pub fn recheck(&self, peer: &Peer) -> Result<(), Refusal> {
+        self.trust.recheck(peer, Date::now())
+    }
+
+    /// Returns the key that a peer has proved in a completed handshake for [`JOIN_ALPN`], if the current policy lets
+    /// that key join or renew.
+    pub fn joining_key(&self, chain: &[CertificateDer<'_>]) -> Result<KeyHash, Refusal> {
+        let (leaf, intermediates) = chain.split_first().ok_or(Refusal::NoCertificate)?;
+        joining::admit(&self.trust, leaf, intermediates)
+    }
+
+    /// Returns this identity's chain and a signature of `challenge`, to present a renewed certificate on an open
+    /// connection. The challenge must be unique to the connection and to the direction.
+    pub fn prove(&self, challenge: &[u8]) -> Result<Vec<u8>, CertsError> {
+        proof::sign(&self.certified, challenge)
+    }
+
+    /// Verifies what another agent's [`prove`](Self::prove) has returned for `challenge`, as strictly as a handshake.
+    pub fn verify_proof(&self, proof: &[u8], challenge: &[u8]) -> Result<Peer, Refusal> {
+        proof::verify(&self.trust, proof, challenge)
+    }
+
+    fn resolver(&self) -> Arc<SingleCertAndKey> {
+        Arc::new(SingleCertAndKey::from(self.certified.clone()))
     }
 
     fn checks(&self, verdict: &Verdict) -> PeerChecks {
-        PeerChecks { cluster: self.cluster, anchors: self.anchors.clone(), verdict: verdict.clone() }
+        PeerChecks { trust: self.trust.clone(), verdict: verdict.clone() }
     }
 
     /// Returns the TLS server name to connect to. Every agent of the cluster has it in its certificate.
     pub fn server_name(&self) -> String {
-        self.cluster.agent_dns()
+        self.trust.cluster.agent_dns()
     }
 }
 
@@ -147,36 +152,25 @@ struct ServerPolicy {
 
 /// The checks that client and server apply in addition to standard certificate verification.
 struct PeerChecks {
-    cluster: ClusterId,
-    anchors: Anchors,
+    trust: Trust,
     verdict: Verdict,
 }
 
 impl PeerChecks {
-    /// Applies the additional chain and subject checks, and records the reason for a rejection.
-    fn validate(
+    /// Runs `standard`, which verifies the chain under `ca.pem`, unless the policy's authorities replace that file.
+    /// Then applies all remaining checks. Records the reason for a rejection.
+    fn validate<T>(
         &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
+        (end_entity, intermediates): (&CertificateDer<'_>, &[CertificateDer<'_>]),
         now: UnixTime,
-        as_server: bool,
+        expected: Expected,
+        standard: impl FnOnce() -> Result<T, rustls::Error>,
     ) -> Result<(), rustls::Error> {
-        let now = Date::from_unix(i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
-        let usage = if as_server { KeyUsage::server_auth() } else { KeyUsage::client_auth() };
-        self.anchors
-            .verify_remaining(end_entity, intermediates, now, usage)
-            .and_then(|()| check_subject(end_entity, self.cluster, as_server))
-            .map_err(|why| refuse(&self.verdict, why))
-    }
-
-    /// Records a failed handshake signature: the certificate is valid, but the peer did not prove that it holds the
-    /// key.
-    fn record_signature_error(&self, error: rustls::Error) -> rustls::Error {
-        self.verdict.record(match &error {
-            rustls::Error::InvalidCertificate(CertificateError::BadSignature) => Refusal::Unfit(Fault::NotItsKey),
-            other => Refusal::from_rustls(other),
-        });
-        error
+        if self.trust.own_authorities().is_none() {
+            standard().map_err(|error| record_verification_error(&self.verdict, error, end_entity))?;
+        }
+        let remaining = self.trust.verify_remaining(end_entity, intermediates, Date::of(now), expected);
+        remaining.map_err(|why| self.verdict.refuse(why))
     }
 }
 
@@ -204,24 +198,6 @@ fn name_mismatch_reason(presented: &CertificateDer<'_>) -> Refusal {
     }
 }
 
-/// Checks that the certificate's subject belongs to `cluster` and, if `agents_only` is set, is an agent.
-fn check_subject(presented: &CertificateDer<'_>, cluster: ClusterId, agents_only: bool) -> Result<(), Refusal> {
-    let subject = Subject::from_der(presented).map_err(|why| Refusal::Nameless(Some(why)))?;
-    if subject.cluster != cluster {
-        return Err(Refusal::OtherCluster { theirs: Some(subject.cluster) });
-    }
-    if agents_only && !subject.is_agent() {
-        return Err(Refusal::WrongRole);
-    }
-    Ok(())
-}
-
-fn refuse(verdict: &Verdict, refusal: Refusal) -> rustls::Error {
-    let error = refusal.to_verification().into();
-    verdict.record(refusal);
-    error
-}
-
 impl ClientCertVerifier for ClientPolicy {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         // Send no hints about acceptable CAs. Such hints would reveal the CA's name to unauthenticated peers. Our
@@ -235,12 +211,9 @@ impl ClientCertVerifier for ClientPolicy {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let verified = self
-            .inner
-            .verify_client_cert(end_entity, intermediates, now)
-            .map_err(|error| record_verification_error(&self.checks.verdict, error, end_entity))?;
-        self.checks.validate(end_entity, intermediates, now, false)?;
-        Ok(verified)
+        let standard = || self.inner.verify_client_cert(end_entity, intermediates, now);
+        self.checks.validate((end_entity, intermediates), now, Expected::Anyone, standard)?;
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -258,7 +231,9 @@ impl ClientCertVerifier for ClientPolicy {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner.verify_tls13_signature(message, cert, dss).map_err(|error| self.checks.record_signature_error(error))
+        self.inner
+            .verify_tls13_signature(message, cert, dss)
+            .map_err(|error| self.checks.verdict.record_signature_error(error))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -275,12 +250,9 @@ impl ServerCertVerifier for ServerPolicy {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let verified = self
-            .inner
-            .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
-            .map_err(|error| record_verification_error(&self.checks.verdict, error, end_entity))?;
-        self.checks.validate(end_entity, intermediates, now, true)?;
-        Ok(verified)
+        let standard = || self.inner.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
+        self.checks.validate((end_entity, intermediates), now, Expected::Agent, standard)?;
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -298,7 +270,9 @@ impl ServerCertVerifier for ServerPolicy {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner.verify_tls13_signature(message, cert, dss).map_err(|error| self.checks.record_signature_error(error))
+        self.inner
+            .verify_tls13_signature(message, cert, dss)
+            .map_err(|error| self.checks.verdict.record_signature_error(error))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -308,12 +282,12 @@ impl ServerCertVerifier for ServerPolicy {
 
 impl fmt::Debug for ClientPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ClientPolicy").field("cluster", &self.checks.cluster).finish_non_exhaustive()
+        f.debug_struct("ClientPolicy").field("cluster", &self.checks.trust.cluster).finish_non_exhaustive()
     }
 }
 
 impl fmt::Debug for ServerPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ServerPolicy").field("cluster", &self.checks.cluster).finish_non_exhaustive()
+        f.debug_struct("ServerPolicy").field("cluster", &self.checks.trust.cluster).finish_non_exhaustive()
     }
 }

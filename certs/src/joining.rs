@@ -1,0 +1,250 @@
+//! Certificate verification for joining and renewal, on both sides. This is the only place where a certificate that no
+//! authority has signed is accepted.
+//!
+//! The requester proves a key, by a self-signed certificate and the handshake signature. The agent accepts it only if
+//!
+//! 1. the requester offers no protocol but [`JOIN_ALPN`],
+//! 2. the certificate has no subject alternative name, so that no code can read a principal from it, and
+//! 3. the policy lists the key.
+//!
+//! Nothing else in that certificate is read, so its dates and its own signature do not matter. The requester accepts
+//! only an agent whose certificate chains to the token's authority or, for a renewal, to the one that it trusts.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use rcgen::{CertificateParams, KeyPair};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{DigitallySignedStruct, DistinguishedName, PeerIncompatible, SignatureScheme};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use x509_parser::oid_registry::OID_X509_EXT_SUBJECT_ALT_NAME;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use crate::anchors::Anchors;
+use crate::certificates::is_link;
+use crate::dialling::dialling_config;
+use crate::trust::{Expected, Trust};
+use crate::{CertsError, Date, Identity, JoinToken, KeyHash, KeyStatus, Policy, Principal, Refusal, Verdict, provider};
+
+/// The ALPN protocol id for joining and renewal.
+pub const JOIN_ALPN: &[u8] = b"quorate-join/1";
+
+/// Returns the key of a nameless certificate, if that key may join or renew.
+pub(crate) fn admit(trust: &Trust, leaf: &[u8], intermediates: &[CertificateDer<'_>]) -> Result<KeyHash, Refusal> {
+    let Ok(([], parsed)) = X509Certificate::from_der(leaf) else { return Err(Refusal::Broken) };
+    let has_names = parsed.extensions().iter().any(|extension| extension.oid == OID_X509_EXT_SUBJECT_ALT_NAME);
+    if has_names || !intermediates.is_empty() {
+        return Err(Refusal::WrongRole);
+    }
+    let key = KeyHash::of_certificate(leaf).ok_or(Refusal::Broken)?;
+    match trust.joining_status(&key) {
+        KeyStatus::Listed => Ok(key),
+        KeyStatus::Revoked => Err(Refusal::Revoked),
+        KeyStatus::Unknown => Err(Refusal::UnknownKey),
+    }
+}
+
+/// The agent's side of one handshake that may be for joining. It selects the agent's chain and verifies the peer's.
+pub(crate) struct Acceptor {
+    /// Whether the last ClientHello offered only [`JOIN_ALPN`].
+    is_joining: AtomicBool,
+    certified: Arc<CertifiedKey>,
+    /// The verifier for all other protocols.
+    ordinary: Arc<dyn ClientCertVerifier>,
+    trust: Trust,
+    verdict: Verdict,
+}
+
+impl Acceptor {
+    pub(crate) fn new(
+        certified: Arc<CertifiedKey>,
+        ordinary: Arc<dyn ClientCertVerifier>,
+        trust: Trust,
+        verdict: Verdict,
+    ) -> Self {
+        Self { is_joining: AtomicBool::new(false), certified, ordinary, trust, verdict }
+    }
+}
+
+impl ResolvesServerCert for Acceptor {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        // After a HelloRetryRequest this runs again, for the ClientHello from which the protocol is negotiated.
+        let is_joining = hello.alpn().is_some_and(|offered| offered.eq([JOIN_ALPN]));
+        self.is_joining.store(is_joining, Ordering::SeqCst);
+        if !is_joining {
+            return Some(self.certified.clone());
+        }
+        // A token contains only the hash of the authority's key, so its holder needs the certificate.
+        let chain = [self.certified.cert.as_slice(), self.trust.own_authorities().unwrap_or_default()].concat();
+        Some(Arc::new(CertifiedKey::new(chain, self.certified.key.clone())))
+    }
+}
+
+impl ClientCertVerifier for Acceptor {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.ordinary.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        if !self.is_joining.load(Ordering::SeqCst) {
+            return self.ordinary.verify_client_cert(leaf, intermediates, now);
+        }
+        admit(&self.trust, leaf, intermediates).map_err(|why| self.verdict.refuse(why))?;
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _message: &[u8],
+        _cert: &CertificateDer<'_>,
+        _dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Err(PeerIncompatible::Tls12NotOffered.into())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.ordinary.verify_tls13_signature(message, cert, dss)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.ordinary.supported_verify_schemes()
+    }
+}
+
+/// The credentials of a request to join or to renew: the key to prove, and the agents to trust.
+#[derive(Clone)]
+pub struct Joiner {
+    nameless: Arc<SingleCertAndKey>,
+    agents: TrustedAgents,
+}
+
+#[derive(Clone)]
+enum TrustedAgents {
+    /// Agents of any cluster id under the authority with this key.
+    Pinned(KeyHash),
+    /// Agents of a known cluster.
+    Known(Trust),
+}
+
+impl Joiner {
+    /// Proves the key of `token`, to agents of the authority that the token names.
+    pub fn with_token(token: &JoinToken) -> Result<Self, CertsError> {
+        Self::new(token.private_key(), TrustedAgents::Pinned(token.authority()))
+    }
+
+    /// Proves the key of `identity`, whose certificate may have expired, to agents of its cluster. An agent should pass
+    /// its `policy`, which excludes revoked agents and certificates that were forged with an old signing key.
+    pub fn for_renewal(identity: &Identity, policy: Option<Arc<dyn Policy>>) -> Result<Self, CertsError> {
+        let mut trust = Trust::new(identity.cluster(), identity.anchors().clone());
+        if let Some(policy) = policy {
+            trust = trust.with_policy(policy);
+        }
+        Self::new(identity.key(), TrustedAgents::Known(trust))
+    }
+
+    fn new(key: PrivateKeyDer<'static>, agents: TrustedAgents) -> Result<Self, CertsError> {
+        let failed = |e: &dyn fmt::Display| CertsError::crypto("prove a key", e);
+        let pair = KeyPair::try_from(&key).map_err(|e| failed(&e))?;
+        let certificate = CertificateParams::default().self_signed(&pair).map_err(|e| failed(&e))?;
+        let certified = CertifiedKey::from_der(vec![certificate.into()], key, &provider()).map_err(|e| failed(&e))?;
+        Ok(Self { nameless: Arc::new(certified.into()), agents })
+    }
+
+    /// Builds the client configuration for one handshake. It ignores the server name.
+    pub fn client(&self, verdict: &Verdict) -> Result<rustls::ClientConfig, CertsError> {
+        let verifier = AgentVerifier { agents: self.agents.clone(), verdict: verdict.clone() };
+        dialling_config(Arc::new(verifier), self.nameless.clone(), JOIN_ALPN)
+    }
+}
+
+/// The requester's verifier for the agent's certificate.
+struct AgentVerifier {
+    agents: TrustedAgents,
+    verdict: Verdict,
+}
+
+impl AgentVerifier {
+    fn verify(&self, leaf: &CertificateDer<'_>, others: &[CertificateDer<'_>], now: Date) -> Result<(), Refusal> {
+        // All these certificates have one name. The self-signed ones would only multiply the paths to try.
+        let links: Vec<_> = others.iter().filter(|der| is_link(der)).cloned().collect();
+        match &self.agents {
+            TrustedAgents::Known(trust) => trust.verify(leaf, &links, now, Expected::Agent),
+            TrustedAgents::Pinned(pin) => {
+                // The agent may have forged everything in this anchor but its key, which must have signed the chain.
+                let anchor = others.iter().find(|der| KeyHash::of_certificate(der) == Some(*pin));
+                let anchors = Anchors::of(std::slice::from_ref(anchor.ok_or(Refusal::OtherAuthority)?));
+                let claimed = Principal::from_der(leaf).map_err(|why| Refusal::Nameless(Some(why)))?;
+                Trust::new(claimed.subject().cluster, anchors).verify(leaf, &links, now, Expected::Agent)
+            }
+        }
+    }
+}
+
+impl ServerCertVerifier for AgentVerifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        _server_name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        self.verify(leaf, others, Date::of(now)).map_err(|why| self.verdict.refuse(why))?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _message: &[u8],
+        _cert: &CertificateDer<'_>,
+        _dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Err(PeerIncompatible::Tls12NotOffered.into())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        rustls::crypto::verify_tls13_signature(message, cert, dss, &provider().signature_verification_algorithms)
+            .map_err(|error| self.verdict.record_signature_error(error))
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        provider().signature_verification_algorithms.supported_schemes()
+    }
+}
+
+impl fmt::Debug for Acceptor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Acceptor").field("is_joining", &self.is_joining).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for Joiner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Joiner").finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for AgentVerifier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AgentVerifier").finish_non_exhaustive()
+    }
+}

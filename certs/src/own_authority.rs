@@ -1,0 +1,100 @@
+//! The authority that a cluster runs itself: it signs the keys of joining agents and clients, and is rotated.
+//!
+//! All generations have the same name and differ in their key identifiers. A *link* is the certificate of one
+//! generation, signed by the previous one. A certificate that is presented with links therefore verifies under an older
+//! `ca.pem` too.
+
+use std::fmt;
+
+use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use rustls_pki_types::CertificateDer;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use crate::authority::{authority_params, leaf_params};
+use crate::certificates::{OWN_AUTHORITY_PREFIX, own_authority_cluster};
+use crate::{CertsError, ClusterId, KeyHash, Principal, PrivateKey, PublicKey, Scope, VALIDITY_CA_DAYS, Validity};
+
+/// One generation of a cluster's own authority, with its signing key. All certificates are DER-encoded.
+pub struct OwnAuthority {
+    cluster: ClusterId,
+    key: PrivateKey,
+    certificate: Vec<u8>,
+    issuer: Issuer<'static, KeyPair>,
+}
+
+impl fmt::Debug for OwnAuthority {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OwnAuthority").field("cluster", &self.cluster).field("key", &self.key).finish_non_exhaustive()
+    }
+}
+
+impl OwnAuthority {
+    /// Creates the first generation for `cluster`, in memory. It is valid for ten years.
+    pub fn create(cluster: ClusterId) -> Result<Self, CertsError> {
+        let key = PrivateKey::generate()?;
+        let certificate = params(cluster)?.self_signed(&key.pair()?);
+        let certificate = certificate.map_err(|e| CertsError::crypto("sign the authority", e))?;
+        Self::new(key, certificate.der())
+    }
+
+    /// Combines a signing key with its certificate. Fails if they do not belong together.
+    pub fn new(key: PrivateKey, certificate: &[u8]) -> Result<Self, CertsError> {
+        let unusable = |why| CertsError::SigningKey { why };
+        let parsed = X509Certificate::from_der(certificate).ok().filter(|(_, parsed)| parsed.is_ca());
+        let cluster = parsed.and_then(|(_, parsed)| own_authority_cluster(parsed.subject()));
+        let cluster = cluster.ok_or_else(|| unusable("the certificate is not that of a cluster's own authority"))?;
+        if KeyHash::of_certificate(certificate) != Some(key.hash()) {
+            return Err(unusable("it is not the key of the authority's certificate"));
+        }
+        let issuer = Issuer::from_ca_cert_der(&CertificateDer::from(certificate), key.pair()?)
+            .map_err(|e| CertsError::crypto("read the authority", e))?;
+        Ok(Self { cluster, key, certificate: certificate.to_vec(), issuer })
+    }
+
+    /// Returns the cluster for which this authority signs.
+    pub fn cluster(&self) -> ClusterId {
+        self.cluster
+    }
+
+    /// Returns the signing key.
+    pub fn key(&self) -> &PrivateKey {
+        &self.key
+    }
+
+    /// Returns the self-signed certificate.
+    pub fn certificate(&self) -> &[u8] {
+        &self.certificate
+    }
+
+    /// Signs a certificate for `key` that names `principal`. Its holder should present it with the last four links,
+    /// newest first.
+    pub fn sign(&self, key: &PublicKey, principal: &Principal, validity: Validity) -> Result<Vec<u8>, CertsError> {
+        let asked = principal.subject().cluster;
+        if asked != self.cluster {
+            return Err(CertsError::OtherCluster { ours: self.cluster, asked });
+        }
+        self.sign_params(&leaf_params(principal, validity)?, key)
+    }
+
+    /// Creates the next generation with a new key. Returns it and the link to it.
+    pub fn successor(&self) -> Result<(Self, Vec<u8>), CertsError> {
+        let successor = Self::create(self.cluster)?;
+        let mut link = params(self.cluster)?;
+        link.use_authority_key_identifier_extension = true;
+        let link = self.sign_params(&link, successor.key.public())?;
+        Ok((successor, link))
+    }
+
+    fn sign_params(&self, params: &CertificateParams, key: &PublicKey) -> Result<Vec<u8>, CertsError> {
+        let signed = params.signed_by(&key.to_rcgen()?, &self.issuer);
+        Ok(signed.map_err(|e| CertsError::crypto("sign a certificate", e))?.der().to_vec())
+    }
+}
+
+fn params(cluster: ClusterId) -> Result<CertificateParams, CertsError> {
+    let name = format!("{OWN_AUTHORITY_PREFIX}{cluster}");
+    let mut params = authority_params(Scope::Cluster(cluster), &name, Validity::days(VALIDITY_CA_DAYS))?;
+    // RFC 5280 does not count links towards a path length, but Go does.
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    Ok(params)
+}
