@@ -8,21 +8,23 @@ use std::time::Duration;
 
 use quinn::crypto::rustls::{HandshakeData, QuicServerConfig};
 use quinn::{Connection, ConnectionError, Incoming};
-use quorate_certs::{Refusal, Subject, Verdict};
+use quorate_certs::{JOIN_ALPN, Refusal, Verdict};
 use tokio::time::Instant;
 
 use crate::admission::{AdmissionDecision, ConnectionAttempt, HandshakePermit};
 use crate::bucket::TokenBucket;
-use crate::dial::{alert, peer_subject, write_frame};
+use crate::credentials::Credentials;
+use crate::dial::{alert, write_frame};
 use crate::frame::FrameReader;
 use crate::handshake::{self, handshake_aborted, read_handshake_frame};
 use crate::inner::Inner;
 use crate::link::reject_datagrams;
 use crate::reserve::SendWindowReserve;
 use crate::rpc::{self, RpcStream, RpcWelcome};
+use crate::session::Session;
 use crate::source_prefix::SourcePrefix;
 use crate::table::Class;
-use crate::{Code, Event, Reason, Refused, connect, expiry, hello, socket, tuning};
+use crate::{Code, Event, Reason, Refused, certificate_update, connect, expiry, hello, socket, tuning};
 
 /// Number of connection attempts to process before yielding to other tasks. Each takes about 10 to 200 µs.
 const ACCEPT_BATCH_MAX: usize = 4;
@@ -38,8 +40,8 @@ const REFUSALS_PER_SECOND: u32 = 64;
 const REFUSALS_BURST: u32 = 256;
 
 /// Returns the supported ALPN protocols in order of preference.
-pub(crate) fn alpns() -> [&'static [u8]; 3] {
-    [Class::Peer.alpn(), Class::Bulk.alpn(), rpc::ALPN]
+pub(crate) fn alpns() -> [&'static [u8]; 4] {
+    [Class::Peer.alpn(), Class::Bulk.alpn(), rpc::ALPN, JOIN_ALPN]
 }
 
 /// Accepts incoming connections until the endpoint is closed.
@@ -99,15 +101,15 @@ fn admit(inner: &Arc<Inner>, incoming: Incoming, refusal_limiter: &mut TokenBuck
 /// once.
 async fn handle_incoming(inner: Arc<Inner>, incoming: Incoming, mut handshake_permit: HandshakePermit) {
     let from = socket::canonical(incoming.remote_address());
-    let verdict = Verdict::new();
+    let (credentials, verdict) = (inner.sessions.credentials(), Verdict::new());
     let deadline = inner.limits.handshake_deadline;
-    let conn = match tokio::time::timeout(deadline, tls_handshake(&inner, incoming, &verdict)).await {
+    let conn = match tokio::time::timeout(deadline, tls_handshake(&inner, incoming, &credentials, &verdict)).await {
         Ok(Ok(conn)) => conn,
         Ok(Err((why, refusal))) => return inner.report_refusal(from, why, refusal),
         Err(_) => return inner.report_refusal(from, Refused::new(Code::Deadline, "the handshake took too long"), None),
     };
     let established = match handshake_permit.mark_validated(Instant::now(), SourcePrefix::of(from)) {
-        Ok(()) => application_handshake(&inner, &conn, handshake_permit).await,
+        Ok(()) => application_handshake(&inner, &conn, &credentials, handshake_permit).await,
         Err(why) => Err(why),
     };
     let Err(why) = established else { return };
@@ -121,10 +123,10 @@ async fn handle_incoming(inner: Arc<Inner>, incoming: Incoming, mut handshake_pe
 async fn tls_handshake(
     inner: &Inner,
     incoming: Incoming,
+    credentials: &Credentials,
     verdict: &Verdict,
 ) -> Result<Connection, (Refused, Option<Refusal>)> {
     let local = |why: String| (Refused::new(Code::Busy, why), None);
-    let credentials = inner.credentials();
     let tls = credentials.tls.server(&alpns(), verdict).map_err(|e| local(e.to_string()))?;
     let crypto = QuicServerConfig::try_from(tls).map_err(|e| local(e.to_string()))?;
     let mut config = inner.server.clone();
@@ -144,10 +146,11 @@ async fn tls_handshake(
         };
         let they_refused = matches!(error, ConnectionError::ConnectionClosed(_));
         let why = match &refusal {
-            Some(refusal) if they_refused => {
-                Refused::new(code_of(refusal), format!("the other side does not trust this agent: {refusal}"))
-            }
-            Some(refusal) => Refused::new(code_of(refusal), refusal.to_string()),
+            Some(refusal) if they_refused => Refused::new(
+                Refused::of_certificate(refusal).code,
+                format!("the other side does not trust this agent: {refusal}"),
+            ),
+            Some(refusal) => Refused::of_certificate(refusal),
             None => match Reason::of(&error) {
                 Reason::Remote(why) => why,
                 other => Refused::new(Code::GoingAway, other.to_string()),
@@ -158,53 +161,51 @@ async fn tls_handshake(
     incoming.accept_with(Arc::new(config)).map_err(failed)?.await.map_err(failed)
 }
 
-/// Maps a TLS certificate rejection to the equivalent application close code.
-fn code_of(refusal: &Refusal) -> Code {
-    match refusal {
-        Refusal::NoCertificate => Code::AuthRequired,
-        Refusal::OtherAuthority | Refusal::OtherCluster { .. } => Code::ClusterMismatch,
-        Refusal::Expired { .. } | Refusal::NotYetValid { .. } | Refusal::ClocksDiffer | Refusal::AuthorityDates(_) => {
-            Code::CertExpired
-        }
-        Refusal::WrongRole => Code::RoleForbidden,
-        Refusal::Revoked => Code::Revoked,
-        Refusal::NoCommonProtocol => Code::Version,
-        _ => Code::IdentityMismatch,
-    }
-}
-
 /// Checks that the peer's role may use the negotiated protocol, then runs that protocol's application handshake.
 async fn application_handshake(
     inner: &Arc<Inner>,
     conn: &Connection,
+    credentials: &Credentials,
     handshake_permit: HandshakePermit,
 ) -> Result<(), Refused> {
     let data = conn.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
     let alpn = data.and_then(|data| data.protocol).unwrap_or_default();
-    let subject = peer_subject(conn).ok_or(Refused::from(Code::AuthRequired))?;
-    match Class::of(&alpn) {
-        Some(_) if !subject.is_agent() => {
+    if alpn == JOIN_ALPN {
+        return inner.join_server.serve(conn, inner.sessions.credentials(), &inner.events, handshake_permit).await;
+    }
+    let session = inner.sessions.register(conn, credentials)?;
+    let served = match Class::of(&alpn) {
+        Some(_) if !session.principal.is_agent() => {
             Err(Refused::new(Code::RoleForbidden, "a client's certificate is allowed only for quorate-rpc/1"))
         }
-        Some(class) => {
-            let connection_permit = inner.agent_quotas.acquire(&subject)?;
-            let established = handshake::incoming(inner, class, conn, &subject, connection_permit).await?;
-            drop(handshake_permit);
-            connect::register(inner, established).await
-        }
-        None if alpn == rpc::ALPN => serve_rpc(inner, conn, subject, handshake_permit).await,
+        Some(class) => serve_agent(inner, class, &session, handshake_permit).await,
+        None if alpn == rpc::ALPN => serve_rpc(inner, &session, handshake_permit).await,
         None => Err(Refused::new(Code::Version, "no common protocol")),
-    }
+    };
+    session.rejection().cloned().map_or(served, Err)
+}
+
+/// Runs the application handshake of a peer or bulk connection, and adds the connection to the table.
+async fn serve_agent(
+    inner: &Arc<Inner>,
+    class: Class,
+    session: &Arc<Session>,
+    handshake_permit: HandshakePermit,
+) -> Result<(), Refused> {
+    let connection_permit = inner.agent_quotas.acquire(&session.principal)?;
+    let established = handshake::incoming(inner, class, session, connection_permit).await?;
+    drop(handshake_permit);
+    connect::register(inner, established).await
 }
 
 /// Serves an RPC connection: exchanges Hello and Welcome, then accepts streams until the connection closes.
 async fn serve_rpc(
     inner: &Arc<Inner>,
-    conn: &Connection,
-    who: Subject,
+    session: &Arc<Session>,
     handshake_permit: HandshakePermit,
 ) -> Result<(), Refused> {
-    let connection_permit = inner.client_quotas.acquire(&who)?;
+    let conn = &session.conn;
+    let connection_permit = inner.client_quotas.acquire(&session.principal)?;
     let timed_out = |_| Refused::new(Code::Deadline, "no greeting came in time");
     let hello_exchange = async {
         let (mut send, recv) =
@@ -218,14 +219,14 @@ async fn serve_rpc(
     tokio::time::timeout(inner.limits.hello_deadline, hello_exchange).await.map_err(timed_out)??;
     drop(handshake_permit);
     tuning::raise_limits(conn, inner.limits.streams_max, connection_permit.window);
+    certificate_update::start(session);
     let reserve = SendWindowReserve::new(conn, connection_permit.window);
     let id = inner.next_id();
     let streams = async {
         while let Ok(streams) = conn.accept_bi().await {
             let Some(stream_permit) = connection_permit.streams.acquire(1).await else { break };
             let max = inner.limits.rpc_frame_bytes_max;
-            let mut stream =
-                RpcStream::new(who.clone(), id, conn.clone(), streams, max, connection_permit.frames.clone());
+            let mut stream = RpcStream::new(session.clone(), id, streams, max, connection_permit.frames.clone());
             stream.set_stream_permit(stream_permit);
             stream.set_reserve(reserve.clone());
             if !inner.events.send_stream(stream).await {
@@ -237,7 +238,7 @@ async fn serve_rpc(
     tokio::select! {
         ended = streams => ended,
         why = reject_datagrams(conn) => Err(why),
-        why = expiry::expired(conn) => Err(why),
+        why = expiry::expired(session) => Err(why),
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use quorate_certs::Refusal;
+
 use crate::sanitize;
 
 /// An application close code. The numeric values are part of the wire format, so codes may only be added.
@@ -128,6 +130,23 @@ impl Refused {
     /// Creates a refusal with a custom reason text.
     pub fn new(code: Code, text: impl Into<String>) -> Self {
         Self { code, text: text.into() }
+    }
+
+    /// Returns the close reason that is equivalent to a rejection of the peer's certificate in a TLS handshake.
+    pub(crate) fn of_certificate(refusal: &Refusal) -> Self {
+        let code = match refusal {
+            Refusal::NoCertificate => Code::AuthRequired,
+            Refusal::OtherAuthority | Refusal::OtherCluster { .. } => Code::ClusterMismatch,
+            Refusal::Expired { .. }
+            | Refusal::NotYetValid { .. }
+            | Refusal::ClocksDiffer
+            | Refusal::AuthorityDates(_) => Code::CertExpired,
+            Refusal::WrongRole => Code::RoleForbidden,
+            Refusal::Revoked => Code::Revoked,
+            Refusal::NoCommonProtocol => Code::Version,
+            _ => Code::IdentityMismatch,
+        };
+        Self::new(code, refusal.to_string())
     }
 
     /// Returns the reason bytes for the close frame, truncated at a character boundary.

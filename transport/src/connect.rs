@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::handshake::{self, DialOutcome, Established};
 use crate::inner::Inner;
 use crate::table::{CHANGES_MAX, Class, Link};
-use crate::{Code, DialError, Refused, dial, link};
+use crate::{Code, DialError, Refused, certificate_update, dial, link};
 
 /// Returns an existing open connection to the node, whichever side dialled it, or dials a new one.
 pub(crate) async fn dial(
@@ -42,8 +42,7 @@ async fn dial_now(
         Class::Peer => &inner.peer_dialler,
         Class::Bulk => &inner.bulk_dialler,
     };
-    let credentials = inner.credentials();
-    let opening = dialler.open(addr, &credentials, class.alpn());
+    let opening = dialler.open(addr, &inner.sessions, class.alpn());
     let run_handshake = async |opened| handshake::outgoing(inner, class, addr, expected, opened).await;
     let established = match dial::connect_with_timeout(inner.limits.dial_deadline, addr, opening, run_handshake).await?
     {
@@ -82,6 +81,7 @@ pub(crate) async fn register(inner: &Arc<Inner>, established: Established) -> Re
     if !info.dialled {
         inner.persistent_peers.peer_connected(info.node);
     }
+    certificate_update::start(&link.session);
     tokio::spawn(link::drive(inner.clone(), link, send, recv));
     Ok(())
 }

@@ -1,45 +1,30 @@
 //! Makes a single outgoing QUIC and TLS connection attempt, and translates failures into [`DialError`]s. Does not retry
 //! or handle application messages.
 
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quinn::crypto::rustls::QuicClientConfig;
-use quinn::{ConnectionError, SendStream, TransportConfig, WriteError};
-use quorate_certs::{Date, Refusal, Subject, Tls, Verdict};
-use rustls_pki_types::CertificateDer;
+use quinn::{Connection, ConnectionError, SendStream, TransportConfig, WriteError};
+use quorate_certs::{Refusal, Verdict};
 use tokio::time::Instant;
 
+use crate::credentials::Credentials;
 use crate::frame::FrameError;
 use crate::hello::PROTOCOL;
 use crate::scope::{self, Scopes};
-use crate::{Code, DialError, Reason, Refused, sanitize};
+use crate::session::{Session, Sessions};
+use crate::{BindError, Code, DialError, Limits, Reason, Refused, sanitize, socket, tuning};
 
 /// QUIC's `CONNECTION_REFUSED` transport error code, sent when the server has no capacity for another handshake.
 const CONNECTION_REFUSED: u64 = 0x02;
 /// Maximum time that a closing endpoint waits for its last packets to be sent.
 const LINGER: Duration = Duration::from_millis(500);
 
-/// The TLS configuration and certificate validity period of the local identity.
-#[derive(Debug, Clone)]
-pub(crate) struct Credentials {
-    pub(crate) tls: Tls,
-    not_before: Date,
-    not_after: Date,
-}
-
-impl Credentials {
-    pub(crate) fn new(tls: Tls, not_before: Date, not_after: Date) -> Self {
-        Self { tls, not_before, not_after }
-    }
-
-    /// Interprets a TLS alert from the peer as the peer's reason for rejecting our certificate.
-    pub(crate) fn refusal(&self, alert: u8) -> Refusal {
-        Refusal::of_ours(alert, self.not_before, self.not_after)
-    }
-}
+/// Interprets a TLS alert from the peer as the peer's reason for rejecting our certificate.
+type ExplainAlert<'a> = &'a (dyn Fn(u8) -> Refusal + Sync);
 
 /// A QUIC endpoint and the transport configuration for outgoing connections.
 #[derive(Debug, Clone)]
@@ -53,8 +38,7 @@ pub(crate) struct Dialler {
 /// our credentials are kept to explain that rejection.
 #[derive(Debug)]
 pub(crate) struct TlsConnection {
-    pub(crate) conn: quinn::Connection,
-    pub(crate) subject: Subject,
+    pub(crate) session: Arc<Session>,
     credentials: Credentials,
 }
 
@@ -63,21 +47,49 @@ impl Dialler {
         Self { quinn, transport, scopes }
     }
 
+    /// Creates a dialler for RPC connections that has a UDP port of its own, and accepts no connections.
+    pub(crate) fn on_ephemeral_port(limits: &Limits) -> Result<Self, BindError> {
+        let any = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
+        let udp = socket::bind(any)?;
+        let runtime = quinn::default_runtime().ok_or(BindError::NoRuntime)?;
+        // Without incoming connections, the keys for QUIC stateless resets need not survive a restart.
+        let mut config = quinn::EndpointConfig::default();
+        tuning::apply_endpoint_defaults(&mut config)?;
+        let quinn =
+            quinn::Endpoint::new(config, None, udp, runtime).map_err(|source| BindError::Io { addr: any, source })?;
+        Ok(Self::new(quinn, tuning::dialling_rpc(limits)?, Scopes::default()))
+    }
+
     /// Returns a dialler for the same socket with other transport settings.
     pub(crate) fn with_transport(self, transport: Arc<TransportConfig>) -> Self {
         Self { transport, ..self }
     }
 
-    /// Connects to `addr`. When this returns, the peer has *not* verified our certificate yet.
+    /// Connects to `addr` with the current credentials of `sessions`, and registers the connection there. When this
+    /// returns, the peer has *not* verified our certificate yet.
     pub(crate) async fn open(
         &self,
         addr: SocketAddr,
-        credentials: &Credentials,
+        sessions: &Arc<Sessions>,
         alpn: &[u8],
     ) -> Result<TlsConnection, DialError> {
-        let verdict = Verdict::new();
+        let (credentials, verdict) = (sessions.credentials(), Verdict::new());
+        let tls = credentials.tls.client(alpn, &verdict).map_err(|e| DialError::Failed { addr, why: e.to_string() })?;
+        let server_name = credentials.tls.server_name();
+        let conn = self.connect(addr, (tls, &server_name), &verdict, &|alert| credentials.refusal(alert)).await?;
+        let session = sessions.register(&conn, &credentials).map_err(|why| DialError::WeRefused { addr, why })?;
+        Ok(TlsConnection { session, credentials })
+    }
+
+    /// Runs the QUIC and TLS handshakes. `verdict` must be the one that the verifier in `tls` writes to.
+    pub(crate) async fn connect(
+        &self,
+        addr: SocketAddr,
+        (tls, server_name): (rustls::ClientConfig, &str),
+        verdict: &Verdict,
+        explain: ExplainAlert<'_>,
+    ) -> Result<Connection, DialError> {
         let local = |why: String| DialError::Failed { addr, why };
-        let tls = credentials.tls.client(alpn, &verdict).map_err(|e| local(e.to_string()))?;
         let crypto = QuicClientConfig::try_from(tls).map_err(|e| local(e.to_string()))?;
         let mut config = quinn::ClientConfig::new(Arc::new(crypto));
         config.transport_config(self.transport.clone());
@@ -86,23 +98,16 @@ impl Dialler {
         if let Some(why) = undialable_reason(target) {
             return Err(DialError::Address { addr, why });
         }
-        let connecting =
-            self.quinn.connect_with(config, target, &credentials.tls.server_name()).map_err(|e| match e {
-                quinn::ConnectError::EndpointStopping => DialError::Closing,
-                quinn::ConnectError::InvalidRemoteAddress(_) => DialError::Address {
-                    addr,
-                    why: "the socket has the other address family (IPv4 or IPv6)".to_owned(),
-                },
-                other => DialError::Address { addr, why: other.to_string() },
-            })?;
-        let conn = connecting.await.map_err(|e| {
-            let waited = started.elapsed();
-            to_dial_error(addr, &e, credentials, &verdict, waited)
+        let connecting = self.quinn.connect_with(config, target, server_name).map_err(|e| match e {
+            quinn::ConnectError::EndpointStopping => DialError::Closing,
+            quinn::ConnectError::InvalidRemoteAddress(_) => {
+                DialError::Address { addr, why: "the socket has the other address family (IPv4 or IPv6)".to_owned() }
+            }
+            other => DialError::Address { addr, why: other.to_string() },
         })?;
+        let conn = connecting.await.map_err(|e| to_dial_error(addr, &e, explain, verdict, started.elapsed()))?;
         self.scopes.learn(target);
-        // The verifier has already accepted this certificate, so parsing it should never fail.
-        let subject = peer_subject(&conn).ok_or_else(|| local("the certificate cannot be read again".to_owned()))?;
-        Ok(TlsConnection { conn, subject, credentials: credentials.clone() })
+        Ok(conn)
     }
 
     /// Closes all connections of the endpoint, and waits briefly for the peers to be notified.
@@ -116,25 +121,43 @@ impl TlsConnection {
     /// Converts an error during the application handshake into a [`DialError`], closing the connection if it is still
     /// open.
     pub(crate) fn handshake_error(&self, addr: SocketAddr, error: FrameError) -> DialError {
-        let broken = || Refused::new(Code::Malformed, "the connection ended during the handshake");
-        let why = error.close_reason().unwrap_or_else(broken);
-        let lost = match error {
-            FrameError::Lost(error) => Some(error),
-            _ => self.conn.close_reason(),
-        };
-        match lost {
-            Some(error) => to_dial_error(addr, &error, &self.credentials, &Verdict::new(), Duration::ZERO),
-            None => self.refuse(addr, why),
+        match self.session.rejection() {
+            // quinn reports this like the close of the whole endpoint, which would end a reconnect loop.
+            Some(why) => DialError::WeRefused { addr, why: why.clone() },
+            None => handshake_error(&self.session.conn, addr, error, &|alert| self.credentials.refusal(alert)),
         }
     }
 
     /// Closes the connection because the peer's handshake message was rejected, and returns the matching error.
     pub(crate) fn refuse(&self, addr: SocketAddr, why: Refused) -> DialError {
-        self.conn.close(why.code.to_varint(), why.reason_bytes());
-        match why.code {
-            Code::Version => DialError::Version { addr, ours: PROTOCOL, theirs: why.text },
-            _ => DialError::WeRefused { addr, why },
-        }
+        refuse(&self.session.conn, addr, why)
+    }
+}
+
+/// Converts an error of the first frames on `conn` into a [`DialError`], closing the connection if it is still open.
+pub(crate) fn handshake_error(
+    conn: &Connection,
+    addr: SocketAddr,
+    error: FrameError,
+    explain: ExplainAlert<'_>,
+) -> DialError {
+    let broken = || Refused::new(Code::Malformed, "the connection ended during the handshake");
+    let why = error.close_reason().unwrap_or_else(broken);
+    let lost = match error {
+        FrameError::Lost(error) => Some(error),
+        _ => conn.close_reason(),
+    };
+    match lost {
+        Some(error) => to_dial_error(addr, &error, explain, &Verdict::new(), Duration::ZERO),
+        None => refuse(conn, addr, why),
+    }
+}
+
+fn refuse(conn: &Connection, addr: SocketAddr, why: Refused) -> DialError {
+    conn.close(why.code.to_varint(), why.reason_bytes());
+    match why.code {
+        Code::Version => DialError::Version { addr, ours: PROTOCOL, theirs: why.text },
+        _ => DialError::WeRefused { addr, why },
     }
 }
 
@@ -151,7 +174,7 @@ pub(crate) async fn connect_with_timeout<T>(
         return Err(DialError::NoAnswer { addr, waited: deadline });
     };
     let opened = opened?;
-    let conn = opened.conn.clone();
+    let conn = opened.session.conn.clone();
     match tokio::time::timeout_at(until, run_handshake(opened)).await {
         Ok(result) => result,
         Err(_) => {
@@ -179,7 +202,7 @@ fn undialable_reason(addr: SocketAddr) -> Option<String> {
 fn to_dial_error(
     addr: SocketAddr,
     error: &ConnectionError,
-    credentials: &Credentials,
+    explain: ExplainAlert<'_>,
     verdict: &Verdict,
     waited: Duration,
 ) -> DialError {
@@ -190,7 +213,7 @@ fn to_dial_error(
             (None, None) => DialError::Failed { addr, why: sanitize(&error.to_string()) },
         },
         ConnectionError::ConnectionClosed(close) => match (alert(close.error_code.into()), close.error_code.into()) {
-            (Some(code), _) => DialError::TheyRefused { addr, why: credentials.refusal(code) },
+            (Some(code), _) => DialError::TheyRefused { addr, why: explain(code) },
             (None, CONNECTION_REFUSED) => DialError::Closed { addr, why: Code::Busy.into() },
             (None, _) => DialError::Failed { addr, why: Reason::of(error).to_string() },
         },
@@ -216,12 +239,6 @@ fn to_dial_error(
 /// Extracts the TLS alert from a QUIC error code, if it contains one (RFC 9001 §4.8).
 pub(crate) fn alert(code: u64) -> Option<u8> {
     u8::try_from(code.checked_sub(0x100)?).ok()
-}
-
-/// Returns the subject of the peer's certificate, which TLS has already verified.
-pub(crate) fn peer_subject(conn: &quinn::Connection) -> Option<Subject> {
-    let chain = conn.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
-    Subject::from_der(chain.first()?).ok()
 }
 
 /// Writes `body` as one length-prefixed frame.

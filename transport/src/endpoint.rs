@@ -10,21 +10,23 @@ use std::time::Duration;
 use bytes::Bytes;
 use quinn::SendDatagramError;
 use quinn::crypto::rustls::QuicServerConfig;
-use quorate_certs::{CertsError, Identity, Tls, Verdict};
+use quorate_certs::{CertsError, Identity, Policy, Verdict};
 use tokio::task::JoinSet;
 
 use crate::admission::Admission;
 use crate::budget::{Budget, UNIT_BYTES};
-use crate::dial::{Credentials, Dialler};
+use crate::dial::Dialler;
 use crate::dial_locks::DialLocks;
 use crate::event::{EventSender, Events};
 use crate::inner::Inner;
+use crate::join_server::JoinServer;
 use crate::lock::lock;
 use crate::persistent_peers::PersistentPeers;
 use crate::quota::{ConnectionQuotas, QuotaLimits};
 use crate::refusals::Refusals;
 use crate::rpc::RpcClient;
 use crate::scope::Scopes;
+use crate::session::Sessions;
 use crate::stats::{LinkStats, Stats};
 use crate::table::{CHANGES_MAX, Class};
 use crate::{
@@ -61,12 +63,19 @@ impl Endpoint {
     ///
     /// Must be called inside a tokio runtime. The endpoint's tasks run on that runtime until [`close`](Self::close) is
     /// called, even if all handles are dropped.
+    ///
+    /// Until it gets a policy, the endpoint knows no revocations, and refuses teams' members and requests to join.
     pub fn bind(options: Options) -> Result<(Self, Events), BindError> {
+        Self::bind_with_policy(options, None)
+    }
+
+    /// Like [`bind`](Self::bind), but `policy`, if given, applies from the first handshake on.
+    pub fn bind_with_policy(options: Options, policy: Option<Arc<dyn Policy>>) -> Result<(Self, Events), BindError> {
         let Options { bind, identity, secrets, local, gate, limits } = options;
         validate_options(&identity, &local, &limits)?;
-        let credentials = credentials(&identity)?;
+        let sessions = Sessions::new(&identity, policy)?;
         let unusable = |e: &dyn fmt::Display| CertsError::Crypto { doing: "prepare QUIC", why: e.to_string() };
-        let tls = credentials.tls.server(&accept::alpns(), &Verdict::new())?;
+        let tls = sessions.credentials().tls.server(&accept::alpns(), &Verdict::new())?;
         let crypto = QuicServerConfig::try_from(tls).map_err(|e| unusable(&e))?;
         let server = tuning::server(Arc::new(crypto), tuning::accepting(&limits)?);
         let udp = socket::bind(bind)?;
@@ -97,7 +106,8 @@ impl Endpoint {
             client_budget,
             client_streams,
             log_id: Mutex::new(local.log_id),
-            credentials: Mutex::new(credentials),
+            sessions,
+            join_server: JoinServer::default(),
             persistent_peers: PersistentPeers::default(),
             pending_bulk: Mutex::default(),
             dial_locks: DialLocks::default(),
@@ -136,7 +146,8 @@ impl Endpoint {
         *lock(&self.inner.log_id) = Some(log_id);
     }
 
-    /// Replaces the identity for all future handshakes, incoming and outgoing. Existing connections are unaffected.
+    /// Replaces the identity for all future handshakes, incoming and outgoing. It is also presented on all open
+    /// connections to other agents, so that they do not close when the old certificate expires.
     ///
     /// The new identity must have the same cluster and name.
     pub fn set_identity(&self, identity: &Identity) -> Result<(), BindError> {
@@ -144,8 +155,16 @@ impl Endpoint {
             return Err(CertsError::OtherCluster { ours: self.inner.cluster, asked: identity.cluster() }.into());
         }
         validate_options(identity, &self.inner.local, &self.inner.limits)?;
-        *lock(&self.inner.credentials) = credentials(identity)?;
-        Ok(())
+        Ok(self.inner.sessions.set_identity(identity)?)
+    }
+
+    /// Replaces the policy for all handshakes, incoming and outgoing.
+    ///
+    /// When this returns, all connections whose peer the policy rejects are closed, including those of
+    /// [`rpc_client`](Self::rpc_client). A revoked peer gets [`Code::Revoked`]. Events that were queued earlier are
+    /// still delivered.
+    pub fn set_policy(&self, policy: Arc<dyn Policy>) {
+        self.inner.sessions.set_policy(policy);
     }
 
     /// Makes one attempt to connect to `addr`, limited by `dial_deadline`. On success, the node at `addr` is a
@@ -257,12 +276,13 @@ impl Endpoint {
         self.inner.table().peers().cloned().collect()
     }
 
-    /// Returns an RPC client that uses this endpoint's port and certificate, for requests to other agents.
+    /// Returns an RPC client that uses this endpoint's port and its current certificate and policy, for requests to
+    /// other agents.
     pub fn rpc_client(&self) -> RpcClient {
         let inner = &self.inner;
         RpcClient {
             dialler: inner.rpc_dialler.clone(),
-            credentials: inner.credentials(),
+            sessions: inner.sessions.clone(),
             version: inner.local.version.as_str().into(),
             features: inner.local.features,
             limits: Arc::new(inner.limits.clone()),
@@ -312,10 +332,6 @@ impl Endpoint {
         // Peers that miss the close frame find out through their idle timeout.
         let _ = tokio::time::timeout(LINGER, self.inner.quinn.wait_idle()).await;
     }
-}
-
-fn credentials(identity: &Identity) -> Result<Credentials, CertsError> {
-    Ok(Credentials::new(Tls::new(identity)?, identity.not_before(), identity.not_after()))
 }
 
 /// Returns the connection quotas for RPC clients.

@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use quorate_certs::{AgentName, Refusal};
+use quorate_certs::{AgentName, KeyHash, Refusal};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::budget::BudgetPermit;
@@ -116,6 +116,24 @@ pub enum Event {
     Broken {
         /// A description of the failure.
         why: String,
+    },
+    /// The holder of a key that the policy lists requests to join or to renew (see [`join`](crate::join)). Dropping
+    /// `reply`, or not responding within 20 seconds, closes the connection with [`Code::Busy`](crate::Code::Busy).
+    Join {
+        /// The hash of the key that the requester has proved: a join token's, or that of its present certificate.
+        key: KeyHash,
+        /// The requester's UDP address.
+        from: SocketAddr,
+        /// The request payload.
+        request: Bytes,
+        /// The channel on which to send the response.
+        reply: oneshot::Sender<Bytes>,
+    },
+    /// Other agents refuse this endpoint's certificate as revoked: at least two, or one while no agent is connected.
+    /// The event is repeated while the refusals continue.
+    Revoked {
+        /// The agents that refuse the certificate.
+        by: Vec<AgentName>,
     },
 }
 

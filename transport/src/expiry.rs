@@ -3,30 +3,20 @@
 
 use std::time::Duration;
 
-use quinn::Connection;
 use quorate_certs::Date;
-use rustls_pki_types::CertificateDer;
 
+use crate::session::Session;
 use crate::{Code, Refused};
 
 /// Maximum time between checks of the wall clock, which can jump when it is set or the machine is suspended.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Waits until the peer's certificate has expired by the local clock, and returns the close reason. The peer can
-/// present a renewed certificate in its next handshake.
-pub(crate) async fn expired(conn: &Connection) -> Refused {
-    let Some(not_after) = not_after(conn) else { return std::future::pending().await };
-    while let Some(remaining) = remaining(not_after, Date::now()) {
+/// Waits until the peer's newest certificate has expired by the local clock, and returns the close reason.
+pub(crate) async fn expired(session: &Session) -> Refused {
+    while let Some(remaining) = remaining(session.not_after(), Date::now()) {
         tokio::time::sleep(remaining.min(CHECK_INTERVAL)).await;
     }
-    Refused::new(Code::CertExpired, format!("the certificate expired at {not_after}"))
-}
-
-/// Returns the expiry time of the peer's certificate chain, including intermediates. Ignores old certificates that the
-/// peer sent along but that are not part of the chain.
-fn not_after(conn: &Connection) -> Option<Date> {
-    let chain = conn.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
-    quorate_certs::chain_not_after(&chain, Date::now())
+    Refused::new(Code::CertExpired, format!("the certificate expired at {}", session.not_after()))
 }
 
 /// Returns the certificate's remaining validity, or `None` if the certificate has expired. A certificate is still valid

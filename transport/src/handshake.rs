@@ -6,7 +6,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quinn::{Connection, SendStream};
-use quorate_certs::Subject;
 
 use crate::dial::{TlsConnection, write_frame};
 use crate::frame::{FrameError, FrameReader};
@@ -15,6 +14,7 @@ use crate::inner::Inner;
 use crate::link;
 use crate::outbox::Outbox;
 use crate::quota::ConnectionPermit;
+use crate::session::Session;
 use crate::table::{Class, InstanceConflict, Link};
 use crate::{Code, DialError, PeerInfo, Reason, Refused, congestion, socket, tuning};
 
@@ -45,7 +45,7 @@ pub(crate) async fn outgoing(
     expected: Option<u64>,
     opened: TlsConnection,
 ) -> Result<DialOutcome, DialError> {
-    let conn = &opened.conn;
+    let conn = &opened.session.conn;
     let failed = |error: FrameError| opened.handshake_error(addr, error);
     let refuse = |why: Refused| opened.refuse(addr, why);
     let (mut send, recv) = conn.open_bi().await.map_err(|e| failed(FrameError::Lost(e)))?;
@@ -57,7 +57,7 @@ pub(crate) async fn outgoing(
         Ok(None) => return Err(failed(FrameError::Truncated)),
         Err(error) => return Err(failed(error)),
     };
-    let verified = verify_hello(inner, Kind::Welcome, &response, conn, &opened.subject, class).map_err(refuse)?;
+    let verified = verify_hello(inner, Kind::Welcome, &response, &opened.session, class).map_err(refuse)?;
     let found = verified.hello.node;
     if found == inner.node() {
         refuse(Code::Myself.into());
@@ -79,7 +79,7 @@ pub(crate) async fn outgoing(
         return Ok(DialOutcome::Existing(existing));
     }
     write_frame(&mut send, &[Kind::Ready as u8]).await.map_err(failed)?;
-    let connection = establish(inner, class, verified, conn.clone(), (send, recv), None);
+    let connection = establish(inner, class, verified, opened.session.clone(), (send, recv), None);
     Ok(DialOutcome::New(Box::new(connection)))
 }
 
@@ -87,10 +87,10 @@ pub(crate) async fn outgoing(
 pub(crate) async fn incoming(
     inner: &Inner,
     class: Class,
-    conn: &Connection,
-    subject: &Subject,
+    session: &Arc<Session>,
     permit: ConnectionPermit,
 ) -> Result<Established, Refused> {
+    let conn = &session.conn;
     let timed_out = |_| Refused::new(Code::Deadline, "no greeting came in time");
     let deadline = inner.limits.hello_deadline;
     let listen = async {
@@ -100,7 +100,7 @@ pub(crate) async fn incoming(
         Ok::<_, Refused>((send, recv, frame))
     };
     let (mut send, mut recv, frame) = tokio::time::timeout(deadline, listen).await.map_err(timed_out)??;
-    let verified = verify_hello(inner, Kind::Hello, &frame, conn, subject, class)?;
+    let verified = verify_hello(inner, Kind::Hello, &frame, session, class)?;
     if verified.hello.node == inner.node() {
         if verified.hello.boot_id == inner.local.boot_id {
             return Err(Code::Myself.into());
@@ -118,7 +118,7 @@ pub(crate) async fn incoming(
         if *ready == [Kind::Ready as u8] { Ok(()) } else { Err(Refused::from(Code::Malformed)) }
     };
     tokio::time::timeout(deadline, finish).await.map_err(timed_out)??;
-    Ok(establish(inner, class, verified, conn.clone(), (send, recv), Some(permit)))
+    Ok(establish(inner, class, verified, session.clone(), (send, recv), Some(permit)))
 }
 
 /// Applies the admission policy, then checks that no other process with the same node id is connected and alive.
@@ -174,12 +174,12 @@ fn establish(
     inner: &Inner,
     class: Class,
     verified: VerifiedHello,
-    conn: Connection,
+    session: Arc<Session>,
     (send, recv): (SendStream, FrameReader),
     permit: Option<ConnectionPermit>,
 ) -> Established {
     let VerifiedHello { hello, observed } = verified;
-    let limits = &inner.limits;
+    let (limits, conn) = (&inner.limits, &session.conn);
     let (queue_bytes_max, frame_bytes_max) = match class {
         Class::Peer => (limits.peer_queue_bytes_max, limits.peer_frame_bytes_max),
         Class::Bulk => (limits.bulk_queue_bytes_max, limits.bulk_frame_bytes_max),
@@ -197,12 +197,12 @@ fn establish(
         features: hello.features,
         dialled: hello.dialled,
     };
-    tuning::raise_limits(&conn, limits.streams_max, tuning::AGENT_WINDOW_BYTES);
+    tuning::raise_limits(conn, limits.streams_max, tuning::AGENT_WINDOW_BYTES);
     if class == Class::Bulk {
-        congestion::enable_yielding(&conn);
+        congestion::enable_yielding(conn);
     }
     let outbox = Outbox::new(queue_bytes_max, frame_bytes_max);
-    let link = Link::new(inner.next_id(), class, info, conn, outbox, permit);
+    let link = Link::new(inner.next_id(), class, info, session, outbox, permit);
     Established { link: Arc::new(link), send, recv: recv.with_max(frame_bytes_max) }
 }
 
@@ -217,11 +217,11 @@ fn verify_hello(
     inner: &Inner,
     kind: Kind,
     frame: &[u8],
-    conn: &Connection,
-    subject: &Subject,
+    session: &Session,
     class: Class,
 ) -> Result<VerifiedHello, Refused> {
-    hello::decode_verified(kind, frame, inner.cluster, subject.name(), class == Class::Bulk, &exporter(conn))
+    let name = session.principal.subject().name();
+    hello::decode_verified(kind, frame, inner.cluster, name, class == Class::Bulk, &exporter(&session.conn))
 }
 
 fn exporter(conn: &Connection) -> impl Fn(&mut [u8], &[u8], &[u8]) -> bool {

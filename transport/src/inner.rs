@@ -9,15 +9,17 @@ use quorate_certs::{ClusterId, Refusal};
 
 use crate::admission::Admission;
 use crate::budget::Budget;
-use crate::dial::{Credentials, Dialler};
+use crate::dial::Dialler;
 use crate::dial_locks::DialLocks;
 use crate::event::EventSender;
+use crate::join_server::JoinServer;
 use crate::lock::lock;
 use crate::pending_bulk::PendingBulkFrames;
 use crate::persistent_peers::PersistentPeers;
 use crate::quota::ConnectionQuotas;
 use crate::refusals::Refusals;
 use crate::scope::Scopes;
+use crate::session::Sessions;
 use crate::source_prefix::SourcePrefix;
 use crate::table::{Change, Class, ConnectionTable, Link};
 use crate::{Code, Event, Gate, Limits, LocalNode, LogId, Reason, Refused, SendError};
@@ -45,7 +47,8 @@ pub(crate) struct Inner {
     pub(crate) bulk_dialler: Dialler,
     pub(crate) rpc_dialler: Dialler,
     pub(crate) scopes: Scopes,
-    pub(crate) credentials: Mutex<Credentials>,
+    pub(crate) sessions: Arc<Sessions>,
+    pub(crate) join_server: JoinServer,
     pub(crate) log_id: Mutex<Option<LogId>>,
     pub(crate) table: Mutex<ConnectionTable>,
     /// Quotas for RPC client connections.
@@ -67,10 +70,6 @@ impl Inner {
 
     pub(crate) fn log_id(&self) -> Option<LogId> {
         *lock(&self.log_id)
-    }
-
-    pub(crate) fn credentials(&self) -> Credentials {
-        lock(&self.credentials).clone()
     }
 
     pub(crate) fn table(&self) -> MutexGuard<'_, ConnectionTable> {

@@ -60,7 +60,9 @@
 //! Events::recv().await -> Option<Event>       Events::try_recv() -> Option<Event>
 //! endpoint.local_addr() -> SocketAddr         endpoint.node() -> u64
 //! endpoint.set_log_id(LogId)                  applies from the next handshake on
-//! endpoint.set_identity(&Identity) -> Result<(), BindError>             new handshakes only, both directions
+//! endpoint.set_identity(&Identity) -> Result<(), BindError>             open connections to agents adopt it too
+//! Endpoint::bind_with_policy(Options, policy) consults a policy from the first handshake on
+//! endpoint.set_policy(policy)                 also closes the connections that it rejects
 //! endpoint.dial(addr, expected: Option<u64>).await -> Result<PeerInfo, DialError>     one attempt, <= 3 s
 //! endpoint.keep(node, addr)                   maintain one connection, reconnecting indefinitely with backoff
 //! endpoint.unkeep(node)                       stop reconnecting, and close the outgoing connection
@@ -83,6 +85,8 @@
 //! stream.finish().await                       finishes, and waits until the peer has received everything
 //! stream.split() -> (RpcRecv, RpcSend)
 //! send.in_background()                        for bulk data: other streams take priority
+//!
+//! join::request(addr, &Joiner, Bytes, timeout).await -> Result<Bytes, DialError>      arrives as Event::Join
 //! ```
 //!
 //! # Protocols
@@ -92,11 +96,12 @@
 //! | `quorate-peer/1` | agents | frames in both directions on the first stream, datagrams, exchanges and probes on additional streams |
 //! | `quorate-bulk/1` | agents | large frames in both directions on the first stream |
 //! | `quorate-rpc/1` | clients and agents | bidirectional framed streams, opened by the dialler |
+//! | `quorate-join/1` | holders of a key that the policy lists | one request frame and one response frame |
 //!
 //! A frame is a big-endian `u32` length (never 0) followed by that many bytes. After the TLS handshake, each connection
-//! runs an application handshake. On `peer` and `bulk` its frames are Hello (dialler), Welcome (acceptor) and Ready
-//! (dialler); on `rpc` they are Hello and Welcome. A peer is reported ([`Event::PeerUp`]) only after this handshake,
-//! because a QUIC client considers itself connected before the server has verified its certificate.
+//! except `join` runs an application handshake. On `peer` and `bulk` its frames are Hello (dialler), Welcome (acceptor)
+//! and Ready (dialler); on `rpc` they are Hello and Welcome. A peer is reported ([`Event::PeerUp`]) only after this
+//! handshake, because a QUIC client considers itself connected before the server has verified its certificate.
 //!
 //! # Connection selection and ordering
 //!
@@ -112,6 +117,9 @@
 //! is closed, since it may belong to a vanished client that still holds resources. A peer connection is also closed
 //! when sent data stays unacknowledged for `peer_unanswered`, so an agent that sends to a dead peer finds out quickly.
 //! Detecting the failure of an idle peer is up to the caller.
+//!
+//! An endpoint also closes a connection when the policy rejects the peer's certificate, or when that certificate
+//! expires. Agents present renewed certificates to each other on their open connections, which then stay open.
 #![warn(missing_docs)]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -120,9 +128,11 @@ mod admission;
 mod bucket;
 mod budget;
 mod bulk;
+mod certificate_update;
 mod close;
 mod congestion;
 mod connect;
+mod credentials;
 mod dial;
 mod dial_locks;
 mod endpoint;
@@ -133,6 +143,8 @@ mod frame;
 mod handshake;
 mod hello;
 mod inner;
+pub mod join;
+mod join_server;
 mod key;
 mod link;
 mod lock;
@@ -144,10 +156,12 @@ mod quota;
 mod reconnect;
 mod refusals;
 mod reserve;
+mod revocation_reports;
 pub mod rpc;
 mod runtime;
 mod sanitize;
 mod scope;
+mod session;
 #[cfg(test)]
 mod simulated;
 mod socket;

@@ -26,11 +26,12 @@ pub(crate) async fn drive(inner: Arc<Inner>, link: Arc<Link>, send: SendStream, 
     let refused = tokio::select! {
         biased;
         refused = read(&inner, &link, recv) => refused,
-        why = expiry::expired(&link.conn) => {
+        why = expiry::expired(&link.session) => {
             inner.report_refusal(link.info.remote, why.clone(), None);
             Some(why)
         }
     };
+    let refused = link.session.rejection().cloned().or(refused);
     if let Some(why) = &refused {
         link.close(why);
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use quorate_certs::Subject;
+use quorate_certs::Principal;
 
 use crate::budget::Budget;
 use crate::lock::lock;
@@ -40,7 +40,7 @@ struct QuotaState {
     limits: QuotaLimits,
     frames: Budget,
     streams: Budget,
-    by_identity: BTreeMap<Subject, IdentityUsage>,
+    by_identity: BTreeMap<Principal, IdentityUsage>,
     connections: usize,
     extra: u64,
 }
@@ -57,7 +57,7 @@ struct IdentityUsage {
 #[derive(Debug)]
 pub(crate) struct ConnectionPermit {
     quotas: ConnectionQuotas,
-    who: Subject,
+    who: Principal,
     extra: u64,
     /// The connection's flow control window per direction, in bytes.
     pub(crate) window: u64,
@@ -75,7 +75,7 @@ impl ConnectionQuotas {
 
     /// Acquires a connection permit for `who`. Each connection's flow control window gets only a fraction of the
     /// remaining capacity, so that some is always left for the next connection.
-    pub(crate) fn acquire(&self, who: &Subject) -> Result<ConnectionPermit, Refused> {
+    pub(crate) fn acquire(&self, who: &Principal) -> Result<ConnectionPermit, Refused> {
         let mut guard = lock(&self.0);
         let QuotaState { limits, frames, streams, by_identity, connections, extra } = &mut *guard;
         if *connections >= limits.connections_max {
@@ -135,7 +135,7 @@ impl Drop for ConnectionPermit {
 
 #[cfg(test)]
 mod tests {
-    use quorate_certs::{AgentName, ClusterId, Role};
+    use quorate_certs::{ClusterId, Role};
 
     use super::*;
 
@@ -154,9 +154,9 @@ mod tests {
         ConnectionQuotas::new(limits, Budget::of_bytes(4 << 20, 0), Budget::of_items(100))
     }
 
-    fn client(name: &str) -> Subject {
+    fn client(name: &str) -> Principal {
         let cluster = ClusterId::random().unwrap();
-        Subject::client(cluster, Role::Read, AgentName::new(name).unwrap())
+        Principal::client(cluster, Role::Read, name).unwrap()
     }
 
     /// The sum of all windows is bounded, and every connection gets at least the minimum window.

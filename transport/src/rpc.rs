@@ -3,7 +3,7 @@
 
 use std::fmt;
 use std::future::poll_fn;
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -11,15 +11,17 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quinn::{SendStream, VarInt, WriteError, Written};
-use quorate_certs::{Identity, Subject, Tls};
+use quorate_certs::{Identity, KeyHash, Principal, Subject};
 
 use crate::budget::{Budget, BudgetPermit};
-use crate::dial::{self, Credentials, Dialler};
+use crate::dial::{self, Dialler};
 use crate::frame::{FrameError, FrameReader};
 use crate::outbox::COPY_BYTES_MAX;
 use crate::reserve::SendWindowReserve;
-use crate::scope::Scopes;
-use crate::{BindError, Code, DialError, Limits, Reason, Refused, congestion, hello, socket, tuning};
+use crate::session::{Session, Sessions};
+use crate::{
+    BindError, Code, DialError, Limits, Reason, Refused, certificate_update, congestion, hello, socket, tuning,
+};
 
 pub use crate::hello::RpcWelcome;
 
@@ -89,7 +91,7 @@ pub struct RpcRecv {
     /// Counts this stream against the client's limit on concurrent streams. Shared by both halves of the stream.
     stream_permit: Option<Arc<BudgetPermit>>,
     /// Keeps the connection open while this stream exists.
-    _connection: quinn::Connection,
+    session: Arc<Session>,
 }
 
 impl RpcRecv {
@@ -99,7 +101,11 @@ impl RpcRecv {
     /// Cancel safe: if the future is dropped, no frame is lost.
     pub async fn recv(&mut self) -> Result<Option<Bytes>, RpcError> {
         self.frame_permit = None;
-        match self.reader.next().await {
+        let next = self.reader.next().await;
+        if let Some(why) = self.session.rejection() {
+            return Err(RpcError::Lost(Reason::Local(why.clone())));
+        }
+        match next {
             Ok(Some(frame)) => {
                 self.frame_permit = frame.permit;
                 Ok(Some(frame.bytes))
@@ -116,7 +122,7 @@ impl RpcRecv {
 
     /// Returns the next frame if it is already fully buffered. Errors are left for [`recv`](Self::recv) to report.
     pub fn ready(&mut self) -> Option<Bytes> {
-        self.reader.next_buffered().map(|frame| frame.bytes)
+        self.reader.next_buffered().filter(|_| self.session.rejection().is_none()).map(|frame| frame.bytes)
     }
 
     /// Stops receiving, and notifies the peer with `code`.
@@ -141,7 +147,7 @@ pub struct RpcSend {
     /// The part of the connection's send window that is reserved for foreground streams. This stream may use it when
     /// other streams have filled the rest.
     reserve: Option<SendWindowReserve>,
-    connection: quinn::Connection,
+    session: Arc<Session>,
 }
 
 impl RpcSend {
@@ -151,7 +157,7 @@ impl RpcSend {
         self.reserve = None;
         // This fails only for a closed stream, which has nothing left to send.
         let _ = self.stream.set_priority(BACKGROUND_PRIORITY);
-        congestion::enable_yielding(&self.connection);
+        congestion::enable_yielding(&self.session.conn);
     }
 
     /// Sends the concatenation of `parts` as one frame, waiting if the peer reads slowly.
@@ -266,7 +272,8 @@ impl Drop for RpcSend {
 
 /// A bidirectional stream of frames between a client and an agent. Both sides use this type.
 pub struct RpcStream {
-    /// The remote identity, verified by its certificate.
+    /// The remote identity, verified by its certificate. It lacks the team, so an endpoint with a policy must authorize
+    /// by [`principal`](Self::principal) instead.
     pub who: Subject,
     /// The remote UDP address.
     pub remote: SocketAddr,
@@ -279,7 +286,7 @@ pub struct RpcStream {
 impl fmt::Debug for RpcStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RpcStream")
-            .field("who", &self.who)
+            .field("who", self.principal())
             .field("remote", &self.remote)
             .field("connection", &self.connection)
             .finish_non_exhaustive()
@@ -288,19 +295,28 @@ impl fmt::Debug for RpcStream {
 
 impl RpcStream {
     pub(crate) fn new(
-        who: Subject,
+        session: Arc<Session>,
         connection: u64,
-        conn: quinn::Connection,
         (send, recv): (SendStream, quinn::RecvStream),
         max: usize,
         budget: Budget,
     ) -> Self {
-        let remote = socket::canonical(conn.remote_address());
+        let (who, remote) = (session.principal.subject().clone(), socket::canonical(session.conn.remote_address()));
         let reader = FrameReader::new(recv, max, budget);
-        let recv = RpcRecv { reader, frame_permit: None, stream_permit: None, _connection: conn.clone() };
+        let recv = RpcRecv { reader, frame_permit: None, stream_permit: None, session: session.clone() };
         let (pending, small) = (Vec::new(), BytesMut::new());
-        let send = RpcSend { stream: send, pending, small, max, stream_permit: None, reserve: None, connection: conn };
+        let send = RpcSend { stream: send, pending, small, max, stream_permit: None, reserve: None, session };
         Self { who, remote, connection, recv, send }
+    }
+
+    /// Returns the remote identity with its team, verified by its certificate.
+    pub fn principal(&self) -> &Principal {
+        &self.recv.session.principal
+    }
+
+    /// Returns the hash of the key that the remote side has proved.
+    pub fn key_hash(&self) -> KeyHash {
+        self.recv.session.key_hash()
     }
 
     /// Attaches the permit that counts this stream against the client's limit on concurrent streams. It is released
@@ -353,7 +369,7 @@ impl RpcStream {
 #[derive(Debug, Clone)]
 pub struct RpcClient {
     pub(crate) dialler: Dialler,
-    pub(crate) credentials: Credentials,
+    pub(crate) sessions: Arc<Sessions>,
     pub(crate) version: Arc<str>,
     pub(crate) features: u64,
     pub(crate) limits: Arc<Limits>,
@@ -365,17 +381,9 @@ pub struct RpcClient {
 impl RpcClient {
     /// Creates a client on an ephemeral UDP port. Must be called inside a tokio runtime.
     pub fn new(identity: &Identity, version: &str, features: u64, limits: Limits) -> Result<Self, BindError> {
-        let any = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
-        let udp = socket::bind(any)?;
-        let runtime = quinn::default_runtime().ok_or(BindError::NoRuntime)?;
-        // A client accepts no connections, so its keys for QUIC stateless resets need not survive a restart.
-        let mut config = quinn::EndpointConfig::default();
-        tuning::apply_endpoint_defaults(&mut config)?;
-        let quinn =
-            quinn::Endpoint::new(config, None, udp, runtime).map_err(|source| BindError::Io { addr: any, source })?;
         Ok(Self {
-            dialler: Dialler::new(quinn, tuning::dialling_rpc(&limits)?, Scopes::default()),
-            credentials: Credentials::new(Tls::new(identity)?, identity.not_before(), identity.not_after()),
+            dialler: Dialler::on_ephemeral_port(&limits)?,
+            sessions: Sessions::new(identity, None)?,
             version: version.into(),
             features,
             budget: Budget::of_bytes(limits.received_bytes_max, SMALL_BYTES),
@@ -399,13 +407,13 @@ impl RpcClient {
     /// # Cancel safety
     /// Cancel safe: dropping the future has no side effects.
     pub async fn connect(&self, addr: SocketAddr, deadline: Duration) -> Result<RpcConnection, DialError> {
-        let opening = self.dialler.open(addr, &self.credentials, ALPN);
+        let opening = self.dialler.open(addr, &self.sessions, ALPN);
         dial::connect_with_timeout(deadline, addr, opening, async |opened| self.exchange_hello(addr, opened).await)
             .await
     }
 
     async fn exchange_hello(&self, addr: SocketAddr, opened: dial::TlsConnection) -> Result<RpcConnection, DialError> {
-        let conn = opened.conn.clone();
+        let (conn, subject) = (&opened.session.conn, opened.session.principal.subject());
         let failed = |error: FrameError| opened.handshake_error(addr, error);
         let (mut send, recv) = conn.open_bi().await.map_err(|e| failed(FrameError::Lost(e)))?;
         let max = self.limits.hello_bytes_max;
@@ -420,17 +428,19 @@ impl RpcClient {
             Err(error) => return Err(failed(error)),
         };
         let welcome = hello::decode_rpc_welcome(&response).map_err(refuse)?;
-        let cluster = opened.subject.cluster.to_bytes();
-        if welcome.name != opened.subject.name().as_str() || *welcome.cluster != cluster {
+        let cluster = subject.cluster.to_bytes();
+        if welcome.name != subject.name().as_str() || *welcome.cluster != cluster {
             return Err(refuse(Refused::new(
                 Code::IdentityMismatch,
                 "the name in the welcome is not the name in the certificate",
             )));
         }
+        if !self.owns_port {
+            certificate_update::start(&opened.session);
+        }
         Ok(RpcConnection {
-            conn,
+            session: opened.session.clone(),
             welcome,
-            who: opened.subject,
             max: self.limits.rpc_frame_bytes_max,
             budget: self.budget.clone(),
         })
@@ -453,9 +463,8 @@ impl RpcClient {
 /// An RPC connection to an agent.
 #[derive(Debug, Clone)]
 pub struct RpcConnection {
-    conn: quinn::Connection,
+    session: Arc<Session>,
     welcome: RpcWelcome,
-    who: Subject,
     max: usize,
     budget: Budget,
 }
@@ -468,7 +477,7 @@ impl RpcConnection {
 
     /// Returns the agent's identity, verified by its certificate.
     pub fn who(&self) -> &Subject {
-        &self.who
+        self.session.principal.subject()
     }
 
     /// Opens a stream, waiting if the agent's stream limit is reached. The agent sees the stream only once the first
@@ -477,9 +486,9 @@ impl RpcConnection {
     /// # Cancel safety
     /// Cancel safe: dropping the future has no side effects.
     pub async fn open(&self) -> Result<RpcStream, RpcError> {
-        let streams = self.conn.open_bi().await.map_err(|e| RpcError::Lost(Reason::of(&e)))?;
-        let id = self.conn.stable_id() as u64;
-        Ok(RpcStream::new(self.who.clone(), id, self.conn.clone(), streams, self.max, self.budget.clone()))
+        let streams = self.session.conn.open_bi().await.map_err(|e| RpcError::Lost(Reason::of(&e)))?;
+        let id = self.session.conn.stable_id() as u64;
+        Ok(RpcStream::new(self.session.clone(), id, streams, self.max, self.budget.clone()))
     }
 
     /// Waits until the connection is closed, and returns the reason.
@@ -487,26 +496,26 @@ impl RpcConnection {
     /// # Cancel safety
     /// Cancel safe: dropping the future has no side effects.
     pub async fn closed(&self) -> Reason {
-        Reason::of(&self.conn.closed().await)
+        Reason::of(&self.session.conn.closed().await)
     }
 
     /// Returns the close reason, or `None` if the connection is still open.
     pub fn close_reason(&self) -> Option<Reason> {
-        self.conn.close_reason().map(|error| Reason::of(&error))
+        self.session.conn.close_reason().map(|error| Reason::of(&error))
     }
 
     /// Returns the agent's UDP address.
     pub fn remote(&self) -> SocketAddr {
-        socket::canonical(self.conn.remote_address())
+        socket::canonical(self.session.conn.remote_address())
     }
 
     /// Returns the current round-trip time estimate.
     pub fn rtt(&self) -> Duration {
-        self.conn.rtt()
+        self.session.conn.rtt()
     }
 
     /// Closes the connection with the normal close code.
     pub fn close(&self) {
-        self.conn.close(Code::Ok.to_varint(), b"");
+        self.session.conn.close(Code::Ok.to_varint(), b"");
     }
 }

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use crate::lock::lock;
 use crate::outbox::Outbox;
 use crate::quota::ConnectionPermit;
+use crate::session::Session;
 use crate::stall::StallDetector;
 use crate::{Code, PeerInfo, Reason, Refused};
 
@@ -45,6 +46,7 @@ pub(crate) struct Link {
     pub(crate) class: Class,
     pub(crate) info: PeerInfo,
     pub(crate) conn: quinn::Connection,
+    pub(crate) session: Arc<Session>,
     pub(crate) outbox: Outbox,
     /// For an incoming connection, the permit that counts it against the peer's connection quota.
     _permit: Option<ConnectionPermit>,
@@ -60,19 +62,19 @@ impl Link {
         id: u64,
         class: Class,
         info: PeerInfo,
-        conn: quinn::Connection,
+        session: Arc<Session>,
         outbox: Outbox,
         permit: Option<ConnectionPermit>,
     ) -> Self {
         let (replaced, stalled, removed) = (AtomicBool::new(false), AtomicBool::new(false), watch::Sender::new(false));
-        let stall_detector = Mutex::default();
-        Self { id, class, info, conn, outbox, _permit: permit, replaced, stall_detector, stalled, removed }
+        let (stall_detector, conn) = (Mutex::default(), session.conn.clone());
+        Self { id, class, info, conn, session, outbox, _permit: permit, replaced, stall_detector, stalled, removed }
     }
 
     /// Returns whether data received on this connection should still be delivered. That is the case until the
     /// connection is closed locally.
     pub(crate) fn is_active(&self) -> bool {
-        !self.replaced.load(Ordering::Relaxed)
+        !self.replaced.load(Ordering::Relaxed) && self.session.rejection().is_none()
     }
 
     /// Runs a stall check, and returns the number of consecutive checks in which sent data has had no response.

@@ -1,10 +1,12 @@
-//! Closes peer connections whose sent data has had no response for too long.
+//! Closes peer connections whose sent data has had no response for too long, and reports when other agents have
+//! revoked the local certificate.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{MissedTickBehavior, interval};
 
+use crate::Event;
 use crate::inner::Inner;
 use crate::table::{Class, Link};
 
@@ -24,6 +26,10 @@ pub(crate) async fn watch(inner: Arc<Inner>) {
         let links: Vec<Arc<Link>> = inner.table().all().filter(|link| link.class == Class::Peer).cloned().collect();
         for link in links.iter().filter(|link| link.stalled_checks() > checks_max) {
             link.close_stalled();
+        }
+        let connected: Vec<_> = links.iter().map(|link| &link.info.name).collect();
+        if let Some(by) = inner.sessions.revoked_by(&connected) {
+            inner.events.try_send(Event::Revoked { by });
         }
     }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use common::{Agent, PersistentState, TestPki, loopback, options, with_timeout};
 use quorate_certs::{AgentName, Date, Identity, Issued, Role, Subject, Validity};
 use quorate_transport::rpc::RpcClient;
-use quorate_transport::{Code, Limits, Reason};
+use quorate_transport::{Code, Event, Limits, Reason};
 
 /// Lifetime of the short-lived test certificates. Long enough to connect on a slow machine.
 const SHORT_SECONDS: i64 = 4;
@@ -55,21 +55,37 @@ async fn peer_is_disconnected_when_its_certificate_expires() {
     expiring.wait_peer_up().await;
 }
 
-/// A peer renews its certificate before the old one expires. The connection that the old certificate authenticated is
-/// still closed at expiry, but the peer reconnects immediately.
+/// Both agents renew before their certificates expire. Their peer, bulk and RPC connections outlive the old
+/// certificates and lose no frame. A connection that has only the old key is closed.
 #[tokio::test]
-async fn peer_with_renewed_certificate_reconnects_after_old_one_expires() {
+async fn connections_between_agents_outlive_renewed_certificates() {
     let pki = TestPki::new();
-    let mut good = Agent::start(&pki, "good");
-    let mut disk = PersistentState::new("late");
-    let expiring = Agent::from_options(options(short_agent(&pki, "late"), &mut disk, loopback()));
-    expiring.endpoint.keep(good.node, good.addr);
-    good.wait_peer_up().await;
-    expiring.endpoint.set_identity(&pki.agent("late")).unwrap();
-    assert!(matches!(good.wait_peer_down().await, Reason::Local(why) if why.code == Code::CertExpired));
-    let disconnected_at = Instant::now();
-    good.wait_peer_up().await;
-    println!("seen: back after {:?}", disconnected_at.elapsed());
+    let old = [short_agent(&pki, "a"), short_agent(&pki, "b")];
+    let mut a = Agent::from_options(options(old[0].clone(), &mut PersistentState::new("a"), loopback()));
+    let mut b = Agent::from_options(options(old[1].clone(), &mut PersistentState::new("b"), loopback()));
+    let timeout = Duration::from_secs(3);
+    a.endpoint.dial(b.addr, None).await.unwrap();
+    a.endpoint.send_bulk_wait(b.node, &["bulk".into()]).await.unwrap();
+    let rpc = a.endpoint.rpc_client();
+    let relay = rpc.connect(b.addr, timeout).await.unwrap();
+    let copy = RpcClient::new(&old[0], "test", 0, Limits::default()).unwrap();
+    let copy = copy.connect(b.addr, timeout).await.unwrap();
+    a.endpoint.set_identity(&pki.agent("a")).unwrap();
+    b.endpoint.set_identity(&pki.agent("b")).unwrap();
+
+    assert!(matches!(with_timeout(copy.closed()).await, Reason::Remote(why) if why.code == Code::CertExpired));
+    while Date::now() <= old[1].not_after().plus_seconds(1) {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert_eq!(relay.close_reason(), None);
+    for agent in [&mut a, &mut b] {
+        assert_eq!(agent.endpoint.stats().links.len(), 2);
+        while let Some(event) = agent.events.try_recv() {
+            assert!(!matches!(event, Event::PeerDown { .. } | Event::FramesLost { .. }), "{event:?}");
+        }
+    }
+    // A client that was created before the renewal dials with the new certificate.
+    rpc.connect(b.addr, timeout).await.unwrap();
 }
 
 /// If a certificate is renewed by concatenating files, the old, expired certificate stays in the file after the new

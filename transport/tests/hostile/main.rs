@@ -6,6 +6,7 @@
 mod common;
 
 mod honest_pair;
+mod own_cluster;
 mod raw;
 mod raw_peer;
 
@@ -13,8 +14,10 @@ mod connection_limits;
 mod datagrams;
 mod escapes;
 mod frames;
+mod joining;
 mod junk;
 mod protocol_violations;
+mod revoked_keys;
 mod secrets;
 mod streams;
 mod unauthenticated;

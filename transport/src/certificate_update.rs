@@ -1,0 +1,83 @@
+//! Presents an agent's renewed certificate on its open connections to other agents, so that they outlive the old one.
+//! Replacing a connection instead would lose or reorder the frames in flight.
+//!
+//! An update is the only content of a unidirectional stream: the new chain, and a signature that binds its key to this
+//! connection and direction. Each side allows such a stream once the application handshake is complete. Earlier
+//! versions allow none and therefore receive none. Without a valid update, a connection closes when the certificate
+//! expires.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use quinn::{Connection, RecvStream, Side, VarInt};
+
+use crate::session::{Session, Sessions};
+
+/// Maximum size of an update, in bytes. A chain with four links has less than 3 KiB.
+const UPDATE_BYTES_MAX: usize = 32 * 1024;
+/// Timeout for receiving an update that has begun.
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause after each received update. It bounds the CPU time that a peer can consume with signature checks.
+const RECEIVE_PAUSE: Duration = Duration::from_secs(1);
+/// The label of the TLS exporter from which challenges are derived (RFC 8446 §7.5).
+const EXPORTER_LABEL: &[u8] = b"EXPORTER-quorate-certificate-update";
+
+/// Exchanges updates for as long as `session` exists, if its peer is an agent.
+pub(crate) fn start(session: &Arc<Session>) {
+    if !session.principal.is_agent() {
+        return;
+    }
+    let (conn, sessions, presented) = (session.conn.clone(), session.sessions.clone(), session.local_fingerprint);
+    conn.set_max_concurrent_uni_streams(VarInt::from_u32(1));
+    let weak = Arc::downgrade(session);
+    let task = tokio::spawn(async move {
+        tokio::join!(send_updates(&conn, &sessions, presented), receive_updates(&conn, weak));
+    });
+    session.attach(task.abort_handle());
+}
+
+/// Sends an update whenever the local certificate is not the one last `presented`. Returns if the connection fails.
+async fn send_updates(conn: &Connection, sessions: &Sessions, mut presented: [u8; 32]) -> Option<()> {
+    let mut changes = sessions.identity_changes();
+    loop {
+        while sessions.credentials().fingerprint == presented {
+            changes.changed().await.ok()?;
+        }
+        let mut stream = conn.open_uni().await.ok()?;
+        let credentials = sessions.credentials();
+        let update = credentials.tls.prove(&challenge(conn, conn.side())?).ok()?;
+        // The stream is finished when it is dropped. If the peer has stopped it, a later update may still succeed.
+        let _ = stream.write_all(&update).await;
+        presented = credentials.fingerprint;
+    }
+}
+
+async fn receive_updates(conn: &Connection, session: Weak<Session>) {
+    while let Ok(stream) = conn.accept_uni().await {
+        if let Err(why) = receive(stream, &session).await {
+            tracing::debug!("ignored a certificate update from {}: {why}", conn.remote_address());
+        }
+        tokio::time::sleep(RECEIVE_PAUSE).await;
+    }
+}
+
+/// Reads and applies one update. The error is a text for the log.
+async fn receive(mut stream: RecvStream, session: &Weak<Session>) -> Result<(), String> {
+    let read = tokio::time::timeout(RECEIVE_TIMEOUT, stream.read_to_end(UPDATE_BYTES_MAX)).await;
+    let update = read.ok().and_then(Result::ok).ok_or("it is incomplete or too large")?;
+    let session = session.upgrade().ok_or("the connection is closed")?;
+    let challenge = challenge(&session.conn, !session.conn.side()).ok_or("the connection has no keys")?;
+    let peer = session.sessions.credentials().tls.verify_proof(&update, &challenge).map_err(|why| why.to_string())?;
+    if *peer.principal() != session.principal {
+        return Err("it names another agent".to_owned());
+    }
+    session.replace_peer(peer);
+    Ok(())
+}
+
+/// Returns the bytes that `sender` signs. They differ for the two sides, so that an update cannot be reflected.
+fn challenge(conn: &Connection, sender: Side) -> Option<[u8; 32]> {
+    let mut challenge = [0; 32];
+    conn.export_keying_material(&mut challenge, EXPORTER_LABEL, &[u8::from(sender.is_server())]).ok()?;
+    Some(challenge)
+}

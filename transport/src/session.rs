@@ -1,0 +1,198 @@
+//! The current identity and policy of an endpoint, and all connections that were authenticated with a certificate. A
+//! new policy closes the connections that it rejects.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+
+use quinn::{Connection, ConnectionError};
+use quorate_certs::{AgentName, CertsError, Date, Identity, KeyHash, Peer, Policy, Principal, Tls};
+use rustls::AlertDescription;
+use rustls_pki_types::CertificateDer;
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+use tokio::time::Instant;
+
+use crate::credentials::Credentials;
+use crate::lock::lock;
+use crate::revocation_reports::RevocationReports;
+use crate::{Code, Refused};
+
+/// The credentials for new handshakes, and the sessions that earlier ones have established.
+pub(crate) struct Sessions {
+    state: Mutex<State>,
+    identity_changed: watch::Sender<()>,
+}
+
+struct State {
+    credentials: Credentials,
+    policy: Option<Arc<dyn Policy>>,
+    /// The sessions by their connection's `stable_id`. A strong reference would keep an unused connection open.
+    open: BTreeMap<usize, Weak<Session>>,
+    reports: RevocationReports,
+}
+
+/// A connection and the certificate of its peer. Revocation reaches the connection while the session exists.
+pub(crate) struct Session {
+    pub(crate) conn: Connection,
+    pub(crate) principal: Principal,
+    /// The fingerprint of the local certificate that was presented in the handshake.
+    pub(crate) local_fingerprint: [u8; 32],
+    pub(crate) sessions: Arc<Sessions>,
+    /// The newest certificate that the peer has presented.
+    peer: Mutex<Peer>,
+    rejection: OnceLock<Refused>,
+    /// A task that holds the connection, and must therefore end with the session.
+    task: OnceLock<AbortHandle>,
+}
+
+impl Sessions {
+    pub(crate) fn new(identity: &Identity, policy: Option<Arc<dyn Policy>>) -> Result<Arc<Self>, CertsError> {
+        let credentials = Credentials::new(identity)?.with_policy(policy.clone());
+        let state =
+            Mutex::new(State { credentials, policy, open: BTreeMap::new(), reports: RevocationReports::default() });
+        Ok(Arc::new(Self { state, identity_changed: watch::Sender::new(()) }))
+    }
+
+    pub(crate) fn credentials(&self) -> Credentials {
+        lock(&self.state).credentials.clone()
+    }
+
+    pub(crate) fn set_identity(&self, identity: &Identity) -> Result<(), CertsError> {
+        let credentials = Credentials::new(identity)?;
+        let mut state = lock(&self.state);
+        state.credentials = credentials.with_policy(state.policy.clone());
+        state.reports = RevocationReports::default();
+        self.identity_changed.send_replace(());
+        Ok(())
+    }
+
+    /// Returns a receiver that is notified of each later `set_identity`.
+    pub(crate) fn identity_changes(&self) -> watch::Receiver<()> {
+        self.identity_changed.subscribe()
+    }
+
+    /// Returns the agents that have reported the local certificate as revoked, once that is credible.
+    pub(crate) fn revoked_by(&self, connected: &[&AgentName]) -> Option<Vec<AgentName>> {
+        lock(&self.state).reports.conclude(Instant::now(), connected)
+    }
+
+    /// Replaces the policy, and closes all connections that it rejects.
+    pub(crate) fn set_policy(&self, policy: Arc<dyn Policy>) {
+        let mut state = lock(&self.state);
+        state.policy = Some(policy);
+        state.credentials = state.credentials.clone().with_policy(state.policy.clone());
+        let tls = state.credentials.tls.clone();
+        let open: Vec<_> = state.open.values().filter_map(Weak::upgrade).collect();
+        // Dropping a session takes this lock.
+        drop(state);
+        for session in open {
+            let _ = session.recheck(&tls);
+        }
+    }
+
+    /// Registers a connection whose TLS handshake used `credentials`. The policy may have changed since, so the peer
+    /// is checked again: each policy either is in place by then, or finds the session registered.
+    pub(crate) fn register(
+        self: &Arc<Self>,
+        conn: &Connection,
+        credentials: &Credentials,
+    ) -> Result<Arc<Session>, Refused> {
+        let peer = peer_chain(conn).and_then(Peer::from_chain).ok_or(Refused::from(Code::AuthRequired))?;
+        let session = Arc::new(Session {
+            conn: conn.clone(),
+            principal: peer.principal().clone(),
+            local_fingerprint: credentials.fingerprint,
+            sessions: self.clone(),
+            peer: Mutex::new(peer),
+            rejection: OnceLock::new(),
+            task: OnceLock::new(),
+        });
+        lock(&self.state).open.insert(conn.stable_id(), Arc::downgrade(&session));
+        session.recheck(&self.credentials().tls)?;
+        Ok(session)
+    }
+}
+
+impl Session {
+    /// Returns the reason if the policy has closed this connection. Data that quinn still buffers must be discarded.
+    pub(crate) fn rejection(&self) -> Option<&Refused> {
+        self.rejection.get()
+    }
+
+    /// Returns the last second at which the peer's newest certificate is valid.
+    pub(crate) fn not_after(&self) -> Date {
+        lock(&self.peer).not_after()
+    }
+
+    /// Returns the key of the peer's newest certificate.
+    pub(crate) fn key_hash(&self) -> KeyHash {
+        lock(&self.peer).key_hash()
+    }
+
+    /// Replaces the peer's certificate with a verified one for the same principal.
+    pub(crate) fn replace_peer(&self, peer: Peer) {
+        assert_eq!(*peer.principal(), self.principal, "a connection has one principal");
+        *lock(&self.peer) = peer;
+        // As in `register`, the policy may have changed since the verification.
+        let _ = self.recheck(&self.sessions.credentials().tls);
+    }
+
+    /// Aborts `task` when this session is dropped. A session has at most one task.
+    pub(crate) fn attach(&self, task: AbortHandle) {
+        if let Err(second) = self.task.set(task) {
+            second.abort();
+        }
+    }
+
+    /// Closes the connection if the policy of `tls` rejects the peer.
+    fn recheck(&self, tls: &Tls) -> Result<(), Refused> {
+        let Err(refusal) = tls.recheck(&lock(&self.peer)) else { return Ok(()) };
+        let why = self.rejection.get_or_init(|| Refused::of_certificate(&refusal));
+        self.conn.close(why.code.to_varint(), why.reason_bytes());
+        Err(why.clone())
+    }
+
+    /// Whether the peer has closed the connection because the local certificate is revoked.
+    fn is_closed_as_revoked(&self) -> bool {
+        match self.conn.close_reason() {
+            Some(ConnectionError::ApplicationClosed(close)) => close.error_code == Code::Revoked.to_varint(),
+            Some(ConnectionError::ConnectionClosed(close)) => {
+                close.error_code == quinn::TransportErrorCode::crypto(AlertDescription::CertificateRevoked.into())
+            }
+            _ => false,
+        }
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        let is_reported = self.principal.is_agent() && self.is_closed_as_revoked();
+        let mut state = lock(&self.sessions.state);
+        state.open.remove(&self.conn.stable_id());
+        if is_reported {
+            state.reports.record(Instant::now(), self.principal.subject().name().clone());
+        }
+        drop(state);
+        if let Some(task) = self.task.get() {
+            task.abort();
+        }
+    }
+}
+
+impl fmt::Debug for Sessions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sessions").finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for Session {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Session").field("principal", &self.principal).finish_non_exhaustive()
+    }
+}
+
+/// Returns the certificates that the peer presented in the TLS handshake.
+pub(crate) fn peer_chain(conn: &Connection) -> Option<Vec<CertificateDer<'static>>> {
+    conn.peer_identity()?.downcast().ok().map(|chain| *chain)
+}
