@@ -7,8 +7,8 @@ use super::{Global, confirm, find};
 use crate::limits::printable;
 use clap::Subcommand;
 use quorate_certs::{
-    AgentName, Authority, CertsError, ClusterId, Date, Finding, Identity, Inspection, Kind, Role, Scope, Severity,
-    Subject, Validity,
+    AgentName, Authority, CertsError, ClusterId, Date, Finding, Identity, Inspection, Kind, NameError, Principal,
+    PrincipalError, Role, Scope, Severity, Subject, Validity,
 };
 use serde::Serialize;
 use std::path::{Path, PathBuf};
@@ -33,9 +33,9 @@ pub(crate) enum CertsCommand {
     /// The files in OUT/NAME are replaced, even if the certificate has expired. Copy them to the machine that uses
     /// them; an agent reloads them on SIGHUP, without a restart. The old certificate stays valid until it expires.
     Renew {
-        /// The name of an agent or client in OUT
-        #[arg(value_name = "NAME", required_unless_present = "authority")]
-        name: Option<AgentName>,
+        /// The name of an agent or client in OUT, or TEAM/NAME
+        #[arg(value_name = "NAME", required_unless_present = "authority", value_parser = full_name)]
+        name: Option<String>,
         /// Renew the certificate of the authority; certificates that it has issued stay valid
         #[arg(long, env = "QUORATE_AUTHORITY", hide_env = true, value_parser = super::switch())]
         authority: bool,
@@ -74,9 +74,9 @@ pub(crate) enum Issue {
     },
     /// Issue a certificate for a client: a program or a person that uses the cluster
     Client {
-        /// The name: 1 to 63 of the characters a-z, 0-9 and -
-        #[arg(value_name = "NAME")]
-        name: AgentName,
+        /// The name: 1 to 63 of the characters a-z, 0-9 and -; TEAM/NAME for a member of a team
+        #[arg(value_name = "NAME", value_parser = full_name)]
+        name: String,
         /// The role of the client: read, append or admin; each role includes the ones before it
         #[arg(long, env = "QUORATE_ROLE", hide_env = true, value_name = "ROLE")]
         role: Role,
@@ -84,6 +84,11 @@ pub(crate) enum Issue {
         #[arg(long, env = "QUORATE_OUT", hide_env = true, value_name = "DIR")]
         out: PathBuf,
     },
+}
+
+/// Validates the syntax of `NAME` or `TEAM/NAME`.
+fn full_name(text: &str) -> Result<String, NameError> {
+    text.splitn(2, '/').try_for_each(quorate_certs::valid_name).map(|()| text.to_owned())
 }
 
 #[derive(Serialize)]
@@ -105,9 +110,11 @@ struct VerificationJson<'a> {
 pub(crate) fn run(global: &Global, command: CertsCommand, ui: &Ui) -> Result<(), CliError> {
     match command {
         CertsCommand::Init { out, cluster } => init(&out, cluster, ui),
-        CertsCommand::Issue(Issue::Agent { name, out }) => issue(&out, |cluster| Subject::agent(cluster, name), ui),
+        CertsCommand::Issue(Issue::Agent { name, out }) => {
+            issue(&out, |cluster| Ok(Subject::agent(cluster, name).into()), ui)
+        }
         CertsCommand::Issue(Issue::Client { name, role, out }) => {
-            issue(&out, |cluster| Subject::client(cluster, role, name), ui)
+            issue(&out, |cluster| Principal::client(cluster, role, &name), ui)
         }
         CertsCommand::Renew { name: Some(name), out, authority: false, yes } => renew(&out, &name, yes, ui),
         CertsCommand::Renew { name: None, out, yes, .. } => renew_authority(&out, yes, ui),
@@ -163,18 +170,28 @@ fn authority_of_cluster(out: &Path) -> Result<(Authority, ClusterId), CliError> 
     }
 }
 
-fn issue(out: &Path, subject: impl FnOnce(ClusterId) -> Subject, ui: &Ui) -> Result<(), CliError> {
+fn issue(
+    out: &Path,
+    owner: impl FnOnce(ClusterId) -> Result<Principal, PrincipalError>,
+    ui: &Ui,
+) -> Result<(), CliError> {
     let (authority, cluster) = authority_of_cluster(out)?;
-    let subject = subject(cluster);
-    let dir = authority.issue_to(&subject, Validity::default(), out).map_err(|error| match error {
+    let owner = owner(cluster).map_err(|error| {
+        let next = match error {
+            PrincipalError::TeamRole => "use --role read or --role append, or a name without a team",
+            _ => "choose another name",
+        };
+        CliError::new(Exit::Usage, error.to_string(), next)
+    })?;
+    let dir = authority.issue_for_to(&owner, Validity::default(), out).map_err(|error| match error {
         CertsError::Exists(_) => {
-            let next = format!("renew it with `quorate certs renew {} --out {}`", subject.name(), out.display());
+            let next = format!("renew it with `quorate certs renew {} --out {}`", owner.name(), out.display());
             CliError { hint: format!("{next}, or move the old files away"), ..certs_error(error) }
         }
         error => certs_error(error),
     })?;
     show(&quorate_certs::inspect(&dir).map_err(certs_error)?, ui)?;
-    if subject.is_agent() {
+    if owner.is_agent() {
         ui.note(&format!("next: copy {0} to its machine and run: quorate agent --certs {0} --data DIR", dir.display()));
     } else {
         ui.note(&format!("next: quorate members --addr HOST:PORT --certs {}", dir.display()));
@@ -183,14 +200,14 @@ fn issue(out: &Path, subject: impl FnOnce(ClusterId) -> Subject, ui: &Ui) -> Res
     Ok(())
 }
 
-fn renew(out: &Path, name: &AgentName, yes: bool, ui: &Ui) -> Result<(), CliError> {
+fn renew(out: &Path, name: &str, yes: bool, ui: &Ui) -> Result<(), CliError> {
     let (authority, _) = authority_of_cluster(out)?;
-    let old = out.join(name.as_str());
+    let old = out.join(name);
     if let Ok(inspection) = quorate_certs::inspect(&old) {
         let (old, end) = (old.display(), inspection.not_after);
         confirm::proceed(&format!("this replaces the certificate and the key in {old} (valid until {end})"), yes, ui)?;
     }
-    let dir = authority.renew(name.as_str(), Validity::default(), out).map_err(certs_error)?;
+    let dir = authority.renew(name, Validity::default(), out).map_err(certs_error)?;
     let inspection = quorate_certs::inspect(&dir).map_err(certs_error)?;
     show(&inspection, ui)?;
     let files = format!(

@@ -239,7 +239,7 @@ pub(crate) fn identity_error(error: &CertsError) -> CliError {
         | CertsError::AuthorityExpired { .. }
         | CertsError::NotYetValid { .. }
         | CertsError::OtherAuthority { .. } => Exit::NotAuthorised,
-        CertsError::Exists(_) => Exit::Refused,
+        CertsError::Exists(_) | CertsError::TeamDirectory(_) => Exit::Refused,
         _ => Exit::Config,
     };
     CliError::from_parts(exit, error.what_and_next())
