@@ -4,8 +4,9 @@
 
 use super::error::ClientError;
 use crate::limits::shown;
-use quorate_transport::DialError;
+use quorate_certs::Refusal;
 use quorate_transport::rpc::{RpcClient, RpcConnection};
+use quorate_transport::{Code, DialError};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -25,7 +26,8 @@ const REASONS_MAX: usize = 4;
 /// Connects to the first of `addrs` (`HOST:PORT`) that responds, with staggered concurrent attempts, and retries until
 /// `deadline`.
 ///
-/// Fails immediately if every address rejects the client's identity, because retrying would not help.
+/// Fails immediately if every address rejects the client's identity, or if one reports it as revoked, because retrying
+/// would not help.
 pub(super) async fn connect_any(
     rpc: &RpcClient,
     addrs: &[String],
@@ -92,6 +94,8 @@ async fn try_addresses(
             ended = attempts.join_next() => match ended {
                 // Dropping the `JoinSet` aborts the other attempts.
                 Some(Ok(Ok(found))) => return Ok(found),
+                // Revocation is final, so the addresses that have not responded do not matter.
+                Some(Ok(Err(error))) if is_revoked(&error) => return Err(vec![dial_failure(&error)]),
                 Some(Ok(Err(error))) => failures.push(dial_failure(&error)),
                 Some(Err(error)) => failures.push(DialFailure { why: error.to_string(), refused: false }),
                 None if more => {}
@@ -102,8 +106,11 @@ async fn try_addresses(
     }
 }
 
+fn is_revoked(error: &DialError) -> bool {
+    matches!(error, DialError::TheyRefused { why: Refusal::Revoked, .. }) || error.code() == Some(Code::Revoked)
+}
+
 fn dial_failure(error: &DialError) -> DialFailure {
-    use quorate_transport::Code;
     let refused = error.refusal().is_some()
         || matches!(
             error.code(),

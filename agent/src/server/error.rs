@@ -149,6 +149,11 @@ pub enum Error {
     /// The agent had to stop.
     #[error("the agent stopped: {0}")]
     Stopped(String),
+    /// The cluster has revoked this agent's certificate.
+    Revoked {
+        /// The names of the agents that refuse the certificate.
+        by: Vec<String>,
+    },
 }
 
 impl Error {
@@ -228,6 +233,11 @@ impl Error {
                     _ => format!("choose another {flag}"),
                 },
             ],
+            Self::Revoked { by } => [
+                format!("the certificate of this agent was revoked (reported by {})", by.join(", ")),
+                "to join again, start it with an empty data directory and a new token, or with a new certificate"
+                    .into(),
+            ],
             // The following variants define their own `Display` text, and have no separate hint.
             Self::Options(_) | Self::System { .. } | Self::Stopped(_) => [self.to_string(), String::new()],
         }
@@ -257,6 +267,7 @@ impl Error {
             | Self::Loose { .. }
             | Self::Owner { .. }
             | Self::Unresolved { .. }
+            | Self::Revoked { .. }
             | Self::BeingRead { .. } => 78,
             Self::Log { .. } | Self::System { .. } | Self::Stopped(_) => 1,
         }

@@ -83,6 +83,8 @@ pub(super) enum LoopExit {
     ResetLog(LogReset),
     /// The transport has failed.
     TransportFailed(String),
+    /// The agents with these names refuse this agent's certificate as revoked.
+    Revoked(Vec<String>),
 }
 
 /// Agent state that changes at run time and that other tasks in this process watch.
@@ -305,6 +307,7 @@ impl EventLoop {
                 let times = suppressed.saturating_add(1);
                 tracing::warn!(peer = %from, code = %why.code, times, "refused {from}: {why}{more}");
             }
+            Heard::Revoked { by } => return Some(LoopExit::Revoked(by.iter().map(ToString::to_string).collect())),
             Heard::Broken { why } => return Some(LoopExit::TransportFailed(why)),
             _ => {}
         }

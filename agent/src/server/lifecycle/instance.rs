@@ -366,7 +366,9 @@ impl RunningAgent {
         match exit {
             LoopExit::ResetLog(_) => {}
             LoopExit::Departed => checks.stop().await,
-            LoopExit::Stopped | LoopExit::TransportFailed(_) => drop(tokio::join!(handlers.stop(), checks.stop())),
+            LoopExit::Stopped | LoopExit::TransportFailed(_) | LoopExit::Revoked(_) => {
+                drop(tokio::join!(handlers.stop(), checks.stop()))
+            }
         }
         // A separate task delivers log records to handlers. Give that task time to save the position of the last
         // handled event.
@@ -393,6 +395,7 @@ impl RunningAgent {
             }
             LoopExit::ResetLog(reset) => data.reset_log(&reset).map(|()| BootOutcome::RestartAfterReset),
             LoopExit::TransportFailed(why) => Err(Error::Stopped(why)),
+            LoopExit::Revoked(by) => Err(Error::Revoked { by }),
         }
     }
 }
