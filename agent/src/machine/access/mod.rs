@@ -10,7 +10,7 @@ mod table;
 
 pub(crate) use super::access_command::{AccessChange, AccessCommand, Rejection};
 pub(crate) use delta::Delta;
-pub(crate) use rows::{Credential, Revocation, Row};
+pub(crate) use rows::{Credential, Detail, Revocation, Row};
 pub(crate) use table::AccessTable;
 
 #[cfg(test)]

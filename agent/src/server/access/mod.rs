@@ -1,9 +1,13 @@
 //! Enforces and stores the access table that the node provides.
 
+pub(super) mod api_token;
+pub(super) mod policy;
+
 use super::data_dir::access_file;
 use super::disk::Disk;
 use crate::machine::access::AccessTable;
 use crate::node::{AccessInput, AccessOutput, Input};
+use quorate_transport::Endpoint;
 use std::path::PathBuf;
 use tokio::sync::{mpsc, watch};
 
@@ -11,22 +15,24 @@ use tokio::sync::{mpsc, watch};
 #[derive(Debug)]
 pub(super) struct Access {
     data: PathBuf,
+    endpoint: Endpoint,
     /// `None` while the agent has no valid copy.
     table: watch::Sender<Option<AccessTable>>,
 }
 
 impl Access {
-    /// Starts with `table`, which was read from the directory `data`.
-    pub(super) fn new(data: PathBuf, table: Option<AccessTable>) -> Self {
-        Self { data, table: watch::Sender::new(table) }
+    /// Starts with `table`, which was read from the directory `data`. `endpoint` must enforce it already.
+    pub(super) fn new(data: PathBuf, endpoint: Endpoint, table: Option<AccessTable>) -> Self {
+        Self { data, endpoint, table: watch::Sender::new(table) }
     }
 
     pub(super) fn subscribe(&self) -> watch::Receiver<Option<AccessTable>> {
         self.table.subscribe()
     }
 
-    /// Enforces `table` from now on.
+    /// Enforces `table` from now on, and closes the connections that it rejects.
     pub(super) fn publish(&self, table: AccessTable) {
+        self.endpoint.set_policy(policy::of(&table));
         self.table.send_replace(Some(table));
     }
 

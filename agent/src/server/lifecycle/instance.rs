@@ -9,7 +9,7 @@ use crate::bootstrap::{Keys, Record};
 use crate::config::{AgentOptions, GossipProfile};
 use crate::machine::settings::Settings;
 use crate::node::{self, AccessFile, Formation, ShardBoot};
-use crate::server::access::Access;
+use crate::server::access::{Access, policy};
 use crate::server::data_dir::DataDir;
 use crate::server::data_dir::catalog_file::CatalogStore;
 use crate::server::data_dir::shard_folders::ShardFolders;
@@ -161,7 +161,6 @@ impl RunningAgent {
         let shards = ShardBoot { catalog, folders, replicas_max, offered, set_aside, rejoins };
         let access_file = access_file::read(data.path());
         let stored = if let AccessFile::Valid(copy) = &access_file { Some(copy.table.clone()) } else { None };
-        let access = Access::new(data.path().to_path_buf(), stored);
         let boot_id = u64_at(&random, 8).max(1);
         let level = extras.feature_level_max.unwrap_or(u32::MAX).min(node::level::FEATURE_LEVEL);
         let (inputs, input_queue) = mpsc::unbounded_channel();
@@ -184,7 +183,8 @@ impl RunningAgent {
             gate: Arc::clone(&gate) as Arc<dyn quorate_transport::Gate>,
             limits: Limits::default(),
         };
-        let (endpoint, events) = Endpoint::bind(transport)?;
+        let (endpoint, events) = Endpoint::bind_with_policy(transport, stored.as_ref().map(policy::of))?;
+        let access = Access::new(data.path().to_path_buf(), endpoint.clone(), stored);
         let diagnostics = facts::DiagnosticsRecorder::default();
         diagnostics
             .set_identity(&identity, &std::path::absolute(&options.certs).unwrap_or_else(|_| options.certs.clone()));
