@@ -52,6 +52,17 @@ impl IdentityDir {
         Ok(key)
     }
 
+    /// Returns whether an earlier call of [`pending_key`](Self::pending_key) has left a key.
+    pub fn has_pending_key(&self) -> bool {
+        self.dir.join(PENDING_KEY).exists()
+    }
+
+    /// Removes the pending key, because it is damaged or the cluster will never certify it.
+    pub fn discard_pending_key(&self) -> Result<(), CertsError> {
+        let path = self.dir.join(PENDING_KEY);
+        fs::remove_file(&path).map_err(|source| io_error(&path, "remove", source))
+    }
+
     /// Returns the key of the present certificate, even if that has expired.
     pub fn current_key(&self) -> Result<PrivateKey, CertsError> {
         let der = Identity::load_for_renewal(&self.dir)?.key();

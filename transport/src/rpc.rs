@@ -480,6 +480,11 @@ impl RpcConnection {
         self.session.principal.subject()
     }
 
+    /// Returns the certificate that the agent presented in the handshake, followed by its intermediates.
+    pub fn agent_chain(&self) -> Vec<rustls_pki_types::CertificateDer<'static>> {
+        crate::session::peer_chain(&self.session.conn).unwrap_or_default()
+    }
+
     /// Opens a stream, waiting if the agent's stream limit is reached. The agent sees the stream only once the first
     /// frame is sent.
     ///
