@@ -17,6 +17,9 @@ pub enum WorkerRequest {
         worker: u64,
         /// The fencing token, if the worker has the consumer open.
         token: Option<u64>,
+        /// The client's name if it is a team's member, and otherwise empty. The agent fills it in from the certificate.
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        client: String,
     },
     /// Removes a worker from a group. The response is nil.
     Leave {

@@ -85,6 +85,27 @@ impl Client {
         }
     }
 
+    /// Returns the percentage of each shared table, such as that of streams or keys, that one team can fill. Needs the
+    /// role `admin`.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn team_share(&self) -> Result<u8, ClientError> {
+        match self.access(&AccessRequest::Share).await? {
+            AccessResponse::Share(percent) => Ok(percent),
+            _ => Err(unexpected("share")),
+        }
+    }
+
+    /// Sets the [share](Self::team_share) of each team to 1 to 100 percent. A team that already has more loses nothing,
+    /// but cannot add to it. Needs the role `admin`.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the share may still be changed. The request is idempotent.
+    pub async fn set_team_share(&self, percent: u8) -> Result<(), ClientError> {
+        self.access(&AccessRequest::SetShare(percent)).await.map(drop)
+    }
+
     /// Revokes credentials permanently, and closes their connections. Revoking an agent also removes it. Needs the role
     /// `admin`.
     ///

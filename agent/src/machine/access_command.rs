@@ -51,6 +51,8 @@ pub(crate) enum AccessCommand {
     },
     Grant(Grant),
     RemoveGrant(Grant),
+    /// Sets the percentage of each shared table that one team can fill.
+    SetShare(u8),
     /// Allows a node to fetch the signing key.
     AddHolder {
         node: u64,

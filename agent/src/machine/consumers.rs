@@ -5,6 +5,7 @@ use super::dedup::hash_of;
 use super::entry_content::{self, EntryContent};
 use super::internal_command::{Committed, InternalCommand};
 use super::log::LogMachine;
+use super::teams::TeamCounts;
 use super::traits::{ApplyContext, Machine};
 use crate::codec;
 use crate::consumers::{Commit, ConsumerRequest};
@@ -59,6 +60,8 @@ pub struct Consumers {
     all: CowMap<u128, Consumer>,
     /// The most recently issued fencing token.
     newest_token: u64,
+    /// The number of consumers whose most recent owner is in each team.
+    teams: TeamCounts,
 }
 
 /// Returns the key for a consumer name. All clients share one namespace.
@@ -76,6 +79,22 @@ enum Item {
 impl Consumers {
     pub(crate) fn len(&self) -> usize {
         self.all.len()
+    }
+
+    pub(crate) fn teams(&self) -> &TeamCounts {
+        &self.teams
+    }
+
+    fn put(&mut self, consumer: Consumer) {
+        self.remove(consumer.id);
+        self.teams.add(&consumer.owner);
+        self.all.set::<u128>(consumer.id, consumer);
+    }
+
+    fn remove(&mut self, id: u128) {
+        if let Some(removed) = self.all.remove(&id) {
+            self.teams.remove(&removed.owner);
+        }
     }
 
     pub(crate) fn named(&self, name: &str) -> Option<&Consumer> {
@@ -150,7 +169,7 @@ impl Consumers {
                         Consumer { id, name, stream, position, number, token, claim, until_us, holds_back, owner }
                     }
                 };
-                self.all.set::<u128>(id, owned);
+                self.put(owned);
             }
             ConsumerRequest::Commit { commit: Commit { consumer, token, position, number }, releases } => {
                 let consumer_commit = ConsumerCommit { id: id_of(&consumer), token, position, number };
@@ -175,7 +194,7 @@ impl Consumers {
                     }
                 }
             }
-            ConsumerRequest::Drop { name } => drop(self.all.remove(&id_of(&name))),
+            ConsumerRequest::Drop { name } => self.remove(id_of(&name)),
             ConsumerRequest::List { .. } => {}
         }
     }
@@ -221,7 +240,7 @@ impl Consumers {
             None => recorded,
         };
         self.newest_token = self.newest_token.max(token);
-        self.all.set::<u128>(id, recorded);
+        self.put(recorded);
     }
 }
 
@@ -270,7 +289,7 @@ impl Machine for Consumers {
                 if self.get(id).is_some() || consumer.token > self.newest_token || self.len() >= CONSUMERS_MAX {
                     return None;
                 }
-                self.all.set::<u128>(id, *consumer);
+                self.put(*consumer);
             }
         }
         Some(())

@@ -3,8 +3,10 @@
 //! Clones share their buckets. The first write to a bucket after a clone copies only that bucket. As a result, the time
 //! for which a checkpoint pauses the event loop does not grow with the number of keys.
 
+use super::teams::Prefixes;
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
+use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -96,5 +98,45 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
     /// Iterates over all entries, in an order that depends only on the keys.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.buckets.iter().flat_map(|bucket| bucket.iter())
+    }
+
+    /// Iterates over the values whose keys are in `keys`, with one search in each bucket.
+    pub(super) fn range(&self, keys: RangeInclusive<K>) -> impl Iterator<Item = &V> {
+        self.buckets.iter().flat_map(move |bucket| bucket.range(keys.clone())).map(|(_, value)| value)
+    }
+}
+
+impl<V> CowMap<Box<str>, V> {
+    /// Counts the keys that start with one of `prefixes`. It visits few other keys, and skips prefixes without a match.
+    pub(super) fn count_prefixes(&self, prefixes: &Prefixes) -> usize {
+        let mut count = 0;
+        for bucket in &self.buckets {
+            let mut rest = prefixes.as_slice();
+            while let [prefix, later @ ..] = rest {
+                let from = (Bound::Included(prefix.as_str()), Bound::Unbounded);
+                let mut keys = bucket.range::<str, _>(from).map(|(key, _)| &**key).peekable();
+                count += std::iter::from_fn(|| keys.next_if(|key| key.starts_with(prefix))).count();
+                let Some(next) = keys.next() else { break };
+                rest = &later[later.partition_point(|prefix| prefix.as_str() < next && !next.starts_with(prefix))..];
+            }
+        }
+        count
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_is_counted_once_however_many_prefixes_match() {
+        let mut map = CowMap::<Box<str>, ()>::default();
+        (0..20_000).for_each(|n| map.set::<str>(n.to_string().into(), ()));
+        for listed in [&[][..], &[""], &["7", "12", "123", "12", "19999", "0x", "55", "a"], &["10", "11", "13", "9"]] {
+            let prefixes: Prefixes = listed.iter().map(|prefix| (*prefix).to_owned()).collect();
+            let expected = map.iter().filter(|(key, ())| listed.iter().any(|prefix| key.starts_with(prefix))).count();
+            assert_eq!(map.count_prefixes(&prefixes), expected, "{listed:?}");
+            assert_eq!(map.iter().filter(|(key, ())| prefixes.matches(key)).count(), expected, "{listed:?}");
+        }
     }
 }

@@ -8,6 +8,7 @@ use super::command::{CommandContext, CommandMachine, StateView};
 use super::internal_command;
 use super::keys::qualified;
 use super::paged_map::{Item, NEVER, PagedMap};
+use super::teams::TeamCounts;
 use super::traits::{ApplyContext, Machine};
 use crate::codec;
 use crate::kv::locks::{
@@ -31,6 +32,8 @@ pub struct Locks {
     clock: LockClock,
     /// The newest fencing token of any lock.
     token: u64,
+    /// The number of leases of each team.
+    teams: TeamCounts,
 }
 
 /// The clock by which leases expire.
@@ -111,6 +114,15 @@ impl Locks {
         self.table.weight() - self.held()
     }
 
+    pub(crate) fn teams(&self) -> &TeamCounts {
+        &self.teams
+    }
+
+    /// Returns whether `lease` holds the lock or waits for it.
+    pub(crate) fn has(&self, lock: &LockName, lease: u64) -> bool {
+        self.state_of(&key_of(lock), lease) != LeaseState::Ended
+    }
+
     /// Returns the fencing token of the lock's holder.
     pub(crate) fn token(&self, store: &str, name: &str) -> Option<u64> {
         self.table.get(&qualified(store, name)).map(|lock| lock.token)
@@ -124,7 +136,7 @@ impl Locks {
     /// Ends all leases, but keeps the newest fencing token. Used after a restore from a backup.
     #[cfg(feature = "cli")]
     pub(crate) fn release_all(&mut self) {
-        self.table = PagedMap::default();
+        (self.table, self.teams) = Default::default();
     }
 
     /// Iterates over commands that end the leases which have expired for the leader of `term`.
@@ -158,6 +170,7 @@ impl Locks {
 
     fn enqueue(&mut self, name: &LockName, token: u64, lease: Lease) {
         let key = key_of(name);
+        self.teams.add(&lease.client);
         if self.table.get(&key).is_none() {
             let lock = Lock { key: key[..].into(), name: Arc::new(name.clone()), token, leases: Arc::default() };
             self.table.insert(lock);
@@ -180,6 +193,7 @@ impl Locks {
     fn end(&mut self, at: &CommandContext<'_>, key: &[u8], lease: u64, condition: impl Fn(&Lease) -> bool) {
         let Some(lock) = self.table.get(key) else { return };
         let Some(position) = lock.position(lease).filter(|position| condition(&lock.leases[*position])) else { return };
+        self.teams.remove(&lock.leases[position].client);
         if lock.leases.len() == 1 {
             self.table.remove(key);
             return;

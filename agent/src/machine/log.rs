@@ -5,6 +5,7 @@
 use super::checkpoint_marker::CheckpointMarker;
 use super::cow_map::CowMap;
 use super::entry_content::LEVEL_DEDUP;
+use super::teams::Prefixes;
 use super::traits::{ApplyContext, Machine};
 use crate::limits::{STREAM_BYTES_MAX, STREAMS_MAX};
 use crate::record::{self, Malformed};
@@ -114,6 +115,11 @@ impl LogMachine {
     #[must_use]
     pub fn streams(&self) -> usize {
         self.streams.len()
+    }
+
+    /// Counts the streams that start with one of `prefixes`, in time proportional to their number.
+    pub(crate) fn count_streams(&self, prefixes: &Prefixes) -> u64 {
+        self.streams.count_prefixes(prefixes) as u64
     }
 
     fn has(&self, stream: &str) -> bool {
@@ -234,7 +240,11 @@ pub struct InFlight {
 /// The next sequence number of each stream after one batch.
 #[derive(Debug)]
 #[must_use = "the numbers of a batch that was appended must be kept"]
-pub struct AssignedNumbers(BTreeMap<Box<str>, u64>);
+pub struct AssignedNumbers {
+    next: BTreeMap<Box<str>, u64>,
+    /// The number of streams that the batch creates.
+    pub(crate) created: usize,
+}
 
 /// The reason why the leader cannot assign sequence numbers to a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -285,10 +295,9 @@ impl InFlight {
             patches.push((outline.seq_at, *next));
             *next += 1;
         }
-        let count_new_streams = |names: &BTreeMap<Box<str>, u64>| names.keys().filter(|s| !applied.has(s)).count();
         let new = assigned.keys().filter(|s| !applied.has(s) && !self.streams.contains_key(*s)).count();
         // Count the in-flight streams only if the batch creates a stream, because counting is expensive.
-        if new > 0 && applied.streams() + count_new_streams(&self.streams) + new > STREAMS_MAX {
+        if new > 0 && applied.streams() + self.created(applied).count() + new > STREAMS_MAX {
             return Err(Refused::TooManyStreams);
         }
         for (at, seq) in patches {
@@ -296,12 +305,22 @@ impl InFlight {
                 field.copy_from_slice(&seq.to_le_bytes());
             }
         }
-        Ok(AssignedNumbers(assigned))
+        Ok(AssignedNumbers { next: assigned, created: new })
     }
 
     /// Reserves the sequence numbers of a batch that was appended.
-    pub fn keep(&mut self, AssignedNumbers(mut assigned): AssignedNumbers) {
-        self.streams.append(&mut assigned);
+    pub fn keep(&mut self, mut assigned: AssignedNumbers) {
+        self.streams.append(&mut assigned.next);
+    }
+
+    /// Iterates over the streams that the entries in flight create.
+    pub(crate) fn created<'a>(&'a self, applied: &'a LogMachine) -> impl Iterator<Item = &'a str> {
+        self.streams.keys().map(|stream| &**stream).filter(|stream| !applied.has(stream))
+    }
+
+    /// Returns an upper bound for the number of [`created`](Self::created) streams, without counting them.
+    pub(crate) fn tracked(&self) -> usize {
+        self.streams.len()
     }
 }
 

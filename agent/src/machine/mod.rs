@@ -30,6 +30,7 @@ pub mod registry;
 pub mod retention;
 pub mod settings;
 pub mod streams;
+pub(crate) mod teams;
 mod traits;
 
 pub use traits::{ApplyContext, Machine, Sections};

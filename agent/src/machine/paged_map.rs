@@ -207,6 +207,16 @@ impl<T: Item> PagedMap<T> {
         self.pages[start.page..end.page].iter().map(|page| page.items.len()).sum::<usize>() + end.item - start.item
     }
 
+    /// Returns the weight of the items whose keys start with `prefix`, in time proportional to their pages.
+    pub(super) fn weigh_prefix(&self, prefix: &[u8]) -> u64 {
+        let Range { start, end } = self.range_of(prefix);
+        if start == end {
+            return 0;
+        }
+        let before = |at: Position| self.pages[at.page].items[..at.item].iter().map(T::weight).sum::<u64>();
+        self.pages[start.page..end.page].iter().map(|page| page.weight).sum::<u64>() + before(end) - before(start)
+    }
+
     /// Removes the items whose keys start with `prefix`, in time proportional to their pages.
     pub(super) fn remove_prefix(&mut self, prefix: &[u8]) -> Removed<T> {
         let Range { start, end } = self.range_of(prefix);
@@ -294,6 +304,7 @@ mod tests {
             for (step, key, value) in steps {
                 let matching: Vec<Pair> = pairs(&model).into_iter().filter(|pair| pair.0.starts_with(&key)).collect();
                 prop_assert_eq!(map.count_prefix(&key), matching.len());
+                prop_assert_eq!(map.weigh_prefix(&key), matching.iter().map(|pair| pair.1).sum::<u64>());
                 let after = [&key[..], &[1]].concat();
                 let later = matching.iter().filter(|pair| pair.0 > after);
                 prop_assert!(map.list(key.clone(), Some(after.clone())).eq(later));

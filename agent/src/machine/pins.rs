@@ -87,6 +87,19 @@ impl Pins {
         self.lowest.map_or(first, |lowest| first.min(lowest))
     }
 
+    pub(crate) fn has(&self, owner: PinOwner<'_>) -> bool {
+        match owner {
+            PinOwner::Machine(name) => self.machines.contains_key(name),
+            PinOwner::Named(name) => self.named.contains_key(name),
+        }
+    }
+
+    /// Iterates over the owners of all pins.
+    pub(crate) fn owners(&self) -> impl Iterator<Item = PinOwner<'_>> {
+        let machines = self.machines.keys().map(|name| PinOwner::Machine(name));
+        machines.chain(self.named.keys().map(|name| PinOwner::Named(name)))
+    }
+
     /// Returns the lowest pin and its owner.
     pub(crate) fn lowest(&self) -> Option<(u64, PinOwner<'_>)> {
         let machines = self.machines.iter().map(|(name, row)| (row.pin, PinOwner::Machine(name)));

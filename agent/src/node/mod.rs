@@ -344,6 +344,7 @@ impl Node {
         self.shards.tick(&mut self.host, &mut self.replica, now);
         let is_idle = self.replica.is_idle() && self.shards.is_idle(&self.host, now);
         self.access.tick(&self.host, &mut self.replica.cx, now);
+        self.host.access = self.access.table().cloned();
         self.operations.tick(&mut self.host, &mut self.replica.cx, now, is_idle);
         self.replica.tick_commands(&self.host, now);
         self.process_pending(now);

@@ -143,7 +143,10 @@ impl Node {
             PeerMessage::Founding(report) => self.formation.on_bootstrap_report(host, cx, now, node, report),
             PeerMessage::News(message) => self.broadcast.on_message(host, cx, now, node, *message),
             PeerMessage::Shard { seed, message } => self.shards.handle_log_message(host, now, node, seed, *message),
-            PeerMessage::Access(message) => self.access.handle_message(host, cx, now, node, *message),
+            PeerMessage::Access(message) => {
+                self.access.handle_message(host, cx, now, node, *message);
+                self.host.access = self.access.table().cloned();
+            }
             PeerMessage::Shards(message) => self.shards.handle_message(host, cx, now, node, *message),
         }
     }

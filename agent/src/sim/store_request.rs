@@ -83,7 +83,7 @@ pub(super) fn get(key: &str) -> KeysRequest {
 
 /// Returns the first attempt of a session's first write.
 pub(super) fn first_write(session: u64, sent_after: u64, mutation: Mutation) -> Write {
-    Write { session, seq: 0, awaited: 0, sent_after, is_retry: false, id: None, mutation }
+    Write { session, seq: 0, awaited: 0, sent_after, is_retry: false, id: None, mutation, client: String::new() }
 }
 
 pub(super) fn txn(compares: Vec<Compare>, operations: Vec<Operation>) -> Mutation {

@@ -19,3 +19,5 @@ pub(crate) const LEVEL_ACCESS: u32 = 9;
 pub const ROWS_MAX: usize = 16_384;
 /// The maximum number of revoked credentials and banned names. Revocations of expired credentials do not count.
 pub const REVOCATIONS_MAX: usize = 16_384;
+/// The percentage of each shared table that one team can fill, unless an admin has changed it.
+pub const TEAM_SHARE_PERCENT_DEFAULT: u8 = 25;

@@ -44,11 +44,14 @@ pub(crate) enum AccessRequest {
     Revoke(RevokeTarget),
     Grant(Grant),
     RemoveGrant(Grant),
+    /// Returns the share of each team, in percent.
+    Share,
+    SetShare(u8),
 }
 
 impl AccessRequest {
     pub(crate) fn is_query(&self) -> bool {
-        matches!(self, Self::List { .. } | Self::Authority)
+        matches!(self, Self::List { .. } | Self::Authority | Self::Share)
     }
 }
 
@@ -129,6 +132,8 @@ pub(crate) enum AccessResponse {
     Granted {
         has_changed: bool,
     },
+    /// The share of each team, in percent.
+    Share(u8),
 }
 
 /// A part of the access table.

@@ -56,6 +56,9 @@ pub(crate) struct Write {
     pub(crate) is_retry: bool,
     pub(crate) id: Option<IdempotencyKey>,
     pub(crate) mutation: Mutation,
+    /// The client's name if it is a team's member, and otherwise empty. The agent fills it in from the certificate.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) client: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -146,6 +149,12 @@ impl KeysRequest {
             Action::Read(_, Query::Usage) => Ok(()),
             Action::Write(write) => write.check(record_bytes_max.min(VALUE_BYTES_MAX)),
         }
+    }
+
+    /// Returns the name of the team's member that writes, or the empty string.
+    #[cfg(feature = "node")]
+    pub(crate) fn writer(&self) -> &str {
+        if let Action::Write(write) = &self.action { &write.client } else { "" }
     }
 
     pub(crate) fn is_read(&self) -> bool {

@@ -135,7 +135,8 @@ impl Member {
         let mut admitted = Some(admitted);
         loop {
             let token = self.slot.read(|state| state.token);
-            let request = WorkerRequest::Heartbeat { group: self.settings.name.clone(), worker: self.id, token };
+            let (group, client) = (self.settings.name.clone(), String::new());
+            let request = WorkerRequest::Heartbeat { group, worker: self.id, token, client };
             let result = match self.slot.client.worker_request(request).await {
                 Err(error) if is_transient(&error) => Ok(None),
                 result => result.map(Some),

@@ -58,7 +58,16 @@ impl Client {
         let returns_values = matches!(&mutation, Mutation::Txn(txn) if txn.returns_values);
         let is_read_only = matches!(&mutation, Mutation::Txn(txn) if txn.is_read_only());
         let id = id.map(|id| IdempotencyKey { client: String::new(), id });
-        let write = Write { session: session.id(), seq: 0, awaited: 0, sent_after: 0, is_retry: false, id, mutation };
+        let write = Write {
+            session: session.id(),
+            seq: 0,
+            awaited: 0,
+            sent_after: 0,
+            is_retry: false,
+            id,
+            mutation,
+            client: String::new(),
+        };
         let response_bytes_max = if returns_values { session.response_bytes() } else { 2 << 10 };
         let mut request = KeysRequest { store: store.into(), response_bytes_max, action: Action::Write(write) };
         check(&request)?;

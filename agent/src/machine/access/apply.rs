@@ -4,6 +4,7 @@ use super::rows::{Credential, Detail, IssuedKey, Revocation, Row};
 use super::table::AccessTable;
 use crate::access::{
     CredentialId, CredentialKind, NewToken, Owner, OwnerRole, REVOCATIONS_MAX, ROWS_MAX, RevokeTarget, RowKey,
+    TEAM_SHARE_PERCENT_DEFAULT,
 };
 use crate::machine::access_command::{AccessChange, AccessCommand, Authority, Issue, Rejection};
 use crate::machine::registry::Command;
@@ -122,6 +123,12 @@ impl AccessTable {
             AccessCommand::RemoveGrant(grant) => {
                 grant.check().map_err(Rejection::Invalid)?;
                 self.remove(&RowKey::Grant(grant.clone()));
+            }
+            &AccessCommand::SetShare(percent) => {
+                if !(1..=100).contains(&percent) {
+                    return Err(invalid("a team's share is 1 to 100 percent"));
+                }
+                self.head_mut().team_share_percent = (percent != TEAM_SHARE_PERCENT_DEFAULT).then_some(percent);
             }
             AccessCommand::AddHolder { node, name } => {
                 if !self.has_agent_key(name) {

@@ -20,6 +20,9 @@ pub(crate) struct Head {
     pub(crate) cert_ttl_secs: u64,
     /// The nodes that have left or were removed, and whose keys are not revoked yet.
     pub(crate) departed: BTreeSet<u64>,
+    /// The percentage of each shared table that one team can fill, if it is not the default.
+    #[serde(default)]
+    pub(crate) team_share_percent: Option<u8>,
 }
 
 /// An issued key or a token.

@@ -1,7 +1,7 @@
 //! The storage of the access table, and its queries.
 
 use super::rows::{Credential, Detail, Head, Revocation, Row};
-use crate::access::{CredentialId, Grant, Owner, Resource, Right, RowKey};
+use crate::access::{CredentialId, Grant, Owner, Resource, Right, RowKey, TEAM_SHARE_PERCENT_DEFAULT};
 use crate::machine::access_command::Authority;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -91,6 +91,16 @@ impl AccessTable {
     /// Returns whether an agent with this name has a listed key.
     pub(crate) fn has_agent_key(&self, name: &str) -> bool {
         self.credentials().any(|it| it.is_agent_key() && it.owner.name == name)
+    }
+
+    /// Returns the percentage of each shared table that one team can fill.
+    pub(crate) fn team_share_percent(&self) -> u8 {
+        self.head.team_share_percent.unwrap_or(TEAM_SHARE_PERCENT_DEFAULT)
+    }
+
+    /// Iterates over the grants that `team` has received.
+    pub(crate) fn grants_to(&self, team: &str) -> impl Iterator<Item = &Grant> + use<'_> {
+        self.grants.get(team).into_iter().flat_map(|all| all.iter()).map(|it| &it.0)
     }
 
     pub(crate) fn has_grant(&self, grant: &Grant) -> bool {

@@ -4,10 +4,12 @@
 //! within its deduplication window; see [`IdempotencyKeys::has_capacity`].
 
 use super::super::cow_map::CowMap;
+use super::super::teams::team_of;
 use super::append_position::AppendPosition;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// The capacity of the table for idempotency keys that applications supply.
@@ -31,10 +33,11 @@ pub(crate) struct Item {
 }
 
 /// Hashes the idempotency key `id` of client `who`. The upper bits identify the client, so that keys can be counted per
-/// client.
+/// client. All members of a team have the same upper bits, so they count as one client.
 pub(crate) fn hash_of(who: &str, id: &str) -> u128 {
     let first = |text: &[u8]| Sha256::digest(text).first_chunk::<16>().map_or(0, |bytes| u128::from_be_bytes(*bytes));
-    let client_hash = first(who.as_bytes());
+    // The slash distinguishes a team from a client of the same name.
+    let client_hash = first(&who.as_bytes()[..team_of(who).map_or(who.len(), |team| team.len() + 1)]);
     let key_hash = first(&[who.as_bytes(), &[0], id.as_bytes()].concat());
     (client_hash & !(u128::MAX >> CLIENT_BITS)) | (key_hash & (u128::MAX >> CLIENT_BITS))
 }
@@ -43,6 +46,11 @@ const CLIENT_BITS: u32 = 32;
 
 fn client_of(id: u128) -> u32 {
     (id >> (128 - CLIENT_BITS)) as u32
+}
+
+/// Returns all hashes that belong to the same client or team as `id`.
+pub(crate) fn client_range(id: u128) -> RangeInclusive<u128> {
+    id & !(u128::MAX >> CLIENT_BITS)..=id | (u128::MAX >> CLIENT_BITS)
 }
 
 /// The bounded tables of long-lived and short-lived idempotency keys.
@@ -85,8 +93,12 @@ impl IdempotencyKeys {
         in_flight: usize,
         (now_s, window_s): (u32, u32),
     ) -> bool {
-        let table = if is_brief { &self.short_lived } else { &self.long_lived };
-        table.has_capacity(client_of(id), in_flight, now_s, window_s)
+        self.table(is_brief).has_capacity(client_of(id), in_flight, now_s, window_s)
+    }
+
+    /// Returns the table of short-lived keys if `is_brief`, and otherwise that of long-lived keys.
+    pub(crate) fn table(&self, is_brief: bool) -> &Table {
+        if is_brief { &self.short_lived } else { &self.long_lived }
     }
 
     /// Returns when the newest key was added, in seconds on a clock that advances only while the log has a leader.
@@ -110,7 +122,7 @@ impl IdempotencyKeys {
 
 /// A FIFO table of either long-lived or short-lived idempotency keys. Cloning takes microseconds.
 #[derive(Clone, Debug)]
-struct Table {
+pub(crate) struct Table {
     max: usize,
     len: usize,
     /// The keys in insertion order. All pages but the last hold [`PAGE`] keys. The first `evicted` keys of the first
@@ -135,9 +147,30 @@ impl PartialEq for Table {
 impl Eq for Table {}
 
 impl Table {
-    fn new(max: usize) -> Self {
+    pub(crate) fn new(max: usize) -> Self {
         let (pages, numbers, counts) = Default::default();
         Self { max, len: 0, pages, evicted: 0, oldest: 0, numbers, counts }
+    }
+
+    pub(crate) fn capacity(&self) -> u64 {
+        self.max as u64
+    }
+
+    /// Returns the number of keys of the client or team that `id` belongs to, including expired ones.
+    pub(crate) fn stored_for(&self, id: u128) -> usize {
+        self.counts.get(&client_of(id)).map_or(0, |count| *count as usize)
+    }
+
+    /// Iterates over the keys from the insertion number `next` on, each with its time, and advances `next` past them.
+    pub(crate) fn inserted_since(&self, next: &mut u64) -> impl Iterator<Item = (u128, u32)> + use<'_> {
+        let first = std::mem::replace(next, self.oldest + self.len as u64).saturating_sub(self.oldest) as usize;
+        (first..self.len).filter_map(|n| self.nth(n)).map(|item| (item.id, item.since_s))
+    }
+
+    #[cfg(test)]
+    pub(crate) fn insert_for_test(&mut self, id: u128, since_s: u32) {
+        let place = AppendPosition { first: 0, count: 1, term: 1, time: 0, lamport: 0 };
+        self.insert(Item { id, is_brief: false, since_s, place });
     }
 
     fn iter(&self) -> impl Iterator<Item = &Item> {
@@ -263,5 +296,7 @@ mod tests {
         assert_eq!(client_of(a), client_of(b));
         assert!(a != b && a != other && client_of(a) != client_of(other));
         assert_ne!(hash_of("a", "b"), hash_of("a\0b", ""));
+        let [member, teammate] = ["a/x", "a/y"].map(|who| hash_of(who, "1"));
+        assert!(member != teammate && client_range(member).contains(&teammate) && !client_range(member).contains(&a));
     }
 }

@@ -18,7 +18,7 @@ use crate::record::{self, dedup_header::DedupSource};
 use crate::retention::DedupRetention;
 pub(crate) use append_position::AppendPosition;
 use ids::IdempotencyKeys;
-pub(crate) use ids::{SHORT_LIVED_WINDOW_S, hash_of};
+pub(crate) use ids::{SHORT_LIVED_WINDOW_S, Table as IdTable, client_range, hash_of};
 use producers::{Producer, Producers};
 use quorate_raft::mutant;
 use quorate_raft::wal::Entry;

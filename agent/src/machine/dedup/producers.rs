@@ -8,6 +8,7 @@
 
 use super::super::cow_map::CowMap;
 use super::append_position::AppendPosition;
+use super::ids::client_range;
 use crate::append_options::OpenProducerResponse;
 use crate::progress::{ProducerState, Progress, StoredProgress};
 use crate::retention::DedupRetention;
@@ -44,6 +45,11 @@ impl Producer {
 
     pub(crate) fn opened(&self) -> OpenProducerResponse {
         OpenProducerResponse::new(self.token, self.appended)
+    }
+
+    /// Returns whether the producer has been idle long enough to be evicted.
+    pub(crate) fn is_expired(&self, memory: DedupRetention, now_s: u32) -> bool {
+        now_s.saturating_sub(self.used_s) >= memory.producer_s
     }
 
     pub(crate) fn state(&self) -> ProducerState {
@@ -91,6 +97,11 @@ impl Producers {
         self.all.get(&id)
     }
 
+    /// Iterates over the producers of the client or team that `id` belongs to.
+    pub(crate) fn of_client(&self, id: u128) -> impl Iterator<Item = &Producer> {
+        self.all.range(client_range(id))
+    }
+
     /// Returns whether another producer can be opened without evicting one too early. `now_s` is the current time, on a
     /// clock that advances only while the log has a leader.
     pub(crate) fn has_capacity(&self, memory: DedupRetention, now_s: u32) -> bool {
@@ -99,9 +110,7 @@ impl Producers {
 
     /// Returns the least recently used producer, if it has been idle long enough to be evicted.
     fn expired(&self, memory: DedupRetention, now_s: u32) -> Option<u128> {
-        self.least_recently_used()
-            .filter(|oldest| now_s.saturating_sub(oldest.used_s) >= memory.producer_s)
-            .map(|oldest| oldest.id)
+        self.least_recently_used().filter(|oldest| oldest.is_expired(memory, now_s)).map(|oldest| oldest.id)
     }
 
     /// Evicts an expired producer if `id` is new and the table is full.

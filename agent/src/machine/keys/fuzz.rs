@@ -41,7 +41,16 @@ fn request() -> Vec<u8> {
     let operations = vec![Operation::Put { key: "k".into(), value: "v".into(), ttl_ms: Some(1) }];
     let txn = Txn { compares: vec![Compare::value("k", "v"), Compare::held("l", 1)], operations, returns_values: true };
     let mutation = Mutation::Txn(txn);
-    let write = Write { session: 1, seq: 2, awaited: 0, sent_after: 3, is_retry: true, id: None, mutation };
+    let write = Write {
+        session: 1,
+        seq: 2,
+        awaited: 0,
+        sent_after: 3,
+        is_retry: true,
+        id: None,
+        mutation,
+        client: String::new(),
+    };
     codec::encode(&KeysRequest { store: "s".into(), response_bytes_max: 1, action: Action::Write(write) })
 }
 

@@ -8,7 +8,7 @@ mod sessions;
 mod state;
 
 pub(crate) use entry::{Version, qualified};
-pub(crate) use sessions::{Lookup, WriteResult};
+pub(crate) use sessions::{Lookup, WriteResult, result_bytes};
 pub(crate) use state::Keys;
 
 #[cfg(test)]

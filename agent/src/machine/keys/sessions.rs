@@ -36,10 +36,15 @@ pub(crate) enum WriteResult {
 impl WriteResult {
     fn weight(&self) -> u64 {
         match self {
-            Self::Written { .. } => RESULT_BYTES,
-            Self::Encoded(outcome) => RESULT_BYTES + outcome.len() as u64,
+            Self::Written { .. } => result_bytes(0),
+            Self::Encoded(outcome) => result_bytes(outcome.len()),
         }
     }
+}
+
+/// Returns the memory of a result whose encoded outcome has `encoded_len` bytes.
+pub(crate) fn result_bytes(encoded_len: usize) -> u64 {
+    RESULT_BYTES + encoded_len as u64
 }
 
 /// What the log knows about a write.
@@ -143,6 +148,14 @@ impl Sessions {
         }
         let horizon = session.map_or(self.horizon, |session| session.horizon);
         if sent_after < horizon && !mutant!(SessionHorizonIgnored) { Lookup::Forgotten } else { Lookup::New }
+    }
+
+    /// Returns the memory of a session without its results below `awaited`.
+    pub(super) fn bytes_of(&self, session: u64, awaited: u64) -> u64 {
+        self.table.get(&session.to_be_bytes()).map_or(SESSION_BYTES, |session| {
+            let done = session.results.iter().take_while(|(seq, _)| *seq < awaited);
+            session.weight - done.map(|(_, result)| result.weight()).sum::<u64>()
+        })
     }
 
     /// Stores the result of a write in the entry at `index`.

@@ -4,6 +4,7 @@ use super::entry::{KeyEntry, Version, qualified};
 use super::sessions::{Lookup, Sessions, WriteResult};
 use crate::kv::TOTAL_BYTES_DEFAULT;
 use crate::machine::paged_map::{NEVER, PagedMap, Removed};
+use crate::machine::teams::Prefixes;
 use crate::record::kv::Kind;
 use crate::record::kv_codec::{KvRecord, numbers};
 use crate::record::outlines;
@@ -25,6 +26,8 @@ pub struct Keys {
 pub(super) struct Scratch {
     /// Deleted keys that have not been freed yet. Freeing a million at once would delay heartbeats.
     deleted: Removed<KeyEntry>,
+    /// The size of all keys that this copy has applied a put for.
+    bytes_written: u64,
     /// The pieces of a large checkpoint item that have been loaded so far.
     pub(super) pieces: Vec<u8>,
 }
@@ -63,6 +66,28 @@ impl Keys {
 
     pub(crate) fn bytes_max(&self) -> u64 {
         self.bytes_max
+    }
+
+    /// Returns the total size of the puts that were applied since this state was loaded or cloned.
+    pub(crate) fn bytes_written(&self) -> u64 {
+        self.scratch.bytes_written
+    }
+
+    /// Returns the size of the keys in all stores that start with one of their store's `prefixes`.
+    pub(crate) fn bytes_under(&self, prefixes: impl Fn(&str) -> Prefixes) -> u64 {
+        // The zero byte after a store's name sorts before this one.
+        let next_store = |store: &&str| self.entries.list(Vec::new(), Some([store.as_bytes(), &[1]].concat())).next();
+        let first = self.entries.iter().next().map(KeyEntry::store);
+        let bytes_in = |store: &str| {
+            let weigh = |prefix: &String| self.entries.weigh_prefix(&qualified(store, prefix));
+            prefixes(store).as_slice().iter().map(weigh).sum::<u64>()
+        };
+        std::iter::successors(first, |store| next_store(store).map(KeyEntry::store)).map(bytes_in).sum()
+    }
+
+    /// Returns the memory of a session without its results below `awaited`. An unknown session counts as an empty one.
+    pub(crate) fn session_bytes(&self, session: u64, awaited: u64) -> u64 {
+        self.sessions.bytes_of(session, awaited)
     }
 
     /// Returns the limit on the memory for the results of writes.
@@ -147,6 +172,7 @@ impl Keys {
             Kind::Put => {
                 self.clock_us = self.clock_us.max(ttl.map_or(0, |ttl| ttl.clock_us.max(1)));
                 let version = Version { key, value, revision: offset, deadline_us: ttl.map(|ttl| ttl.deadline_us) };
+                self.scratch.bytes_written += version.weight();
                 self.entries.insert(KeyEntry::new(store, version)?);
             }
             Kind::Delete => drop(self.entries.remove(&qualified(store, key))),

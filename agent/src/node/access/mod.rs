@@ -40,7 +40,6 @@ impl Access {
     }
 
     /// Returns the table that this agent enforces, or `None` if it has no valid copy.
-    #[cfg(any(feature = "agent", feature = "sim"))]
     pub(crate) fn table(&self) -> Option<&AccessTable> {
         self.copy.table()
     }

@@ -17,6 +17,8 @@ pub(super) fn validate(group: &Group<'_>, pending: &Pending) -> Verdict {
     match &pending.request {
         AccessRequest::List { after } => Verdict::Done(AccessResponse::List(list(group, after.as_ref()))),
         AccessRequest::Authority => Verdict::Done(AccessResponse::Authority(authority(group))),
+        AccessRequest::Share => Verdict::Done(AccessResponse::Share(group.state.access.team_share_percent())),
+        &AccessRequest::SetShare(percent) => set_share(group, pending, percent),
         AccessRequest::CreateToken(token) => create_token(group, pending, token),
         AccessRequest::Revoke(target) => revocation::revoke(group, pending, target),
         AccessRequest::Grant(it) => grant(group, pending, AccessCommand::Grant(it.clone()), describe("granting", it)),
@@ -72,6 +74,17 @@ fn grant(group: &Group<'_>, pending: &Pending, command: AccessCommand, what: Str
         Err(rejection) => Verdict::Refused(rejected(&rejection)),
         Ok(true) if pending.applied.is_none() => Verdict::Write(change, format!("{what}, as {} asked", pending.caller)),
         Ok(_) => Verdict::Applied(AccessResponse::Granted { has_changed: pending.is_proposed }),
+    }
+}
+
+fn set_share(group: &Group<'_>, pending: &Pending, percent: u8) -> Verdict {
+    let change = change(group, &pending.caller, AccessCommand::SetShare(percent));
+    match group.state.access.check(&change) {
+        Err(rejection) => Verdict::Refused(rejected(&rejection)),
+        Ok(true) if pending.applied.is_none() => {
+            Verdict::Write(change, format!("setting the share of each team to {percent}%, as {} asked", pending.caller))
+        }
+        Ok(_) => Verdict::Applied(AccessResponse::Share(percent)),
     }
 }
 

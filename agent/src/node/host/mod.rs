@@ -12,6 +12,7 @@ use super::failures::not_applied;
 use super::options::{Boot, Options};
 use crate::api::{Code, Failure};
 use crate::checkpoint;
+use crate::machine::access::AccessTable;
 use last_known::LastKnown;
 use peers::Peers;
 use quorate_membership::{Error, Input, Membership};
@@ -40,6 +41,8 @@ pub(crate) struct Host {
     /// Whether this agent is leaving, stopping, drained or removed. Written by `operations`.
     pub(crate) lifecycle: Lifecycle,
     pub(crate) shards: ShardDirectory,
+    /// The access table that this agent enforces, for the leaders of all its logs. Copied from `access`.
+    pub(crate) access: Option<AccessTable>,
 }
 
 /// The lifecycle flags that determine whether this agent serves clients.
@@ -73,6 +76,7 @@ impl Host {
             local_address: None,
             lifecycle: Lifecycle::default(),
             shards: ShardDirectory::default(),
+            access: None,
             options,
         })
     }

@@ -24,6 +24,7 @@ pub(super) mod log;
 pub(super) mod recent_events;
 mod requests;
 mod route;
+mod shares;
 pub(super) mod tolerance;
 mod verdict;
 
@@ -260,7 +261,7 @@ impl Replica {
         while self.keys.writes.has_work() {
             let cx = &mut self.cx;
             let (base, is_window_full) = (self.appends.next_offset(cx), appends::is_window_full(host, cx));
-            let Some(proposal) = self.keys.writes.next_proposal(cx, now, base, is_window_full) else { break };
+            let Some(proposal) = self.keys.writes.next_proposal(host, cx, now, base, is_window_full) else { break };
             let KeysProposal { payload, records, receipt } = proposal;
             let ticket = cx.token();
             let header = self

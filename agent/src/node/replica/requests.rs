@@ -4,8 +4,9 @@ use super::Replica;
 use super::appends::PEER_REQUEST_TIMEOUT_MAX;
 use super::commands::Request as Command;
 use super::context::Requester;
+use super::shares::level_for;
 use crate::access::LEVEL_ACCESS;
-use crate::api::{Code, Effect, Failure, RequestKind};
+use crate::api::{Code, Effect, Failure, RequestKind, WorkerRequest};
 use crate::checkpoint::Checkpoint;
 use crate::kv::LEVEL_KEYS;
 use crate::kv::request::KeysRequest;
@@ -194,11 +195,13 @@ impl Replica {
 fn required_level(request: &LeaderRequest) -> Option<u32> {
     match request {
         LeaderRequest::Keep(request) => Some(request.level()),
-        LeaderRequest::Open(_) | LeaderRequest::Consume(_) => Some(LEVEL_DEDUP),
-        LeaderRequest::Keys(_) => Some(LEVEL_KEYS),
+        LeaderRequest::Open(opening) => Some(level_for(&opening.who, LEVEL_DEDUP)),
+        LeaderRequest::Consume(_) => Some(LEVEL_DEDUP),
+        LeaderRequest::Keys(request) => Some(level_for(request.writer(), LEVEL_KEYS)),
+        LeaderRequest::Workers(WorkerRequest::Heartbeat { client, .. }) => Some(level_for(client, LEVEL_TOPICS)),
         LeaderRequest::Topics(_) | LeaderRequest::Workers(_) => Some(LEVEL_TOPICS),
         LeaderRequest::Access(_) => Some(LEVEL_ACCESS),
-        LeaderRequest::Producers(_) => Some(LEVEL_PROGRESS),
+        LeaderRequest::Producers(lookup) => Some(level_for(&lookup.who, LEVEL_PROGRESS)),
         LeaderRequest::Machine(request) => Some(State::machine_level(request.machine).unwrap_or(u32::MAX)),
         _ => None,
     }

@@ -30,3 +30,20 @@ impl<T, W> Verdict<T, W> {
         }
     }
 }
+
+/// Why a request that is otherwise valid is not written.
+#[derive(Debug)]
+pub(super) enum Obstacle {
+    /// Earlier requests that are not applied yet may use up the capacity that it needs.
+    Wait,
+    Refused(Failure),
+}
+
+impl<T, W> From<Obstacle> for Verdict<T, W> {
+    fn from(obstacle: Obstacle) -> Self {
+        match obstacle {
+            Obstacle::Wait => Self::Wait,
+            Obstacle::Refused(failure) => Self::Refused(failure),
+        }
+    }
+}

@@ -61,7 +61,9 @@ pub(super) fn authorize(caller: &Caller, request: &Request) -> Result<(), Failur
                 | AccessRequest::CreateToken(_)
                 | AccessRequest::Revoke(_)
                 | AccessRequest::Grant(_)
-                | AccessRequest::RemoveGrant(_) => Role::Admin,
+                | AccessRequest::RemoveGrant(_)
+                | AccessRequest::Share
+                | AccessRequest::SetShare(_) => Role::Admin,
             },
             RequestKind::Topics { request, .. } => match request {
                 TopicRequest::List { .. } => Role::Read,

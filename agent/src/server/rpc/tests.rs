@@ -162,7 +162,16 @@ fn keys(action: Action) -> RequestKind {
 }
 
 fn key_write(mutation: Mutation) -> RequestKind {
-    keys(Action::Write(Write { session: 1, seq: 0, awaited: 0, sent_after: 0, is_retry: false, id: None, mutation }))
+    keys(Action::Write(Write {
+        session: 1,
+        seq: 0,
+        awaited: 0,
+        sent_after: 0,
+        is_retry: false,
+        id: None,
+        mutation,
+        client: String::new(),
+    }))
 }
 
 fn change_services(request: &ServiceRequest) -> RequestKind {
@@ -216,7 +225,7 @@ fn requests_with_required_role() -> Vec<(Role, Request)> {
         RequestKind::SharedFacts { change: Some((name(), None)) },
         RequestKind::Consume { ask: open_consumer, timeout_ms },
         RequestKind::Workers {
-            request: WorkerRequest::Heartbeat { group: name(), worker: 1, token: None },
+            request: WorkerRequest::Heartbeat { group: name(), worker: 1, token: None, client: String::new() },
             timeout_ms,
         },
         RequestKind::Workers { request: WorkerRequest::Leave { group: name(), worker: 1 }, timeout_ms },

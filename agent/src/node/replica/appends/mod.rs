@@ -8,11 +8,13 @@ mod full_disks;
 mod key_writes;
 mod pending;
 mod reserved;
+mod shares;
 mod unapplied;
 mod validate;
 
 use super::context::{Context, Timer};
 use super::latency::Latency;
+use super::shares::level_for;
 use super::verdict::Verdict;
 use crate::api::{Append, AppendOptions, AppendStages, Appended, Code, Effect, Failure, Histogram};
 use crate::node::failures::not_applied;
@@ -203,7 +205,7 @@ impl Appends {
                 return self.wait(cx, now.mono.after(RETRY_AFTER), pending);
             }
             if let Some(on) = &pending.options {
-                match cx.needs_level(host, on.options.level()) {
+                match cx.needs_level(host, level_for(&pending.append.on_behalf_of, on.options.level())) {
                     Ok(()) => {}
                     Err(Failure { code: Code::NoQuorum, .. }) => {
                         return self.wait(cx, now.mono.after(RETRY_AFTER), pending);
@@ -242,7 +244,8 @@ impl Appends {
     }
 
     fn forward(&mut self, host: &Host, cx: &mut Context, now: Now, leader: u64, pending: Pending) {
-        if pending.options.as_ref().is_some_and(|on| host.supports(leader) < Some(on.options.level())) {
+        let level = pending.options.as_ref().map(|on| level_for(&pending.append.on_behalf_of, on.options.level()));
+        if level.is_some() && host.supports(leader) < level {
             let what = format!("the leader {} runs a version that does not support this yet", cx.name_of(host, leader));
             return fail(cx, &pending, not_applied(Code::Refused, what, "upgrade all agents first"));
         }
@@ -291,6 +294,7 @@ impl Appends {
             let Some(batch) = self.validate_batch(host, cx, now, batch) else { continue };
             match self.validator.number(&cx.state.log, batch) {
                 Ok((parts, payload, records)) => {
+                    let Some(parts) = self.validate_new_streams(host, cx, parts) else { continue };
                     let ticket = cx.token();
                     self.proposed.insert(ticket, Proposed { parts, since: now.mono, header: None });
                     return Some(Proposal { ticket, payload, records });
@@ -317,7 +321,7 @@ impl Appends {
         }
         let (mut earlier_keys, mut accepted, mut others) = (BTreeSet::new(), Vec::new(), Vec::new());
         for part in std::mem::take(&mut batch.parts) {
-            let verdict = match self.validator.validate(cx, &part.pending, &earlier_keys) {
+            let verdict = match self.validator.validate(host, cx, &part.pending, &earlier_keys) {
                 Verdict::Write(()) => full_disks::check_space(host, cx, now, &part.pending),
                 verdict => verdict,
             };
@@ -345,6 +349,24 @@ impl Appends {
                 }
             }
         }
+        None
+    }
+
+    /// Returns the appends of the batch that was just numbered, if they may create all their new streams. Otherwise
+    /// refuses those that may not, and requeues the others.
+    #[inline]
+    fn validate_new_streams(&mut self, host: &Host, cx: &mut Context, parts: Vec<Part>) -> Option<Vec<Part>> {
+        let Some(mut refused) = self.validator.refuse_new_streams(host, &cx.state.log, &parts) else {
+            return Some(parts);
+        };
+        let mut accepted = Vec::with_capacity(parts.len());
+        for (index, part) in parts.into_iter().enumerate() {
+            match refused.remove(&index) {
+                Some(failure) => fail(cx, &part.pending, failure),
+                None => accepted.push(part),
+            }
+        }
+        self.batcher.put_back(accepted);
         None
     }
 

@@ -48,6 +48,10 @@ impl UnappliedEntries {
         self.keys.contains(&key)
     }
 
+    pub(super) fn keys(&self) -> &BTreeSet<DedupKey> {
+        &self.keys
+    }
+
     pub(super) fn len(&self) -> usize {
         self.keys.len()
     }

@@ -9,19 +9,25 @@ use super::batcher::Batch;
 use super::key_writes::KeyWrites;
 use super::pending::{Part, Pending};
 use super::reserved::ReservedStreams;
+use super::shares::StreamShares;
 use super::unapplied::{DedupKey, UnappliedEntries};
 use crate::api::{Appended, Code, Conflict, Expect, Failure, OpenProducerResponse};
 use crate::machine::dedup::{AppendPosition, SHORT_LIVED_WINDOW_S};
 use crate::machine::log::{AssignedNumbers, InFlight, LogMachine, Refused};
 use crate::node::failures::not_applied;
+use crate::node::host::Host;
 use crate::node::replica::context::Context;
 use crate::node::replica::context::leases::LockStatus;
+use crate::node::replica::shares::{CountCache, RetainedIds, Scope, Share, TableVersion};
 use crate::node::replica::verdict;
 use crate::record::dedup_header::{self, DedupSource};
 use bytes::Bytes;
 use quorate_raft::wal::EntryHeader;
 use quorate_raft::{LogIndex, mutant};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+const REOPEN_PRODUCER: &str = "open the producer again, and continue after the record count that it reports";
 
 /// The leader's state for validating appends and assigning sequence numbers.
 #[derive(Debug, Default)]
@@ -30,6 +36,9 @@ pub(super) struct AppendValidator {
     unapplied: UnappliedEntries,
     key_writes: KeyWrites,
     pub(super) reserved: ReservedStreams,
+    team_streams: StreamShares,
+    team_ids: RetainedIds,
+    team_producers: CountCache,
     /// The batch being proposed: its sequence numbers, its dedup keys, and its payload if record keys are being
     /// tracked.
     staged: Option<(AssignedNumbers, Vec<DedupKey>, Option<Bytes>)>,
@@ -53,13 +62,24 @@ fn duplicate_response(original: &AppendPosition) -> Appended {
     Appended { first, last: first + u64::from(count.max(1)) - 1, term, time, lamport, deduped: true }
 }
 
+/// Returns the error code for a table of idempotency keys that is full, and the table's window in seconds.
+fn id_rules(cx: &Context, is_brief: bool) -> (Code, u32) {
+    if is_brief { (Code::Refused, SHORT_LIVED_WINDOW_S) } else { (Code::Busy, cx.state.once.memory.id_s) }
+}
+
 fn conflict(what: Conflict) -> Failure {
     not_applied(Code::Conflict, what.to_string(), "read the records appended since then, and decide again")
 }
 
 impl AppendValidator {
     /// Validates an append. `earlier_keys` holds the dedup keys of the preceding appends in the same entry.
-    pub(super) fn validate(&mut self, cx: &Context, pending: &Pending, earlier_keys: &BTreeSet<DedupKey>) -> Verdict {
+    pub(super) fn validate(
+        &mut self,
+        host: &Host,
+        cx: &Context,
+        pending: &Pending,
+        earlier_keys: &BTreeSet<DedupKey>,
+    ) -> Verdict {
         let Some(on) = &pending.options else { return self.reserved.validate(&cx.state.pins, pending) };
         if let Some(dedup_header) = &on.dedup_header {
             let verdict = match dedup_header.key {
@@ -68,6 +88,11 @@ impl AppendValidator {
             };
             if !matches!(verdict, Verdict::Write(())) {
                 return verdict;
+            }
+            if let Some(share) = Share::of(host, &pending.append.on_behalf_of)
+                && let Err(failure) = self.check_share(cx, &share, earlier_keys, &dedup_header.key)
+            {
+                return Verdict::Refused(failure);
             }
             if let Some(verdict) = dedup_header
                 .commit
@@ -105,14 +130,54 @@ impl AppendValidator {
             return Verdict::Wait;
         }
         let in_flight_keys = self.unapplied.len() + earlier_keys.len();
-        let (code, window_s) =
-            if is_brief { (Code::Refused, SHORT_LIVED_WINDOW_S) } else { (Code::Busy, cx.state.once.memory.id_s) };
+        let (code, window_s) = id_rules(cx, is_brief);
         if ids.has_capacity(id, is_brief, in_flight_keys, ((cx.lease_clock.us() / 1_000_000) as u32, window_s)) {
             return Verdict::Write(());
         }
         let what = format!("the log's table of ids is full: each id is retained for {} minutes", window_s / 60);
         let next = "append through a producer, or shorten that time with `quorate log remember --ids`";
         Verdict::Refused(not_applied(code, what, next))
+    }
+
+    /// Checks that the new idempotency key of an append, or its producer, is within the team's share.
+    fn check_share(
+        &mut self,
+        cx: &Context,
+        share: &Share<'_>,
+        earlier_keys: &BTreeSet<DedupKey>,
+        source: &DedupSource,
+    ) -> Result<(), Failure> {
+        let (dedup, now_s) = (&cx.state.once, (cx.lease_clock.us() / 1_000_000) as u32);
+        match *source {
+            DedupSource::Id { id, is_brief } => {
+                let (table, (code, window_s)) = (dedup.ids.table(is_brief), id_rules(cx, is_brief));
+                let in_flight = [self.unapplied.keys(), earlier_keys];
+                let within = |hashes: RangeInclusive<u128>| {
+                    let keys = DedupKey::Id(*hashes.start())..=DedupKey::Id(*hashes.end());
+                    in_flight.iter().map(|set| set.range(keys.clone()).count()).sum()
+                };
+                let all = in_flight.iter().map(|set| set.len()).sum();
+                if self.team_ids.has_capacity(share, (table, id), (now_s, window_s), all, within) {
+                    return Ok(());
+                }
+                let rows = format!("ids in {} minutes", window_s / 60);
+                Err(share.used_up(code, Scope::Own, (table.capacity(), &rows), "append through a producer"))
+            }
+            // An expired producer does not count towards the share. If the team has opened others instead, this one
+            // must be opened again, as if it had been evicted.
+            DedupSource::Producer { id, .. } => {
+                let (all, memory) = (&dedup.producers, dedup.memory);
+                let table = TableVersion { added: all.newest_token(), removals: cx.applied.index.0 };
+                let (max, count) = (share.limit(memory.producers.into()) as i64, || all.of_client(id).count() as u64);
+                if all.get(id).is_none_or(|producer| !producer.is_expired(memory, now_s))
+                    || self.team_producers.is_at_most((share, Scope::Own), table, max, count)
+                {
+                    return Ok(());
+                }
+                let what = format!("this producer was idle for too long, and the team {} has many others", share.team);
+                Err(not_applied(Code::NotFound, what, REOPEN_PRODUCER))
+            }
+        }
     }
 
     /// Validates the consumer offset that is committed atomically with the append. The earlier check of the append's
@@ -154,7 +219,7 @@ impl AppendValidator {
         id: u128,
         (token, at): (u64, u64),
     ) -> Verdict {
-        let next = "open the producer again, and continue after the record count that it reports";
+        let next = REOPEN_PRODUCER;
         let lost = |code, what: &str| not_applied(code, what, next);
         // Treat the producer as unknown if the client's fencing token is newer than the one in this log. That happens
         // when the log was restored from a backup that is older than the token.
@@ -258,6 +323,19 @@ impl AppendValidator {
         }
     }
 
+    /// If some appends of the batch that was just numbered may not create their streams, returns the index and error of
+    /// each.
+    #[inline]
+    pub(super) fn refuse_new_streams(
+        &mut self,
+        host: &Host,
+        applied: &LogMachine,
+        parts: &[Part],
+    ) -> Option<BTreeMap<usize, Failure>> {
+        let created = self.staged.as_ref().map(|(numbers, ..)| numbers.created).filter(|created| *created > 0)?;
+        Some(self.team_streams.validate(host, (applied, &self.in_flight), parts, created)).filter(|all| !all.is_empty())
+    }
+
     /// Reserves the sequence numbers that `number` assigned to a batch, once that batch is in the leader's log. If the
     /// batch was not appended, the next batch reuses those numbers, so that streams have no gaps.
     pub(super) fn confirm_appended(&mut self, header: &EntryHeader) {
@@ -292,5 +370,6 @@ impl AppendValidator {
             self.in_flight.clear();
         }
         (self.unapplied, self.key_writes, self.reserved) = Default::default();
+        (self.team_streams, self.team_ids, self.team_producers) = Default::default();
     }
 }

@@ -19,6 +19,7 @@ mod machines;
 mod producers;
 mod request;
 mod retention;
+mod shares;
 mod validator;
 mod workers;
 
@@ -27,8 +28,10 @@ pub(crate) use request::Request;
 
 use super::context::{Context, Requester, Timer};
 use super::log::RetentionChange;
+use super::shares::{Scope, Share};
 use super::verdict::Verdict;
 use crate::api::{Code, Failure, WorkerRequest};
+use crate::machine::teams::TeamCounts;
 use crate::node::failures::{not_applied, not_leading};
 use crate::node::host::Host;
 use crate::node::message::LeaderResponse;
@@ -97,6 +100,8 @@ pub(crate) struct Commands {
     pending: BTreeMap<CommandId, Pending>,
     /// The number of pending commands, indexed by [`Queue`].
     lengths: [usize; Queue::COUNT],
+    /// How many of those come from each team.
+    team_lengths: [TeamCounts; Queue::COUNT],
     next_id: CommandId,
     /// The commands that wait for the Raft core to confirm this agent's leadership, by the ticket of the read-index
     /// request.
@@ -126,6 +131,14 @@ impl Commands {
             let what = format!("too many {} are queued at the leader", queue.subject());
             return cx.respond(requester, Err(not_applied(Code::Busy, what, "retry later")));
         }
+        let (teams, capacity) = (&mut self.team_lengths[queue as usize], queue.capacity() as u64);
+        if let Some(share) = Share::of(host, request.client())
+            && teams.get(share.team) >= share.limit(capacity)
+        {
+            let rows = format!("queued {}", queue.subject());
+            return cx.respond(requester, Err(share.used_up(Code::Busy, Scope::Own, (capacity, &rows), "retry later")));
+        }
+        teams.add(request.client());
         self.lengths[queue as usize] += 1;
         let id = self.new_id();
         let deadline = deadline.min(now.mono.after(TIMEOUT_MAX));
@@ -314,6 +327,7 @@ impl Commands {
     fn reply(&mut self, cx: &mut Context, id: CommandId, result: Result<LeaderResponse, Failure>) {
         if let Some(pending) = self.pending.remove(&id) {
             self.lengths[pending.request.queue() as usize] -= 1;
+            self.team_lengths[pending.request.queue() as usize].remove(pending.request.client());
             cx.respond(pending.requester, result);
         }
     }

@@ -9,6 +9,7 @@ use crate::node::host::Host;
 use crate::node::level::LEVEL_DEDUP;
 use crate::node::message::{LeaderRequest, LeaderResponse};
 use crate::node::replica::context::Context;
+use crate::node::replica::shares::{Share, level_for};
 use crate::node::replica::verdict::Verdict;
 use crate::progress::ProducerLookup;
 
@@ -90,6 +91,17 @@ impl Request {
         }
     }
 
+    /// Returns the name of the client, or the empty string if this kind of request does not carry it.
+    pub(super) fn client(&self) -> &str {
+        match self {
+            Self::Consumer(ConsumerRequest::Open { who, .. })
+            | Self::OpenProducer(OpenProducerRequest { who, .. })
+            | Self::LookUpProducers(ProducerLookup { who, .. })
+            | Self::Machine(MachineRequest { client: who, .. }) => who,
+            Self::Consumer(_) | Self::Retention(_) => "",
+        }
+    }
+
     /// If this request is a retention hold, which protects records from trimming, returns the first offset that it
     /// protects.
     pub(super) fn hold_from(&self) -> Option<u64> {
@@ -111,7 +123,9 @@ impl Request {
                 require_level(LEVEL_DEDUP)?;
                 Ok(consumers::precheck(validator, request)?.map(LeaderResponse::Consumers))
             }
-            Self::OpenProducer(opening) => require_level(LEVEL_DEDUP).and(producers::precheck(opening)).map(|()| None),
+            Self::OpenProducer(opening) => {
+                require_level(level_for(&opening.who, LEVEL_DEDUP)).and(producers::precheck(opening)).map(|()| None)
+            }
             Self::LookUpProducers(lookup) => {
                 Ok(Some(LeaderResponse::Producers(producers::look_up(validator, lookup)?)))
             }
@@ -123,6 +137,23 @@ impl Request {
     /// Validates the request against the applied state. `is_proposed` means that the request has already been written
     /// to the log once.
     pub(super) fn validate(&self, validator: &Validator<'_>, is_proposed: bool) -> Verdict<LeaderResponse, Write> {
+        let verdict = self.validate_for_any_client(validator, is_proposed);
+        let (Verdict::Write(_), Some(share)) = (&verdict, Share::of(validator.host, self.client())) else {
+            return verdict;
+        };
+        let (cx, mut shares) = (validator.cx, validator.shares.borrow_mut());
+        let admitted = match self {
+            Self::Consumer(ConsumerRequest::Open { name, .. }) => shares.open_consumer(&cx.state, &share, name),
+            Self::OpenProducer(opening) => {
+                shares.open_producer(&cx.state, &share, opening, (cx.lease_clock.us() / 1_000_000) as u32)
+            }
+            Self::Machine(request) => shares.execute(&cx.state, &share, request),
+            Self::Consumer(_) | Self::LookUpProducers(_) | Self::Retention(_) => Ok(()),
+        };
+        admitted.map_or_else(Verdict::from, |()| verdict)
+    }
+
+    fn validate_for_any_client(&self, validator: &Validator<'_>, is_proposed: bool) -> Verdict<LeaderResponse, Write> {
         match self {
             Self::Consumer(request) => {
                 consumers::validate(validator, request, is_proposed).map(LeaderResponse::Consumers)

@@ -1,11 +1,12 @@
 //! The state that the leader reads while it validates commands.
 
+use super::shares::CommandShares;
 use crate::machine::command::StateView;
 use crate::machine::consumers::Consumer;
 use crate::node::host::Host;
 use crate::node::replica::context::Context;
 use quorate_raft::Now;
-use std::cell::OnceCell;
+use std::cell::{OnceCell, RefCell};
 
 /// Read-only access to all the state that the leader needs to validate a command.
 pub(super) struct Validator<'a> {
@@ -14,11 +15,19 @@ pub(super) struct Validator<'a> {
     pub(super) now: Now,
     has_producer_slot: OnceCell<bool>,
     state_view: OnceCell<StateView<'a>>,
+    pub(super) shares: RefCell<CommandShares>,
 }
 
 impl<'a> Validator<'a> {
     pub(super) fn new(host: &'a Host, cx: &'a Context, now: Now) -> Self {
-        Self { host, cx, now, has_producer_slot: OnceCell::new(), state_view: OnceCell::new() }
+        Self {
+            host,
+            cx,
+            now,
+            has_producer_slot: OnceCell::new(),
+            state_view: OnceCell::new(),
+            shares: RefCell::default(),
+        }
     }
 
     /// Returns the state that a command machine may read.

@@ -8,6 +8,7 @@ use crate::record::kv::Kind;
 use crate::record::kv_codec::{KvRecord, Ttl, WriteId};
 use bytes::{Bytes, BytesMut};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 /// A key as an unapplied entry leaves it.
 #[derive(Debug)]
@@ -30,6 +31,34 @@ pub(super) struct Effects {
     writes: BTreeSet<(u64, u64)>,
     /// The hashes of the idempotency keys.
     ids: BTreeSet<u128>,
+    /// The sum of the [`Charge`]s: the growth by team, the memory of results by session, and whether any creates a
+    /// stream.
+    team_growth: BTreeMap<String, [i64; 2]>,
+    result_bytes: BTreeMap<u64, u64>,
+    creates_stream: bool,
+}
+
+/// What one write adds to the tables of which teams have a share.
+#[derive(Debug, Default)]
+pub(super) struct Charge<'a> {
+    /// The team, and how the size of its own and of its granted keys changes, in bytes.
+    pub(super) team: Option<(&'a str, [i64; 2])>,
+    /// The session of a team's member, and the memory of the write's result.
+    pub(super) result: Option<(u64, u64)>,
+    pub(super) creates_stream: bool,
+}
+
+impl Effects {
+    pub(super) fn charge(&mut self, charge: &Charge<'_>) {
+        self.creates_stream |= charge.creates_stream;
+        if let Some((team, [own, granted])) = charge.team.filter(|(_, growth)| *growth != [0; 2]) {
+            let growth = self.team_growth.entry(team.into()).or_default();
+            *growth = [growth[0] + own, growth[1] + granted];
+        }
+        if let Some((session, bytes)) = charge.result {
+            *self.result_bytes.entry(session).or_default() += bytes;
+        }
+    }
 }
 
 /// The state of the keys after all entries that the leader has proposed or is building.
@@ -79,6 +108,26 @@ impl<'a, I: Iterator<Item = &'a Effects> + Clone> Speculation<'a, I> {
     /// Returns the number of unapplied idempotency keys.
     pub(super) fn ids(&self) -> usize {
         self.unapplied.clone().map(|effects| effects.ids.len()).sum()
+    }
+
+    /// Returns the number of unapplied idempotency keys in a range of hashes.
+    pub(super) fn ids_within(&self, hashes: RangeInclusive<u128>) -> usize {
+        self.unapplied.clone().map(|effects| effects.ids.range(hashes.clone()).count()).sum()
+    }
+
+    /// Returns how the unapplied writes of `team` change the size of the keys in one scope.
+    pub(super) fn team_growth(&self, team: &str, scope: usize) -> i64 {
+        self.unapplied.clone().filter_map(|effects| effects.team_growth.get(team)).map(|growth| growth[scope]).sum()
+    }
+
+    /// Returns the memory of the unapplied results in the session of a team's member.
+    pub(super) fn result_bytes(&self, session: u64) -> u64 {
+        self.unapplied.clone().filter_map(|effects| effects.result_bytes.get(&session)).sum()
+    }
+
+    /// Returns whether an unapplied write was charged for a new stream.
+    pub(super) fn creates_stream(&self) -> bool {
+        self.unapplied.clone().any(|effects| effects.creates_stream)
     }
 }
 

@@ -5,11 +5,13 @@
 //! | `reads` | answers reads on any agent that has the state |
 //! | `writes` | the leader's queue, its entries in flight, and the expiry of keys |
 //! | `validate` | turns one write into records and an outcome |
+//! | `shares` | limits what one team can write |
 //! | `draft` | builds an entry, and shows later writes its effects |
 
 mod draft;
 mod reads;
 mod responses;
+mod shares;
 mod validate;
 mod writes;
 
@@ -17,6 +19,7 @@ pub(crate) use reads::usage;
 pub(super) use writes::Proposal;
 
 use super::context::{Context, Requester};
+use super::shares::level_for;
 use crate::api::{Code, Failure};
 use crate::kv::LEVEL_KEYS;
 use crate::kv::request::{Action, KeysRequest};
@@ -123,7 +126,7 @@ fn admit(
         if !has_state || !cx.is_ready_leader() {
             return Err(not_leading());
         }
-        cx.needs_level(host, LEVEL_KEYS)?;
+        cx.needs_level(host, level_for(request.writer(), LEVEL_KEYS))?;
     }
     request.check(cx.record_bytes_max).map_err(|illegal| not_applied(Code::Invalid, illegal.to_string(), ""))?;
     Ok(Server::Here)

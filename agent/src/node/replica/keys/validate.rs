@@ -6,14 +6,13 @@ use crate::api::{Code, Failure};
 use crate::codec;
 use crate::kv::request::{Body, IdempotencyKey, Mutation, Operation, Outcome, Txn, Write};
 use crate::kv::{Compare, Compared, KeyValue, OperationResult, TXN_BYTES_MAX};
-use crate::limits::STREAMS_MAX;
 use crate::machine::dedup::hash_of;
 use crate::machine::keys::{Lookup, Version, WriteResult};
 use crate::node::failures::not_applied;
 use crate::node::replica::context::leases::LockStatus;
 use crate::node::replica::verdict;
 use crate::record::kv::Kind;
-use crate::record::kv_codec::{KvRecord, Ttl, WriteId};
+use crate::record::kv_codec::{Ttl, WriteId};
 use quorate_raft::mutant;
 
 /// The leader's decision about a write. The outcome of a plan is valid once the plan's entry is committed.
@@ -59,8 +58,7 @@ impl<'s, I: Iterator<Item = &'s Effects> + Clone> Validator<'s, I> {
         let only_deletes =
             || plan.changes.iter().all(|change| matches!(change.kind, Kind::Delete | Kind::DeletePrefix));
         let no_space = cx.leading.no_space_for_keys().filter(|_| !(only_deletes() && cx.disk.can_delete_keys()));
-        let refusal = no_space.or_else(|| self.check_streams(&plan));
-        refusal.map_or(Verdict::Write((plan, outcome)), Verdict::Refused)
+        no_space.map_or(Verdict::Write((plan, outcome)), Verdict::Refused)
     }
 
     /// Returns a verdict if an earlier attempt of the write is, or may be, in the log.
@@ -225,18 +223,6 @@ impl<'s, I: Iterator<Item = &'s Effects> + Clone> Validator<'s, I> {
         }
         let what = format!("the keys take {bytes} of at most {bytes_max} bytes, and this write adds {}", plan.growth);
         Err(not_applied(Code::Refused, what, "delete keys, or raise the limit with `quorate kv limit`"))
-    }
-
-    /// Refuses a write that needs a new stream if the log cannot have more. It would fail its whole entry.
-    fn check_streams(&self, plan: &Plan<'_>) -> Option<Failure> {
-        let log = &self.state.cx.state.log;
-        let is_new = |change: &Change<'_>| {
-            log.next_in(&KvRecord { kind: change.kind, store: plan.store, ..KvRecord::default() }.stream_name()) == 1
-        };
-        (log.streams() >= STREAMS_MAX && plan.changes.iter().any(is_new)).then(|| {
-            let what = format!("this write needs a new stream, and the log already has the maximum of {STREAMS_MAX}");
-            not_applied(Code::Refused, what, "use an existing store")
-        })
     }
 
     /// Returns the newest revision before this write.

@@ -7,6 +7,7 @@
 
 use super::draft::{Change, Draft, Effects, Plan, Speculation};
 use super::responses::Caller;
+use super::shares::KeyShares;
 use super::validate::{Validator, Verdict};
 use crate::api::{Code, Failure};
 use crate::kv::request::{Body, Mutation, Write};
@@ -114,6 +115,7 @@ pub(crate) struct Writes {
     unconfirmed: BTreeMap<u64, Unconfirmed>,
     /// Whether to search for expired keys before the next entry.
     is_expiry_due: bool,
+    shares: KeyShares,
 }
 
 impl Writes {
@@ -141,6 +143,7 @@ impl Writes {
     /// that the log has as much uncommitted data as it should.
     pub(crate) fn next_proposal(
         &mut self,
+        host: &Host,
         cx: &mut Context,
         now: Now,
         base: u64,
@@ -174,7 +177,7 @@ impl Writes {
             if !is_ready {
                 return None;
             }
-            let (draft, content, answers) = self.validate_queue(cx, now, base, entry_bytes);
+            let (draft, content, answers) = self.validate_queue(host, cx, now, base, entry_bytes);
             if draft.records > 0 {
                 return Some(proposal(draft, content, answers));
             }
@@ -186,17 +189,15 @@ impl Writes {
         self.unapplied.iter().filter(|entry| entry.content == content).count()
     }
 
-    fn speculation<'a>(
-        &'a self,
-        cx: &'a Context,
-        draft: &'a Draft,
-    ) -> Speculation<'a, impl Iterator<Item = &'a Effects> + Clone> {
-        let earlier = self.unapplied.iter().rev().map(|entry| &entry.effects);
-        Speculation { cx, unapplied: std::iter::once(&draft.effects).chain(earlier) }
-    }
-
     /// Validates the writes at the front of the queue until one entry is full.
-    fn validate_queue(&mut self, cx: &mut Context, now: Now, base: u64, bytes: usize) -> (Draft, Content, Vec<Answer>) {
+    fn validate_queue(
+        &mut self,
+        host: &Host,
+        cx: &mut Context,
+        now: Now,
+        base: u64,
+        bytes: usize,
+    ) -> (Draft, Content, Vec<Answer>) {
         let mut draft = Draft::new(base, (self.queued_bytes + self.queued_bytes / 8).min(bytes));
         let mut answers = Vec::with_capacity(self.queue.len().min(WRITES_PER_ENTRY_MAX));
         let is_exclusive = self.queue.front().is_some_and(Queued::is_exclusive);
@@ -207,9 +208,17 @@ impl Writes {
             }
             let Some(queued) = self.queue.pop_front() else { break };
             let (caller, next_offset) = (queued.caller, draft.next_offset());
-            let (state, response_bytes_max) = (self.speculation(cx, &draft), caller.response_bytes_max);
+            let (state, response_bytes_max) = (speculation(cx, &self.unapplied, &draft), caller.response_bytes_max);
             let validator = Validator { state, next_offset, clock_us, response_bytes_max };
-            let verdict = validator.validate(&queued.store, &queued.write);
+            let (mut verdict, mut charge) = (validator.validate(&queued.store, &queued.write), None);
+            if let Verdict::Write((plan, _)) = &verdict
+                && fits(&draft, plan)
+            {
+                match self.shares.validate(host, &validator.state, &queued.write, plan) {
+                    Ok(charged) => charge = charged,
+                    Err(obstacle) => verdict = obstacle.into(),
+                }
+            }
             drop(validator);
             match verdict {
                 Verdict::Write((plan, _)) if !fits(&draft, &plan) => {
@@ -217,6 +226,7 @@ impl Writes {
                     break;
                 }
                 Verdict::Write((plan, outcome)) => {
+                    charge.iter().for_each(|charge| draft.effects.charge(charge));
                     draft.add(plan);
                     answers.push(Answer { caller, body: Body::Outcome(outcome), is_written: true });
                 }
@@ -242,7 +252,7 @@ impl Writes {
                 self.is_expiry_due = true;
                 break;
             }
-            let state = self.speculation(cx, &draft);
+            let state = speculation(cx, &self.unapplied, &draft);
             // Watchers would see the record even if it had no effect, so none is written for a key that is changing.
             if state.is_changing(store, version.key) && !mutant!(KeyExpiryIgnoresWriteInFlight) {
                 continue;
@@ -326,6 +336,7 @@ impl Writes {
     /// Times out overdue writes, and schedules a search for expired keys.
     pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) {
         self.is_expiry_due = cx.expiry_cutoff_us().is_some() && cx.state.keys.has_deadlines();
+        self.shares.tick(cx.lease_clock.us());
         let Some(deadline) = self.next_deadline() else { return };
         if deadline <= now.mono {
             let hint = "retry when `quorate status` shows a leader";
@@ -365,6 +376,15 @@ impl Writes {
             }
         }
     }
+}
+
+fn speculation<'a>(
+    cx: &'a Context,
+    unapplied: &'a VecDeque<Unapplied>,
+    draft: &'a Draft,
+) -> Speculation<'a, impl Iterator<Item = &'a Effects> + Clone> {
+    let earlier = unapplied.iter().rev().map(|entry| &entry.effects);
+    Speculation { cx, unapplied: std::iter::once(&draft.effects).chain(earlier) }
 }
 
 /// Returns whether the records of `plan` fit into the entry. Every valid write fits into an empty one.

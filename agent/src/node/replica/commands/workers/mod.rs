@@ -10,7 +10,9 @@ use crate::api::{Code, Directive, Failure, WorkerRequest};
 use crate::codec;
 use crate::limits::{check_id, printable};
 use crate::machine::consumers::id_of;
+use crate::machine::teams::TeamCounts;
 use crate::node::failures::not_applied;
+use crate::node::replica::shares::{Scope, Share};
 use std::collections::BTreeMap;
 
 /// The maximum number of workers in a group. It equals the maximum number of shards in a topic.
@@ -33,6 +35,9 @@ pub(super) struct WorkerGroups {
     groups: BTreeMap<u128, Group>,
     /// The number of workers in all groups.
     workers: usize,
+    /// The number of groups that each team has started, and of its workers.
+    team_groups: TeamCounts,
+    team_workers: TeamCounts,
     next_sweep_us: u64,
 }
 
@@ -41,12 +46,16 @@ struct Group {
     members: BTreeMap<u64, Member>,
     /// The worker that should own this shard. `None` if the members have changed since it was computed.
     assignee: Option<u64>,
+    /// The client of the first worker, if it is a team's member.
+    client: String,
 }
 
 #[derive(Debug)]
 struct Member {
     expires_us: u64,
     token: Option<u64>,
+    /// The worker's client, if it is a team's member.
+    client: String,
 }
 
 impl WorkerGroups {
@@ -59,10 +68,13 @@ impl WorkerGroups {
         let now_us = cx.lease_clock.us();
         self.expire(now_us);
         match request {
-            WorkerRequest::Heartbeat { group: name, worker, token } => {
+            WorkerRequest::Heartbeat { group: name, worker, token, client } => {
                 check_id("consumer name", name)
                     .map_err(|error| not_applied(Code::Invalid, error.to_string(), "correct it"))?;
-                let group = self.renew(name, *worker, *token, now_us)?;
+                if let Some(share) = Share::of(validator.host, client) {
+                    self.check_share(&share, name, *worker)?;
+                }
+                let group = self.renew(name, (*worker, client), *token, now_us)?;
                 let is_assigned = group.assignee(shard.number - shard.first_shard, shard.shards) == Some(*worker);
                 let lease = cx.state.consumers.named(name).filter(|consumer| validator.is_owned(consumer));
                 let is_new_leader = cx.led_for_us() < GRACE_US;
@@ -91,17 +103,43 @@ impl WorkerGroups {
         self.next_sweep_us = now_us + SWEEP_INTERVAL_US;
         self.groups.retain(|_, group| {
             let before = group.members.len();
-            group.members.retain(|_, member| member.expires_us > now_us);
+            group.members.retain(|_, member| {
+                if member.expires_us <= now_us {
+                    self.team_workers.remove(&member.client);
+                }
+                member.expires_us > now_us
+            });
             if group.members.len() < before {
                 self.workers -= before - group.members.len();
                 group.assignee = None;
+            }
+            if group.members.is_empty() {
+                self.team_groups.remove(&group.client);
             }
             !group.members.is_empty()
         });
     }
 
+    /// Checks that the team's share allows the worker, and the group `name` if that is new.
+    fn check_share(&self, share: &Share<'_>, name: &str, worker: u64) -> Result<(), Failure> {
+        let is_full = |counts: &TeamCounts, max: usize| counts.get(share.team) >= share.limit(max as u64);
+        let (max, rows) = match self.groups.get(&id_of(name)) {
+            Some(group) if group.members.contains_key(&worker) => return Ok(()),
+            None if is_full(&self.team_groups, GROUPS_MAX) => (GROUPS_MAX, "running groups"),
+            _ if is_full(&self.team_workers, WORKERS_MAX) => (WORKERS_MAX, "workers"),
+            _ => return Ok(()),
+        };
+        Err(share.used_up(Code::Refused, Scope::Own, (max as u64, rows), "stop some workers"))
+    }
+
     /// Adds a worker to the group `name`, or extends its membership.
-    fn renew(&mut self, name: &str, worker: u64, token: Option<u64>, now_us: u64) -> Result<&mut Group, Failure> {
+    fn renew(
+        &mut self,
+        name: &str,
+        (worker, client): (u64, &str),
+        token: Option<u64>,
+        now_us: u64,
+    ) -> Result<&mut Group, Failure> {
         let id = id_of(name);
         let full = match self.groups.get(&id) {
             Some(group) if group.members.contains_key(&worker) => None,
@@ -119,22 +157,30 @@ impl WorkerGroups {
         if let Some(what) = full {
             return Err(not_applied(Code::Refused, what, "stop some workers; a killed one counts for ten seconds"));
         }
-        let group = self.groups.entry(id).or_default();
-        if group.members.insert(worker, Member { expires_us: now_us + MEMBERSHIP_US, token }).is_none() {
+        let group = self.groups.entry(id).or_insert_with(|| {
+            self.team_groups.add(client);
+            Group { client: client.into(), ..Group::default() }
+        });
+        let member = group.members.entry(worker).or_insert_with(|| {
             self.workers += 1;
+            self.team_workers.add(client);
             group.assignee = None;
-        }
+            Member { expires_us: 0, token, client: client.into() }
+        });
+        (member.expires_us, member.token) = (now_us + MEMBERSHIP_US, token);
         Ok(group)
     }
 
     fn remove(&mut self, name: &str, worker: u64) {
         let id = id_of(name);
         let Some(group) = self.groups.get_mut(&id) else { return };
-        if group.members.remove(&worker).is_some() {
+        if let Some(member) = group.members.remove(&worker) {
+            self.team_workers.remove(&member.client);
             self.workers -= 1;
             group.assignee = None;
         }
         if group.members.is_empty() {
+            self.team_groups.remove(&group.client);
             self.groups.remove(&id);
         }
     }
@@ -182,7 +228,7 @@ mod tests {
         let mut groups = WorkerGroups::default();
         let heartbeat = |groups: &mut WorkerGroups, worker, now_us| {
             groups.expire(now_us);
-            groups.renew("g", worker, None, now_us).unwrap().assignee(0, 1).unwrap()
+            groups.renew("g", (worker, ""), None, now_us).unwrap().assignee(0, 1).unwrap()
         };
         heartbeat(&mut groups, 1, 0);
         let first = heartbeat(&mut groups, 2, 0);
@@ -197,14 +243,33 @@ mod tests {
     }
 
     #[test]
+    fn team_has_a_share_of_groups_and_workers_which_leaving_and_expiry_free() {
+        let mut groups = WorkerGroups::default();
+        let join = |groups: &mut WorkerGroups, team: &str, names: usize, workers: u64| {
+            let (share, client) = (Share::without_grants(team, 1), format!("{team}/app"));
+            let pairs = (0..names).flat_map(|name| (0..workers).map(move |worker| (format!("{team}/{name}"), worker)));
+            let is_admitted = |(name, worker): &(String, u64)| {
+                groups.check_share(&share, name, *worker).is_ok()
+                    && groups.renew(name, (*worker, &client), None, 0).is_ok()
+            };
+            pairs.filter(is_admitted).count()
+        };
+        assert_eq!([join(&mut groups, "a", 20, 1), join(&mut groups, "b", 2, 100)], [10, 163]);
+        groups.remove("a/0", 0);
+        assert_eq!((groups.team_groups.get("a"), groups.team_workers.get("a")), (9, 9));
+        groups.expire(MEMBERSHIP_US);
+        assert_eq!((groups.team_groups, groups.team_workers), Default::default());
+    }
+
+    #[test]
     fn workers_and_groups_are_bounded() {
         let mut groups = WorkerGroups::default();
         let mut admitted = |names: usize, workers: u64| {
             groups.expire(groups.next_sweep_us + MEMBERSHIP_US);
             assert_eq!((groups.groups.len(), groups.workers), (0, 0));
             let pairs = (0..names).flat_map(|name| (0..workers).map(move |worker| (name.to_string(), worker)));
-            let count = pairs.filter(|(name, worker)| groups.renew(name, *worker, None, 0).is_ok()).count();
-            assert!(groups.renew("0", 0, None, 0).is_ok(), "a member can renew when a limit is reached");
+            let count = pairs.filter(|(name, worker)| groups.renew(name, (*worker, ""), None, 0).is_ok()).count();
+            assert!(groups.renew("0", (0, ""), None, 0).is_ok(), "a member can renew when a limit is reached");
             count
         };
         assert_eq!(admitted(1, 200), GROUP_WORKERS_MAX);

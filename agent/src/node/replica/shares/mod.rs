@@ -1,0 +1,23 @@
+//! Limits how much of each bounded table one team can fill.
+//!
+//! Only the leader enforces shares, when it validates a request. They are not part of the replicated state, so a member
+//! never needs the access table to apply an entry.
+//!
+//! | file | job |
+//! |---|---|
+//! | `share` | the size of a share, the names that count towards it, and the error |
+//! | `count_cache` | avoids counting the names of a large table again |
+//! | `ids` | counts a team's idempotency keys that must still be retained |
+//! | `streams` | the streams that are reserved for the product |
+//!
+//! `appends`, `keys` and `commands` each have a file `shares.rs` with the checks of their requests.
+
+mod count_cache;
+mod ids;
+mod share;
+mod streams;
+
+pub(super) use count_cache::{CountCache, TableVersion};
+pub(super) use ids::RetainedIds;
+pub(super) use share::{Scope, Share, level_for};
+pub(super) use streams::{no_streams_left, streams_max_for};
