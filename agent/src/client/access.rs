@@ -62,6 +62,20 @@ impl Client {
         }
     }
 
+    /// Replaces the signing key of the cluster's own authority, and returns the new authority. Issued certificates stay
+    /// valid, and all join tokens become void. Needs the role `admin`.
+    ///
+    /// `generation` is that of the authority to replace. If it has been replaced already, nothing changes.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the rotation may still take effect. The request is idempotent.
+    pub async fn rotate_authority(&self, generation: u32) -> Result<AuthorityInfo, ClientError> {
+        match self.access(&AccessRequest::Rotate { generation }).await? {
+            AccessResponse::Authority(Some(authority)) => Ok(authority),
+            _ => Err(unexpected("authority")),
+        }
+    }
+
     /// Adds a grant, and returns whether it is new. Needs the role `admin`.
     ///
     /// # Cancel safety

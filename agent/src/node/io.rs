@@ -5,6 +5,7 @@ use super::admission::Gate;
 use super::known::KnownPeer;
 use super::message::{LeaderResponse, PeerMessage};
 use super::shard_io::{ShardInput, ShardOutput};
+use super::signing_io::{SigningInput, SigningKey};
 use crate::api::{
     Append, AppendOptions, Appended, ConsumerInfo, Failure, OpenProducerResponse, Overview, RequestKind, ResponseKind,
     Transferred,
@@ -253,6 +254,9 @@ pub enum Input {
     /// The result of an `Output::Access`.
     #[doc(hidden)]
     Access(AccessInput),
+    /// An event that concerns the cluster's own authority.
+    #[doc(hidden)]
+    Signing(SigningInput),
 }
 
 impl Input {
@@ -667,6 +671,9 @@ pub enum Output {
     /// An action that concerns the access table.
     #[doc(hidden)]
     Access(AccessOutput),
+    /// Durably replace the stored signing keys, and respond with `SigningInput::Saved`. At most one is in flight.
+    #[doc(hidden)]
+    SaveSigningKeys(Vec<SigningKey>),
 }
 
 /// The position at which a log restarts after it is reset.

@@ -6,6 +6,7 @@
 use super::access_io::AccessMessage;
 use super::broadcast_message::BroadcastMessage;
 use super::shard_message::ShardsMessage;
+use super::signing_io::{EnrolCall, KeyMessage};
 use super::state_message::StateMessage;
 use crate::access::AccessCall;
 use crate::api::{
@@ -138,6 +139,9 @@ pub enum PeerMessage {
     /// A message about the access table. Sent only to agents that support feature level 9.
     #[doc(hidden)]
     Access(Box<AccessMessage>),
+    /// A message about the signing key of the cluster's own authority. Requires feature level 9.
+    #[doc(hidden)]
+    SigningKey(Box<KeyMessage>),
 }
 
 /// The chain hash of the log at one entry: a running hash of that entry and all earlier ones.
@@ -244,6 +248,9 @@ pub enum LeaderRequest {
     /// A request about the access table. Sent only to a leader that supports feature level 9.
     #[doc(hidden)]
     Access(AccessCall),
+    /// A request to join or to renew. Sent only to a leader that supports feature level 9.
+    #[doc(hidden)]
+    Enrol(Box<EnrolCall>),
 }
 
 /// The leader's response to a request from another agent.

@@ -13,7 +13,7 @@
 //! | `formation` | bootstrapping a log, or finding the one to join |
 //! | `operations` | drain, promote, remove, leave, and the other operations on members |
 //! | `autopilot` | membership changes by the leader, one step at a time |
-//! | `access` | the access table: this agent's copy, requests to change it, and its distribution |
+//! | `access` | the access table: this agent's copy, requests to change it, and its distribution; the signing key |
 //! | `shards` | the catalog of topics, and this agent's replicas of shards |
 //! | `placement` | choosing the agents that hold a shard, at first and when agents come and go |
 //! | `report` | status, members and diagnostics |
@@ -44,6 +44,7 @@ mod route;
 mod shard_io;
 mod shard_message;
 mod shards;
+mod signing_io;
 mod state_message;
 mod stored_catalog;
 
@@ -71,6 +72,12 @@ pub use shard_io::{OpenedShard, Routes, ShardInput, ShardKey, ShardOutput};
 pub(crate) use shard_io::{Route, SUPERSEDED_SUFFIX};
 #[doc(hidden)]
 pub use shard_message::{CatalogDigest, ReplicaReport, ShardsMessage};
+#[cfg(any(feature = "agent", feature = "sim"))]
+pub(crate) use signing_io::Signer;
+#[doc(hidden)]
+pub use signing_io::{
+    Certified, EnrolCall, InitialAuthority, KeyMessage, Secret, SigningBoot, SigningInput, SigningKey,
+};
 pub use state_message::{LogStart, StateHash, StateMessage};
 #[doc(hidden)]
 pub use stored_catalog::StoredCatalog;
@@ -218,6 +225,7 @@ impl Node {
                 self.shards.request_ticks(now);
             }
             Input::Shard { seed, input } => self.shard_input(now, seed, *input),
+            Input::Signing(input) => self.signing_input(now, input),
             Input::Access(input) => self.access.handle_input(host, cx, now, input),
             Input::Shards(input) => self.shards.handle_input(host, cx, now, input),
         }
@@ -361,7 +369,7 @@ impl Node {
             return;
         }
         let requested = self.operations.next_command(&self.host, &self.replica.cx, now);
-        let requested = requested.or_else(|| self.access.next_command(&self.host, &self.replica.cx, now));
+        let requested = requested.or_else(|| self.access.next_command(&self.host, &mut self.replica.cx, now));
         let requested = requested.or_else(|| self.planner.next_command(&self.host, &self.replica.cx, now));
         let Some((ticket, step)) = self.autopilot.next(&self.host, &mut self.replica.cx, now, requested) else {
             return self.replica.propose_marker(&self.host, now);

@@ -5,6 +5,7 @@ use super::failures::{not_applied, not_leading};
 use super::io::{Input, Output, Peer, Reply, Request};
 use super::message::{LeaderRequest, LeaderResponse, PeerMessage};
 use super::replica::context::{Requester, Signal};
+use super::signing_io::SigningInput;
 use super::{Node, report};
 use crate::api::{AutopilotRequest, Code, RequestKind, ResponseKind};
 use crate::events::UserEvent;
@@ -147,6 +148,7 @@ impl Node {
                 self.access.handle_message(host, cx, now, node, *message);
                 self.host.access = self.access.table().cloned();
             }
+            PeerMessage::SigningKey(message) => self.access.handle_key_message(host, cx, now, node, *message),
             PeerMessage::Shards(message) => self.shards.handle_message(host, cx, now, node, *message),
         }
     }
@@ -176,6 +178,18 @@ impl Node {
         let Request { id, deadline, what: body, .. } = request;
         if let Some(ask) = self.replica.request(&self.host, now, (id, deadline), body) {
             self.agent_request(now, (id, deadline), ask);
+        }
+    }
+
+    pub(super) fn signing_input(&mut self, now: Now, input: SigningInput) {
+        match input {
+            SigningInput::Start(boot) => self.access.start_signing(*boot),
+            SigningInput::Saved(result) => {
+                self.access.signing_keys_saved(&self.host, &mut self.replica.cx, now, result)
+            }
+            SigningInput::Enrol { id, deadline, call } => {
+                self.route_to_leader(now, Requester::Operator(id), deadline, LeaderRequest::Enrol(Box::new(call)));
+            }
         }
     }
 
@@ -341,6 +355,7 @@ impl Node {
                 };
                 cx.respond(requester, answer.map(|answer| LeaderResponse::Autopilot(Box::new(answer))));
             }
+            LeaderRequest::Enrol(call) => self.access.enrol(cx, now, (requester, deadline), *call),
             LeaderRequest::Access(call) => self.access.request(host, cx, now, (requester, deadline), call),
             request => self.operations.handle_as_leader(host, cx, now, requester, deadline, request),
         }

@@ -1,7 +1,7 @@
 //! The event loop: the task that owns the node, feeds it inputs, executes its outputs and wakes it at its next
 //! deadline. All decisions are made by the node.
 
-use super::access::Access;
+use super::access::{Access, enrolment};
 use super::data_dir::archive::FORMATION;
 use super::data_dir::files;
 use super::data_dir::gossip_state;
@@ -17,12 +17,12 @@ use super::shards::{Shards, StoppedShards, StorageEvent};
 use crate::api::{Failure, Member, Overview, ResponseKind, Status};
 use crate::diagnostics::ClusterDiagnostics;
 use crate::events::Event;
-use crate::node::{Input, Level, LogReset, Node, Output, Reply, Request, Topic};
+use crate::node::{Input, Level, LogReset, Node, Output, Reply, Request, SigningInput, Topic};
 use crate::services::Service;
 use crate::shared_facts::Facts;
 use crate::wire::rpc::Response;
 use bytes::Bytes;
-use quorate_certs::ClusterId;
+use quorate_certs::{ClusterId, KeyHash};
 use quorate_raft::{Mono, Now, Wall};
 use quorate_transport::{Endpoint, Event as Heard, Events};
 use std::collections::BTreeMap;
@@ -297,6 +297,7 @@ impl EventLoop {
                 self.exchanges.insert(token, reply);
                 self.input(Input::Exchange { node, token, bytes: request.to_vec() });
             }
+            Heard::Join { key, request, reply, .. } => self.enrol(key, &request, reply),
             Heard::Rpc(stream) => drop(self.streams.spawn(quic::serve(*stream, self.context.clone()))),
             Heard::Refused { from, why, suppressed: 0, .. } if network::is_reported_by_node(why.code) => {
                 tracing::debug!("refused {from}: {why}");
@@ -312,6 +313,24 @@ impl EventLoop {
             _ => {}
         }
         None
+    }
+
+    /// Passes a request to join or to renew to the node. Its sender has proven `key`.
+    fn enrol(&mut self, key: KeyHash, frame: &[u8], reply: oneshot::Sender<Bytes>) {
+        let call = match enrolment::call(key, frame) {
+            Ok(call) => call,
+            Err(refusal) => return drop(reply.send(refusal)),
+        };
+        let (replies, mut responses) = Replies::new(None);
+        self.next_request += 1;
+        let (id, deadline) = (self.next_request, self.clock.now().mono.after(enrolment::TIMEOUT));
+        self.waiters.insert(id, Waiter { replies, id, cost: 0, shard: None });
+        self.input(Input::Signing(SigningInput::Enrol { id, deadline, call }));
+        tokio::spawn(async move {
+            if let Some(last) = responses.recv().await {
+                let _ = reply.send(enrolment::response_frame(last.response));
+            }
+        });
     }
 
     /// Executes all pending outputs of the node.
@@ -338,6 +357,7 @@ impl EventLoop {
                     replica.execute(*output);
                 }
             }
+            Output::SaveSigningKeys(keys) => self.access.save_signing_keys(keys, &self.main.disk, &self.inputs),
             Output::Access(output) => self.access.execute(output, &self.main.disk, &self.inputs),
             Output::Shards(output) => self.shards.execute(output),
             Output::Pledge { change, record } => self.save_bootstrap_record(change, &record),

@@ -37,6 +37,7 @@ impl World {
                 self.machines[machine].access = AccessFile::Valid(copy);
                 self.push_to(at, machine, run_id, ProcessEvent::Input(Input::Access(AccessInput::Saved(Ok(())))));
             }
+            Output::SaveSigningKeys(_) => unreachable!("a node without a signer has no keys"),
             Output::Pledge { change, record } => self.queue_bootstrap_vote(machine, change, &record),
             Output::Send { node, class, message } => self.send(machine, run_id, node, class, &message),
             Output::Datagram { node, bytes, .. } => self.datagram(machine, run_id, node, bytes),
@@ -367,5 +368,6 @@ fn label(message: &PeerMessage) -> &'static str {
         PeerMessage::Shard { message, .. } => label(message),
         PeerMessage::Shards(_) => "shards",
         PeerMessage::Access(_) => "access",
+        PeerMessage::SigningKey(_) => "signing key",
     }
 }

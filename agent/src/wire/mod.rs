@@ -2,6 +2,8 @@
 //!
 //! Lengths are untrusted: decoding is bounded and rejects trailing bytes.
 
+#[doc(hidden)]
+pub mod enrol;
 mod fields;
 pub mod found;
 #[cfg(feature = "node")]

@@ -28,6 +28,7 @@
 //! 43 SHARDS           a message about the catalog or an agent's replicas, as MessagePack with field names; only once
 //!                     topics are enabled
 //! 44 ACCESS           a message about the access table, as MessagePack with field names; requires feature level 9
+//! 45 SIGNING_KEY      a message about the signing key, as MessagePack with field names; only with an own authority
 //! ```
 //! Integers are little-endian. Entries are decoded and their checksums verified before the node receives them.
 
@@ -63,6 +64,7 @@ const STATE: u8 = 41;
 const SHARD: u8 = 42;
 const SHARDS: u8 = 43;
 const ACCESS: u8 = 44;
+const SIGNING_KEY: u8 = 45;
 
 /// Encodes a message as a frame in several parts, so that entries and batches are not copied.
 #[must_use]
@@ -134,6 +136,7 @@ pub fn encode_peer(message: &PeerMessage) -> Vec<Bytes> {
             parts
         }
         PeerMessage::Access(message) => vec![[&[ACCESS], &encode_named(message)[..]].concat().into()],
+        PeerMessage::SigningKey(message) => vec![[&[SIGNING_KEY], &encode_named(message)[..]].concat().into()],
         PeerMessage::Shards(message) => vec![[&[SHARDS], &encode_named(message)[..]].concat().into()],
     }
 }
@@ -281,6 +284,7 @@ pub fn decode_peer(frame: Bytes) -> Result<PeerMessage, Malformed> {
         }
         SHARDS => Ok(PeerMessage::Shards(Box::new(decode(&fields.rest(), "message about shards")?))),
         ACCESS => Ok(PeerMessage::Access(Box::new(decode(&fields.rest(), "message about access")?))),
+        SIGNING_KEY => Ok(PeerMessage::SigningKey(Box::new(decode(&fields.rest(), "message about the signing key")?))),
         _ => Err(Malformed("peer frame kind")),
     }
 }

@@ -10,6 +10,7 @@ mod harness;
 
 mod bombs;
 mod checkpoint;
+mod enrolment;
 mod formation;
 mod gossip;
 mod text;

@@ -47,6 +47,10 @@ pub(crate) enum AccessRequest {
     /// Returns the share of each team, in percent.
     Share,
     SetShare(u8),
+    /// Replaces the authority of this generation, unless that has happened already.
+    Rotate {
+        generation: u32,
+    },
 }
 
 impl AccessRequest {

@@ -8,7 +8,7 @@ mod delta;
 mod rows;
 mod table;
 
-pub(crate) use super::access_command::{AccessChange, AccessCommand, Rejection};
+pub(crate) use super::access_command::{AccessChange, AccessCommand, Authority, Issue, Rejection};
 pub(crate) use delta::Delta;
 pub(crate) use rows::{Credential, Detail, Revocation, Row};
 pub(crate) use table::AccessTable;

@@ -103,6 +103,19 @@ impl AccessTable {
         self.grants.get(team).into_iter().flat_map(|all| all.iter()).map(|it| &it.0)
     }
 
+    /// Returns whether the agent `name` has a listed key, has registered as `node`, and has not departed.
+    pub(crate) fn is_listed_agent(&self, node: u64, name: &str) -> bool {
+        let is_its_key = |it: &Credential| it.owner.name == name && it.key().is_some_and(|key| key.node == Some(node));
+        !self.head.departed.contains(&node) && self.credentials().any(is_its_key)
+    }
+
+    /// Returns the links that accompany a certificate of the open authority, newest first.
+    pub(crate) fn links(&self) -> impl Iterator<Item = &[u8]> {
+        // The link of the oldest authority leads to one that the table has dropped.
+        let links = self.head.authorities.iter().skip(1).rev().map(|authority| authority.link.as_slice());
+        links.take_while(|link| !link.is_empty())
+    }
+
     pub(crate) fn has_grant(&self, grant: &Grant) -> bool {
         self.grants.get(&grant.team).is_some_and(|all| search(all, grant).is_ok())
     }

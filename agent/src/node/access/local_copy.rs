@@ -58,6 +58,11 @@ impl LocalCopy {
         self.current.as_ref().map(|copy| &copy.table)
     }
 
+    /// Returns the table, unless it comes from another log than this agent's.
+    pub(super) fn table_of_own_log(&self, cx: &Context) -> Option<&AccessTable> {
+        self.current.as_ref().filter(|copy| Some(copy.log_id) == cx.log_id).map(|copy| &copy.table)
+    }
+
     /// Returns the version of the log `log_id` that this agent would enforce after a restart.
     pub(super) fn saved_version(&self, log_id: [u8; 16]) -> Option<u64> {
         self.saved.filter(|(id, _)| *id == log_id).map(|(_, version)| version)

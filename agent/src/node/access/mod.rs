@@ -4,13 +4,16 @@ mod distribution;
 mod local_copy;
 mod requests;
 mod revocation;
+mod signing;
 mod validate;
 mod verdict;
 
 use super::access_io::{AccessFile, AccessInput, AccessMessage};
+use super::failures::not_leading;
 use super::group::Group;
 use super::host::Host;
 use super::replica::context::{Context, Requester};
+use super::signing_io::{EnrolCall, KeyMessage, SigningBoot};
 use crate::access::AccessCall;
 use crate::machine::access::AccessTable;
 use crate::machine::registry::Command;
@@ -19,6 +22,7 @@ use local_copy::LocalCopy;
 use quorate_raft::{Mono, Now};
 use requests::Requests;
 use revocation::Departures;
+use signing::Signing;
 
 /// The components that concern the access table.
 #[derive(Debug)]
@@ -27,6 +31,8 @@ pub(crate) struct Access {
     distribution: Distribution,
     requests: Requests,
     departures: Departures,
+    /// `None` if the I/O layer provides no cryptography for an own authority.
+    signing: Option<Signing>,
 }
 
 impl Access {
@@ -36,6 +42,7 @@ impl Access {
             distribution: Distribution::default(),
             requests: Requests::default(),
             departures: Departures::default(),
+            signing: None,
         }
     }
 
@@ -77,6 +84,40 @@ impl Access {
     /// Handles a new, lost or interrupted connection to `node`.
     pub(crate) fn connection_changed(&mut self, node: u64) {
         self.distribution.reset(node);
+        if let Some(signing) = &mut self.signing {
+            signing.connection_changed(node);
+        }
+    }
+
+    pub(crate) fn start_signing(&mut self, boot: SigningBoot) {
+        self.signing = Some(Signing::new(boot));
+    }
+
+    pub(crate) fn signing_keys_saved(&mut self, host: &Host, cx: &mut Context, now: Now, result: Result<(), String>) {
+        if let Some(signing) = &mut self.signing {
+            signing.on_saved(host, cx, now, result);
+        }
+    }
+
+    pub(crate) fn handle_key_message(
+        &mut self,
+        host: &Host,
+        cx: &mut Context,
+        now: Now,
+        node: u64,
+        message: KeyMessage,
+    ) {
+        if let Some((signing, table)) = self.signing.as_mut().zip(self.copy.table_of_own_log(cx)) {
+            signing.on_message(host, cx, now, table, (node, message));
+        }
+    }
+
+    /// Queues a request to join or to renew on the leader.
+    pub(crate) fn enrol(&mut self, cx: &mut Context, now: Now, from: (Requester, Mono), call: EnrolCall) {
+        match &mut self.signing {
+            Some(signing) => signing.enrol(cx, now, from, call),
+            None => cx.respond(from.0, Err(not_leading())),
+        }
     }
 
     /// Queues a request on the leader.
@@ -94,6 +135,13 @@ impl Access {
     pub(crate) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) {
         self.copy.tick(host, cx, now.mono);
         self.distribution.tick(host, cx, now.mono);
+        if let Some(signing) = &mut self.signing {
+            let table = self.copy.table_of_own_log(cx);
+            signing.tick(host, cx, now, table);
+            if let Some(obstacle) = signing.rotation_obstacle() {
+                self.requests.explain_rotation(obstacle);
+            }
+        }
         let own = cx.log_id.and_then(|log_id| self.copy.saved_version(log_id));
         let has_confirmed = |node, version| match node == host.me.get() {
             true => own >= Some(version),
@@ -103,9 +151,14 @@ impl Access {
     }
 
     /// On the leader, returns the next registry command to propose, with a description for operators.
-    pub(crate) fn next_command(&mut self, host: &Host, cx: &Context, now: Now) -> Option<(Command, String)> {
-        let (change, why) =
-            self.requests.next_change().or_else(|| self.departures.next_change(&Group::new(host, cx, now)))?;
+    pub(crate) fn next_command(&mut self, host: &Host, cx: &mut Context, now: Now) -> Option<(Command, String)> {
+        let requester = cx.state.access.authority().and_then(|open| self.requests.rotation_requester(open.generation));
+        // The rotation comes first, so that requests with a forged certificate cannot delay it.
+        let own = self.signing.as_mut().and_then(|signing| signing.next_change(host, cx, now, requester));
+        let (change, why) = own
+            .or_else(|| self.requests.next_change())
+            .or_else(|| self.departures.next_change(&Group::new(host, cx, now)))
+            .or_else(|| self.signing.as_mut()?.next_enrolment())?;
         Some((Command::Access(Box::new(change)), why))
     }
 }

@@ -131,6 +131,10 @@ impl Requests {
                 self.next.get_or_insert((self.all.len(), change, why));
                 return None;
             }
+            Verdict::Rotate => {
+                pending.is_proposed = true;
+                return None;
+            }
             Verdict::TransferFirst => {
                 pending.has_transferred = true;
                 cx.signal(Signal::Transfer(Transfer::Operator));
@@ -146,6 +150,19 @@ impl Requests {
         let has_responded = |voter: &&NodeId| **voter == host.me || group.has_responded_since(**voter, pending.since);
         pending.waiting_for = "the voters to respond".into();
         (voters.iter().filter(has_responded).count() > voters.len() / 2).then_some(result)
+    }
+
+    /// Returns the name of a caller that waits for the rotation of the authority with this generation.
+    pub(super) fn rotation_requester(&self, generation: u32) -> Option<&str> {
+        let request = AccessRequest::Rotate { generation };
+        self.all.iter().find(|it| it.is_proposed && it.request == request).map(|it| it.caller.as_str())
+    }
+
+    /// Records what the requests for a rotation wait for.
+    pub(super) fn explain_rotation(&mut self, obstacle: &str) {
+        for pending in self.all.iter_mut().filter(|it| matches!(it.request, AccessRequest::Rotate { .. })) {
+            obstacle.clone_into(&mut pending.waiting_for);
+        }
     }
 
     /// Returns the change to propose next, with a description for operators.

@@ -4,7 +4,7 @@ use super::revocation;
 use super::verdict::{Pending, Verdict, change, rejected, unix_time};
 use crate::access::{AccessRequest, AccessResponse, AuthorityInfo, Grant, ListPage, NewToken, RowKey};
 use crate::limits::printable;
-use crate::machine::access::{AccessCommand, Row};
+use crate::machine::access::{AccessCommand, Rejection, Row};
 use crate::node::group::Group;
 use std::collections::BTreeSet;
 
@@ -21,6 +21,7 @@ pub(super) fn validate(group: &Group<'_>, pending: &Pending) -> Verdict {
         &AccessRequest::SetShare(percent) => set_share(group, pending, percent),
         AccessRequest::CreateToken(token) => create_token(group, pending, token),
         AccessRequest::Revoke(target) => revocation::revoke(group, pending, target),
+        AccessRequest::Rotate { generation } => rotate(group, *generation),
         AccessRequest::Grant(it) => grant(group, pending, AccessCommand::Grant(it.clone()), describe("granting", it)),
         AccessRequest::RemoveGrant(it) => {
             grant(group, pending, AccessCommand::RemoveGrant(it.clone()), describe("withdrawing from", it))
@@ -57,6 +58,15 @@ pub(super) fn authority(group: &Group<'_>) -> Option<AuthorityInfo> {
         holders: names(&|_| true),
         departed_holders: names(&|node| registry.node(node).is_none()),
     })
+}
+
+fn rotate(group: &Group<'_>, generation: u32) -> Verdict {
+    match authority(group) {
+        None => Verdict::Refused(rejected(&Rejection::OutsideAuthority)),
+        Some(open) if open.generation < generation => Verdict::Refused(rejected(&Rejection::OtherAuthority)),
+        Some(open) if open.generation == generation => Verdict::Rotate,
+        open => Verdict::Applied(AccessResponse::Authority(open)),
+    }
 }
 
 fn create_token(group: &Group<'_>, pending: &Pending, token: &NewToken) -> Verdict {

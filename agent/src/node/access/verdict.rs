@@ -37,6 +37,8 @@ pub(super) enum Verdict {
     Refused(Failure),
     /// This change must be proposed. The string describes it for operators.
     Write(AccessChange, String),
+    /// The open authority must be rotated.
+    Rotate,
     /// Leadership must be transferred to another voter first.
     TransferFirst,
     /// The string completes the phrase "waiting for".

@@ -22,6 +22,9 @@ pub(super) fn removal(group: &Group<'_>, known: &mut Option<(NodeId, Mono)>) -> 
         |n: &NodeId| registry.has_departed(n.get()) || has_failed(n.get()) && mutant!(RemovedByGossip);
     let leaving = before.iter().chain(learners).copied().find(must_be_removed)?;
     let (voters, learners) = group.without_or_replaced(leaving)?;
+    if group.leading.signing_key.is_last_source(leaving, &voters) {
+        return None;
+    }
     let since = known.filter(|(same, _)| *same == leaving).map_or(group.now.mono, |(_, since)| since);
     *known = Some((leaving, since));
     // A smaller set of voters tolerates fewer failures, so a majority of the remaining voters must be up right now.

@@ -200,7 +200,7 @@ fn required_level(request: &LeaderRequest) -> Option<u32> {
         LeaderRequest::Keys(request) => Some(level_for(request.writer(), LEVEL_KEYS)),
         LeaderRequest::Workers(WorkerRequest::Heartbeat { client, .. }) => Some(level_for(client, LEVEL_TOPICS)),
         LeaderRequest::Topics(_) | LeaderRequest::Workers(_) => Some(LEVEL_TOPICS),
-        LeaderRequest::Access(_) => Some(LEVEL_ACCESS),
+        LeaderRequest::Access(_) | LeaderRequest::Enrol(_) => Some(LEVEL_ACCESS),
         LeaderRequest::Producers(lookup) => Some(level_for(&lookup.who, LEVEL_PROGRESS)),
         LeaderRequest::Machine(request) => Some(State::machine_level(request.machine).unwrap_or(u32::MAX)),
         _ => None,

@@ -171,7 +171,8 @@ impl OpenShard {
             | PeerMessage::News(_)
             | PeerMessage::Shard { .. }
             | PeerMessage::Shards(_)
-            | PeerMessage::Access(_) => {}
+            | PeerMessage::Access(_)
+            | PeerMessage::SigningKey(_) => {}
         }
     }
 

@@ -1,12 +1,15 @@
 //! Enforces and stores the access table that the node provides.
 
 pub(super) mod api_token;
+pub(super) mod enrolment;
 pub(super) mod policy;
+pub(super) mod signer;
+pub(super) mod signing_key;
 
 use super::data_dir::access_file;
 use super::disk::Disk;
 use crate::machine::access::AccessTable;
-use crate::node::{AccessInput, AccessOutput, Input};
+use crate::node::{AccessInput, AccessOutput, Input, SigningInput, SigningKey};
 use quorate_transport::Endpoint;
 use std::path::PathBuf;
 use tokio::sync::{mpsc, watch};
@@ -34,6 +37,11 @@ impl Access {
     pub(super) fn publish(&self, table: AccessTable) {
         self.endpoint.set_policy(policy::of(&table));
         self.table.send_replace(Some(table));
+    }
+
+    pub(super) fn save_signing_keys(&self, keys: Vec<SigningKey>, disk: &Disk, inputs: &mpsc::UnboundedSender<Input>) {
+        let (data, inputs) = (self.data.clone(), inputs.clone());
+        disk.run_in_order(move || drop(inputs.send(Input::Signing(SigningInput::Saved(signer::save(&data, &keys))))));
     }
 
     pub(super) fn execute(&self, output: AccessOutput, disk: &Disk, inputs: &mpsc::UnboundedSender<Input>) {

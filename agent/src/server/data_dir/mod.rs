@@ -5,6 +5,7 @@
 //! DATA/node.key         Ed25519 in PKCS#8, 0600; its hash is the node id, so losing it makes a new node
 //! DATA/node.key.copy    a second copy, so that a bad sector does not destroy the node's identity
 //! DATA/quic.key         40 random bytes, 0600: stateless-reset key and connection-id key
+//! DATA/ca.key           0600: on voters, the signing key of the cluster's own authority
 //! DATA/formation        this node's promises in the bootstrap protocol, encoded by `bootstrap::Record`
 //! DATA/peers.json       cache of the last known peer addresses, with a checksum
 //! DATA/log/             the write-ahead log

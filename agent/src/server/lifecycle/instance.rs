@@ -9,7 +9,7 @@ use crate::bootstrap::{Keys, Record};
 use crate::config::{AgentOptions, GossipProfile};
 use crate::machine::settings::Settings;
 use crate::node::{self, AccessFile, Formation, ShardBoot};
-use crate::server::access::{Access, policy};
+use crate::server::access::{Access, policy, signer, signing_key};
 use crate::server::data_dir::DataDir;
 use crate::server::data_dir::catalog_file::CatalogStore;
 use crate::server::data_dir::shard_folders::ShardFolders;
@@ -202,6 +202,8 @@ impl RunningAgent {
         };
         let restored = persisted.restore(persisted_state, node_options, clock.now());
         let (mut node, writer, reader) = restored.map_err(|e| Error::Options(e.to_string()))?;
+        let signing = signer::boot(data.path(), &options.certs, &identity);
+        node.handle(clock.now(), node::Input::Signing(node::SigningInput::Start(Box::new(signing))));
         if let Some(table) = node.access_table() {
             access.publish(table.clone());
         }
@@ -429,6 +431,7 @@ async fn announce_settled(mut context: Context, handlers: DispatchHandle) {
 fn archive_data(data: DataDir) -> Result<(), Error> {
     let format = format_description!("[year][month][day]T[hour][minute][second]Z");
     let time = time::OffsetDateTime::now_utc().format(&format).unwrap_or_else(|_| "unknown".into());
+    signing_key::remove(data.path())?;
     let archive = data.archive(&time)?;
     tracing::info!("the agent has left the cluster; its data was moved to {}", archive.display());
     Ok(())

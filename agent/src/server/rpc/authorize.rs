@@ -60,6 +60,7 @@ pub(super) fn authorize(caller: &Caller, request: &Request) -> Result<(), Failur
                 AccessRequest::List { .. }
                 | AccessRequest::CreateToken(_)
                 | AccessRequest::Revoke(_)
+                | AccessRequest::Rotate { .. }
                 | AccessRequest::Grant(_)
                 | AccessRequest::RemoveGrant(_)
                 | AccessRequest::Share

@@ -56,6 +56,8 @@ pub(crate) enum Transfer {
     Preferred,
     /// The leader's replica of a shard moves to another agent.
     Moving,
+    /// The leader cannot obtain the signing key, which another voter has.
+    SigningKey,
 }
 
 /// A notification from one component of the node to others. `Node` dispatches it, because components never call each

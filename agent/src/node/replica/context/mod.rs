@@ -140,6 +140,24 @@ pub(crate) struct LeaderState {
     pub(crate) not_admitted: BTreeMap<u64, String>,
     /// The members that requested entries to repair their own log, with the time of the last request.
     pub(crate) damaged: BTreeMap<u64, Mono>,
+    /// Written by `access`.
+    pub(crate) signing_key: KeyCopies,
+}
+
+/// The agents that have the signing key of the cluster's own authority. Both sets are empty with an outside authority.
+#[derive(Debug, Default)]
+pub(crate) struct KeyCopies {
+    /// The agents that have confirmed that they have stored it.
+    pub(crate) stored: BTreeSet<u64>,
+    /// These, and the connected holders that have not reported yet.
+    pub(crate) possible: BTreeSet<u64>,
+}
+
+impl KeyCopies {
+    /// Returns whether `leaving` may have the key while none of the `remaining` voters is known to have it.
+    pub(crate) fn is_last_source(&self, leaving: NodeId, remaining: &BTreeSet<NodeId>) -> bool {
+        self.possible.contains(&leaving.get()) && !remaining.iter().any(|voter| self.stored.contains(&voter.get()))
+    }
 }
 
 /// The leader's own state about leases.

@@ -36,6 +36,7 @@ impl Transfer {
             Self::Flaps => "this agent has failed too often",
             Self::Upgrade => "most voters run a newer version",
             Self::Preferred => "it is the preferred leader",
+            Self::SigningKey => "this agent does not have the signing key",
             Self::Moving => "this replica moves to another agent",
         }
     }

@@ -1,0 +1,83 @@
+//! The two frames of the ALPN `quorate-join/1`, with which an agent or a client obtains or renews its certificate.
+//!
+//! ```text
+//! request    u8 version (1), then `EnrolRequest` as MessagePack with field names
+//! response   u8 version (1), then `Result<Enrolled, Failure>` as MessagePack with field names
+//! ```
+//!
+//! The request names no credential. The handshake has proven a key: that of a join token, or the requester's present
+//! key. The access table says whom that key belongs to.
+//!
+//! Repeating a request with the same new key is safe, and costs no further use of a token. The code of a failure says
+//! whether a repetition can succeed:
+//!
+//! | code | meaning |
+//! |---|---|
+//! | `NoQuorum`, `Unknown`, `Busy`, `Unavailable`, `NoSpace` | temporary: repeat the request, also at another agent |
+//! | `Conflict` | the name belongs to an agent that is alive, or has not been silent for long enough |
+//! | `NotAuthorised` | the token or key is unknown, expired, used up, revoked or already renewed |
+//! | `Invalid`, `Refused` | the request is malformed, or the cluster cannot grant it |
+
+use crate::api::Failure;
+use crate::codec::{Malformed, decode, encode_named};
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+const VERSION: u8 = 1;
+/// The maximum size of a request frame. A CSR for an RSA key of 8,192 bits has less than 3 KiB.
+const REQUEST_BYTES_MAX: usize = 4 << 10;
+/// The maximum size of a response frame. Six certificates in PEM have less than 6 KiB.
+const RESPONSE_BYTES_MAX: usize = 16 << 10;
+
+/// A request for a certificate.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EnrolRequest {
+    /// A PKCS #10 request for the new key, in DER. Only its public key is used.
+    #[serde(with = "serde_bytes")]
+    pub csr: Vec<u8>,
+    /// The requester's name if it is an agent, and `None` if it is a client.
+    pub agent_name: Option<String>,
+}
+
+/// An issued certificate, as the contents of the requester's files.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Enrolled {
+    /// `cert.pem`: the new certificate, followed by the last four links between authorities, newest first.
+    pub cert_pem: String,
+    /// `ca.pem`: the certificate of the authority that has signed it.
+    pub ca_pem: String,
+}
+
+/// Encodes a request frame.
+#[must_use]
+pub fn encode_request(request: &EnrolRequest) -> Bytes {
+    encode_frame(request)
+}
+
+/// Decodes a request frame.
+pub fn decode_request(frame: &[u8]) -> Result<EnrolRequest, Malformed> {
+    decode_frame(frame, REQUEST_BYTES_MAX, "enrolment request")
+}
+
+/// Encodes a response frame.
+#[must_use]
+pub fn encode_response(response: &Result<Enrolled, Failure>) -> Bytes {
+    encode_frame(response)
+}
+
+/// Decodes a response frame.
+pub fn decode_response(frame: &[u8]) -> Result<Result<Enrolled, Failure>, Malformed> {
+    decode_frame(frame, RESPONSE_BYTES_MAX, "enrolment response")
+}
+
+fn encode_frame<T: Serialize>(body: &T) -> Bytes {
+    [&[VERSION], &encode_named(body)[..]].concat().into()
+}
+
+fn decode_frame<T: DeserializeOwned>(frame: &[u8], bytes_max: usize, what: &'static str) -> Result<T, Malformed> {
+    match frame.split_first() {
+        Some((&VERSION, body)) if frame.len() <= bytes_max => decode(body, what),
+        _ => Err(Malformed(what)),
+    }
+}
