@@ -2,6 +2,7 @@
 //!
 //! It contains no cluster logic. A command either acts as a client or passes options to the server.
 
+mod access;
 mod agent;
 mod append;
 #[cfg(unix)]
@@ -101,8 +102,9 @@ use tools::torture;
 use tools::{bench, demo};
 
 const AFTER_HELP: &str = "Flags have environment variables: --addr is QUORATE_ADDR, --log-format is QUORATE_LOG_FORMAT.
-These have none: --yes, --topic, --shard, --verify of backup, the flags of service, --type, --header and
---correlation of tail, --key of export, --key-separator, and the flags of kv and lock except --store.
+These have none: --yes, --topic, --shard, --verify of backup, the flags of service, token, revoke and grant,
+--type, --header and --correlation of tail, --key of export, --key-separator, and the flags of kv and lock
+except --store.
 Without --addr a command asks an agent that you run on this machine.
 
 Exit codes:
@@ -205,6 +207,19 @@ enum Command {
     /// Show or change the settings of the autopilot, and show why each agent has its role
     #[command(subcommand)]
     Autopilot(autopilot::AutopilotCommand),
+    /// Create a token for a new agent or client, or for HTTP
+    #[command(subcommand)]
+    Token(access::token::TokenCommand),
+    /// Revoke a name, a key or a token permanently, and close its connections
+    Revoke(access::revoke::RevokeArgs),
+    /// Give a team access to streams, keys, consumers or locks of others, or remove that access
+    Grant(access::grant::GrantArgs),
+    /// List keys, tokens, revocations and grants
+    #[command(subcommand)]
+    Access(access::list::AccessCommand),
+    /// Show or rotate the cluster's own certificate authority
+    #[command(subcommand)]
+    Ca(access::authority::CaCommand),
     /// Back up all records of a running cluster to a file, or verify a backup
     Backup(backup::BackupArgs),
     /// Create a data directory for a new cluster from a backup
@@ -344,6 +359,11 @@ fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
                 Command::Promote(args) => promote::run(&global, &args, true, ui).await,
                 Command::Demote(args) => promote::run(&global, &args, false, ui).await,
                 Command::Autopilot(command) => autopilot::run(&global, command, ui).await,
+                Command::Token(command) => access::token::run(&global, &command, ui).await,
+                Command::Revoke(args) => access::revoke::run(&global, &args, ui).await,
+                Command::Grant(args) => access::grant::run(&global, &args, ui).await,
+                Command::Access(command) => access::list::run(&global, &command, ui).await,
+                Command::Ca(command) => access::authority::run(&global, &command, ui).await,
                 #[cfg(unix)]
                 Command::Torture(_) | Command::Lock(_) => Ok(()),
                 Command::Agent(_)
@@ -428,7 +448,7 @@ mod tests {
     /// for `append`, and they must not also filter the output of `tail`. Of the flags of `kv` and `lock`, only `--store`
     /// has a variable: a time to live or a prefix that was exported for one command must not delete keys in another.
     /// `--topic` and `--shard` have none, because they choose what is deleted, and neither have the flags that choose what
-    /// is recovered or restored.
+    /// is recovered or restored, or who gets or loses access.
     #[test]
     fn flag_environment_variables_are_named_after_flags() {
         fn walk(command: &clap::Command) {
@@ -440,6 +460,7 @@ mod tests {
                 };
                 if ["topic", "shard", "key-separator"].contains(&long)
                     || [("export", "key"), ("backup", "all")].contains(&(command.get_name(), long))
+                    || ["revoke", "grant"].contains(&command.get_name())
                     || ["recover", "restore"].contains(&command.get_name()) && !["data", "confirm"].contains(&long)
                 {
                     assert_eq!(arg.get_env(), None, "--{long} of {}", command.get_name());
@@ -451,7 +472,7 @@ mod tests {
                     command.get_name() == "tail" && ["type", "header", "correlation"].contains(&long);
                 assert_eq!(found, (!is_append_variable).then_some(variable), "--{long} of {}", command.get_name());
             }
-            let is_exempt = |command: &clap::Command| ["service", "kv", "lock"].contains(&command.get_name());
+            let is_exempt = |command: &clap::Command| ["service", "kv", "lock", "token"].contains(&command.get_name());
             command.get_subcommands().filter(|command| !is_exempt(command)).for_each(walk);
         }
         let root = Cli::command();
@@ -504,6 +525,11 @@ mod tests {
                 "promote",
                 "demote",
                 "autopilot",
+                "token",
+                "revoke",
+                "grant",
+                "access",
+                "ca",
                 "backup",
                 "restore",
                 "export",

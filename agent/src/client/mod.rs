@@ -115,6 +115,7 @@ mod source;
 mod streams;
 mod tail;
 mod tail_connections;
+mod token;
 mod topic;
 mod write_session;
 
@@ -141,6 +142,7 @@ pub use kv::{KeyWatch, Kv, ListBuilder, PutBuilder, Txn};
 pub use lock::{Lock, LockBuilder};
 pub(crate) use nonce::new_nonce;
 pub use tail::Tail;
+pub use token::{CreatedToken, JoinTokenOptions};
 #[cfg(feature = "cli")]
 pub(crate) use topic::InputRoute;
 pub use topic::{

@@ -1,0 +1,53 @@
+//! `quorate ca`: shows or rotates the cluster's own certificate authority.
+
+use crate::access::AuthorityInfo;
+use crate::cli::Global;
+use crate::cli::find::{self, AgentTarget};
+use crate::cli::output::{CliError, Exit, Ui};
+use crate::client::Client;
+use crate::limits::printable;
+use clap::Subcommand;
+use serde::Serialize;
+
+/// Subcommands of `quorate ca`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum CaCommand {
+    /// Print the certificate of the authority (ca.pem), and name the agents that hold its key
+    Show,
+}
+
+#[derive(Serialize)]
+struct AuthorityObject<'a> {
+    v: u32,
+    pem: &'a str,
+    generation: u32,
+    holders: &'a [String],
+}
+
+pub(crate) async fn run(global: &Global, command: &CaCommand, ui: &Ui) -> Result<(), CliError> {
+    let client = find::client(global, AgentTarget::Any)?;
+    let authority = match command {
+        CaCommand::Show => read(&client).await,
+    };
+    client.close().await;
+    let AuthorityInfo { generation, certificate, holders, departed_holders } = authority?;
+    let pem = quorate_certs::certificates_to_pem(&[certificate]);
+    if ui.is_json() {
+        return ui.json(&AuthorityObject { v: 1, pem: &pem, generation, holders: &holders });
+    }
+    let summary = format!("generation {generation}; its key is held by {}", printable(&holders.join(", ")));
+    ui.data(pem.as_bytes())?;
+    ui.note(&summary);
+    if !departed_holders.is_empty() {
+        let names = printable(&departed_holders.join(", "));
+        ui.note(&format!("no longer members: {names}; replace the key with `quorate ca rotate`"));
+    }
+    Ok(())
+}
+
+async fn read(client: &Client) -> Result<AuthorityInfo, CliError> {
+    client.authority().await.map_err(|error| find::error(error, false))?.ok_or_else(|| {
+        let what = "this cluster has an outside certificate authority (it was not created with `agent --init`)";
+        CliError::new(Exit::Refused, what, "manage its certificates with `quorate certs`")
+    })
+}

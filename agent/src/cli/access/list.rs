@@ -1,0 +1,42 @@
+//! `quorate access list`: shows the keys, tokens, revocations and grants of the cluster.
+
+use super::rows::{CredentialObject, GrantObject, credentials_table, grants_table};
+use crate::cli::Global;
+use crate::cli::find::{self, AgentTarget};
+use crate::cli::output::{CliError, Ui};
+use clap::Subcommand;
+use serde::Serialize;
+
+/// Subcommands of `quorate access`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum AccessCommand {
+    /// List the keys and tokens that the cluster has issued or revoked, and the grants of teams
+    List,
+}
+
+#[derive(Serialize)]
+struct ListObject<'a> {
+    v: u32,
+    grants: Vec<GrantObject<'a>>,
+    credentials: Vec<CredentialObject<'a>>,
+}
+
+pub(crate) async fn run(global: &Global, AccessCommand::List: &AccessCommand, ui: &Ui) -> Result<(), CliError> {
+    let client = find::client(global, AgentTarget::Any)?;
+    let listed = client.access_list().await;
+    client.close().await;
+    let listed = listed.map_err(|error| find::error(error, false))?;
+    let grants: Vec<_> = listed.grants.iter().map(GrantObject::of).collect();
+    let credentials = CredentialObject::sorted(&listed.credentials);
+    if ui.is_json() {
+        return ui.json(&ListObject { v: 1, grants, credentials });
+    }
+    let credentials = (!credentials.is_empty()).then(|| credentials_table(&credentials));
+    let grants = (!grants.is_empty()).then(|| grants_table(&grants));
+    let tables: Vec<String> = credentials.into_iter().chain(grants).collect();
+    if tables.is_empty() {
+        ui.note("there are no tokens, revocations or grants; certificates of an outside authority are not listed");
+        return Ok(());
+    }
+    ui.line(&tables.join("\n\n"))
+}
