@@ -27,16 +27,23 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum number of shards that one progress report describes.
 const DESCRIBED_MAX: usize = 3;
 
+/// Returns what an agent needs to join again after its departure.
+pub(super) fn join_flags(is_revoked: bool) -> &'static str {
+    if is_revoked { "--join HOST:PORT and a token from `quorate token create agent`" } else { "--join HOST:PORT" }
+}
+
 /// Runs `request`, the departure of the agent `name`, or without a name that of the agent that the flags select.
-/// `request` gets the global options with the timeout to use.
+/// `request` gets the global options with the timeout to use. Also returns whether the departure revokes the agent's
+/// certificate, which it does in a cluster with its own authority.
 pub(super) async fn depart<T>(
     global: &Global,
     ui: &Ui,
     name: Option<&str>,
     request: impl AsyncFnOnce(&Global) -> Result<T, CliError>,
-) -> Result<T, CliError> {
+) -> Result<(T, bool), CliError> {
     let (started, target) = (Instant::now(), if name.is_some() { AgentTarget::Any } else { AgentTarget::One });
     let client = find::client(global, target)?;
+    let is_revoked = find::route(global, target)?.identity.renews_at().is_some();
     let holder = Holder::find(global, &client, name).await;
     client.close().await;
     let timeout = match &holder {
@@ -45,7 +52,7 @@ pub(super) async fn depart<T>(
         _ => global.timeout.saturating_sub(started.elapsed()).max(TIMEOUT_MIN.min(global.timeout)),
     };
     let global = Global { timeout, ..global.clone() };
-    let Some(holder) = holder else { return request(&global).await };
+    let Some(holder) = holder else { return Ok((request(&global).await?, is_revoked)) };
     let result = tokio::select! {
         result = request(&global) => result,
         () = holder.report_progress(ui) => unreachable!("it reports until it is dropped"),
@@ -54,7 +61,7 @@ pub(super) async fn depart<T>(
         holder.warn_about_short_shards(ui).await;
     }
     holder.client.close().await;
-    result.map_err(|error| holder.explain(error))
+    Ok((result.map_err(|error| holder.explain(error))?, is_revoked))
 }
 
 /// A departing agent that holds replicas of shards.

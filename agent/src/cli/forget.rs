@@ -6,7 +6,7 @@ use super::Global;
 use super::departure::depart;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
-use super::remove::rejoin_hint;
+use super::remove::note_removal;
 use crate::limits::{check_name, printable};
 use clap::Args;
 use serde::Serialize;
@@ -37,14 +37,13 @@ pub(crate) async fn run(global: &Global, args: &ForgetArgs, ui: &Ui) -> Result<(
         client.close().await;
         nodes.map_err(find::idempotent_error)
     };
-    let nodes = depart(global, ui, Some(name), request).await?;
+    let (nodes, is_revoked) = depart(global, ui, Some(name), request).await?;
     if ui.is_json() {
         let nodes = nodes.iter().map(|node| format!("{node:016x}")).collect();
-        ui.json(&ForgottenObject { v: 1, forgotten: name, nodes, certificate_revoked: false })?;
+        ui.json(&ForgottenObject { v: 1, forgotten: name, nodes, certificate_revoked: is_revoked })?;
     } else {
         ui.line(&format!("{} is forgotten", printable(name)))?;
     }
-    ui.note("this is final: the cluster refuses its old data directory; its certificate stays valid");
-    ui.note(&rejoin_hint(&printable(name)));
+    note_removal(name, is_revoked, ui);
     Ok(())
 }

@@ -3,7 +3,7 @@
 //! If several agents run on this machine, the operator must name one.
 
 use super::Global;
-use super::departure::depart;
+use super::departure::{depart, join_flags};
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Ui};
 use serde::Serialize;
@@ -12,6 +12,8 @@ use serde::Serialize;
 struct LeftObject {
     v: u32,
     left: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    certificate_revoked: bool,
 }
 
 /// Asks the agent to leave and waits until its removal is committed.
@@ -22,13 +24,14 @@ pub(crate) async fn run(global: &Global, ui: &Ui) -> Result<(), CliError> {
         client.close().await;
         left.map_err(find::idempotent_error)
     };
-    depart(global, ui, None, request).await?;
+    let ((), is_revoked) = depart(global, ui, None, request).await?;
     if ui.is_json() {
-        ui.json(&LeftObject { v: 1, left: true })?;
+        ui.json(&LeftObject { v: 1, left: true, certificate_revoked: is_revoked })?;
     } else {
         ui.line("left")?;
     }
     ui.note("this is final: the agent is removed; it moves its data into left-TIME in its data directory, and stops");
-    ui.note("to let it join again, start it with --join HOST:PORT: it joins as a new node, under the same name");
+    let flags = join_flags(is_revoked);
+    ui.note(&format!("to let it join again, start it with {flags}: it joins as a new node, under the same name"));
     Ok(())
 }

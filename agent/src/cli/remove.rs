@@ -3,7 +3,7 @@
 //! The agent's data directory is left untouched, so that the operator can inspect it.
 
 use super::Global;
-use super::departure::depart;
+use super::departure::{depart, join_flags};
 use super::operate::{operate, tolerance};
 use super::output::{CliError, Ui};
 use crate::client::Verb;
@@ -37,11 +37,17 @@ struct RemoveObject<'a> {
     certificate_revoked: bool,
 }
 
-/// Returns the hint on how to rejoin an agent whose data directory the cluster now rejects.
-pub(super) fn rejoin_hint(name: &str) -> String {
-    format!(
-        "to let {name} join again, stop it, move its data directory away (`mv DATA DATA.old`) and start it with --join HOST:PORT: it joins as a new node, under the same name"
-    )
+/// Prints what the removal of the agent `name` means for its data directory and its certificate, and how it can rejoin.
+pub(super) fn note_removal(name: &str, is_revoked: bool, ui: &Ui) {
+    let (name, flags) = (printable(name), join_flags(is_revoked));
+    let certificate = match is_revoked {
+        true => "is revoked".into(),
+        false => format!("stays valid, unless you run `quorate revoke {name}`"),
+    };
+    ui.note(&format!("this is final: the cluster refuses its old data directory; its certificate {certificate}"));
+    ui.note(&format!(
+        "to let {name} join again, stop it, move its data directory away (`mv DATA DATA.old`) and start it with {flags}: it joins as a new node, under the same name"
+    ));
 }
 
 /// Requests the removal and waits until it is committed.
@@ -49,7 +55,7 @@ pub(crate) async fn run(global: &Global, args: &RemoveArgs, ui: &Ui) -> Result<(
     let verb = Verb::Remove { replace_with: args.replace_with.clone() };
     let others: Vec<&str> = args.replace_with.as_deref().into_iter().collect();
     let request = async |global: &Global| operate(global, ui, &args.name, verb, &others).await;
-    let done = depart(global, ui, Some(&args.name), request).await?;
+    let (done, is_revoked) = depart(global, ui, Some(&args.name), request).await?;
     // If the removal request is a repeat, the response does not name the replacement voter. In that case, report the
     // `--replace-with` agent if it is now a voter.
     let successor = done
@@ -68,7 +74,7 @@ pub(crate) async fn run(global: &Global, args: &RemoveArgs, ui: &Ui) -> Result<(
             voters: &done.voters,
             tolerates: done.tolerates,
             ms: done.ms,
-            certificate_revoked: false,
+            certificate_revoked: is_revoked,
         })?;
     } else {
         let summary = if done.changed {
@@ -80,7 +86,6 @@ pub(crate) async fn run(global: &Global, args: &RemoveArgs, ui: &Ui) -> Result<(
             successor.map(|successor| format!(", {} votes in its place", printable(successor))).unwrap_or_default();
         ui.line(&format!("{summary}{successor}; {}", tolerance(&done)))?;
     }
-    ui.note("this is final: the cluster refuses its old data directory; its certificate stays valid");
-    ui.note(&rejoin_hint(&name));
+    note_removal(&done.name, is_revoked, ui);
     Ok(())
 }

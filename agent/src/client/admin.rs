@@ -128,7 +128,7 @@ impl Client {
     /// Permanently removes (forgets) the failed agent `name`. Returns the ids of all nodes that were ever forgotten
     /// under that name. A node is one data directory, so a name can belong to several nodes over time.
     ///
-    /// The agent's certificate remains valid, so the agent may rejoin as a new node.
+    /// The agent may rejoin as a new node. Its certificate is revoked if the cluster has its own authority.
     ///
     /// # Cancel safety
     /// If the future is dropped, the agent may still be forgotten.
