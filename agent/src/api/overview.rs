@@ -29,6 +29,9 @@ pub struct Overview {
     pub fsync: Histogram,
     /// The expiry time of the agent's certificate, in seconds since the Unix epoch.
     pub certificate_ends: Option<i64>,
+    /// Whether the certificate should have been renewed, if the agent renews it. It stays in the agent's process.
+    #[serde(skip)]
+    pub(crate) is_renewal_overdue: Option<bool>,
     /// The metrics of keys and locks. They stay in the agent's process, because older clients reject further fields.
     #[serde(skip)]
     pub(crate) keys: KeyMetrics,
@@ -120,6 +123,7 @@ impl Overview {
             total,
             fsync,
             certificate_ends: None,
+            is_renewal_overdue: None,
             keys,
             pins: None,
             shards: Vec::new(),

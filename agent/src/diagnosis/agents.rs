@@ -267,7 +267,7 @@ pub(super) fn add_reported_problems(view: &CaseView<'_>, out: &mut Vec<Finding>)
             || is_bootstrapping
             || is_gone
             || detected.contains(&cause) && cause != Cause::Reported
-            || !texts.insert(&problem.text)
+            || !texts.insert(&problem.text) && cause != Cause::AccessTableMissing
         {
             continue;
         }
@@ -287,6 +287,8 @@ pub(super) fn add_reported_problems(view: &CaseView<'_>, out: &mut Vec<Finding>)
                 | Cause::KeysFrozen
                 | Cause::ReplicaDiverged
                 | Cause::PinBlocksRetention
+                | Cause::HolderDeparted
+                | Cause::KeyReused
         );
         let about = if is_common { "log" } else { &diagnostics.name };
         // The problem text says "this agent", so prefix it with the reporter's name.
@@ -310,6 +312,16 @@ pub(super) fn add_reported_problems(view: &CaseView<'_>, out: &mut Vec<Finding>)
                 Cause::PinBlocksRetention => finding
                     .next("start a replica of that machine, or the program that owns the pin")
                     .next("if it is no longer needed: `quorate machine drop NAME` or `quorate log unpin NAME`"),
+                Cause::HolderDeparted => finding.next("replace the signing key: `quorate ca rotate`"),
+                Cause::KeyReused => {
+                    finding.next("revoke the name, and give each copy a new token: `quorate revoke NAME`")
+                }
+                Cause::RenewalOverdue => {
+                    finding.next(format!("read the log of {about}: it says why the renewal fails"))
+                }
+                Cause::AccessTableMissing => {
+                    finding.next(format!("check that {about} reaches a leader: `quorate status`"))
+                }
                 Cause::RecordsOverdue => finding.next("if the clocks are wrong, stop it: `quorate log keep --off`"),
                 _ => finding,
             }

@@ -195,6 +195,16 @@ causes! {
     ShardUnderReplicated = 178, Warning, "a shard has too few replicas";
     /// A data directory has the folder of a shard that its catalog does not list.
     UnknownFolder = 174, Warning, "the folder of a shard is not in the catalog";
+    /// A certificate was revoked.
+    CertificateRevoked = 184, Critical, "a certificate was revoked";
+    /// An agent has no valid copy of the access table.
+    AccessTableMissing = 183, Error, "an agent has no access table";
+    /// A second renewal of one key was attempted.
+    KeyReused = 181, Warning, "a key was copied";
+    /// An agent has not renewed its certificate in time.
+    RenewalOverdue = 182, Warning, "the renewal of a certificate is overdue";
+    /// An agent that received the signing key is no longer a member.
+    HolderDeparted = 180, Warning, "a former member may still have the signing key";
     /// The agent reports a problem that has no dedicated code.
     Reported = 190, Warning, "an agent reports a problem";
 }

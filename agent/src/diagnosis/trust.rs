@@ -23,9 +23,8 @@ pub(super) fn cause_of(detail: &str) -> Option<Cause> {
         "clocks_differ" => Cause::ClockOff,
         "other_authority" => Cause::OtherAuthority,
         "other_cluster" | "cluster_mismatch" => Cause::OtherCluster,
-        "no_certificate" | "wrong_role" | "nameless" | "revoked" | "authority_dates" | "broken" => {
-            Cause::CertificateUnusable
-        }
+        "revoked" => Cause::CertificateRevoked,
+        "no_certificate" | "wrong_role" | "nameless" | "authority_dates" | "broken" => Cause::CertificateUnusable,
         unfit if unfit.starts_with("unfit_") => Cause::CertificateUnusable,
         _ => return None,
     })
@@ -49,7 +48,8 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
     }
     if let Some(local) = view.case.local.as_ref() {
         let name = local.name.clone().unwrap_or_else(|| local.data.clone());
-        if let Some(certificate) = &local.certificate {
+        // An agent that renews its certificate does so when it starts, even after the expiry.
+        if let Some(certificate) = local.certificate.as_ref().filter(|it| !is_managed(&it.dir) || now < it.not_before) {
             check_validity_period(&name, local.node, certificate, now, true, out);
             check_expires_soon(&name, certificate, now, &[], out);
         }
@@ -64,6 +64,11 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
         check_connections(view, diagnostics, out);
     }
     check_probes(view, out);
+}
+
+/// Returns whether the certificate directory `dir` is `DATA/identity`, whose files the agent renews by itself.
+fn is_managed(dir: &str) -> bool {
+    std::path::Path::new(dir).ends_with("identity")
 }
 
 fn is_own(view: &CaseView<'_>, diagnostics: &AgentDiagnostics) -> bool {
@@ -115,7 +120,8 @@ fn check_expires_soon(
     let reported = reported.iter().find(|problem| problem.code == code);
     let lifetime = own.not_after.saturating_sub(own.not_before);
     let warns_from = own.not_after.saturating_sub(EXPIRY_WARNING_S.min(lifetime / 3));
-    if !(own.not_before..=own.not_after).contains(&now) || (reported.is_none() && now < warns_from) {
+    let is_due = now >= warns_from && !is_managed(&own.dir);
+    if !(own.not_before..=own.not_after).contains(&now) || (reported.is_none() && !is_due) {
         return;
     }
     let left = format_duration(own.not_after.abs_diff(now).saturating_mul(1_000));
@@ -178,8 +184,8 @@ fn check_rejection(
     let is_own_certificate = match trouble.word.as_str() {
         "they_refused" => true,
         "not_trusted" => false,
-        // The peer closed the connection when this agent's certificate expired.
-        "closed" if trouble.detail == "cert_expired" => true,
+        // The peer closed the connection when this agent's certificate expired or was revoked.
+        "closed" if matches!(trouble.detail.as_str(), "cert_expired" | "revoked") => true,
         _ => return,
     };
     let me = &diagnostics.name;
@@ -240,12 +246,26 @@ fn check_probes(view: &CaseView<'_>, out: &mut Vec<Finding>) {
 }
 
 fn add_remedies(finding: Finding, cause: Cause, name: &str, dir: &str) -> Finding {
-    let dir = path(dir);
+    let (is_managed, dir) = (is_managed(dir), path(dir));
     let renew = format!("on the machine that keeps the authority: `quorate certs renew {name} --out PKI`");
     let replace = format!(
         "copy the files in PKI/{name} over those in {dir} on the machine of {name}, then run `kill -HUP PID` there (no restart is needed)"
     );
     match cause {
+        Cause::CertificateRevoked => finding
+            .next("see who revoked it: `quorate access list`")
+            .next(format!("stop {name}, or give it a new identity: `quorate explain {}`", cause.code())),
+        Cause::CertificateExpired if is_managed => {
+            finding.next(format!("{name} renews it by itself once it reaches a leader: its log says why it has not"))
+        }
+        // The agent reports the expiry of its own certificate as an overdue renewal, so this is that of the authority.
+        Cause::CertificateEndsSoon if is_managed => finding.next("replace the authority: `quorate ca rotate`"),
+        Cause::CertificateNotYetValid if is_managed => {
+            finding.next("compare the clocks: `date -u` on both machines; correct the wrong one with NTP")
+        }
+        Cause::CertificateUnusable | Cause::OtherAuthority if is_managed => finding
+            .next(format!("list the faults: `quorate certs verify {dir}`"))
+            .next("to join again, start the agent with an empty data directory and a token from `quorate token create agent`"),
         Cause::CertificateExpired | Cause::CertificateEndsSoon => {
             finding.next(renew).next(replace).next(format!("to see the certificate: `quorate certs inspect {dir}`"))
         }

@@ -485,7 +485,7 @@ impl EventLoop {
     fn respond_diagnostics(&self, mut report: Box<ClusterDiagnostics>, (replies, id, cost): (Replies, u64, usize)) {
         report.own.cluster = self.cluster.to_string();
         report.own.disk.health.scrub = self.main.disk.scrub_state();
-        self.diagnostics.fill_diagnostics(&mut report.own, &self.endpoint, &self.data);
+        self.diagnostics.fill_diagnostics(&mut report.own, &self.endpoint, &self.data, self.node.access_table());
         let permit =
             Arc::clone(&self.diagnostics_fanouts).try_acquire_owned().ok().filter(|_| !report.others.is_empty());
         let Some(permit) = permit else {
@@ -512,6 +512,7 @@ impl EventLoop {
         self.fill_status(&mut overview.status, shard);
         self.fill_rtts(&mut overview.members);
         overview.certificate_ends = self.diagnostics.certificate_expiry();
+        overview.is_renewal_overdue = self.diagnostics.is_renewal_overdue();
         let Some((replica, upstream)) = self.replica(shard).and_then(|replica| Some((replica, replica.upstream()?)))
         else {
             return replies.send(id, cost, Response::Overview(overview));
@@ -537,7 +538,7 @@ impl EventLoop {
         facts::explain_read_only_disk(status, &self.data);
         // A shard's problems concern only its replica.
         if shard.is_none() {
-            self.diagnostics.fill_status(status);
+            self.diagnostics.fill_status(status, &self.data, self.node.access_table());
         }
     }
 

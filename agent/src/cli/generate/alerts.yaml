@@ -155,12 +155,12 @@ groups:
           summary: "A move of shard {{ $labels.shard }} of the topic {{ $labels.topic }} makes no progress"
           description: "`quorate doctor` names the agent that should receive the replica. Check that it runs and has disk space."
       - alert: QuorateCertificateEnds
-        expr: quorate_tls_not_after_seconds - time() < 14 * 86400
+        expr: quorate_tls_not_after_seconds - time() < 14 * 86400 unless quorate_tls_renewal_overdue == 0
         for: 1h
         labels: { severity: warning }
         annotations:
           summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
-          description: "Renew it with `quorate certs renew`, and send the agent SIGHUP."
+          description: "Renew it with `quorate certs renew`, and send the agent SIGHUP. If the agent renews it by itself, its log says why that fails."
       - alert: QuorateServiceDown
         expr: max by (job, namespace, cluster, service) (quorate_services{state="healthy"}) == 0
         for: 1m

@@ -3,12 +3,14 @@
 //! The diagnosis rules, not these pages, decide whether a cause applies.
 #![allow(non_upper_case_globals)]
 
+mod access;
 mod group;
 mod machine;
 mod shards;
 mod trust;
 mod upkeep;
 
+pub(super) use access::*;
 pub(super) use group::*;
 pub(super) use machine::*;
 pub(super) use shards::*;

@@ -319,6 +319,10 @@ impl Collector for Metrics {
                 expiry as f64,
             )?;
         }
+        if let Some(is_overdue) = self.overview.is_renewal_overdue {
+            let help = "Whether the agent has failed to renew its certificate in time";
+            page.gauge("quorate_tls_renewal_overdue", help, f64::from(u8::from(is_overdue)))?;
+        }
         Ok(())
     }
 }

@@ -3,11 +3,13 @@
 //!
 //! This module only gathers data. It does not evaluate the data, and does not change the agent.
 
+use super::access;
 use crate::api::{RequestKind, ResponseKind, Status};
 use crate::diagnosis::Cause;
 use crate::diagnostics::{
     AgentDiagnostics, CertificateDiagnostics, ClusterDiagnostics, ConnectFailure, FailedInbound, FailedJoin, Problem,
 };
+use crate::machine::access::AccessTable;
 use crate::node::Denied;
 use crate::wire::rpc::{Request, Response};
 use quorate_certs::{Date, Identity, Refusal};
@@ -67,9 +69,22 @@ impl DiagnosticsRecorder {
 
     /// Returns a problem report if the certificate has expired or expires soon.
     fn expiry_problem(&self) -> Option<Problem> {
-        let expiry = self.state().identity.as_ref()?.0.ends_soon(Date::now())?;
-        let cause = if expiry.now > expiry.not_after { Cause::CertificateExpired } else { Cause::CertificateEndsSoon };
-        Some(Problem { code: Some(cause.code()), text: expiry.to_string() })
+        let identity = Arc::clone(&self.state().identity.as_ref()?.0);
+        let expiry = identity.ends_soon(Date::now())?;
+        let (cause, text) = if expiry.now > expiry.not_after {
+            (Cause::CertificateExpired, expiry.to_string())
+        } else if identity.renews_at().is_some() && !expiry.authority {
+            (Cause::RenewalOverdue, format!("{expiry}, and its automatic renewal has not succeeded"))
+        } else {
+            (Cause::CertificateEndsSoon, expiry.to_string())
+        };
+        Some(Problem { code: Some(cause.code()), text })
+    }
+
+    /// Returns whether the certificate expires soon, or `None` if the agent does not renew it by itself.
+    pub(in crate::server) fn is_renewal_overdue(&self) -> Option<bool> {
+        let identity = Arc::clone(&self.state().identity.as_ref()?.0);
+        identity.renews_at().map(|_| identity.ends_soon(Date::now()).is_some())
     }
 
     /// Returns the expiry time of the current certificate, in seconds since the Unix epoch.
@@ -77,13 +92,16 @@ impl DiagnosticsRecorder {
         self.state().identity.as_ref().map(|(identity, _)| identity.not_after().unix())
     }
 
-    /// Adds a problem to `status` if the certificate has expired or expires soon.
-    pub(in crate::server) fn fill_status(&self, status: &mut Status) {
-        let Some(Problem { code, text }) = self.expiry_problem() else { return };
-        status.codes.resize(status.problems.len(), None);
-        status.problems.push(text);
-        status.codes.push(code);
-        status.healthy = false;
+    /// Adds a problem to `status` if the certificate has expired or expires soon, and one if the agent has no access `table`.
+    pub(in crate::server) fn fill_status(&self, status: &mut Status, data: &Path, table: Option<&AccessTable>) {
+        let is_leaderless = status.log_id.is_some() && status.leader.is_none();
+        let missing = table.is_none().then(|| access::table_missing(data, is_leaderless)).flatten();
+        for Problem { code, text } in self.expiry_problem().into_iter().chain(missing) {
+            status.codes.resize(status.problems.len(), None);
+            status.problems.push(text);
+            status.codes.push(code);
+            status.healthy = false;
+        }
     }
 
     /// Records a refused incoming connection.
@@ -117,6 +135,7 @@ impl DiagnosticsRecorder {
         diagnostics: &mut AgentDiagnostics,
         endpoint: &Endpoint,
         data: &Path,
+        table: Option<&AccessTable>,
     ) {
         diagnostics.bind = endpoint.local_addr().to_string();
         // Report an absolute path, because the client has a different working directory.
@@ -140,6 +159,11 @@ impl DiagnosticsRecorder {
             diagnostics.problems.push(Problem { code: Some(Cause::DiskReadOnly.code()), text });
         }
         diagnostics.problems.extend(self.expiry_problem());
+        let is_leaderless = diagnostics.log_id.is_some() && diagnostics.raft.leader.is_none();
+        match table {
+            Some(table) => diagnostics.problems.extend(access::exposed_keys(table)),
+            None => diagnostics.problems.extend(access::table_missing(&data, is_leaderless)),
+        }
         let ago = |at: Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
         let state = self.state();
         let refusals = state.refusals.iter().filter(|(_, event)| event.at.elapsed() < REFUSAL_RETENTION);

@@ -1,0 +1,55 @@
+//! Explanation pages for revocation, automatic renewal and the cluster's own authority.
+
+use super::Page;
+
+pub(in crate::diagnosis) const HolderDeparted: Page = Page {
+    meaning: "An agent that received the cluster's signing key is no longer a member. Its disk may still contain the key, and that key can sign a certificate for any name and role.",
+    detection: "The access table lists a holder of the current signing key whose node has left, was removed, or was replaced by a new disk.",
+    steps: &[
+        "Run `quorate ca rotate`. It interrupts nothing: issued certificates stay valid, and are renewed automatically.",
+        "Create new join tokens if you need any, because a rotation voids them.",
+    ],
+    avoid: "Do not hand on or discard the disk of a former voter before the rotation, unless it is wiped.",
+};
+
+pub(in crate::diagnosis) const KeyReused: Page = Page {
+    meaning: "Two parties have tried to renew the same key, so its directory was copied. Only the first one got a certificate, and the other one stops working when its certificate expires. If you did not make the copy, the key was stolen, and the thief may have been the first.",
+    detection: "The leader refused to renew a key that had been renewed already, and marked it in the access table. `quorate access list` shows it as `reused`.",
+    steps: &[
+        "Revoke the name with `quorate revoke NAME`, or each marked key with `quorate revoke --id ID`.",
+        "Create a new token with `quorate token create`, and let each copy log in or join by itself.",
+    ],
+    avoid: "Do not copy a certificate directory into an image or to several machines. Create a token with several uses instead.",
+};
+
+pub(in crate::diagnosis) const RenewalOverdue: Page = Page {
+    meaning: "An agent renews its certificate after about half of its lifetime, and this one has not succeeded. Everything still works. When the certificate expires, the other agents refuse this one until it has a new certificate.",
+    detection: "The certificate is from the cluster's own authority, and expires within a third of its lifetime, or within 30 days if that is shorter.",
+    steps: &[
+        "Read the agent's log, which gives the reason for each failed attempt.",
+        "A renewal needs a leader that has the signing key: see `quorate status` and `quorate ca show`.",
+        "Check that the agent can write to DATA/identity, and that its clock is right.",
+    ],
+    avoid: "Do not copy the certificate of another agent: each agent takes its name from its certificate.",
+};
+
+pub(in crate::diagnosis) const AccessTableMissing: Page = Page {
+    meaning: "The agent has no valid copy of the access table, which lists the revocations and grants. It cannot know whom to refuse, so it serves no records or keys. It still votes and replicates.",
+    detection: "The file DATA/access is damaged, or is missing although the agent needs it, and no leader has sent the table since the agent started.",
+    steps: &[
+        "Make sure that the cluster has a leader, and that the agent reaches it: `quorate status`. The leader then sends the table within seconds.",
+        "If the file was damaged, check the disk: `quorate verify --data DATA` with the agent stopped.",
+    ],
+    avoid: "Do not put an older copy of the file back: the agent would accept keys that were revoked since.",
+};
+
+pub(in crate::diagnosis) const CertificateRevoked: Page = Page {
+    meaning: "A certificate was revoked, so the agents refuse it. That is permanent. With an own authority, an agent's certificate is also revoked when the agent leaves or is removed, or when a new disk takes its name.",
+    detection: "An agent refused or closed a connection with the reason `revoked`. `quorate access list` shows who revoked the key or the name.",
+    steps: &[
+        "If the agent or client should not run, stop it.",
+        "Otherwise give it a new identity: a token from `quorate token create`, or with an outside authority a certificate under another name.",
+        "An agent also needs an empty data directory.",
+    ],
+    avoid: "Do not reuse the old key: a revocation applies to every certificate for it.",
+};
