@@ -1,9 +1,9 @@
 //! `quorate ca`: shows or rotates the cluster's own certificate authority.
 
 use crate::access::AuthorityInfo;
-use crate::cli::Global;
 use crate::cli::find::{self, AgentTarget};
-use crate::cli::output::{CliError, Exit, Ui};
+use crate::cli::output::{CliError, Exit, Outcome, Ui};
+use crate::cli::{Global, confirm};
 use crate::client::Client;
 use crate::limits::printable;
 use clap::Subcommand;
@@ -14,6 +14,12 @@ use serde::Serialize;
 pub(crate) enum CaCommand {
     /// Print the certificate of the authority (ca.pem), and name the agents that hold its key
     Show,
+    /// Replace the signing key; issued certificates stay valid, and join tokens become void
+    Rotate {
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
 }
 
 #[derive(Serialize)]
@@ -28,6 +34,7 @@ pub(crate) async fn run(global: &Global, command: &CaCommand, ui: &Ui) -> Result
     let client = find::client(global, AgentTarget::Any)?;
     let authority = match command {
         CaCommand::Show => read(&client).await,
+        CaCommand::Rotate { yes } => rotate(&client, *yes, ui).await,
     };
     client.close().await;
     let AuthorityInfo { generation, certificate, holders, departed_holders } = authority?;
@@ -36,6 +43,11 @@ pub(crate) async fn run(global: &Global, command: &CaCommand, ui: &Ui) -> Result
         return ui.json(&AuthorityObject { v: 1, pem: &pem, generation, holders: &holders });
     }
     let summary = format!("generation {generation}; its key is held by {}", printable(&holders.join(", ")));
+    if let CaCommand::Rotate { .. } = command {
+        ui.line(&format!("rotated to {summary}"))?;
+        ui.note("agents renew their certificates now, and clients at their next connection; join tokens are void");
+        return Ok(());
+    }
     ui.data(pem.as_bytes())?;
     ui.note(&summary);
     if !departed_holders.is_empty() {
@@ -49,5 +61,18 @@ async fn read(client: &Client) -> Result<AuthorityInfo, CliError> {
     client.authority().await.map_err(|error| find::error(error, false))?.ok_or_else(|| {
         let what = "this cluster has an outside certificate authority (it was not created with `agent --init`)";
         CliError::new(Exit::Refused, what, "manage its certificates with `quorate certs`")
+    })
+}
+
+async fn rotate(client: &Client, yes: bool, ui: &Ui) -> Result<AuthorityInfo, CliError> {
+    let generation = read(client).await.map_err(|error| error.outcome(Outcome::NotApplied))?.generation;
+    let what = format!("this replaces the signing key of generation {generation}, and voids all join tokens");
+    confirm::deletion(&what, yes, ui)?;
+    client.rotate_authority(generation).await.map_err(|error| match find::error(error, true) {
+        error if error.exit == Exit::Unknown => {
+            let hint = format!("it has succeeded if `quorate ca show` reports a generation above {generation}");
+            CliError { hint, ..error }
+        }
+        error => error,
     })
 }
