@@ -369,7 +369,7 @@ impl RunningAgent {
             LoopExit::ResetLog(_) => {}
             LoopExit::Departed => checks.stop().await,
             LoopExit::Stopped | LoopExit::TransportFailed(_) | LoopExit::Revoked(_) => {
-                drop(tokio::join!(handlers.stop(), checks.stop()))
+                tokio::join!(handlers.stop(), checks.stop());
             }
         }
         // A separate task delivers log records to handlers. Give that task time to save the position of the last
