@@ -18,4 +18,5 @@ mod said;
 #[path = "../process/small_disk.rs"]
 mod small_disk;
 
+mod certificates;
 mod table;
