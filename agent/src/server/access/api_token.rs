@@ -44,7 +44,6 @@ mod tests {
     use crate::access::{CredentialKind, Owner, OwnerRole, RowKey};
     use crate::machine::access::{Credential, Revocation, Row};
     use quorate_certs::Role;
-    use std::sync::Arc;
 
     #[test]
     fn only_current_api_token_identifies_its_owner() {
@@ -52,7 +51,7 @@ mod tests {
         let (id, owner) = (CredentialId(token.hash().to_bytes()), Owner::new("shop/web", OwnerRole::Append));
         let row = |id, detail| {
             let (owner, by) = (owner.clone(), "root".into());
-            Row::Credential(Arc::new(Credential { id, owner, by, created: 0, expires: 100, detail }))
+            Row::Credential(Credential { id, owner, by, created: 0, expires: 100, detail })
         };
         let at = |table: &AccessTable, now| authenticate(table, cluster, &token, Date::from_unix(now));
         let mut table = AccessTable::default();
@@ -69,7 +68,7 @@ mod tests {
         table.remove(&RowKey::Credential(id));
         let (kind, by) = (CredentialKind::ApiToken, "root".into());
         let revocation = Revocation { id, kind, owner: owner.clone(), expires: 100, by, creator: None, closes: None };
-        table.insert(Row::Revocation(Arc::new(revocation)));
+        table.insert(Row::Revocation(revocation));
         assert_eq!(at(&table, 100), Err(TokenRefusal::Revoked));
     }
 }
