@@ -14,9 +14,11 @@ mod syntax_hints;
 #[cfg(feature = "cli")]
 pub(crate) mod tags;
 mod text;
+pub(crate) mod token;
 
 pub use addresses::host_and_port;
 pub use handlers::{Handler, HandlerFormat};
+pub(crate) use options::host_name;
 #[cfg(feature = "cli")]
 pub(crate) use options::reject_wrong_certs_path;
 pub use options::{AgentHooks, AgentOptions, is_loopback};
@@ -32,9 +34,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// The default UDP port of an agent.
 pub const PORT_DEFAULT: u16 = 7373;
+/// The default lifetime of agents' certificates in a cluster with its own authority.
+pub(crate) const CERT_TTL_DEFAULT: Duration = Duration::from_secs(30 * 86_400);
 /// Maximum size of a configuration file, in bytes.
 pub const CONFIG_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of seed addresses in `join`.
@@ -85,7 +90,8 @@ pub enum LogFormat {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// The agent's name. Defaults to the name in its certificate, and must match it if set.
+    /// The agent's name. Defaults to the name in its certificate, and must match it if set. An agent that has no
+    /// certificate yet defaults to the name of its host.
     pub name: Option<String>,
     /// The data directory. Required, except with `dev`.
     pub data: Option<PathBuf>,
@@ -103,7 +109,16 @@ pub struct Config {
     /// The total number of agents that bootstrap a new cluster together, or 0 to disable this. All of them must use the
     /// same value. Ignored if the data directory already contains a log.
     pub expect: u32,
-    /// The directory with `ca.pem`, `cert.pem` and `key.pem`.
+    /// Whether to create a new cluster with its own certificate authority. Ignored if the data directory already
+    /// contains a certificate.
+    pub init: bool,
+    /// The lifetime of agents' certificates in the cluster that `init` creates. Defaults to 30 days.
+    #[serde(with = "file::optional_duration")]
+    pub cert_ttl: Option<Duration>,
+    /// A file with a join token, which is exchanged for a certificate at one of the `join` addresses. Ignored if the
+    /// agent already has a certificate.
+    pub token_file: Option<PathBuf>,
+    /// The directory with `ca.pem`, `cert.pem` and `key.pem`. Not needed in a cluster with its own authority.
     pub certs: Option<PathBuf>,
     /// A log filter: `info`, or e.g. `info,quorate::server=debug`.
     pub log: String,
@@ -156,7 +171,7 @@ pub struct Config {
 const PROFILE_LEGACY_KEY: &str = "gossip_profile";
 
 /// All keys of the configuration file. A test checks that this list matches the fields of `Config`.
-const KEYS: [&str; 26] = [
+const KEYS: [&str; 29] = [
     "name",
     "data",
     "bind",
@@ -164,6 +179,9 @@ const KEYS: [&str; 26] = [
     "join",
     "bootstrap",
     "expect",
+    "init",
+    "cert_ttl",
+    "token_file",
     "certs",
     "log",
     "log_format",
@@ -195,6 +213,9 @@ impl Default for Config {
             join: Vec::new(),
             bootstrap: false,
             expect: 0,
+            init: false,
+            cert_ttl: None,
+            token_file: None,
             certs: None,
             log: "info".into(),
             log_format: LogFormat::Text,

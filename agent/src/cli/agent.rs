@@ -4,8 +4,9 @@
 
 use super::output::{CliError, Exit, Format, Ui};
 use super::unquoted::unquoted;
-use super::{Global, address, dev, logging, switch};
+use super::{Global, address, dev, logging, next_machine, switch};
 use crate::config::addresses::{self, Addresses};
+use crate::config::token::{TOKEN_VARIABLE, TokenSource};
 use crate::config::{
     AgentHooks, AgentOptions, CheckedService, Config, ConfigError, GossipProfile, Handler, LogFormat, paths, tags,
 };
@@ -16,6 +17,8 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 /// Arguments of `quorate agent`. Other settings are only available in the configuration file.
 #[derive(Clone, Debug, Args)]
@@ -23,7 +26,7 @@ pub(crate) struct AgentArgs {
     /// The configuration file; flags and environment variables take precedence over it
     #[arg(long, env = "QUORATE_CONFIG", hide_env = true, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The agent's name; must match its certificate, except with --dev
+    /// The agent's name; must match its certificate if it has one [default: the name of the host]
     #[arg(long, env = "QUORATE_NAME", hide_env = true, value_name = "NAME", value_parser = unquoted(StringValueParser::new()))]
     name: Option<String>,
     /// The data directory, which holds the log and the node key; required without --dev
@@ -55,6 +58,27 @@ pub(crate) struct AgentArgs {
     /// agent has a log
     #[arg(long, env = "QUORATE_EXPECT", hide_env = true, value_name = "N", value_parser = unquoted(value_parser!(u32)))]
     expect: Option<u32>,
+    /// Create a new cluster with its own certificate authority, which other agents join with a token; ignored once the
+    /// agent has a certificate
+    #[arg(
+        long,
+        env = "QUORATE_INIT",
+        hide_env = true,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true",
+        hide_possible_values = true,
+        value_parser = unquoted(switch())
+    )]
+    init: Option<bool>,
+    /// With --init: the lifetime of the agents' certificates, which they renew automatically [default: 30d]
+    #[arg(long, env = "QUORATE_CERT_TTL", hide_env = true, value_name = "SPAN", value_parser = unquoted(super::global::span))]
+    cert_ttl: Option<Duration>,
+    /// A file with the token from `quorate token create agent`; ignored once the agent has a certificate [default: the
+    /// token in the variable QUORATE_TOKEN]
+    #[arg(long, env = "QUORATE_TOKEN_FILE", hide_env = true, value_name = "FILE")]
+    token_file: Option<PathBuf>,
     /// A tag visible to all members, or several separated by commas; may be repeated. Write a comma in a value as \,
     #[arg(long, env = "QUORATE_TAG", hide_env = true, value_name = "KEY=VALUE", value_parser = tags::parse)]
     tag: Vec<tags::TagList>,
@@ -167,13 +191,26 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
         Ok(message)
     };
     let port = home.as_ref().and_then(|home| home.port.clone());
+    if config.cert_ttl.is_some() && !config.init {
+        tracing::warn!("--cert-ttl has no effect without --init");
+    }
+    let token = TokenSource::new(config.token_file.clone(), std::env::var_os(TOKEN_VARIABLE));
+    let is_new_cluster = Arc::new(AtomicBool::new(false));
+    let (is_announced, data) = (Arc::clone(&is_new_cluster), config.data.clone().unwrap_or_default());
+    let started = move |agent: &server::Agent| {
+        if is_announced.load(Ordering::Acquire) {
+            next_machine::announce(agent, data);
+        }
+    };
     let options = move || {
         let bind = port.as_ref().map_or(config.bind, |port| dev::recheck_bind_addr(port, config.bind));
-        let options = AgentOptions::resolve_as::<Error>(&Config { bind, ..config.clone() })?;
+        let prepared = server::prepare(Config { bind, ..config.clone() }, &token)?;
+        is_new_cluster.store(prepared.is_new_cluster, Ordering::Release);
+        let options = AgentOptions::resolve_as::<Error>(&prepared.config)?;
         logging::set_agent_name(&options.name);
         Ok(options)
     };
-    let result = server::run_resolved(Arc::new(options), &AgentHooks { reload: Box::new(reload) }, &extras);
+    let result = server::run_resolved(Arc::new(options), &AgentHooks { reload: Box::new(reload) }, &extras, started);
     drop(home);
     result.map_err(|error| agent_error(&error))
 }
@@ -194,6 +231,9 @@ fn resolve(global: &Global, args: &AgentArgs) -> Result<Config, ConfigError> {
     }
     config.bootstrap = args.bootstrap.unwrap_or(config.bootstrap);
     config.expect = args.expect.unwrap_or(config.expect);
+    config.init = args.init.unwrap_or(config.init);
+    config.cert_ttl = args.cert_ttl.or(config.cert_ttl);
+    config.token_file = args.token_file.or(config.token_file);
     config.dev = args.dev.unwrap_or(config.dev);
     config.certs = global.certs.clone().or(config.certs);
     if !args.event_handler.is_empty() {
@@ -225,7 +265,8 @@ fn resolve(global: &Global, args: &AgentArgs) -> Result<Config, ConfigError> {
 /// expanded by a shell.
 fn load(path: &Path) -> Result<Config, ConfigError> {
     let mut config = Config::load(path)?;
-    for (key, configured) in [("data", &mut config.data), ("certs", &mut config.certs)] {
+    let paths = [("data", &mut config.data), ("certs", &mut config.certs), ("token_file", &mut config.token_file)];
+    for (key, configured) in paths {
         if let Some(configured) = configured {
             let refused = |why| ConfigError::new(format!("{}: {key}", path.display()), why, "correct it");
             *configured = paths::expand_path(configured.as_os_str()).map_err(refused)?;

@@ -7,7 +7,7 @@ mod authority;
 mod renewal;
 
 use super::output::{CliError, Exit, Ui};
-use crate::config::{Config, ConfigError, GossipProfile, PORT_DEFAULT, SEEDS_MAX, addresses, is_loopback};
+use crate::config::{Config, ConfigError, GossipProfile, PORT_DEFAULT, SEEDS_MAX, addresses, host_name, is_loopback};
 use crate::descriptor::{self, Descriptor};
 use crate::server;
 use crate::server::dev::{IDENTITY_DIR, has_identity, temporary_dir};
@@ -50,7 +50,12 @@ pub(crate) fn prepare(config: &mut Config, ui: &Ui) -> Result<DevHome, CliError>
         .into());
     }
     let kept = config.data.as_ref().map(|data| data.join(IDENTITY_DIR));
-    let name = config.name.clone().or_else(|| name_in_identity(kept.as_deref()?)).unwrap_or_else(default_name);
+    if kept.as_deref().is_some_and(|certs| Identity::load_for_renewal(certs).is_ok_and(|it| it.renews_at().is_some())) {
+        let why = "its cluster was created with --init";
+        return Err(ConfigError::new("--dev cannot be used with this --data", why, "omit --dev").into());
+    }
+    let name = config.name.clone().or_else(|| name_in_identity(kept.as_deref()?)).or_else(host_name);
+    let name = name.unwrap_or_else(|| "dev".into());
     let agent = AgentName::new(&name).map_err(|e| certs_error(&e.into()))?;
     let has_identity = kept.as_deref().is_some_and(has_identity);
     // An agent that already has a certificate knows its cluster id from it. Such an agent can restart without waiting
@@ -127,16 +132,6 @@ fn require_loopback(config: &mut Config) -> Result<(), ConfigError> {
 /// Returns the agent name in an existing identity, so that a restarted agent keeps its name.
 fn name_in_identity(identity: &Path) -> Option<String> {
     Some(Identity::load(identity).ok()?.subject().name().to_string())
-}
-
-/// Returns the host name if it is a valid agent name, otherwise `dev`.
-fn default_name() -> String {
-    #[cfg(unix)]
-    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    #[cfg(not(unix))]
-    let host = std::env::var("COMPUTERNAME").unwrap_or_default();
-    let short = host.split('.').next().unwrap_or_default().to_ascii_lowercase();
-    if AgentName::new(&short).is_ok() { short } else { "dev".into() }
 }
 
 /// Chooses the loopback address to bind. The choice is made before the agent starts, so that the address can be

@@ -160,7 +160,7 @@ async fn collect_diagnostics(global: &Global, args: &DoctorArgs, ui: &Ui) -> Res
         if args.measure {
             ui.note("measuring the time of 32 synced writes of 4 KiB in that directory");
         }
-        // A --dev agent stores its identity in its data directory.
+        // A --dev agent, and one with the cluster's own authority, stores its identity in its data directory.
         let own = Some(data.join(crate::server::dev::IDENTITY_DIR)).filter(|dir| dir.join("cert.pem").exists());
         let (diagnostics, holder) = inspect(data, global.certs.clone().or(own).as_deref(), checks);
         case.local = Some(diagnostics);

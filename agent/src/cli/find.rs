@@ -5,7 +5,7 @@
 //! only if the descriptor file is in this user's private directory.
 
 use super::output::{CliError, Exit, Outcome, Ui};
-use super::{Global, starting};
+use super::{Global, renewal, starting};
 use crate::api::Conflict;
 use crate::api::{Code, Effect, Failure};
 use crate::client::{Client, ClientError, ConnectOptions};
@@ -157,11 +157,12 @@ fn client_for_route(
     target: AgentTarget,
     started_at: Instant,
 ) -> Result<Client, CliError> {
-    let Route { addrs, identity, .. } = route;
+    let Route { addrs, certs, identity } = route;
     let remaining = global.timeout.saturating_sub(started_at.elapsed()).max(TIMEOUT_MIN.min(global.timeout));
     let options = ConnectOptions::new(addrs, Arc::new(identity)).timeout(remaining);
     let options = if target == AgentTarget::One { options.pinned() } else { options };
-    Client::new(options).map_err(|e| CliError::from_parts(Exit::Error, e.what_and_next()))
+    let client = Client::new(options).map_err(|e| CliError::from_parts(Exit::Error, e.what_and_next()))?;
+    Ok(renewal::start(client, &certs))
 }
 
 fn load(certs: &Path) -> Result<Identity, CliError> {
@@ -234,6 +235,17 @@ fn choices(agents: &[Descriptor]) -> String {
 /// Converts a certificate error into a CLI error. Invalid files are a configuration error. A wrong validity period or
 /// authority is an authorization error.
 pub(crate) fn identity_error(error: &CertsError) -> CliError {
+    if let CertsError::Expired { path, .. } = error
+        && let Some(expired) = path.parent().and_then(|dir| Identity::load_for_renewal(dir).ok())
+        && expired.renews_at().is_some()
+    {
+        let ([what, _], is_agent) = (error.what_and_next(), expired.principal().is_agent());
+        let next = match is_agent {
+            true => "its agent renews it once it reaches a leader; see the agent's log",
+            false => "run `quorate login` with a new token",
+        };
+        return CliError::new(Exit::NotAuthorised, what, next);
+    }
     let exit = match error {
         CertsError::Expired { .. }
         | CertsError::AuthorityExpired { .. }

@@ -43,6 +43,7 @@ mod lock;
 mod locks;
 mod log;
 mod logging;
+mod login;
 mod machine;
 mod machine_streams;
 mod matching;
@@ -51,6 +52,7 @@ mod members;
 mod merge;
 mod monitor;
 mod new_file;
+mod next_machine;
 mod online;
 mod operate;
 mod output;
@@ -63,6 +65,7 @@ mod record;
 mod recover;
 mod remember;
 mod remove;
+mod renewal;
 mod restore;
 mod resume;
 mod rtt;
@@ -89,6 +92,7 @@ mod view;
 mod watch;
 
 use crate::config::paths;
+use crate::config::token::resembles_token;
 use crate::limits::printable;
 use clap::error::ContextValue;
 use clap::parser::ValueSource;
@@ -132,6 +136,8 @@ enum Command {
     Demo(demo::DemoArgs),
     /// Run an agent
     Agent(Box<agent::AgentArgs>),
+    /// Exchange a client's token for a certificate; needs --addr and --certs
+    Login(login::LoginArgs),
     /// List the members of the cluster
     Members(members::MembersArgs),
     /// Show or change the tags of an agent; tags persist across restarts
@@ -271,6 +277,9 @@ fn run(args: Vec<OsString>) -> ExitCode {
     let ui = Ui::new(cli.global.format);
     let result = dispatch(cli, &ui);
     interrupt::yield_to_signal();
+    if result.is_ok() {
+        renewal::warn(&ui);
+    }
     match result.and_then(|()| ui.finish()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => ui.fail(&error),
@@ -326,6 +335,7 @@ fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
         Command::Lock(args) => lock::run(&global, &args, ui),
         command => online::run(&global, async {
             match command {
+                Command::Login(args) => login::run(&global, &args, ui).await,
                 Command::Members(args) => members::run(&global, &args, ui).await,
                 Command::Tags(args) => tags::run(&global, &args, ui).await,
                 Command::Status(args) => status::run(&global, &args, ui).await,
@@ -409,11 +419,17 @@ fn usage(args: &[OsString], error: clap::Error) -> ExitCode {
 }
 
 /// Escapes control characters in a usage error. The error echoes arguments, which a script may have taken from
-/// untrusted input.
+/// untrusted input. A token is left out.
 fn printable_usage(mut error: clap::Error) -> clap::Error {
+    let printable = |text: &str| {
+        if resembles_token(text) { "(a token; set QUORATE_TOKEN instead)".into() } else { printable(text) }
+    };
     let safe = |value: &ContextValue| match value {
         ContextValue::String(text) => Some(ContextValue::String(printable(text))),
         ContextValue::Strings(all) => Some(ContextValue::Strings(all.iter().map(|text| printable(text)).collect())),
+        ContextValue::StyledStrs(tips) => Some(ContextValue::StyledStrs(
+            tips.iter().filter(|tip| !resembles_token(&tip.to_string())).cloned().collect(),
+        )),
         _ => None,
     };
     let escaped: Vec<_> = error.context().filter_map(|(kind, value)| Some((kind, safe(value)?))).collect();
@@ -491,6 +507,7 @@ mod tests {
             [
                 "demo",
                 "agent",
+                "login",
                 "members",
                 "tags",
                 "status",

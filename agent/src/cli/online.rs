@@ -1,8 +1,8 @@
 //! Setup and teardown shared by all commands that connect to agents.
 
 use super::global::build_runtime;
-use super::output::CliError;
-use super::{Global, logging};
+use super::output::{CliError, Exit};
+use super::{Global, logging, renewal};
 use tokio::runtime::Builder;
 
 /// Runs a client command on a single-threaded runtime.
@@ -31,6 +31,10 @@ fn run_on(
     logging::start_client(global.log.as_deref())?;
     let runtime = build_runtime(builder)?;
     let result = runtime.block_on(command);
+    let cannot_renew = [Exit::Unreachable, Exit::NotAuthorised, Exit::NoQuorum, Exit::Interrupted];
+    if !result.as_ref().is_err_and(|error| cannot_renew.contains(&error.exit)) {
+        runtime.block_on(renewal::finish());
+    }
     // A hung DNS lookup must not keep the command running past its timeout.
     runtime.shutdown_background();
     result

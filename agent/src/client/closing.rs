@@ -46,7 +46,6 @@ impl Closing {
     }
 
     /// Returns a future that completes when the client is closed or dropped. It does not keep the client alive.
-    #[cfg(feature = "agent")]
     pub(super) fn closed_or_dropped(&self) -> impl Future<Output = ()> + use<> {
         let mut is_closed = self.is_closed.subscribe();
         async move { drop(is_closed.wait_for(|is_closed| *is_closed).await) }

@@ -33,17 +33,29 @@ pub(super) async fn connect_any(
     addrs: &[String],
     deadline: Instant,
 ) -> Result<(String, RpcConnection), ClientError> {
+    connect_during_rotation(rpc, addrs, deadline, None).await
+}
+
+/// Like [`connect_any`], but an agent whose certificate has an unknown authority is retried until `renewed_by`.
+pub(super) async fn connect_during_rotation(
+    rpc: &RpcClient,
+    addrs: &[String],
+    deadline: Instant,
+    renewed_by: Option<Instant>,
+) -> Result<(String, RpcConnection), ClientError> {
     loop {
         let failures = match try_addresses(rpc, addrs, deadline).await {
             Ok(found) => return Ok(found),
             Err(failures) => failures,
         };
         let refused = !failures.is_empty() && failures.iter().all(|failure| failure.refused);
+        let may_renew = failures.iter().any(|failure| failure.has_other_authority)
+            && renewed_by.is_some_and(|at| Instant::now() + 2 * ROUND_PAUSE < at.min(deadline));
         let mut why: Vec<_> = failures.into_iter().map(|failure| failure.why).collect();
         why.dedup();
         why.truncate(REASONS_MAX);
         let why = why.join("; also ");
-        if refused {
+        if refused && !may_renew {
             return Err(ClientError::NotAuthorised { why });
         }
         if Instant::now() + ROUND_PAUSE >= deadline {
@@ -56,6 +68,14 @@ pub(super) async fn connect_any(
 struct DialFailure {
     why: String,
     refused: bool,
+    /// Whether the client does not know the authority of the agent's certificate.
+    has_other_authority: bool,
+}
+
+impl DialFailure {
+    fn unreachable(why: String) -> Self {
+        Self { why, refused: false, has_other_authority: false }
+    }
 }
 
 async fn try_addresses(
@@ -72,11 +92,10 @@ async fn try_addresses(
                 queue.extend(found.into_iter().map(|socket| (addr.clone(), socket)));
             }
             Ok(Err(error)) => {
-                failures
-                    .push(DialFailure { why: format!("{} does not resolve: {error}", shown(addr)), refused: false });
+                failures.push(DialFailure::unreachable(format!("{} does not resolve: {error}", shown(addr))));
             }
             Err(_) => {
-                failures.push(DialFailure { why: format!("{} did not resolve in time", shown(addr)), refused: false });
+                failures.push(DialFailure::unreachable(format!("{} did not resolve in time", shown(addr))));
             }
         }
     }
@@ -97,7 +116,7 @@ async fn try_addresses(
                 // Revocation is final, so the addresses that have not responded do not matter.
                 Some(Ok(Err(error))) if is_revoked(&error) => return Err(vec![dial_failure(&error)]),
                 Some(Ok(Err(error))) => failures.push(dial_failure(&error)),
-                Some(Err(error)) => failures.push(DialFailure { why: error.to_string(), refused: false }),
+                Some(Err(error)) => failures.push(DialFailure::unreachable(error.to_string())),
                 None if more => {}
                 None => return Err(failures),
             },
@@ -125,5 +144,6 @@ fn dial_failure(error: &DialError) -> DialFailure {
         );
     // Discard the transport error's hint to the user, because `ClientError` adds its own hint.
     let [why, _] = error.what_and_next();
-    DialFailure { why, refused }
+    let has_other_authority = matches!(error, DialError::NotTrusted { why: Refusal::OtherAuthority, .. });
+    DialFailure { why, refused, has_other_authority }
 }

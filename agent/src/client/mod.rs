@@ -78,17 +78,21 @@
 
 mod access;
 mod admin;
+#[cfg(feature = "agent")]
+mod agent_identity;
 mod append;
 mod attempts;
 mod closing;
 mod connect;
 mod consumer;
+pub(crate) mod enrol;
 mod entries;
 mod error;
 mod events;
 mod failover;
 mod group;
 mod health;
+mod identity_files;
 mod item;
 mod kv;
 mod level;
@@ -98,8 +102,7 @@ mod machine;
 mod nonce;
 mod pins;
 mod pool;
-#[cfg(feature = "agent")]
-mod renewal;
+mod renewing;
 mod retention;
 mod retries;
 mod retry_state;
@@ -137,6 +140,7 @@ pub use events::{Monitor, Query, Replies, ServiceWatch, Watch};
 #[cfg(feature = "cli")]
 pub(crate) use group::SHARD_PAUSE;
 pub use group::{Worker, WorkerGroup};
+pub(crate) use identity_files::IdentityFiles;
 pub use item::Item;
 pub use kv::{KeyWatch, Kv, ListBuilder, PutBuilder, Txn};
 pub use lock::{Lock, LockBuilder};
@@ -157,13 +161,13 @@ use crate::wire::rpc::{Request, Response};
 use attempts::{Attempts, RETRY_PAUSE, RETRY_PAUSE_MAX, agent_timeout_ms, bounded};
 use error::is_retryable;
 use level::RequiredLevel;
-use quorate_certs::Identity;
+use quorate_certs::{Date, Identity};
 use quorate_transport::rpc::RpcClient;
 use quorate_transport::{BindError, Limits};
 use session::{CallError, Expectation, Session};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use write_session::WriteSession;
@@ -258,6 +262,8 @@ struct Common {
     /// How often the identity was replaced.
     identity_changes: AtomicUsize,
     pool: pool::Pool,
+    /// The directory of the identity, if the client follows it.
+    files: OnceLock<Arc<IdentityFiles>>,
 }
 
 /// The state that only the client of a shard has.
@@ -268,6 +274,8 @@ struct Shard {
 
 /// The endpoints that open connections, for the current and the previous identity.
 struct Diallers {
+    /// The identity of `current`.
+    identity: Arc<Identity>,
     /// The endpoint for new connections.
     current: RpcClient,
     /// The endpoint of the previous identity. Tails (streaming reads of the log) may still use this endpoint's
@@ -302,9 +310,14 @@ impl Client {
             return Err(StartError::NoAddress);
         }
         let common = Common {
-            rpc: Mutex::new(Diallers { current: dialler(&options.identity)?, previous: None }),
+            rpc: Mutex::new(Diallers {
+                identity: Arc::clone(&options.identity),
+                current: dialler(&options.identity)?,
+                previous: None,
+            }),
             identity_changes: AtomicUsize::new(0),
             pool: pool::Pool::default(),
+            files: OnceLock::new(),
         };
         let shared = Shared {
             common: Arc::new(common),
@@ -358,18 +371,14 @@ impl Client {
 
     /// Sets the identity for new connections, for all clones of this client and the clients of all its shards.
     ///
-    /// Certificates expire, so a long-running program should load the renewed one with [`Identity::load`] and pass it
+    /// Certificates expire, so a long-running program should use [`renewing`](Self::renewing), or pass the renewed one
     /// here before the old one expires. Requests in flight and tails keep their existing connection, and use the new
     /// identity when they reconnect. Must be called inside a tokio runtime.
     ///
     /// # Errors
     /// Fails if the identity is unusable or no socket can be opened. The client then keeps its current identity.
     pub fn set_identity(&self, identity: impl Into<Arc<Identity>>) -> Result<(), StartError> {
-        let new = dialler(&identity.into())?;
-        let mut rpc = self.shared.diallers();
-        rpc.previous = Some(std::mem::replace(&mut rpc.current, new));
-        self.shared.common.identity_changes.fetch_add(1, Ordering::Release);
-        Ok(())
+        self.shared.set_identity(identity.into())
     }
 
     /// Returns how often [`set_identity`](Self::set_identity) has replaced the identity.
@@ -459,7 +468,7 @@ impl Client {
         if let Some(previous) = previous {
             previous.close().await;
         }
-        let current = self.shared.dialler();
+        let current = self.shared.diallers().current.clone();
         current.close().await;
     }
 
@@ -619,11 +628,46 @@ impl Shared {
         self.common.rpc.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn identity(&self) -> Arc<Identity> {
+        Arc::clone(&self.diallers().identity)
+    }
+
+    fn set_identity(&self, identity: Arc<Identity>) -> Result<(), StartError> {
+        let new = dialler(&identity)?;
+        let mut rpc = self.diallers();
+        rpc.previous = Some(std::mem::replace(&mut rpc.current, new));
+        rpc.identity = identity;
+        self.common.identity_changes.fetch_add(1, Ordering::Release);
+        Ok(())
+    }
+
+    /// Adopts the identity in the client's directory, if that is valid and differs from the current one.
+    fn reload_identity(&self) {
+        let Some(files) = self.common.files.get() else { return };
+        let adopt = |stored: Identity| match stored.fingerprint() == self.identity().fingerprint() {
+            true => Ok(()),
+            false => self.set_identity(Arc::new(stored)).map_err(|error| error.to_string()),
+        };
+        if let Err(why) = Identity::load(&files.dir).map_err(|error| error.to_string()).and_then(adopt) {
+            tracing::debug!("the client keeps its certificate: {why}");
+        }
+    }
+
+    /// Reloads an expired identity before it is used. The task that does so earlier cannot run while the process is
+    /// suspended, or blocked on its output.
+    fn reload_if_expired(&self) {
+        if self.common.files.get().is_some() && Date::now() >= self.identity().not_after() {
+            self.reload_identity();
+        }
+    }
+
     fn dialler(&self) -> RpcClient {
+        self.reload_if_expired();
         self.diallers().current.clone()
     }
 
     fn pooled_dialler(&self) -> pool::Dialler {
+        self.reload_if_expired();
         let diallers = self.diallers();
         pool::Dialler {
             rpc: diallers.current.clone(),
@@ -669,6 +713,9 @@ impl Shared {
 
     fn install(self: &Arc<Self>, slot: &mut Option<Arc<Session>>, session: Session) -> Arc<Session> {
         let session = slot.insert(Arc::new(session));
+        if let Some(files) = self.common.files.get() {
+            files.connected(&self.identity(), session.connection());
+        }
         if self.shard.is_some() {
             self.supervise_route(session);
         } else if !self.pinned {
@@ -694,7 +741,9 @@ impl Shared {
     async fn connect(&self, deadline: Instant) -> Result<Session, ClientError> {
         loop {
             let addrs = self.addrs().clone();
-            let (addr, connection) = connect::connect_any(&self.dialler(), &addrs, deadline).await?;
+            let renewed_by = self.common.files.get().and_then(|files| files.awaits_agents_until());
+            let (addr, connection) =
+                connect::connect_during_rotation(&self.dialler(), &addrs, deadline, renewed_by).await?;
             self.put_first(&addr);
             match Session::start(connection).await {
                 Ok(session) => return Ok(session),

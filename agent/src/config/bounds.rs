@@ -5,12 +5,14 @@ use super::{
     Config, ConfigError, DISK_RESERVE_BYTES_MAX, ELECTION_TIMEOUT_MS_MAX, HEARTBEAT_MS, HEARTBEATS_PER_ELECTION_MIN,
     SCRUB_MIB_PER_SECOND_MAX, SEEDS_MAX, VOTERS_TARGET_MAX, host_and_port,
 };
+use crate::duration::{DURATION_MAX, written};
 use crate::limits;
 use crate::services::SERVICES_MAX;
 use crate::topics::SHARD_REPLICAS_MAX_CEILING;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 /// A configuration key with an invalid value.
 pub(super) struct InvalidKey {
@@ -104,7 +106,34 @@ impl Config {
         if let Err(why) = limits::check_tags(&self.tags) {
             return bad("tags", why, "write tags as key=value");
         }
+        self.validate_own_authority()?;
         self.validate_tunables()
+    }
+
+    fn validate_own_authority(&self) -> Result<(), InvalidKey> {
+        let conflicts = [
+            (!self.join.is_empty(), "--join", "use --init on the first machine, and --join with a token on the others"),
+            (self.token_file.is_some(), "--token-file", "use --init on the first machine, and a token on the others"),
+            (self.expect > 0, "--expect", "omit --expect: the first agent starts alone, and the others join it"),
+            (self.certs.is_some(), "--certs", "omit --certs, or use --bootstrap with your own certificate files"),
+            (self.dev, "--dev", "use only one of them"),
+        ];
+        if let Some((_, flag, next)) = conflicts.into_iter().find(|(is_set, ..)| self.init && *is_set) {
+            return bad("init", format!("it cannot be used together with {flag}"), next);
+        }
+        if let Some(level) = self.feature_level_max.filter(|level| self.init && *level < FEATURE_LEVEL_INIT) {
+            let why = format!("--init needs feature level {FEATURE_LEVEL_INIT}, not {level}");
+            return bad("feature_level_max", why, "omit --feature-level-max");
+        }
+        if self.token_file.is_some() && self.dev {
+            return bad("token_file", "it cannot be used together with --dev", "use only one of them");
+        }
+        if let Some(ttl) = self.cert_ttl.filter(|ttl| !(CERT_TTL_MIN..=DURATION_MAX).contains(ttl)) {
+            let why =
+                format!("it must be {} to {}, not {}", written(CERT_TTL_MIN), written(DURATION_MAX), written(ttl));
+            return bad("cert_ttl", why, OUT_OF_RANGE_HINT);
+        }
+        Ok(())
     }
 
     fn validate_tunables(&self) -> Result<(), InvalidKey> {
@@ -162,4 +191,8 @@ impl Config {
 
 /// The feature level (cluster-wide format version) that every release supports.
 const FEATURE_LEVEL_MIN: u32 = 2;
+/// The feature level that a cluster with its own authority needs.
+const FEATURE_LEVEL_INIT: u32 = 9;
+/// The shortest lifetime of a certificate. Half of it must suffice to elect a leader and renew.
+const CERT_TTL_MIN: Duration = Duration::from_secs(10);
 const OUT_OF_RANGE_HINT: &str = "choose a value within these bounds";

@@ -76,6 +76,21 @@ pub(super) fn deserialize_case_insensitive<'de, D: Deserializer<'de>, T: Deseria
     T::deserialize(String::deserialize(from)?.trim().to_ascii_lowercase().into_deserializer())
 }
 
+/// Writes a duration in the syntax of the command line, such as `30d`.
+pub(super) mod optional_duration {
+    use crate::duration;
+    use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+    use std::time::Duration;
+
+    pub(in crate::config) fn serialize<S: Serializer>(value: &Option<Duration>, to: S) -> Result<S::Ok, S::Error> {
+        value.map(duration::written).serialize(to)
+    }
+
+    pub(in crate::config) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
+        Option::<String>::deserialize(from)?.map(|text| duration::parse(&text).map_err(de::Error::custom)).transpose()
+    }
+}
+
 fn line_of(text: &str, at: usize) -> usize {
     1 + text.as_bytes().iter().take(at).filter(|&&b| b == b'\n').count()
 }

@@ -113,7 +113,7 @@ impl AgentOptions {
             )
         })?;
         let certs = config.certs.clone().ok_or_else(|| {
-            let next = "make them with `quorate certs init` and `quorate certs issue agent NAME`, or use --dev";
+            let next = "use --init for a new cluster, QUORATE_TOKEN and --join to join one, or --dev; or make them with `quorate certs init` and `quorate certs issue agent NAME`";
             ConfigError::new("--certs is missing", "an agent needs a certificate", next)
         })?;
         reject_wrong_certs_path(&certs)?;
@@ -163,6 +163,7 @@ impl AgentOptions {
 /// Returns a warning that lists the fields that are set in `config` but not included in [`AgentOptions`].
 fn ignored_fields_warning(config: &Config) -> Option<String> {
     let fields = [
+        ("`token_file`", config.token_file.is_some()),
         ("`http`", config.http.is_some()),
         ("`dns`", config.dns.is_some()),
         ("`service`", !config.service.is_empty()),
@@ -179,7 +180,7 @@ fn ignored_fields_warning(config: &Config) -> Option<String> {
 impl Config {
     /// Rejects a loopback address for this agent if one of the `join` addresses is remote. Remote agents that dialled
     /// the loopback address would connect to their own machine.
-    pub(super) fn reject_loopback_advertise(&self) -> Result<(), ConfigError> {
+    pub(crate) fn reject_loopback_advertise(&self) -> Result<(), ConfigError> {
         let remote = self.join.iter().find(|seed| !is_loopback(seed));
         let own = match &self.advertise {
             Some(address) => is_loopback(address).then(|| ("--advertise", address.clone())),
@@ -214,6 +215,16 @@ pub(crate) fn reject_wrong_certs_path(certs: &Path) -> Result<(), ConfigError> {
         why,
         format!("use --certs {}", dir.display()),
     ))
+}
+
+/// Returns the first label of this machine's name, if that is a valid name for an agent.
+pub(crate) fn host_name() -> Option<String> {
+    #[cfg(unix)]
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    #[cfg(not(unix))]
+    let host = std::env::var("COMPUTERNAME").unwrap_or_default();
+    let short = host.split('.').next().unwrap_or_default().to_ascii_lowercase();
+    quorate_certs::AgentName::new(&short).is_ok().then_some(short)
 }
 
 /// Returns whether this `HOST:PORT` is certain to refer to the local machine. Names other than `localhost` are not

@@ -34,6 +34,8 @@ fn key_list_matches_config_struct_fields() {
         data: Some("d".into()),
         advertise: Some("h:1".into()),
         certs: Some("c".into()),
+        cert_ttl: Some(CERT_TTL_DEFAULT),
+        token_file: Some("t".into()),
         http: Some(([127, 0, 0, 1], 1).into()),
         dns: Some(([127, 0, 0, 1], 2).into()),
         feature_level_max: Some(2),
@@ -70,6 +72,7 @@ fn values_at_limit_are_accepted_and_beyond_limit_rejected() {
     for (good, past) in [
         ("record_bytes_max = 1", "record_bytes_max = 0"),
         ("record_bytes_max = 4194304", "record_bytes_max = 4194305"),
+        ("cert_ttl = \"10s\"", "cert_ttl = \"9s\""),
         ("heartbeat_ms = 5", "heartbeat_ms = 4"),
         ("election_timeout_ms_min = 150", "election_timeout_ms_min = 149"),
         ("election_timeout_ms_max = 251", "election_timeout_ms_max = 250"),

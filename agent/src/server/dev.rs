@@ -1,7 +1,7 @@
 //! Development agents, which create their own certificates and need no configuration.
 
 use super::Agent;
-use super::data_dir::archive::LOG;
+use super::data_dir::archive::{IDENTITY, LOG};
 use super::data_dir::files::at;
 use super::error::Error;
 use crate::client::{Client, ClientError};
@@ -13,7 +13,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 /// The subdirectory of a development agent's data directory that holds its identity files.
-pub(crate) const IDENTITY_DIR: &str = "identity";
+pub(crate) const IDENTITY_DIR: &str = IDENTITY;
 /// The name of an embedded development agent.
 const NAME: &str = "dev";
 /// How long a development agent may take to replay its log and become the leader.

@@ -124,6 +124,16 @@ pub enum Error {
     /// The certificates cannot be used.
     #[error(transparent)]
     Certs(#[from] CertsError),
+    /// The cluster has not issued a certificate for the agent's token, or has not renewed an expired one.
+    #[non_exhaustive]
+    Enrolment {
+        /// A description of the problem.
+        what: String,
+        /// A hint on how to fix the problem.
+        next: String,
+        /// Whether a later attempt may succeed, for example once the cluster has a leader.
+        is_temporary: bool,
+    },
     /// The node key cannot be used.
     Key(#[from] KeyError),
     /// The agent cannot bind its main address.
@@ -220,6 +230,7 @@ impl Error {
             ],
             Self::Config(error) => error.what_and_next(),
             Self::Certs(error) => error.what_and_next(),
+            Self::Enrolment { what, next, .. } => [what.clone(), next.clone()],
             Self::Key(why) => [
                 format!("the node key cannot be used ({why})"),
                 "restore it, or wipe the data directory to join as a new node".into(),
@@ -264,6 +275,7 @@ impl Error {
             Self::Listen { .. } | Self::Certs(CertsError::Entropy) => 1,
             Self::Certs(_) | Self::Options(_) | Self::Config(_) | Self::Bind(_) | Self::Foreign { .. } => 78,
             Self::Key(_)
+            | Self::Enrolment { .. }
             | Self::Loose { .. }
             | Self::Owner { .. }
             | Self::Unresolved { .. }
@@ -274,7 +286,8 @@ impl Error {
     }
 
     /// Returns whether the error is transient: an address not yet assigned to an interface, a name that does not
-    /// resolve yet, a clock that is not set yet, a full disk, or a tool that is reading the data directory.
+    /// resolve yet, a clock that is not set yet, a full disk, a tool that is reading the data directory, or a cluster
+    /// that cannot issue a certificate yet.
     ///
     /// [`run`](super::run) waits and retries on such errors. A program that embeds an agent may start it again.
     #[must_use]
@@ -285,6 +298,7 @@ impl Error {
                 matches!(error, CertsError::NotYetValid { .. })
             }
             Self::Bind(BindError::NotOurs { .. }) => true,
+            Self::Enrolment { is_temporary, .. } => *is_temporary,
             Self::Listen { source, .. } => source.kind() == io::ErrorKind::AddrNotAvailable,
             Self::Data { source, .. } | Self::Log { source: wal::Error::NotPrepared { source, .. }, .. } => {
                 is_full(source)

@@ -40,6 +40,7 @@ pub use rpc::services::ServiceLists;
 pub use rpc::watch::Events;
 
 use crate::client::{Client, ConnectOptions, StartError};
+use crate::config::token::TokenSource;
 use crate::config::{AgentOptions, Config};
 #[cfg(unix)]
 use data_dir::ownership::blame_owner;
@@ -70,13 +71,16 @@ impl Agent {
     /// and DNS ports, and the maximum feature level.
     ///
     /// The `log` and `log_format` settings are ignored: logging applies to the whole process, so it is left to the
-    /// program's `tracing` subscriber. The `data` and `certs` settings are required even if `dev` is set.
+    /// program's `tracing` subscriber. The `data` setting is required even if `dev` is set, and so is `certs` unless
+    /// the cluster has its own authority. With `token_file`, or a certificate that has expired, this call asks the
+    /// cluster for a certificate for some seconds. Call it again if the error [is transient](Error::is_passing).
     ///
     /// # Errors
     /// Fails if the configuration or the certificate is invalid, or the agent cannot listen; see [`Error`]. Nothing is
     /// left running.
     pub fn from_config(config: &Config) -> Result<Self, Error> {
-        Self::start_with(AgentOptions::resolve_as::<Error>(config)?, &Extras::from_config(config))
+        let prepared = prepare(config.clone(), &TokenSource::new(config.token_file.clone(), None))?;
+        Self::start_with(AgentOptions::resolve_as::<Error>(&prepared.config)?, &Extras::from_config(config))
     }
 
     /// Starts an agent on its own thread and returns once it is listening. The agent then bootstraps or joins its
@@ -96,7 +100,8 @@ impl Agent {
         options.check_timing()?;
         let mut extras = extras.clone();
         let (stop, stopped) = watch::channel(false);
-        let (identity, identities) = watch::channel(None);
+        let identity = watch::Sender::new(None);
+        let identities = identity.clone();
         let (started, startup_result) = std::sync::mpsc::channel();
         let (exit_sender, ended) = oneshot::channel();
         let name = options.name.clone();
@@ -237,6 +242,12 @@ impl Drop for Agent {
             let _ = thread.join();
         }
     }
+}
+
+/// Obtains the agent's certificate if its cluster has its own authority, and completes `config` with it.
+pub(crate) fn prepare(config: Config, token: &TokenSource) -> Result<access::identity::Prepared, Error> {
+    let data = config.data.clone().unwrap_or_default();
+    access::identity::prepare(config, token).map_err(|error| blame_owner(error, &data))
 }
 
 /// Returns `error` unchanged. On Unix this function checks whether file ownership caused the error, but this platform

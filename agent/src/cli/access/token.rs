@@ -130,7 +130,7 @@ pub(crate) async fn run(global: &Global, TokenCommand::Create(kind): &TokenComma
 }
 
 /// Returns the addresses of some live agents, separated by commas, or a placeholder.
-async fn addresses(client: &Client) -> String {
+pub(in crate::cli) async fn addresses(client: &Client) -> String {
     let members = client.members().await.unwrap_or_default();
     let live = members.iter().filter(|member| member.state == "alive" && !member.draining);
     // The result is pasted into a shell, so it must not contain text that a member has chosen.

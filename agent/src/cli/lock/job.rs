@@ -12,6 +12,7 @@ use super::terminal::Terminal;
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Outcome, Ui};
 use crate::client::{ClientError, Lock};
+use crate::config::token::TOKEN_VARIABLE;
 use crate::limits::shown;
 use crate::server::lifecycle::children::GRACE;
 use crate::server::lifecycle::children::processes::Processes;
@@ -93,8 +94,9 @@ impl<'a> Job<'a> {
         #[cfg(target_os = "linux")]
         let _ = rustix::process::set_child_subreaper(Some(getpid()));
         relay.set_idle(false);
-        let spawned =
-            Command::new(program).args(args).env("QUORATE_FENCE", lock.token().to_string()).process_group(0).spawn();
+        let mut job = Command::new(program);
+        job.args(args).env("QUORATE_FENCE", lock.token().to_string()).env_remove(TOKEN_VARIABLE);
+        let spawned = job.process_group(0).spawn();
         let leader = spawned.map(|child| Pid::from_child(&child)).map_err(|error| {
             relay.set_idle(true);
             spawn_error(program, &error)

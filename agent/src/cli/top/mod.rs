@@ -7,16 +7,17 @@ mod view;
 use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
+use super::renewal;
 use super::shard_health;
 use crate::api::Overview;
 use crate::client::{Client, ConnectOptions, Watch};
 use crate::duration;
 use clap::Args;
-use quorate_certs::Identity;
 use ratatui::crossterm::event::{Event, KeyCode, KeyModifiers};
 use ratatui::crossterm::style::force_color_output;
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use terminal::{Canvas, Terminal};
@@ -57,7 +58,6 @@ pub(crate) async fn run(global: &Global, args: &TopArgs, ui: &Ui) -> Result<(), 
         return Err(CliError::new(Exit::Usage, what, "use `quorate status` or `quorate members` in scripts"));
     }
     let route = find::route(global, AgentTarget::Any)?;
-    let identity = Arc::new(route.identity);
     let client = find::client(global, AgentTarget::Any)?;
     let first = client.overview().await.map_err(|error| find::error(error, false))?;
     let events = client.watch(&[]).await.ok();
@@ -66,8 +66,14 @@ pub(crate) async fn run(global: &Global, args: &TopArgs, ui: &Ui) -> Result<(), 
     }
     let canvas =
         Canvas::open().map_err(|error| CliError::system("cannot use the terminal", &error, "try another one"))?;
-    let shown =
-        show(canvas, args.interval, ClusterPoller { client, identity, others: BTreeMap::new() }, first, events).await;
+    let shown = show(
+        canvas,
+        args.interval,
+        ClusterPoller { client, certs: route.certs, others: BTreeMap::new() },
+        first,
+        events,
+    )
+    .await;
     shown.map_err(|error| CliError::system("cannot draw on the terminal", &error, "try another one"))
 }
 
@@ -157,7 +163,8 @@ fn poll_key(terminal: &Arc<Terminal>) -> io::Result<Option<Key>> {
 /// A client for the cluster overview, plus one client per agent for that agent's own status.
 struct ClusterPoller {
     client: Client,
-    identity: Arc<Identity>,
+    /// The directory of the identity.
+    certs: PathBuf,
     others: BTreeMap<String, Client>,
 }
 
@@ -172,9 +179,9 @@ impl ClusterPoller {
                 Some(client) => client.clone(),
                 None => {
                     let options =
-                        ConnectOptions::new([addr.clone()], self.identity.clone()).timeout(QUERY_TIMEOUT).pinned();
+                        ConnectOptions::new([addr.clone()], self.client.identity()).timeout(QUERY_TIMEOUT).pinned();
                     let Ok(client) = Client::new(options) else { continue };
-                    self.others.entry(addr.clone()).or_insert(client).clone()
+                    self.others.entry(addr.clone()).or_insert(renewal::start(client, &self.certs)).clone()
                 }
             };
             let name = name.clone();

@@ -2,6 +2,8 @@
 
 pub(super) mod api_token;
 pub(super) mod enrolment;
+pub(super) mod identity;
+pub(super) mod identity_renewal;
 pub(super) mod policy;
 pub(super) mod signer;
 pub(super) mod signing_key;

@@ -7,6 +7,7 @@ use super::files::{at, create_dir, sync_dir};
 use super::gossip_state::{PEERS, TAGS};
 use super::keys::{NODE_KEY, NODE_KEY_COPY, QUIC_KEY};
 use crate::server::error::Error;
+use quorate_certs::Identity;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -30,6 +31,10 @@ pub(in crate::server) const ACCESS: &str = "access";
 pub(crate) const FORMATION: &str = "formation";
 /// File with the services that were added, or put into maintenance, at run time.
 pub(in crate::server) const SERVICES: &str = "services.json";
+/// Directory with the agent's certificate, if the cluster's own authority or `--dev` has issued it.
+pub(in crate::server) const IDENTITY: &str = "identity";
+/// Marker file, present from `--init` until the log has recorded the new authority.
+pub(in crate::server) const INIT: &str = "INIT";
 /// Marker file, written when the node has left the cluster.
 pub(super) const LEFT: &str = "LEFT";
 /// Staging directory for the log that a recovery or restore creates.
@@ -136,7 +141,10 @@ pub(super) fn finish_leaving(path: &Path, time: &str) -> Result<PathBuf, Error> 
     let target = path.join(format!("left-{}", if is_plain { time } else { "unknown" }));
     create_dir(&target).map_err(at("create", &target))?;
     let logs = [LOG, CHECKPOINTS, STREAMS, SHARDS, CATALOG, CATALOG_COPY, ACCESS, REJOIN];
-    for name in logs.into_iter().chain([FORMATION, PEERS, TAGS, SERVICES, QUIC_KEY, NODE_KEY_COPY, NODE_KEY]) {
+    let small = [INIT, FORMATION, PEERS, TAGS, SERVICES, QUIC_KEY, NODE_KEY_COPY, NODE_KEY];
+    // The cluster's own authority revokes the certificate of an agent that leaves. Any other stays valid.
+    let is_revoked = Identity::load_for_renewal(&path.join(IDENTITY)).is_ok_and(|own| own.renews_at().is_some());
+    for name in logs.into_iter().chain(small).chain(is_revoked.then_some(IDENTITY)) {
         let from = path.join(name);
         match fs::rename(&from, target.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(at("move", &from)(error)),

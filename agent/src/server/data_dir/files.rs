@@ -60,6 +60,15 @@ pub(in crate::server) fn write(dir: &Path, name: &str, bytes: &[u8]) -> Result<(
     attempt().map_err(at("write", &path))
 }
 
+/// Durably removes a file, if it exists.
+pub(in crate::server) fn remove(dir: &Path, name: &str) -> Result<(), Error> {
+    let path = dir.join(name);
+    match fs::remove_file(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| sync_dir(dir)).map_err(at("remove", &path)),
+    }
+}
+
 /// Returns how many files this process may have open; `None` if there is no limit.
 pub(in crate::server) fn open_files_max() -> Option<usize> {
     #[cfg(unix)]

@@ -6,6 +6,8 @@
 //! DATA/node.key.copy    a second copy, so that a bad sector does not destroy the node's identity
 //! DATA/quic.key         40 random bytes, 0600: stateless-reset key and connection-id key
 //! DATA/ca.key           0600: on voters, the signing key of the cluster's own authority
+//! DATA/identity/        the certificate from the cluster's own authority or `--dev`, and a key that awaits the next one
+//! DATA/INIT             marker that `--init` has yet to record its authority in the log; makes the agent bootstrap
 //! DATA/formation        this node's promises in the bootstrap protocol, encoded by `bootstrap::Record`
 //! DATA/peers.json       cache of the last known peer addresses, with a checksum
 //! DATA/log/             the write-ahead log
@@ -40,6 +42,7 @@ pub(super) mod recovered_shards;
 pub(super) mod rejoin_file;
 pub(super) mod shard_folders;
 
+use super::access::signing_key;
 use super::error::Error;
 use crate::bootstrap::Record;
 use crate::checkpoint::{RejectedCheckpoint, Store};
@@ -89,6 +92,7 @@ impl DataDir {
         let lock = lock(path)?;
         refuse_unfinished_restore(path)?;
         if let Some(time) = read(&path.join(LEFT))? {
+            signing_key::remove(path)?;
             finish_leaving(path, &String::from_utf8_lossy(&time))?;
         }
         if let Some(time) = read(&path.join(RECOVERED))? {
@@ -100,6 +104,13 @@ impl DataDir {
         let key = keys::node_key(path, path.join(LOG).exists())?;
         let secrets = keys::secrets(path)?;
         Ok(Self { path: path.into(), _lock: lock, key, secrets })
+    }
+
+    /// Removes the permissions of other users from the keys in `identity/`, which the agent has written itself.
+    pub(super) fn restrict_identity(&self) -> Result<(), Error> {
+        #[cfg(unix)]
+        permissions::restrict_identity(&self.path.join(archive::IDENTITY))?;
+        Ok(())
     }
 
     /// Returns the node id derived from the node key.
@@ -238,6 +249,7 @@ impl DataDir {
     /// key.
     pub(super) fn archive(self, time: &str) -> Result<PathBuf, Error> {
         write(&self.path, LEFT, time.as_bytes())?;
+        signing_key::remove(&self.path)?;
         finish_leaving(&self.path, time)
     }
 }

@@ -4,8 +4,8 @@
 //! This module changes nothing on disk.
 
 use super::archive::{
-    CATALOG, CATALOG_COPY, CHECKPOINTS, CHECKPOINTS_RECOVERING, FORMATION, LEFT, LOCK, LOG, LOG_RESET_STAGING,
-    RECOVERED, RECOVERING, RESTORING, SHARDS, STREAMS,
+    CATALOG, CATALOG_COPY, CHECKPOINTS, CHECKPOINTS_RECOVERING, FORMATION, IDENTITY, INIT, LEFT, LOCK, LOG,
+    LOG_RESET_STAGING, RECOVERED, RECOVERING, RESTORING, SHARDS, STREAMS,
 };
 use super::gossip_state::{PEERS, TAGS};
 use super::keys::{NODE_KEY, NODE_KEY_COPY, QUIC_KEY};
@@ -16,7 +16,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// Names that an agent creates in its data directory, plus `lost+found` of a fresh file system.
-const AGENT_FILES: [&str; 22] = [
+const AGENT_FILES: [&str; 23] = [
     LOCK,
     NODE_KEY,
     NODE_KEY_COPY,
@@ -36,7 +36,8 @@ const AGENT_FILES: [&str; 22] = [
     RECOVERED,
     RESTORING,
     LOG_RESET_STAGING,
-    "identity",
+    IDENTITY,
+    INIT,
     "dev-port",
     "lost+found",
 ];
@@ -96,7 +97,7 @@ pub(in crate::server) fn blame_owner(error: Error, dir: &Path) -> Error {
 
 /// Returns the path and owner of an agent file in `dir` that does not belong to the user `me`.
 fn foreign_owned_file(dir: &Path, me: u32) -> Option<(PathBuf, u32)> {
-    let within = [LOG, CHECKPOINTS, SHARDS].map(|name| dir.join(name));
+    let within = [LOG, CHECKPOINTS, SHARDS, IDENTITY].map(|name| dir.join(name));
     let all = AGENT_FILES.iter().map(|name| dir.join(name)).filter(|path| !path.ends_with("lost+found"));
     let all = all.chain(within.iter().flat_map(|dir| entries(dir)).map(|entry| entry.path()));
     all.filter_map(|path| Some((fs::symlink_metadata(&path).ok()?.uid(), path)))

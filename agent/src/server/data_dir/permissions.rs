@@ -38,17 +38,7 @@ pub(super) fn restrict_permissions(dir: &Path) -> Result<(), Error> {
     let is_own = had_key || !is_shared;
     let mut restricted = Vec::new();
     for name in KEYS {
-        let path = dir.join(name);
-        let Some(loose_mode) = mode(&path)?.filter(|mode| mode & NOT_OWNER != 0) else { continue };
-        if make_private(&path, loose_mode).is_err() && !rewrite_as_private(dir, name) {
-            return Err(Error::Loose {
-                path: path.clone(),
-                mode: loose_mode,
-                what: "can be read by other users",
-                next: format!("run as its owner: chmod 600 {}", path.display()),
-            });
-        }
-        restricted.push(format!("{name} ({loose_mode:04o})"));
+        restricted.extend(restrict_key(dir, name)?);
     }
     for name in PRIVATE_FILES.into_iter().filter(|_| is_own) {
         let path = dir.join(name);
@@ -84,6 +74,28 @@ pub(super) fn restrict_permissions(dir: &Path) -> Result<(), Error> {
         );
     }
     Ok(())
+}
+
+/// Removes group and other permissions from the keys in the identity directory `dir`.
+pub(super) fn restrict_identity(dir: &Path) -> Result<(), Error> {
+    for name in ["key.pem", "pending.key"] {
+        if let Some(key) = restrict_key(dir, name)? {
+            let next = "if it may have been copied, revoke this agent and join with a new token";
+            tracing::warn!("{}: removed the permissions of other users on {key}; {next}", dir.display());
+        }
+    }
+    Ok(())
+}
+
+/// Makes a key file private. Returns its name and former mode if it was not.
+fn restrict_key(dir: &Path, name: &str) -> Result<Option<String>, Error> {
+    let path = dir.join(name);
+    let Some(loose_mode) = mode(&path)?.filter(|mode| mode & NOT_OWNER != 0) else { return Ok(None) };
+    if make_private(&path, loose_mode).is_err() && !rewrite_as_private(dir, name) {
+        let next = format!("run as its owner: chmod 600 {}", path.display());
+        return Err(Error::Loose { path, mode: loose_mode, what: "can be read by other users", next });
+    }
+    Ok(Some(format!("{name} ({loose_mode:04o})")))
 }
 
 fn warn_readable(dir: &Path, mode: u32) {

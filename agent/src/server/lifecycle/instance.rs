@@ -9,6 +9,7 @@ use crate::bootstrap::{Keys, Record};
 use crate::config::{AgentOptions, GossipProfile};
 use crate::machine::settings::Settings;
 use crate::node::{self, AccessFile, Formation, ShardBoot};
+use crate::server::access::identity_renewal::Renewal;
 use crate::server::access::{Access, policy, signer, signing_key};
 use crate::server::data_dir::DataDir;
 use crate::server::data_dir::catalog_file::CatalogStore;
@@ -70,8 +71,8 @@ pub(in crate::server) struct AgentHandles {
 /// State that is shared with the embedding program. This state survives when the node restarts after a log reset.
 pub(in crate::server) struct AcrossBoots {
     stop: watch::Receiver<bool>,
-    /// The latest identity set by the embedding program. If `None`, the identity is loaded from the certificate files.
-    identity: watch::Receiver<Option<Arc<Identity>>>,
+    /// The latest identity from a renewal or the embedding program. If `None`, it is loaded from the certificate files.
+    identity: watch::Sender<Option<Arc<Identity>>>,
     /// The identity that the agent uses. It is `None` before the first boot.
     identity_in_use: Option<watch::Sender<Arc<Identity>>>,
     events: broadcast::Sender<Arc<TimedEvent>>,
@@ -82,10 +83,7 @@ pub(in crate::server) struct AcrossBoots {
 }
 
 impl AcrossBoots {
-    pub(in crate::server) fn new(
-        stop: watch::Receiver<bool>,
-        identity: watch::Receiver<Option<Arc<Identity>>>,
-    ) -> Self {
+    pub(in crate::server) fn new(stop: watch::Receiver<bool>, identity: watch::Sender<Option<Arc<Identity>>>) -> Self {
         let events = broadcast::channel(context::EVENT_CHANNEL_CAPACITY).0;
         Self { stop, identity, identity_in_use: None, events, services: watch::channel(None).0, supervisor: None }
     }
@@ -114,6 +112,7 @@ pub(in crate::server) struct RunningAgent {
     threads: Vec<thread::JoinHandle<()>>,
     diagnostics: facts::DiagnosticsRecorder,
     follower: log_follower::RecordFollower,
+    renewal: Renewal,
 }
 
 impl RunningAgent {
@@ -123,7 +122,7 @@ impl RunningAgent {
         extras: &Extras,
         across_boots: &mut AcrossBoots,
     ) -> Result<(Self, AgentHandles), Error> {
-        let mut identities = across_boots.identity.clone();
+        let mut identities = across_boots.identity.subscribe();
         let identity = identities.borrow_and_update().clone();
         let identity = identity.map_or_else(|| Identity::load(&options.certs).map(Arc::new), Ok)?;
         let data = DataDir::open(&options.data)?;
@@ -284,6 +283,15 @@ impl RunningAgent {
             events: across_boots.events.downgrade(),
             services: context.services.clone(),
         };
+        let renewal = Renewal {
+            data: data.path().to_path_buf(),
+            certs: options.certs.clone(),
+            addr: descriptor::local_addr(addr),
+            seeds: options.join.clone(),
+            table: context.access.clone(),
+            identity: Arc::clone(&identity),
+            renewed: across_boots.identity.clone(),
+        };
         let event_loop = EventLoop {
             services: across_boots.services.clone(),
             handlers: dispatch,
@@ -323,6 +331,7 @@ impl RunningAgent {
             threads,
             diagnostics,
             follower,
+            renewal,
         };
         Ok((running, handles))
     }
@@ -349,12 +358,14 @@ impl RunningAgent {
             mut threads,
             diagnostics,
             follower,
+            renewal,
             ..
         } = self;
         let (handlers, checks) = (event_loop.handlers.clone(), event_loop.context.checks.clone());
         let mut follower = tokio::spawn(follower.run());
         let background_tasks = [
             tokio::spawn(certificate::maintain(endpoint.clone(), identity, identities, diagnostics)),
+            tokio::spawn(renewal.run()),
             tokio::spawn(descriptor.run(summary)),
             tokio::spawn(announce_settled(event_loop.context.clone(), handlers.clone())),
         ];

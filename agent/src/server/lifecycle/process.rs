@@ -3,7 +3,7 @@
 use super::signals;
 use super::start_retry;
 use crate::config::{AgentHooks, AgentOptions};
-use crate::server::{Error, Extras};
+use crate::server::{Agent, Error, Extras};
 use std::sync::Arc;
 
 /// Runs an agent until a signal, `quorate leave` or an error stops it. This implements `quorate agent`. Transient
@@ -12,14 +12,16 @@ use std::sync::Arc;
 /// # Errors
 /// Returns the reason why the agent failed to start or had to stop. [`Error::exit_code`] gives the matching exit code.
 pub fn run(options: AgentOptions, hooks: AgentHooks) -> Result<(), Error> {
-    run_resolved(Arc::new(move || Ok(options.clone())), &hooks, &Extras::default())
+    run_resolved(Arc::new(move || Ok(options.clone())), &hooks, &Extras::default(), |_| {})
 }
 
 /// Like [`run`], but resolves the options again for each start attempt, because the certificates may have become valid.
+/// `started` is called inside a tokio runtime once the agent listens.
 pub(crate) fn run_resolved(
     options: start_retry::OptionsResolver,
     hooks: &AgentHooks,
     extras: &Extras,
+    started: impl FnOnce(&Agent),
 ) -> Result<(), Error> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|source| Error::System { what: "a runtime", source })?;
@@ -27,7 +29,10 @@ pub(crate) fn run_resolved(
         let mut signals =
             signals::Signals::new().map_err(|source| Error::System { what: "signal handlers", source })?;
         match start_retry::start(&mut signals, options, hooks, extras).await? {
-            Some((mut agent, certs)) => signals::watch(&mut agent, &mut signals, &certs, hooks).await,
+            Some((mut agent, certs)) => {
+                started(&agent);
+                signals::watch(&mut agent, &mut signals, &certs, hooks).await
+            }
             None => Ok(()),
         }
     });

@@ -1,5 +1,5 @@
-//! Retries agent startup on transient errors: a missing address, an unresolved name, an unset clock, a full disk, or a
-//! tool that is reading the data directory.
+//! Retries agent startup on transient errors: a missing address, an unresolved name, an unset clock, a full disk, a
+//! tool that is reading the data directory, or a cluster that cannot issue a certificate yet.
 //!
 //! Errors that an operator must fix end the startup immediately.
 
@@ -115,8 +115,7 @@ fn wait_reason(error: &Error, waited: Duration) -> Option<String> {
         {
             Some(error.to_string())
         }
-        // The cause is a full disk, or a tool that is reading the data directory. The error's own message is
-        // sufficient.
+        // The error's own message is sufficient.
         error if error.is_passing() => Some(error.to_string()),
         _ => None,
     }

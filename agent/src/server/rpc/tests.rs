@@ -117,8 +117,7 @@ async fn with_agent(test: impl AsyncFnOnce(Context)) {
     let (data, bind) = (Some(dir.path().join("data")), "127.0.0.1:0".parse().unwrap());
     let config = Config { data, certs: Some(certs), bind, bootstrap: true, ..Config::default() };
     let (stop, stopped) = watch::channel(false);
-    let (_identity, identities) = watch::channel(None);
-    let mut across_boots = AcrossBoots::new(stopped, identities);
+    let mut across_boots = AcrossBoots::new(stopped, watch::Sender::new(None));
     let (running, _) =
         RunningAgent::start(AgentOptions::resolve(&config).unwrap(), &Extras::default(), &mut across_boots).unwrap();
     let mut context = running.context();

@@ -9,6 +9,7 @@ pub(crate) mod processes;
 
 pub(in crate::server) use capture::{Exit, Limits, OutputPrefix};
 
+use crate::config::token::TOKEN_VARIABLE;
 use std::io;
 use std::process::ExitStatus;
 use std::time::Duration;
@@ -22,7 +23,7 @@ pub(crate) fn shell(line: &str) -> Command {
     let (program, flag) = if cfg!(unix) { ("/bin/sh", "-c") } else { ("cmd", "/C") };
     let mut shell = Command::new(program);
     // Remove `NOTIFY_SOCKET`, or systemd would attribute a child's notifications to this process.
-    shell.args([flag, line]).env_remove("NOTIFY_SOCKET").kill_on_drop(true);
+    shell.args([flag, line]).env_remove("NOTIFY_SOCKET").env_remove(TOKEN_VARIABLE).kill_on_drop(true);
     shell
 }
 

@@ -1,0 +1,46 @@
+//! Renews the certificate that a command uses, if the cluster's own authority has issued it.
+//!
+//! The renewal runs in the background. A command that ends sooner waits for it, or short commands would never renew.
+
+use super::output::Ui;
+use crate::client::{Client, IdentityFiles};
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+/// How long a command that has finished waits for a renewal. The next command continues one that is cut short.
+const EXIT_DELAY_MAX: Duration = Duration::from_secs(2);
+
+/// The renewals of this process's clients.
+static RENEWALS: Mutex<Vec<Arc<IdentityFiles>>> = Mutex::new(Vec::new());
+
+/// Makes `client` keep the identity in `certs` current.
+pub(super) fn start(client: Client, certs: &Path) -> Client {
+    if client.identity().renews_at().is_none() {
+        return client;
+    }
+    let client = client.renewing(certs);
+    let mut renewals = RENEWALS.lock().unwrap_or_else(PoisonError::into_inner);
+    renewals.retain(|files| Arc::strong_count(files) > 1);
+    renewals.extend(client.identity_files());
+    client
+}
+
+fn renewals() -> Vec<Arc<IdentityFiles>> {
+    RENEWALS.lock().unwrap_or_else(PoisonError::into_inner).clone()
+}
+
+/// Waits briefly for the renewals in progress.
+pub(super) async fn finish() {
+    let deadline = tokio::time::Instant::now() + EXIT_DELAY_MAX;
+    for files in renewals() {
+        let _ = tokio::time::timeout_at(deadline, files.idle()).await;
+    }
+}
+
+/// Warns if the certificate will expire because it could not be renewed.
+pub(super) fn warn(ui: &Ui) {
+    if let Some(warning) = renewals().iter().find_map(|files| files.warning()) {
+        ui.warn("not_renewed", &warning);
+    }
+}
