@@ -17,6 +17,12 @@ mod said;
 #[allow(dead_code)]
 #[path = "../process/small_disk.rs"]
 mod small_disk;
+#[path = "../process/terminal.rs"]
+mod terminal;
 
 mod certificates;
+mod joining;
+#[allow(dead_code)]
+mod own;
+mod renewal;
 mod table;

@@ -101,6 +101,13 @@ impl Cluster {
         cluster
     }
 
+    /// Replaces the identity of the harness's clients, for agents whose certificates come from another CA.
+    #[allow(dead_code, reason = "only clusters with their own authority need it")]
+    pub(crate) fn set_admin(&mut self, admin: Identity) {
+        self.admin = Arc::new(admin);
+        self.clients.borrow_mut().clear();
+    }
+
     pub(crate) fn id(&self) -> ClusterId {
         self.issuer.cluster
     }

@@ -1,0 +1,309 @@
+//! Tests the renewal of agents' and clients' certificates: under load, after a crash, and with wrong clocks.
+
+use crate::cluster::wait_until;
+use crate::own::OwnCluster;
+use crate::said::CommandOutput;
+use quorate::access::{Owner, OwnerRole};
+use quorate::client::{Client, ConnectOptions, JoinTokenOptions};
+use quorate::record::Record;
+use quorate_certs::{Date, Identity, KeyHash, PrivateKey};
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+const FILES: [&str; 3] = ["ca.pem", "cert.pem", "key.pem"];
+
+fn client(name: &str) -> JoinTokenOptions {
+    JoinTokenOptions::client(Owner::new(name, OwnerRole::Append))
+}
+
+fn key_in(dir: &Path) -> KeyHash {
+    Identity::load_for_renewal(dir).unwrap().key_hash()
+}
+
+fn contents(dir: &Path) -> [Vec<u8>; 3] {
+    FILES.map(|name| fs::read(dir.join(name)).unwrap())
+}
+
+fn copy(from: &Path, to: &Path) {
+    fs::create_dir(to).unwrap();
+    FILES.iter().for_each(|name| _ = fs::copy(from.join(name), to.join(name)).unwrap());
+}
+
+/// Rotates the authority, and waits until all running agents have renewed.
+#[track_caller]
+fn rotate_and_renew_agents(cluster: &OwnCluster) {
+    let generation = usize::try_from(cluster.rotate()).unwrap();
+    for name in cluster.running() {
+        let has_all_links = |identity: Identity| identity.chain().len() >= generation;
+        wait_until("the agent has renewed", || {
+            Identity::load(&cluster.identity_dir(&name)).is_ok_and(has_all_links).then_some(())
+        });
+    }
+}
+
+/// Runs commands with `certs` until one has renewed its key.
+#[track_caller]
+fn renew_by_command(cluster: &OwnCluster, certs: &Path) -> KeyHash {
+    let old = key_in(certs);
+    wait_until("a command renews the certificate", || {
+        cluster.run_via_as("n1", certs, &["members"]).ok();
+        Some(key_in(certs)).filter(|key| *key != old)
+    })
+}
+
+/// Returns libfaketime, or `None` if the test must be skipped.
+fn faketime() -> Option<PathBuf> {
+    let dirs = fs::read_dir("/usr/lib").into_iter().flatten().flatten().map(|entry| entry.path());
+    let library = dirs.map(|dir| dir.join("faketime/libfaketimeMT.so.1")).find(|library| library.exists());
+    if library.is_none() {
+        assert!(std::env::var_os("QUORATE_REQUIRE_FAKETIME").is_none(), "install the package libfaketime");
+        println!("skipped: there is no libfaketime");
+    }
+    library
+}
+
+fn shift_clock(command: &mut Command, library: &Path, offset: &str) {
+    command.env("LD_PRELOAD", library).env("FAKETIME", offset).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+    // Waits for a monotonic deadline must not be adjusted either.
+    command.env("FAKETIME_FORCE_MONOTONIC_FIX", "0").env("FAKETIME_DISABLE_SHM", "1");
+}
+
+#[test]
+fn renewal_whose_response_was_lost_is_repeated_with_saved_key() {
+    let mut cluster = OwnCluster::of(2);
+    let (app, crashed, stolen) = (cluster.login("app", client("app")), cluster.path("crashed"), cluster.path("stolen"));
+    let (agent, agent_before) = (cluster.identity_dir("n2"), cluster.path("agent-before"));
+    let (app_key, agent_key) = (PrivateKey::generate().unwrap(), PrivateKey::generate().unwrap());
+    copy(&app, &crashed);
+    copy(&app, &stolen);
+    copy(&agent, &agent_before);
+    for (key, dir) in [(&app_key, &app), (&app_key, &crashed), (&agent_key, &agent), (&agent_key, &agent_before)] {
+        key.save(&dir.join("pending.key")).unwrap();
+    }
+    cluster.run_via_as("n1", &app, &["members"]).ok();
+    assert_eq!(contents(&app), contents(&stolen), "it is not due yet");
+
+    rotate_and_renew_agents(&cluster);
+    assert_eq!(renew_by_command(&cluster, &app), app_key.hash());
+    assert_eq!(fs::read_to_string(app.join("ca.pem")).unwrap(), cluster.run_via("n1", &["ca", "show"]).ok());
+    // This directory is in the state of a process that died after the cluster had committed its renewal.
+    assert_eq!(renew_by_command(&cluster, &crashed), app_key.hash());
+    assert!(!crashed.join("pending.key").exists());
+
+    let before = contents(&stolen);
+    wait_until("a copy is told that it cannot renew", || {
+        let output = cluster.run_via_as("n1", &stolen, &["members", "--format", "json"]);
+        output.ok();
+        (output.err.contains("not_renewed") && output.err.contains("already been renewed")).then_some(())
+    });
+    assert_eq!(contents(&stolen), before);
+
+    assert_eq!(key_in(&agent), agent_key.hash());
+    cluster.kill("n2");
+    fs::remove_dir_all(&agent).unwrap();
+    fs::rename(&agent_before, &agent).unwrap();
+    cluster.restart("n2", &[]);
+    wait_until("the agent renews with its saved key", || (key_in(&agent) == agent_key.hash()).then_some(()));
+    cluster.wait_group(1, 1);
+}
+
+#[test]
+fn certificate_from_signer_with_wrong_clock_does_not_replace_old_files() {
+    let Some(library) = faketime() else { return };
+    let mut cluster = OwnCluster::of(1);
+    let app = cluster.login("app", client("app"));
+    rotate_and_renew_agents(&cluster);
+    cluster.stop("n1");
+    cluster.restart_with("n1", |command| shift_clock(command, &library, "+3h"));
+    let before = contents(&app);
+    wait_until("the command receives a certificate that is not valid yet", || {
+        let output = cluster.run_via_as("n1", &app, &["members", "--log", "quorate::client=debug"]);
+        output.ok();
+        output.err.contains("the new certificate cannot be used").then_some(())
+    });
+    assert_eq!(contents(&app), before);
+    let saved = PrivateKey::load(&app.join("pending.key")).unwrap().hash();
+    cluster.stop("n1");
+    cluster.restart("n1", &[]);
+    assert_eq!(renew_by_command(&cluster, &app), saved);
+}
+
+/// The learner has no signing key, and is started first.
+#[test]
+fn cluster_that_was_off_for_400_days_serves_again() {
+    let Some(library) = faketime() else { return };
+    let mut cluster = OwnCluster::of(4);
+    let app = cluster.login("app", client("app"));
+    cluster.run_via_as("n1", &app, &["append", "before", "--id", "before"]).ok();
+    rotate_and_renew_agents(&cluster);
+    let status = cluster.status("n1").unwrap();
+    let (voters, learner) = (status.voters, status.learners[0].clone());
+    wait_until("only the voters hold the signing key", || {
+        let holds = |name: &String| cluster.data(name).join("ca.key").exists();
+        (voters.iter().all(holds) && !holds(&learner)).then_some(())
+    });
+    let keys: Vec<_> = cluster.running().into_iter().map(|name| (key_in(&cluster.identity_dir(&name)), name)).collect();
+    cluster.running().iter().for_each(|name| cluster.kill(name));
+
+    let (started, later) = (Instant::now(), |command: &mut Command| shift_clock(command, &library, "+400d"));
+    let mut command = cluster.agent(&learner, &[]);
+    later(&mut command);
+    cluster.spawn_without_waiting(&learner, command);
+    voters.iter().for_each(|name| cluster.restart_with(name, later));
+    let run = |args: &[&str]| {
+        let mut command = cluster.command(&["--timeout", "60s"]);
+        later(&mut command);
+        CommandOutput::run(command.args(args))
+    };
+    run(&["--agent", &learner, "append", "after", "--id", "after"]).ok();
+    println!("figure: served again after {:?}", started.elapsed());
+    assert_eq!(run(&["--agent", &learner, "export", "-"]).ok().lines().count(), 2);
+    for (old, name) in keys {
+        wait_until("the agent has a new key", || (key_in(&cluster.identity_dir(&name)) != old).then_some(()));
+    }
+    let expired = run(&["--certs", app.to_str().unwrap(), "members"]);
+    assert!(expired.one_error(4).contains("quorate login"));
+}
+
+/// A command that runs for the whole test, with its output in a file.
+struct Background {
+    child: Child,
+    out: PathBuf,
+}
+
+impl Background {
+    fn start(cluster: &OwnCluster, name: &str, mut command: Command) -> Self {
+        let out = cluster.path(&format!("{name}.out"));
+        Self { child: command.stdout(File::create(&out).unwrap()).spawn().unwrap(), out }
+    }
+
+    #[track_caller]
+    fn assert_running(&mut self) {
+        assert_eq!(self.child.try_wait().unwrap(), None, "{}", self.out.display());
+    }
+
+    /// Returns the values of the records that the command has printed as JSON.
+    fn values(&self) -> Vec<String> {
+        let text = fs::read_to_string(&self.out).unwrap();
+        let objects = text.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
+        objects.filter_map(|object| Some(object["value"].as_str()?.to_owned())).collect()
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        let _ = (self.child.kill(), self.child.wait());
+    }
+}
+
+/// Verifies the current certificate in `dir` with OpenSSL, if that is installed.
+#[track_caller]
+fn verify_with_openssl(cluster: &OwnCluster, dir: &Path, first_ca: &Path) {
+    let chain = cluster.path("chain.pem");
+    fs::copy(dir.join("cert.pem"), &chain).unwrap();
+    let mut command = Command::new("openssl");
+    command.args(["verify", "-x509_strict", "-CAfile"]).arg(first_ca).arg("-untrusted").args([&chain, &chain]);
+    let Ok(output) = command.output() else { return };
+    assert!(output.status.success(), "{}: {}", dir.display(), String::from_utf8_lossy(&output.stderr));
+}
+
+/// By default this outlasts one short certificate, with one rotation. `QUORATE_RENEWAL_SECONDS` selects certificates for a
+/// minute, three rotations and killed leaders. `QUORATE_OLD_BINARIES` lists released clients, which keep the first `ca.pem`.
+#[test]
+fn appends_tails_consumers_and_locks_continue_across_renewals() {
+    let duration = std::env::var("QUORATE_RENEWAL_SECONDS").ok().map(|text| Duration::from_secs(text.parse().unwrap()));
+    let ttl = Duration::from_secs(if duration.is_some() { 60 } else { 12 });
+    let mut cluster = OwnCluster::with(3, &["--cert-ttl", &format!("{}s", ttl.as_secs())]);
+    let unrenewed = cluster.login("unrenewed", client("unrenewed"));
+    let first_ca = unrenewed.join("ca.pem");
+    // The library and three commands share this directory.
+    let app = cluster.login("app", client("app").cert_ttl(ttl));
+    let addrs = cluster.addrs();
+    let remote = |certs: &Path, args: &[&str]| {
+        let mut command = cluster.command(&["--format", "json", "--timeout", "60s", "--addr", &addrs, "--certs"]);
+        command.arg(certs).args(args);
+        command
+    };
+    let mut readers = vec![
+        Background::start(&cluster, "tail", remote(&app, &["tail", "-f", "-o", "0"])),
+        Background::start(&cluster, "consume", remote(&app, &["consume", "reader"])),
+        Background::start(&cluster, "borrowed", cluster.command(&["tail", "-f", "-o", "0", "--format", "json"])),
+    ];
+    let mut lock =
+        Background::start(&cluster, "lock", remote(&app, &["lock", "job", "--ttl", "60s", "--", "sleep", "1d"]));
+    let mut released_status = Vec::new();
+    for (i, program) in std::env::var("QUORATE_OLD_BINARIES").iter().flat_map(|list| list.split(':')).enumerate() {
+        let released = |args: &[&str]| {
+            let mut command = Command::new(program);
+            command.args(remote(&unrenewed, args).get_args()).env_clear();
+            command
+        };
+        readers.push(Background::start(&cluster, &format!("released-{i}"), released(&["tail", "-f", "-o", "0"])));
+        released_status.push(released(&["members"]));
+    }
+
+    let is_done = Arc::new(AtomicBool::new(false));
+    let options = ConnectOptions::new(addrs.split(','), Identity::load(&app).unwrap()).timeout(Duration::from_secs(60));
+    let (dir, stop) = (app.clone(), Arc::clone(&is_done));
+    let writer = cluster.spawn_task(async move {
+        let (client, mut values) = (Client::new(options).unwrap().renewing(dir), Vec::new());
+        loop {
+            let (is_last, value) = (stop.load(Ordering::Acquire), values.len().to_string());
+            client.append_once(&value, &[Record::of(value.clone())]).await.unwrap();
+            values.push(value);
+            if is_last {
+                return values;
+            }
+            tokio::time::sleep(Duration::from_millis(if duration.is_some() { 5 } else { 100 })).await;
+        }
+    });
+
+    let mut dirs: Vec<_> = cluster.running().iter().map(|name| cluster.identity_dir(name)).collect();
+    dirs.push(app);
+    let first_expiry = dirs.iter().map(|dir| Identity::load_for_renewal(dir).unwrap().not_after()).max().unwrap();
+    let (started, mut keys, mut faults) = (Instant::now(), BTreeSet::new(), 0);
+    let (total, faults_max) = duration.map_or((ttl, 1), |duration| (duration, 9));
+    while started.elapsed() < total || faults < faults_max || Date::now() <= first_expiry.plus_seconds(1) {
+        // In the short form, the rotation follows the renewals that are due by time.
+        let next_fault = if duration.is_some() { total * (faults + 1) / (faults_max + 1) } else { ttl * 2 / 3 };
+        if faults < faults_max && started.elapsed() >= next_fault {
+            if faults % 3 == 0 {
+                rotate_and_renew_agents(&cluster);
+            } else {
+                let leader = cluster.leader();
+                cluster.kill(&leader);
+                cluster.leader_other_than(&leader);
+                cluster.restart(&leader, &[]);
+            }
+            faults += 1;
+        }
+        for dir in dirs.iter().filter(|dir| keys.insert(key_in(dir))) {
+            verify_with_openssl(&cluster, dir, &first_ca);
+            released_status.iter_mut().for_each(|command| _ = CommandOutput::run(command).ok());
+        }
+        readers.iter_mut().chain([&mut lock]).for_each(Background::assert_running);
+        assert!(!writer.is_finished(), "an append has failed");
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    is_done.store(true, Ordering::Release);
+    let values = cluster.block_on(writer).unwrap();
+    for reader in &mut readers {
+        wait_until("the reader has the last record", || (reader.values().last() == values.last()).then_some(()));
+        assert!(reader.values() == values, "{} has a gap or a duplicate", reader.out.display());
+    }
+    lock.assert_running();
+    assert!(cluster.run_via("n1", &["locks"]).ok().contains("job"));
+    assert!(keys.len() > 2 * dirs.len(), "{} keys", keys.len());
+    println!(
+        "figure: {} appends, {} keys, {} readers in {:?}",
+        values.len(),
+        keys.len(),
+        readers.len(),
+        started.elapsed()
+    );
+}
