@@ -16,6 +16,7 @@ import rows_control  # noqa: F401  (registers its rows, first)
 import rows_flood  # noqa: F401
 import rows_frames  # noqa: F401
 import rows_greeting  # noqa: F401
+import rows_joining  # noqa: F401
 import rows_slow  # noqa: F401
 import rows_text  # noqa: F401
 import rows_trust  # noqa: F401
