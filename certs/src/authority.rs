@@ -241,7 +241,9 @@ impl Authority {
         files::private_dir(&parent)?;
         let dir = parent.join(principal.subject().name().as_str());
         if dir.symlink_metadata().is_ok() {
-            return Err(CertsError::Exists(dir));
+            let mut entries = std::fs::read_dir(&dir).into_iter().flatten().flatten();
+            let is_team = !dir.join("cert.pem").exists() && entries.any(|it| it.path().join("cert.pem").exists());
+            return Err(if is_team { CertsError::TeamDirectory(dir) } else { CertsError::Exists(dir) });
         }
         self.issue_for(principal, validity)?.save(&dir)?;
         Ok(dir)

@@ -133,7 +133,7 @@ pub enum CertsError {
         /// The requested cluster.
         asked: crate::ClusterId,
     },
-    /// The directory for a team's members is the directory of an agent or client with the same name.
+    /// A team and an agent or client have the same name, and would share this directory.
     TeamDirectory(PathBuf),
     /// A certificate signing request is invalid.
     SigningRequest {
@@ -216,8 +216,8 @@ impl CertsError {
                 "use the authority of that cluster".into(),
             ],
             Self::TeamDirectory(path) => [
-                format!("{} contains an identity, so it cannot also contain the members of a team", path.display()),
-                "choose another name for the team, or move that identity away".into(),
+                format!("{} cannot contain both an identity and the members of a team", path.display()),
+                "choose another name, or move that directory away".into(),
             ],
             Self::SigningRequest { why } => [
                 format!("the certificate signing request cannot be used ({why})"),

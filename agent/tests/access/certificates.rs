@@ -26,6 +26,8 @@ fn team_certificate_is_issued_renewed_and_verified_offline() {
         ("shop/root", "admin", 2, "only the role read or append"),
         ("quorate/web", "read", 2, "is reserved"),
         ("shop/web", "read", 10, "certs renew shop/web"),
+        ("shop", "read", 10, "members of a team"),
+        ("app/web", "read", 10, "members of a team"),
     ] {
         let output = certs(&["issue", "client", name, "--role", role]);
         assert!(output.one_error(code).contains(reason), "{name}: {}", output.err);
