@@ -403,7 +403,12 @@ fn take<'a>(rest: &mut &'a [u8], len: usize) -> Result<&'a [u8], Malformed> {
 
 /// Decodes a single record that has no batch header. The value shares the buffer `bytes`.
 pub(crate) fn read_one(bytes: &Bytes) -> Result<Stored, Malformed> {
-    Outlines { batch: bytes, at: 0, left: 1 }.step()?.read(bytes)
+    outline_one(bytes)?.read(bytes)
+}
+
+/// Returns the outline of a single record that has no batch header.
+pub(crate) fn outline_one(bytes: &[u8]) -> Result<Outline<'_>, Malformed> {
+    Outlines { batch: bytes, at: 0, left: 1 }.step()
 }
 
 /// Decodes all records of a batch. Their values share the batch's buffer.

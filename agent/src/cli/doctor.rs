@@ -171,6 +171,7 @@ async fn collect_diagnostics(global: &Global, args: &DoctorArgs, ui: &Ui) -> Res
         let local = local_agent(global);
         match request_diagnostics(global, ui).await {
             Ok((picture, listed)) => (case.picture, shards) = (Some(picture), listed),
+            Err(error) if error.exit == Exit::NotAuthorised && has_team(global) => return Err(error),
             Err(error) => {
                 // Inspect the local agent's files. They may explain why the agent does not respond, or why its
                 // certificate is rejected.
@@ -199,6 +200,12 @@ async fn collect_diagnostics(global: &Global, args: &DoctorArgs, ui: &Ui) -> Res
         probe(global, args, &mut case).await;
     }
     Ok(Collected { case, shards, stored })
+}
+
+/// Returns whether `--certs` has the identity of a team's member, whom even a healthy agent refuses its diagnostics.
+fn has_team(global: &Global) -> bool {
+    let identity = global.certs.as_deref().and_then(|dir| Identity::load(dir).ok());
+    identity.is_some_and(|identity| identity.principal().team().is_some())
 }
 
 /// Returns the published details (name, address and directories) of the local agent that this command is aimed at.

@@ -263,6 +263,10 @@ async fn read_level(client: &Client, ui: &Ui) -> Result<ReadLevel, ClientError> 
 
 /// Returns whether the log may have records of the key-value store. Without them, the last records need no search.
 async fn has_reserved_streams(client: &Client) -> bool {
+    // A team reads the records of its keys, although the stream of their store is not listed for it.
+    if client.team().is_some() {
+        return true;
+    }
     match client.streams(&StreamsRequest { prefix: "$".into(), limit: 1, ..StreamsRequest::default() }).await {
         Ok(streams) => !streams.is_empty(),
         // An agent that is too old to list streams has no keys.

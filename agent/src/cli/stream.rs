@@ -113,7 +113,7 @@ struct StreamPolicy<'a> {
     stream: &'a str,
     #[serde(skip)]
     policy: Policy,
-    /// The policy of the log, which is not read for a preview.
+    /// The policy of the log, which is not read for a preview or by a team's member.
     #[serde(skip)]
     log_policy: Option<Policy>,
     #[serde(flatten)]
@@ -203,7 +203,11 @@ async fn list_shards(shards: &Shards, prefix: &str, ui: &Ui) -> Result<(), CliEr
 
 async fn all(client: &Client, prefix: &str) -> Result<Vec<StreamObject>, ClientError> {
     client.barrier().await?;
-    let log_first = client.keep(RetentionRequest::Show).await?.first;
+    let log_first = match client.team() {
+        // The retention status names the consumers of all teams.
+        Some(_) => client.status().await?.first,
+        None => client.keep(RetentionRequest::Show).await?.first,
+    };
     let (mut reads, deadline) = (0..READS_MAX, Instant::now() + client.timeout() / 2);
     let mut all: Vec<StreamObject> = Vec::new();
     loop {
@@ -265,6 +269,7 @@ impl StreamRetentionArgs {
             }
             Some(policy) => (RetentionRequest::Stream { stream: stream.to_owned(), policy }, policy),
             None => match client.stream_info(stream).await.map_err(read_error)? {
+                Some(info) if client.team().is_some() => return result(info.policy, None, None),
                 Some(info) => (RetentionRequest::Show, info.policy),
                 None => return Ok(None),
             },
@@ -311,6 +316,7 @@ async fn keep(client: &Client, args: &StreamRetentionArgs, ui: &Ui) -> Result<()
             "older records are hidden, and are removed from disk with those of the log, beyond {}",
             super::keep::describe_limits(log_policy).join(" or ")
         ),
+        None if result.log_policy.is_none() => "older records are hidden".to_owned(),
         None => ui.with_shard(
             "older records are hidden and stay on disk, since the log keeps all records; see `quorate log keep`",
         ),

@@ -107,9 +107,17 @@ enum Step {
 
 impl Client {
     /// Like [`tail`](Self::tail), but yields complete log entries instead of individual records.
+    ///
+    /// An entry can hold the records of several teams, so agents refuse this to a team's member.
     #[must_use]
     pub fn entries(&self, from: TailFrom) -> EntryTail {
         EntryTail::new(self.clone(), from, None)
+    }
+
+    /// Returns a tail for [`EntryTail::next_or_progress`]. It requests whole entries if the client may read them.
+    #[cfg(any(feature = "postgres", feature = "sqlite"))]
+    pub(crate) fn records_by_entry(&self, from: TailFrom) -> EntryTail {
+        EntryTail::new(self.clone(), from, self.team().map(|_| RecordFilter::default()))
     }
 }
 
@@ -217,12 +225,32 @@ impl EntryTail {
         self.lane = Lane::Group(group);
     }
 
-    /// Like [`next`](Self::next), but also returns `Ok(None)` when only the [`position`](Self::position) may have
-    /// advanced. Do not mix the two methods on one tail.
+    /// Like [`next`](Self::next), but returns the records of the entry, and the offset up to which the log has no others
+    /// for this tail. Returns `Ok(None)` when only the [`position`](Self::position) may have advanced. Do not mix the two
+    /// methods on one tail.
     #[cfg(any(feature = "postgres", feature = "sqlite"))]
-    pub(crate) async fn next_or_progress(&mut self) -> Option<Result<Option<Entry>, ClientError>> {
+    pub(crate) async fn next_or_progress(&mut self) -> Option<Result<Option<(Vec<Item>, u64)>, ClientError>> {
         self.returns_on_progress = true;
-        self.next().await.map(|entry| entry.map(Some)).or((!self.ended).then_some(Ok(None)))
+        let Some(next) = self.next_item().await else { return (!self.ended).then_some(Ok(None)) };
+        let records = next.and_then(|next| match next {
+            TailItem::Entry(entry) => Ok((Item::all_of(&entry)?.collect(), entry.header().next_offset())),
+            TailItem::Record(first) => Ok(self.with_rest_of_entry(*first)),
+        });
+        Some(records.map(Some))
+    }
+
+    /// Takes the buffered records that follow `first` in its entry. They have its timestamp, and an agent sends them in
+    /// the same frame. Also returns the position after them.
+    #[cfg(any(feature = "postgres", feature = "sqlite"))]
+    fn with_rest_of_entry(&mut self, first: Item) -> (Vec<Item>, u64) {
+        let (time, mut end, mut items) = (first.time, first.offset + 1, vec![first]);
+        while matches!(self.ready.front(), Some(TailItem::Record(item)) if item.time == time)
+            && let Some(TailItem::Record(item)) = self.ready.pop_front()
+        {
+            end = item.offset + 1;
+            items.push(*item);
+        }
+        (items, self.position().unwrap_or(end))
     }
 
     /// Like [`next`](Self::next), but also yields individual records if the tail requested them.

@@ -381,6 +381,13 @@ impl Client {
         self.shared.set_identity(identity.into())
     }
 
+    /// Returns the team that the client's identity belongs to. Agents send such a client no whole entries, and leave out
+    /// what the team may not read.
+    #[cfg(any(feature = "postgres", feature = "sqlite"))]
+    pub(crate) fn team(&self) -> Option<quorate_certs::AgentName> {
+        self.shared.diallers().identity.principal().team().cloned()
+    }
+
     /// Returns how often [`set_identity`](Self::set_identity) has replaced the identity.
     pub(crate) fn identity_changes(&self) -> usize {
         self.shared.common.identity_changes.load(Ordering::Acquire)

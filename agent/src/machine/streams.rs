@@ -22,9 +22,14 @@ impl StreamsQuery {
     /// thread.
     #[must_use]
     pub fn page(&self) -> Vec<StreamInfo> {
+        self.page_of(|_| true)
+    }
+
+    /// Like [`page`](Self::page), as if only the streams existed that `is_listed` accepts.
+    pub(crate) fn page_of(&self, is_listed: impl Fn(&str) -> bool) -> Vec<StreamInfo> {
         let Self { ask: request, state, now } = self;
         let limit = request.page_size() as usize;
-        let is_match = |name: &str| name.starts_with(&request.prefix) && *name > *request.after;
+        let is_match = |name: &str| name.starts_with(&request.prefix) && *name > *request.after && is_listed(name);
         let mut matching: Vec<(&str, &Stream)> = match state.log.stream(&request.prefix) {
             // Fast path: the page has one entry, and a stream's name equals the prefix. That stream sorts before all
             // other matches, so no scan is needed.

@@ -27,6 +27,8 @@ pub(crate) enum AccessFile {
 pub enum AccessOutput {
     /// Enforces this table from now on, also on open connections.
     Publish(AccessTable),
+    /// Serves the members of teams from now on, because the log has their feature level.
+    EnableTeams,
     /// Replaces the file durably. The result is [`AccessInput::Saved`]. At most one is in flight.
     Save(AccessCopy),
 }
@@ -50,6 +52,8 @@ pub enum AccessMessage {
         log_id: [u8; 16],
         /// Whether its table was never used, so that there is nothing to send.
         is_empty: bool,
+        /// Whether the log has the feature level of teams. An agent without the log cannot infer that from an empty table.
+        has_teams: bool,
     },
     /// A part of an encoded delta, from the leader. The response is a [`Report`](Self::Report).
     Chunk {

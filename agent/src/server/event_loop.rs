@@ -457,7 +457,8 @@ impl EventLoop {
                 return self.respond_status(status, shard, (replies, id, cost));
             }
             Ok(Reply::Streams(streams)) => {
-                let page = move || replies.send(id, cost, Response::Streams(streams.page()));
+                let page =
+                    move || replies.send(id, cost, Response::Streams(streams.page_of(|name| replies.may_list(name))));
                 return drop(tokio::task::spawn_blocking(page));
             }
             Ok(Reply::State(state)) => {

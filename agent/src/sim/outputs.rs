@@ -32,7 +32,7 @@ impl World {
             | Output::Published(_) => self.log_output(machine, LogName::Main, output),
             Output::Shard { seed, output } => self.shard_output(machine, seed, *output),
             Output::Shards(output) => self.folder_output(machine, output),
-            Output::Access(AccessOutput::Publish(_)) => {}
+            Output::Access(AccessOutput::Publish(_) | AccessOutput::EnableTeams) => {}
             Output::Access(AccessOutput::Save(copy)) => {
                 self.machines[machine].access = AccessFile::Valid(copy);
                 self.push_to(at, machine, run_id, ProcessEvent::Input(Input::Access(AccessInput::Saved(Ok(())))));

@@ -38,7 +38,10 @@ pub(super) struct Definition {
 impl Definition {
     /// Returns the name of the view's consumer and of its pin.
     pub(super) fn name_in_log(&self) -> String {
-        format!("view/{}", self.name)
+        match self.client.team() {
+            Some(team) => format!("{team}/view/{}", self.name),
+            None => format!("view/{}", self.name),
+        }
     }
 
     /// Returns the id of the cluster's log, and the definition with a client that uses no other log.

@@ -123,7 +123,7 @@ impl Reader {
         }
         let (start, stream) = (Start::Offset(self.position.offset), self.definition.stream.clone());
         let from = TailFrom { start, stream: stream.clone(), until: self.until, follow: true, ..TailFrom::default() };
-        let tail = self.definition.client.entries(from);
+        let tail = self.definition.client.records_by_entry(from);
         let mut tail = if self.until.is_none() { tail.persistent() } else { tail };
         if let Some(group) = self.definition.tail_group {
             tail.join_group(group);
@@ -133,14 +133,15 @@ impl Reader {
                 self.skip_to(tail.position().unwrap_or(0).min(until)).await;
                 break;
             };
-            let Some(entry) = entry else {
+            let Some((mut items, end)) = entry else {
                 self.skip_to(tail.position().unwrap_or(0).min(until)).await;
                 continue;
             };
             let offsets = self.position.offset..until;
             let is_own = |item: &Item| stream.as_ref().is_none_or(|stream| *stream == item.stored.record.stream);
-            let items: Vec<Item> =
-                Item::all_of(&entry)?.filter(|item| offsets.contains(&item.offset) && is_own(item)).collect();
+            items.retain(|item| offsets.contains(&item.offset) && is_own(item));
+            // The read-ahead budget does not count unused capacity.
+            items.shrink_to_fit();
             let mut number = self.position.number;
             for item in items.iter().filter(|_| stream.is_some()) {
                 if item.stored.seq != number + 1 {
@@ -148,7 +149,7 @@ impl Reader {
                 }
                 number = item.stored.seq;
             }
-            self.send(items, Position { offset: entry.header().next_offset().min(until), number }).await;
+            self.send(items, Position { offset: end.min(until), number }).await;
         }
         Ok(())
     }

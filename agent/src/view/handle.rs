@@ -24,7 +24,8 @@ const RESERVED_PREFIXES: [&str; 3] = ["quorate_", "sqlite_", "pg_"];
 /// Tables in a database that are derived from the log. Cloning is cheap.
 ///
 /// A view is also the consumer `view/NAME`, so its name must be unique within the log, even across databases. One
-/// process at a time runs it, and others wait as standbys. Any process can [`wait_for`](Self::wait_for) it.
+/// process at a time runs it, and others wait as standbys. Any process can [`wait_for`](Self::wait_for) it. The view of a
+/// team's member is the consumer `TEAM/view/NAME`, and must have a [`stream`](Self::stream).
 #[derive(Clone)]
 pub struct View {
     definition: Definition,

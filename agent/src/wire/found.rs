@@ -10,6 +10,8 @@ use crate::codec::Malformed;
 use crate::record::{Stored, read_one};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+const MALFORMED: Malformed = Malformed("records");
+
 /// The position and metadata of a record in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordPosition {
@@ -78,39 +80,60 @@ impl Found {
 /// # Errors
 /// Fails if the bytes are not a valid encoding.
 pub fn decode_found(mut bytes: Bytes) -> Result<Vec<(RecordPosition, Stored)>, Malformed> {
-    let malformed = || Malformed("records");
-    let (mut all, mut last) = (Vec::new(), RecordPosition::default());
+    let (mut all, mut position) = (Vec::new(), RecordPosition::default());
     while !bytes.is_empty() {
-        let mut numbers = last.numbers();
-        for number in &mut numbers {
-            let mut delta = 0_u64;
-            for shift in (0..).step_by(7) {
-                if shift > 63 || bytes.is_empty() {
-                    return Err(malformed());
-                }
-                let byte = bytes.get_u8();
-                delta |= u64::from(byte & 0x7f) << shift;
-                if byte < 0x80 {
-                    break;
-                }
-            }
-            *number = number.wrapping_add((delta >> 1).cast_signed() ^ -(delta & 1).cast_signed());
-        }
-        let [offset, term, time, lamport, shard] = numbers;
-        last = RecordPosition {
-            offset: offset.cast_unsigned(),
-            term: term.cast_unsigned(),
-            time,
-            lamport: lamport.cast_unsigned(),
-            shard: u32::try_from(shard).map_err(|_| malformed())?,
-        };
-        let len = bytes.first_chunk::<4>().map(|len| u32::from_le_bytes(*len) as usize).ok_or_else(malformed)?;
-        if len.saturating_add(4) > bytes.len() {
-            return Err(malformed());
-        }
-        all.push((last, read_one(&bytes.split_to(len + 4)).map_err(|_| malformed())?));
+        let record = take_record(&mut bytes, &mut position)?;
+        all.push((position, read_one(&record).map_err(|_| MALFORMED)?));
     }
     Ok(all)
+}
+
+/// Returns the encoding of those records in `bytes` that `is_kept` accepts.
+#[cfg(feature = "agent")]
+pub(crate) fn retain_found(
+    mut bytes: Bytes,
+    is_kept: impl Fn(&crate::record::Outline<'_>) -> bool,
+) -> Result<Bytes, Malformed> {
+    let (mut kept, mut position) = (Found::default(), RecordPosition::default());
+    while !bytes.is_empty() {
+        let record = take_record(&mut bytes, &mut position)?;
+        if is_kept(&crate::record::outline_one(&record).map_err(|_| MALFORMED)?) {
+            kept.put(position, &record);
+        }
+    }
+    Ok(kept.freeze())
+}
+
+/// Removes the next record from `bytes`, and advances `position` from the previous record to this one.
+fn take_record(bytes: &mut Bytes, position: &mut RecordPosition) -> Result<Bytes, Malformed> {
+    let mut numbers = position.numbers();
+    for number in &mut numbers {
+        let mut delta = 0_u64;
+        for shift in (0..).step_by(7) {
+            if shift > 63 || bytes.is_empty() {
+                return Err(MALFORMED);
+            }
+            let byte = bytes.get_u8();
+            delta |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                break;
+            }
+        }
+        *number = number.wrapping_add((delta >> 1).cast_signed() ^ -(delta & 1).cast_signed());
+    }
+    let [offset, term, time, lamport, shard] = numbers;
+    *position = RecordPosition {
+        offset: offset.cast_unsigned(),
+        term: term.cast_unsigned(),
+        time,
+        lamport: lamport.cast_unsigned(),
+        shard: u32::try_from(shard).map_err(|_| MALFORMED)?,
+    };
+    let len = bytes.first_chunk::<4>().map(|len| u32::from_le_bytes(*len) as usize).ok_or(MALFORMED)?;
+    if len.saturating_add(4) > bytes.len() {
+        return Err(MALFORMED);
+    }
+    Ok(bytes.split_to(len + 4))
 }
 
 // A name from an earlier release, kept so that existing code still compiles.

@@ -17,6 +17,8 @@ mod said;
 #[allow(dead_code)]
 #[path = "../process/small_disk.rs"]
 mod small_disk;
+#[allow(dead_code)]
+mod team_member;
 #[path = "../process/terminal.rs"]
 mod terminal;
 
@@ -26,3 +28,4 @@ mod joining;
 mod own;
 mod renewal;
 mod table;
+mod teams;

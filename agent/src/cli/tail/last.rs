@@ -42,7 +42,8 @@ pub(crate) async fn offset_range_without(
 ) -> Result<OffsetRange, ClientError> {
     let end = end(client, filter.read).await?;
     let first = client.status().await?.first;
-    if filter.stream.is_none() && filter.key.is_none() && only.is_all() && is_omitted.is_none() {
+    let is_filtered = filter.stream.is_some() || filter.key.is_some() || !only.is_all() || client.team().is_some();
+    if !is_filtered && is_omitted.is_none() {
         return Ok(OffsetRange { from: end.saturating_sub(n).max(first), end });
     }
     let (mut from, mut until, mut remaining, mut step) = (end, end, n, STEP);
@@ -63,9 +64,9 @@ async fn end(client: &Client, read: ReadLevel) -> Result<u64, ClientError> {
     // answers a read that starts at a timestamp only after it has caught up. So first send such a read, with a
     // timestamp that matches no record.
     let future = TailFrom { start: Start::Time(i64::MAX), read, ..TailFrom::default() };
-    client.entries(future).next().await.transpose()?;
-    let mut end = client.entries(TailFrom { start: Start::End, read, ..TailFrom::default() });
-    end.next().await.transpose()?;
+    client.tail(future).next().await.transpose()?;
+    let mut end = client.tail(TailFrom { start: Start::End, read, ..TailFrom::default() });
+    while end.next().await.transpose()?.is_some() {}
     Ok(end.position().unwrap_or_default())
 }
 

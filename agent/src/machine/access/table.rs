@@ -136,6 +136,31 @@ impl AccessTable {
             || right == Right::Read && covers(grants, (resource, store, Right::Read), name)
     }
 
+    /// Iterates over the grants of `team` in ascending order.
+    #[cfg(feature = "agent")]
+    pub(crate) fn grants_of(&self, team: &str) -> impl Iterator<Item = &Grant> {
+        self.grants.get(team).into_iter().flat_map(|all| all.iter()).map(|it| &it.0)
+    }
+
+    /// Iterates over the prefixes that are granted to `team` with either right, and that start with `prefix`.
+    #[cfg(feature = "agent")]
+    pub(crate) fn granted_within<'a>(
+        &'a self,
+        team: &str,
+        (resource, store): (Resource, &'a str),
+        prefix: &'a str,
+    ) -> impl Iterator<Item = &'a str> + use<'a> {
+        let grants = self.grants.get(team).map_or(&[][..], |all| all.as_slice());
+        [Right::Read, Right::Write].into_iter().flat_map(move |right| {
+            let scope = (resource, store, right);
+            let first = grants.partition_point(|it| order(&it.0) < (scope, prefix.as_bytes()));
+            let following = grants[first..].iter().map(|it| &it.0);
+            following
+                .take_while(move |grant| order(grant).0 == scope && grant.prefix.starts_with(prefix))
+                .map(|grant| grant.prefix.as_str())
+        })
+    }
+
     /// Iterates over all rows in the order of their keys.
     pub(crate) fn rows(&self) -> impl Iterator<Item = Row> {
         self.rows_after(None)
@@ -204,14 +229,16 @@ fn search(grants: &TeamGrants, grant: &Grant) -> Result<usize, usize> {
     grants.binary_search_by(|it| it.0.cmp(grant))
 }
 
+/// Returns the scope and the prefix of `grant`, by which the grants of a team are sorted.
+fn order(grant: &Grant) -> ((Resource, &str, Right), &[u8]) {
+    ((grant.resource, grant.store.as_str(), grant.right), grant.prefix.as_bytes())
+}
+
 /// Returns whether a grant in `scope` has a prefix of `name`.
 ///
 /// Each step finds the greatest prefix that is not greater than `name`. If that does not match, any match is also a
 /// prefix of the bytes that the two have in common.
 fn covers(grants: &TeamGrants, scope: (Resource, &str, Right), mut name: &[u8]) -> bool {
-    fn order(grant: &Grant) -> ((Resource, &str, Right), &[u8]) {
-        ((grant.resource, grant.store.as_str(), grant.right), grant.prefix.as_bytes())
-    }
     let mut candidates = grants.as_slice();
     loop {
         let end = candidates.partition_point(|it| order(&it.0) <= (scope, name));

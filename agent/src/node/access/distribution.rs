@@ -60,6 +60,8 @@ pub(super) struct Distribution {
     /// The encoded deltas to the current version, by the version that they apply to.
     deltas: BTreeMap<u64, Bytes>,
     recipients: BTreeMap<u64, Recipient>,
+    /// Whether the log had the feature level of teams at the last tick.
+    has_teams: bool,
 }
 
 impl Distribution {
@@ -71,6 +73,10 @@ impl Distribution {
         else {
             return;
         };
+        if !self.has_teams && cx.state.registry.level() >= LEVEL_ACCESS {
+            // This probes all agents again.
+            (self.has_teams, self.recipients) = (true, BTreeMap::new());
+        }
         let current = cx.state.access.version();
         if self.history.back().is_none_or(|last| last.version() != current) {
             self.history.push_back(cx.state.access.clone());
@@ -101,7 +107,7 @@ impl Distribution {
             _ if recipient.probe_at <= now => {
                 (recipient.phase, recipient.probe_at) = (Phase::Unknown, now.after(recipient.timeout));
                 recipient.timeout = (2 * recipient.timeout).min(TIMEOUT_MAX);
-                let probe = AccessMessage::Probe { log_id, is_empty: current == 0 };
+                let probe = AccessMessage::Probe { log_id, is_empty: current == 0, has_teams: self.has_teams };
                 cx.send(node, Class::Peer, PeerMessage::Access(Box::new(probe)));
             }
             _ => {}

@@ -35,6 +35,8 @@ pub(super) struct LocalCopy {
     retry_at: Option<Mono>,
     /// The start of a delta.
     partial: Vec<u8>,
+    /// Whether [`AccessOutput::EnableTeams`] was emitted.
+    has_teams: bool,
 }
 
 impl LocalCopy {
@@ -78,7 +80,18 @@ impl LocalCopy {
         if self.current.is_none() && cx.reachable_leader(host).is_some_and(is_too_old) {
             self.offer(cx, AccessCopy::default(), true);
         }
+        // The catalog has the level for an agent that serves shards without the main log.
+        let level = cx.state.registry.level().max(host.shards.content().level);
+        if level >= LEVEL_ACCESS || self.table().is_some_and(|table| table.version() > 0) {
+            self.enable_teams(cx);
+        }
         self.save(host, cx, now);
+    }
+
+    fn enable_teams(&mut self, cx: &mut Context) {
+        if !std::mem::replace(&mut self.has_teams, true) {
+            cx.emit(Output::Access(AccessOutput::EnableTeams));
+        }
     }
 
     /// Adopts `copy` if it is newer. Only the leader's copy can replace an invalid one, or one from another log.
@@ -124,6 +137,9 @@ impl LocalCopy {
         let (AccessMessage::Probe { log_id, .. } | AccessMessage::Chunk { log_id, .. }) = message else { return };
         if cx.leader(host) != Some(node) || cx.followed_log_id(host).is_some_and(|own| own != log_id) {
             return;
+        }
+        if matches!(message, AccessMessage::Probe { has_teams: true, .. }) {
+            self.enable_teams(cx);
         }
         let table = match message {
             AccessMessage::Chunk { offset, total, bytes, .. } => self.receive(offset as usize, total as usize, &bytes),

@@ -5,6 +5,7 @@ pub(super) mod enrolment;
 pub(super) mod identity;
 pub(super) mod identity_renewal;
 pub(super) mod policy;
+pub(super) mod rights;
 pub(super) mod signer;
 pub(super) mod signing_key;
 
@@ -14,6 +15,8 @@ use crate::machine::access::AccessTable;
 use crate::node::{AccessInput, AccessOutput, Input, SigningInput, SigningKey};
 use quorate_transport::Endpoint;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{mpsc, watch};
 
 /// Executes the node's outputs about the access table.
@@ -23,16 +26,22 @@ pub(super) struct Access {
     endpoint: Endpoint,
     /// `None` while the agent has no valid copy.
     table: watch::Sender<Option<AccessTable>>,
+    has_teams: Arc<AtomicBool>,
 }
 
 impl Access {
     /// Starts with `table`, which was read from the directory `data`. `endpoint` must enforce it already.
     pub(super) fn new(data: PathBuf, endpoint: Endpoint, table: Option<AccessTable>) -> Self {
-        Self { data, endpoint, table: watch::Sender::new(table) }
+        Self { data, endpoint, table: watch::Sender::new(table), has_teams: Arc::default() }
     }
 
     pub(super) fn subscribe(&self) -> watch::Receiver<Option<AccessTable>> {
         self.table.subscribe()
+    }
+
+    /// Returns the flag that is set once the main log is known to have the feature level of teams.
+    pub(super) fn has_teams(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.has_teams)
     }
 
     /// Enforces `table` from now on, and closes the connections that it rejects.
@@ -49,6 +58,7 @@ impl Access {
     pub(super) fn execute(&self, output: AccessOutput, disk: &Disk, inputs: &mpsc::UnboundedSender<Input>) {
         match output {
             AccessOutput::Publish(table) => self.publish(table),
+            AccessOutput::EnableTeams => self.table.send_modify(|_| self.has_teams.store(true, Ordering::Release)),
             AccessOutput::Save(copy) => {
                 let (data, inputs) = (self.data.clone(), inputs.clone());
                 disk.run_in_order(move || {

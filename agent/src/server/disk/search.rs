@@ -9,6 +9,7 @@ use crate::api::{RecordFilter, TailFrom};
 use crate::machine::hidden::Hidden;
 use crate::node::Published;
 use crate::record;
+use crate::server::access::rights::Rights;
 use crate::wire::found::{Found, RecordPosition};
 use crate::wire::rpc::Response;
 use bytes::BytesMut;
@@ -34,6 +35,8 @@ pub(in crate::server) struct TailScan {
     key: Option<String>,
     /// The record filter. Set if the client accepts individual records instead of whole entries.
     only: Option<Box<RecordFilter>>,
+    /// The rights of the client's team, if it has one.
+    rights: Option<Rights>,
     index_cursor: Option<IndexCursor>,
     /// The index of the first entry that the previous step did not read.
     next_index: Option<LogIndex>,
@@ -88,12 +91,19 @@ impl Frame {
 impl TailScan {
     pub(in crate::server) fn new(from: &TailFrom, only: Option<Box<RecordFilter>>, index: Arc<StreamIndex>) -> Self {
         let index_cursor = from.stream.clone().map(|stream| IndexCursor::new(index, stream));
-        Self { stream: from.stream.clone(), key: from.key.clone(), only, index_cursor, next_index: None }
+        Self { stream: from.stream.clone(), key: from.key.clone(), only, rights: None, index_cursor, next_index: None }
+    }
+
+    /// Makes the following steps return individual records, and only those that `rights` cover.
+    pub(in crate::server) fn restrict_to(&mut self, rights: Rights) {
+        self.only.get_or_insert_default();
+        self.rights = Some(rights);
     }
 
     /// Returns whether the client requested only a subset of the records.
     pub(in crate::server) fn is_filtered(&self) -> bool {
-        self.stream.is_some() || self.key.is_some() || self.only.as_ref().is_some_and(|only| !only.is_all())
+        let has_filter = self.only.as_ref().is_some_and(|only| !only.is_all());
+        self.stream.is_some() || self.key.is_some() || has_filter || self.rights.is_some()
     }
 
     /// Reads the next frame from `offsets`, which must start where the previous step ended. Returns `None` if the first
@@ -221,6 +231,7 @@ impl TailScan {
                 if is_match
                     && let (Frame::Records(found), Some(only)) = (&mut *frame, &self.only)
                     && offsets.contains(&offset)
+                    && self.rights.as_ref().is_none_or(|rights| rights.can_read_record(&outline))
                     && !hidden.has(outline.stream, outline.seq(), header.time.0)
                     && (only.is_all() || is_taken(only, &outline, &batch))
                 {

@@ -182,7 +182,9 @@ impl RunningAgent {
             gate: Arc::clone(&gate) as Arc<dyn quorate_transport::Gate>,
             limits: Limits::default(),
         };
-        let (endpoint, events) = Endpoint::bind_with_policy(transport, stored.as_ref().map(policy::of))?;
+        // Without a policy, a team's member would be rejected for good. The dispatcher holds its requests instead.
+        let policy = policy::of(&stored.clone().unwrap_or_default());
+        let (endpoint, events) = Endpoint::bind_with_policy(transport, Some(policy))?;
         let access = Access::new(data.path().to_path_buf(), endpoint.clone(), stored);
         let diagnostics = facts::DiagnosticsRecorder::default();
         diagnostics
@@ -251,6 +253,7 @@ impl RunningAgent {
             shards: shards.table(),
             published: main.published.subscribe(),
             access: access.subscribe(),
+            has_teams: access.has_teams(),
             disk,
             key_feed: Default::default(),
             peers: Peers::new(endpoint.clone()),

@@ -5,7 +5,7 @@
 //!
 //! This module never inspects a request; the code that admits a request supplies its cost.
 
-use quorate_certs::Subject;
+use quorate_certs::Principal;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -28,7 +28,7 @@ const CLIENT_RELAYS_MAX: usize = 512;
 /// back any longer would fill the flow control window that all streams of the client's connection share.
 const STALL_TIMEOUT: Duration = Duration::from_millis(500);
 
-type Shares = BTreeMap<(Subject, u64), Arc<Share>>;
+type Shares = BTreeMap<(Principal, u64), Arc<Share>>;
 
 /// The request and tail limits shared by all clients. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -56,23 +56,23 @@ impl Default for Backlog {
 }
 
 impl Backlog {
-    /// Returns a request quota for one RPC stream of the client `subject`.
-    pub(super) fn quota(&self, subject: &Subject) -> Quota {
-        self.requests.quota(subject)
+    /// Returns a request quota for one RPC stream of the client `principal`.
+    pub(super) fn quota(&self, principal: &Principal) -> Quota {
+        self.requests.quota(principal)
     }
 
-    /// Returns a request quota for one RPC stream of the client `subject` that is bound to the shard `seed`.
-    pub(super) fn shard_quota(&self, subject: &Subject, seed: u64) -> Quota {
+    /// Returns a request quota for one RPC stream of the client `principal` that is bound to the shard `seed`.
+    pub(super) fn shard_quota(&self, principal: &Principal, seed: u64) -> Quota {
         let mut shares = lock(&self.shares);
         shares.retain(|_, share| Arc::strong_count(share) > 1);
-        let mut quota = self.shard_requests.quota(subject);
-        quota.share = Some(Arc::clone(shares.entry((subject.clone(), seed)).or_default()));
+        let mut quota = self.shard_requests.quota(principal);
+        quota.share = Some(Arc::clone(shares.entry((principal.clone(), seed)).or_default()));
         quota
     }
 
-    /// Reserves capacity for one relayed stream of the client `subject`. Returns `None` if a limit is reached.
-    pub(super) fn relay(&self, subject: &Subject) -> Option<Quota> {
-        let quota = self.relays.quota(subject);
+    /// Reserves capacity for one relayed stream of the client `principal`. Returns `None` if a limit is reached.
+    pub(super) fn relay(&self, principal: &Principal) -> Option<Quota> {
+        let quota = self.relays.quota(principal);
         quota.try_acquire(1).then_some(quota)
     }
 
@@ -82,10 +82,10 @@ impl Backlog {
         *self.first_tail.get_or_init(Instant::now)
     }
 
-    /// Reserves capacity for one tail (streaming read of the log) of the client `subject`. Returns `None` if a limit is
+    /// Reserves capacity for one tail (streaming read of the log) of the client `principal`. Returns `None` if a limit is
     /// reached.
-    pub(in crate::server) fn tail(&self, subject: &Subject) -> Option<Quota> {
-        let quota = self.tails.quota(subject);
+    pub(in crate::server) fn tail(&self, principal: &Principal) -> Option<Quota> {
+        let quota = self.tails.quota(principal);
         quota.try_acquire(1).then_some(quota)
     }
 }
@@ -108,7 +108,7 @@ struct Share {
 struct Pool {
     total: Arc<Semaphore>,
     client_max: usize,
-    clients: Arc<Mutex<BTreeMap<Subject, Arc<Semaphore>>>>,
+    clients: Arc<Mutex<BTreeMap<Principal, Arc<Semaphore>>>>,
 }
 
 impl Pool {
@@ -116,11 +116,11 @@ impl Pool {
         Self { total: Arc::new(Semaphore::new(total)), client_max, clients: Arc::default() }
     }
 
-    fn quota(&self, subject: &Subject) -> Quota {
+    fn quota(&self, principal: &Principal) -> Quota {
         let mut clients = lock(&self.clients);
         // Drop the entries of clients that no longer have a quota.
         clients.retain(|_, per_client| Arc::strong_count(per_client) > 1);
-        let per_client = clients.entry(subject.clone()).or_insert_with(|| Arc::new(Semaphore::new(self.client_max)));
+        let per_client = clients.entry(principal.clone()).or_insert_with(|| Arc::new(Semaphore::new(self.client_max)));
         Quota {
             per_client: per_client.clone(),
             client_max: self.client_max,
@@ -224,10 +224,10 @@ impl Drop for Quota {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_certs::{AgentName, ClusterId, Role};
+    use quorate_certs::{ClusterId, Role};
 
-    fn client(name: &str) -> Subject {
-        Subject::client(ClusterId::random().unwrap(), Role::Append, AgentName::new(name).unwrap())
+    fn client(name: &str) -> Principal {
+        Principal::client(ClusterId::random().unwrap(), Role::Append, name).unwrap()
     }
 
     fn is_ready(future: impl Future) -> bool {

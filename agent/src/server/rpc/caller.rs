@@ -1,7 +1,8 @@
 //! The authenticated identity on whose behalf requests are served.
 
+use crate::access::CredentialId;
 use crate::topics::RelayedClient;
-use quorate_certs::{AgentName, Role, Subject};
+use quorate_certs::{AgentName, Principal, Role, Subject};
 use std::sync::Arc;
 
 /// The role under which a relay names a caller that has an agent's certificate.
@@ -14,9 +15,10 @@ const AGENT_ROLE: &str = "agent";
 pub(in crate::server) struct Caller {
     /// The key that identifies the caller when its requests and tails (streaming reads of the log) are counted against
     /// its limits.
-    pub(super) subject: Subject,
-    /// The caller's name alone, without the rest of its identity. Each caller name has its own namespace of idempotency
-    /// keys and producers.
+    pub(super) principal: Principal,
+    /// The credential that the caller has proven. `None` if another agent vouches for the caller.
+    pub(super) key: Option<CredentialId>,
+    /// `NAME`, or `TEAM/NAME` for a team's member. Each has its own namespace of idempotency keys and producers.
     pub(super) name: Arc<str>,
     /// The full identity, for log lines and error messages.
     pub(super) description: Arc<str>,
@@ -25,8 +27,8 @@ pub(in crate::server) struct Caller {
 }
 
 impl Caller {
-    pub(in crate::server) fn new(subject: Subject, connection: u64) -> Self {
-        Self { name: subject.name().to_string().into(), description: subject.to_string().into(), subject, connection }
+    pub(in crate::server) fn new(principal: Principal, key: Option<CredentialId>, connection: u64) -> Self {
+        Self { name: principal.name().into(), description: principal.to_string().into(), principal, key, connection }
     }
 
     /// Returns the identity under which the agent `name` reads from another agent for itself.
@@ -35,23 +37,33 @@ impl Caller {
     }
 
     /// Returns the identity that this agent vouches for when it relays the caller's stream.
+    ///
+    /// An agent that does not know teams rejects the slash in a member's name, so it cannot grant the whole role.
     pub(super) fn as_relayed(&self) -> RelayedClient {
-        let role = if self.subject.is_agent() { AGENT_ROLE } else { self.role().as_str() };
+        let role = if self.is_agent() { AGENT_ROLE } else { self.role().as_str() };
         RelayedClient { name: self.name.to_string(), role: role.into() }
     }
 
     /// Returns the caller for which this one relays a stream, or `None` if its name or role is invalid.
     pub(super) fn relaying_for(&self, client: &RelayedClient) -> Option<Self> {
-        let (cluster, name) = (self.subject.cluster, AgentName::new(client.name.as_str()).ok()?);
-        let subject = match client.role.as_str() {
-            AGENT_ROLE => Subject::agent(cluster, name),
-            role => Subject::client(cluster, role.parse().ok()?, name),
+        let cluster = self.principal.subject().cluster;
+        let principal = match client.role.as_str() {
+            AGENT_ROLE => Subject::agent(cluster, AgentName::new(client.name.as_str()).ok()?).into(),
+            role => Principal::client(cluster, role.parse().ok()?, &client.name).ok()?,
         };
-        Some(Self::new(subject, self.connection))
+        Some(Self::new(principal, None, self.connection))
     }
 
     /// Returns the caller's highest role, which includes all lower ones.
     pub(super) fn role(&self) -> Role {
-        self.subject.role()
+        self.principal.role()
+    }
+
+    pub(super) fn team(&self) -> Option<&str> {
+        self.principal.team().map(AgentName::as_str)
+    }
+
+    pub(super) fn is_agent(&self) -> bool {
+        self.principal.is_agent()
     }
 }

@@ -10,12 +10,14 @@ use crate::api::{Code, Effect, Failure, RequestKind};
 use crate::events::Event;
 use crate::machine::access::AccessTable;
 use crate::node::{Published, RequestBody};
+use crate::server::access::rights::{Namespace, Rights};
 use crate::server::checks::Checks;
 use crate::server::disk::Disk;
 pub(in crate::server) use crate::server::lifecycle::shutdown::stopped;
 use crate::services::Service;
 use crate::wire::rpc::Response;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::{Notify, broadcast, mpsc, watch};
 
@@ -30,6 +32,8 @@ pub(in crate::server) struct Context {
     pub(in crate::server) published: watch::Receiver<Arc<Published>>,
     /// The newest access table that this agent knows. `None` while it has no valid copy.
     pub(in crate::server) access: watch::Receiver<Option<AccessTable>>,
+    /// Whether the main log is known to have the feature level of teams. `access` is notified when this becomes true.
+    pub(in crate::server) has_teams: Arc<AtomicBool>,
     pub(in crate::server) disk: Disk,
     pub(in crate::server) key_feed: KeyFeed,
     pub(in crate::server) peers: Peers,
@@ -61,6 +65,25 @@ impl Context {
             what: "this agent is stopping".into(),
             hint: "ask another agent".into(),
         })
+    }
+
+    /// Sends a request to the node as one step of serving a client, and waits for the response, which the node sends
+    /// within `timeout`. With `rights`, a list of streams has only those that the team may read.
+    pub(super) async fn call(
+        &self,
+        kind: RequestKind,
+        timeout: Duration,
+        rights: Option<Rights>,
+    ) -> Result<Response, Failure> {
+        let (replies, mut responses) = Replies::new(None);
+        let requests = vec![BatchedRequest { id: 0, timeout, cost: 0, operation: RequestBody::Ask(kind) }];
+        let (shard, replies) = (self.shard.clone(), Replies { rights, ..replies });
+        let batch = RequestBatch { client: "this process".into(), shard, replies, requests };
+        self.requests.send(batch).await.map_err(|_| self.stop_reason())?;
+        match responses.recv().await.ok_or_else(|| self.stop_reason())?.response {
+            Response::Failed(failure) => Err(failure),
+            response => Ok(response),
+        }
     }
 
     /// Sends a request to the node on behalf of this process. Returns `None` if no response arrives within `timeout`.
@@ -117,6 +140,8 @@ pub(in crate::server) struct Replies {
     /// The stream's share of the limit on in-flight request bytes. The share is released only when the last request
     /// finishes, even if the client disconnects earlier.
     quota: Option<Arc<Quota>>,
+    /// Set if the responses are for a team. Listing streams scans all of them, so that scan must apply the filter.
+    rights: Option<Rights>,
 }
 
 /// A response queued for sending to the client.
@@ -136,7 +161,12 @@ impl Replies {
     /// of requests.
     pub(in crate::server) fn new(quota: Option<Arc<Quota>>) -> (Self, mpsc::UnboundedReceiver<Reply>) {
         let (out, responses) = mpsc::unbounded_channel();
-        (Self { out, quota }, responses)
+        (Self { out, quota, rights: None }, responses)
+    }
+
+    /// Returns whether a list of streams may include `stream`.
+    pub(in crate::server) fn may_list(&self, stream: &str) -> bool {
+        self.rights.as_ref().is_none_or(|rights| rights.can_read(Namespace::Streams, stream))
     }
 
     /// Waits until the limit on in-flight requests allows another `cost` bytes, and reserves them. Returns false if the

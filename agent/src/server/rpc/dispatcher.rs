@@ -3,18 +3,19 @@
 //! The first request decides how the stream is used. A request with a streamed response uses the stream exclusively.
 //! Any other request starts a [`pipeline`] of requests. A `BIND` may precede it, and directs the stream at a shard.
 
-use super::authorize::{authorize, bound_caller, decode_service_request};
-use super::backlog::Quota;
+use super::authorize::{Verdict, authorize, authorize_relay, bound_caller, decode_service_request};
 use super::bind::{self, Target};
 use super::caller::Caller;
 use super::context::{Context, stopped};
+use super::permissions::{Permissions, PermissionsWatch};
 use super::sink::{ResponseSink, refuse};
 use super::source::{DecodedRequest, RequestSource};
-use super::{monitor, pipeline, relay, saved_state, services, tail, watch};
+use super::{hold, monitor, pipeline, relay, saved_state, services, tail, watch};
 use crate::api::{Code, Effect, Failure, RequestKind};
 use crate::services::ServiceRequest;
 use crate::topics::Bind;
 use crate::wire::rpc::{Request, Response};
+use tokio::time::{Instant, sleep_until};
 
 /// A request that needs exclusive use of its RPC stream.
 enum Exclusive {
@@ -77,7 +78,13 @@ async fn serve_bound(
     };
     let mut context = match bind::resolve(&bind, &context).await {
         Ok(Target::Local(shard)) => context.bound_to(shard),
-        Ok(Target::Holders(holders)) => return relay::serve(&client, (id, bind), &holders, recv, send, &context).await,
+        Ok(Target::Holders(holders)) => {
+            let decide = |permissions: &mut Permissions| authorize_relay(&client, permissions);
+            return match await_verdict(&client, &Request::Bind(bind.clone()), &context, decide).await {
+                Ok(_) => relay::serve(&client, (id, bind), &holders, recv, send, &context).await,
+                Err(failure) => refuse(&mut send, id, failure).await,
+            };
+        }
         Err(failure) => return refuse(&mut send, id, failure).await,
     };
     let first_request = async {
@@ -108,14 +115,22 @@ async fn serve_requests(
         Ok(None) => return pipeline::serve_pipelined(&client, first, recv, send, context).await,
         Err(failure) => return refuse(&mut send, 0, failure).await,
     };
-    let _permit = match admit_exclusive(&client, &first.body, &context) {
-        Ok(permit) => permit,
+    let decide = |permissions: &mut Permissions| authorize(&client, permissions, &first.body);
+    let rights = match await_verdict(&client, &first.body, &context, decide).await {
+        Ok(Verdict::Report | Verdict::Allowed) => None,
+        Ok(Verdict::FilterTail(rights)) => Some(rights),
+        // These do not occur here. Serving the request would ignore them.
+        Ok(Verdict::Wait | Verdict::FilterList(..) | Verdict::CheckConsumer { .. }) => return send.abort(),
         Err(failure) => return refuse(&mut send, 0, failure).await,
+    };
+    // Until the permit is dropped, the request counts against the caller's limit of concurrent tails.
+    let Some(_permit) = context.backlog.tail(&client.principal) else {
+        return refuse(&mut send, 0, too_many_tails()).await;
     };
     let id = first.id;
     drop(first);
     match request {
-        Exclusive::Tail(tail_request) => tail::serve(id, tail_request, send, context).await,
+        Exclusive::Tail(tail_request) => tail::serve(id, tail_request, rights, send, context).await,
         Exclusive::Watch { kinds } => watch::serve(id, kinds, send, context).await,
         Exclusive::Services { name, follow } => services::serve(id, name, follow, send, context).await,
         Exclusive::ChangeServices(request) => services::change(id, request, send, context).await,
@@ -124,11 +139,28 @@ async fn serve_requests(
     }
 }
 
-/// Authorizes a request that needs its own stream. Until the returned quota is dropped, the request counts against the
-/// caller's limit of concurrent tails (streaming reads).
-fn admit_exclusive(who: &Caller, request: &Request, context: &Context) -> Result<Quota, Failure> {
-    authorize(who, request)?;
-    context.backlog.tail(&who.subject).ok_or_else(too_many_tails)
+/// Returns the verdict of `decide` about `request`. Holds the request while that is [`Verdict::Wait`].
+async fn await_verdict(
+    client: &Caller,
+    request: &Request,
+    context: &Context,
+    decide: impl Fn(&mut Permissions) -> Result<Verdict, Failure>,
+) -> Result<Verdict, Failure> {
+    let (mut watch, arrived_at) = (PermissionsWatch::new(client, context), Instant::now());
+    loop {
+        let permissions = watch.current();
+        match decide(permissions)? {
+            Verdict::Wait => {}
+            verdict => return Ok(verdict),
+        }
+        let deadline = hold::deadline(context, permissions, request, arrived_at)?;
+        let mut stop = context.stop.clone();
+        tokio::select! {
+            () = watch.changed() => {}
+            () = sleep_until(deadline) => {}
+            () = stopped(&mut stop) => {}
+        }
+    }
 }
 
 fn too_many_tails() -> Failure {

@@ -1,19 +1,18 @@
 //! Serves a stream of pipelined requests: passes them to the node in batches, and writes the responses as they complete.
 
-use super::authorize::authorize;
+use super::authorize::{Verdict, authorize};
 use super::backlog::Quota;
 use super::caller::Caller;
 use super::context::{BatchedRequest, Context, Replies, Reply, RequestBatch, stopped};
+use super::deferred::Deferred;
+use super::node_request::{check_pipelined, timeout_of, to_node_request};
+use super::permissions::{Permissions, PermissionsWatch};
 use super::shard_table::Opening;
 use super::sink::{RESPONSE_SEND_TIMEOUT, ResponseSink, finish_stream, refuse};
 use super::source::{DecodedRequest, RequestSource};
-use crate::api::{Append, Code, ConsumerRequest, Effect, Failure, OpenProducerRequest, RequestKind};
-use crate::kv::request::Action;
-use crate::node::RequestBody;
-use crate::progress::ProducerLookup;
+use crate::api::{Code, Effect, Failure};
 use crate::wire::rpc::{Request, Response};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc};
 
 /// Maximum number of in-flight requests per stream. A client that pipelines more is held back by flow control.
@@ -25,8 +24,6 @@ const REFUSALS_MAX: usize = 256;
 const REQUEST_BATCH_MAX: u32 = 64;
 /// Maximum number of responses written before the stream is flushed.
 const RESPONSE_BATCH_MAX: usize = 256;
-/// Timeout for requests that do not specify their own.
-const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Serves a stream of pipelined requests. This task reads them, and a separate task writes the responses in any order.
 pub(super) async fn serve_pipelined(
@@ -37,28 +34,35 @@ pub(super) async fn serve_pipelined(
     mut context: Context,
 ) {
     let quota = Arc::new(match &context.shard {
-        Some(shard) => context.backlog.shard_quota(&client.subject, shard.key.seed),
-        None => context.backlog.quota(&client.subject),
+        Some(shard) => context.backlog.shard_quota(&client.principal, shard.key.seed),
+        None => context.backlog.quota(&client.principal),
     });
     let (replies, responses) = Replies::new(Some(quota.clone()));
     // Limits in-flight requests. This task acquires the permits, and the response writer releases them.
     let in_flight = Arc::new(Semaphore::new(if context.shard.is_some() { REFUSALS_MAX } else { IN_FLIGHT_MAX }));
     let writer = tokio::spawn(write_responses(send, responses, in_flight.clone(), quota, context.shard.clone()));
+    let (mut permissions, mut deferred) = (PermissionsWatch::new(client, &context), None::<Deferred>);
     let mut request = Some(Ok(first));
     while let Some(read) = request {
         let (mut requests, mut refused, mut decode_failure) = (Vec::new(), Vec::new(), None);
         let mut read = Some(read);
-        let (mut taken, mut cost) = (0, 0);
+        let (mut taken, mut cost, mut waiting) = (0, 0, Vec::new());
+        let (permissions, is_busy) = (permissions.current(), deferred.as_ref().is_some_and(Deferred::is_busy));
         // Collect the requests that are already buffered, and pass them to the node as one batch.
         while let Some(item) = read {
             match item {
                 Ok(DecodedRequest { id, cost: request_cost, body: what }) => {
                     taken += 1;
                     cost += request_cost;
-                    match admit(client, what) {
-                        Ok((what, timeout)) => {
-                            requests.push(BatchedRequest { id, timeout, cost: request_cost, operation: what })
-                        }
+                    let timeout = timeout_of(&what);
+                    match is_ready(client, permissions, &what, is_busy || !waiting.is_empty()) {
+                        Ok(true) => match to_node_request(client, what) {
+                            Ok(operation) => {
+                                requests.push(BatchedRequest { id, timeout, cost: request_cost, operation })
+                            }
+                            Err(failure) => refused.push((id, request_cost, failure)),
+                        },
+                        Ok(false) => waiting.push(DecodedRequest { id, cost: request_cost, body: what }),
                         Err(failure) => refused.push((id, request_cost, failure)),
                     }
                 }
@@ -77,7 +81,9 @@ pub(super) async fn serve_pipelined(
             Some(_) if replies.reserve_unless_stalled(cost).await => taken = 0,
             // A stream that is not read blocks the other streams of its connection, so a stalled shard refuses instead.
             Some(shard) => {
-                let busy = requests.drain(..).map(|request| (request.id, 0, stalled(shard)));
+                let ids =
+                    requests.drain(..).map(|request| request.id).chain(waiting.drain(..).map(|request| request.id));
+                let busy = ids.map(|id| (id, 0, stalled(shard)));
                 refused = refused.into_iter().map(|(id, _, failure)| (id, 0, failure)).chain(busy).collect();
             }
         }
@@ -95,6 +101,9 @@ pub(super) async fn serve_pipelined(
         if !batch.requests.is_empty() && context.requests.send(batch).await.is_err() {
             break;
         }
+        for request in waiting {
+            deferred.get_or_insert_with(|| Deferred::spawn(client, &context, &replies)).push(request);
+        }
         if let Some(failure) = decode_failure {
             replies.send(0, 0, Response::Failed(failure));
             break;
@@ -105,7 +114,7 @@ pub(super) async fn serve_pipelined(
         };
     }
     // The writer exits once the last outstanding response has been sent.
-    drop((replies, context));
+    drop((replies, context, deferred));
     let _ = writer.await;
 }
 
@@ -170,96 +179,18 @@ impl Drop for CloseOnDrop<'_> {
     }
 }
 
-/// Authorizes a request, and converts it to the node's form. Also returns its timeout.
-fn admit(client: &Caller, request: Request) -> Result<(RequestBody, Duration), Failure> {
-    let authorized = authorize(client, &request);
+/// Returns whether `request` can go to the node at once. `is_behind` means that an earlier one has not reached the node.
+fn is_ready(
+    client: &Caller,
+    permissions: &mut Permissions,
+    request: &Request,
+    is_behind: bool,
+) -> Result<bool, Failure> {
     // A request that cannot be pipelined is refused as invalid, whatever the caller's role.
-    let admitted = match request {
-        Request::Append(append) => {
-            let (append, timeout) = attribute_append(&client.name, append);
-            (RequestBody::Append(append), timeout)
-        }
-        Request::OnTerms(append, options) => {
-            let (append, timeout) = attribute_append(&client.name, append);
-            (RequestBody::AppendOnTerms(append, options), timeout)
-        }
-        Request::Ask(RequestKind::SavedState) => return Err(needs_own_stream("a state")),
-        Request::Ask(RequestKind::ChangeServices { .. }) => return Err(needs_own_stream("a change of services")),
-        Request::Ask(mut ask) => {
-            if let Some(name) = client_name(&mut ask) {
-                *name = client.name.to_string();
-            }
-            let timeout = requested_timeout(&ask).unwrap_or(DEFAULT_REQUEST_TIMEOUT);
-            (RequestBody::Ask(ask), timeout)
-        }
-        Request::Tail(_) | Request::TailWithProgress(_) | Request::Records(..) => {
-            return Err(needs_own_stream("a tail"));
-        }
-        Request::Bind(_) => return Err(needs_own_stream("a binding to a shard")),
-    };
-    authorized.map(|()| admitted)
-}
-
-/// Returns the field of a request that names the client, which must be set from the certificate.
-fn client_name(request: &mut RequestKind) -> Option<&mut String> {
-    match request {
-        RequestKind::Open { opening: OpenProducerRequest { who, .. }, .. }
-        | RequestKind::Producers { lookup: ProducerLookup { who, .. }, .. }
-        | RequestKind::Consume { ask: ConsumerRequest::Open { who, .. }, .. } => Some(who),
-        RequestKind::Access { call, .. } => Some(&mut call.caller),
-        RequestKind::Machine { request, .. } => Some(&mut request.client),
-        RequestKind::Keys { request, .. } => match &mut request.action {
-            Action::Write(write) => write.id.as_mut().map(|id| &mut id.client),
-            Action::Read(..) => None,
-        },
-        _ => None,
-    }
-}
-
-/// Returns the timeout that the caller has set, if this kind of request has one.
-fn requested_timeout(request: &RequestKind) -> Option<Duration> {
-    match request {
-        RequestKind::Members
-        | RequestKind::Status
-        | RequestKind::Barrier
-        | RequestKind::Await { .. }
-        | RequestKind::Facts { .. }
-        | RequestKind::Services { .. }
-        | RequestKind::Overview
-        | RequestKind::Streams(_)
-        | RequestKind::Watch { .. }
-        | RequestKind::Event { .. }
-        | RequestKind::Monitor { .. }
-        | RequestKind::SavedState
-        | RequestKind::ChangeServices { .. }
-        | RequestKind::SharedFacts { .. } => None,
-        RequestKind::Autopilot { timeout_ms, .. }
-        | RequestKind::Keep { timeout_ms, .. }
-        | RequestKind::Consume { timeout_ms, .. }
-        | RequestKind::Open { timeout_ms, .. }
-        | RequestKind::Producers { timeout_ms, .. }
-        | RequestKind::Machine { timeout_ms, .. }
-        | RequestKind::Keys { timeout_ms, .. }
-        | RequestKind::Topics { timeout_ms, .. }
-        | RequestKind::Access { timeout_ms, .. }
-        | RequestKind::Workers { timeout_ms, .. }
-        | RequestKind::Query { timeout_ms, .. }
-        | RequestKind::QueryWithFailures { timeout_ms, .. }
-        | RequestKind::Leave { timeout_ms }
-        | RequestKind::Transfer { timeout_ms, .. }
-        | RequestKind::Forget { timeout_ms, .. }
-        | RequestKind::Operate { timeout_ms, .. }
-        | RequestKind::Tags { timeout_ms, .. } => Some(Duration::from_millis((*timeout_ms).into())),
-    }
-}
-
-fn needs_own_stream(what: &str) -> Failure {
-    let what = format!("{what} needs its own stream");
-    Failure { code: Code::Invalid, effect: Effect::None, what, hint: String::new() }
-}
-
-/// Replaces the origin that an append claims with the caller's authenticated `name`. Also returns the append's timeout.
-fn attribute_append(name: &Arc<str>, append: Append) -> (Append, Duration) {
-    let timeout = Duration::from_millis(append.timeout_ms.into());
-    (Append { hops: 0, on_behalf_of: name.clone(), ..append }, timeout)
+    check_pipelined(request)?;
+    Ok(match authorize(client, permissions, request)? {
+        Verdict::Report => true,
+        Verdict::Allowed => !is_behind,
+        Verdict::Wait | Verdict::FilterTail(_) | Verdict::FilterList(..) | Verdict::CheckConsumer { .. } => false,
+    })
 }

@@ -5,15 +5,17 @@ use super::context::Context;
 use super::dispatcher;
 use super::sink::{Closed, ResponseSink};
 use super::source::{DecodedRequest, RequestSource, malformed};
+use crate::access::CredentialId;
 use crate::api::Failure;
 use crate::wire::rpc::{Request, Response};
 use bytes::{Bytes, BytesMut};
 use quorate_transport::Code as Why;
 use quorate_transport::rpc::{RpcRecv, RpcSend, RpcStream};
 
-/// Serves `stream` on behalf of the subject of its certificate.
+/// Serves `stream` on behalf of the owner of its certificate.
 pub(in crate::server) async fn serve(stream: RpcStream, context: Context) {
-    let caller = Caller::new(stream.who.clone(), stream.connection);
+    let key = CredentialId(stream.key_hash().to_bytes());
+    let caller = Caller::new(stream.principal().clone(), Some(key), stream.connection);
     let (recv, send) = stream.split();
     dispatcher::serve(caller, QuicSource(recv), QuicSink::new(send), context).await;
 }
@@ -115,7 +117,7 @@ mod tests {
         let (replies, responses) = Replies::new(None);
         replies.send(1, 0, Response::Entries { committed: 1, entries: vec![7; RESPONSE_BYTES].into() });
         drop(replies);
-        let quota = Arc::new(Backlog::default().quota(&who));
+        let quota = Arc::new(Backlog::default().quota(&who.into()));
         write_responses(QuicSink::new(send), responses, Arc::new(Semaphore::new(0)), quota, None).await;
         endpoint.close(&Refused::new(Why::GoingAway, "the agent stops")).await;
         assert!(client_stream.recv().await.unwrap().unwrap().len() > RESPONSE_BYTES);

@@ -27,7 +27,7 @@ pub(super) async fn serve(
     mut send: impl ResponseSink,
     context: &Context,
 ) {
-    let Some(_permit) = context.backlog.relay(&client.subject) else {
+    let Some(_permit) = context.backlog.relay(&client.principal) else {
         return refuse(&mut send, id, too_many_relays()).await;
     };
     let connected = tokio::select! {

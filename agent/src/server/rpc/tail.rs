@@ -4,17 +4,20 @@
 //! replica.
 //!
 //! Newer clients receive just the matching records, without those that a stream's retention policy hides. Older clients
-//! receive every entry that contains a match. Entries are sent whole, so they may include hidden records.
+//! receive every entry that contains a match. Entries are sent whole, so they may include hidden records. A team receives
+//! only individual records that it may read.
 
 use super::caller::Caller;
-use super::context::{BatchedRequest, Context, Replies, RequestBatch, stopped};
+use super::context::{Context, stopped};
 use super::key_feed::Subscription;
 use super::sink::{ResponseSink, finish_stream};
+use super::team_tail::{Selection, filter_proxied, follow_rights};
 use crate::api::{
     Code, Effect, Failure, ReadLevel, RecordFilter, RequestKind, ResponseKind, Start, StreamsRequest, TailFrom,
 };
-use crate::node::{Published, RequestBody};
+use crate::node::Published;
 use crate::record::kv::STORE_STREAM;
+use crate::server::access::rights::Rights;
 use crate::server::disk::search::{ScanStep, TailScan};
 use crate::topics::Bind;
 use crate::wire::rpc::{Request, Response};
@@ -62,6 +65,8 @@ pub(super) struct TailRequest {
     only: Option<Box<RecordFilter>>,
     /// Whether the client understands progress frames, which carry only a position.
     accepts_progress: bool,
+    /// The current rights of the client's team, if it has one.
+    rights: Option<watch::Receiver<Rights>>,
 }
 
 impl TailRequest {
@@ -73,7 +78,7 @@ impl TailRequest {
             Request::Records(from, only) => (from, Some(only.clone()), true),
             _ => return None,
         };
-        Some(Self { from: from.clone(), only, accepts_progress })
+        Some(Self { from: from.clone(), only, accepts_progress, rights: None })
     }
 
     /// Builds the request to send to an agent whose feature level (format version) is `level`. Older agents send whole
@@ -87,17 +92,34 @@ impl TailRequest {
     }
 }
 
-/// Serves one tail until it completes, the client disconnects, or the agent stops.
-pub(super) async fn serve(id: u64, tail: TailRequest, mut send: impl ResponseSink, mut context: Context) {
+/// Serves one tail until it completes, the client disconnects, or the agent stops. `rights` are those of the client's
+/// team, if it has one.
+pub(super) async fn serve(
+    id: u64,
+    mut tail: TailRequest,
+    rights: Option<Rights>,
+    mut send: impl ResponseSink,
+    mut context: Context,
+) {
     // Lower the stream's priority, so that other requests on the connection do not queue behind log data.
     send.in_background();
     let mut stop = context.stop.clone();
     let feed = subscribe_to_keys(&tail, &context);
     let mut published = feed.as_ref().map_or(&context.published, |feed| &feed.published).clone();
+    let team = rights.map(|rights| {
+        let (rights, current) = watch::channel(rights);
+        tail.rights = Some(current);
+        (rights, tail.from.clone(), tail.only.clone().unwrap_or_default(), context.access.clone())
+    });
+    let grant_removed = async {
+        let Some((rights, from, filter, tables)) = team else { return std::future::pending().await };
+        follow_rights(Selection::of(&from, &filter), rights, tables).await
+    };
     let result = tokio::select! {
         // A read of a closed replica fails too, but with a misleading error.
         biased;
         () = stopped(&mut stop) => Err(context.stop_reason()),
+        failure = grant_removed => Err(failure),
         result = run(id, tail, feed.as_deref(), &mut send, &mut context) => result,
         () = drained(&mut published) => Err(failure(Code::Unavailable, "this agent is drained", "ask another agent")),
     };
@@ -159,7 +181,7 @@ async fn run(
     if !context.published.borrow().has_log {
         return proxy(id, tail, send, context).await;
     }
-    let TailRequest { from, only, accepts_progress } = tail;
+    let TailRequest { from, only, accepts_progress, rights } = tail;
     let is_current = await_commit_index(context, &from).await?;
     let fresh = match from.read {
         ReadLevel::Committed => None,
@@ -235,6 +257,9 @@ async fn run(
             continue;
         }
         let committed = published.readable;
+        if let Some(rights) = &rights {
+            search.restrict_to(rights.borrow().clone());
+        }
         let step = step(context, search, next..until, published, cached);
         let (sent, read) = tokio::join!(send_pending(id, send, &mut pending_frame), step);
         if sent.is_err() {
@@ -358,15 +383,9 @@ fn no_leader_yet(known: u64) -> Failure {
 
 /// Sends a read barrier or wait request to the node, and returns the offset up to which the log is readable.
 async fn ask(context: &Context, kind: RequestKind) -> Result<u64, Failure> {
-    let (replies, mut responses) = Replies::new(None);
-    let gone = || failure(Code::Unavailable, "this agent is stopping", "ask another agent");
-    let request = BatchedRequest { id: 0, timeout: READ_TIMEOUT, cost: 0, operation: RequestBody::Ask(kind) };
-    let batch = RequestBatch { client: "tail".into(), shard: context.shard.clone(), replies, requests: vec![request] };
-    context.requests.send(batch).await.map_err(|_| gone())?;
-    match responses.recv().await.map(|reply| reply.response) {
-        Some(Response::Answer(ResponseKind::Readable { next })) => Ok(next),
-        Some(Response::Failed(failure)) => Err(failure),
-        _ => Err(gone()),
+    match context.call(kind, READ_TIMEOUT, None).await? {
+        Response::Answer(ResponseKind::Readable { next }) => Ok(next),
+        _ => Err(context.stop_reason()),
     }
 }
 
@@ -493,17 +512,15 @@ async fn proxy(
     send: &mut impl ResponseSink,
     context: &mut Context,
 ) -> Result<(), Failure> {
-    let no_log = || {
-        failure(
-            Code::Unavailable,
-            "this agent has no copy of the log, and no agent that has one answers",
-            "retry, or ask another agent",
-        )
-    };
     if tail.from.hops > 0 {
         return Err(no_log());
     }
     tail.from.hops = 1;
+    if tail.rights.is_some() {
+        // The replica serves this agent, which may read everything. Without any filter it would send whole entries. An
+        // empty prefix matches every record.
+        tail.only.get_or_insert_default().key_prefix.get_or_insert_default();
+    }
     let (mut published, mut leaders) = (context.published.clone(), context.published.clone());
     let (replicas, log_id) = {
         let published = published.borrow();
@@ -534,7 +551,11 @@ async fn proxy(
             };
             let Some(frame) = frame else { break };
             has_forwarded = true;
-            if send.queue_encoded(frame).is_err() || send.flush().await.is_err() {
+            let queued = match tail.rights.as_ref().map(|rights| rights.borrow().clone()) {
+                Some(rights) => send.queue(id, filter_proxied(frame, &rights)?),
+                None => send.queue_encoded(frame),
+            };
+            if queued.is_err() || send.flush().await.is_err() {
                 return Ok(());
             }
         }
@@ -544,6 +565,12 @@ async fn proxy(
         }
     }
     Err(no_log())
+}
+
+/// Returns the error of an agent that can neither serve nor proxy a tail.
+pub(super) fn no_log() -> Failure {
+    let what = "this agent has no copy of the log, and no agent that has one answers";
+    failure(Code::Unavailable, what, "retry, or ask another agent")
 }
 
 /// Resolves when the first address in the published list of replicas is no longer `leader`. Never resolves if `leader`

@@ -1,6 +1,8 @@
 //! Tests that send requests to a running agent's RPC dispatcher through in-memory channels, without a client
 //! connection.
 
+mod teams;
+
 use super::caller::Caller;
 use super::context::{Context, RequestBatch, TimedEvent};
 use super::dispatcher;
@@ -23,7 +25,7 @@ use crate::services::{Instances, ServiceRequest};
 use crate::topics::{TopicFilter, TopicOptions, TopicRequest};
 use crate::wire::found::decode_found;
 use crate::wire::rpc::{Request, Response};
-use quorate_certs::{AgentName, Authority, ClusterId, Role, Subject, Validity};
+use quorate_certs::{AgentName, Authority, ClusterId, Principal, Role, Subject, Validity};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,10 +91,14 @@ impl TestStream {
     /// Opens a stream as the client `app`, and sends `first` with the id 1.
     fn open(context: &Context, role: Role, first: Request) -> Self {
         let subject = Subject::client(ClusterId::random().unwrap(), role, AgentName::new("app").unwrap());
+        Self::open_as(context, Caller::new(subject.into(), None, 0), first)
+    }
+
+    fn open_as(context: &Context, caller: Caller, first: Request) -> Self {
         let (requests, source) = mpsc::unbounded_channel();
         let (sink, responses) = mpsc::channel(1);
         let sink = ChannelSink { queued: VecDeque::new(), responses: sink };
-        let serving = dispatcher::serve(Caller::new(subject, 0), ChannelSource(source), sink, context.clone());
+        let serving = dispatcher::serve(caller, ChannelSource(source), sink, context.clone());
         let stream = Self { requests, responses, dispatcher: tokio::spawn(serving) };
         stream.send(1, first);
         stream
@@ -123,6 +129,7 @@ async fn with_agent(test: impl AsyncFnOnce(Context)) {
     let mut context = running.context();
     let test = async move {
         context.published.wait_for(|published| published.has_log && published.current).await.map(drop).unwrap();
+        context.access.wait_for(Option::is_some).await.map(drop).unwrap();
         test(context).await;
     };
     // The future owns `stop`. A panic drops the future and with it `stop`, which stops the agent's threads.

@@ -1,0 +1,86 @@
+//! What the newest access table means for one caller.
+
+use super::caller::Caller;
+use super::context::Context;
+use crate::machine::access::AccessTable;
+use crate::server::access::rights::Rights;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::watch;
+
+/// A caller's permissions according to one version of the access table.
+#[derive(Debug)]
+pub(super) enum Permissions {
+    /// This agent has no valid table, so it cannot know whether the caller is revoked.
+    NoTable,
+    /// The caller has no team. Its role alone decides.
+    Role,
+    Team(Team),
+    /// The caller has a team, but some agents of the cluster may not know teams.
+    LevelTooLow,
+    /// The caller was revoked after its connection was accepted.
+    Revoked,
+}
+
+/// The permissions of a team's member.
+#[derive(Debug)]
+pub(super) struct Team {
+    pub(super) rights: Rights,
+    /// The stream that was last found to be writable. Most appends then need no search among the grants.
+    pub(super) last_written: Option<String>,
+}
+
+impl Permissions {
+    /// Returns whether the caller's requests for data must wait until this agent hears from a leader.
+    pub(super) fn is_pending(&self) -> bool {
+        matches!(self, Self::NoTable | Self::LevelTooLow)
+    }
+
+    fn of(caller: &Caller, table: Option<&AccessTable>, has_teams: &AtomicBool) -> Self {
+        match (table, caller.team()) {
+            (None, _) => Self::NoTable,
+            (Some(table), _) if caller.key.is_some_and(|key| table.is_revoked(&key, &caller.name)) => Self::Revoked,
+            (Some(_), None) => Self::Role,
+            (Some(_), Some(_)) if !has_teams.load(Ordering::Acquire) => Self::LevelTooLow,
+            (Some(table), Some(team)) => Self::Team(Team { rights: Rights::new(team, table), last_written: None }),
+        }
+    }
+}
+
+/// Recomputes a caller's permissions when the access table has changed.
+#[derive(Debug)]
+pub(super) struct PermissionsWatch {
+    caller: Caller,
+    tables: watch::Receiver<Option<AccessTable>>,
+    has_teams: Arc<AtomicBool>,
+    current: Permissions,
+}
+
+impl PermissionsWatch {
+    pub(super) fn new(caller: &Caller, context: &Context) -> Self {
+        let (mut tables, has_teams) = (context.access.clone(), Arc::clone(&context.has_teams));
+        let current = Permissions::of(caller, tables.borrow_and_update().as_ref(), &has_teams);
+        Self { caller: caller.clone(), tables, has_teams, current }
+    }
+
+    /// Returns the permissions according to the newest table.
+    pub(super) fn current(&mut self) -> &mut Permissions {
+        // A closed channel may still have a table that was not seen.
+        if self.tables.has_changed().unwrap_or(true) {
+            self.update();
+        }
+        &mut self.current
+    }
+
+    /// Waits for the next table. Never resolves if there will be none. Cancel safe.
+    pub(super) async fn changed(&mut self) {
+        match self.tables.changed().await {
+            Ok(()) => self.update(),
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    fn update(&mut self) {
+        self.current = Permissions::of(&self.caller, self.tables.borrow_and_update().as_ref(), &self.has_teams);
+    }
+}
