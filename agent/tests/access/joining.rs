@@ -6,6 +6,8 @@ use crate::program::Program;
 use crate::said::CommandOutput;
 use quorate::access::{Owner, OwnerRole};
 use quorate::client::JoinTokenOptions;
+use quorate::config::Config;
+use quorate::server::Agent;
 use quorate_certs::{Identity, JoinToken, KeyHash, Role};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
@@ -128,7 +130,7 @@ fn no_token_or_key_reaches_children_logs_backups_or_output() {
     assert_eq!(run(&app, &["login", "--token-file", &client_token]), 2);
     assert_eq!(run(&app, &["append", "hello"]), 0);
     assert_eq!(run(&app, &["lock", "job", "--", "sh", "-c", &lock]), 0);
-    assert_eq!(run(&app, &["consume", "reader", "--until-end", "--exec", &consumer]), 0);
+    assert_eq!(run(&app, &["consume", "reader", "-o", "start", "--until-end", "--exec", &consumer]), 0);
     let keys = [cluster.data("n1").join("ca.key"), app.join("key.pem")];
     let keys = keys.into_iter().chain(["n1", "n2"].map(|name| cluster.identity_dir(name).join("key.pem")));
     let mut secrets: Vec<_> = keys.clone().flat_map(|key| secrets_of_key(&key)).collect();
@@ -302,6 +304,31 @@ fn interrupted_init_is_completed_and_never_repeated() {
     cluster.restart("n1", &["--init"]);
     assert_eq!(cluster.run(&["append", "hello", "--timeout", "1500ms"]).code, 6);
     assert_eq!(cluster.status("n1").unwrap().log_id, None);
+}
+
+#[test]
+fn embedded_agents_create_and_join_cluster() {
+    let cluster = Cluster::new();
+    let config = |name: &str| Config {
+        name: Some(name.into()),
+        data: Some(cluster.data(name)),
+        bind: ([127, 0, 0, 1], 0).into(),
+        ..Config::default()
+    };
+    let first = Agent::from_config(&Config { init: true, ..config("n1") }).unwrap();
+    let client = cluster.block_on(async { first.client() }).unwrap();
+    let token =
+        wait_until("there is a token", || cluster.block_on(client.create_join_token(JoinTokenOptions::agent())).ok());
+    fs::write(cluster.path("token"), token.secret()).unwrap();
+    let joiner =
+        Config { join: vec![first.addr().to_string()], token_file: Some(cluster.path("token")), ..config("n2") };
+    let second =
+        wait_until("the agent has a certificate", || match cluster.block_on(async { Agent::from_config(&joiner) }) {
+            Err(error) if error.is_passing() => None,
+            started => Some(started.unwrap()),
+        });
+    let client = cluster.block_on(async { second.client() }).unwrap();
+    wait_until("it serves", || cluster.block_on(client.barrier()).ok());
 }
 
 #[test]

@@ -217,7 +217,7 @@ fn verify_with_openssl(cluster: &OwnCluster, dir: &Path, first_ca: &Path) {
 #[test]
 fn appends_tails_consumers_and_locks_continue_across_renewals() {
     let duration = std::env::var("QUORATE_RENEWAL_SECONDS").ok().map(|text| Duration::from_secs(text.parse().unwrap()));
-    let ttl = Duration::from_secs(if duration.is_some() { 60 } else { 12 });
+    let ttl = Duration::from_secs(if duration.is_some() { 60 } else { 14 });
     let mut cluster = OwnCluster::with(3, &["--cert-ttl", &format!("{}s", ttl.as_secs())]);
     let unrenewed = cluster.login("unrenewed", client("unrenewed"));
     let first_ca = unrenewed.join("ca.pem");
@@ -231,7 +231,7 @@ fn appends_tails_consumers_and_locks_continue_across_renewals() {
     };
     let mut readers = vec![
         Background::start(&cluster, "tail", remote(&app, &["tail", "-f", "-o", "0"])),
-        Background::start(&cluster, "consume", remote(&app, &["consume", "reader"])),
+        Background::start(&cluster, "consume", remote(&app, &["consume", "reader", "-o", "start"])),
         Background::start(&cluster, "borrowed", cluster.command(&["tail", "-f", "-o", "0", "--format", "json"])),
     ];
     let mut lock =

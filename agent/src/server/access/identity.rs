@@ -106,6 +106,8 @@ fn create_cluster(data: &Path, name: AgentName, cert_ttl: Duration) -> Result<()
     files::write(data, INIT, b"")?;
     let dir = lock_identity(data, &data.join(IDENTITY))?;
     files::sync_dir(data).map_err(files::at("sync", data))?;
+    // `install` would briefly keep the authority of an interrupted attempt, and a crash could make that permanent.
+    files::remove(&data.join(IDENTITY), "ca.pem")?;
     let (key, principal) = (dir.pending_key()?, Subject::agent(authority.cluster(), name).into());
     let certificate = authority.sign(key.public(), &principal, Validity::starting(Date::now(), cert_ttl))?;
     dir.install(&Issued::from_parts(&key, &[certificate], authority.certificate()))?;
