@@ -240,7 +240,9 @@ fn appends_tails_consumers_and_locks_continue_across_renewals() {
     for (i, program) in std::env::var("QUORATE_OLD_BINARIES").iter().flat_map(|list| list.split(':')).enumerate() {
         let released = |args: &[&str]| {
             let mut command = Command::new(program);
-            command.args(remote(&unrenewed, args).get_args()).env_clear();
+            // The first release accepts only one address.
+            command.args(cluster.command_via("n1", &unrenewed, args).get_args()).env_clear();
+            command.args(["--format", "json", "--timeout", "60s"]);
             command
         };
         readers.push(Background::start(&cluster, &format!("released-{i}"), released(&["tail", "-f", "-o", "0"])));
@@ -253,7 +255,7 @@ fn appends_tails_consumers_and_locks_continue_across_renewals() {
     let writer = cluster.spawn_task(async move {
         let (client, mut values) = (Client::new(options).unwrap().renewing(dir), Vec::new());
         loop {
-            let (is_last, value) = (stop.load(Ordering::Acquire), values.len().to_string());
+            let (is_last, value) = (stop.load(Ordering::Acquire), format!("v{}", values.len()));
             client.append_once(&value, &[Record::of(value.clone())]).await.unwrap();
             values.push(value);
             if is_last {
