@@ -10,7 +10,7 @@ use crate::client::enrol::{EnrolError, Enrolment};
 use crate::config::token::TokenSource;
 use crate::config::{CERT_TTL_DEFAULT, Config, ConfigError, host_name};
 use crate::node::AccessFile;
-use crate::server::data_dir::archive::{IDENTITY, INIT, LOG};
+use crate::server::data_dir::archive::{ACCESS, IDENTITY, INIT, LOG, REJOIN};
 use crate::server::data_dir::{DataDir, access_file, files};
 use crate::server::error::Error;
 use quorate_certs::{
@@ -60,7 +60,10 @@ pub(crate) fn prepare(config: Config, token: &TokenSource) -> Result<Prepared, E
             None => return unchanged(config),
         }
     } else if config.init || token.is_given() {
-        refuse_log(&data)?;
+        // A holder of shards needs a token to rejoin a log whose restore has replaced the authority.
+        if config.init || !data.join(REJOIN).exists() {
+            refuse_log(&data)?;
+        }
         let name = agent_name(&config)?;
         if config.init {
             create_cluster(&data, name, config.cert_ttl.unwrap_or(CERT_TTL_DEFAULT))?;
@@ -130,6 +133,8 @@ fn join(config: &Config, data: &Path, name: &AgentName, token: &TokenSource) -> 
     // An interrupted `init` must not make this agent bootstrap.
     signing_key::remove(data)?;
     files::remove(data, INIT)?;
+    // The table of a previous authority would refuse the agents of the token's.
+    files::remove(data, ACCESS)?;
     let dir = lock_identity(data, &data.join(IDENTITY))?;
     files::sync_dir(data).map_err(files::at("sync", data))?;
     let enrolment = Enrolment { dir: dir.into(), joiner, agent_name: Some(name.to_string()), addrs: &config.join };

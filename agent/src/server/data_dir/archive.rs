@@ -46,7 +46,7 @@ pub(in crate::server) const RECOVERED: &str = "RECOVERED";
 /// The start of the name of a directory in which a recovery archives the old log.
 pub(in crate::server) const RECOVERED_PREFIX: &str = "recovered-";
 /// File with the id of the main log that this node must join.
-pub(super) const REJOIN: &str = "rejoin";
+pub(in crate::server) const REJOIN: &str = "rejoin";
 /// Marker file, present from the start of a restore until its data is complete.
 pub(in crate::server) const RESTORING: &str = "RESTORING";
 
