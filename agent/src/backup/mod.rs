@@ -20,8 +20,8 @@ mod read_back;
 mod restore;
 
 pub(crate) use crate::server::offline::restore::{
-    LogBackup, RestoreError, RestoreSources, RestoreTarget, Restored, RestoredLog, UnusableBackup, VerifiedBackup,
-    restore_shards, verify,
+    AccessOptions, LogBackup, RestoreError, RestoreSources, RestoreTarget, Restored, RestoredAccess, RestoredLog,
+    Survivor, UnusableBackup, VerifiedBackup, restore_shards, verify,
 };
 pub(crate) use create::{Backup, CreateEvent, Created};
 pub(crate) use error::CreateError;

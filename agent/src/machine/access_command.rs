@@ -64,6 +64,11 @@ pub(crate) enum AccessCommand {
         authority: Authority,
         holders: BTreeMap<u64, String>,
     },
+    /// Applies a part of the difference to another table, encoded as a `Delta`. Only `quorate recover` writes it.
+    Import {
+        #[serde(with = "serde_bytes")]
+        delta: Vec<u8>,
+    },
 }
 
 /// One generation of the cluster's own certificate authority.

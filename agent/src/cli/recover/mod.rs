@@ -10,17 +10,18 @@ mod steps;
 mod summary;
 
 pub(crate) use arguments::RecoverArgs;
-pub(super) use steps::{entropy, server_error};
+pub(super) use steps::{entropy, server_error, with_progress};
 
 use super::Global;
 use super::output::{CliError, Ui};
 use crate::limits::printable;
 use crate::server::OfflineDataDir;
+use crate::server::offline::access::AuthorityOutcome;
 use crate::server::offline::newer_catalog::CatalogSource;
 use crate::server::offline::recovery;
 use crate::server::offline::shards::StoredShards;
 use arguments::confirm;
-use steps::{archive_time, no_log_error, plan, refuse_if_unnecessary, with_progress};
+use steps::{archive_time, no_log_error, plan, refuse_if_unnecessary};
 
 /// Opens the data directory, and runs the selected kind of recovery.
 pub(crate) fn run(_global: &Global, args: &RecoverArgs, ui: &Ui) -> Result<(), CliError> {
@@ -59,9 +60,14 @@ fn recover_main_log(
     if let Some(source) = catalog {
         recoverable.offer_catalog(source.of_log(&recoverable.log_id).map_err(server_error)?);
     }
+    recoverable.offer_access(dir.path()).map_err(server_error)?;
     if !ui.is_json() {
         summary::lines(&recoverable).iter().try_for_each(|line| ui.line(line))?;
         ui.flush()?;
+    }
+    if recoverable.authority == Some(AuthorityOutcome::New) {
+        let what = "this disk has no signing key, so a recovery makes a new authority, which all agents and clients must join again";
+        ui.warn("authority_replaced", &format!("{what}; to avoid that, first copy the file ca.key of a voter here"));
     }
     if let Err(error) = confirm(args, &hex::encode(recoverable.log_id), ui) {
         if ui.is_json() {
@@ -87,6 +93,9 @@ fn recover_main_log(
         ui.note(
             "on every other machine of the old cluster: move the data directory away before you start the agent again",
         );
+    }
+    if matches!(recoverable.authority, Some(AuthorityOutcome::Kept | AuthorityOutcome::New)) {
+        ui.note("an agent with an empty data directory needs a token from `quorate token create agent`");
     }
     Ok(())
 }

@@ -12,7 +12,9 @@ pub(super) fn plan(dir: &OfflineDataDir) -> Result<RecoveryPlan, CliError> {
 }
 
 /// Runs `work` with a progress bar. Its argument takes the bytes read and their total.
-pub(super) fn with_progress<T>(work: impl FnOnce(&mut dyn FnMut(u64, u64)) -> Result<T, Error>) -> Result<T, CliError> {
+pub(in crate::cli) fn with_progress<T>(
+    work: impl FnOnce(&mut dyn FnMut(u64, u64)) -> Result<T, Error>,
+) -> Result<T, CliError> {
     let bar = output::bytes_bar();
     let result = work(&mut |bytes, total| {
         bar.set_length(total);

@@ -2,6 +2,7 @@
 
 use crate::cli::output::{self, thousands, time};
 use crate::limits::printable;
+use crate::server::offline::access::AuthorityOutcome;
 use crate::server::offline::recovery::{self, RecoveryPlan};
 use serde::Serialize;
 
@@ -37,6 +38,22 @@ pub(super) struct RecoverObject {
     topics: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     catalog_version: Option<String>,
+    /// Absent if the log has never used its access table.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    access: Option<AccessObject>,
+}
+
+#[derive(Serialize)]
+struct AccessObject {
+    authority: AuthorityOutcome,
+    last_change: String,
+}
+
+impl AccessObject {
+    fn of(recoverable: &RecoveryPlan) -> Option<Self> {
+        let last_change = time(recoverable.newest_access().version().cast_signed(), 0);
+        Some(Self { authority: recoverable.authority?, last_change })
+    }
 }
 
 #[derive(Serialize)]
@@ -91,6 +108,7 @@ pub(super) fn object(
         shard: Some(recoverable.last.shard).filter(|shard| *shard > 0),
         topics: recoverable.catalog.content().topics.keys().cloned().collect(),
         catalog_version: recoverable.catalog.is_enabled().then(|| recoverable.catalog.version().to_string()),
+        access: AccessObject::of(recoverable),
     }
 }
 
@@ -138,6 +156,12 @@ pub(super) fn lines(recoverable: &RecoveryPlan) -> Vec<String> {
         lines.push(row("catalog", format!("version {version} of {}, from {source}", time(version.cast_signed(), 0))));
         let names: Vec<&str> = catalog.topics.keys().map(String::as_str).collect();
         lines.push(row("topics", if names.is_empty() { "none".into() } else { names.join(", ") }));
+    }
+    if let Some(AccessObject { last_change, .. }) = AccessObject::of(recoverable) {
+        lines.push(row(
+            "access",
+            format!("last changed at {last_change}; repeat later revocations and changes of grants"),
+        ));
     }
     let keys = recoverable.keys;
     if keys.uses_keys {

@@ -8,7 +8,8 @@ use super::output::{CliError, Exit, Ui};
 use super::recover::{self, server_error};
 use super::{Global, interrupt};
 use crate::backup::{
-    self, LogBackup, RestoreError, RestoreEvent, RestoreSources, RestoreTarget, Restored, UnusableBackup,
+    self, AccessOptions, LogBackup, RestoreError, RestoreEvent, RestoreSources, RestoreTarget, Restored, Survivor,
+    UnusableBackup,
 };
 use crate::limits::printable;
 use crate::server::offline::newer_catalog::CatalogSource;
@@ -27,6 +28,7 @@ use std::sync::Arc;
 #[command(
     after_help = "Restore the main log on one machine only, and start its agent without --join. All other agents join it.
 The certificates must belong to the backup's cluster; with --certs, the log is created for those certificates' cluster.
+A cluster with its own authority gets a new one, which everybody must join again, unless --access-from is given.
 The backup of a shard can also be restored into the data directory of a stopped agent. It replaces that shard if the
 shard has no leader."
 )]
@@ -43,6 +45,13 @@ pub(crate) struct RestoreArgs {
     /// A copy of an agent's file `catalog`, which is used if it is newer than the backup's list of topics
     #[arg(long, value_name = "FILE")]
     catalog: Option<PathBuf>,
+    /// The data directory of a stopped agent of the old cluster, preferably a voter. Its revocations, grants and tokens
+    /// replace those of the backup, and its signing key keeps issued certificates valid
+    #[arg(long, value_name = "OLD_DATA")]
+    access_from: Option<PathBuf>,
+    /// The name of the restored agent, if the cluster has its own authority [default: the name of this host]
+    #[arg(long, value_name = "NAME", value_parser = super::name)]
+    name: Option<String>,
 }
 
 impl RestoreArgs {
@@ -58,9 +67,10 @@ pub(super) fn run(global: &Global, args: &RestoreArgs, ui: &Ui) -> Result<(), Cl
     let has_catalog = !stored.catalogs.is_empty();
     // An interrupted restore has folders of shards too, but no main log.
     let is_agent = has_catalog && !RestoreTarget::is_unfinished(&args.data);
-    let sources = select_sources(args, is_agent)?;
+    let mut sources = select_sources(args, is_agent)?;
     selection::check_capacity(&sources, ui)?;
-    let restored = if is_agent { restore_on_agent(args, &sources)? } else { restore_new(global, args, &sources, ui)? };
+    let restored =
+        if is_agent { restore_on_agent(args, &sources)? } else { restore_new(global, args, &mut sources, ui)? };
     report::print(&restored, (&args.data_name(), is_agent), ui)
 }
 
@@ -93,6 +103,9 @@ fn select_sources(args: &RestoreArgs, is_agent: bool) -> Result<RestoreSources, 
     if args.catalog.is_some() && sources.main.is_none() {
         return Err(CliError::new(Exit::Usage, "--catalog applies only to a restore of the main log", "omit it"));
     }
+    if args.access_from.is_some() && sources.main.is_none() {
+        return Err(CliError::new(Exit::Usage, "--access-from applies only to a restore of the main log", "omit it"));
+    }
     sources.catalog = args.catalog.as_deref().map(CatalogSource::read).transpose().map_err(server_error)?;
     Ok(sources)
 }
@@ -116,9 +129,22 @@ fn restore_on_agent(args: &RestoreArgs, sources: &RestoreSources) -> Result<Rest
     restored.map_err(|error| restore_error(error, args))
 }
 
-fn restore_new(global: &Global, args: &RestoreArgs, sources: &RestoreSources, ui: &Ui) -> Result<Restored, CliError> {
+fn restore_new(
+    global: &Global,
+    args: &RestoreArgs,
+    sources: &mut RestoreSources,
+    ui: &Ui,
+) -> Result<Restored, CliError> {
     let identity = global.certs.as_deref().map(Identity::load).transpose();
-    let cluster = identity.map_err(|error| server_error(error.into()))?.map(|identity| identity.cluster());
+    // A certificate from the cluster's own authority cannot be that of the restored agent.
+    let identity = identity.map_err(|error| server_error(error.into()))?.filter(|it| it.renews_at().is_none());
+    let cluster = identity.map(|identity| identity.cluster());
+    let read = |path| recover::with_progress(|progress| Survivor::read(path, progress));
+    sources.access = AccessOptions {
+        survivor: args.access_from.as_deref().map(read).transpose()?,
+        name: args.name.clone().or_else(crate::config::host_name),
+        is_outside: cluster.is_some(),
+    };
     let (data, entropy) = (args.data_name(), recover::entropy()?);
 
     let target = Arc::new(RestoreTarget::claim(&args.data).map_err(|error| match error {

@@ -1,9 +1,11 @@
 //! Prints the result of a restore, and warns about what it does not include.
 
-use crate::backup::{Restored, RestoredLog};
+use crate::access::LEVEL_ACCESS;
+use crate::backup::{Restored, RestoredAccess, RestoredLog};
 use crate::cli::output::{self, CliError, Ui, thousands};
 use crate::limits::printable;
 use crate::retention::Policy;
+use crate::server::offline::access::AuthorityOutcome;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -36,6 +38,43 @@ struct MainLogObject {
     shard: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     topic: Option<String>,
+    /// Absent if the log has never used its access table.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    access: Option<AccessObject>,
+}
+
+#[derive(Serialize)]
+struct AccessObject {
+    authority: AuthorityOutcome,
+    name: Option<String>,
+    last_change: String,
+    tokens_void: bool,
+}
+
+impl AccessObject {
+    fn new(access: &RestoredAccess) -> Self {
+        let RestoredAccess { authority, ref name, last_change_us, is_from_survivor } = *access;
+        Self {
+            authority,
+            name: name.clone(),
+            last_change: output::time(last_change_us, 0),
+            tokens_void: !is_from_survivor,
+        }
+    }
+
+    fn warn(&self, ui: &Ui) {
+        let is_new = self.authority == AuthorityOutcome::New;
+        if is_new {
+            let why = if self.tokens_void { "a backup has no signing key" } else { "--access-from has no signing key" };
+            let next = "all other agents and all clients must join again, with tokens from `quorate token create`";
+            ui.warn("authority_replaced", &format!("{why}, so the cluster has a new authority: {next}"));
+        }
+        if self.tokens_void {
+            let what = if is_new { "change of grants" } else { "revocation and change of grants" };
+            let what = format!("all tokens are void; repeat each {what} that was made after {}", self.last_change);
+            ui.warn("access_outdated", &what);
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -53,11 +92,13 @@ impl MainLogObject {
         let RestoredLog { log_id, cluster, first, next, level, facts, keys, machines, pins, .. } = *log;
         let (shard, topic) = log.origin.clone().map(|origin| (origin.shard, origin.topic)).unzip();
         let (log_id, cluster, records) = (hex::encode(log_id), cluster.to_string(), next.saturating_sub(first));
-        Self { log_id, cluster, records, first, next, level, facts, keys, machines, pins, shard, topic }
+        let access = log.access.as_ref().map(AccessObject::new);
+        Self { log_id, cluster, records, first, next, level, facts, keys, machines, pins, shard, topic, access }
     }
 
     fn print(&self, ui: &Ui) -> Result<(), CliError> {
-        let Self { log_id, cluster, records, first, next, level, facts, keys, machines, pins, shard, topic } = self;
+        let Self { log_id, cluster, records, first, next, level, facts, keys, machines, pins, shard, topic, access } =
+            self;
         ui.line(&format!("records   {}, from offset {first} to before {next}", thousands(*records)))?;
         if let Some((shard, topic)) = shard.zip(topic.as_ref()) {
             ui.line(&format!("from      shard {shard} of {}, which is the main log here", printable(topic)))?;
@@ -73,7 +114,9 @@ impl MainLogObject {
                 ui.line(&format!("{name:<9} {}", thousands(count)))?;
             }
         }
-        Ok(())
+        let Some(access) = access else { return Ok(()) };
+        ui.line(&format!("access    last changed at {}", access.last_change))?;
+        access.name.iter().try_for_each(|name| ui.line(&format!("agent     {name}")))
     }
 }
 
@@ -122,6 +165,13 @@ pub(super) fn print(restored: &Restored, (data, is_agent): (&str, bool), ui: &Ui
         None if is_agent => "start this agent now: the cluster adopts a new log if its shard has no leader".into(),
         None => format!("start an agent with --data {data} and --join: the cluster adopts a new log if its shard has no leader"),
     });
+    match object.main.as_ref().map(|main| (&main.access, main.level)) {
+        Some((Some(AccessObject { name: Some(_), .. }), _)) => ui.note(
+            "the first agent needs no --certs; those with empty data directories need a token from `quorate token create agent`",
+        ),
+        Some((None, LEVEL_ACCESS..)) => ui.note("the backup knows no revocation: repeat any that was made after it"),
+        _ => {}
+    }
     Ok(())
 }
 
@@ -139,6 +189,9 @@ fn warn(object: &RestoreObject, ui: &Ui) {
         let what =
             "the backup was made without the facts of the cluster; if it had any, write them with `quorate facts set`";
         ui.warn("facts_missing", what);
+    }
+    if let Some(access) = object.main.as_ref().and_then(|main| main.access.as_ref()) {
+        access.warn(ui);
     }
     if !object.topics_not_restored.is_empty() {
         let names = object.topics_not_restored.join(", ");

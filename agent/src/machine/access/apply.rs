@@ -1,11 +1,13 @@
 //! Validates and applies the commands of the access table.
 
+use super::delta::Delta;
 use super::rows::{Credential, Detail, IssuedKey, Revocation, Row};
 use super::table::AccessTable;
 use crate::access::{
     CredentialId, CredentialKind, NewToken, Owner, OwnerRole, REVOCATIONS_MAX, ROWS_MAX, RevokeTarget, RowKey,
     TEAM_SHARE_PERCENT_DEFAULT,
 };
+use crate::codec;
 use crate::machine::access_command::{AccessChange, AccessCommand, Authority, Issue, Rejection};
 use crate::machine::registry::Command;
 use quorate_raft::Wall;
@@ -76,6 +78,10 @@ impl AccessTable {
         if next == *self {
             return Ok(None);
         }
+        // The whole of an imported table is within the limits, although the sum of some of its parts may not be.
+        if matches!(change.command, AccessCommand::Import { .. }) {
+            return Ok(Some(next));
+        }
         next.remove_expired(change.now);
         if next.row_count() > ROWS_MAX.max(self.row_count()) {
             return Err(Rejection::Full);
@@ -135,6 +141,12 @@ impl AccessTable {
                     return Err(Rejection::Unknown);
                 }
                 self.head_mut().holders.insert(*node, name.clone());
+            }
+            AccessCommand::Import { delta } => {
+                let delta: Delta = codec::decode(delta, "access table").map_err(|why| invalid(&why.to_string()))?;
+                let version = self.version();
+                delta.overlay(self);
+                self.head_mut().version = version.max(self.version());
             }
             AccessCommand::Rotate { authority, holders } => self.rotate(authority, holders)?,
         }
@@ -282,7 +294,7 @@ impl AccessTable {
         })
     }
 
-    fn revoke_all(&mut self, by: &str, selects: impl Fn(&Credential) -> bool) {
+    pub(super) fn revoke_all(&mut self, by: &str, selects: impl Fn(&Credential) -> bool) {
         for id in self.ids(selects) {
             self.revoke_one(&id, by, None);
         }
@@ -350,11 +362,11 @@ impl AccessTable {
         self.grant_count() + self.credentials().filter(|it| it.successor().is_none()).count()
     }
 
-    fn ids(&self, selects: impl Fn(&Credential) -> bool) -> Vec<CredentialId> {
+    pub(super) fn ids(&self, selects: impl Fn(&Credential) -> bool) -> Vec<CredentialId> {
         self.credentials().filter(|it| selects(it)).map(|it| it.id).collect()
     }
 
-    fn add(&mut self, credential: Credential) {
+    pub(super) fn add(&mut self, credential: Credential) {
         self.insert(Row::Credential(credential));
     }
 
@@ -365,7 +377,7 @@ impl AccessTable {
     }
 }
 
-fn new_key(generation: u32, cert_ttl_secs: u64, origin: Option<CredentialId>) -> IssuedKey {
+pub(super) fn new_key(generation: u32, cert_ttl_secs: u64, origin: Option<CredentialId>) -> IssuedKey {
     IssuedKey { generation, cert_ttl_secs, origin, successor: None, is_reused: false, node: None }
 }
 

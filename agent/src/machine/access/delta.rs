@@ -45,10 +45,29 @@ impl Delta {
             base if base == table.version() => table.clone(),
             _ => return None,
         };
+        self.overlay(&mut table);
+        Some(table)
+    }
+
+    /// Applies the changes to `table`, whatever its version.
+    pub(super) fn overlay(self, table: &mut AccessTable) {
         *table.head_mut() = self.head;
         self.removed.iter().for_each(|key| table.remove(key));
         self.rows.into_iter().for_each(|row| table.insert(row));
-        Some(table)
+    }
+
+    /// Splits the changes into at least one part, each with at most `rows_max` rows.
+    #[cfg(feature = "cli")]
+    pub(crate) fn split(&self, rows_max: usize) -> Vec<Self> {
+        let part = |removed: &[RowKey], rows: &[Row]| Self {
+            base: self.base,
+            head: self.head.clone(),
+            removed: removed.to_vec(),
+            rows: rows.to_vec(),
+        };
+        let removals = self.removed.chunks(rows_max).map(|removed| part(removed, &[]));
+        let parts: Vec<Self> = removals.chain(self.rows.chunks(rows_max).map(|rows| part(&[], rows))).collect();
+        if parts.is_empty() { vec![self.clone()] } else { parts }
     }
 }
 

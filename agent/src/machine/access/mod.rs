@@ -5,6 +5,8 @@
 
 mod apply;
 mod delta;
+#[cfg(feature = "cli")]
+mod handover;
 mod rows;
 mod table;
 

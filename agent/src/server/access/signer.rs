@@ -92,7 +92,7 @@ fn principal(cluster: ClusterId, owner: &Owner) -> Result<Principal, String> {
     Principal::client(cluster, role, &owner.name).map_err(|error| error.to_string())
 }
 
-fn row(own: &OwnAuthority, generation: u32, link: Vec<u8>) -> Result<Authority, String> {
+pub(in crate::server) fn row(own: &OwnAuthority, generation: u32, link: Vec<u8>) -> Result<Authority, String> {
     let certificate = own.certificate().to_vec();
     let expires = quorate_certs::not_after(&certificate.as_slice().into()).ok_or("the authority has no expiry")?.unix();
     Ok(Authority { generation, key: id(own.key().hash()), certificate, link, expires })

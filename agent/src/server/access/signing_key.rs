@@ -59,6 +59,14 @@ pub(in crate::server) fn read(dir: &Path) -> Result<Vec<StoredKey>, Error> {
     Ok(sections.into_iter().flatten().collect())
 }
 
+/// Returns whether the file cannot be read, or has a key that cannot be used.
+#[cfg(feature = "cli")]
+pub(in crate::server) fn is_damaged(dir: &Path) -> bool {
+    let Ok(bytes) = files::read(&dir.join(SIGNING_KEY)) else { return true };
+    let headings = String::from_utf8_lossy(&bytes.unwrap_or_default()).matches(HEADING).count();
+    !read(dir).is_ok_and(|keys| keys.len() == headings)
+}
+
 /// Durably replaces the stored keys. Removes the file if there are none.
 pub(in crate::server) fn write(dir: &Path, keys: &[StoredKey]) -> Result<(), Error> {
     if keys.is_empty() {

@@ -1,5 +1,6 @@
 //! Tools that work on a data directory without going through an agent: inspection, recovery and restore.
 
+pub(crate) mod access;
 pub(crate) mod inspect;
 mod key_losses;
 pub(crate) mod newer_catalog;

@@ -12,23 +12,31 @@
 //! If there are topics, no node is removed: any of them may hold replicas, also if this log's catalog does not say so.
 //! The log of a shard is recovered in the same way, but into a new folder.
 
+use super::access::{self, AuthorityOutcome, SoleVoter};
 use super::key_losses::KeyLosses;
 use super::newer_catalog;
 use super::rebuild::{LogBuilder, fields_of};
 use super::shard_target::{NewShardLog, ShardTarget};
 use super::stopped_dir::{OfflineDataDir, save_staged_checkpoint};
+use crate::access::LEVEL_ACCESS;
 use crate::checkpoint::Checkpoint;
 use crate::codec;
+use crate::machine::access::{AccessChange, AccessCommand, AccessTable, Credential, Delta};
 use crate::machine::catalog::Catalog;
 use crate::machine::registry::{Command, Registration, Registry};
 use crate::node::Bootstrap;
 use crate::node::level::FEATURE_LEVEL;
 use crate::server::data_dir::archive::RECOVERING;
 use crate::server::error::Error;
+use crate::server::wall_clock::now_us;
+use quorate_certs::ClusterId;
 use quorate_raft::wal::{self, Damage, Entry, EntryHeader, EntryKind, Meta, Start, Verified, VerifyEvent};
 use quorate_raft::{Configuration, HardState, NodeId, Term, Wall};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+
+/// The maximum number of rows of the access table in one entry: about 300 KiB if all are grants with the longest prefix.
+const IMPORTED_ROWS_MAX: usize = 256;
 
 /// The result of scanning a log for recovery: what would be kept and what would be lost.
 #[derive(Debug)]
@@ -55,6 +63,12 @@ pub(crate) struct RecoveryPlan {
     pub(crate) catalog: Catalog,
     /// Whether `catalog` is a newer copy.
     pub(crate) has_newer_catalog: bool,
+    /// The access table as of the last kept entry.
+    pub(crate) access: AccessTable,
+    /// The directory's own copy of that table, if it is newer.
+    newer_access: Option<AccessTable>,
+    /// What becomes of the authority. `None` if the access table was never used.
+    pub(crate) authority: Option<AuthorityOutcome>,
     /// Number of entries that are lost because they follow the first corruption.
     pub(crate) entries_after_damage: u64,
     /// Number of records in the lost entries.
@@ -73,6 +87,46 @@ impl RecoveryPlan {
         if catalog.version() > self.catalog.version() {
             (self.catalog, self.has_newer_catalog) = (catalog.clone(), true);
         }
+    }
+
+    /// Makes the recovered main log use the access table and the signing key in the data directory `data`. Its file has
+    /// changes that the log lacks if the agent was behind, or if the log is damaged.
+    pub(crate) fn offer_access(&mut self, data: &Path) -> Result<(), Error> {
+        self.newer_access = access::stored_table(data).filter(|table| table.version() > self.access.version());
+        let table = self.newest_access();
+        self.authority = match table.authority() {
+            None => (table.version() > 0).then_some(AuthorityOutcome::Outside),
+            Some(_) if access::stored_authority(data, table)?.is_some() => Some(AuthorityOutcome::Kept),
+            Some(_) => Some(AuthorityOutcome::New),
+        };
+        Ok(())
+    }
+
+    /// Returns the newest access table that the disk has.
+    pub(crate) fn newest_access(&self) -> &AccessTable {
+        self.newer_access.as_ref().unwrap_or(&self.access)
+    }
+
+    /// Stores the signing key and the certificate that the agent needs in `data`, and returns the commands that turn the
+    /// log's access table into that of the recovered cluster.
+    fn hand_over_access(&self, data: &Path) -> Result<Vec<Command>, Error> {
+        let (mut table, node) = (self.newest_access().clone(), self.meta.node.get());
+        if self.authority.is_none() {
+            return Ok(Vec::new());
+        }
+        let is_own = |it: &&Credential| it.key().is_some_and(|key| key.node == Some(node));
+        let listed = || Some(table.credentials().find(is_own)?.owner.name.clone());
+        let name = self.registry.node(node).map(|own| own.name.clone()).or_else(listed).unwrap_or_default();
+        let voter = SoleVoter { data, cluster: ClusterId::from_bytes(self.meta.cluster), node, name: &name };
+        let authority = access::stored_authority(data, &table)?;
+        access::hand_over(&mut table, authority, voter, self.has_topics())?;
+        let import = |part: Delta| {
+            let command = AccessCommand::Import { delta: codec::encode_named(&part) };
+            Command::Access(Box::new(AccessChange { by: name.clone(), now: now_us() / 1_000_000, command }))
+        };
+        let imports = Delta::between(&self.access, &table).split(IMPORTED_ROWS_MAX).into_iter().map(import);
+        let level = (self.registry.level() < LEVEL_ACCESS).then_some(Command::RaiseLevel { level: LEVEL_ACCESS });
+        Ok(level.into_iter().chain(imports).collect())
     }
 
     /// Takes the names of a shard's members from `catalog`. Its own log names only the initial ones.
@@ -135,6 +189,9 @@ pub(crate) fn plan_recovery(
         registry: scan.registry,
         catalog: scan.catalog,
         has_newer_catalog: false,
+        access: scan.access,
+        newer_access: None,
+        authority: None,
         entries_after_damage: scan.entries_lost,
         records_after_damage: scan.records_lost,
         damage: verified.damaged.into_iter().next(),
@@ -155,7 +212,14 @@ pub(crate) fn recover(
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<PathBuf, Error> {
     dir.prepare_recovery()?;
-    rebuild(&dir, plan, dir.path(), (new_id, seed), &plan.final_commands(), progress)?;
+    let commands = [plan.hand_over_access(dir.path())?, plan.final_commands()].concat();
+    rebuild(&dir, plan, dir.path(), (new_id, seed), &commands, progress)?;
+    if plan.authority.is_some() {
+        // If a crash follows, the next recovery finds this table to be the newest, and it lists the stored keys.
+        let mut table = plan.access.clone();
+        commands.iter().for_each(|command| table.apply_registry_command(plan.last.time, command));
+        access::store_table(dir.path(), new_id, &table)?;
+    }
     dir.finish_recovery(time)
 }
 
@@ -239,6 +303,7 @@ struct LogScan {
     configuration: Configuration,
     registry: Registry,
     catalog: Catalog,
+    access: AccessTable,
     entries_lost: u64,
     records_lost: u64,
     keys: KeyLosses,
@@ -300,6 +365,7 @@ impl LogScan {
             Control::Configuration(configuration) => self.configuration = configuration.clone(),
             Control::Registry(command) => {
                 self.registry.command(command.clone());
+                self.access.apply_registry_command(header.time, command);
                 let change = if let Command::Catalog(change) = command { Some(change.clone()) } else { None };
                 self.catalog.apply_registry_entry(&self.registry, header.time, change);
             }
@@ -309,6 +375,7 @@ impl LogScan {
             let checkpoint = self.checkpoints.swap_remove(at);
             self.registry = checkpoint.state.registry.clone();
             self.catalog = checkpoint.state.catalog.clone();
+            self.access = checkpoint.state.access.clone();
             self.keys.observe_state(&checkpoint.state);
             self.checkpoint = Some(Box::new(checkpoint));
         }

@@ -2,12 +2,15 @@
 
 use crate::bootstrap::Record;
 use crate::checkpoint::{Checkpoint, RejectedCheckpoint, Store};
-use crate::server::data_dir::archive::LOCK;
+use crate::node::AccessFile;
+use crate::server::access::signing_key;
+use crate::server::data_dir::access_file;
 use crate::server::data_dir::archive::{
-    CHECKPOINTS, CHECKPOINTS_RECOVERING, FORMATION, LOG, RECOVERED, RECOVERING, finish_recovery,
+    ACCESS, CHECKPOINTS, CHECKPOINTS_RECOVERING, FORMATION, LOCK, LOG, RECOVERED, RECOVERING, finish_recovery,
     refuse_unfinished_restore, remove_dir,
 };
 use crate::server::data_dir::files::{at, read, sync_dir, write};
+use crate::server::data_dir::keys::SIGNING_KEY;
 use crate::server::error::Error;
 use quorate_raft::wal::{self, Meta, OsDisk};
 use std::fs::{self, File};
@@ -129,6 +132,13 @@ impl OfflineDataDir {
             Ok(Some(bytes)) => Record::decode(&bytes).err().map(|error| error.to_string()),
             Err(error) => Some(error.to_string()),
         }
+    }
+
+    /// Returns the damaged files among those of the access table and the signing key, each with a description.
+    pub(crate) fn access_errors(&self) -> Vec<(&'static str, String)> {
+        let table = (access_file::read(&self.path) == AccessFile::Invalid).then_some(ACCESS);
+        let key = signing_key::is_damaged(&self.path).then_some(SIGNING_KEY);
+        table.into_iter().chain(key).map(|file| (file, "the file is damaged or unreadable".into())).collect()
     }
 
     /// Upgrades to an exclusive lock, which also excludes other tools. Call this before making any change.

@@ -4,16 +4,19 @@
 //! The module `chain` reads and validates the files, `history` writes the new log, and `target` guards the directory
 //! until the restore is complete.
 
+mod access;
 mod chain;
 mod history;
 mod target;
 
+pub(crate) use access::{AccessOptions, RestoredAccess, Survivor};
 pub(crate) use chain::{LogBackup, UnusableBackup, VerifiedBackup, verify};
 pub(crate) use target::RestoreTarget;
 
 use super::newer_catalog::CatalogSource;
 use super::shard_target::{NewShardLog, ShardTarget};
 use super::staged_shard::StagedShard;
+use crate::access::LEVEL_ACCESS;
 use crate::backup::{BackupError, ShardOrigin};
 use crate::machine::catalog::{Catalog, Phase};
 use crate::retention::Policy;
@@ -34,6 +37,7 @@ pub(crate) struct RestoreSources {
     pub(crate) main: Option<LogBackup>,
     /// A catalog that may be newer than that of `main`.
     pub(crate) catalog: Option<CatalogSource>,
+    pub(crate) access: AccessOptions,
     /// The backups that become shards.
     pub(crate) shards: Vec<LogBackup>,
 }
@@ -75,6 +79,8 @@ pub(crate) struct RestoredLog {
     pub(crate) origin: Option<ShardOrigin>,
     /// The topics that the restored catalog lists, with the numbers of their shards.
     pub(crate) topics: Vec<(String, Range<u32>)>,
+    /// `None` if the log has never used its access table.
+    pub(crate) access: Option<RestoredAccess>,
 }
 
 /// The reason why a restore failed.
@@ -115,11 +121,13 @@ pub(crate) fn restore(
         let chain = BackupChain::open(&backup.files, progress)?;
         let header = chain.first_header();
         let catalog = sources.catalog.as_ref().map(|source| source.of_log(&header.log_id)).transpose()?;
+        let survivor = sources.access.survivor.as_ref();
+        survivor.map_or(Ok(()), |survivor| survivor.check_cluster(ClusterId::from_bytes(header.cluster)))?;
         let cluster = cluster.unwrap_or(ClusterId::from_bytes(header.cluster));
         let is_id_kept = quorate_raft::mutant!(LogIdKeptByRestore);
         let log_id = if is_id_kept { header.log_id } else { crate::log_id::restored(random, &header.log_id) };
         let ids = RestoredIds { cluster, log_id, shard: 0, node, seed };
-        restored.main = Some(write_log(target.path(), ids, (chain, backup), catalog)?);
+        restored.main = Some(write_log(target.path(), ids, (chain, backup), catalog, &sources.access)?);
     }
     for backup in &sources.shards {
         let chain = BackupChain::open(&backup.files, progress)?;
@@ -168,7 +176,7 @@ fn stage_shard(
     };
     let NewShardLog { log_id, wal_seed, folder } = NewShardLog::stage(data, shard, &header.log_id)?;
     let ids = RestoredIds { cluster, log_id, shard, node, seed: wal_seed };
-    let log = write_log(folder.path(), ids, (chain, backup), None)?;
+    let log = write_log(folder.path(), ids, (chain, backup), None, &AccessOptions::default())?;
     Ok((folder, log))
 }
 
@@ -178,10 +186,12 @@ fn write_log(
     ids: RestoredIds,
     (mut chain, backup): (BackupChain<'_>, &LogBackup),
     catalog: Option<&Catalog>,
+    access: &AccessOptions,
 ) -> Result<RestoredLog, RestoreError> {
     chain.require_full_backup()?;
     let header = chain.first_header().clone();
     let level = chain.initial_level()?.max(catalog.map_or(0, |catalog| catalog.content().level));
+    let level = if access.survivor.as_ref().is_some_and(Survivor::is_used) { level.max(LEVEL_ACCESS) } else { level };
     let mut entry = chain.next_entry()?;
     let mut log_writer =
         RestoredLogWriter::begin(folder, ids, &header, entry.as_ref(), (level, chain.lease_clock_us()))?;
@@ -193,6 +203,9 @@ fn write_log(
     if let Some(catalog) = catalog.filter(|catalog| catalog.version() > contents.state.catalog.version()) {
         contents.state.catalog = catalog.clone();
     }
+    let has_topics = !contents.state.catalog.content().topics.is_empty();
+    let owner = (ids.cluster, ids.node.get());
+    let access = access::restore(&mut contents.state.access, access, (folder, ids.log_id), owner, has_topics)?;
     log_writer.finish(&contents)?;
     let facts = contents.facts.as_ref().map(|facts| facts.iter().count());
     if let Some(facts) = contents.facts.filter(|_| facts > Some(0)) {
@@ -215,5 +228,6 @@ fn write_log(
         stream_policies: BTreeMap::clone(retention.streams()),
         origin: header.origin,
         topics: topics.map(|(name, topic)| (name.clone(), topic.shards())).collect(),
+        access,
     })
 }

@@ -6,12 +6,12 @@
 
 use crate::server::data_dir;
 use crate::server::data_dir::archive::{
-    CHECKPOINTS_RECOVERING, LOCK, LOG, RECOVERED, RECOVERING, RESTORING, SHARDS, finish_recovery,
+    ACCESS, CHECKPOINTS_RECOVERING, IDENTITY, LOCK, LOG, RECOVERED, RECOVERING, RESTORING, SHARDS, finish_recovery,
     is_restore_unfinished, remove_dir,
 };
 use crate::server::data_dir::files::{at, private_open_options, sync_dir, write};
 use crate::server::data_dir::gossip_state::FACTS;
-use crate::server::data_dir::keys::{self, NODE_KEY, NODE_KEY_COPY, QUIC_KEY};
+use crate::server::data_dir::keys::{self, NODE_KEY, NODE_KEY_COPY, QUIC_KEY, SIGNING_KEY};
 use crate::server::error::Error;
 use quorate_raft::NodeId;
 use std::fs::{self, File};
@@ -113,13 +113,14 @@ impl RestoreTarget {
     }
 
     fn remove_data(&self) -> Result<(), Error> {
-        for name in [RECOVERED, FACTS, NODE_KEY, NODE_KEY_COPY, QUIC_KEY] {
+        for name in [RECOVERED, FACTS, NODE_KEY, NODE_KEY_COPY, QUIC_KEY, ACCESS, SIGNING_KEY] {
             self.remove_file(name)?;
             self.remove_file(&format!("{name}.new"))?;
         }
         remove_dir(&self.path.join(CHECKPOINTS_RECOVERING))?;
         remove_dir(&self.path.join(RECOVERING))?;
         remove_dir(&self.path.join(SHARDS))?;
+        remove_dir(&self.path.join(IDENTITY))?;
         sync_dir(&self.path).map_err(at("sync", &self.path))
     }
 
