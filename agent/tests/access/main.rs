@@ -23,9 +23,12 @@ mod team_member;
 mod terminal;
 
 mod certificates;
+mod commands;
 mod joining;
+mod operations;
 #[allow(dead_code)]
 mod own;
 mod renewal;
+mod revocation;
 mod table;
 mod teams;
