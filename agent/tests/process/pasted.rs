@@ -35,11 +35,13 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("README.md", "cargo install", BUILDS),
     ("README.md", "quorate agent --dev &", NO_SETUP),
     ("README.md", "quorate agent --dev --name a", NO_SETUP),
-    ("README.md", "quorate certs init", NO_SETUP),
-    ("README.md", "# on 10.73.0.1", THREE_MACHINES),
-    ("README.md", "quorate --addr 10.73.0.2:7373", THREE_MACHINES),
+    ("README.md", "# on 10.73.0.1\nquorate agent", THREE_MACHINES),
+    ("README.md", "# on 10.73.0.1\nquorate token", THREE_MACHINES),
     ("CONTRIBUTING.md", "cargo test", BUILDS),
     ("agent/README.md", "quorate agent --dev", NO_SETUP),
+    ("docs/access.md", "token=$(quorate token create client reports", Pasted { before: OWN_AUTHORITY, after: "" }),
+    ("docs/access.md", "quorate access list", Pasted { before: REVOCATION_SETUP, after: "" }),
+    ("docs/access.md", "token=$(quorate token create client billing", Pasted { before: OWN_AUTHORITY, after: "" }),
     ("docs/backup.md", "quorate backup", WITH_AGENT),
     (
         "docs/backup.md",
@@ -62,6 +64,8 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("docs/views.md", "quorate append", WITH_AGENT),
     ("docs/reliable-appends.md", "quorate append --id", WITH_AGENT),
     ("docs/deploy.md", "quorate certs init", NO_SETUP),
+    ("docs/deploy.md", "# on 10.73.0.1", THREE_MACHINES),
+    ("docs/deploy.md", "quorate --addr 10.73.0.2:7373", THREE_MACHINES),
     ("docs/deploy.md", "cluster=$(openssl", NO_SETUP),
     ("docs/deploy.md", "join=", Pasted { before: SYSTEMD_SETUP, after: "quorate status | grep 10.73.0.2" }),
     ("docs/deploy.md", "docker build", CONTAINERS),
@@ -107,6 +111,13 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("docs/state-machines.md", "quorate machine", WITH_AGENT),
     ("docs/troubleshooting.md", "quorate status", WITH_AGENT),
 ];
+
+/// Setup that starts an agent with its own authority.
+const OWN_AUTHORITY: &str = "quorate agent --init --name n1 --data data &";
+
+/// Setup that creates the token that the page revokes.
+const REVOCATION_SETUP: &str =
+    "quorate agent --init --name n1 --data data & quorate token create client reports --role read";
 
 /// Setup that starts an agent with the tag and query handler that the page expects.
 const QUERY_SETUP: &str = "quorate agent --dev --name dev --tag role=web-1 --event-handler 'query:load=uptime' & quorate members --wait leader";
