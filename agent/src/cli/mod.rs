@@ -220,9 +220,9 @@ enum Command {
     Revoke(access::revoke::RevokeArgs),
     /// Give a team access to streams, keys, consumers or locks of others, or remove that access
     Grant(access::grant::GrantArgs),
-    /// List keys, tokens, revocations and grants
+    /// List keys, tokens, revocations and grants, or set the share of teams
     #[command(subcommand)]
-    Access(access::list::AccessCommand),
+    Access(access::table::AccessCommand),
     /// Show or rotate the cluster's own certificate authority
     #[command(subcommand)]
     Ca(access::authority::CaCommand),
@@ -372,7 +372,7 @@ fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
                 Command::Token(command) => access::token::run(&global, &command, ui).await,
                 Command::Revoke(args) => access::revoke::run(&global, &args, ui).await,
                 Command::Grant(args) => access::grant::run(&global, &args, ui).await,
-                Command::Access(command) => access::list::run(&global, &command, ui).await,
+                Command::Access(command) => access::table::run(&global, &command, ui).await,
                 Command::Ca(command) => access::authority::run(&global, &command, ui).await,
                 #[cfg(unix)]
                 Command::Torture(_) | Command::Lock(_) => Ok(()),

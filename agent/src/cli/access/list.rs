@@ -4,15 +4,7 @@ use super::rows::{CredentialObject, GrantObject, credentials_table, grants_table
 use crate::cli::Global;
 use crate::cli::find::{self, AgentTarget};
 use crate::cli::output::{CliError, Ui};
-use clap::Subcommand;
 use serde::Serialize;
-
-/// Subcommands of `quorate access`.
-#[derive(Debug, Subcommand)]
-pub(crate) enum AccessCommand {
-    /// List the keys and tokens that the cluster has issued or revoked, and the grants of teams
-    List,
-}
 
 #[derive(Serialize)]
 struct ListObject<'a> {
@@ -21,7 +13,7 @@ struct ListObject<'a> {
     credentials: Vec<CredentialObject<'a>>,
 }
 
-pub(crate) async fn run(global: &Global, AccessCommand::List: &AccessCommand, ui: &Ui) -> Result<(), CliError> {
+pub(super) async fn run(global: &Global, ui: &Ui) -> Result<(), CliError> {
     let client = find::client(global, AgentTarget::Any)?;
     let listed = client.access_list().await;
     client.close().await;

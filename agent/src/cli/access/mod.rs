@@ -2,7 +2,9 @@
 
 pub(super) mod authority;
 pub(super) mod grant;
-pub(super) mod list;
+mod list;
 pub(super) mod revoke;
 mod rows;
+mod share;
+pub(super) mod table;
 pub(super) mod token;
