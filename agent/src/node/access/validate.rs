@@ -74,6 +74,8 @@ fn create_token(group: &Group<'_>, pending: &Pending, token: &NewToken) -> Verdi
     match (table.check(&change), table.credential(&token.id)) {
         (Err(rejection), _) => Verdict::Refused(rejected(&rejection)),
         (Ok(_), Some(listed)) => Verdict::Applied(AccessResponse::Token { expires: listed.expires }),
+        // It has expired while the response waited for confirmations. Adding it again would restore its uses.
+        (Ok(_), None) if pending.applied.is_some() => Verdict::Refused(rejected(&Rejection::Expired)),
         (Ok(_), None) => Verdict::Write(change, format!("adding the token {}, as {} asked", token.id, pending.caller)),
     }
 }
