@@ -5,7 +5,7 @@
 
 use super::validate::validate;
 use super::verdict::{Pending, Verdict};
-use crate::access::{AccessCall, AccessRequest, AccessResponse, LEVEL_ACCESS};
+use crate::access::{AccessCall, AccessRequest, AccessResponse, LEVEL_ACCESS, Revoked};
 use crate::api::{Code, Failure};
 use crate::codec;
 use crate::machine::access::AccessChange;
@@ -64,6 +64,7 @@ impl Requests {
             is_proposed: false,
             has_transferred: false,
             applied: None,
+            revoked_count: 0,
             waiting_for: "earlier requests".into(),
         };
         self.all.insert(at, pending);
@@ -183,6 +184,12 @@ fn confirmed(
     has_confirmed: HasConfirmed<'_>,
 ) -> Option<AccessResponse> {
     let (host, registry, now) = (group.host, &group.state.registry, group.now.mono);
+    // A later revocation of the same name extends the list, and the confirmations must cover all that is listed.
+    if let AccessResponse::Revoked(Revoked { revoked, .. }) = &response
+        && std::mem::replace(&mut pending.revoked_count, revoked.len()) != revoked.len()
+    {
+        pending.applied = pending.applied.map(|(_, since)| (group.state.access.version(), since));
+    }
     let (version, since) = *pending.applied.get_or_insert((group.state.access.version(), now));
     let has_time = |timeout: Duration| now.since(since) < timeout && now < pending.deadline;
     let connected = host.peers.up().map(|peer| peer.node).chain([host.me.get()]);

@@ -23,6 +23,8 @@ pub(super) struct Pending {
     pub(super) has_transferred: bool,
     /// The version of the table in which the leader first found it applied, and when.
     pub(super) applied: Option<(u64, Mono)>,
+    /// For a revocation, the number of credentials that it covers in that version.
+    pub(super) revoked_count: usize,
     /// What it waited for at its last validation. Completes the phrase "waiting for".
     pub(super) waiting_for: String,
 }
