@@ -420,6 +420,22 @@ mutants! {
     /// A shard's leader reports a move as finished as soon as the placement is in its log.
     DroppedBeforeSettled,
 
+    // Deliberate bugs in access control (`agent/src/machine/access`, `agent/src/node/access`).
+    /// An agent confirms a version of the access table before its file is durable.
+    AccessConfirmedUnsaved,
+    /// An agent replaces its access table with an older version, such as that of a log which it is replaying.
+    OlderAccessTableAdopted,
+    /// The changes that the leader sends omit the removed rows.
+    RemovedRowsNotSent,
+    /// Joining does not cost the token a use.
+    TokenUseNotCounted,
+    /// A key that has a successor can be renewed again.
+    KeyRenewedTwice,
+    /// The leader switches to a new authority as soon as it has stored the key itself.
+    RotatedWithoutMajority,
+    /// Revoking an agent that holds the signing key causes no rotation.
+    RevokedHolderNotRotated,
+
     // Deliberate bugs in the bootstrap protocol (`agent/src/bootstrap`).
     /// A node sends its vote for a proposal to bootstrap the cluster before that vote is durable.
     PledgeUnsynced,

@@ -148,6 +148,13 @@ pub enum Action {
     LoseCatalog { agent: usize, down_us: u64 },
     /// Waits until the move of a replica reaches `phase`, and then injects a fault that lasts for `for_us`.
     DuringMove { phase: MovePhase, victim: MoveVictim, fault: MoveFault, for_us: u64 },
+    // ---- access ----
+    /// An operator asks for a rotation of the cluster's own authority.
+    RotateAuthority,
+    /// An operator revokes the agent by its name. It then joins again with an empty disk and a new token.
+    RevokeAgent { agent: usize },
+    /// Kills the agent, and removes or corrupts the file of its access table.
+    LoseAccessTable { agent: usize, is_removed: bool, down_us: u64 },
 }
 
 /// A phase of the move of a replica.
@@ -260,6 +267,9 @@ impl Action {
             Self::LoseShardFolder { .. } => "lose-shard-folder",
             Self::LoseCatalog { .. } => "lose-catalog",
             Self::DuringMove { .. } => "during-move",
+            Self::RotateAuthority => "rotate-authority",
+            Self::RevokeAgent { .. } => "revoke-agent",
+            Self::LoseAccessTable { .. } => "lose-access-table",
         }
     }
 
@@ -290,6 +300,7 @@ impl Action {
             | Self::DeleteTopic { .. }
             | Self::TrimShard { .. }
             | Self::DuringMove { .. }
+            | Self::RotateAuthority
             | Self::MoveAll { .. } => Vec::new(),
             Self::Crash { agent, .. }
             | Self::Kill { agent, .. }
@@ -334,6 +345,8 @@ impl Action {
             | Self::CrashAtFolderStep { agent, .. }
             | Self::LoseShardFolder { agent, .. }
             | Self::LoseCatalog { agent, .. }
+            | Self::RevokeAgent { agent }
+            | Self::LoseAccessTable { agent, .. }
             | Self::Move { agent, .. } => vec![agent],
         }
     }

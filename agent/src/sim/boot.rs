@@ -1,5 +1,6 @@
 //! Starts an agent from its machine's disk.
 
+use super::access_files;
 use super::bootstrap_file;
 use super::clock::Clock;
 use super::exit_reason::ExitReason;
@@ -45,8 +46,14 @@ impl Machine {
         let record = bootstrap_file::load(&*disk, self.node.get())?;
         let expects = self.expect > 0 || !record.is_empty();
         let (known, tags, facts) = (self.known.clone(), self.tags.clone(), self.facts.clone());
-        let remembered =
-            PersistedState { known, tags, record, facts, shards: self.read_shards(), access: self.access.clone() };
+        let remembered = PersistedState {
+            known,
+            tags,
+            record,
+            facts,
+            shards: self.read_shards(),
+            access: access_files::load_table(&self.disk),
+        };
         let restored = found.restore(remembered, node_options, now);
         let (node, writer, reader) = restored.map_err(|e| ExitReason::Options(e.to_string()))?;
         self.process = Some(Process {

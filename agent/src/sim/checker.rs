@@ -1,6 +1,8 @@
 //! The invariant checker: verifies cluster-wide properties by observing messages, synced disks and responses.
 //! The checker never queries a node's internal state and never modifies the simulation.
 
+mod access;
+mod access_observations;
 mod claims;
 mod elections;
 mod key_model;
@@ -93,6 +95,7 @@ pub(super) struct InvariantChecker {
     writes: observations::ClockObservations,
     owners: observations::Owners,
     stores: observations::Stores,
+    access: access_observations::AccessObservations,
     pins: pin_observations::PinObservations,
     topics: topic_observations::TopicObservations,
     moves: topic_observations::MoveObservations,
@@ -282,6 +285,7 @@ impl InvariantChecker {
                 self.on_commit(entry, at);
             }
             self.check_on_quorum(by, machines, index);
+            self.check_rotations(machines);
             self.check_claims();
         }
         self.check_offset_conflicts();
@@ -378,6 +382,7 @@ impl InvariantChecker {
         }
         self.record_pins(index);
         self.record_catalog(entry);
+        self.record_access(entry);
     }
 
     fn on_departure(&mut self, node: u64) {

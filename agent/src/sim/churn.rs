@@ -28,6 +28,7 @@ impl Plan {
             Faults::All => Self::draw(seed),
             Faults::Membership => churn(seed),
             Faults::Topics => super::topic_plan::draw(seed),
+            Faults::Access => super::access_plan::draw(seed),
             Faults::Moves => super::move_plan::draw(seed),
         }
     }

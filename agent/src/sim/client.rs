@@ -6,6 +6,7 @@ use super::logs::LogName;
 use super::plan::{MS, letter};
 use super::program::Step;
 use super::script::Call;
+use crate::access::{AccessCall, AccessRequest, RevokeTarget};
 use crate::api::{
     Append, AppendOptions, AutopilotRequest, Effect, Expect, Failure, Idempotency, RequestKind, ResponseKind, Verb,
 };
@@ -55,6 +56,10 @@ pub(super) enum OperationKind {
     Store,
     /// A request about a user's state machine or a pin.
     Pins,
+    /// A request about access. `World::access_clients` has its arguments.
+    Access,
+    /// Revokes the keys of `agent`, which also removes it.
+    RevokeAgent { agent: usize },
     /// A linearizable read.
     Read,
     /// Waits until the log is readable up to offset `next`.
@@ -125,6 +130,7 @@ impl OperationKind {
         match self {
             Self::Drain { .. }
             | Self::Remove { .. }
+            | Self::RevokeAgent { .. }
             | Self::Promote { .. }
             | Self::Demote { .. }
             | Self::Unpin { .. } => true,
@@ -134,6 +140,7 @@ impl OperationKind {
             | Self::Program(_)
             | Self::Store
             | Self::Pins
+            | Self::Access
             | Self::Read
             | Self::Await { .. }
             | Self::SetRetention { .. }
@@ -156,7 +163,14 @@ impl OperationKind {
 
     /// Whether this request can make a voter unavailable for the quorum.
     pub(super) fn removes_voter(self) -> bool {
-        matches!(self, Self::Leave | Self::Remove { .. } | Self::Demote { .. } | Self::Drain { undo: false, .. })
+        matches!(
+            self,
+            Self::Leave
+                | Self::Remove { .. }
+                | Self::RevokeAgent { .. }
+                | Self::Demote { .. }
+                | Self::Drain { undo: false, .. }
+        )
     }
 
     /// Builds the request that the node receives.
@@ -182,6 +196,10 @@ impl OperationKind {
             }),
             Self::Store => unreachable!("`StoreRequest` builds these requests"),
             Self::Pins => unreachable!("`World::send_pin_request` builds these requests"),
+            Self::Access => unreachable!("`World::send_access_request` builds these requests"),
+            Self::RevokeAgent { agent } => {
+                access_request(&AccessRequest::Revoke(RevokeTarget::Name(letter(agent).into())), timeout_us)
+            }
             Self::Read => RequestBody::Ask(RequestKind::Barrier),
             Self::Await { next } => RequestBody::Ask(RequestKind::Await { next }),
             Self::Leave => {
@@ -248,6 +266,13 @@ impl OperationKind {
             }),
         }
     }
+}
+
+/// Builds an admin's request about the access table.
+pub(super) fn access_request(request: &AccessRequest, timeout_us: u64) -> RequestBody {
+    let mut call = AccessCall::new(request);
+    call.caller = "admin".into();
+    RequestBody::Ask(RequestKind::Access { call, timeout_ms: u32::try_from(timeout_us / MS).unwrap_or(u32::MAX) })
 }
 
 pub(super) fn append(first: u64, count: u64, timeout_us: u64, bytes: usize) -> Append {

@@ -75,6 +75,10 @@ impl World {
             self.check_placement_settles();
             self.converge();
         }
+        if self.has_own_authority() {
+            self.check_access_converges();
+            self.converge();
+        }
         self.check_catch_up();
         self.check_serving();
         if has_topics {

@@ -183,6 +183,32 @@ const MOVE_FAULTS: &[&str] = &[
     "short restarts",
 ];
 
+/// The counter names of the faults and situations that runs with an own authority must exercise.
+const ACCESS_FAULTS: &[&str] = &[
+    "agents joined",
+    "agents renewed",
+    "agents revoked",
+    "revoked agents disconnected",
+    "clients logged in",
+    "clients renewed",
+    "certificates lost",
+    "enrolments refused",
+    "revocations",
+    "revocations with silent agents",
+    "grants changed",
+    "rotations",
+    "signing keys deleted",
+    "lose-access-table",
+    "access tables not saved",
+    "crash-leader",
+    "crash-all",
+    "isolate-leader",
+    "torn in a call",
+    "trim",
+    "wipe",
+    "removals done",
+];
+
 /// Occurrence counts by kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
@@ -239,6 +265,7 @@ impl Counters {
         match faults {
             Faults::All | Faults::Membership => FAULTS.concat(),
             Faults::Topics => TOPIC_FAULTS.to_vec(),
+            Faults::Access => ACCESS_FAULTS.to_vec(),
             Faults::Moves => MOVE_FAULTS.to_vec(),
         }
     }

@@ -8,7 +8,7 @@ use super::logs::LogName;
 use super::script::Call;
 use crate::kv::locks::LockCommand;
 use crate::kv::request::KeysRequest;
-use crate::node::{Class, Input, ShardInput, ShardKey, StoredCatalog};
+use crate::node::{AccessCopy, Class, Input, ShardInput, ShardKey, SigningKey, StoredCatalog};
 use bytes::Bytes;
 use quorate_raft::LogIndex;
 use quorate_raft::wal::{Batch, Entry, Proven, Start};
@@ -63,6 +63,8 @@ pub(super) enum Event {
     PollTopicCommand { kind: OperationKind, operation: Option<usize>, attempts_left: u64 },
     /// An operator learns that the topic with this first shard is deleted.
     TopicDeleted { first_shard: u32 },
+    /// The admins, clients and agents that use the own authority take their next step.
+    Access,
     /// A full disk has free space again.
     DiskSpaceRestored { machine: usize },
     /// An agent resumes reading from its connections.
@@ -107,6 +109,12 @@ pub(super) enum ProcessEvent {
     Folder(FolderStep),
     /// The node's bootstrap vote is written.
     WriteBootstrapVote { change: u64, bytes: Vec<u8> },
+    /// The file of the access table is replaced.
+    SaveAccessTable(AccessCopy),
+    /// The file of the signing keys is replaced.
+    SaveSigningKeys(Vec<SigningKey>),
+    /// The transport checks its connections against a new access table.
+    CloseRevoked,
     /// Any other input that the server passes to the node.
     Input(Input),
     /// A suspended process resumes.

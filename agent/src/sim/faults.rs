@@ -2,6 +2,7 @@
 //! A step is skipped, and counted as having no effect, if it has no target or would cause more damage than any cluster
 //! can tolerate.
 
+mod access;
 mod corruption;
 mod disks;
 mod members;
@@ -100,6 +101,11 @@ impl World {
             }
             Action::LoseShardFolder { agent, shard, down_us } => self.lose_shard_folder(agent, shard, down_us),
             Action::LoseCatalog { agent, down_us } => self.lose_catalog(agent, down_us),
+            Action::RotateAuthority => self.rotate_authority(),
+            Action::RevokeAgent { agent } => self.revoke_agent(agent),
+            Action::LoseAccessTable { agent, is_removed, down_us } => {
+                self.lose_access_table(agent, is_removed, down_us)
+            }
             Action::DuringMove { .. } => return self.push(self.at, Event::MoveFault { action: action.clone() }),
         };
         match role {

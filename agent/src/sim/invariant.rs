@@ -202,6 +202,25 @@ invariants! {
     PlacementSettles = "placement-settles",
     /// Once the placement has settled, nothing moves, even if an agent restarts.
     PlacementStays = "placement-stays",
+    /// An agent enforces only committed versions of the access table. It never returns to an older one while it runs, nor
+    /// to one before its file.
+    AccessTrue = "access-true",
+    /// An agent that has confirmed a revocation has stored it, and enforces it after restarts. A credential that was
+    /// reported as revoked is not exchanged for a certificate.
+    RevocationStays = "revocation-stays",
+    /// A join token is exchanged for no more keys than it has uses.
+    TokenUses = "token-uses",
+    /// A key is renewed to at most one other key.
+    RenewedOnce = "renewed-once",
+    /// A certificate is signed only for a key that a committed entry lists under the signing authority.
+    CertificateListed = "certificate-listed",
+    /// When a rotation is committed, a majority of the voters has stored the new signing key.
+    SigningKeyDurable = "signing-key-durable",
+    /// Only holders have the key of the open authority, and a revoked one only while a rotation is due.
+    SigningKeyConfined = "signing-key-confined",
+    /// After all faults are healed, all agents have the committed access table and a certificate from the open
+    /// authority, and exactly the voters have its key.
+    AccessConverges = "access-converges",
     /// Running a plan twice gives byte-identical traces.
     Deterministic = "deterministic",
     /// No assertion in the agent's own code fails.

@@ -25,6 +25,10 @@ impl World {
             // The node has left the cluster and its data directory was archived, so the agent starts as a new node.
             self.empty_disk(machine);
         }
+        // The agent starts once it has joined.
+        if self.has_own_authority() && self.machines[machine].identity.certified.is_none() {
+            return;
+        }
         let at = self.at;
         let knobs = self.plan.knobs.clone();
         match self.machines[machine].boot(at, &knobs, &mut self.streams.ids[machine]) {
@@ -35,6 +39,7 @@ impl World {
                 self.machines[machine].disk.set_torn_sectors(false);
                 self.counters.count(if last > 0 { "restarts on a used disk" } else { "starts on an empty disk" });
                 self.log(format_args!("{} starts as {node}, process run {run_id}, {last} entries", letter(machine)));
+                self.start_access(machine);
                 self.drain_outputs(machine);
             }
             Err(reason) => self.handle_fatal_error(machine, reason),

@@ -171,6 +171,9 @@ impl World {
         if self.machines[to].foreign != self.machines[machine].foreign {
             return self.dial_failed(machine, run_id, dial, "the certificate is of another cluster");
         }
+        if self.machines[to].refuses(&self.machines[machine]) || self.machines[machine].refuses(&self.machines[to]) {
+            return self.dial_failed(machine, run_id, dial, "the key of a certificate is revoked");
+        }
         let node = self.machines[to].node.get();
         if node == self.machines[machine].node.get() {
             // The peer has this agent's own node ID, so one of the two disks is a copy. The real transport also checks

@@ -3,12 +3,14 @@
 //!
 //! A machine knows nothing about other machines or the network.
 
+use super::agent_identity::{AgentIdentity, TablePromises};
 use super::clock::Clock;
 use super::event::Event;
 use super::logs::{Durable, LogName, OpenLog, ShardFolder, StoredLog};
 use super::plan::{AgentPlan, SECOND, letter};
 use super::random::Random;
-use crate::node::{AccessFile, Gate, KnownPeer, Node, ShardKey, StoredCatalog};
+use crate::machine::access::AccessTable;
+use crate::node::{Gate, KnownPeer, Node, ShardKey, StoredCatalog};
 use crate::shared_facts::Facts;
 use quorate_raft::wal::Disk;
 use quorate_raft::wal::sim::SimDisk;
@@ -54,7 +56,8 @@ pub(super) struct Machine {
     pub(super) catalog: Option<StoredCatalog>,
     /// Whether a fault has ever removed the catalog file from this disk.
     pub(super) has_lost_catalog: bool,
-    pub(super) access: AccessFile,
+    pub(super) identity: AgentIdentity,
+    pub(super) promises: TablePromises,
     /// If a power loss is planned: the number of steps on the catalog file and the folders of shards that precede it,
     /// and the downtime.
     pub(super) crash_at_folder_step: Option<(u64, u64)>,
@@ -191,7 +194,8 @@ impl Machine {
             shards: BTreeMap::new(),
             catalog: None,
             has_lost_catalog: false,
-            access: AccessFile::Missing,
+            identity: AgentIdentity::default(),
+            promises: TablePromises::default(),
             crash_at_folder_step: None,
             slow_disk: None,
             hangs_us: None,
@@ -239,7 +243,6 @@ impl Machine {
             addr: address(at, 0),
             join: self.join.clone(),
             known: self.known.clone(),
-            access: self.access.clone(),
             tags: self.tags.clone(),
             facts: self.facts.clone(),
             process: None,
@@ -326,6 +329,17 @@ impl Machine {
         self.process.as_ref().is_some_and(|process| process.node.has_state())
     }
 
+    /// Returns the access table that the running process enforces.
+    pub(super) fn access_table(&self) -> Option<&AccessTable> {
+        self.process.as_ref()?.node.access_table()
+    }
+
+    /// Whether this agent's table revokes the key of `other`.
+    pub(super) fn refuses(&self, other: &Self) -> bool {
+        let known = self.access_table().zip(other.identity.certified);
+        known.is_some_and(|(table, (key, _))| table.is_revoked(&key, &other.name))
+    }
+
     pub(super) fn is_up(&self) -> bool {
         self.process.is_some()
     }
@@ -361,7 +375,7 @@ impl Machine {
         self.main = StoredLog::default();
         self.shards.clear();
         (self.catalog, self.has_lost_catalog) = (None, false);
-        self.access = AccessFile::Missing;
+        (self.identity, self.promises) = Default::default();
         self.corrupted = false;
         self.corruption_known_at_start = 0;
         self.start_error = None;

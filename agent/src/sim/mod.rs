@@ -7,6 +7,7 @@
 //! | `generate`, `fault_schedule`, `churn` | plan generation from a seed, with all faults or with membership faults only |
 //! | `bootstrap_plan` | converts some generated plans to an `--expect` bootstrap, with faults during the bootstrap |
 //! | `topic_plan`, `move_plan` | generate plans with topics; small ones with many moves of replicas |
+//! | `access_plan` | generates plans with an own authority |
 //! | `plan_file` | the file format of a plan |
 //! | `world`, `event` | the event queue and the ticks of the agents' event loops |
 //! | `lifecycle`, `requests` | process start and exit; client requests and the handling of their responses |
@@ -25,6 +26,9 @@
 //! | `store_request`, `store_requests` | requests about keys and locks, and the handling of their responses |
 //! | `pin_clients`, `pin_request`, `pin_requests` | clients of users' state machines and pins: their steps, requests and responses |
 //! | `topic_client`, `topic_clients`, `topic_progress` | clients of topics: their state and steps; checks that shards serve |
+//! | `access_clients`, `access_request`, `agent_identity` | admins, and clients and agents that join and renew: their steps and state |
+//! | `access_storage`, `access_files`, `fake_signer` | enforces and saves access tables and signing keys; an authority without cryptography |
+//! | `access_progress` | checks that tables, signing keys and certificates converge |
 //! | `placement_progress` | checks that the replicas of shards end up complete and balanced, and then stay |
 //! | `store_progress` | checks that keys are served and that abandoned leases expire |
 //! | `key_histories` | checks the clients' histories of keys with porcupine (tests only) |
@@ -53,10 +57,18 @@
 //! - Faults that destroy durable data affect one agent at a time, and only while every other voter has that data
 //!   (`faults/corruption`). Runs with topics have none of them, but lose whole folders of shards.
 //! - Clients send the requests for a shard to its holders. No agent relays them.
+//! - A handshake fails only for a revoked key. Certificates do not expire there, and their chains are not verified.
 
 #![warn(missing_docs)]
 
+mod access_clients;
+mod access_files;
+mod access_plan;
+mod access_progress;
+mod access_request;
+mod access_storage;
 mod action;
+mod agent_identity;
 mod audit;
 mod boot;
 mod bootstrap;
@@ -77,6 +89,7 @@ mod disk_thread;
 mod event;
 mod event_history;
 mod exit_reason;
+mod fake_signer;
 mod fault_schedule;
 mod faults;
 mod folder;

@@ -18,6 +18,8 @@ pub enum Harness {
     Topics,
     /// Generated runs in which the replicas of shards move often.
     Moves,
+    /// Generated runs with an own authority.
+    Access,
     /// The bug is caught by the tests of the Raft crate whose names contain this string. Used for bugs that show only
     /// with a lying peer or a corrupt disk, which generated simulation runs do not contain.
     Stories(&'static str),
@@ -201,6 +203,13 @@ pub fn harness(mutant: Mutant) -> Harness {
         Mutant::PlacementFromCatalog => {
             Harness::Tales("topics::moves::leader_with_an_older_catalog_does_not_move_the_replica_back")
         }
+        Mutant::AccessConfirmedUnsaved
+        | Mutant::OlderAccessTableAdopted
+        | Mutant::RemovedRowsNotSent
+        | Mutant::TokenUseNotCounted
+        | Mutant::KeyRenewedTwice
+        | Mutant::RotatedWithoutMajority
+        | Mutant::RevokedHolderNotRotated => Harness::Access,
         _ => Harness::Worlds,
     }
 }
@@ -230,6 +239,7 @@ pub fn run_mutant(mutant: Option<Mutant>, seed: u64) -> MutantOutcome {
     let faults = match mutant.map(harness) {
         Some(Harness::Churn) => Faults::Membership,
         Some(Harness::Topics) => Faults::Topics,
+        Some(Harness::Access) => Faults::Access,
         Some(Harness::Moves) => Faults::Moves,
         _ => Faults::All,
     };
@@ -275,5 +285,6 @@ mod tests {
         assert_eq!(by(Mutant::ReplacedTooSoon, 20), Some(Invariant::SafeQuorum));
         assert_eq!(by(Mutant::LevelRaisedAlone, 20), Some(Invariant::LevelForAll));
         assert_eq!(by(Mutant::CatalogUsedBeforeSaved, 20), Some(Invariant::CatalogDurable));
+        assert_eq!(by(Mutant::RemovedRowsNotSent, 20), Some(Invariant::AccessTrue));
     }
 }

@@ -75,6 +75,9 @@ impl World {
         if self.checker.has_departed(machine.node.get()) && !is_needed {
             return Some("it was forgotten, or has left");
         }
+        if self.checker.is_revoked(machine) && !self.checker.has_departed(machine.node.get()) {
+            return Some("its key was revoked before it became a member");
+        }
         let is_rejected = machine.corrupted && machine.is_up() && !machine.admitted;
         is_rejected.then_some("no peer admits it: its disk is older than the boot they know")
     }

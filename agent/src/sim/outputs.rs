@@ -9,7 +9,7 @@ use super::logs::LogName;
 use super::machine::Machine;
 use super::plan::letter;
 use super::world::World;
-use crate::node::{AccessFile, AccessInput, AccessOutput, Class, Input, Output, PeerMessage, RaftMessage, never_sent};
+use crate::node::{Class, Input, Output, PeerMessage, RaftMessage, never_sent};
 use crate::wire::peer::{decode_peer, encode_peer};
 use bytes::Bytes;
 
@@ -32,12 +32,8 @@ impl World {
             | Output::Published(_) => self.log_output(machine, LogName::Main, output),
             Output::Shard { seed, output } => self.shard_output(machine, seed, *output),
             Output::Shards(output) => self.folder_output(machine, output),
-            Output::Access(AccessOutput::Publish(_) | AccessOutput::EnableTeams) => {}
-            Output::Access(AccessOutput::Save(copy)) => {
-                self.machines[machine].access = AccessFile::Valid(copy);
-                self.push_to(at, machine, run_id, ProcessEvent::Input(Input::Access(AccessInput::Saved(Ok(())))));
-            }
-            Output::SaveSigningKeys(_) => unreachable!("a node without a signer has no keys"),
+            Output::Access(output) => self.access_output(machine, output),
+            Output::SaveSigningKeys(keys) => self.save_later(machine, ProcessEvent::SaveSigningKeys(keys)),
             Output::Pledge { change, record } => self.queue_bootstrap_vote(machine, change, &record),
             Output::Send { node, class, message } => self.send(machine, run_id, node, class, &message),
             Output::Datagram { node, bytes, .. } => self.datagram(machine, run_id, node, bytes),

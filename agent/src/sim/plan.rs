@@ -27,6 +27,8 @@ pub enum Faults {
     Topics,
     /// Small and short runs with a topic, whose replicas move often.
     Moves,
+    /// An own authority, with tokens, renewals, revocations and rotations, and all faults except corrupted or copied disks.
+    Access,
 }
 
 /// The description of one simulation run.
@@ -159,6 +161,13 @@ pub struct Knobs {
     /// Whether a run with topics ends once its replicas have settled and serve, without the final checks that take long.
     #[serde(default)]
     pub ends_once_settled: bool,
+    /// The maximum pause between two steps of the admins, clients and agents that use an own authority, in microseconds.
+    /// With 0, the cluster has an outside authority.
+    #[serde(default)]
+    pub access_us: u64,
+    /// The lifetime of the certificates that the own authority signs, in seconds.
+    #[serde(default)]
+    pub cert_ttl_secs: u64,
 }
 
 fn replicas_max() -> usize {
@@ -211,6 +220,8 @@ impl Knobs {
             topics_us: 0,
             replicas_max: replicas_max(),
             ends_once_settled: false,
+            access_us: 0,
+            cert_ttl_secs: 0,
         }
     }
 

@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn plan_round_trips_through_json() {
         for seed in 0..200 {
-            let faults = [Faults::All, Faults::Topics, Faults::All, Faults::Moves][seed as usize % 4];
+            let faults = [Faults::All, Faults::Topics, Faults::Access, Faults::Moves][seed as usize % 4];
             let plan = Plan::draw_with(seed, faults);
             let text = plan.to_json();
             assert_eq!(Plan::from_json(&text).as_ref(), Ok(&plan), "seed {seed}");

@@ -78,12 +78,14 @@ pub(super) struct RandomStreams {
     pub(super) ids: Vec<Random>,
     /// The stream for the choices of the operator who manages topics.
     pub(super) operator: Random,
+    /// The stream for keys, tokens and everything else that concerns access.
+    pub(super) access: Random,
 }
 
 impl RandomStreams {
     pub(super) fn new(seed: u64, agents: usize) -> Self {
-        let operator = Random::of(seed, "topic operator", 0);
-        let mut streams = Self { seed, network: Vec::new(), timing: Vec::new(), ids: Vec::new(), operator };
+        let (operator, access) = (Random::of(seed, "topic operator", 0), Random::of(seed, "access clients", 0));
+        let mut streams = Self { seed, network: Vec::new(), timing: Vec::new(), ids: Vec::new(), operator, access };
         (0..agents).for_each(|_| streams.add_machine());
         streams
     }

@@ -74,6 +74,19 @@ impl World {
         timeout_us: u64,
         what: RequestBody,
     ) -> Option<usize> {
+        let input = |id, deadline| Input::Request(Request { id, who: "client sim".into(), deadline, what });
+        self.send_input(machine, log, kind, timeout_us, input)
+    }
+
+    /// Sends the input that `request` builds from an id and a deadline, and expects one response to it.
+    pub(super) fn send_input(
+        &mut self,
+        machine: usize,
+        log: LogName,
+        kind: OperationKind,
+        timeout_us: u64,
+        request: impl FnOnce(u64, Mono) -> Input,
+    ) -> Option<usize> {
         let at = self.at;
         let acked_before = self.checker_of(log).map_or(0, |checker| checker.acked_next());
         self.check_log(log, |checker, _| checker.on_request(kind));
@@ -95,9 +108,8 @@ impl World {
         };
         self.operations.push(operation);
         self.log(format_args!("{} is asked: {kind:?}", log.on(machine)));
-        let request = Request { id, who: "client sim".into(), deadline, what };
         let number = self.operations.len() - 1;
-        self.push_to(at, machine, run_id, ProcessEvent::Input(log.wrap(Input::Request(request))));
+        self.push_to(at, machine, run_id, ProcessEvent::Input(log.wrap(request(id, deadline))));
         Some(number)
     }
 
@@ -168,6 +180,7 @@ impl World {
             }
             (OperationKind::Program(_), outcome) => self.on_program_outcome(number, outcome),
             (OperationKind::Store, outcome) => self.on_store_outcome(number, outcome),
+            (OperationKind::Access, outcome) => self.on_access_outcome(number, outcome),
             (OperationKind::Pins, outcome) => self.on_pin_outcome(number, outcome),
             // The check waits for the end of the agent's tick, by which the agent has reported what it has applied.
             (OperationKind::DeleteTopic { first_shard, .. }, OperationOutcome::Answered(Ok(_))) => {

@@ -142,7 +142,7 @@ impl World {
     }
 
     /// Converts the result of a step for the node. Returns `None` if the step failed because the machine lost power.
-    fn survive<T>(&mut self, machine: usize, result: Result<T, wal::Error>) -> Option<Result<T, String>> {
+    pub(super) fn survive<T>(&mut self, machine: usize, result: Result<T, wal::Error>) -> Option<Result<T, String>> {
         match result {
             Ok(value) => Some(Ok(value)),
             Err(error)

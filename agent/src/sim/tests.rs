@@ -10,6 +10,8 @@ const SEEDS: Range<u64> = 0..60;
 const TOPIC_SEEDS: Range<u64> = 0..3;
 /// The seeds of the runs with many moves.
 const MOVE_SEEDS: Range<u64> = 0..4;
+/// The seeds of the runs with an own authority.
+const ACCESS_SEEDS: Range<u64> = 0..2;
 /// The number of trace lines printed for a failed run.
 const TAIL_LINES: usize = 80;
 
@@ -92,6 +94,23 @@ fn simulations_with_moves_violate_no_invariant() {
     println!("{}", totals.counters);
     assert_eq!(totals.failures, [], "run `simulate --faults moves --seed N`");
     for kind in ["moves finished", "replicas released", "faults during a move", "placements settled"] {
+        assert!(totals.counters.get(kind) > 0, "never happened: {kind}");
+    }
+}
+
+#[test]
+fn simulations_with_an_own_authority_violate_no_invariant() {
+    let seeds = selected_seeds(ACCESS_SEEDS);
+    let all =
+        Campaign { seeds: seeds.clone(), faults: Faults::Access, jobs: 2, within: None, check_determinism_every: 0 };
+    let totals = campaign(&all, |seed, violation| println!("seed {seed}: {violation}"));
+    println!("{}", totals.counters);
+    if totals.failed > 0 && seeds.end - seeds.start == 1 {
+        let report = run(Plan::draw_with(seeds.start, Faults::Access), true);
+        println!("{}\n{}", report.plan, report.trace.join("\n"));
+    }
+    assert_eq!(totals.failures, [], "run `simulate --faults access --seed N`");
+    for kind in ["agents joined", "agents renewed", "clients logged in", "rotations", "enrolments refused"] {
         assert!(totals.counters.get(kind) > 0, "never happened: {kind}");
     }
 }

@@ -50,7 +50,7 @@ pub(super) fn draw(seed: u64) -> Plan {
     Plan { seed, agents, knobs, script, consumers: Vec::new(), calm_at_us: phase.calm_at_us, steps }
 }
 
-fn damages_disk(action: &Action) -> bool {
+pub(super) fn damages_disk(action: &Action) -> bool {
     matches!(
         action,
         Action::Tear { torn: true, .. }
@@ -64,7 +64,7 @@ fn damages_disk(action: &Action) -> bool {
     )
 }
 
-fn ends_fault(action: &Action) -> bool {
+pub(super) fn ends_fault(action: &Action) -> bool {
     matches!(action, Action::Heal | Action::Weather { .. })
 }
 

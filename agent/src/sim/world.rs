@@ -2,6 +2,7 @@
 //! `World` replaces the server (I/O layer). It passes inputs to the production `Node`, executes the node's outputs, and
 //! makes no decisions for an agent.
 
+use super::access_request::AccessClients;
 use super::checker::InvariantChecker;
 use super::client::Operation;
 use super::counters::Counters;
@@ -58,6 +59,7 @@ pub(super) struct World {
     pub(super) key_clients: KeyClients,
     pub(super) lock_clients: Vec<LockClient>,
     pub(super) topic_clients: Vec<TopicClient>,
+    pub(super) access_clients: AccessClients,
     /// The unanswered requests about keys and locks, by their index in `operations`.
     pub(super) store_requests: BTreeMap<usize, SentRequest>,
     /// The unanswered appends and queries of the clients of users' state machines, by their index in `operations`.
@@ -126,6 +128,7 @@ impl World {
             key_clients: KeyClients::of(&plan),
             lock_clients: LockClient::all_of(&plan),
             topic_clients: TopicClient::all_of(&plan),
+            access_clients: AccessClients::default(),
             store_requests: BTreeMap::new(),
             pin_requests: BTreeMap::new(),
             consumers: plan.consumers.iter().map(Consumer::new).collect(),
@@ -183,6 +186,10 @@ impl World {
         }
         for client in 0..self.topic_clients.len() {
             self.push(self.plan.knobs.topics_us, Event::TopicClient { client });
+        }
+        if self.has_own_authority() {
+            self.create_authority();
+            self.push(self.plan.knobs.access_us, Event::Access);
         }
         if self.plan.knobs.pins_us > 0 {
             self.push(self.plan.knobs.pins_us, Event::PinClients { step: 0 });
@@ -352,6 +359,7 @@ impl World {
             Event::TopicDeleted { first_shard } => {
                 self.checker.on_topic_deleted(&self.machines, &self.shard_checkers, first_shard)
             }
+            Event::Access => self.step_access(),
             Event::Broadcast => self.broadcast_next(),
             Event::DiskSpaceRestored { machine } => self.machines[machine].disk.set_capacity(None),
             Event::ResumeReading { machine } => self.resume_reading(machine),
@@ -402,6 +410,9 @@ impl World {
             ProcessEvent::Log { log, epoch, what } => self.dispatch_to_log(machine, log, epoch, what),
             ProcessEvent::Folder(step) => self.folder_step(machine, step),
             ProcessEvent::WriteBootstrapVote { change, bytes } => self.write_bootstrap_vote(machine, change, bytes),
+            ProcessEvent::SaveAccessTable(copy) => self.save_access_table(machine, &copy),
+            ProcessEvent::SaveSigningKeys(keys) => self.save_signing_keys(machine, &keys),
+            ProcessEvent::CloseRevoked => self.close_revoked(machine, run_id),
             ProcessEvent::Input(input) => self.feed(machine, input),
             ProcessEvent::Resume => self.resume(machine),
         }
@@ -457,6 +468,7 @@ impl World {
         for checker in self.shard_checkers.values().chain([&self.checker]) {
             self.counters.merge(checker.move_counts());
         }
+        self.counters.merge(self.checker.access_counts());
         let trace = std::mem::take(&mut self.trace);
         Report {
             plan: self.plan.clone(),

@@ -10,7 +10,7 @@ use crate::access::{
 use crate::codec;
 use crate::machine::access_command::{AccessChange, AccessCommand, Authority, Issue, Rejection};
 use crate::machine::registry::Command;
-use quorate_raft::Wall;
+use quorate_raft::{Wall, mutant};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -213,11 +213,14 @@ impl AccessTable {
                 if owner.is_agent() {
                     self.revoke_all(&origin.by, |it| it.is_agent_key() && it.owner == owner);
                 }
-                let detail = Detail::JoinToken { uses_left: uses_left - 1, cert_ttl_secs };
+                let detail =
+                    Detail::JoinToken { uses_left: uses_left - u32::from(!mutant!(TokenUseNotCounted)), cert_ttl_secs };
                 self.add(Credential { detail, ..origin.clone() });
                 (owner, new_key(generation, cert_ttl_secs, Some(*proof)))
             }
-            Detail::Key(IssuedKey { successor: Some(_), .. }) => return Err(Rejection::AlreadyRenewed),
+            Detail::Key(IssuedKey { successor: Some(_), .. }) if !mutant!(KeyRenewedTwice) => {
+                return Err(Rejection::AlreadyRenewed);
+            }
             Detail::Key(present) => {
                 // A renewed key stays listed until it expires. Without this rule, any client could fill the table.
                 let is_young = (origin.created..later(origin.created, present.cert_ttl_secs / 4)).contains(&now);
@@ -278,7 +281,7 @@ impl AccessTable {
         let closes = self.authority().map(|authority| authority.generation);
         for revocation in revoked.into_iter().filter(|it| it.owner.is_agent() && it.closes.is_none()) {
             if self.head().holders.values().any(|holder| *holder == revocation.owner.name) {
-                self.head_mut().is_rotation_due = true;
+                self.head_mut().is_rotation_due = !mutant!(RevokedHolderNotRotated);
                 self.insert(Row::Revocation(Revocation { closes, ..revocation }));
             }
         }

@@ -35,6 +35,7 @@ impl Delta {
             }
         }
         removed.extend(old_rows.map(|gone| gone.key()));
+        removed.retain(|_| !quorate_raft::mutant!(RemovedRowsNotSent));
         Self { base: old.version(), head: new.head().clone(), removed, rows }
     }
 

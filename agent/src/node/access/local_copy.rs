@@ -8,7 +8,7 @@ use crate::node::host::Host;
 use crate::node::io::{Class, Level, Output};
 use crate::node::message::PeerMessage;
 use crate::node::replica::context::Context;
-use quorate_raft::Mono;
+use quorate_raft::{Mono, mutant};
 use std::time::Duration;
 
 /// The maximum size of a delta. A full table of grants with the longest prefixes takes a third of it.
@@ -97,7 +97,10 @@ impl LocalCopy {
     /// Adopts `copy` if it is newer. Only the leader's copy can replace an invalid one, or one from another log.
     fn offer(&mut self, cx: &mut Context, copy: AccessCopy, is_from_leader: bool) {
         let is_newer = match &self.current {
-            Some(own) if own.log_id == copy.log_id => copy.table.version() > own.table.version(),
+            Some(own) if own.log_id == copy.log_id => {
+                copy.table.version() > own.table.version()
+                    || mutant!(OlderAccessTableAdopted) && copy.table != own.table
+            }
             _ => is_from_leader,
         };
         if is_newer {
@@ -176,6 +179,7 @@ impl LocalCopy {
     fn report(&self, cx: &mut Context, leader: u64) {
         let log_id = self.current.as_ref().map(|copy| copy.log_id).unwrap_or_default();
         let (version, saved) = (self.table().map(AccessTable::version), self.saved_version(log_id));
+        let saved = if mutant!(AccessConfirmedUnsaved) { version } else { saved };
         let report = AccessMessage::Report { log_id, version, saved, received: self.partial.len() as u32 };
         cx.send(leader, Class::Peer, PeerMessage::Access(Box::new(report)));
     }

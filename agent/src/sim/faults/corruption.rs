@@ -3,6 +3,7 @@
 //! a time, and only while all other voters have that agent's data and form a majority without it. A planned fault is
 //! postponed for a limited time until these conditions hold.
 
+use crate::sim::access_files;
 use crate::sim::client::OperationKind;
 use crate::sim::counters::Role;
 use crate::sim::event::Event;
@@ -144,13 +145,23 @@ impl World {
         let node = self.machines[agent].node;
         let is_intact = |n: &NodeId| {
             let machine = self.machines.iter().find(|m| m.node == *n && m.is_participant());
-            *n != node && machine.is_some_and(|m| is_caught_up(m) && m.has_state() && !m.corrupted)
+            *n != node
+                && machine
+                    .is_some_and(|m| is_caught_up(m) && m.has_state() && !m.corrupted && !self.checker.is_revoked(m))
         };
         let has_majority = |voters: &BTreeSet<NodeId>| {
             voters.is_empty() || voters.iter().filter(|v| is_intact(v)).count() > voters.len() / 2
         };
+        // Without a copy of the signing key, the agent could not join again.
+        let keeps_signing_key = self.checker.access_table().authority().is_none_or(|open| {
+            let has_key =
+                |m: &Machine| m.is_participant() && m.node != node && access_files::has_key(&m.disk, open.key);
+            self.machines.iter().any(|m| has_key(m) && !self.checker.has_departed(m.node.get()))
+        });
         let current = self.active_configurations();
-        !current.is_empty() && current.iter().all(|c| has_majority(&c.voters) && has_majority(&c.outgoing))
+        keeps_signing_key
+            && !current.is_empty()
+            && current.iter().all(|c| has_majority(&c.voters) && has_majority(&c.outgoing))
     }
 
     // ---- fault injection ----

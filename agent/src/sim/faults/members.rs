@@ -100,6 +100,7 @@ impl World {
         }
         self.count_disk(agent);
         self.machines[agent].wipe(&mut self.streams.ids[agent]);
+        self.machines[agent].promises.since_us = self.at;
         let others = (0..self.machines.len()).filter(|m| *m != agent && self.machines[*m].is_participant());
         self.machines[agent].join = others.map(host).collect();
     }

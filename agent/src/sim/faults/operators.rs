@@ -73,9 +73,14 @@ impl World {
             return false;
         }
         let sent = self.send_operator_command(OperationKind::Remove { agent, successor }).is_some();
+        self.await_removal(agent);
+        sent
+    }
+
+    /// Restarts the agent with an empty disk once its present node has been removed.
+    pub(super) fn await_removal(&mut self, agent: usize) {
         let node = self.machines[agent].node.get();
         self.push(self.at + POLL_INTERVAL_US, Event::PollRemoval { machine: agent, node, polls_left: POLLS_MAX });
-        sent
     }
 
     /// Polls whether the removal has completed. A removal that completes after the last poll is handled after the fault

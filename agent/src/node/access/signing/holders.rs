@@ -55,6 +55,9 @@ impl Holders {
 
     /// Returns whether a majority of the voters has stored `key`.
     pub(super) fn is_durable(&self, group: &Group<'_>, key: &CredentialId) -> bool {
+        if quorate_raft::mutant!(RotatedWithoutMajority) {
+            return self.has_stored(group.host.me.get(), key);
+        }
         let count = |voters: &BTreeSet<u64>| voters.iter().filter(|voter| self.has_stored(**voter, key)).count();
         group.quorum_groups(group.host).iter().all(|voters| count(voters) > voters.len() / 2)
     }
