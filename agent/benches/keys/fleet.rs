@@ -7,7 +7,8 @@ use launcher::child::AgentProcess;
 use launcher::command::{ANY_PORT, Launch, isolated};
 use launcher::layout::{AgentPaths, Layout};
 use quorate::client::{Client, ConnectOptions, Status};
-use quorate_certs::Role;
+use quorate_certs::{Identity, Principal, Role, Validity};
+use std::ffi::OsString;
 use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -22,6 +23,7 @@ pub(crate) struct Fleet {
     /// `None` while an agent is stopped.
     processes: [Option<AgentProcess>; AGENTS],
     addrs: Vec<String>,
+    program: OsString,
     layout: Layout,
     _dir: TempDir,
 }
@@ -45,9 +47,19 @@ pub(crate) async fn wait_until<T>(what: &str, mut check: impl AsyncFnMut() -> Op
 impl Fleet {
     /// Starts a cluster, and waits until it has three voters and accepts keys.
     pub(crate) async fn new() -> Self {
+        let program = std::env::var_os("QUORATE_BENCH_PROGRAM");
+        let fleet = Self::running(program.unwrap_or_else(|| env!("CARGO_BIN_EXE_quorate").into())).await;
+        let client = fleet.client(0);
+        wait_until("keys are accepted", async || client.kv("ready").put("ready", "").await.ok()).await;
+        client.close().await;
+        fleet
+    }
+
+    /// Starts a cluster whose agents run `program`, and waits until it has three voters.
+    pub(crate) async fn running(program: OsString) -> Self {
         let dir = std::env::var_os("QUORATE_KEYS_DIR").map_or_else(tempfile::tempdir, tempfile::tempdir_in).unwrap();
         let layout = Layout::create(dir.path()).unwrap();
-        let mut fleet = Self { processes: Default::default(), addrs: Vec::new(), layout, _dir: dir };
+        let mut fleet = Self { processes: Default::default(), addrs: Vec::new(), program, layout, _dir: dir };
         for agent in 0..AGENTS {
             fleet.spawn(agent);
             let addr = fleet.wait_listening(agent);
@@ -55,7 +67,6 @@ impl Fleet {
         }
         let client = fleet.client(0);
         wait_until("three agents vote", async || client.status().await.ok().filter(|s| s.voters.len() == AGENTS)).await;
-        wait_until("keys are accepted", async || client.kv("ready").put("ready", "").await.ok()).await;
         client.close().await;
         fleet
     }
@@ -75,8 +86,7 @@ impl Fleet {
             join: &self.addrs[..agent.min(1)],
             bootstrap: self.addrs.is_empty(),
         };
-        let program = std::env::var_os("QUORATE_BENCH_PROGRAM");
-        let mut command = isolated(program.unwrap_or_else(|| env!("CARGO_BIN_EXE_quorate").into()));
+        let mut command = isolated(&self.program);
         launch.configure(&mut command).unwrap();
         self.processes[agent] = Some(AgentProcess::spawn(&mut command).unwrap());
     }
@@ -99,7 +109,19 @@ impl Fleet {
 
     /// Like [`client`](Self::client), with a certificate for the name `identity`.
     pub(crate) fn client_as(&self, identity: &str, agent: usize) -> Client {
-        let identity = self.layout.issuer.client_in_memory(identity, Role::Admin).unwrap();
+        self.connect(self.layout.issuer.client_in_memory(identity, Role::Admin).unwrap(), agent)
+    }
+
+    /// Like [`client`](Self::client), with a certificate for `NAME` or `TEAM/NAME` that has `role`.
+    #[allow(dead_code, reason = "only the benchmark of access control has teams")]
+    pub(crate) fn client_with(&self, name: &str, role: Role, agent: usize) -> Client {
+        let issuer = &self.layout.issuer;
+        let principal = Principal::client(issuer.cluster, role, name).unwrap();
+        let issued = issuer.authority.issue_for(&principal, Validity::default()).unwrap();
+        self.connect(Identity::from_issued(&issued).unwrap(), agent)
+    }
+
+    fn connect(&self, identity: Identity, agent: usize) -> Client {
         Client::new(ConnectOptions::new([&self.addrs[agent]], identity).pinned().timeout(TIMEOUT)).unwrap()
     }
 
