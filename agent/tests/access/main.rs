@@ -30,5 +30,6 @@ mod operations;
 mod own;
 mod renewal;
 mod revocation;
+mod shares;
 mod table;
 mod teams;
