@@ -6,6 +6,8 @@
 use crate::api::{Code, Conflict, Effect, Failure};
 use crate::limits::shown;
 use quorate_certs::CertsError;
+use quorate_transport::Reason;
+use quorate_transport::rpc::RpcError;
 
 /// The error of a client request. The message ends with a suggested next step, so a caller that propagates the error
 /// with `?` still shows that advice.
@@ -109,6 +111,17 @@ impl ClientError {
     pub fn conflict(&self) -> Option<Conflict> {
         let Self::Conflict { what } = self else { return None };
         Conflict::decode(what)
+    }
+
+    /// Converts the error of a stream that carried no request with an effect.
+    pub(super) fn of_stream(error: &RpcError) -> Self {
+        let why = error.to_string();
+        match error {
+            RpcError::Lost(Reason::Remote(closed)) if closed.code == quorate_transport::Code::Revoked => {
+                Self::NotAuthorised { why }
+            }
+            _ => Self::Unreachable { why },
+        }
     }
 
     /// Returns the error description without the hint, for messages that add their own.

@@ -117,7 +117,7 @@ fn lock(state: &Mutex<SessionState>) -> MutexGuard<'_, SessionState> {
 impl Session {
     /// Opens the request stream and spawns its reader and writer tasks.
     pub(super) async fn start(connection: RpcConnection) -> Result<Self, ClientError> {
-        let stream = connection.open().await.map_err(|e| ClientError::Unreachable { why: e.to_string() })?;
+        let stream = connection.open().await.map_err(|error| ClientError::of_stream(&error))?;
         Ok(Self::on_stream(connection, stream).0)
     }
 
@@ -166,7 +166,7 @@ impl Session {
         if let Some(binding) = &self.binding {
             return binding.target.open(lane, deadline).await.map(|bound| (bound.stream, bound.slot));
         }
-        let stream = self.connection.open().await.map_err(|e| ClientError::Unreachable { why: e.to_string() })?;
+        let stream = self.connection.open().await.map_err(|error| ClientError::of_stream(&error))?;
         Ok((stream, Arc::new(self.connection.clone())))
     }
 

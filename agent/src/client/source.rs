@@ -69,7 +69,7 @@ impl TailSource {
             let connection = session.tail_connections.get(dialler, deadline).await?;
             let opened = timeout_at(deadline, connection.open()).await;
             let opened = opened.map_err(|_| lost("the agent accepts no more streams"))?;
-            (opened.map_err(|error| lost(&error.to_string()))?, connection)
+            (opened.map_err(|error| ClientError::of_stream(&error))?, connection)
         };
         let (recv, mut send) = stream.split();
         let is_filtered = from.stream.is_some() || from.key.is_some();
@@ -78,7 +78,7 @@ impl TailSource {
             _ if is_filtered && session.level() >= LEVEL_PROGRESS => Request::TailWithProgress(from),
             _ => Request::Tail(from),
         };
-        send.send(request.encode(0)).await.map_err(|error| lost(&error.to_string()))?;
+        send.send(request.encode(0)).await.map_err(|error| ClientError::of_stream(&error))?;
         Ok(Self { session, recv, _send: send, _connection: connection, health, held: None, is_verified: false })
     }
 
@@ -95,7 +95,7 @@ impl TailSource {
         let frame = match frame {
             Ok(Some(frame)) => frame,
             Ok(None) => return Ok(Received::Lost(lost("the agent ended the tail"))),
-            Err(error) => return Ok(Received::Lost(lost(&error.to_string()))),
+            Err(error) => return Ok(Received::Lost(ClientError::of_stream(&error))),
         };
         let (_, response) = Response::decode(frame).map_err(|e| ClientError::Protocol { why: e.to_string() })?;
         self.held = Some(response);
