@@ -147,7 +147,8 @@ impl Access {
             true => own >= Some(version),
             false => self.distribution.has_confirmed(node, version),
         };
-        self.requests.tick(host, cx, now, &has_confirmed);
+        let is_init_due = self.signing.as_ref().is_some_and(|signing| signing.is_init_due(&cx.state.access));
+        self.requests.tick(host, cx, now, &has_confirmed, is_init_due);
     }
 
     /// On the leader, returns the next registry command to propose, with a description for operators.

@@ -89,9 +89,18 @@ impl Requests {
     }
 
     /// Validates the requests, and answers those that are complete, refused or late.
-    pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now, has_confirmed: HasConfirmed<'_>) {
+    ///
+    /// None is validated while `is_init_due`, because the table would make the cluster's authority seem an outside one.
+    pub(super) fn tick(
+        &mut self,
+        host: &Host,
+        cx: &mut Context,
+        now: Now,
+        has_confirmed: HasConfirmed<'_>,
+        is_init_due: bool,
+    ) {
         self.next = None;
-        let (is_leader, is_ready) = (cx.raft.is_leader(), cx.is_ready_leader() && cx.is_applied());
+        let (is_leader, is_ready) = (cx.raft.is_leader(), cx.is_ready_leader() && cx.is_applied() && !is_init_due);
         for mut pending in std::mem::take(&mut self.all) {
             // Validation takes time in proportion to the table, so it stops at the first request that needs an entry.
             let is_due = is_ready && (self.next.is_none() || pending.is_proposed || pending.applied.is_some());

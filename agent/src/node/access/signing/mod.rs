@@ -137,6 +137,11 @@ impl Signing {
         self.enrolments.next_change()
     }
 
+    /// Returns whether this agent has created an authority that `table` does not list yet.
+    pub(super) fn is_init_due(&self, table: &AccessTable) -> bool {
+        self.initial.is_some() && table.authority().is_none()
+    }
+
     /// Returns what a rotation waits for. It completes the phrase "waiting for".
     pub(super) fn rotation_obstacle(&self) -> Option<&str> {
         self.leading.as_ref()?.rotation.obstacle()
