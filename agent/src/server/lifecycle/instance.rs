@@ -445,7 +445,9 @@ async fn announce_settled(mut context: Context, handlers: DispatchHandle) {
 fn archive_data(data: DataDir) -> Result<(), Error> {
     let format = format_description!("[year][month][day]T[hour][minute][second]Z");
     let time = time::OffsetDateTime::now_utc().format(&format).unwrap_or_else(|_| "unknown".into());
-    signing_key::remove(data.path())?;
+    if let Err(error) = signing_key::remove(data.path()) {
+        tracing::warn!("the signing key was not deleted: {error}");
+    }
     let archive = data.archive(&time)?;
     tracing::info!("the agent has left the cluster; its data was moved to {}", archive.display());
     Ok(())
