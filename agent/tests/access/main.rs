@@ -22,6 +22,7 @@ mod team_member;
 #[path = "../process/terminal.rs"]
 mod terminal;
 
+mod authority;
 mod certificates;
 mod commands;
 mod joining;
