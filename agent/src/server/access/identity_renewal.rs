@@ -90,7 +90,7 @@ impl Renewal {
             return Ok(());
         }
         let margin = (lifetime(&self.identity) / 5).min(SIGNING_MARGIN_MAX);
-        if time_until(self.identity.not_after()) <= margin {
+        if time_until(self.identity.not_after()) <= margin || table.is_some_and(|table| self.must_sign_again(table)) {
             let (data, certs, dir) = (self.data.clone(), self.certs.clone(), Arc::clone(&dir));
             let (identity, table) = (Arc::clone(&self.identity), table.cloned());
             let sign = move || sign_own_certificate(&data, (&dir, &certs), &identity, table.as_ref());
@@ -108,6 +108,17 @@ impl Renewal {
         tracing::info!("the certificate was renewed until {}", renewed.not_after());
         self.adopt(renewed);
         Ok(())
+    }
+
+    /// Returns whether a rotation has invalidated a certificate that this agent signed itself, and it has the new key.
+    /// That happens if the cluster has listed a successor of its key, whose certificate never arrived.
+    fn must_sign_again(&self, table: &AccessTable) -> bool {
+        let id = CredentialId(self.identity.key_hash().to_bytes());
+        let (Some(open), Some(row)) = (table.authority(), table.credential(&id)) else { return false };
+        let is_closed = !open.link.is_empty() && !self.identity.chain().iter().any(|link| **link == open.link[..]);
+        is_closed
+            && !table.is_listed(&id, &row.owner, Date::now().unix())
+            && signing_key::load(&self.data, &open.certificate).is_ok_and(|key| key.is_some())
     }
 
     fn adopt(&mut self, identity: Identity) {
@@ -187,8 +198,8 @@ pub(super) fn sign_own_certificate(
         chain.insert(0, authority.sign(key.public(), identity.principal(), validity)?);
         let signed = dir.install(&Issued::from_parts(&key, &chain, &certificate))?;
         tracing::info!(
-            "the certificate was not renewed by {}, so this agent has signed another one; it is renewed once there is a leader",
-            identity.not_after()
+            "the certificate was not renewed in time, so this agent has signed one until {}; it is renewed once there is a leader",
+            signed.not_after()
         );
         return Ok(Some(signed));
     }
