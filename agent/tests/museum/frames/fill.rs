@@ -3,7 +3,7 @@
 
 use serde::Deserializer;
 use serde::de::{
-    DeserializeOwned, DeserializeSeed, EnumAccess, Error as _, MapAccess, SeqAccess, VariantAccess, Visitor,
+    DeserializeOwned, DeserializeSeed, EnumAccess, Error as _, Expected, MapAccess, SeqAccess, VariantAccess, Visitor,
     value::{Error, StrDeserializer},
 };
 
@@ -95,9 +95,11 @@ impl<'de> Deserializer<'de> for &mut Filler {
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         self.deserialize_str(visitor)
     }
-    /// The only byte strings on the wire are 16-byte ids.
+    /// Returns 16 bytes, unless the visitor's description ends in another length, as that of a byte array does.
     fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_bytes(&[self.next() as u8; 16])
+        let expected = (&visitor as &dyn Expected).to_string();
+        let len = expected.rsplit(' ').next().and_then(|len| len.parse().ok()).unwrap_or(16);
+        visitor.visit_bytes(&vec![self.next() as u8; len])
     }
     fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         self.deserialize_bytes(visitor)

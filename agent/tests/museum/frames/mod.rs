@@ -73,6 +73,28 @@ const LEVEL_8: [&str; 21] = [
     "Topics",
     "Workers",
 ];
+/// Enum variants that need feature level 9: `Access`, `Enrol`, and the variants inside them that have new names.
+const LEVEL_9: [&str; 19] = [
+    "Access",
+    "AddHolder",
+    "AddToken",
+    "Admin",
+    "Agent",
+    "Append",
+    "Consumer",
+    "Enrol",
+    "Grant",
+    "Import",
+    "Init",
+    "Issue",
+    "Key",
+    "Lock",
+    "RemoveGrant",
+    "Reused",
+    "Revoke",
+    "Rotate",
+    "SetShare",
+];
 
 /// One line of a fixture file: the kind of frame, its bytes, and what the released version decoded from them.
 struct ReleasedFrame {
@@ -153,7 +175,8 @@ fn enum_variants_unknown_to_releases_are_listed_with_their_feature_level() {
     for frame in level4::all() {
         collect(&level4::meaning(frame.kind, frame.bytes).unwrap()["body"], &mut current);
     }
-    let listed: BTreeSet<&str> = LEVEL_5.into_iter().chain(LEVEL_6).chain(LEVEL_7).chain(LEVEL_8).collect();
+    let listed: BTreeSet<&str> =
+        LEVEL_5.into_iter().chain(LEVEL_6).chain(LEVEL_7).chain(LEVEL_8).chain(LEVEL_9).collect();
     assert_eq!(current.difference(&known).map(String::as_str).collect::<BTreeSet<_>>(), listed);
 }
 
@@ -193,6 +216,7 @@ fn first_release_decodes_frames_of_current_build() {
                     .chain(&LEVEL_6)
                     .chain(&LEVEL_7)
                     .chain(&LEVEL_8)
+                    .chain(&LEVEL_9)
                     .any(|later| why.contains(&format!("unknown variant `{later}`"))) => {}
             Some(Err(why)) => panic!("the released program refuses it ({why}): {} {meaning}", frame.kind),
             None => {
