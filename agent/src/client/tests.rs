@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 mod consumer;
 mod failover;
+mod lock;
 #[cfg(feature = "agent")]
 mod machine;
 mod persistent;

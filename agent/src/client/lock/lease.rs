@@ -61,7 +61,7 @@ impl LeaseOptions {
 pub(super) struct Holding {
     /// When the last committed renewal was sent, by [`clock::now`].
     pub(super) renewed: Duration,
-    /// The last error since that renewal.
+    /// The last refusal since that renewal, or else the last error.
     pub(super) error: Option<String>,
     /// Whether the lease is known to have ended.
     pub(super) has_ended: bool,
@@ -201,15 +201,20 @@ impl Lease {
 
     /// Renews the lease until it is lost. Returns the reason if the cluster has ended it, and `None` if its time is up.
     async fn hold(&mut self, token: u64, state: &watch::Sender<Holding>) -> Option<String> {
+        let mut was_refused = false;
         loop {
             clock::sleep_until(self.renewed + self.options.renew_after()).await;
             let valid_until = self.renewed + self.options.valid_for();
             let left = valid_until.checked_sub(clock::now())?;
             match self.submit(Some(LockAction::Renew), Instant::now() + left).await {
-                Ok(Ok(LeaseState::Holding { token: current })) if current == token => {}
+                Ok(Ok(LeaseState::Holding { token: current })) if current == token => was_refused = false,
                 Ok(_) => return Some("it has expired, or the log was restored from a backup".into()),
                 Err(error) => {
-                    state.send_modify(|state| state.error = Some(error.what()));
+                    // The last attempt often has too little time left, and its timeout must not hide a refusal.
+                    if !(was_refused && error.is_temporary()) {
+                        was_refused = !error.is_temporary();
+                        state.send_modify(|state| state.error = Some(error.what()));
+                    }
                     sleep(RETRY_PAUSE).await;
                     continue;
                 }
