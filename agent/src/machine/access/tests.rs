@@ -146,7 +146,8 @@ fn full_table_refuses_new_rows_but_renews_keys() {
     assert_eq!(run(&mut table, 0, AccessCommand::Grant(grant(0))), Err(Rejection::Full));
     assert_eq!(run(&mut table, TTL / 2, issue(1, 2, "")), Ok(true));
     let mut table = AccessTable::default();
-    (0..REVOCATIONS_MAX).for_each(|number| table.insert(Row::Ban { name: number.to_string(), by: "a".into() }));
+    assert_eq!(run(&mut table, 0, revoke("first")), Ok(true));
+    (1..REVOCATIONS_MAX).for_each(|number| table.insert(Row::Ban { name: number.to_string(), by: "a".into() }));
     assert_eq!(run(&mut table, 0, revoke("x")), Err(Rejection::TooManyRevocations));
 }
 
