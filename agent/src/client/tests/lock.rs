@@ -10,7 +10,7 @@ async fn lost_lock_reports_the_refusal_of_its_renewal_and_not_a_later_timeout() 
     let agent = cluster.mock_agent("full", move |_| match requests.fetch_add(1, Ordering::Relaxed) {
         0 => {
             let granted = Ok::<_, LockError>(LeaseState::Holding { token: 1 });
-            Reaction::Respond(Response::Machine(crate::codec::encode_named(&granted)))
+            Reaction::Respond(Response::Machine(crate::codec::encode_named(&granted).into()))
         }
         1..4 => Reaction::Respond(failed(Code::NoSpace, Effect::NotApplied)),
         _ => Reaction::Silence,
