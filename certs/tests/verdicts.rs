@@ -14,7 +14,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_certs::{Finding, Identity, Issued, Refusal, Severity, Tls, Verdict, inspect, provider, verify};
+use quorate_certs::{
+    Finding, Identity, Issued, KeyHash, KeyStatus, Policy, Principal, Refusal, Severity, Tls, Verdict, inspect,
+    provider, verify,
+};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -123,8 +126,8 @@ impl CertCase {
         Ok(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key))))
     }
 
-    fn as_client(&self, good: &CertCase) -> Result<(), String> {
-        let (tls, presented) = (self.verifier_tls(good)?, self.presented(good)?);
+    fn as_client(&self, good: &CertCase, adjust: fn(Tls) -> Tls) -> Result<(), String> {
+        let (tls, presented) = (adjust(self.verifier_tls(good)?), self.presented(good)?);
         let verdict = Verdict::new();
         let server = ServerConnection::new(Arc::new(tls.server(&[ALPN], &verdict).unwrap())).unwrap();
         let mut config = rustls::ClientConfig::builder_with_provider(provider())
@@ -139,8 +142,8 @@ impl CertCase {
         outcome(ours, &verdict)
     }
 
-    fn as_server(&self, good: &CertCase) -> Result<(), String> {
-        let (tls, presented) = (self.verifier_tls(good)?, self.presented(good)?);
+    fn as_server(&self, good: &CertCase, adjust: fn(Tls) -> Tls) -> Result<(), String> {
+        let (tls, presented) = (adjust(self.verifier_tls(good)?), self.presented(good)?);
         let verdict = Verdict::new();
         let config = tls.client(ALPN, &verdict).unwrap();
         let client = ClientConnection::new(Arc::new(config), DNS.try_into().unwrap()).unwrap();
@@ -215,8 +218,8 @@ fn evaluate_all() -> Vec<(CertCase, OurVerdicts, Finding)> {
             let _ = inspect(&at.join("ca.pem"));
             let load = Identity::load(&at).map(drop).map_err(|error| plain(strip_current_time(&error.to_string())));
             let short = |result: Result<(), String>| result.map_err(|why| why.replace("/ca.pem", "ca.pem"));
-            let result =
-                OurVerdicts { server: short(case.as_server(&good)), client: short(case.as_client(&good)), load };
+            let (server, client) = (case.as_server(&good, |tls| tls), case.as_client(&good, |tls| tls));
+            let result = OurVerdicts { server: short(server), client: short(client), load };
             (case, result, findings.swap_remove(0))
         })
         .collect()
@@ -257,6 +260,33 @@ fn certificate_validation_matches_openssl_except_listed_cases() {
     }
     unexplained.extend(reasons.keys().map(|(name, context)| format!("{name}\t{context}\tlisted, and not in the zoo")));
     assert!(unexplained.is_empty(), "{}", unexplained.join("\n"));
+}
+
+/// The access table of a cluster with an outside authority that has revoked nothing.
+struct EmptyTable;
+
+impl Policy for EmptyTable {
+    fn authorities(&self) -> Vec<Vec<u8>> {
+        Vec::new()
+    }
+
+    fn certificate_status(&self, _: &KeyHash, _: &Principal) -> KeyStatus {
+        KeyStatus::Unknown
+    }
+
+    fn joining_status(&self, _: &KeyHash) -> KeyStatus {
+        KeyStatus::Unknown
+    }
+}
+
+/// Agents always verify under a policy, which the recorded verdicts do not.
+#[test]
+fn empty_access_table_changes_no_verdict() {
+    let good = CertCase { name: "good".into(), openssl: Default::default() };
+    for case in cases() {
+        let verdicts = |adjust: fn(Tls) -> Tls| [case.as_server(&good, adjust), case.as_client(&good, adjust)];
+        assert_eq!(verdicts(|tls| tls.with_policy(Arc::new(EmptyTable))), verdicts(|tls| tls), "{}", case.name);
+    }
 }
 
 #[test]
