@@ -8,6 +8,9 @@ use super::context::{Context, RequestBatch, TimedEvent};
 use super::dispatcher;
 use super::sink::{Closed, ResponseSink};
 use super::source::{DecodedRequest, RequestSource};
+use crate::access::{
+    AccessCall, AccessRequest, CredentialId, Grant, NewToken, Owner, OwnerRole, Resource, RevokeTarget, Right,
+};
 use crate::api::{
     Append, AutopilotRequest, Code, ConsumerRequest, Failure, MachineRequest, OpenProducerRequest, ReadLevel,
     RequestKind, RetentionRequest, Start, StreamsRequest, TagsChange, TailFrom, Verb, WorkerRequest,
@@ -193,7 +196,12 @@ fn requests_with_required_role() -> Vec<(Role, Request)> {
     let timeout_ms = 1_000;
     let name = || "x".to_owned();
     let topics = |request| RequestKind::Topics { request, timeout_ms };
+    let access = |request| RequestKind::Access { call: AccessCall::new(&request), timeout_ms };
+    let grant = || Grant::new("red", Right::Read, Resource::Stream, name());
+    let token =
+        NewToken { id: CredentialId([2; 32]), owner: Owner::new("x", OwnerRole::Read), ttl_secs: 1, join: None };
     let read = vec![
+        access(AccessRequest::Authority),
         RequestKind::Members,
         RequestKind::Status,
         RequestKind::Overview,
@@ -244,6 +252,14 @@ fn requests_with_required_role() -> Vec<(Role, Request)> {
         change_services(&ServiceRequest::Renew { instances: Instances::all(), failure: None }),
     ];
     let admin = vec![
+        access(AccessRequest::List { after: None }),
+        access(AccessRequest::CreateToken(token)),
+        access(AccessRequest::Revoke(RevokeTarget::Name(name()))),
+        access(AccessRequest::Grant(grant())),
+        access(AccessRequest::RemoveGrant(grant())),
+        access(AccessRequest::Share),
+        access(AccessRequest::SetShare(50)),
+        access(AccessRequest::Rotate { generation: 1 }),
         key_write(Mutation::SetLimit { bytes_max: 1 << 20, result_bytes_max: None }),
         RequestKind::Event { name: name(), payload: Vec::new(), coalesce: false },
         RequestKind::Query { name: name(), payload: Vec::new(), members: Vec::new(), timeout_ms },

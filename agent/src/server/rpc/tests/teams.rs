@@ -2,7 +2,6 @@
 //! access table.
 
 use super::*;
-use crate::access::{CredentialId, Grant, Resource, Right};
 use crate::api::pins::{MachineStart, PinCommand, PinProtocol, PinQuery};
 use crate::api::{AppendOptions, Commit, ConsumerInfo, Expect, RecordFilter};
 use crate::kv::Compare;
