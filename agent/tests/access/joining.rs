@@ -20,6 +20,7 @@ use std::time::Duration;
 
 /// The offset of the scalar in a P-256 key in PKCS #8.
 const SCALAR_OFFSET: usize = 36;
+const LAST_RECORD: &str = "the last record";
 
 fn client(name: &str) -> JoinTokenOptions {
     JoinTokenOptions::client(Owner::new(name, OwnerRole::Append))
@@ -38,7 +39,7 @@ fn encodings(secret: &[u8]) -> Vec<Vec<u8>> {
 }
 
 fn secrets_of_token(token: &str) -> Vec<Vec<u8>> {
-    encodings(&hex::decode(&token["qj1_".len()..][..64]).unwrap())
+    encodings(&hex::decode(&token.rsplit('_').next().unwrap()[..64]).unwrap())
 }
 
 fn secrets_of_key(file: &Path) -> Vec<Vec<u8>> {
@@ -144,14 +145,18 @@ fn no_token_or_key_reaches_children_logs_backups_or_output() {
         });
     }
     let admin = cluster.path("pki/admin");
+    let api = cluster.retry_on("n1", &["token", "create", "api", "web", "--role", "read"]);
+    let api_token = api["token"].as_str().unwrap().to_owned();
+    assert_eq!(run(&admin, &["revoke", "web"]), 0);
+    assert_eq!(run(&admin, &["append", LAST_RECORD]), 0);
     assert_eq!(run(&admin, &["backup", backup.to_str().unwrap()]), 0);
     for args in [&["access", "list"][..], &["ca", "show"], &["status"], &["doctor", "--format", "json"]] {
         assert!([0, 9].contains(&run(&admin, args)), "{args:?}");
     }
 
     secrets.extend(keys.flat_map(|key| secrets_of_key(&key)));
-    secrets.extend([&agent_token, &client_token].into_iter().flat_map(|token| secrets_of_token(token)));
-    assert!(contains_any(agent_token.as_bytes(), &secrets));
+    secrets.extend([&agent_token, &client_token, &api_token].into_iter().flat_map(|token| secrets_of_token(token)));
+    assert!([agent_token, api_token].iter().all(|token| contains_any(token.as_bytes(), &secrets)));
     assert!(contains_any(&fs::read(app.join("key.pem")).unwrap(), &secrets));
     let environments = ["handler.env", "check.env", "lock.env", "consumer.env"].map(|name| cluster.path(name));
     wait_until("the children have run", || environments.iter().all(|file| file.exists()).then_some(()));
@@ -165,6 +170,14 @@ fn no_token_or_key_reaches_children_logs_backups_or_output() {
         std::io::Read::read_to_end(&mut std::io::Read::take(fs::File::open(&file).unwrap(), limit), &mut bytes)
             .unwrap();
         outputs.push((file.display().to_string(), bytes));
+    }
+    // The search would be in vain if it missed the end of a log, if a file were compressed, or without traces.
+    for (part, expected) in
+        [("/n1/log/", LAST_RECORD), ("/backup", LAST_RECORD), ("n2.log", "TRACE"), (".env", "TMPDIR")]
+    {
+        let is_found =
+            |(origin, bytes): &(String, Vec<u8>)| origin.contains(part) && contains_any(bytes, &[expected.into()]);
+        assert!(outputs.iter().any(is_found), "{part} lacks {expected}");
     }
     for (origin, bytes) in outputs {
         assert!(!contains_any(&bytes, &secrets), "{origin} contains a secret");

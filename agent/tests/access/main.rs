@@ -25,11 +25,14 @@ mod terminal;
 mod authority;
 mod certificates;
 mod commands;
+mod departures;
 mod joining;
 mod operations;
 #[allow(dead_code)]
 mod own;
+mod released;
 mod renewal;
+mod restoring;
 mod revocation;
 mod shares;
 mod table;

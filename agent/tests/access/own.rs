@@ -8,6 +8,24 @@ use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// The number of agents in the long forms of the tests. Seven of them hold the log.
+pub(crate) const LARGE: usize = 9;
+
+/// Waits until two members of a cluster of [`LARGE`] agents have no log, and returns their names.
+#[track_caller]
+pub(crate) fn agents_without_log(cluster: &Cluster) -> [String; 2] {
+    wait_until("two of nine agents have no log", || {
+        let members = cluster.members("n1").ok().filter(|members| members.len() == LARGE)?;
+        let names = members.into_iter().filter(|member| member.raft == "none").map(|member| member.name);
+        names.collect::<Vec<_>>().try_into().ok()
+    })
+}
+
+/// Returns the released programs that `QUORATE_OLD_BINARIES` lists.
+pub(crate) fn released_programs() -> Vec<PathBuf> {
+    std::env::var_os("QUORATE_OLD_BINARIES").iter().flat_map(std::env::split_paths).collect()
+}
+
 /// A [`Cluster`] whose clients, and whose `run_via`, use an admin that has logged in. Its methods that issue certificates
 /// or start agents with them do not apply.
 pub(crate) struct OwnCluster(pub(crate) Cluster);
@@ -143,6 +161,23 @@ impl OwnCluster {
         let certs = self.path("pki").join(dir);
         self.login_with(&self.token(options), &certs).ok();
         certs
+    }
+
+    /// Repeats a command with the certificate of the agent `via` until it succeeds, and returns its JSON.
+    #[track_caller]
+    pub(crate) fn retry_on(&self, via: &str, args: &[&str]) -> serde_json::Value {
+        wait_until(&format!("{args:?} succeeds"), || {
+            let output = self.run(&[&["--agent", via, "--format", "json"], args].concat());
+            eprint!("{}", output.err);
+            (output.code == 0).then(|| output.json())
+        })
+    }
+
+    /// Restores `backup` into the directory of the agent `name`, and returns the JSON of the command.
+    #[track_caller]
+    pub(crate) fn restore(&self, backup: &str, name: &str, args: &[&str]) -> serde_json::Value {
+        let mut command = self.command(&["restore", backup, "--name", name, "--format", "json", "--data"]);
+        CommandOutput::run(command.arg(self.data(name)).args(args)).json()
     }
 
     /// Rotates the authority once, and returns its new generation.

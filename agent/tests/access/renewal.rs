@@ -1,7 +1,7 @@
 //! Tests the renewal of agents' and clients' certificates: under load, after a crash, and with wrong clocks.
 
 use crate::cluster::wait_until;
-use crate::own::OwnCluster;
+use crate::own::{LARGE, OwnCluster, agents_without_log, released_programs};
 use crate::said::CommandOutput;
 use quorate::access::{Owner, OwnerRole};
 use quorate::client::{Client, ConnectOptions, JoinTokenOptions};
@@ -134,36 +134,56 @@ fn certificate_from_signer_with_wrong_clock_does_not_replace_old_files() {
     assert_eq!(renew_by_command(&cluster, &app), saved);
 }
 
-/// The learner has no signing key, and is started first.
 #[test]
 fn cluster_that_was_off_for_400_days_serves_again() {
+    restart_400_days_later(4);
+}
+
+#[test]
+#[ignore = "needs nine agents"]
+fn nine_agents_that_were_off_for_400_days_serve_again() {
+    restart_400_days_later(LARGE);
+}
+
+/// The agents without the signing key are started first.
+fn restart_400_days_later(agents: usize) {
     let Some(library) = faketime() else { return };
-    let mut cluster = OwnCluster::of(4);
+    let mut cluster = OwnCluster::of(agents);
+    if agents == LARGE {
+        agents_without_log(&cluster);
+    }
     let app = cluster.login("app", client("app"));
-    cluster.run_via_as("n1", &app, &["append", "before", "--id", "before"]).ok();
+    cluster.run_via_as("n1", &app, &["append", "before", "--id", "before", "--timeout", "60s"]).ok();
     rotate_and_renew_agents(&cluster);
-    let status = cluster.status("n1").unwrap();
-    let (voters, learner) = (status.voters, status.learners[0].clone());
-    wait_until("only the voters hold the signing key", || {
-        let holds = |name: &String| cluster.data(name).join("ca.key").exists();
-        (voters.iter().all(holds) && !holds(&learner)).then_some(())
-    });
+    let (voters, others) =
+        wait_until("only the voters hold the signing key, and the others know their addresses", || {
+            let voters = cluster.status("n1").ok()?.voters;
+            let others: Vec<_> = cluster.running().into_iter().filter(|name| !voters.contains(name)).collect();
+            let has = |name: &String, file| cluster.data(name).join(file).exists();
+            let are_ready = others.iter().all(|name| !has(name, "ca.key") && has(name, "peers.json"));
+            (are_ready && voters.iter().all(|name| has(name, "ca.key"))).then_some((voters, others))
+        });
     let keys: Vec<_> = cluster.running().into_iter().map(|name| (key_in(&cluster.identity_dir(&name)), name)).collect();
     cluster.running().iter().for_each(|name| cluster.kill(name));
 
     let (started, later) = (Instant::now(), |command: &mut Command| shift_clock(command, &library, "+400d"));
-    let mut command = cluster.agent(&learner, &[]);
-    later(&mut command);
-    cluster.spawn_without_waiting(&learner, command);
+    for name in &others {
+        let mut command = cluster.agent(name, &[]);
+        later(&mut command);
+        cluster.spawn_without_waiting(name, command);
+    }
     voters.iter().for_each(|name| cluster.restart_with(name, later));
     let run = |args: &[&str]| {
         let mut command = cluster.command(&["--timeout", "60s"]);
         later(&mut command);
         CommandOutput::run(command.args(args))
     };
-    run(&["--agent", &learner, "append", "after", "--id", "after"]).ok();
-    println!("figure: served again after {:?}", started.elapsed());
-    assert_eq!(run(&["--agent", &learner, "export", "-"]).ok().lines().count(), 2);
+    for name in others.iter().chain(&voters) {
+        let append = || run(&["--agent", name, "append", "after", "--id", name]);
+        wait_until("the agent serves", || (append().code == 0).then_some(()));
+    }
+    println!("figure: {agents} agents served again after {} ms", started.elapsed().as_millis());
+    assert_eq!(run(&["--agent", &others[0], "export", "-"]).ok().lines().count(), 1 + agents);
     for (old, name) in keys {
         wait_until("the agent has a new key", || (key_in(&cluster.identity_dir(&name)) != old).then_some(()));
     }
@@ -192,6 +212,7 @@ impl Background {
     fn values(&self) -> Vec<String> {
         let text = fs::read_to_string(&self.out).unwrap();
         let objects = text.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
+        let objects = objects.filter(|object| object["stream"] == "default");
         objects.filter_map(|object| Some(object["value"].as_str()?.to_owned())).collect()
     }
 }
@@ -202,15 +223,16 @@ impl Drop for Background {
     }
 }
 
-/// Verifies the current certificate in `dir` with OpenSSL, if that is installed.
+/// Verifies the current certificate in `dir` with OpenSSL. Returns `false` if that is not installed.
 #[track_caller]
-fn verify_with_openssl(cluster: &OwnCluster, dir: &Path, first_ca: &Path) {
+fn verify_with_openssl(cluster: &OwnCluster, dir: &Path, first_ca: &Path) -> bool {
     let chain = cluster.path("chain.pem");
     fs::copy(dir.join("cert.pem"), &chain).unwrap();
     let mut command = Command::new("openssl");
     command.args(["verify", "-x509_strict", "-CAfile"]).arg(first_ca).arg("-untrusted").args([&chain, &chain]);
-    let Ok(output) = command.output() else { return };
+    let Ok(output) = command.output() else { return false };
     assert!(output.status.success(), "{}: {}", dir.display(), String::from_utf8_lossy(&output.stderr));
+    true
 }
 
 /// One command renews its own certificate, and the other follows that of the agent. A stall of five seconds lets a
@@ -240,15 +262,17 @@ fn running_commands_outlive_their_first_certificates() {
     assert!((0..3).any(attempt));
 }
 
-/// By default this outlasts one short certificate of each agent, with one rotation. `QUORATE_RENEWAL_SECONDS` selects certificates for a
-/// minute, three rotations and killed leaders. `QUORATE_OLD_BINARIES` lists released clients, which keep the first `ca.pem`.
+/// By default this outlasts one short certificate of each of three agents, with one rotation. `QUORATE_RENEWAL_SECONDS`
+/// selects nine agents, certificates for a minute, three rotations and six killed leaders. `QUORATE_OLD_BINARIES` lists
+/// released clients, which keep the first `ca.pem`.
 #[test]
 fn appends_tails_consumers_and_locks_continue_across_renewals() {
     let duration = std::env::var("QUORATE_RENEWAL_SECONDS").ok().map(|text| Duration::from_secs(text.parse().unwrap()));
     let ttl = Duration::from_secs(if duration.is_some() { 60 } else { 14 });
-    let mut cluster = OwnCluster::with(3, &["--cert-ttl", &format!("{}s", ttl.as_secs())]);
+    let agents = if duration.is_some() { LARGE } else { 3 };
+    let mut cluster = OwnCluster::with(agents, &["--cert-ttl", &format!("{}s", ttl.as_secs())]);
     let unrenewed = cluster.login("unrenewed", client("unrenewed"));
-    let first_ca = unrenewed.join("ca.pem");
+    let (first_ca, first_files) = (unrenewed.join("ca.pem"), contents(&unrenewed));
     // The library and three commands share this directory.
     // A loaded machine can be without a leader for seconds, and a client cannot renew an expired certificate.
     let app = cluster.login("app", client("app").cert_ttl(duration.map_or(Duration::from_secs(3_600), |_| ttl)));
@@ -264,11 +288,13 @@ fn appends_tails_consumers_and_locks_continue_across_renewals() {
     ];
     if duration.is_some() {
         readers.push(Background::start(&cluster, "borrowed", cluster.command(&FOLLOW)));
+        let [name, _] = agents_without_log(&cluster);
+        readers.push(Background::start(&cluster, "proxied", cluster.command_via(&name, &app, &FOLLOW)));
     }
     let mut lock =
         Background::start(&cluster, "lock", remote(&app, &["lock", "job", "--ttl", "60s", "--", "sleep", "1d"]));
-    let mut released_status = Vec::new();
-    for (i, program) in std::env::var("QUORATE_OLD_BINARIES").iter().flat_map(|list| list.split(':')).enumerate() {
+    let mut released_appends = Vec::new();
+    for (i, program) in released_programs().iter().enumerate() {
         let released = |args: &[&str]| {
             let mut command = Command::new(program);
             // The first release accepts only one address.
@@ -277,7 +303,7 @@ fn appends_tails_consumers_and_locks_continue_across_renewals() {
             command
         };
         readers.push(Background::start(&cluster, &format!("released-{i}"), released(&["tail", "-f", "-o", "0"])));
-        released_status.push(released(&["members"]));
+        released_appends.push(released(&["append", "value", "--stream", "released"]));
     }
 
     let is_done = Arc::new(AtomicBool::new(false));
@@ -292,14 +318,14 @@ fn appends_tails_consumers_and_locks_continue_across_renewals() {
             if is_last {
                 return values;
             }
-            tokio::time::sleep(Duration::from_millis(if duration.is_some() { 5 } else { 100 })).await;
+            tokio::time::sleep(Duration::from_millis(if duration.is_some() { 20 } else { 100 })).await;
         }
     });
 
     let mut dirs: Vec<_> = cluster.running().iter().map(|name| cluster.identity_dir(name)).collect();
     let first_expiry = dirs.iter().map(|dir| Identity::load_for_renewal(dir).unwrap().not_after()).max().unwrap();
     dirs.push(app);
-    let (started, mut keys, mut faults) = (Instant::now(), BTreeSet::new(), 0);
+    let (started, mut keys, mut faults) = (Instant::now(), BTreeSet::new(), 0_u32);
     let (total, faults_max) = duration.map_or((ttl, 1), |duration| (duration, 9));
     while started.elapsed() < total || faults < faults_max || Date::now() <= first_expiry.plus_seconds(1) {
         // In the short form, the rotation follows the renewals that are due by time.
@@ -316,8 +342,15 @@ fn appends_tails_consumers_and_locks_continue_across_renewals() {
             faults += 1;
         }
         for dir in dirs.iter().filter(|dir| keys.insert(key_in(dir))) {
-            verify_with_openssl(&cluster, dir, &first_ca);
-            released_status.iter_mut().for_each(|command| _ = CommandOutput::run(command).ok());
+            assert!(verify_with_openssl(&cluster, dir, &first_ca) || duration.is_none(), "install openssl");
+            for command in &mut released_appends {
+                // These appends have no id, so an election can leave their outcome unknown.
+                wait_until("a released client appends", || {
+                    let output = CommandOutput::run(command);
+                    assert!([0, 7].contains(&output.code), "{command:?}: {}", output.err);
+                    (output.code == 0).then_some(())
+                });
+            }
         }
         readers.iter_mut().chain([&mut lock]).for_each(Background::assert_running);
         assert!(!writer.is_finished(), "an append has failed");
@@ -332,11 +365,15 @@ fn appends_tails_consumers_and_locks_continue_across_renewals() {
     lock.assert_running();
     assert!(cluster.run_via("n1", &["locks"]).ok().contains("job"));
     assert!(keys.len() > dirs.len(), "{} keys", keys.len());
+    assert_eq!(contents(&unrenewed), first_files);
+    let (rotations, seconds) = (faults.div_ceil(3), started.elapsed().as_secs());
     println!(
-        "figure: {} appends, {} keys, {} readers in {:?}",
+        "figure: {agents} agents for {seconds} s: {rotations} rotations, {} killed leaders, {} appends, {} readers without a gap, \
+         {} chains, {} released clients",
+        faults - rotations,
         values.len(),
-        keys.len(),
         readers.len(),
-        started.elapsed()
+        keys.len(),
+        released_appends.len(),
     );
 }

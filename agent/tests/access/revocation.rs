@@ -1,11 +1,15 @@
 //! Tests that `revoke` disconnects a client from every agent, and that no crash, trim, recovery or restore undoes it.
 //!
-//! `QUORATE_REVOCATIONS=20` revokes that many clients in a cluster of nine agents, two of which have no log.
+//! `QUORATE_REVOCATIONS=20` revokes that many clients of an outside authority in a cluster of nine agents, two of which
+//! have no log. An ignored test does the same with an own authority.
 
 use crate::cluster::{Cluster, wait_until};
 use crate::commands::column;
+use crate::own::{LARGE, OwnCluster, agents_without_log};
 use crate::program::Program;
-use quorate_certs::Role;
+use quorate::access::{Owner, OwnerRole};
+use quorate::client::JoinTokenOptions;
+use quorate_certs::{Identity, Issued, OwnAuthority, Principal, PrivateKey, Role, Validity};
 use serde_json::{Value, json};
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -23,7 +27,8 @@ fn retry(cluster: &Cluster, via: &str, args: &[&str]) -> Value {
     })
 }
 
-/// Opens a tail as the client `name` on every agent, revokes the client, and waits until all tails have failed.
+/// Opens a tail as the client `name` on every agent, revokes the client, and waits until all tails have failed. Returns
+/// the client's directory, which is created if no login has done so.
 fn revoke_while_tailing(cluster: &Cluster, name: &str) -> PathBuf {
     let certs = cluster.client_certs(name, Role::Read);
     let start = |agent: &String| {
@@ -45,7 +50,8 @@ fn revoke_while_tailing(cluster: &Cluster, name: &str) -> PathBuf {
         assert!(output.status.code() == Some(4) && error.contains("revoked"), "{:?}: {error}", output.status);
         ended = ended.max(after);
     }
-    println!("figure: all tails ended {ended:?} after the start of revoke, which returned after {returned:?}");
+    let (agents, ended, returned) = (cluster.running().len(), ended.as_millis(), returned.as_millis());
+    println!("figure: {agents} tails ended {ended} ms after the start of revoke, which returned after {returned} ms");
     certs
 }
 
@@ -68,7 +74,10 @@ fn kill_all(cluster: &mut Cluster) {
 #[test]
 fn revoked_client_is_disconnected_everywhere_and_stays_refused() {
     let rounds = std::env::var("QUORATE_REVOCATIONS").ok().map(|rounds| rounds.parse::<usize>().unwrap());
-    let mut cluster = Cluster::of(if rounds.is_some() { 9 } else { 3 });
+    let mut cluster = Cluster::of(if rounds.is_some() { LARGE } else { 3 });
+    if rounds.is_some() {
+        agents_without_log(&cluster);
+    }
     let agents = cluster.running();
     retry(&cluster, "n1", &["append", "first"]);
     // This waits for the feature level, which the figures should not include.
@@ -135,6 +144,95 @@ fn revoked_client_is_disconnected_everywhere_and_stays_refused() {
     assert_refused(&cluster, &[&early]);
     assert!(!has_token(&cluster, "without"));
     cluster.run_via_as("without", &late, &["members"]).ok();
+}
+
+#[test]
+#[ignore = "needs nine agents"]
+fn twenty_revocations_with_an_own_authority_reach_nine_agents_and_are_permanent() {
+    let mut cluster = OwnCluster::of(LARGE);
+    agents_without_log(&cluster);
+    let (agents, backup) = (cluster.running(), cluster.path("backup").display().to_string());
+    let login = |cluster: &OwnCluster, name: &str| {
+        cluster.login(name, JoinTokenOptions::client(Owner::new(name, OwnerRole::Read)))
+    };
+    let honest = login(&cluster, "honest");
+    retry(&cluster, "n1", &["append", "first"]);
+    let names: Vec<_> = (0..20).map(|round| format!("app-{round}")).collect();
+    let revoked: Vec<_> = names.iter().map(|name| login(&cluster, name)).collect();
+    let revoked: Vec<_> = revoked.iter().map(PathBuf::as_path).collect();
+    // The backup lists all twenty keys as valid.
+    retry(&cluster, "n1", &["backup", &backup]);
+    names.iter().for_each(|name| _ = revoke_while_tailing(&cluster, name));
+    wait_until("all have confirmed", || {
+        (retry(&cluster, "n1", &["revoke", "app-19"])["silent"] == json!([])).then_some(())
+    });
+
+    // Each agent runs alone, so only its own disk can know the revocation.
+    kill_all(&mut cluster);
+    for agent in &agents {
+        cluster.restart(agent, &[]);
+        assert_refused(&cluster, &revoked[19..]);
+        cluster.kill(agent);
+    }
+    agents.iter().for_each(|agent| cluster.restart(agent, &[]));
+    assert_refused(&cluster, &revoked);
+
+    // Without the entries and the files, the revocations can come only from a checkpoint.
+    retry(&cluster, "n1", &["append", "second"]);
+    retry(&cluster, "n1", &["log", "trim", "--before", "end", "--yes"]);
+    let wait_for_empty_tails = |cluster: &OwnCluster| {
+        for agent in &agents {
+            let tail = || cluster.run_via_as(agent, &honest, &["tail"]);
+            wait_until("the agent serves the trimmed log", || {
+                Some(tail()).filter(|it| it.code == 0 && it.out.is_empty())
+            });
+        }
+    };
+    wait_for_empty_tails(&cluster);
+    kill_all(&mut cluster);
+    for agent in &agents {
+        fs::remove_file(cluster.data(agent).join("access")).unwrap();
+        cluster.restart(agent, &[]);
+    }
+    wait_for_empty_tails(&cluster);
+    assert_refused(&cluster, &revoked);
+
+    let survivor = cluster.leader();
+    let (data, log_id) = (cluster.data(&survivor).display().to_string(), cluster.status(&survivor).unwrap().log_id);
+    kill_all(&mut cluster);
+    assert_eq!(cluster.restore(&backup, "with", &["--access-from", &data])["access"]["authority"], "kept");
+    assert_eq!(cluster.restore(&backup, "without", &[])["access"]["authority"], "new");
+    cluster.run(&["recover", "--data", &data, "--confirm", &log_id.unwrap()]).ok();
+    for agent in [&survivor, "with"] {
+        cluster.launch(agent, |cluster| cluster.agent(agent, &[])).unwrap();
+        cluster.retry_on(agent, &["append", "again"]);
+        assert_refused(&cluster, &revoked);
+        cluster.kill(agent);
+    }
+    cluster.launch("without", |cluster| cluster.agent("without", &[])).unwrap();
+    cluster.retry_on("without", &["append", "again"]);
+    for certs in revoked.into_iter().chain([honest.as_path()]) {
+        cluster.run_via_as("without", certs, &["tail"]).one_error(4);
+    }
+}
+
+#[test]
+fn old_signing_key_cannot_raise_the_role_of_a_listed_key() {
+    let cluster = OwnCluster::of(1);
+    let reader = cluster.login("app", JoinTokenOptions::client(Owner::new("app", OwnerRole::Read)));
+    let authority = quorate_certs::read_certificate(&reader.join("ca.pem")).unwrap();
+    let stolen = OwnAuthority::new(PrivateKey::load(&cluster.data("n1").join("ca.key")).unwrap(), &authority).unwrap();
+    let key = PrivateKey::load(&reader.join("key.pem")).unwrap();
+    let is_accepted_as = |role| {
+        let principal = Principal::client(stolen.cluster(), role, "app").unwrap();
+        let certificate = stolen.sign(key.public(), &principal, Validity::default()).unwrap();
+        let identity = Identity::from_issued(&Issued::from_parts(&key, &[certificate], &authority)).unwrap();
+        cluster.block_on(cluster.client_as("n1", identity).members()).is_ok()
+    };
+    wait_until("the open authority can issue any role", || is_accepted_as(Role::Admin).then_some(()));
+    cluster.rotate();
+    wait_until("the listed role is accepted", || is_accepted_as(Role::Read).then_some(()));
+    assert!(!is_accepted_as(Role::Admin));
 }
 
 /// An agent whose copy of the table is damaged reports that until it has a new one.

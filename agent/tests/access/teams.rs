@@ -15,7 +15,7 @@ use quorate::wire::rpc::{Request, Response};
 use serde::{Deserialize, Serialize};
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Occurs in all names and values that the team `red` may not read.
 const FOREIGN: &str = "foreign";
@@ -135,11 +135,13 @@ fn tails_have_no_foreign_byte_and_end_with_their_grant_on_every_route() {
     let mut printed = BufReader::new(command.stdout.take().unwrap()).lines();
     assert!(printed.any(|line| line.unwrap().contains("granted-record")));
 
+    let started = Instant::now();
     remove_grant(&cluster, &streams);
     for mut tail in ending {
         assert_eq!(tail.rest().1.map(|failure| failure.code), Some(Code::NotAuthorised));
     }
     assert_eq!(command.wait().code(), Some(4));
+    println!("figure: the tails ended {} ms after the removal of their grant began", started.elapsed().as_millis());
     cluster.block_on(main.kv("default").delete_prefix("sh")).unwrap();
     let change = cluster.block_on(watch.next()).unwrap().unwrap();
     assert_eq!((change.kind, &*change.key), (ChangeKind::DeletePrefix, "sh"), "a shorter prefix affects the watch");
