@@ -18,7 +18,7 @@ LABEL = b"EXPORTER-quorate-hello"
 HELLO_BYTES_MAX = 4 * 1024
 FRAME_BYTES_MAX = 8 * 1024 * 1024 + 64 * 1024
 
-APPEND, ASK, TAIL = 1, 2, 3
+APPEND, ASK, TAIL, RECORDS = 1, 2, 3, 5
 APPENDED, ANSWER, FAILED, ENTRIES, END = 65, 66, 67, 68, 69
 
 # Close codes (transport/src/close.rs).
@@ -117,6 +117,12 @@ def append(number, batch, timeout_ms=10_000, hops=0, on_behalf_of=b""):
 
 def tail(number, start, until=None, follow=False, stream=None, key=None, read="Committed", hops=0):
     return request(TAIL, number, msgpack.packb([start, until, follow, stream, key, read, hops]))
+
+
+def records(number: int, stream: str | None = None) -> bytes:
+    """Like `tail` from the first record, but asks for single records instead of whole entries."""
+    start = {"start": "First", "until": None, "follow": False, "stream": stream, "key": None}
+    return request(RECORDS, number, msgpack.packb([start | {"read": "Linear", "hops": 0}, {}]))
 
 
 def record(value, stream=b"default", key=b"", kind=b"", correlation=b"", causation=b"", headers=()):

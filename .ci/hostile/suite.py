@@ -18,6 +18,7 @@ import rows_frames  # noqa: F401
 import rows_greeting  # noqa: F401
 import rows_joining  # noqa: F401
 import rows_slow  # noqa: F401
+import rows_teams  # noqa: F401
 import rows_text  # noqa: F401
 import rows_trust  # noqa: F401
 from cluster import Cluster
