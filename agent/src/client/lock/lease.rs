@@ -50,6 +50,17 @@ impl LeaseOptions {
         self.ttl / 4
     }
 
+    /// Returns the delay after a renewal has failed with `error`. Only an admin can restore a client's access, and until
+    /// then each attempt may cost a handshake.
+    fn pause_after(&self, error: &ClientError) -> Duration {
+        match error {
+            ClientError::NotAuthorised { .. } | ClientError::Failed(Failure { code: Code::NotAuthorised, .. }) => {
+                self.ttl / 10
+            }
+            _ => RETRY_PAUSE,
+        }
+    }
+
     /// Returns how long a request waits for one agent. A holder can try two other agents before it loses the lock.
     fn attempt_timeout(&self) -> Duration {
         (self.ttl / 6).clamp(Duration::from_millis(250), ATTEMPT_TIMEOUT_MAX)
@@ -215,7 +226,7 @@ impl Lease {
                         was_refused = !error.is_temporary();
                         state.send_modify(|state| state.error = Some(error.what()));
                     }
-                    sleep(RETRY_PAUSE).await;
+                    sleep(self.options.pause_after(&error)).await;
                     continue;
                 }
             }
