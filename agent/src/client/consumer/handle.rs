@@ -99,8 +99,8 @@ impl Consumer {
 
     /// Waits until this program can no longer be sure that it owns the consumer, and returns the reason.
     ///
-    /// After [`ClientError::Fenced`], [`ClientError::Expired`] or the closing of the client, the lease is permanently
-    /// lost.
+    /// After [`ClientError::Fenced`], [`ClientError::Expired`], the removal of a grant that the consumer needs, or the
+    /// closing of the client, the lease is permanently lost.
     ///
     /// [`ClientError::Unknown`] means that no lease renewal was confirmed for eight seconds. If other clients can still
     /// use the cluster, the lease is about to expire. The client detects this case locally, without a response from any
@@ -182,7 +182,7 @@ impl Consumer {
     /// - [`ClientError::Expired`] if the consumer was deleted or the log was restored.
     /// - [`ClientError::Trimmed`] if the next record was deleted. Call [`seek`](Self::seek) to continue.
     ///
-    /// It also fails once the client is closed.
+    /// It also fails once the client is closed or revoked, or its team has lost the right to the consumer or the stream.
     ///
     /// # Cancel safety
     /// This method is cancel safe: no record is lost, and the next call continues the same read.

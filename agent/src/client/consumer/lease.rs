@@ -6,7 +6,7 @@
 
 use super::reader::Cursor;
 use super::request::to_owner_error;
-use crate::api::{ConsumerInfo, ConsumerRequest};
+use crate::api::{Code, ConsumerInfo, ConsumerRequest, Failure};
 use crate::client::closing::CloseGuard;
 use crate::client::error::ClientError;
 use crate::client::nonce::new_nonce;
@@ -310,6 +310,12 @@ impl Renewer {
         match result {
             Ok(response) => Ok(Some(response)),
             Err(lost @ (ClientError::Fenced { .. } | ClientError::Expired { .. })) => Err(lost),
+            // The team has lost a grant. An owner that continued would process records without committing them.
+            Err(refused @ ClientError::Failed(Failure { code: Code::NotAuthorised, .. })) => Err(refused),
+            // A revoked program must not wait for its timeout to exit. The lease expires on its own.
+            Err(refused @ ClientError::NotAuthorised { .. }) if self.desired_rx.borrow().release.is_some() => {
+                Err(refused)
+            }
             // Retry all other errors: even a rejected certificate or a full disk may be fixed before the lease expires.
             Err(_) => {
                 sleep(RETRY_PAUSE).await;
