@@ -222,10 +222,14 @@ async fn with_workers(shard: &Client, consumers: Vec<ConsumerInfo>) -> Vec<Shard
 async fn find_in_shards(shards: &Shards, name: &str) -> Result<PerShard<ConsumerInfo>, CliError> {
     check_id("consumer name", name).map_err(usage_error)?;
     let infos = shards.each(async |shard| shard.consumer_info(name).await.map_err(|error| find::error(error, false)));
-    infos.await.found(|| {
-        let hint = format!("see `quorate consumer list --topic {}`", shards.topic().name());
-        CliError::new(Exit::NotFound, format!("there is no consumer {}", printable(name)), hint)
-    })
+    infos.await.found(|| not_found(&shards.clients()[0], name, &format!(" --topic {}", shards.topic().name())))
+}
+
+/// Returns the error for a consumer that is not listed. `flags` select the logs that were searched.
+fn not_found(client: &Client, name: &str, flags: &str) -> CliError {
+    let (what, hint) =
+        (format!("there is no consumer {}", printable(name)), format!("see `quorate consumer list{flags}`"));
+    find::or_not_granted(CliError::new(Exit::NotFound, what, hint), client, name)
 }
 
 /// Skips up to `count` records. Holds the consumer's lease throughout, so that exactly the reported records are
@@ -269,13 +273,7 @@ async fn skip(client: &Client, name: &str, count: u64, yes: bool, ui: &Ui) -> Re
 
 async fn get_consumer(client: &Client, name: &str) -> Result<ConsumerInfo, CliError> {
     check_id("consumer name", name).map_err(usage_error)?;
-    let none = || {
-        CliError::new(
-            Exit::NotFound,
-            format!("there is no consumer {}", printable(name)),
-            "see `quorate consumer list`",
-        )
-    };
+    let none = || not_found(client, name, "");
     client.consumer_info(name).await.map_err(|error| find::error(error, false))?.ok_or_else(none)
 }
 

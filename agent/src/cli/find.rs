@@ -13,6 +13,7 @@ use crate::config::addresses;
 use crate::config::{is_loopback, reject_wrong_certs_path};
 use crate::descriptor::{self, Descriptor};
 use crate::limits::printable;
+use crate::machine::teams::team_of;
 use quorate_certs::{CertsError, Identity};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -331,6 +332,16 @@ fn failure_error(failure: &Failure) -> CliError {
     };
     let error = CliError::new(exit, failure.what.clone(), failure.hint.clone());
     if failure.code == Code::NoSpace { error.specific_code("no_space") } else { error }
+}
+
+/// Completes an `error` which says that `name` is not listed. For a team, a missing grant has the same effect.
+pub(super) fn or_not_granted(error: CliError, client: &Client, name: &str) -> CliError {
+    match client.team() {
+        Some(team) if team_of(name) != Some(team.as_str()) => {
+            CliError { message: format!("{}, or the team {team} may not read it", error.message), ..error }
+        }
+        _ => error,
+    }
 }
 
 #[cfg(test)]

@@ -178,7 +178,7 @@ async fn read_before_change(client: &Client) -> Result<Vec<Pin>, CliError> {
 
 async fn unpin_in_log(client: &Client, args: &UnpinArgs, ui: &Ui) -> Result<(), CliError> {
     let pins = read_before_change(client).await?;
-    let pin = find_named(&pins, &args.name)?;
+    let pin = find_named(&pins, &args.name).map_err(|error| find::or_not_granted(error, client, &args.name))?;
     let what = format!("this removes {pin}, so that retention and trims can permanently delete its records");
     confirm::deletion(&what, args.yes, ui)?;
     client.unpin(&args.name).await.map_err(find::idempotent_error)?;
@@ -190,7 +190,8 @@ async fn unpin_in_shards(shards: &Shards, args: &UnpinArgs, ui: &Ui) -> Result<(
     let name = &args.name;
     let missing = || {
         let hint = format!("see `quorate log pins --topic {}`", shards.topic().name());
-        CliError::new(Exit::NotFound, format!("no shard has a pin {name}"), hint).outcome(Outcome::NotApplied)
+        let error = CliError::new(Exit::NotFound, format!("no shard has a pin {name}"), hint);
+        find::or_not_granted(error, &shards.clients()[0], name).outcome(Outcome::NotApplied)
     };
     let find = async |shard: &Client| Ok(find_named(&read_before_change(shard).await?, name).ok().cloned());
     let pins = shards.each(find).await.found(missing)?;

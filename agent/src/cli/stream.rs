@@ -288,9 +288,10 @@ impl StreamRetentionArgs {
     }
 
     /// Returns the error for a stream that does not exist. `flags` select the logs that were searched.
-    fn not_found(&self, flags: &str) -> CliError {
+    fn not_found(&self, client: &Client, flags: &str) -> CliError {
         let hint = format!("see `quorate stream list{flags}`");
-        CliError::new(Exit::NotFound, format!("there is no stream {}", self.stream), hint)
+        let error = CliError::new(Exit::NotFound, format!("there is no stream {}", self.stream), hint);
+        find::or_not_granted(error, client, &self.stream)
     }
 }
 
@@ -300,7 +301,7 @@ async fn keep(client: &Client, args: &StreamRetentionArgs, ui: &Ui) -> Result<()
         let clauses = [args.question(policy)].into_iter().chain(args.hidden_clause(client, policy).await);
         confirm::proceed(&clauses.collect::<Vec<_>>().join("; "), args.yes, ui)?;
     }
-    let result = args.execute(client, policy).await?.ok_or_else(|| args.not_found(""))?;
+    let result = args.execute(client, policy).await?.ok_or_else(|| args.not_found(client, ""))?;
     if ui.is_json() {
         return ui.json(&PolicyObject { v: 1, policy: result });
     }
@@ -333,7 +334,7 @@ async fn keep_shards(shards: &Shards, args: &StreamRetentionArgs, ui: &Ui) -> Re
         confirm::deletion_with_details(&details, &what, args.yes, ui)?;
     }
     let results = shards.each(async |shard| args.execute(shard, policy).await).await;
-    let results = results.found(|| args.not_found(&format!(" --topic {topic}")))?;
+    let results = results.found(|| args.not_found(&shards.clients()[0], &format!(" --topic {topic}")))?;
     let readers_get = |row: &StreamPolicy<'_>| match row.policy.is_off() {
         true => "all records".to_owned(),
         false => describe_limits(row.policy).join(" and "),
