@@ -4,6 +4,7 @@
 
 use super::output::{CliError, Exit, Ui};
 use super::{Global, confirm, find};
+use crate::access::check_team;
 use crate::limits::printable;
 use clap::Subcommand;
 use quorate_certs::{
@@ -183,6 +184,9 @@ fn issue(
         };
         CliError::new(Exit::Usage, error.to_string(), next)
     })?;
+    if let Some(team) = owner.team() {
+        check_team(team.as_str()).map_err(|why| CliError::new(Exit::Usage, why, "choose another name"))?;
+    }
     let dir = authority.issue_for_to(&owner, Validity::default(), out).map_err(|error| match error {
         CertsError::Exists(_) => {
             let next = format!("renew it with `quorate certs renew {} --out {}`", owner.name(), out.display());

@@ -3,6 +3,7 @@
 //! The test of the whole authorization table is in `server/rpc/tests/`.
 
 use crate::cluster::{Cluster, wait_until};
+use crate::own::OwnCluster;
 use crate::program::Program;
 use crate::team_member::{Member, RawStream, record};
 use quorate::access::{Grant, Resource, Right};
@@ -197,6 +198,10 @@ fn library_and_commands_work_for_a_member_of_a_team() {
     assert_eq!(long.run("n1", &["append", "--stream", &own, "--id", "i", "v"]).code, 0);
     long.run("n1", &["lock", &own, "--", "true"]).ok();
     commands_work(&cluster, &red);
+    refusals_name_a_step_that_helps(&cluster, &red);
+    views_of_others_belong_to_no_team(&cluster);
+    consumers_end_with_their_grants(&cluster, &red, &client);
+    revoked_consumer_closes_without_retrying(&cluster, &red, &client);
 }
 
 async fn ids_belong_to_team_and_name(red: &Client, blue_certs: &std::path::Path, cluster: &Cluster) {
@@ -267,7 +272,8 @@ async fn lists_are_complete_without_foreign_names(admin: &Client, red: &Client) 
         keys.extend(page.keys.into_iter().map(|key| key.key));
     }
     assert_eq!(keys, ["red/k", "red/l", "shared/l"]);
-    assert_eq!(kv.list("foreign/").await.unwrap().keys, []);
+    assert_not_authorised(kv.list("blue/").await);
+    assert_not_authorised(kv.locks("blue/").await);
     assert_eq!(red.kv("other").list("").await.unwrap().keys, []);
 
     let mut held = Vec::new();
@@ -353,5 +359,74 @@ fn commands_work(cluster: &Cluster, red: &Member<'_>) {
     assert!(refusal.one_error(4).contains("quorate grant red write --stream"), "{}", refusal.err);
     for command in [&["doctor"][..], &["facts"], &["kv", "watch", "blue/"], &["log", "keep"]] {
         assert_eq!(red.run("n1", command).code, 4, "{command:?}");
+    }
+}
+
+fn refusals_name_a_step_that_helps(cluster: &Cluster, red: &Member<'_>) {
+    for (command, code, expected) in [
+        ("kv export --prefix blue/", 4, "quorate grant red read --key"),
+        ("consume red/keys --stream $kv/default -o start", 4, "quorate kv watch red/"),
+        ("stream keep red/c --records 1 --yes", 4, "without a team and with the role admin"),
+        ("stream keep blue/a", 8, "or the team red may not read it"),
+        ("consumer show blue/c", 8, "or the team red may not read it"),
+        ("consumer show red/none", 8, "there is no consumer red/none;"),
+        ("log unpin blue/p --yes", 8, "or the team red may not read it"),
+    ] {
+        let output = red.run("n1", &command.split(' ').collect::<Vec<_>>());
+        assert!(output.one_error(code).contains(expected), "{command}: {}", output.err);
+    }
+    let output = cluster.run_via("n1", &["grant", "red", "read", "--stream", "$kv/"]);
+    assert!(output.one_error(2).contains("grant a prefix of keys"), "{}", output.err);
+}
+
+/// The consumer and the pin of a view without a team are called `view/NAME`.
+fn views_of_others_belong_to_no_team(cluster: &Cluster) {
+    let pki = cluster.path("other-pki");
+    cluster.run(&["certs", "init", "--out", pki.to_str().unwrap()]).ok();
+    let issue = ["certs", "issue", "client", "view/app", "--role", "read", "--out", pki.to_str().unwrap()];
+    assert!(cluster.run(&issue).one_error(2).contains("reserved"));
+    let token = cluster.run_via("n1", &["token", "create", "api", "view/app", "--role", "read"]);
+    assert!(token.one_error(2).contains("reserved"));
+    assert!(Member::new(cluster, "view/app").run("n1", &["consumer", "list"]).one_error(4).contains("reserved"));
+}
+
+fn consumers_end_with_their_grants(cluster: &Cluster, red: &Member<'_>, client: &Client) {
+    let open = |name: &str, stream: &str| {
+        cluster.block_on(async { client.consumer(name).stream(stream).begin(Start::First).open().await.unwrap() })
+    };
+    let lag = |name: &str| cluster.block_on(client.consumer_info(name)).unwrap().unwrap().lag;
+    let (mut by_name, mut by_stream) = (open("shared/c", "red/a"), open("red/of-shared", "shared/l"));
+    let items = [&mut by_name, &mut by_stream].map(|consumer| cluster.block_on(consumer.next()).unwrap());
+    assert!(lag("red/of-shared").is_some());
+    for resource in [Resource::Consumer, Resource::Stream] {
+        remove_grant(cluster, &Grant::new("red", Right::Write, resource, "shared/"));
+    }
+    wait_until("the agent knows", || (red.run("n1", &["tail", "--stream", "shared/l"]).code == 4).then_some(()));
+    for (mut consumer, item) in [by_name, by_stream].into_iter().zip(items) {
+        assert_not_authorised(cluster.block_on(consumer.commit(&item)));
+        assert_not_authorised(cluster.block_on(consumer.next()));
+        assert_not_authorised(cluster.block_on(consumer.close()));
+    }
+    assert_eq!(lag("red/of-shared"), None);
+}
+
+fn revoked_consumer_closes_without_retrying(cluster: &Cluster, red: &Member<'_>, client: &Client) {
+    let consumer = cluster.block_on(async { client.consumer("red/copy").open().await }).unwrap();
+    cluster.run_via("n1", &["revoke", "red/app", "--yes"]).ok();
+    wait_until("the agent knows", || (red.run("n1", &["members"]).code == 4).then_some(()));
+    let closed = cluster.block_on(consumer.close());
+    assert!(matches!(closed, Err(ClientError::NotAuthorised { .. })), "{closed:?}");
+}
+
+#[test]
+fn missing_role_is_explained_with_a_token_if_the_authority_is_the_clusters_own() {
+    let cluster = OwnCluster::of(1);
+    for (name, placeholder) in [("app", "NAME"), ("red/app", "TEAM/NAME")] {
+        let token = cluster.run_via("n1", &["token", "create", "client", name, "--role", "read"]);
+        let certs = cluster.path(&name.replace('/', "-"));
+        cluster.login_with(token.out.trim(), &certs).ok();
+        let refusal = cluster.run_via_as("n1", &certs, &["append", "--stream", "red/a", "v"]);
+        let expected = format!("`quorate token create client {placeholder} --role append`");
+        assert!(refusal.one_error(4).contains(&expected), "{}", refusal.err);
     }
 }

@@ -4,8 +4,8 @@ use crate::limits::check_dns_label;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The team whose names the product uses for itself.
-const RESERVED_TEAM: &str = "quorate";
+/// The teams whose names the product uses for itself. The consumers and pins of SQL views begin with `view/`.
+const RESERVED_TEAMS: [&str; 2] = ["quorate", "view"];
 
 /// Identifies a credential: the SHA-256 hash of a key's `SubjectPublicKeyInfo`, or of an API token's secret.
 ///
@@ -104,9 +104,10 @@ pub(super) fn check_owner_name(name: &str) -> Result<(), String> {
     check_dns_label("name", member).map_err(|why| why.to_string())
 }
 
-pub(super) fn check_team(team: &str) -> Result<(), String> {
-    if team == RESERVED_TEAM {
-        return Err(format!("the team {RESERVED_TEAM} is reserved"));
+/// Validates the name of a team.
+pub(crate) fn check_team(team: &str) -> Result<(), String> {
+    if RESERVED_TEAMS.contains(&team) {
+        return Err(format!("the team {team} is reserved"));
     }
     check_dns_label("team", team).map_err(|why| why.to_string())
 }

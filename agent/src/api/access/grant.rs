@@ -94,6 +94,9 @@ impl Grant {
         match self.resource {
             Resource::Key => crate::kv::check_store(&self.store).map_err(|why| why.to_string()),
             _ if !self.store.is_empty() => Err("only a grant for keys names a store".into()),
+            Resource::Stream if self.prefix.starts_with('$') => {
+                Err("streams that begin with $ have the keys of all teams: grant a prefix of keys instead".into())
+            }
             Resource::Stream if !self.prefix.is_empty() => check_stream(&self.prefix).map_err(|why| why.to_string()),
             Resource::Stream | Resource::Consumer | Resource::Lock => Ok(()),
         }

@@ -4,6 +4,8 @@ mod credential;
 mod grant;
 mod request;
 
+#[cfg(feature = "agent")]
+pub(crate) use credential::check_team;
 pub use credential::{CredentialId, CredentialInfo, CredentialKind, CredentialState, Owner, OwnerRole};
 pub use grant::{Grant, Resource, Right};
 #[doc(hidden)]

@@ -39,6 +39,12 @@ impl<'a> Namespace<'a> {
         }
     }
 
+    /// Returns whether `name` is a stream of the key-value store. Those have the keys of all teams, so no grant covers
+    /// them, not even one with an empty prefix.
+    pub(in crate::server) fn is_shared(self, name: &str) -> bool {
+        self == Self::Streams && name.starts_with('$')
+    }
+
     /// Describes all names with `prefix` for an error message.
     pub(in crate::server) fn describe(self, prefix: &str) -> String {
         format!("the {}s that begin with {}", self.noun(), shown(prefix))
@@ -58,15 +64,13 @@ impl Rights {
         &self.0.0
     }
 
-    fn table(&self) -> &AccessTable {
+    pub(in crate::server) fn table(&self) -> &AccessTable {
         &self.0.1
     }
 
     /// Returns whether the team has `right` to `name`, and therefore to every name that begins with it.
     pub(in crate::server) fn allows(&self, right: Right, namespace: Namespace<'_>, name: &str) -> bool {
-        // The streams of the key-value store have the keys of all teams, so not even an empty prefix covers them.
-        let is_shared = namespace == Namespace::Streams && name.starts_with('$');
-        !is_shared && self.table().allows(self.team(), right, namespace.scope(), name.as_bytes())
+        !namespace.is_shared(name) && self.table().allows(self.team(), right, namespace.scope(), name.as_bytes())
     }
 
     pub(in crate::server) fn can_read(&self, namespace: Namespace<'_>, name: &str) -> bool {

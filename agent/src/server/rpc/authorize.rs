@@ -69,20 +69,18 @@ pub(super) fn authorize(caller: &Caller, permissions: &mut Permissions, request:
     let (role, target) = requirements(caller, request)?;
     let is_closed_to_teams = role == Role::Admin || matches!(target, Target::Cluster | Target::AllData);
     if let Some(team) = caller.team().filter(|_| is_closed_to_teams) {
-        return Err(closed_to_teams(team));
+        return Err(closed_to_teams(team, role));
     }
     if caller.role() < role {
-        let what = format!("{} may not do this: the role {role} is needed", caller.description);
-        let name = if caller.team().is_some() { "TEAM/NAME" } else { "NAME" };
-        let hint = format!("issue a certificate with `quorate certs issue client {name} --role {role}`");
-        return Err(not_authorised(what, hint));
+        return Err(lacks_role(caller, role, permissions));
     }
     let is_report = matches!(target, Target::Public | Target::Cluster);
     match permissions {
-        Permissions::NoTable | Permissions::Role if is_report => Ok(Verdict::Report),
+        Permissions::NoTable | Permissions::Role { .. } if is_report => Ok(Verdict::Report),
         Permissions::NoTable | Permissions::LevelTooLow => Ok(Verdict::Wait),
-        Permissions::Role => Ok(Verdict::Allowed),
+        Permissions::Role { .. } => Ok(Verdict::Allowed),
         Permissions::Team(team) => authorize_team(team, target),
+        Permissions::ReservedTeam => Err(reserved_team(caller)),
         Permissions::Revoked => Err(revoked(caller)),
     }
 }
@@ -176,7 +174,7 @@ fn authorize_team(team: &mut Team, target: Target<'_>) -> Result<Verdict, Failur
     let rights = &team.rights;
     match target {
         Target::Public => Ok(Verdict::Report),
-        Target::Cluster | Target::AllData => Err(closed_to_teams(rights.team())),
+        Target::Cluster | Target::AllData => Err(closed_to_teams(rights.team(), Role::Read)),
         Target::Producers => Ok(Verdict::Allowed),
         Target::Append(batch, options) => {
             check_batch(team, batch)?;
@@ -186,8 +184,7 @@ fn authorize_team(team: &mut Team, target: Target<'_>) -> Result<Verdict, Failur
             match selection {
                 Selection::All => {}
                 Selection::Stream(stream) => require(rights, Right::Read, Namespace::Streams, stream)?,
-                Selection::Keys { store, prefix } if rights.can_read_some(Namespace::Keys(store), prefix) => {}
-                Selection::Keys { store, prefix } => require_prefix(rights, Right::Read, store, prefix)?,
+                Selection::Keys { store, prefix } => require_some(rights, Namespace::Keys(store), prefix)?,
             }
             Ok(Verdict::FilterTail(rights.clone()))
         }
@@ -266,7 +263,7 @@ pub(super) fn authorize_consumer(
     match (source, unnamed) {
         (ConsumerSource::Stream(stream), _) if !rights.can_read(Namespace::Streams, &stream) => {
             let what = format!("the team {} may not read the stream of the consumer {}", rights.team(), shown(name));
-            Err(not_authorised(what, "use another consumer, or ask an admin for a grant".into()))
+            Err(not_authorised(what, "use another consumer, or ask an admin for a grant or to drop it".into()))
         }
         (ConsumerSource::Stream(stream), Some((unnamed, _))) => {
             *unnamed = Some(stream);
@@ -296,6 +293,7 @@ fn check_keys(rights: &Rights, request: &KeysRequest) -> Result<Verdict, Failure
         &Action::Read(level, Query::List { ref prefix, ref after, limit, keys_only }) => {
             // The node never sees this prefix and cursor.
             request.check(VALUE_BYTES_MAX).map_err(|illegal| invalid(illegal.to_string()))?;
+            require_some(rights, keys, prefix)?;
             let (store, prefix, after, response_bytes_max) =
                 (store.clone(), prefix.clone(), after.clone(), *response_bytes_max);
             let list = KeyList { store, response_bytes_max, level, prefix, after, limit, keys_only };
@@ -305,8 +303,8 @@ fn check_keys(rights: &Rights, request: &KeysRequest) -> Result<Verdict, Failure
         Action::Read(_, Query::Usage) => {}
         Action::Write(write) => match &write.mutation {
             Mutation::Txn(txn) => check_txn(rights, keys, txn)?,
-            Mutation::DeletePrefix(prefix) => require_prefix(rights, Right::Write, store, prefix)?,
-            Mutation::SetLimit { .. } => return Err(closed_to_teams(rights.team())),
+            Mutation::DeletePrefix(prefix) => require_prefix(rights, Right::Write, keys, prefix)?,
+            Mutation::SetLimit { .. } => return Err(closed_to_teams(rights.team(), Role::Admin)),
         },
     }
     Ok(Verdict::Allowed)
@@ -331,6 +329,7 @@ fn check_machine(rights: &Rights, request: &MachineRequest) -> Result<Verdict, F
         (LockProtocol::ID, false) => (Right::Write, Namespace::Locks, decode::<LockCommand>(body)?.lock.name),
         (LockProtocol::ID, true) => match decode::<LockQuery>(body)? {
             LockQuery::List { store, prefix, after } => {
+                require_some(rights, Namespace::Locks, &prefix)?;
                 return Ok(filtered(rights, List::Locks { store, prefix, after }));
             }
             LockQuery::AwaitGrant { lock, .. } | LockQuery::AwaitChange { lock, .. } | LockQuery::Holder(lock) => {
@@ -351,7 +350,7 @@ fn check_machine(rights: &Rights, request: &MachineRequest) -> Result<Verdict, F
             PinQuery::Machines { after } => return Ok(filtered(rights, List::Machines { after })),
             PinQuery::Pins { after } => return Ok(filtered(rights, List::Pins { after })),
         },
-        _ => return Err(closed_to_teams(rights.team())),
+        _ => return Err(closed_to_teams(rights.team(), Role::Append)),
     };
     require(rights, right, namespace, &name).map(|()| Verdict::Allowed)
 }
@@ -364,16 +363,29 @@ fn require(rights: &Rights, right: Right, namespace: Namespace<'_>, name: &str) 
     if rights.allows(right, namespace, name) {
         return Ok(());
     }
+    if namespace.is_shared(name) {
+        let what = format!("the stream {} has the keys of all teams, so no team may use it this way", shown(name));
+        return Err(not_authorised(what, format!("follow your keys with `quorate kv watch {}/`", rights.team())));
+    }
     Err(lacks_grant(rights, right, namespace, &format!("the {} {}", namespace.noun(), shown(name))))
 }
 
-/// Requires `right` to all keys that begin with `prefix`.
-fn require_prefix(rights: &Rights, right: Right, store: &str, prefix: &str) -> Result<(), Failure> {
-    let keys = Namespace::Keys(store);
-    if rights.allows(right, keys, prefix) {
+/// Requires `right` to all names that begin with `prefix`.
+fn require_prefix(rights: &Rights, right: Right, namespace: Namespace<'_>, prefix: &str) -> Result<(), Failure> {
+    if rights.allows(right, namespace, prefix) {
         Ok(())
     } else {
-        Err(lacks_grant(rights, right, keys, &keys.describe(prefix)))
+        Err(lacks_grant(rights, right, namespace, &namespace.describe(prefix)))
+    }
+}
+
+/// Requires the right to read some names that begin with `prefix`. Otherwise the result would always be empty, and a
+/// program could not distinguish a missing grant from the deletion of all those names.
+fn require_some(rights: &Rights, namespace: Namespace<'_>, prefix: &str) -> Result<(), Failure> {
+    if rights.can_read_some(namespace, prefix) {
+        Ok(())
+    } else {
+        require_prefix(rights, Right::Read, namespace, prefix)
     }
 }
 
@@ -393,7 +405,8 @@ pub(super) fn bound_caller(caller: Caller, bind: &Bind) -> Result<Caller, Failur
 pub(super) fn authorize_relay(caller: &Caller, permissions: &Permissions) -> Result<Verdict, Failure> {
     match permissions {
         Permissions::NoTable | Permissions::LevelTooLow => Ok(Verdict::Wait),
-        Permissions::Role | Permissions::Team(_) => Ok(Verdict::Allowed),
+        Permissions::Role { .. } | Permissions::Team(_) => Ok(Verdict::Allowed),
+        Permissions::ReservedTeam => Err(reserved_team(caller)),
         Permissions::Revoked => Err(revoked(caller)),
     }
 }
@@ -423,9 +436,25 @@ fn invalid(what: String) -> Failure {
     Failure { code: Code::Invalid, effect: Effect::NotApplied, what, hint: "correct it".into() }
 }
 
-fn closed_to_teams(team: &str) -> Failure {
+fn lacks_role(caller: &Caller, role: Role, permissions: &Permissions) -> Failure {
+    let name = if caller.team().is_some() { "TEAM/NAME" } else { "NAME" };
+    let hint = if permissions.has_own_authority() {
+        format!("log in with a token from `quorate token create client {name} --role {role}`")
+    } else {
+        format!("issue a certificate with `quorate certs issue client {name} --role {role}`")
+    };
+    not_authorised(format!("{} may not do this: the role {role} is needed", caller.description), hint)
+}
+
+/// Returns the error for a request that only a client without a team may make, if it has at least `role`.
+fn closed_to_teams(team: &str, role: Role) -> Failure {
     let what = format!("a member of the team {team} may not do this");
-    not_authorised(what, "use a certificate without a team".into())
+    not_authorised(what, format!("ask an admin, or use a certificate without a team and with the role {role}"))
+}
+
+fn reserved_team(caller: &Caller) -> Failure {
+    let what = format!("the team of {} is reserved", caller.description);
+    not_authorised(what, "ask an admin for a certificate with another team".into())
 }
 
 fn lacks_grant(rights: &Rights, right: Right, namespace: Namespace<'_>, names: &str) -> Failure {

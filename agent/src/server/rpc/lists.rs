@@ -13,6 +13,7 @@ use crate::codec;
 use crate::kv::locks::{LockProtocol, LockQuery, LockResponse};
 use crate::kv::request::{Action, Body, KeysRequest, KeysResponse, Query, RESPONSE_BYTES_MAX};
 use crate::kv::{PAGE_KEYS_MAX, Page};
+use crate::machine::teams::team_of;
 use crate::server::access::rights::{Namespace, Rights};
 use crate::wire::rpc::Response;
 use bytes::Bytes;
@@ -99,12 +100,26 @@ impl Lister {
             let timeout = self.deadline.saturating_duration_since(Instant::now());
             let page = consumers_from(&self.context, from.max(prefix.clone()), timeout).await?;
             let next = page.get(CONSUMERS_PAGE_MAX - 1).map(|last| format!("{}\0", last.name));
-            all.extend(page.into_iter().filter(|consumer| self.rights.can_read(Namespace::Consumers, &consumer.name)));
+            all.extend(page.into_iter().filter_map(|consumer| self.visible(consumer)));
             let Some(next) = next else { break };
             from = next;
         }
         all.truncate(limit);
         Ok(all)
+    }
+
+    /// Returns what the team may see of a consumer.
+    ///
+    /// The lag reveals the number of records in a stream. A grant for the consumer allows that, but a team must not go on
+    /// counting with its own consumer after it has lost the right to the stream.
+    fn visible(&self, consumer: ConsumerInfo) -> Option<ConsumerInfo> {
+        if !self.rights.can_read(Namespace::Consumers, &consumer.name) {
+            return None;
+        }
+        let is_own = team_of(&consumer.name) == Some(self.rights.team());
+        let is_readable =
+            consumer.stream.as_ref().is_none_or(|stream| self.rights.can_read(Namespace::Streams, stream));
+        Some(if is_own && !is_readable { ConsumerInfo { lag: None, number: None, ..consumer } } else { consumer })
     }
 
     /// Returns the owners of the team's consumers. The others are left out, because the list has their fencing tokens.

@@ -2,6 +2,7 @@
 
 use super::caller::Caller;
 use super::context::Context;
+use crate::access::check_team;
 use crate::machine::access::AccessTable;
 use crate::server::access::rights::Rights;
 use std::sync::Arc;
@@ -14,10 +15,14 @@ pub(super) enum Permissions {
     /// This agent has no valid table, so it cannot know whether the caller is revoked.
     NoTable,
     /// The caller has no team. Its role alone decides.
-    Role,
+    Role {
+        has_own_authority: bool,
+    },
     Team(Team),
     /// The caller has a team, but some agents of the cluster may not know teams.
     LevelTooLow,
+    /// An outside authority has put the caller into a team whose names the product uses.
+    ReservedTeam,
     /// The caller was revoked after its connection was accepted.
     Revoked,
 }
@@ -36,11 +41,21 @@ impl Permissions {
         matches!(self, Self::NoTable | Self::LevelTooLow)
     }
 
+    /// Returns whether the cluster is known to issue its certificates itself.
+    pub(super) fn has_own_authority(&self) -> bool {
+        match self {
+            Self::Role { has_own_authority } => *has_own_authority,
+            Self::Team(team) => team.rights.table().authority().is_some(),
+            Self::NoTable | Self::LevelTooLow | Self::ReservedTeam | Self::Revoked => false,
+        }
+    }
+
     fn of(caller: &Caller, table: Option<&AccessTable>, has_teams: &AtomicBool) -> Self {
         match (table, caller.team()) {
             (None, _) => Self::NoTable,
             (Some(table), _) if caller.key.is_some_and(|key| table.is_revoked(&key, &caller.name)) => Self::Revoked,
-            (Some(_), None) => Self::Role,
+            (Some(table), None) => Self::Role { has_own_authority: table.authority().is_some() },
+            (Some(_), Some(team)) if check_team(team).is_err() => Self::ReservedTeam,
             (Some(_), Some(_)) if !has_teams.load(Ordering::Acquire) => Self::LevelTooLow,
             (Some(table), Some(team)) => Self::Team(Team { rights: Rights::new(team, table), last_written: None }),
         }
