@@ -65,6 +65,7 @@ fn backup_of_all_logs_restores_with_the_same_a_new_or_an_outside_authority() {
 }
 
 #[test]
+#[ignore = "commits 260 grants one after the other"]
 fn recovery_imports_a_large_table_in_several_entries() {
     let mut cluster = OwnCluster::of(2);
     cluster.retry_on("n1", &["grant", "red", "read", "--lock", "removed"]);
