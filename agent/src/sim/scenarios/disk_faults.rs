@@ -103,6 +103,8 @@ fn leader_with_full_disk_transfers_leadership_and_remains_voter() {
     w.act(&Action::Kill { agent: new, down_us: 3 * SECOND });
     w.wait_for("the other one leads", 3 * SECOND, |w| w.leader() == Some(other));
     w.wait_for("all are back", 10 * SECOND, |w| w.machines.iter().all(|m| m.is_up()));
+    // Until the leader has heard from that voter, the full disk is needed for a quorum, and appends are refused.
+    w.run_to(w.at + SECOND);
     w.append_many(new, 5);
     w.free_disk(full);
     w.wait_for("it has everything", 5 * SECOND, |w| w.durable_entries(full) == w.durable_entries(other));

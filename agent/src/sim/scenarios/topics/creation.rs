@@ -22,7 +22,13 @@ fn power_loss_between_any_two_steps_leaves_one_replica_or_none() {
     let agent = (w.leader().unwrap() + 1) % 3;
     for steps in 0.. {
         w.act(&Action::CrashAtFolderStep { agent, steps, down_us: 100 * MS });
-        let shard = w.create_topic_ok(1, 1)[0];
+        // The first creation also enables topics, so the power may fail before the replicas are assigned.
+        let creation = w.creation_of(1, 1);
+        if w.ask_main_leader(creation).is_err() {
+            w.wait_converged(TIMEOUT_US);
+            w.create_topic_ok(1, 1);
+        }
+        let shard = w.shards_of(1)[0];
         w.assert_shard_serves(shard, &[]);
         w.ask_main_leader(w.deletion_of(1)).unwrap();
         w.wait_for("all replicas are deleted", TIMEOUT_US, |w| w.undeleted_shard().is_none());
