@@ -121,6 +121,8 @@ fn deposed_leader_does_not_refuse_create_from_its_stale_state() {
     w.act(&Action::Pace { agent: old, pace: 1_000 });
     w.act(&Action::Heal);
     w.wait_converged(20 * SECOND);
+    // Both sides may be dialing, and a request on the connection that they close would be lost.
+    w.run_to(w.at + SECOND);
     w.write_ok(old, create("k"));
 }
 
