@@ -10,6 +10,7 @@ use quinn::{Connection, SendStream};
 use crate::dial::{TlsConnection, write_frame};
 use crate::frame::{FrameError, FrameReader};
 use crate::hello::{self, Kind, VerifiedHello};
+use crate::incoming::{handshake_aborted, read_handshake_frame};
 use crate::inner::Inner;
 use crate::link;
 use crate::outbox::Outbox;
@@ -226,26 +227,4 @@ fn verify_hello(
 
 fn exporter(conn: &Connection) -> impl Fn(&mut [u8], &[u8], &[u8]) -> bool {
     |out, label, context| conn.export_keying_material(out, label, context).is_ok()
-}
-
-/// Reads the next handshake frame on an incoming connection.
-pub(crate) async fn read_handshake_frame(recv: &mut FrameReader) -> Result<bytes::Bytes, Refused> {
-    match recv.next().await {
-        Ok(Some(frame)) => Ok(frame.bytes),
-        Ok(None) => Err(handshake_aborted(FrameError::Truncated)),
-        Err(error) => Err(handshake_aborted(error)),
-    }
-}
-
-/// Converts a read or write error during an incoming handshake into a close reason.
-pub(crate) fn handshake_aborted(error: FrameError) -> Refused {
-    match error {
-        FrameError::Lost(error) => match Reason::of(&error) {
-            Reason::Remote(why) | Reason::Local(why) => why,
-            other => Refused::new(Code::GoingAway, other.to_string()),
-        },
-        error => error
-            .close_reason()
-            .unwrap_or_else(|| Refused::new(Code::GoingAway, "the other side aborted the handshake")),
-    }
 }

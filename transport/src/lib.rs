@@ -142,6 +142,7 @@ mod expiry;
 mod frame;
 mod handshake;
 mod hello;
+mod incoming;
 mod inner;
 pub mod join;
 mod join_server;

@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 
 use crate::dial::write_frame;
 use crate::frame::{FrameError, FrameReader};
+use crate::incoming::reject_datagrams;
 use crate::inner::Inner;
 use crate::table::{Class, Link};
 use crate::{Code, Event, ExchangeError, Reason, Refused, expiry};
@@ -90,17 +91,6 @@ async fn datagrams(inner: Arc<Inner>, link: Arc<Link>) {
             let node = link.info.node;
             inner.count_datagram(inner.events.try_send(Event::Datagram { node, bytes }));
         }
-    }
-}
-
-/// Waits for a datagram on a connection whose protocol does not allow datagrams, and returns the reason for closing
-/// that connection. Only the `quorate-peer/1` protocol reads datagrams. On other connections, unread datagrams would
-/// fill a buffer.
-pub(crate) async fn reject_datagrams(conn: &quinn::Connection) -> Refused {
-    match conn.read_datagram().await {
-        Ok(_) => Refused::new(Code::Malformed, "this protocol does not allow datagrams"),
-        // Connection loss is reported elsewhere.
-        Err(_) => std::future::pending().await,
     }
 }
 
