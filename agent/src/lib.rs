@@ -134,6 +134,7 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+pub mod access;
 pub mod api;
 #[cfg(feature = "cli")]
 pub(crate) mod backup;
@@ -175,8 +176,6 @@ pub mod view;
 pub mod wire;
 
 // These parts of `api/` are public at the crate root. Declaring them here gives each module exactly one public path.
-#[path = "api/access/mod.rs"]
-pub mod access;
 #[path = "api/append_options.rs"]
 pub mod append_options;
 #[path = "api/consumers.rs"]

@@ -33,6 +33,7 @@ const LAYERS: [&[&str]; 12] = [
         "api/append_options",
         "api/retention",
         "api/machine",
+        "access",
         "backup/format",
         "trust",
     ],
