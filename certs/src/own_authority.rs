@@ -11,7 +11,7 @@ use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::authority::{authority_params, leaf_params};
-use crate::certificates::{OWN_AUTHORITY_PREFIX, own_authority_cluster};
+use crate::certificates::{OWN_AUTHORITY_PREFIX, dates, own_authority_cluster};
 use crate::{CertsError, ClusterId, KeyHash, Principal, PrivateKey, PublicKey, Scope, VALIDITY_CA_DAYS, Validity};
 
 /// One generation of a cluster's own authority, with its signing key. All certificates are DER-encoded.
@@ -31,8 +31,17 @@ impl fmt::Debug for OwnAuthority {
 impl OwnAuthority {
     /// Creates the first generation for `cluster`, in memory. It is valid for ten years.
     pub fn create(cluster: ClusterId) -> Result<Self, CertsError> {
+        Self::generate(cluster, Validity::days(VALIDITY_CA_DAYS))
+    }
+
+    /// Creates the generation after the one with the certificate `predecessor`, whose key is lost. It has no link.
+    pub fn replace(cluster: ClusterId, predecessor: &[u8]) -> Result<Self, CertsError> {
+        Self::generate(cluster, validity_after(predecessor))
+    }
+
+    fn generate(cluster: ClusterId, validity: Validity) -> Result<Self, CertsError> {
         let key = PrivateKey::generate()?;
-        let certificate = params(cluster)?.self_signed(&key.pair()?);
+        let certificate = params(cluster, validity)?.self_signed(&key.pair()?);
         let certificate = certificate.map_err(|e| CertsError::crypto("sign the authority", e))?;
         Self::new(key, certificate.der())
     }
@@ -76,10 +85,12 @@ impl OwnAuthority {
         self.sign_params(&leaf_params(principal, validity)?, key)
     }
 
-    /// Creates the next generation with a new key. Returns it and the link to it.
+    /// Creates the next generation with a new key. Returns it and the link to it. Both are valid for the next ten
+    /// years, and whenever this generation is.
     pub fn successor(&self) -> Result<(Self, Vec<u8>), CertsError> {
-        let successor = Self::create(self.cluster)?;
-        let mut link = params(self.cluster)?;
+        let validity = validity_after(&self.certificate);
+        let successor = Self::generate(self.cluster, validity)?;
+        let mut link = params(self.cluster, validity)?;
         link.use_authority_key_identifier_extension = true;
         let link = self.sign_params(&link, successor.key.public())?;
         Ok((successor, link))
@@ -91,9 +102,18 @@ impl OwnAuthority {
     }
 }
 
-fn params(cluster: ClusterId) -> Result<CertificateParams, CertsError> {
+/// Returns the validity of the generation after `predecessor`. It includes the predecessor's, so that a rotation by a
+/// wrong clock cannot lock out machines whose clocks are right.
+fn validity_after(predecessor: &[u8]) -> Validity {
+    let own = Validity::days(VALIDITY_CA_DAYS);
+    let Ok((_, parsed)) = X509Certificate::from_der(predecessor) else { return own };
+    let (not_before, not_after) = dates(&parsed);
+    Validity { not_before: own.not_before.min(not_before), not_after: own.not_after.max(not_after) }
+}
+
+fn params(cluster: ClusterId, validity: Validity) -> Result<CertificateParams, CertsError> {
     let name = format!("{OWN_AUTHORITY_PREFIX}{cluster}");
-    let mut params = authority_params(Scope::Cluster(cluster), &name, Validity::days(VALIDITY_CA_DAYS))?;
+    let mut params = authority_params(Scope::Cluster(cluster), &name, validity)?;
     // RFC 5280 does not count links towards a path length, but Go does.
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     Ok(params)

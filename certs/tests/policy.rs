@@ -363,6 +363,22 @@ fn certificate_with_four_links_verifies_under_every_generation() {
 }
 
 #[test]
+fn next_generation_is_valid_whenever_its_predecessor_is() {
+    let (cluster, key) = (ClusterId::random().unwrap(), PrivateKey::generate().unwrap());
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(rcgen::DnType::CommonName, format!("Quorate cluster CA {cluster}"));
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    (params.not_before, params.not_after) = (rcgen::date_time_ymd(2001, 1, 1), rcgen::date_time_ymd(2201, 1, 1));
+    let first = params.self_signed(&KeyPair::from_pem(key.pem()).unwrap()).unwrap();
+    let (successor, link) = OwnAuthority::new(key, first.der()).unwrap().successor().unwrap();
+    let unlinked = OwnAuthority::replace(cluster, first.der()).unwrap();
+    let validity = |der: &[u8]| X509Certificate::from_der(der).unwrap().1.validity().clone();
+    for next in [successor.certificate(), &link, unlinked.certificate()] {
+        assert_eq!(validity(next), validity(first.der()));
+    }
+}
+
+#[test]
 fn team_member_is_accepted_only_under_policy() {
     let mut cluster = Cluster::new();
     let agent = cluster.issue(&cluster.agent("n1"));

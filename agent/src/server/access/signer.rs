@@ -73,7 +73,7 @@ impl Signer for CertSigner {
     fn successor(&self, open: &Authority, key: Option<&Secret>) -> Result<(Authority, Secret), String> {
         let (next, link) = match key {
             Some(key) => load(open, key)?.successor().map_err(text)?,
-            None => (OwnAuthority::create(self.0).map_err(text)?, Vec::new()),
+            None => (OwnAuthority::replace(self.0, &open.certificate).map_err(text)?, Vec::new()),
         };
         Ok((row(&next, open.generation.saturating_add(1), link)?, secret(next.key())))
     }

@@ -22,10 +22,9 @@ use std::time::Duration;
 const OFFER_INTERVAL: Duration = Duration::from_millis(250);
 /// An authority is replaced two years before it expires, so that a cluster that is stopped for a year still starts.
 const EXPIRY_MARGIN_SECS: i64 = 2 * 365 * 86_400;
-/// How long the expiry must have been near. A clock that is briefly years ahead would make an authority that is not
-/// valid yet.
+/// How long the expiry must have been near. A clock that is briefly years ahead must not cause a rotation.
 const EXPIRY_CONFIRMATION: Duration = Duration::from_secs(3_600);
-/// The new authority is dated by the leader's own clock, and backdated by an hour. That must cover this skew.
+/// The maximum skew of the leader's own clock, by which the expiry of the new authority is dated.
 const SKEW_MAX_US: u64 = 600_000_000;
 
 /// The rotations of one term as the leader.
