@@ -36,4 +36,7 @@ pub trait Policy: Send + Sync {
     /// Returns the status of a key that is presented without a name, for joining or renewal. Only a `Listed` key may
     /// connect.
     fn joining_status(&self, key: &KeyHash) -> KeyStatus;
+
+    /// Returns whether `key` is listed as that of an agent, or of a join token for agents.
+    fn is_for_agent(&self, key: &KeyHash) -> bool;
 }

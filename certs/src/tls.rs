@@ -101,6 +101,11 @@ impl Tls {
         joining::admit(&self.trust, leaf, intermediates)
     }
 
+    /// Returns whether the current policy lists `key` as that of an agent, or of a join token for agents.
+    pub fn is_for_agent(&self, key: &KeyHash) -> bool {
+        self.trust.is_for_agent(key)
+    }
+
     /// Returns this identity's chain and a signature of `challenge`, to present a renewed certificate on an open
     /// connection. The challenge must be unique to the connection and to the direction.
     pub fn prove(&self, challenge: &[u8]) -> Result<Vec<u8>, CertsError> {

@@ -60,6 +60,10 @@ impl Trust {
         self.policy.as_ref().map_or(KeyStatus::Unknown, |policy| policy.joining_status(key))
     }
 
+    pub(crate) fn is_for_agent(&self, key: &KeyHash) -> bool {
+        self.policy.as_ref().is_some_and(|policy| policy.is_for_agent(key))
+    }
+
     /// Runs all checks on a certificate and the intermediates that came with it.
     pub(crate) fn verify(
         &self,

@@ -51,6 +51,10 @@ impl Policy for Table {
     fn joining_status(&self, key: &KeyHash) -> KeyStatus {
         self.status(key, self.tokens.contains(key) || self.keys.iter().any(|(listed, _)| listed == key))
     }
+
+    fn is_for_agent(&self, key: &KeyHash) -> bool {
+        self.keys.iter().any(|(listed, principal)| listed == key && principal.is_agent())
+    }
 }
 
 /// A cluster with an own authority.

@@ -24,6 +24,9 @@ use crate::{Code, Event, Refused, socket};
 
 /// Maximum number of requests in progress. It is well below the connections that are reserved for agents.
 const REQUESTS_MAX: usize = 128;
+/// A client's request is refused if this many are in progress. The remainder is reserved for agents, whose
+/// certificates the cluster needs to stay available.
+const REQUESTS_FOR_CLIENTS_MAX: usize = 96;
 /// Maximum number of requests in progress for one key, so that one token or client cannot block all renewals.
 const REQUESTS_PER_KEY_MAX: usize = 16;
 /// Timeout for receiving the request, and for the acknowledgement of the response.
@@ -49,7 +52,8 @@ impl JoinServer {
     ) -> Result<(), Refused> {
         let key = credentials.tls.joining_key(&peer_chain(conn).unwrap_or_default());
         let key = key.map_err(|refusal| Refused::of_certificate(&refusal))?;
-        let _permit = self.acquire(key)?;
+        let max = if credentials.tls.is_for_agent(&key) { REQUESTS_MAX } else { REQUESTS_FOR_CLIENTS_MAX };
+        let _permit = self.acquire(key, max)?;
         drop(handshake_permit);
         tokio::select! {
             served = respond(conn, key, events) => served?,
@@ -59,9 +63,9 @@ impl JoinServer {
         Ok(())
     }
 
-    fn acquire(&self, key: KeyHash) -> Result<RequestPermit<'_>, Refused> {
+    fn acquire(&self, key: KeyHash, max: usize) -> Result<RequestPermit<'_>, Refused> {
         let mut active = lock(&self.0);
-        if active.values().sum::<usize>() >= REQUESTS_MAX || active.get(&key) >= Some(&REQUESTS_PER_KEY_MAX) {
+        if active.values().sum::<usize>() >= max || active.get(&key) >= Some(&REQUESTS_PER_KEY_MAX) {
             return Err(Refused::new(Code::Busy, "too many requests to join or renew, try again in 1 s"));
         }
         *active.entry(key).or_default() += 1;

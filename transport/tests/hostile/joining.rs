@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_certs::{JOIN_ALPN, JoinToken, Joiner, Refusal, Tls, Verdict};
-use quorate_transport::{Code, DialError, Event, join};
+use quorate_transport::{Code, DialError, Event, Limits, join};
 use tokio::sync::oneshot;
 
 use crate::common::{Agent, TEST_TIMEOUT, loopback, with_timeout};
@@ -127,4 +127,24 @@ async fn one_token_cannot_occupy_all_join_slots() {
     assert_eq!(declined.await.unwrap().unwrap_err().code(), Some(Code::Busy));
     let _again = tokio::spawn(request(agent.addr, greedy.clone()));
     next_request(&mut agent, &greedy).await;
+}
+
+#[tokio::test]
+async fn clients_cannot_occupy_the_join_slots_of_agents() {
+    let mut cluster = OwnCluster::new();
+    let for_clients: Vec<_> = (0..6).map(|_| cluster.token()).collect();
+    let (late, for_agent) = (cluster.token(), cluster.token());
+    cluster.table.for_agents.push(for_agent.key_hash());
+    let identity = cluster.agent("agent");
+    // All requests come from one address.
+    let limits = Limits { handshakes_per_address_per_second: 10_000, ..Limits::default() };
+    let mut agent = cluster.start_with_limits(&identity, limits);
+    let mut held = Vec::new();
+    for token in for_clients.iter().flat_map(|token| [token; 16]) {
+        held.push((tokio::spawn(request(agent.addr, token.clone())), next_request(&mut agent, token).await));
+    }
+    assert_eq!(request(agent.addr, late).await.unwrap_err().code(), Some(Code::Busy));
+    let response = tokio::spawn(request(agent.addr, for_agent.clone()));
+    next_request(&mut agent, &for_agent).await.send("welcome".into()).unwrap();
+    assert_eq!(response.await.unwrap().unwrap(), "welcome");
 }

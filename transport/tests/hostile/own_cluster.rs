@@ -6,7 +6,7 @@ use quorate_certs::{
     AgentName, ClusterId, Identity, Issued, JoinToken, KeyHash, KeyStatus, OwnAuthority, Policy, Principal, PrivateKey,
     Role, Subject, Validity,
 };
-use quorate_transport::Endpoint;
+use quorate_transport::{Endpoint, Limits, Options};
 
 use crate::common::{Agent, PersistentState, loopback, options};
 
@@ -14,6 +14,7 @@ use crate::common::{Agent, PersistentState, loopback, options};
 pub struct Table {
     pub authorities: Vec<Vec<u8>>,
     pub listed: Vec<KeyHash>,
+    pub for_agents: Vec<KeyHash>,
     pub revoked: Vec<KeyHash>,
 }
 
@@ -32,6 +33,10 @@ impl Policy for Table {
             (false, true) => KeyStatus::Listed,
             (false, false) => KeyStatus::Unknown,
         }
+    }
+
+    fn is_for_agent(&self, key: &KeyHash) -> bool {
+        self.for_agents.contains(key)
     }
 }
 
@@ -74,6 +79,15 @@ impl OwnCluster {
     /// Starts an agent with the current table.
     pub fn start(&self, identity: &Arc<Identity>) -> Agent {
         let options = options(identity.clone(), &mut PersistentState::new(&identity.principal().name()), loopback());
+        self.bind(options)
+    }
+
+    pub fn start_with_limits(&self, identity: &Arc<Identity>, limits: Limits) -> Agent {
+        let options = options(identity.clone(), &mut PersistentState::new(&identity.principal().name()), loopback());
+        self.bind(Options { limits, ..options })
+    }
+
+    fn bind(&self, options: Options) -> Agent {
         let (endpoint, events) = Endpoint::bind_with_policy(options, Some(self.policy())).unwrap();
         Agent { addr: endpoint.local_addr(), node: endpoint.node(), endpoint, events }
     }

@@ -111,6 +111,10 @@ impl Policy for RevokesAfterVerifying {
     fn joining_status(&self, _key: &KeyHash) -> KeyStatus {
         KeyStatus::Unknown
     }
+
+    fn is_for_agent(&self, _key: &KeyHash) -> bool {
+        false
+    }
 }
 
 #[tokio::test]

@@ -88,6 +88,11 @@ impl AccessTable {
         self.credential(proof).is_some_and(|it| it.detail != Detail::ApiToken)
     }
 
+    /// Returns whether `proof` is the key of an agent, or a join token for agents.
+    pub(crate) fn is_for_agent(&self, proof: &CredentialId) -> bool {
+        self.credential(proof).is_some_and(|it| it.owner.is_agent())
+    }
+
     /// Returns whether an agent with this name has a listed key.
     pub(crate) fn has_agent_key(&self, name: &str) -> bool {
         self.credentials().any(|it| it.is_agent_key() && it.owner.name == name)

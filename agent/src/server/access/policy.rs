@@ -38,6 +38,10 @@ impl Policy for TablePolicy {
             KeyStatus::Unknown
         }
     }
+
+    fn is_for_agent(&self, key: &KeyHash) -> bool {
+        self.0.is_for_agent(&CredentialId(key.to_bytes()))
+    }
 }
 
 fn owner_of(principal: &Principal) -> Owner {

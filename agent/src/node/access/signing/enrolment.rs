@@ -20,6 +20,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 const PENDING_MAX: usize = 1_024;
+/// A client's request is refused if this many are pending. The remainder is reserved for agents.
+const PENDING_FOR_CLIENTS_MAX: usize = 768;
 /// The maximum number of pending requests with one proof, so that one token or client cannot delay all renewals.
 const PENDING_PER_PROOF_MAX: usize = 32;
 /// The maximum number of validations in one tick. Each takes time in proportion to the table.
@@ -81,7 +83,8 @@ impl Enrolments {
             return Err(rejected(&Rejection::OutsideAuthority));
         }
         let with_proof = self.queue.iter().filter(|other| other.call.proof == call.proof).count();
-        if self.queue.len() >= PENDING_MAX || with_proof >= PENDING_PER_PROOF_MAX {
+        let max = if cx.state.access.is_for_agent(&call.proof) { PENDING_MAX } else { PENDING_FOR_CLIENTS_MAX };
+        if self.queue.len() >= max || with_proof >= PENDING_PER_PROOF_MAX {
             return Err(not_applied(Code::Busy, "too many requests to join or renew are pending", "retry later"));
         }
         if call.agent_name.as_ref().is_some_and(|name| name.len() > NAME_BYTES_MAX) {
