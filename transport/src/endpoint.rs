@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quinn::SendDatagramError;
 use quinn::crypto::rustls::QuicServerConfig;
-use quorate_certs::{CertsError, Identity, Policy, Verdict};
+use quorate_certs::{CertsError, Identity, KeyHash, Policy, Verdict};
 use tokio::task::JoinSet;
 
 use crate::admission::Admission;
@@ -216,6 +216,26 @@ impl Endpoint {
     /// Queues the concatenation of `parts` as one frame for `node`. Large parts are not copied.
     pub fn send_parts(&self, node: u64, parts: &[Bytes]) -> Result<(), SendError> {
         self.inner.push(node, Class::Peer, parts)
+    }
+
+    /// Returns the key of the newest certificate that `node` has proved on its main connection.
+    ///
+    /// Call it again after [`PeerUp`](crate::Event::PeerUp), [`FramesLost`](crate::Event::FramesLost) and
+    /// [`PeerRenewed`](crate::Event::PeerRenewed).
+    pub fn peer_key(&self, node: u64) -> Option<KeyHash> {
+        self.inner.table().link(node, Class::Peer).map(|link| link.session.key_hash())
+    }
+
+    /// Like [`send_parts`](Self::send_parts), but only over a connection on which the peer's newest certificate has
+    /// `key`. Use it for secrets: a node can have two connections with different keys, and can replace them at any time.
+    ///
+    /// The frame is not ordered with those of `send`. Fails with [`SendError::NotConnected`] if there is no such
+    /// connection.
+    pub fn send_to_key(&self, node: u64, key: KeyHash, parts: &[Bytes]) -> Result<(), SendError> {
+        let table = self.inner.table();
+        let mut open = table.links_to(node).filter(|link| link.class == Class::Peer && link.is_active());
+        let link = open.find(|link| link.session.key_hash() == key).ok_or(SendError::NotConnected)?;
+        link.outbox.push(parts)
     }
 
     /// Queues one frame for `node` on the bulk connection, a separate connection for large frames. The node must

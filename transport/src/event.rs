@@ -135,6 +135,12 @@ pub enum Event {
         /// The agents that refuse the certificate.
         by: Vec<AgentName>,
     },
+    /// A peer has presented a new certificate on an open connection, so [`peer_key`](crate::Endpoint::peer_key) may
+    /// have changed.
+    PeerRenewed {
+        /// The peer's node id.
+        node: u64,
+    },
 }
 
 /// Maximum number of new client streams queued for the caller. Further streams wait in quinn.

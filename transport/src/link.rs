@@ -24,6 +24,7 @@ pub(crate) async fn drive(inner: Arc<Inner>, link: Arc<Link>, send: SendStream, 
     let writer = tokio::spawn(write(link.clone(), send));
     let side = tokio::spawn(side_streams(inner.clone(), link.clone()));
     let datagrams = tokio::spawn(datagrams(inner.clone(), link.clone()));
+    let renewals = tokio::spawn(report_renewals(inner.clone(), link.clone()));
     let refused = tokio::select! {
         biased;
         refused = read(&inner, &link, recv) => refused,
@@ -42,7 +43,7 @@ pub(crate) async fn drive(inner: Arc<Inner>, link: Arc<Link>, send: SendStream, 
         (None, error) => Reason::of(&error),
     };
     link.outbox.close();
-    for task in [writer, side, datagrams] {
+    for task in [writer, side, datagrams, renewals] {
         task.abort();
     }
     inner.unregister(&link, reason).await;
@@ -79,6 +80,16 @@ async fn read(inner: &Inner, link: &Link, mut recv: FrameReader) -> Option<Refus
             }
             Err(error) => return error.close_reason(),
         }
+    }
+}
+
+async fn report_renewals(inner: Arc<Inner>, link: Arc<Link>) {
+    if link.class == Class::Bulk {
+        return;
+    }
+    loop {
+        link.session.peer_replaced().await;
+        inner.events.send(Event::PeerRenewed { node: link.info.node }, None, || link.is_active()).await;
     }
 }
 

@@ -9,7 +9,7 @@ use quinn::{Connection, ConnectionError};
 use quorate_certs::{AgentName, CertsError, Date, Identity, KeyHash, Peer, Policy, Principal, Tls};
 use rustls::AlertDescription;
 use rustls_pki_types::CertificateDer;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
@@ -41,6 +41,7 @@ pub(crate) struct Session {
     pub(crate) sessions: Arc<Sessions>,
     /// The newest certificate that the peer has presented.
     peer: Mutex<Peer>,
+    peer_replaced: Notify,
     rejection: OnceLock<Refused>,
     /// A task that holds the connection, and must therefore end with the session.
     task: OnceLock<AbortHandle>,
@@ -105,6 +106,7 @@ impl Sessions {
             local_fingerprint: credentials.fingerprint,
             sessions: self.clone(),
             peer: Mutex::new(peer),
+            peer_replaced: Notify::new(),
             rejection: OnceLock::new(),
             task: OnceLock::new(),
         });
@@ -136,6 +138,12 @@ impl Session {
         *lock(&self.peer) = peer;
         // As in `register`, the policy may have changed since the verification.
         let _ = self.recheck(&self.sessions.credentials().tls);
+        self.peer_replaced.notify_one();
+    }
+
+    /// Waits until the peer's certificate has been replaced since this method last returned. For one task only.
+    pub(crate) async fn peer_replaced(&self) {
+        self.peer_replaced.notified().await;
     }
 
     /// Aborts `task` when this session is dropped. A session has at most one task.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_certs::{Identity, KeyHash, KeyStatus, Policy, Principal, Refusal, Tls};
 use quorate_transport::rpc::{RpcClient, RpcError};
-use quorate_transport::{Code, DialError, Endpoint, Event, Limits, Reason};
+use quorate_transport::{Code, DialError, Endpoint, Event, Limits, Reason, SendError};
 
 use crate::common::{Agent, TEST_TIMEOUT, TestPki, with_timeout};
 use crate::honest_pair::HonestPair;
@@ -177,4 +177,24 @@ async fn certificate_update_of_other_agent_or_direction_is_ignored() {
             agent.next_frame().await;
         }
     }
+}
+
+#[tokio::test]
+async fn frame_for_a_key_is_sent_only_while_the_peer_has_proved_that_key() {
+    let mut cluster = OwnCluster::new();
+    let (old, new) = (cluster.agent("peer"), cluster.agent("peer"));
+    let (mut sender, mut peer) = (cluster.start_new("sender"), cluster.start(&old));
+    let (endpoint, node) = (sender.endpoint.clone(), peer.node);
+    let send = |to: &Identity, text: &'static str| endpoint.send_to_key(node, to.key_hash(), &[text.into()]);
+    assert_eq!(endpoint.peer_key(node), None);
+    with_timeout(endpoint.dial(peer.addr, None)).await.unwrap();
+    assert_eq!(endpoint.peer_key(node), Some(old.key_hash()));
+    assert_eq!((send(&new, "early"), send(&old, "first")), (Err(SendError::NotConnected), Ok(())));
+    assert_eq!(peer.next_frame().await.1, "first");
+
+    peer.endpoint.set_identity(&new).unwrap();
+    sender.wait_for_event(|event| matches!(event, Event::PeerRenewed { node: it } if it == node).then_some(())).await;
+    assert_eq!(endpoint.peer_key(node), Some(new.key_hash()));
+    assert_eq!((send(&old, "late"), send(&new, "second")), (Err(SendError::NotConnected), Ok(())));
+    assert_eq!(peer.next_frame().await.1, "second");
 }
