@@ -69,6 +69,8 @@
 //! endpoint.trouble(node) -> Option<DialError> why a node passed to `keep` is unreachable
 //! endpoint.disconnect(node, &Refused)         close all connections to a node
 //! endpoint.send(node, Bytes), send_parts(node, &[Bytes]) -> Result<(), SendError>     never blocks
+//! endpoint.peer_key(node) -> Option<KeyHash>  the key of the certificate that the peer has proved
+//! endpoint.send_to_key(node, KeyHash, &[Bytes]) -> Result<(), SendError>              only to that key
 //! endpoint.send_bulk(node, &[Bytes]) -> Result<(), SendError>           never blocks; dials on first use
 //! endpoint.send_bulk_wait(node, &[Bytes]).await -> Result<(), SendError>              connects, waits for capacity
 //! endpoint.datagram(node, Bytes) -> Result<(), SendError>

@@ -6,6 +6,7 @@ use super::known::KnownPeer;
 use super::message::{LeaderResponse, PeerMessage};
 use super::shard_io::{ShardInput, ShardOutput};
 use super::signing_io::{SigningInput, SigningKey};
+use crate::access::CredentialId;
 use crate::api::{
     Append, AppendOptions, Appended, ConsumerInfo, Failure, OpenProducerResponse, Overview, RequestKind, ResponseKind,
     Transferred,
@@ -674,6 +675,16 @@ pub enum Output {
     /// Durably replace the stored signing keys, and respond with `SigningInput::Saved`. At most one is in flight.
     #[doc(hidden)]
     SaveSigningKeys(Vec<SigningKey>),
+    /// Send a message over a connection on which the peer has proved `key`. Drop it if there is none.
+    #[doc(hidden)]
+    SendSecret {
+        /// The recipient's node id.
+        node: u64,
+        /// The key of the recipient's certificate.
+        key: CredentialId,
+        /// The message, which contains a signing key.
+        message: PeerMessage,
+    },
 }
 
 /// The position at which a log restarts after it is reset.

@@ -187,6 +187,7 @@ impl Node {
             SigningInput::Saved(result) => {
                 self.access.signing_keys_saved(&self.host, &mut self.replica.cx, now, result)
             }
+            SigningInput::PeerKey { node, key } => self.host.peers.set_key(node, key),
             SigningInput::Enrol { id, deadline, call } => {
                 self.route_to_leader(now, Requester::Operator(id), deadline, LeaderRequest::Enrol(Box::new(call)));
             }

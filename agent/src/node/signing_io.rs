@@ -80,6 +80,14 @@ pub enum SigningInput {
     Start(Box<SigningBoot>),
     /// The result of an `Output::SaveSigningKeys`.
     Saved(Result<(), String>),
+    /// The key of the certificate that a peer has proved. It precedes `Input::PeerUp`, and is repeated when it may have
+    /// changed.
+    PeerKey {
+        /// The peer's node id.
+        node: u64,
+        /// The hash of the key.
+        key: CredentialId,
+    },
     /// A request for a certificate. It is answered like a client's request, by a `Reply::Machine` with a `Certified`.
     Enrol {
         /// The id of the request.

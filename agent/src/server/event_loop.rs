@@ -14,6 +14,7 @@ use super::rpc::diagnostics::facts::{self, DiagnosticsRecorder};
 use super::rpc::diagnostics::path_probe::{self, PathProber};
 use super::rpc::quic;
 use super::shards::{Shards, StoppedShards, StorageEvent};
+use crate::access::CredentialId;
 use crate::api::{Failure, Member, Overview, ResponseKind, Status};
 use crate::diagnostics::ClusterDiagnostics;
 use crate::events::Event;
@@ -280,12 +281,19 @@ impl EventLoop {
 
     fn handle_transport_event(&mut self, event: Heard) -> Option<LoopExit> {
         match event {
-            Heard::PeerUp(info) => self.input(Input::PeerUp(network::peer(&info))),
+            Heard::PeerUp(info) => {
+                self.update_peer_key(info.node);
+                self.input(Input::PeerUp(network::peer(&info)));
+            }
+            Heard::PeerRenewed { node } => self.update_peer_key(node),
             Heard::PeerDown { node, reason } => {
                 tracing::debug!("connection to node {node:016x} ended: {reason}");
                 self.input(Input::PeerDown { node });
             }
-            Heard::FramesLost { node, .. } => self.input(Input::FramesLost { node }),
+            Heard::FramesLost { node, .. } => {
+                self.update_peer_key(node);
+                self.input(Input::FramesLost { node });
+            }
             Heard::PeerFrame { node, bytes } | Heard::BulkFrame { node, bytes } => {
                 self.input(network::frame(node, bytes));
             }
@@ -313,6 +321,12 @@ impl EventLoop {
             _ => {}
         }
         None
+    }
+
+    fn update_peer_key(&mut self, node: u64) {
+        if let Some(key) = self.endpoint.peer_key(node) {
+            self.input(Input::Signing(SigningInput::PeerKey { node, key: CredentialId(key.to_bytes()) }));
+        }
     }
 
     /// Passes a request to join or to renew to the node. Its sender has proven `key`.
@@ -366,6 +380,7 @@ impl EventLoop {
                     let _ = self.inputs.send(input);
                 }
             }
+            Output::SendSecret { node, key, message } => network::send_secret(&self.endpoint, node, key, &message),
             Output::Datagram { node, bytes, .. } => {
                 if let Err(error) = self.endpoint.datagram(node, bytes.into()) {
                     tracing::trace!("gossip to node {node:016x} dropped: {error}");

@@ -2,11 +2,13 @@
 
 use super::error::Error;
 use super::rpc::diagnostics::facts::{self, DiagnosticsRecorder};
+use crate::access::CredentialId;
 use crate::config::addresses;
 use crate::diagnostics::ConnectFailure;
 use crate::node::{Caller, Class, Gate as NodeGate, Input, Offence, Peer, PeerMessage, Published, level};
 use crate::wire::peer::{decode_peer, encode_peer};
 use bytes::Bytes;
+use quorate_certs::KeyHash;
 use quorate_transport::{BindError, Code, DialError, Endpoint, Gate, PeerHello, PeerInfo, Refused};
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -137,6 +139,13 @@ pub(super) fn send(endpoint: &Endpoint, node: u64, class: Class, message: &PeerM
     tracing::debug!("message to node {node:016x} dropped: {error}");
     let refusal = never_sent_response(message).map(|message| Input::Peer { node, message });
     refusal.or_else(|| Input::for_dropped_entries(node, class, message))
+}
+
+/// Sends a message only if the peer has proved `key`. The node repeats it if necessary.
+pub(super) fn send_secret(endpoint: &Endpoint, node: u64, key: CredentialId, message: &PeerMessage) {
+    if let Err(error) = endpoint.send_to_key(node, KeyHash::from_bytes(key.0), &encode_peer(message)) {
+        tracing::debug!("message to the key {key} of node {node:016x} dropped: {error}");
+    }
 }
 
 /// Returns the response which reports that `message` was never sent, if it is a forwarded write.

@@ -230,6 +230,7 @@ impl World {
         let identity = &mut self.machines[agent].identity;
         (identity.pending, identity.renew_at_us) = (None, self.at + ttl_us * self.streams.access.between(45, 55) / 100);
         if identity.certified.replace((key, generation)).is_some() {
+            self.present_certificate(agent);
             return self.counters.count("agents renewed");
         }
         self.counters.count("agents joined");

@@ -8,7 +8,7 @@ use super::machine::PersistentPeer;
 use super::network::LinkEnd;
 use super::plan::{MS, SECOND, letter};
 use super::world::World;
-use crate::node::{Caller, Denied, Input, Peer};
+use crate::node::{Caller, Denied, Input, Peer, SigningInput};
 use quorate_raft::NodeId;
 use std::net::SocketAddr;
 
@@ -433,7 +433,25 @@ impl World {
         };
         if self.is_alive(mine.machine, mine.run_id) {
             self.log(format_args!("{} is connected with {}", letter(mine.machine), letter(other.machine)));
+            self.notify_peer_key(mine, other);
             self.feed(mine.machine, Input::PeerUp(peer));
+        }
+    }
+
+    fn notify_peer_key(&mut self, mine: &LinkEnd, other: &LinkEnd) {
+        let Some((key, _)) = self.machines[other.machine].identity.certified else { return };
+        if self.is_alive(mine.machine, mine.run_id) && self.is_alive(other.machine, other.run_id) {
+            self.feed(mine.machine, Input::Signing(SigningInput::PeerKey { node: other.node, key }));
+        }
+    }
+
+    /// Presents the renewed certificate of `machine` on its open connections.
+    pub(super) fn present_certificate(&mut self, machine: usize) {
+        let ends = self.network.links.values().flat_map(|l| [(&l.ends[0], &l.ends[1]), (&l.ends[1], &l.ends[0])]);
+        let open = ends.filter(|(mine, other)| mine.up && other.machine == machine);
+        let open: Vec<_> = open.map(|(mine, other)| (mine.clone(), other.clone())).collect();
+        for (mine, other) in open {
+            self.notify_peer_key(&mine, &other);
         }
     }
 

@@ -36,6 +36,13 @@ impl World {
             Output::SaveSigningKeys(keys) => self.save_later(machine, ProcessEvent::SaveSigningKeys(keys)),
             Output::Pledge { change, record } => self.queue_bootstrap_vote(machine, change, &record),
             Output::Send { node, class, message } => self.send(machine, run_id, node, class, &message),
+            Output::SendSecret { node, key, message } => {
+                let route = self.network.route(machine, run_id, node);
+                let peer = route.map(|(link, to)| &self.machines[self.network.links[&link].ends[to].machine]);
+                if peer.is_some_and(|peer| peer.identity.certified.is_some_and(|(proved, _)| proved == key)) {
+                    self.send(machine, run_id, node, Class::Peer, &message);
+                }
+            }
             Output::Datagram { node, bytes, .. } => self.datagram(machine, run_id, node, bytes),
             Output::Exchange { node, bytes, .. } => {
                 let Some((link, to)) = self.network.route(machine, run_id, node) else { return };

@@ -11,6 +11,7 @@ use quorate::wire::enrol::{EnrolRequest, Enrolled, decode_response, encode_reque
 use quorate_certs::{Identity, Issued, Joiner, KeyHash, OwnAuthority, PrivateKey, Subject, Validity};
 use std::fs;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -305,15 +306,30 @@ fn rotation_needs_a_majority_and_survives_a_killed_leader_under_load() {
 }
 
 #[test]
-fn voter_whose_key_is_not_listed_gets_no_signing_key() {
+fn certificate_made_with_a_stolen_signing_key_gets_no_signing_key() {
     let mut cluster = OwnCluster::of(2);
     let stolen = OwnAuthority::new(signing_keys(&cluster, "n1").remove(0), &authority(&cluster).certificate).unwrap();
-    let (key, certs) = (new_key(), cluster.path("unlisted"));
-    let principal = Subject::agent(stolen.cluster(), name_of("unlisted")).into();
-    let certificate = stolen.sign(key.public(), &principal, Validity::default()).unwrap();
-    Issued::from_parts(&key, &[certificate], stolen.certificate()).save(&certs).unwrap();
-    let args = ["--certs", certs.to_str().unwrap(), "--join", &cluster.addrs()];
-    cluster.launch("unlisted", |cluster| cluster.agent("unlisted", &args)).unwrap();
+    let forge = |name: &str, certs: &Path| {
+        let (key, principal) = (new_key(), Subject::agent(stolen.cluster(), name_of(name)).into());
+        let certificate = stolen.sign(key.public(), &principal, Validity::default()).unwrap();
+        Issued::from_parts(&key, &[certificate], stolen.certificate()).save(certs).unwrap();
+    };
+    let launch_forged = |cluster: &mut OwnCluster, name: &str| {
+        let certs = cluster.path(&format!("forged-{name}"));
+        forge(name, &certs);
+        let args = ["--certs", certs.to_str().unwrap(), "--join", &cluster.addrs()];
+        cluster.launch(name, |cluster| cluster.agent(name, &args)).unwrap();
+    };
+
+    // A new node cannot take a name for which another key is listed.
+    let token = joiner(&cluster.token(JoinTokenOptions::agent()));
+    enrol(&cluster, "n1", &token, frame(&new_key(), Some("absent"))).unwrap();
+    launch_forged(&mut cluster, "absent");
+    cluster.wait_log("n1", &["agent absent", "is not admitted", "has issued another key"]);
+    cluster.kill("absent");
+
+    // A voter whose name has no listed key is no holder.
+    launch_forged(&mut cluster, "unlisted");
     cluster.wait_group(3, 0);
     wait_for_signing_key(&cluster, &["n1", "n2"]);
     assert_eq!(authority(&cluster).holders, ["n1", "n2"]);
@@ -321,6 +337,29 @@ fn voter_whose_key_is_not_listed_gets_no_signing_key() {
     wait_for_signing_key(&cluster, &["n1", "n2"]);
     assert_eq!(authority(&cluster).holders, ["n1", "n2"]);
     assert!(signing_keys(&cluster, "unlisted").is_empty());
+}
+
+#[test]
+fn holder_that_connects_with_an_unlisted_key_gets_no_signing_key() {
+    let mut cluster = OwnCluster::of(3);
+    wait_for_signing_key(&cluster, &["n1", "n2", "n3"]);
+    let stolen = OwnAuthority::new(signing_keys(&cluster, "n3").remove(0), &authority(&cluster).certificate).unwrap();
+    cluster.stop("n3");
+    let (key, principal) = (new_key(), Subject::agent(stolen.cluster(), name_of("n3")).into());
+    let certificate = stolen.sign(key.public(), &principal, Validity::default()).unwrap();
+    fs::remove_dir_all(cluster.identity_dir("n3")).unwrap();
+    Issued::from_parts(&key, &[certificate], stolen.certificate()).save(&cluster.identity_dir("n3")).unwrap();
+    fs::remove_file(cluster.data("n3").join("ca.key")).unwrap();
+
+    // It has the name and the node id of a holder, and asks for the key as soon as it has joined.
+    cluster.restart("n3", &[]);
+    cluster.wait_group(3, 0);
+    let client = cluster.pinned("n3");
+    wait_until("n3 forwards an append", || cluster.block_on(client.append_once("id", &[Record::of("value")])).ok());
+    cluster.rotate();
+    wait_for_signing_key(&cluster, &["n1", "n2"]);
+    assert_eq!(authority(&cluster).holders, ["n1", "n2"]);
+    assert!(signing_keys(&cluster, "n3").is_empty());
 }
 
 #[test]

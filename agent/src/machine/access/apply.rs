@@ -46,7 +46,8 @@ impl AccessTable {
         }
     }
 
-    /// Binds the keys of the agent `name` to the node that has registered under that name.
+    /// Binds the keys of the agent `name` to the node that has registered under that name. The leader has checked that
+    /// a new node proves one of them.
     fn apply_registration(&mut self, time: Wall, name: &str, node: u64) {
         let is_unbound = |key: &IssuedKey| key.node.is_none_or(|it| it != node && !self.head().departed.contains(&it));
         let ids = self.ids(|it| it.owner.is_agent() && it.owner.name == name && it.key().is_some_and(is_unbound));

@@ -63,6 +63,10 @@ fn rejection_reason(group: &Group<'_>, new: &Registration, log_id: Option<[u8; 1
     if log_id.is_some() {
         return Some("its data directory contains this log, but its name is not registered for this node".into());
     }
+    if has_unlisted_key(group, new) {
+        let advice = "wipe its data directory, and join with a new token";
+        return Some(format!("the cluster has issued another key for this name; {advice}"));
+    }
     let holder = group.state.registry.holder(&new.name).filter(|h| h.node != new.node)?.node;
     if holder == group.host.me.get() || group.is_alive(holder) || group.host.peers.is_up(holder) {
         return Some(format!("the name belongs to node {holder:016x}, which is alive"));
@@ -74,6 +78,14 @@ fn rejection_reason(group: &Group<'_>, new: &Registration, log_id: Option<[u8; 1
             "the name belongs to node {holder:016x}, which has been silent for {silent} s and keeps it for {hold} s"
         )
     })
+}
+
+/// Returns whether the cluster's own authority has issued keys for the name, and the agent has proved none of them. Its
+/// registration would displace their owner, and bind them to the wrong node.
+fn has_unlisted_key(group: &Group<'_>, new: &Registration) -> bool {
+    let table = &group.state.access;
+    let proved = group.host.peers.key(new.node).and_then(|key| table.credential(&key));
+    !proved.is_some_and(|it| it.is_agent_key() && it.owner.name == new.name) && table.has_agent_key(&new.name)
 }
 
 /// Records and logs the rejected agents. If `is_complete`, `refused` is the full set, and older rejections are cleared.

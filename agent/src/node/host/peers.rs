@@ -1,6 +1,7 @@
 //! The connected agents with their authenticated identities. For each disconnected agent, the time at which it was last
 //! connected.
 
+use crate::access::CredentialId;
 use crate::node::io::Peer;
 use quorate_raft::Mono;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +14,8 @@ const REMEMBER_FOR: Duration = Duration::from_secs(86_400);
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     up: BTreeMap<u64, Peer>,
+    /// The keys of the certificates that the connected agents have proved.
+    keys: BTreeMap<u64, CredentialId>,
     last_up: BTreeMap<u64, Mono>,
     /// Whether the cluster is too large for a full mesh, so that some pairs of agents are not connected.
     is_sparse: bool,
@@ -23,6 +26,14 @@ pub(crate) struct Peers {
 impl Peers {
     pub(crate) fn get(&self, node: u64) -> Option<&Peer> {
         self.up.get(&node)
+    }
+
+    pub(crate) fn key(&self, node: u64) -> Option<CredentialId> {
+        self.keys.get(&node).copied()
+    }
+
+    pub(crate) fn set_key(&mut self, node: u64, key: CredentialId) {
+        self.keys.insert(node, key);
     }
 
     pub(crate) fn is_up(&self, node: u64) -> bool {
@@ -49,6 +60,7 @@ impl Peers {
     /// Records that the last connection to `node` has closed. Returns whether it was connected.
     pub(crate) fn remove(&mut self, node: u64, now: Mono) -> bool {
         self.bootstrapping.remove(&node);
+        self.keys.remove(&node);
         let was_up = self.up.remove(&node).is_some();
         if was_up {
             self.last_up.insert(node, now);

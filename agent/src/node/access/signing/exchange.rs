@@ -1,12 +1,13 @@
 //! How an agent obtains, gives and deletes signing keys. It decides from its own copy of the access table.
 
 use super::keyring::{Keyring, send};
+use super::recipient::Recipient;
 use crate::machine::access::{AccessTable, Authority};
 use crate::node::host::Host;
 use crate::node::io::Level;
 use crate::node::replica::context::Context;
 use crate::node::signing_io::{KeyMessage, Signer, SigningKey};
-use quorate_raft::Mono;
+use quorate_raft::{Mono, Now};
 use std::time::Duration;
 
 /// The interval between requests for a missing key. A holder ignores them until its own table names the requester.
@@ -42,6 +43,7 @@ impl Exchange {
         &mut self,
         host: &Host,
         cx: &mut Context,
+        now: Now,
         (keyring, signer): (&mut Keyring, &dyn Signer),
         table: &AccessTable,
         (node, message): (u64, KeyMessage),
@@ -55,9 +57,11 @@ impl Exchange {
                     fetch(host, cx, table, open);
                 }
             }
-            KeyMessage::Fetch(key) if key == open.key && may_fetch(host, table, node) => {
-                if let Some(secret) = keyring.secret_of(open) {
-                    send(cx, node, KeyMessage::Key(secret.clone()));
+            KeyMessage::Fetch(key) if key == open.key => {
+                let holder = Recipient::of(host, table, now, node)
+                    .filter(|recipient| table.head().holders.get(&node) == Some(&recipient.name));
+                if let Some((holder, secret)) = holder.zip(keyring.secret_of(open)) {
+                    holder.send(cx, KeyMessage::Key(secret.clone()));
                 }
             }
             KeyMessage::Key(secret) if lacks_key(host, keyring, table, open) => {
@@ -93,12 +97,6 @@ fn is_voter(host: &Host, cx: &Context) -> bool {
 /// Returns whether this agent is a holder without the key.
 fn lacks_key(host: &Host, keyring: &Keyring, table: &AccessTable, open: &Authority) -> bool {
     table.head().holders.contains_key(&host.me.get()) && keyring.secret_of(open).is_none()
-}
-
-fn may_fetch(host: &Host, table: &AccessTable, node: u64) -> bool {
-    host.peers.get(node).is_some_and(|peer| {
-        table.head().holders.get(&node) == Some(&peer.name) && table.is_listed_agent(node, &peer.name)
-    })
 }
 
 fn fetch(host: &Host, cx: &mut Context, table: &AccessTable, open: &Authority) {

@@ -2,6 +2,7 @@
 //! theirs.
 
 use super::keyring::{Keyring, send};
+use super::recipient::Recipient;
 use crate::access::CredentialId;
 use crate::machine::access::{AccessChange, AccessCommand, Authority};
 use crate::node::access::verdict::change;
@@ -144,18 +145,20 @@ fn wanted_holders(group: &Group<'_>) -> BTreeSet<u64> {
     wanted
 }
 
-/// Returns the name of `node` if it may have a signing key: it is this agent or connected, and has a listed key.
-pub(super) fn eligible_name<'a>(group: &Group<'a>, node: u64) -> Option<&'a str> {
-    let host = group.host;
-    let name = if node == host.me.get() { &host.options.name } else { &host.peers.get(node)?.name };
-    group.state.access.is_listed_agent(node, name).then_some(name.as_str())
+/// Returns the name of `node` if it may have a signing key: it is a [`Recipient`], or this agent with a listed key.
+pub(super) fn eligible_name(group: &Group<'_>, node: u64) -> Option<String> {
+    let (host, table) = (group.host, &group.state.access);
+    if node == host.me.get() {
+        return table.is_listed_agent(node, &host.options.name).then(|| host.options.name.clone());
+    }
+    Recipient::of(host, table, group.now, node).map(|recipient| recipient.name)
 }
 
 /// Returns the change that names the next holder, with a description for operators.
 pub(super) fn next_change(group: &Group<'_>) -> Option<(AccessChange, String)> {
     let holders = &group.state.access.head().holders;
     let mut unnamed = wanted_holders(group).into_iter().filter(|node| !holders.contains_key(node));
-    let (node, name) = unnamed.find_map(|node| Some((node, eligible_name(group, node)?.to_owned())))?;
+    let (node, name) = unnamed.find_map(|node| Some((node, eligible_name(group, node)?)))?;
     let why = format!("{} may fetch the signing key", group.name_of(node));
     Some((change(group, &group.host.options.name, AccessCommand::AddHolder { node, name }), why))
 }

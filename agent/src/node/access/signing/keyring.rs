@@ -104,7 +104,9 @@ impl Keyring {
     }
 }
 
+/// Sends a message that contains no key.
 pub(super) fn send(cx: &mut Context, node: u64, message: KeyMessage) {
+    assert!(!matches!(message, KeyMessage::Key(_) | KeyMessage::Offer { .. }), "a key is sent only to a recipient");
     cx.send(node, Class::Peer, PeerMessage::SigningKey(Box::new(message)));
 }
 

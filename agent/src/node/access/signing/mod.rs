@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `keyring` | every agent | the keys that this agent has, and their file |
 //! | `exchange` | every agent | fetching, giving, accepting and deleting keys |
+//! | `recipient` | every holder | which peers may be sent a key |
 //! | `holders` | the leader | naming holders, and tracking which have stored the key |
 //! | `rotation` | the leader | replacing the authority |
 //! | `enrolment` | the leader | requests to join or to renew |
@@ -12,6 +13,7 @@ mod enrolment;
 mod exchange;
 mod holders;
 mod keyring;
+mod recipient;
 mod rotation;
 
 use super::verdict::change;
@@ -78,7 +80,7 @@ impl Signing {
             }
             return;
         }
-        self.exchange.on_message(host, cx, (&mut self.keyring, &*self.signer), table, (node, message));
+        self.exchange.on_message(host, cx, now, (&mut self.keyring, &*self.signer), table, (node, message));
         self.keyring.save(cx, now.mono);
     }
 

@@ -6,7 +6,8 @@
 //! cannot know who has received that.
 
 use super::holders::{Holders, eligible_name};
-use super::keyring::{Keyring, send};
+use super::keyring::Keyring;
+use super::recipient::Recipient;
 use crate::access::CredentialId;
 use crate::machine::access::{AccessChange, AccessCommand, AccessTable, Authority};
 use crate::node::access::verdict::{change, unix_time};
@@ -79,13 +80,12 @@ impl Rotation {
         let names: Vec<_> = lacking.iter().map(|voter| group.name_of(*voter)).collect();
         self.obstacle = Some(format!("most voters to store the new signing key (not yet: {})", names.join(", ")));
         let others = lacking.into_iter().filter(|voter| *voter != host.me.get());
-        let eligible: Vec<_> = others.filter_map(|voter| Some((voter, eligible_name(&group, voter)?))).collect();
-        let eligible: Vec<_> = eligible.into_iter().map(|(voter, name)| (voter, name.to_owned())).collect();
-        for (voter, name) in eligible {
-            candidate.recipients.insert(voter, name);
+        for voter in others {
+            let Some(recipient) = Recipient::of(host, &cx.state.access, now, voter) else { continue };
+            candidate.recipients.insert(voter, recipient.name.clone());
             let (term, generation) = (cx.raft.term().0, candidate.authority.generation);
             let secret = candidate.secret.clone();
-            send(cx, voter, KeyMessage::Offer { term, attempt: self.attempts, generation, secret });
+            recipient.send(cx, KeyMessage::Offer { term, attempt: self.attempts, generation, secret });
         }
     }
 
