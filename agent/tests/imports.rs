@@ -13,7 +13,7 @@ use syn::visit::{self, Visit};
 const CRATES: [&str; 5] = ["agent", "certs", "membership", "raft", "transport"];
 
 /// The agent's top-level modules by layer, lowest first. A module may depend only on modules in lower layers.
-const LAYERS: [&[&str]; 12] = [
+const LAYERS: [&[&str]; 13] = [
     &[
         "codec",
         "duration",
@@ -33,11 +33,11 @@ const LAYERS: [&[&str]; 12] = [
         "api/append_options",
         "api/retention",
         "api/machine",
-        "access",
         "backup/format",
         "trust",
     ],
     &["record", "bootstrap", "api/events", "api/diagnostics", "api/streams", "api/kv", "api/pins", "api/topics"],
+    &["access"],
     &["api", "config", "machine"],
     &["checkpoint", "descriptor", "diagnosis", "api/offsets"],
     &["node"],
