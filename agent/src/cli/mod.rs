@@ -92,7 +92,7 @@ mod view;
 mod watch;
 
 use crate::config::paths;
-use crate::config::token::resembles_token;
+use crate::config::token::{resembles_token, without_tokens};
 use crate::limits::printable;
 use clap::error::ContextValue;
 use clap::parser::ValueSource;
@@ -412,6 +412,10 @@ fn usage(args: &[OsString], error: clap::Error) -> ExitCode {
         let error = CliError::new(Exit::Usage, line, "see `quorate --help`");
         logging::finish(&ui, crate::config::LogFormat::Json, Err(error))
             .map_or_else(|error| ui.fail(&error), |()| ExitCode::SUCCESS)
+    } else if resembles_token(&error.to_string()) {
+        // The message of a value parser is not part of the context that `printable_usage` rewrites.
+        let _ = std::io::Write::write_all(&mut std::io::stderr(), without_tokens(error.to_string()).as_bytes());
+        Exit::Usage.into()
     } else {
         let _ = error.print();
         Exit::Usage.into()

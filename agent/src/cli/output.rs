@@ -4,6 +4,7 @@
 //! Text from remote machines never reaches a terminal unescaped.
 
 use super::hints;
+use crate::config::token::without_tokens;
 use crate::limits::{is_printable, printable};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::{Deserialize, Serialize};
@@ -134,7 +135,8 @@ pub(crate) struct CliError {
 impl CliError {
     /// Creates an error for a command that changed nothing.
     pub(crate) fn new(exit: Exit, message: impl Into<String>, hint: impl Into<String>) -> Self {
-        let (message, hint) = (message.into(), hint.into());
+        // Errors quote arguments, and a token may have been given in place of one.
+        let (message, hint) = (without_tokens(message.into()), without_tokens(hint.into()));
         Self {
             exit,
             message,
