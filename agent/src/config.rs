@@ -7,6 +7,7 @@ pub(crate) mod addresses;
 mod bounds;
 mod file;
 mod handlers;
+pub(crate) mod issued;
 mod options;
 pub(crate) mod paths;
 mod services;

@@ -162,6 +162,8 @@ pub struct AuthorityInfo {
     pub holders: Vec<String>,
     /// The holders that are no longer members.
     pub departed_holders: Vec<String>,
+    /// Whether the previous generation has signed this one. If not, clients with an older `ca.pem` must log in again.
+    pub is_linked: bool,
 }
 
 /// The result of a revocation.

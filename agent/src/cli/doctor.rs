@@ -9,9 +9,10 @@ use super::shard_health::{self, ShardCounts};
 use super::{Global, consumer_gaps, pin_problems};
 use crate::client::ClientError;
 use crate::config::addresses::Addresses;
+use crate::config::issued::is_issued_by_cluster;
 use crate::descriptor::{self, Descriptor};
 use crate::diagnosis::shards::ShardCase;
-use crate::diagnosis::{self, Case, Cause, Diagnosis, Finding, Severity};
+use crate::diagnosis::{self, AuthorityKind, Case, Cause, Diagnosis, Finding, LocalFacts, Severity};
 use crate::diagnostics::{ClusterDiagnostics, ConnectFailure, PeerDiagnostics};
 use crate::limits::printable;
 use crate::server::offline::inspect::{InspectOptions, inspect, inspect_shards};
@@ -104,7 +105,7 @@ pub(crate) async fn run(global: &Global, args: &DoctorArgs, ui: &Ui) -> Result<(
                 return Err(CliError::new(Exit::Unreachable, what, "wait longer with --timeout"));
             }
         };
-    let mut diagnosis = diagnosis::diagnose(&case);
+    let mut diagnosis = diagnosis::diagnose_under(&case, authority_kind(&case));
     shards.add_to(&mut diagnosis);
     let counts = ShardCounts::of(&shards, diagnosis.agent.as_deref().unwrap_or_default());
     diagnosis.headline.extend(counts.map(|counts| format!("shards    {counts}")));
@@ -171,7 +172,7 @@ async fn collect_diagnostics(global: &Global, args: &DoctorArgs, ui: &Ui) -> Res
         let local = local_agent(global);
         match request_diagnostics(global, ui).await {
             Ok((picture, listed)) => (case.picture, shards) = (Some(picture), listed),
-            Err(error) if error.exit == Exit::NotAuthorised && has_team(global) => return Err(error),
+            Err(error) if error.exit == Exit::NotAuthorised && is_client_at_fault(global) => return Err(error),
             Err(error) => {
                 // Inspect the local agent's files. They may explain why the agent does not respond, or why its
                 // certificate is rejected.
@@ -202,10 +203,25 @@ async fn collect_diagnostics(global: &Global, args: &DoctorArgs, ui: &Ui) -> Res
     Ok(Collected { case, shards, stored })
 }
 
-/// Returns whether `--certs` has the identity of a team's member, whom even a healthy agent refuses its diagnostics.
-fn has_team(global: &Global) -> bool {
-    let identity = global.certs.as_deref().and_then(|dir| Identity::load(dir).ok());
-    identity.is_some_and(|identity| identity.principal().team().is_some())
+/// Returns whether a refusal of `--certs` says nothing about the agent. A healthy agent refuses a team's member its
+/// diagnostics, and a certificate from `login` may have expired or been revoked.
+fn is_client_at_fault(global: &Global) -> bool {
+    let Some(dir) = &global.certs else { return false };
+    (is_issued_by_cluster(dir) && !find::is_agent_dir(dir))
+        || Identity::load(dir).is_ok_and(|identity| identity.principal().team().is_some())
+}
+
+/// Infers the kind of authority from the certificate of this command or of the inspected directory.
+fn authority_kind(case: &Case) -> AuthorityKind {
+    let is_own = |local: &LocalFacts| match &local.certificate {
+        Some(certificate) => is_issued_by_cluster(Path::new(&certificate.dir)),
+        None => is_issued_by_cluster(&Path::new(&local.data).join(crate::server::dev::IDENTITY_DIR)),
+    };
+    if super::renewal::is_active() || case.local.as_ref().is_some_and(is_own) {
+        AuthorityKind::Own
+    } else {
+        AuthorityKind::Outside
+    }
 }
 
 /// Returns the published details (name, address and directories) of the local agent that this command is aimed at.

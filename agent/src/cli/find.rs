@@ -10,6 +10,7 @@ use crate::api::Conflict;
 use crate::api::{Code, Effect, Failure};
 use crate::client::{Client, ClientError, ConnectOptions};
 use crate::config::addresses;
+use crate::config::issued;
 use crate::config::{is_loopback, reject_wrong_certs_path};
 use crate::descriptor::{self, Descriptor};
 use crate::limits::printable;
@@ -236,17 +237,6 @@ fn choices(agents: &[Descriptor]) -> String {
 /// Converts a certificate error into a CLI error. Invalid files are a configuration error. A wrong validity period or
 /// authority is an authorization error.
 pub(crate) fn identity_error(error: &CertsError) -> CliError {
-    if let CertsError::Expired { path, .. } = error
-        && let Some(expired) = path.parent().and_then(|dir| Identity::load_for_renewal(dir).ok())
-        && expired.renews_at().is_some()
-    {
-        let ([what, _], is_agent) = (error.what_and_next(), expired.principal().is_agent());
-        let next = match is_agent {
-            true => "its agent renews it once it reaches a leader; see the agent's log",
-            false => "run `quorate login` with a new token",
-        };
-        return CliError::new(Exit::NotAuthorised, what, next);
-    }
     let exit = match error {
         CertsError::Expired { .. }
         | CertsError::AuthorityExpired { .. }
@@ -255,7 +245,22 @@ pub(crate) fn identity_error(error: &CertsError) -> CliError {
         CertsError::Exists(_) | CertsError::TeamDirectory(_) => Exit::Refused,
         _ => Exit::Config,
     };
-    CliError::from_parts(exit, error.what_and_next())
+    let [what, next] = error.what_and_next();
+    let next = match issued::dir_to_enrol(error) {
+        None => &next,
+        Some(dir) if is_agent_dir(dir) => "its agent replaces the certificate, or logs why it cannot",
+        Some(dir) if !dir.join("cert.pem").exists() => "`quorate login` has not completed: repeat it",
+        Some(_) => "run `quorate login` with a new token",
+    };
+    CliError::new(exit, what, next)
+}
+
+/// Returns whether `dir` holds the identity of an agent. If its certificate is unreadable, its name decides.
+pub(super) fn is_agent_dir(dir: &Path) -> bool {
+    match quorate_certs::inspect(&dir.join("cert.pem")) {
+        Ok(found) => found.kind == quorate_certs::Kind::Agent,
+        Err(_) => dir.ends_with(crate::server::dev::IDENTITY_DIR),
+    }
 }
 
 /// Converts a client error into a CLI error with an exit code and a hint. `writes` is whether the command changes
@@ -264,6 +269,9 @@ pub(crate) fn error(error: ClientError, writes: bool) -> CliError {
     let plain = |exit, hint: &str| CliError::new(exit, error.what(), hint);
     let cli_error = match &error {
         ClientError::Unreachable { .. } => plain(Exit::Unreachable, "check the address, and that the agent runs"),
+        ClientError::NotAuthorised { .. } if renewal::is_active() => {
+            plain(Exit::NotAuthorised, "check the address and the clock, or run `quorate login` with a new token")
+        }
         ClientError::NotAuthorised { .. } => {
             plain(Exit::NotAuthorised, "use a certificate of this cluster with a role that allows it")
         }
@@ -330,7 +338,14 @@ fn failure_error(failure: &Failure) -> CliError {
         Code::Corrupt => Exit::Corrupt,
         Code::Late => Exit::WaitTimeout,
     };
-    let error = CliError::new(exit, failure.what.clone(), failure.hint.clone());
+    // An agent names the offline command for a missing role, which cannot sign for the cluster's own authority.
+    let hint = match failure.hint.strip_prefix("issue a certificate with `quorate certs issue ") {
+        Some(arguments) if renewal::is_active() => {
+            format!("log in with a token from `quorate token create {arguments}")
+        }
+        _ => failure.hint.clone(),
+    };
+    let error = CliError::new(exit, failure.what.clone(), hint);
     if failure.code == Code::NoSpace { error.specific_code("no_space") } else { error }
 }
 

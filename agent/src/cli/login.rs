@@ -5,8 +5,8 @@ use super::find;
 use super::output::{self, CliError, Exit, Outcome, Ui};
 use crate::client::ClientError;
 use crate::client::enrol::{EnrolError, Enrolment};
-use crate::config::reject_wrong_certs_path;
 use crate::config::token::{TOKEN_VARIABLE, TokenSource};
+use crate::config::{issued, reject_wrong_certs_path};
 use crate::limits::printable;
 use clap::Args;
 use quorate_certs::{Identity, IdentityDir, JoinToken, Joiner};
@@ -67,16 +67,23 @@ async fn exchange(global: &Global, token: &JoinToken, certs: &Path) -> Result<Id
     refuse_other_files(&dir, certs)?;
     let joiner = Joiner::with_token(token).map_err(|error| find::identity_error(&error))?;
     let enrolment = Enrolment { dir: dir.into(), joiner, agent_name: None, addrs: &global.addrs() };
-    enrolment.join(global.timeout).await.map_err(login_error)
+    enrolment.join(global.timeout).await.map_err(|error| match (login_error(error), Identity::load(certs)) {
+        (error, Ok(present)) if error.exit == Exit::NotAuthorised => {
+            let (dir, name) = (certs.display(), present.principal().name());
+            CliError { hint: format!("{dir} keeps its certificate for {name}; to replace it, {}", error.hint), ..error }
+        }
+        (error, _) => error,
+    })
 }
 
 /// Fails if the login would replace files that no earlier login has written.
 fn refuse_other_files(dir: &IdentityDir, certs: &Path) -> Result<(), CliError> {
     let has = |name: &str| certs.join(name).symlink_metadata().is_ok();
     let why = if has("cert.pem") {
-        match Identity::load_for_renewal(certs).map_err(|error| find::identity_error(&error))? {
-            identity if identity.renews_at().is_none() => "a certificate of an outside authority",
-            identity if identity.principal().is_agent() => "the certificate of an agent",
+        match Identity::load_for_renewal(certs) {
+            Ok(identity) if identity.renews_at().is_none() => "a certificate of an outside authority",
+            Err(error) if issued::dir_to_enrol(&error).is_none() => return Err(find::identity_error(&error)),
+            _ if find::is_agent_dir(certs) => "the certificate of an agent",
             _ => return Ok(()),
         }
     } else if (has("key.pem") || has("ca.pem")) && !dir.has_pending_key() {

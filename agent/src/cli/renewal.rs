@@ -30,6 +30,11 @@ fn renewals() -> Vec<Arc<IdentityFiles>> {
     RENEWALS.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
+/// Returns whether this command uses a certificate of the cluster's own authority.
+pub(super) fn is_active() -> bool {
+    !renewals().is_empty()
+}
+
 /// Waits briefly for the renewals in progress.
 pub(super) async fn finish() {
     let deadline = tokio::time::Instant::now() + EXIT_DELAY_MAX;

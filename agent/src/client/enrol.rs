@@ -72,6 +72,12 @@ impl EnrolError {
             Self::Handshake { agent, why: Refusal::Revoked, .. } => {
                 (format!("the agent at {agent} refuses the token or key (it was revoked)"), new_token)
             }
+            Self::Handshake { agent, why: Refusal::NoJoining, .. } => (
+                format!(
+                    "the agent at {agent} issues no certificates (its cluster was not created with --init, or it has no access table yet)"
+                ),
+                "check the address, and that the cluster has a leader",
+            ),
             Self::Handshake { agent, why, .. } => {
                 (format!("the agent at {agent} refuses the request ({why})"), "check the address")
             }

@@ -313,6 +313,9 @@ pub(super) fn add_reported_problems(view: &CaseView<'_>, out: &mut Vec<Finding>)
                     .next("start a replica of that machine, or the program that owns the pin")
                     .next("if it is no longer needed: `quorate machine drop NAME` or `quorate log unpin NAME`"),
                 Cause::HolderDeparted => finding.next("replace the signing key: `quorate ca rotate`"),
+                Cause::SigningKeyMissing => finding
+                    .next("start an agent that has the key: `quorate ca show` lists them")
+                    .next("if the key is lost: `quorate ca rotate`, after which all clients must log in again"),
                 Cause::KeyReused => {
                     finding.next("revoke the name, and give each copy a new token: `quorate revoke NAME`")
                 }

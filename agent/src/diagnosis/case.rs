@@ -84,9 +84,19 @@ fn has_known_name(member: &MemberDiagnostics) -> bool {
     !member.name.is_empty() && member.name != format!("{:016x}", member.node)
 }
 
+/// Who issues the certificates of the diagnosed cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AuthorityKind {
+    /// The operator, or `--dev`.
+    Outside,
+    /// The cluster, whose agents renew their certificates automatically.
+    Own,
+}
+
 /// A `Case` indexed by agent and node id, through which the diagnosis rules look up diagnostics.
 pub(super) struct CaseView<'a> {
     pub(super) case: &'a Case,
+    pub(super) has_own_authority: bool,
     /// The diagnostics of the queried agent.
     pub(super) own: Option<&'a AgentDiagnostics>,
     /// The diagnostics of all other agents that responded.
@@ -97,7 +107,7 @@ pub(super) struct CaseView<'a> {
 }
 
 impl<'a> CaseView<'a> {
-    pub(super) fn of(case: &'a Case) -> Self {
+    pub(super) fn of(case: &'a Case, authority: AuthorityKind) -> Self {
         let own = case.picture.as_ref().map(|picture| &picture.own);
         let responses = || case.picture.iter().flat_map(|picture| &picture.others).chain(&case.probes);
         let mut others: Vec<&AgentDiagnostics> = Vec::new();
@@ -115,7 +125,7 @@ impl<'a> CaseView<'a> {
                 names.entry(member.node).or_insert_with(|| member.name.clone());
             }
         }
-        Self { case, own, others, silent, names }
+        Self { case, has_own_authority: authority == AuthorityKind::Own, own, others, silent, names }
     }
 
     /// Returns the diagnostics of all agents that responded, starting with the queried agent.

@@ -205,6 +205,8 @@ causes! {
     RenewalOverdue = 182, Warning, "the renewal of a certificate is overdue";
     /// An agent that received the signing key is no longer a member.
     HolderDeparted = 180, Warning, "a former member may still have the signing key";
+    /// The leader does not have the signing key of the cluster's own authority.
+    SigningKeyMissing = 185, Error, "the leader has no signing key";
     /// The agent reports a problem that has no dedicated code.
     Reported = 190, Warning, "an agent reports a problem";
 }

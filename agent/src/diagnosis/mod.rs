@@ -30,6 +30,7 @@ mod tests;
 mod trust;
 mod unfinished;
 
+pub(crate) use case::AuthorityKind;
 pub use case::{Case, LocalFacts, LocalTrouble};
 pub use cause::{Cause, Severity};
 pub use explain::{nearest, page};
@@ -40,7 +41,12 @@ use case::CaseView;
 /// Runs all rules on the collected diagnostics and returns the findings, root causes first.
 #[must_use]
 pub fn diagnose(case: &Case) -> Diagnosis {
-    let view = CaseView::of(case);
+    diagnose_under(case, AuthorityKind::Outside)
+}
+
+/// Like [`diagnose`], with the rules and remedies for certificates that apply under `authority`.
+pub(crate) fn diagnose_under(case: &Case, authority: AuthorityKind) -> Diagnosis {
+    let view = CaseView::of(case, authority);
     let mut found = Vec::new();
     local::check(&view, &mut found);
     trust::check(&view, &mut found);

@@ -36,6 +36,7 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
         if let Some(certificate) = &diagnostics.certificate {
             let at = diagnostics.clock.wall_us / 1_000_000;
             check_validity_period(
+                view,
                 &diagnostics.name,
                 Some(diagnostics.node),
                 certificate,
@@ -43,21 +44,23 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
                 is_own(view, diagnostics),
                 out,
             );
-            check_expires_soon(&diagnostics.name, certificate, at, &diagnostics.problems, out);
+            check_expires_soon(view, &diagnostics.name, certificate, at, &diagnostics.problems, out);
         }
     }
     if let Some(local) = view.case.local.as_ref() {
         let name = local.name.clone().unwrap_or_else(|| local.data.clone());
         // An agent that renews its certificate does so when it starts, even after the expiry.
-        if let Some(certificate) = local.certificate.as_ref().filter(|it| !is_managed(&it.dir) || now < it.not_before) {
-            check_validity_period(&name, local.node, certificate, now, true, out);
-            check_expires_soon(&name, certificate, now, &[], out);
+        if let Some(certificate) =
+            local.certificate.as_ref().filter(|it| !view.has_own_authority || now < it.not_before)
+        {
+            check_validity_period(view, &name, local.node, certificate, now, true, out);
+            check_expires_soon(view, &name, certificate, now, &[], out);
         }
         if let Some(trouble) = &local.certificate_trouble {
             let cause = cause_of(&trouble.detail).unwrap_or(Cause::CertificateUnusable);
             let dir = local.certificate.as_ref().map(|certificate| certificate.dir.as_str()).unwrap_or_default();
             let finding = Finding::new(cause, name.clone(), format!("{}: {name}", cause.title()));
-            out.push(add_remedies(finding.evidence(trouble.text.clone()).isolates(), cause, &name, dir));
+            out.push(add_remedies(view, finding.evidence(trouble.text.clone()).isolates(), cause, &name, dir));
         }
     }
     for diagnostics in view.all() {
@@ -66,17 +69,13 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
     check_probes(view, out);
 }
 
-/// Returns whether the certificate directory `dir` is `DATA/identity`, whose files the agent renews by itself.
-fn is_managed(dir: &str) -> bool {
-    std::path::Path::new(dir).ends_with("identity")
-}
-
 fn is_own(view: &CaseView<'_>, diagnostics: &AgentDiagnostics) -> bool {
     view.own.is_some_and(|own| std::ptr::eq(own, diagnostics))
 }
 
 /// Checks a certificate's validity period against the clock of the machine that uses the certificate.
 fn check_validity_period(
+    view: &CaseView<'_>,
     name: &str,
     node: Option<u64>,
     own: &CertificateDiagnostics,
@@ -104,12 +103,13 @@ fn check_validity_period(
     }
     finding.explains.extend(node);
     finding.isolates = isolates;
-    out.push(add_remedies(finding, cause, name, &own.dir));
+    out.push(add_remedies(view, finding, cause, name, &own.dir));
 }
 
 /// Reports a valid certificate that expires soon. The agent's own warning is used too, because only the agent knows
 /// whether the issuing CA is about to expire.
 fn check_expires_soon(
+    view: &CaseView<'_>,
     name: &str,
     own: &CertificateDiagnostics,
     now: i64,
@@ -120,7 +120,7 @@ fn check_expires_soon(
     let reported = reported.iter().find(|problem| problem.code == code);
     let lifetime = own.not_after.saturating_sub(own.not_before);
     let warns_from = own.not_after.saturating_sub(EXPIRY_WARNING_S.min(lifetime / 3));
-    let is_due = now >= warns_from && !is_managed(&own.dir);
+    let is_due = now >= warns_from && !view.has_own_authority;
     if !(own.not_before..=own.not_after).contains(&now) || (reported.is_none() && !is_due) {
         return;
     }
@@ -129,7 +129,7 @@ fn check_expires_soon(
         Finding::new(Cause::CertificateEndsSoon, name, format!("the certificate of {name} expires in {left}"))
             .evidence(format!("{} in {}: valid until {}", own.subject, own.dir, date(own.not_after)));
     finding.evidence.extend(reported.map(|problem| format!("{name} says: {}", problem.text)));
-    out.push(add_remedies(finding, Cause::CertificateEndsSoon, name, &own.dir));
+    out.push(add_remedies(view, finding, Cause::CertificateEndsSoon, name, &own.dir));
 }
 
 /// Checks one agent's outgoing and incoming connection failures for certificate errors.
@@ -167,7 +167,7 @@ fn check_connections(view: &CaseView<'_>, diagnostics: &AgentDiagnostics, out: &
                 attempt.trouble.text
             ));
         finding.explains.extend(source.map(|m| m.node));
-        out.push(add_remedies(finding, cause, &about, ""));
+        out.push(add_remedies(view, finding, cause, &about, ""));
     }
 }
 
@@ -216,7 +216,7 @@ fn check_rejection(
     finding.isolates =
         is_own(view, diagnostics) && has_no_connections && (is_own_certificate || is_mismatch || node.is_none());
     let dir = diagnostics.certificate.as_ref().map(|own| own.dir.as_str()).unwrap_or_default();
-    out.push(add_remedies(finding, cause, about, dir));
+    out.push(add_remedies(view, finding, cause, about, dir));
 }
 
 /// Reports certificate errors from direct requests to peers. When the diagnosed agent is not running, its peers are
@@ -241,12 +241,12 @@ fn check_probes(view: &CaseView<'_>, out: &mut Vec<Finding>) {
                     response.addr, trouble.text
                 ));
         finding.explains.extend(response.node);
-        out.push(add_remedies(finding, cause, &about, dir));
+        out.push(add_remedies(view, finding, cause, &about, dir));
     }
 }
 
-fn add_remedies(finding: Finding, cause: Cause, name: &str, dir: &str) -> Finding {
-    let (is_managed, dir) = (is_managed(dir), path(dir));
+fn add_remedies(view: &CaseView<'_>, finding: Finding, cause: Cause, name: &str, dir: &str) -> Finding {
+    let (is_managed, dir) = (view.has_own_authority, path(dir));
     let renew = format!("on the machine that keeps the authority: `quorate certs renew {name} --out PKI`");
     let replace = format!(
         "copy the files in PKI/{name} over those in {dir} on the machine of {name}, then run `kill -HUP PID` there (no restart is needed)"
@@ -260,12 +260,13 @@ fn add_remedies(finding: Finding, cause: Cause, name: &str, dir: &str) -> Findin
         }
         // The agent reports the expiry of its own certificate as an overdue renewal, so this is that of the authority.
         Cause::CertificateEndsSoon if is_managed => finding.next("replace the authority: `quorate ca rotate`"),
-        Cause::CertificateNotYetValid if is_managed => {
-            finding.next("compare the clocks: `date -u` on both machines; correct the wrong one with NTP")
-        }
+        Cause::CertificateNotYetValid if is_managed => finding
+            .next("compare the clocks: `date -u` on both machines; correct the wrong one with NTP")
+            .next(format!("if they are right, keep {name} running: it replaces the certificate after a minute")),
         Cause::CertificateUnusable | Cause::OtherAuthority if is_managed => finding
             .next(format!("list the faults: `quorate certs verify {dir}`"))
-            .next("to join again, start the agent with an empty data directory and a token from `quorate token create agent`"),
+            .next("to join again, start the agent with an empty data directory and a token from `quorate token create agent`")
+            .next("a client needs `quorate login` with a new token"),
         Cause::CertificateExpired | Cause::CertificateEndsSoon => {
             finding.next(renew).next(replace).next(format!("to see the certificate: `quorate certs inspect {dir}`"))
         }

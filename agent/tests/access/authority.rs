@@ -369,8 +369,12 @@ fn lost_signing_key_is_replaced_by_a_rotation() {
     fs::remove_file(cluster.data("n1").join("ca.key")).unwrap();
     cluster.restart("n1", &[]);
     cluster.wait_log("n1", &["no voter has the signing key"]);
-    cluster.run(&["ca", "rotate", "--yes", "--timeout", "60s"]).ok();
+    assert!(cluster.run(&["doctor", "--timeout", "60s"]).out.contains("[E0185]"));
+    let rotated = cluster.run(&["ca", "rotate", "--yes", "--timeout", "60s"]);
+    assert!(rotated.code == 0 && rotated.err.contains("must join again"), "{}", rotated.err);
     cluster.wait_log("n1", &["the certificate was renewed"]);
+    assert!(!cluster.run(&["doctor", "--timeout", "60s"]).out.contains("[E0185]"));
+    assert!(cluster.run_via("n1", &["members"]).one_error(4).contains("`quorate login`"));
     fs::remove_dir_all(cluster.path("pki").join("admin")).unwrap();
     cluster.log_in_admin();
     wait_for_signing_key(&cluster, &["n1"]);

@@ -37,15 +37,23 @@ pub(crate) async fn run(global: &Global, command: &CaCommand, ui: &Ui) -> Result
         CaCommand::Rotate { yes } => rotate(&client, *yes, ui).await,
     };
     client.close().await;
-    let AuthorityInfo { generation, certificate, holders, departed_holders } = authority?;
+    let AuthorityInfo { generation, certificate, holders, departed_holders, is_linked } = authority?;
+    let is_rotation = matches!(command, CaCommand::Rotate { .. });
+    if is_rotation && !is_linked {
+        let text =
+            "the previous signing key was lost, so all clients and stopped agents must join again with new tokens";
+        ui.warn("authority_replaced", text);
+    }
     let pem = quorate_certs::certificates_to_pem(&[certificate]);
     if ui.is_json() {
         return ui.json(&AuthorityObject { v: 1, pem: &pem, generation, holders: &holders });
     }
     let summary = format!("generation {generation}; its key is held by {}", printable(&holders.join(", ")));
-    if let CaCommand::Rotate { .. } = command {
+    if is_rotation {
         ui.line(&format!("rotated to {summary}"))?;
-        ui.note("agents renew their certificates now, and clients at their next connection; join tokens are void");
+        if is_linked {
+            ui.note("agents renew their certificates now, and clients at their next connection; join tokens are void");
+        }
         return Ok(());
     }
     ui.data(pem.as_bytes())?;

@@ -53,3 +53,13 @@ pub(in crate::diagnosis) const CertificateRevoked: Page = Page {
     ],
     avoid: "Do not reuse the old key: a revocation applies to every certificate for it.",
 };
+
+pub(in crate::diagnosis) const SigningKeyMissing: Page = Page {
+    meaning: "The leader cannot sign certificates, so no agent or client can join, log in or renew. Everything else works until the present certificates expire.",
+    detection: "The leader's DATA/ca.key does not contain the key of the current authority. A leader fetches the key from another voter within seconds, so a lasting report means that no running voter has it.",
+    steps: &[
+        "Start the agents that `quorate ca show` lists, or copy ca.key from one of their disks into the data directory of a stopped voter.",
+        "If no copy is left, start all agents, and run `quorate ca rotate` before their certificates expire. Running agents continue. Every client must log in again with a new token.",
+    ],
+    avoid: "Do not start an agent with --init and an empty data directory: that creates another cluster.",
+};

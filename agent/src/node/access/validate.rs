@@ -57,6 +57,7 @@ pub(super) fn authority(group: &Group<'_>) -> Option<AuthorityInfo> {
         certificate: open.certificate.clone(),
         holders: names(&|_| true),
         departed_holders: names(&|node| registry.node(node).is_none()),
+        is_linked: !open.link.is_empty(),
     })
 }
 

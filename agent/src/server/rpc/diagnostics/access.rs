@@ -3,6 +3,7 @@
 use crate::diagnosis::Cause;
 use crate::diagnostics::Problem;
 use crate::machine::access::{AccessTable, Credential};
+use crate::server::access::signing_key;
 use crate::server::data_dir::archive::ACCESS;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -16,6 +17,13 @@ pub(super) fn table_missing(data: &Path, is_leaderless: bool) -> Option<Problem>
     let text = "this agent has no valid access table, and serves no records or keys until the leader has sent it";
     let problem = Problem { code: Some(Cause::AccessTableMissing.code()), text: text.into() };
     (is_leaderless || data.join(ACCESS).exists()).then_some(problem)
+}
+
+/// Returns the problem of a leader whose directory `data` lacks the key of the cluster's own authority.
+pub(super) fn signing_key_missing(data: &Path, table: &AccessTable) -> Option<Problem> {
+    let is_stored = signing_key::load(data, &table.authority()?.certificate).is_ok_and(|key| key.is_some());
+    let text = "this agent leads without the signing key, so no certificate can be issued or renewed";
+    (!is_stored).then(|| Problem { code: Some(Cause::SigningKeyMissing.code()), text: text.into() })
 }
 
 /// Returns the signs that a key may be in the wrong hands. They do not affect the health of the cluster.

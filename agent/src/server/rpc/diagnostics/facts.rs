@@ -164,6 +164,9 @@ impl DiagnosticsRecorder {
             Some(table) => diagnostics.problems.extend(access::exposed_keys(table)),
             None => diagnostics.problems.extend(access::table_missing(&data, is_leaderless)),
         }
+        if diagnostics.raft.leader == Some(diagnostics.node) {
+            diagnostics.problems.extend(table.and_then(|table| access::signing_key_missing(&data, table)));
+        }
         let ago = |at: Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
         let state = self.state();
         let refusals = state.refusals.iter().filter(|(_, event)| event.at.elapsed() < REFUSAL_RETENTION);
