@@ -27,6 +27,7 @@ mod certificates;
 mod commands;
 mod departures;
 mod joining;
+mod mistakes;
 mod operations;
 #[allow(dead_code)]
 mod own;

@@ -191,6 +191,33 @@ fn restart_400_days_later(agents: usize) {
     assert!(expired.one_error(4).contains("quorate login"));
 }
 
+/// The voter signs a certificate itself. The learner has no signing key, and asks the voter.
+#[test]
+fn certificates_from_clock_that_was_ahead_are_replaced() {
+    let Some(library) = faketime() else { return };
+    let mut cluster = OwnCluster::of(2);
+    let names = ["n1", "n2"];
+    let begins =
+        |cluster: &OwnCluster, name| Identity::load_for_renewal(&cluster.identity_dir(name)).unwrap().not_before();
+    wait_until("the addresses are stored", || cluster.data("n2").join("peers.json").exists().then_some(()));
+    names.iter().rev().for_each(|name| cluster.stop(name));
+    names.iter().for_each(|name| cluster.restart_with(name, |command| shift_clock(command, &library, "+60d")));
+    names.iter().rev().for_each(|name| cluster.stop(name));
+    assert!(names.iter().all(|name| begins(&cluster, name) > Date::now()));
+
+    for name in names {
+        // The agent first waits a minute for the clock to be set, so its monotonic clock is sped up.
+        cluster.restart_with(name, |command| {
+            shift_clock(command, &library, "+0 x40");
+            command.env("FAKETIME_DONT_FAKE_MONOTONIC", "0");
+        });
+        cluster.wait_log(name, &["is not set yet"]);
+        cluster.stop(name);
+        cluster.restart(name, &[]);
+    }
+    cluster.wait_group(1, 1);
+}
+
 /// A command that runs for the whole test, with its output in a file.
 struct Background {
     child: Child,

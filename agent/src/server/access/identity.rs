@@ -1,5 +1,5 @@
 //! Provides an agent's certificate before it starts, in a cluster with its own authority: creates that authority,
-//! exchanges a token, or renews a certificate that has expired.
+//! exchanges a token, or replaces a certificate that is not valid at this time.
 //!
 //! `cert.pem` is written last. A start that was interrupted before it begins again, and one after it ignores `init` and
 //! the token.
@@ -7,20 +7,24 @@
 use super::identity_renewal::{known_addrs, renewal_request, sign_own_certificate};
 use super::signing_key;
 use crate::client::enrol::{EnrolError, Enrolment};
+use crate::config::issued::dir_to_enrol;
 use crate::config::token::TokenSource;
 use crate::config::{CERT_TTL_DEFAULT, Config, ConfigError, host_name};
 use crate::node::AccessFile;
-use crate::server::data_dir::archive::{ACCESS, IDENTITY, INIT, LOG, REJOIN};
+use crate::server::data_dir::archive::{ACCESS, IDENTITY, INIT, LOG, REJOIN, has_archived_identity};
 use crate::server::data_dir::{DataDir, access_file, files};
 use crate::server::error::Error;
 use quorate_certs::{
     AgentName, CertsError, ClusterId, Date, Identity, IdentityDir, Issued, Joiner, OwnAuthority, Subject, Validity,
 };
 use std::path::Path;
-use std::time::Duration;
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
 
 /// How long one start attempt asks the cluster. The caller logs the reason, and tries again.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a certificate must be not valid yet before it is replaced. Until then, NTP may still set the clock.
+const CLOCK_WAIT: Duration = Duration::from_secs(60);
 
 /// A configuration whose certificate is on disk.
 pub(crate) struct Prepared {
@@ -37,7 +41,10 @@ pub(crate) fn prepare(config: Config, token: &TokenSource) -> Result<Prepared, E
     let Some(data) = config.data.clone().filter(|_| !config.dev) else { return unchanged(config) };
     if let Some(certs) = &config.certs {
         if let Ok(identity) = Identity::load_for_renewal(certs) {
-            renew_if_expired(&config, &data, certs, &identity)?;
+            replace_if_invalid(&config, &data, certs, &identity)?;
+        } else if token.is_given() && !certs.join("cert.pem").exists() {
+            let (what, why) = ("a token cannot be used together with --certs", "its certificate is stored in --data");
+            return Err(ConfigError::new(what, why, "omit --certs").into());
         }
         return unchanged(config);
     }
@@ -50,9 +57,17 @@ pub(crate) fn prepare(config: Config, token: &TokenSource) -> Result<Prepared, E
     let locked = DataDir::open(&data)?;
     locked.restrict_identity()?;
     if has_certificate() {
-        let identity = Identity::load_for_renewal(&certs)?;
+        let identity = Identity::load_for_renewal(&certs).map_err(unusable)?;
         match identity.renews_at() {
-            Some(_) => renew_if_expired(&config, &data, &certs, &identity)?,
+            Some(_) => {
+                replace_if_invalid(&config, &data, &certs, &identity)?;
+                Identity::load(&certs).map_err(unusable)?;
+                if token.is_given() {
+                    tracing::info!(
+                        "the token is ignored, because this agent has a certificate; to join again, use an empty --data"
+                    );
+                }
+            }
             None if config.init => {
                 let what = "contains a certificate of an outside authority, so --init cannot be used".into();
                 return Err(Error::Foreign { path: certs, what, next: OUTSIDE_HINT });
@@ -66,6 +81,7 @@ pub(crate) fn prepare(config: Config, token: &TokenSource) -> Result<Prepared, E
         }
         let name = agent_name(&config)?;
         if config.init {
+            refuse_departed(&data)?;
             create_cluster(&data, name, config.cert_ttl.unwrap_or(CERT_TTL_DEFAULT))?;
         } else {
             join(&config, &data, &name, token)?;
@@ -78,6 +94,8 @@ pub(crate) fn prepare(config: Config, token: &TokenSource) -> Result<Prepared, E
     Ok(Prepared { config, is_new_cluster })
 }
 
+const AUTHORITY_EXPIRED_HINT: &str =
+    "check the clock; if it is right, delete ca.key and run `quorate recover`, which creates a new authority";
 const OUTSIDE_HINT: &str = "start this agent as before, with --certs or --dev; for a new cluster, use an empty --data";
 
 /// Fails if the directory has a log. Its cluster would not know a new authority, or a new key for the same node.
@@ -90,6 +108,33 @@ fn refuse_log(data: &Path) -> Result<(), Error> {
         what: "contains a log, but no certificate of a cluster's own authority".into(),
         next: "start this agent with its --certs, or use an empty --data with --init or a token",
     })
+}
+
+/// Fails if the agent has left its cluster. `--init` may still be in its unit file, and would create a second cluster at an
+/// address that clients know.
+fn refuse_departed(data: &Path) -> Result<(), Error> {
+    if !has_archived_identity(data) {
+        return Ok(());
+    }
+    Err(Error::Foreign {
+        path: data.into(),
+        what: "belongs to an agent that has left its cluster, so --init is refused".into(),
+        next: "to join again, use a token and --join instead; for a new cluster, use an empty --data",
+    })
+}
+
+/// Converts an error in `DATA/identity`, with the remedy for the cluster's own authority.
+fn unusable(error: CertsError) -> Error {
+    let next = match &error {
+        _ if dir_to_enrol(&error).is_none() => return error.into(),
+        CertsError::Expired { .. } => "start the agent again",
+        CertsError::AuthorityExpired { .. } => AUTHORITY_EXPIRED_HINT,
+        _ => {
+            "join again with an empty data directory and a token; if this is the only voter, delete its directory `identity` and run `quorate recover`"
+        }
+    };
+    let [what, _] = error.what_and_next();
+    Error::Enrolment { what, next: next.into(), is_temporary: matches!(error, CertsError::Expired { .. }) }
 }
 
 fn agent_name(config: &Config) -> Result<AgentName, Error> {
@@ -143,11 +188,31 @@ fn join(config: &Config, data: &Path, name: &AgentName, token: &TokenSource) -> 
     Ok(())
 }
 
-fn renew_if_expired(config: &Config, data: &Path, certs: &Path, identity: &Identity) -> Result<(), Error> {
-    // A certificate in its last second would expire before it is loaded.
-    if identity.renews_at().is_none() || !identity.principal().is_agent() || Date::now() < identity.not_after() {
+/// Replaces an agent's certificate from the own authority if it has expired, or was issued by a clock that was ahead.
+fn replace_if_invalid(config: &Config, data: &Path, certs: &Path, identity: &Identity) -> Result<(), Error> {
+    /// When this process first found a certificate that is not valid yet.
+    static WAITING_SINCE: OnceLock<Instant> = OnceLock::new();
+    if identity.renews_at().is_none() || !identity.principal().is_agent() {
         return Ok(());
     }
+    // A certificate in its last second would expire before it is loaded.
+    if Date::now() >= identity.not_after() {
+        return replace(config, data, certs, identity).map_err(|error| match error {
+            Error::Certs(error) => unusable(error),
+            other => other,
+        });
+    }
+    if Date::now() < identity.not_before()
+        && WAITING_SINCE.get_or_init(Instant::now).elapsed() >= CLOCK_WAIT
+        && let Err(error) = replace(config, data, certs, identity)
+    {
+        // The caller goes on waiting for the clock.
+        tracing::debug!("the certificate is not valid yet, and was not replaced: {error}");
+    }
+    Ok(())
+}
+
+fn replace(config: &Config, data: &Path, certs: &Path, identity: &Identity) -> Result<(), Error> {
     let dir = lock_identity(data, certs)?;
     let table = match access_file::read(data) {
         AccessFile::Valid(copy) => Some(copy.table),
@@ -161,7 +226,7 @@ fn renew_if_expired(config: &Config, data: &Path, certs: &Path, identity: &Ident
         async { renewal_request(dir.into(), identity, table.as_ref(), &addrs)?.repeat(ATTEMPT_TIMEOUT).await };
     let error = match block_on(renewal)? {
         Ok(renewed) => {
-            tracing::info!("the certificate had expired, and was renewed until {}", renewed.not_after());
+            tracing::info!("the certificate was not valid, and was renewed until {}", renewed.not_after());
             return Ok(());
         }
         Err(error) => error,

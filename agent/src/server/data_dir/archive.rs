@@ -67,6 +67,13 @@ pub(in crate::server) fn is_restore_unfinished(path: &Path) -> bool {
     has(RESTORING) || (has(RECOVERING) && ![LOG, RECOVERED, BEGUN, LEFT].into_iter().any(has) && !has_left())
 }
 
+/// Returns whether a node in this directory has left a cluster that had issued its certificate.
+pub(in crate::server) fn has_archived_identity(path: &Path) -> bool {
+    let mut entries = fs::read_dir(path).into_iter().flatten().flatten();
+    entries
+        .any(|entry| entry.file_name().to_string_lossy().starts_with("left-") && entry.path().join(IDENTITY).exists())
+}
+
 /// Fails if a restore into this directory has not completed. Otherwise an agent would bootstrap an empty log in it.
 pub(in crate::server) fn refuse_unfinished_restore(path: &Path) -> Result<(), Error> {
     if !is_restore_unfinished(path) {
