@@ -277,6 +277,10 @@ impl Policy for EmptyTable {
     fn joining_status(&self, _: &KeyHash) -> KeyStatus {
         KeyStatus::Unknown
     }
+
+    fn is_for_agent(&self, _key: &KeyHash) -> bool {
+        false
+    }
 }
 
 /// Agents always verify under a policy, which the recorded verdicts do not.
