@@ -184,7 +184,7 @@ fn team_fills_only_its_share_of_consumers_pins_locks_and_keys() {
         }
         refused(lock(red, "red/more".into()).await, "163 holders and waiters of locks");
         held.push(lock(blue, "blue/0".into()).await.unwrap());
-        held.pop().unwrap().release().await.unwrap();
+        held.swap_remove(0).release().await.unwrap();
         held.push(lock(red, "red/more".into()).await.unwrap());
     });
 
