@@ -83,6 +83,7 @@ fn errors_of_agents_name_remedies_that_work() {
     assert_eq!(cluster.launch("n2", |cluster| cluster.agent("n2", &["--init"])), Err(78));
     cluster.wait_log("n2", &["has left its cluster"]);
 
+    let (log_id, app) = (cluster.status("n1").unwrap().log_id.unwrap(), cluster.login("app", reader("app")));
     cluster.stop("n1");
     let data = cluster.data("n1").display().to_string();
     assert!(cluster.run(&["doctor", "--data", &data]).out.contains(&format!("`quorate agent --data {data}`")));
@@ -90,6 +91,10 @@ fn errors_of_agents_name_remedies_that_work() {
     assert!(CommandOutput::run(&mut cluster.restarter("n1")).one_error(78).contains("`quorate recover`"));
     let report = cluster.run(&["doctor", "--data", &data]).out;
     assert!(report.contains("token create agent") && !report.contains("certs renew"), "{report}");
+    fs::remove_dir_all(cluster.identity_dir("n1")).unwrap();
+    cluster.run(&["recover", "--data", &data, "--confirm", &log_id]).ok();
+    cluster.restart("n1", &[]);
+    cluster.run_via_as("n1", &app, &["tail", "--timeout", "60s"]).ok();
 }
 
 #[test]

@@ -218,6 +218,24 @@ fn certificates_from_clock_that_was_ahead_are_replaced() {
     cluster.wait_group(1, 1);
 }
 
+#[test]
+fn expired_authority_is_replaced_by_recovery() {
+    let Some(library) = faketime() else { return };
+    let mut cluster = OwnCluster::of(1);
+    let (log_id, data) = (cluster.status("n1").unwrap().log_id.unwrap(), cluster.data("n1"));
+    cluster.stop("n1");
+    let later = |command: &mut Command| shift_clock(command, &library, "+4000d");
+    let run = |mut command: Command| {
+        later(&mut command);
+        CommandOutput::run(&mut command)
+    };
+    assert!(run(cluster.restarter("n1")).one_error(78).contains("delete ca.key and run `quorate recover`"));
+    fs::remove_file(data.join("ca.key")).unwrap();
+    run(cluster.command(&["recover", "--confirm", &log_id, "--data", data.to_str().unwrap()])).ok();
+    cluster.restart_with("n1", later);
+    run(cluster.command(&["append", "after", "--timeout", "60s"])).ok();
+}
+
 /// A command that runs for the whole test, with its output in a file.
 struct Background {
     child: Child,

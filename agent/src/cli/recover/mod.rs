@@ -52,7 +52,10 @@ fn recover_main_log(
     ui: &Ui,
 ) -> Result<(), CliError> {
     let mut recoverable = plan(&dir)?;
-    refuse_if_unnecessary(&recoverable)?;
+    recoverable.offer_access(dir.path()).map_err(server_error)?;
+    if !recoverable.needs_certificate(dir.path()) {
+        refuse_if_unnecessary(&recoverable)?;
+    }
     // The directory's own file is ahead of a log that is damaged.
     if stored.main_log == Some(recoverable.log_id) {
         recoverable.offer_catalog(&stored.catalog);
@@ -60,7 +63,6 @@ fn recover_main_log(
     if let Some(source) = catalog {
         recoverable.offer_catalog(source.of_log(&recoverable.log_id).map_err(server_error)?);
     }
-    recoverable.offer_access(dir.path()).map_err(server_error)?;
     if !ui.is_json() {
         summary::lines(&recoverable).iter().try_for_each(|line| ui.line(line))?;
         ui.flush()?;

@@ -126,9 +126,9 @@ fn refuse_departed(data: &Path) -> Result<(), Error> {
 /// Converts an error in `DATA/identity`, with the remedy for the cluster's own authority.
 fn unusable(error: CertsError) -> Error {
     let next = match &error {
+        CertsError::AuthorityExpired { .. } => AUTHORITY_EXPIRED_HINT,
         _ if dir_to_enrol(&error).is_none() => return error.into(),
         CertsError::Expired { .. } => "start the agent again",
-        CertsError::AuthorityExpired { .. } => AUTHORITY_EXPIRED_HINT,
         _ => {
             "join again with an empty data directory and a token; if this is the only voter, delete its directory `identity` and run `quorate recover`"
         }

@@ -26,10 +26,10 @@ use crate::machine::catalog::Catalog;
 use crate::machine::registry::{Command, Registration, Registry};
 use crate::node::Bootstrap;
 use crate::node::level::FEATURE_LEVEL;
-use crate::server::data_dir::archive::RECOVERING;
+use crate::server::data_dir::archive::{IDENTITY, RECOVERING};
 use crate::server::error::Error;
 use crate::server::wall_clock::now_us;
-use quorate_certs::ClusterId;
+use quorate_certs::{ClusterId, Identity};
 use quorate_raft::wal::{self, Damage, Entry, EntryHeader, EntryKind, Meta, Start, Verified, VerifyEvent};
 use quorate_raft::{Configuration, HardState, NodeId, Term, Wall};
 use std::collections::BTreeMap;
@@ -100,6 +100,16 @@ impl RecoveryPlan {
             Some(_) => Some(AuthorityOutcome::New),
         };
         Ok(())
+    }
+
+    /// Returns whether the agent of `data` cannot start without a certificate that the recovery would issue.
+    pub(crate) fn needs_certificate(&self, data: &Path) -> bool {
+        match self.authority {
+            // A holder of the signing key replaces an expired certificate when it starts.
+            Some(AuthorityOutcome::Kept) => Identity::load_for_renewal(&data.join(IDENTITY)).is_err(),
+            Some(AuthorityOutcome::New) => Identity::load(&data.join(IDENTITY)).is_err(),
+            Some(AuthorityOutcome::Outside) | None => false,
+        }
     }
 
     /// Returns the newest access table that the disk has.
