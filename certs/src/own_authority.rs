@@ -12,7 +12,9 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::authority::{authority_params, leaf_params};
 use crate::certificates::{OWN_AUTHORITY_PREFIX, dates, own_authority_cluster};
-use crate::{CertsError, ClusterId, KeyHash, Principal, PrivateKey, PublicKey, Scope, VALIDITY_CA_DAYS, Validity};
+use crate::{
+    CertsError, ClusterId, Date, KeyHash, Principal, PrivateKey, PublicKey, Scope, VALIDITY_CA_DAYS, Validity,
+};
 
 /// One generation of a cluster's own authority, with its signing key. All certificates are DER-encoded.
 pub struct OwnAuthority {
@@ -31,7 +33,7 @@ impl fmt::Debug for OwnAuthority {
 impl OwnAuthority {
     /// Creates the first generation for `cluster`, in memory. It is valid for ten years.
     pub fn create(cluster: ClusterId) -> Result<Self, CertsError> {
-        Self::generate(cluster, Validity::days(VALIDITY_CA_DAYS))
+        Self::generate(cluster, validity())
     }
 
     /// Creates the generation after the one with the certificate `predecessor`, whose key is lost. It has no link.
@@ -102,10 +104,17 @@ impl OwnAuthority {
     }
 }
 
+/// Returns the validity of an authority that is created now. It begins a day ago, because a clock that was set to local
+/// time can be 14 hours ahead, but not before 1970, because webpki rejects earlier dates.
+fn validity() -> Validity {
+    let now = Date::now();
+    Validity { not_before: now.plus_days(-1).max(Date::from_unix(0)), not_after: now.plus_days(VALIDITY_CA_DAYS) }
+}
+
 /// Returns the validity of the generation after `predecessor`. It includes the predecessor's, so that a rotation by a
 /// wrong clock cannot lock out machines whose clocks are right.
 fn validity_after(predecessor: &[u8]) -> Validity {
-    let own = Validity::days(VALIDITY_CA_DAYS);
+    let own = validity();
     let Ok((_, parsed)) = X509Certificate::from_der(predecessor) else { return own };
     let (not_before, not_after) = dates(&parsed);
     Validity { not_before: own.not_before.min(not_before), not_after: own.not_after.max(not_after) }

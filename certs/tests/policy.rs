@@ -367,6 +367,13 @@ fn certificate_with_four_links_verifies_under_every_generation() {
 }
 
 #[test]
+fn authority_created_by_a_clock_in_another_time_zone_is_valid() {
+    let authority = OwnAuthority::create(ClusterId::random().unwrap()).unwrap();
+    let not_before = X509Certificate::from_der(authority.certificate()).unwrap().1.validity().not_before.timestamp();
+    assert!(not_before < quorate_certs::Date::now().unix() - 14 * 3600);
+}
+
+#[test]
 fn next_generation_is_valid_whenever_its_predecessor_is() {
     let (cluster, key) = (ClusterId::random().unwrap(), PrivateKey::generate().unwrap());
     let mut params = CertificateParams::default();
