@@ -108,7 +108,7 @@ fn tails_have_no_foreign_byte_and_end_with_their_grant_on_every_route() {
             red.open_shard(&relay, &shard, true)
         }];
     logs.iter().for_each(|log| write_mixed_entries(&cluster, log));
-    routes.into_iter().for_each(|open| assert_no_foreign_bytes(open));
+    routes.into_iter().for_each(assert_no_foreign_bytes);
 
     let streams = Grant::new("red", Right::Read, Resource::Stream, "shared/");
     let keys = Grant::new("red", Right::Read, Resource::Key, "shared/");

@@ -64,11 +64,11 @@ impl Exchange {
                     holder.send(cx, KeyMessage::Key(secret.clone()));
                 }
             }
-            KeyMessage::Key(secret) if lacks_key(host, keyring, table, open) => {
-                if signer.id_of(&secret) == Some(open.key) {
-                    keyring.insert(SigningKey { generation: open.generation, id: open.key, secret });
-                    cx.note(Level::Info, format!("received the signing key from {}", cx.name_of(host, node)));
-                }
+            KeyMessage::Key(secret)
+                if lacks_key(host, keyring, table, open) && signer.id_of(&secret) == Some(open.key) =>
+            {
+                keyring.insert(SigningKey { generation: open.generation, id: open.key, secret });
+                cx.note(Level::Info, format!("received the signing key from {}", cx.name_of(host, node)));
             }
             // An outdated offer could replace a candidate that a later leader has counted on.
             KeyMessage::Offer { term, attempt, generation, secret }

@@ -21,7 +21,7 @@ type Rule = (Role, Right, Resource);
 
 fn table_with(grants: impl IntoIterator<Item = Grant>) -> AccessTable {
     let mut table = AccessTable::default();
-    grants.into_iter().for_each(|grant| table.insert(Row::Grant { grant: grant.into(), by: "admin".into() }));
+    grants.into_iter().for_each(|grant| table.insert(Row::Grant { grant, by: "admin".into() }));
     table
 }
 
