@@ -10,9 +10,13 @@ pub use credential::{CredentialId, CredentialInfo, CredentialKind, CredentialSta
 pub use grant::{Grant, Resource, Right};
 #[doc(hidden)]
 pub use request::AccessCall;
+#[cfg(any(feature = "client", feature = "sim", all(test, feature = "node")))]
+pub(crate) use request::JoinTerms;
 #[cfg(any(feature = "client", feature = "node"))]
-pub(crate) use request::{AccessRequest, AccessResponse, JoinTerms, ListPage, NewToken, RowKey};
+pub(crate) use request::{AccessRequest, AccessResponse, NewToken};
 pub use request::{AuthorityInfo, RevokeTarget, Revoked};
+#[cfg(feature = "node")]
+pub(crate) use request::{ListPage, RowKey};
 
 /// The feature level that introduces the access table.
 #[cfg(any(feature = "client", feature = "node"))]

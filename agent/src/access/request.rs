@@ -18,6 +18,7 @@ pub struct AccessCall {
 }
 
 impl AccessCall {
+    #[cfg_attr(not(any(test, feature = "client", feature = "sim")), expect(dead_code, reason = "only clients call it"))]
     pub(crate) fn new(request: &AccessRequest) -> Self {
         Self { caller: String::new(), body: codec::encode_named(request) }
     }
@@ -26,6 +27,7 @@ impl AccessCall {
         codec::decode(&self.body, "request about access")
     }
 
+    #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only agents route requests"))]
     pub(crate) fn is_query(&self) -> bool {
         self.request().is_ok_and(|request| request.is_query())
     }

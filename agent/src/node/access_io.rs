@@ -13,6 +13,7 @@ pub struct AccessCopy {
 
 /// What an agent finds in the file of the access table when it starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(not(any(feature = "agent", feature = "sim")), expect(dead_code, reason = "only the I/O layers read files"))]
 pub(crate) enum AccessFile {
     #[default]
     Missing,

@@ -72,6 +72,10 @@ impl Delta {
     }
 }
 
+#[cfg_attr(
+    not(any(feature = "agent", feature = "sim", test)),
+    expect(dead_code, reason = "only the I/O layers store it")
+)]
 impl AccessTable {
     /// Encodes the whole table as MessagePack with field names.
     pub(crate) fn encode(&self) -> Vec<u8> {

@@ -1,6 +1,6 @@
 //! The storage of the access table, and its queries.
 
-use super::rows::{Credential, Detail, Head, Revocation, Row};
+use super::rows::{Credential, Head, Revocation, Row};
 use crate::access::{CredentialId, Grant, Owner, Resource, Right, RowKey, TEAM_SHARE_PERCENT_DEFAULT};
 use crate::machine::access_command::Authority;
 use std::collections::BTreeMap;
@@ -70,6 +70,7 @@ impl AccessTable {
     }
 
     /// Returns whether a certificate with this key and name (`NAME` or `TEAM/NAME`) must be refused.
+    #[cfg(any(feature = "agent", feature = "sim", test))]
     pub(crate) fn is_revoked(&self, key: &CredentialId, name: &str) -> bool {
         self.revocations.contains_key(key) || self.bans.contains_key(name)
     }
@@ -84,8 +85,9 @@ impl AccessTable {
     }
 
     /// Returns whether `proof` may open a connection to join or renew. The leader decides about the request itself.
+    #[cfg(feature = "agent")]
     pub(crate) fn may_enrol(&self, proof: &CredentialId) -> bool {
-        self.credential(proof).is_some_and(|it| it.detail != Detail::ApiToken)
+        self.credential(proof).is_some_and(|it| it.detail != super::rows::Detail::ApiToken)
     }
 
     /// Returns whether `proof` is the key of an agent, or a join token for agents.
@@ -132,6 +134,7 @@ impl AccessTable {
     /// Returns whether `team` has `right` to `name`, as its owner or by a grant. `store` is empty except for keys.
     ///
     /// The team then has that right to every name that starts with `name`, too.
+    #[cfg_attr(not(any(feature = "agent", test)), expect(dead_code, reason = "only the server authorizes requests"))]
     pub(crate) fn allows(&self, team: &str, right: Right, (resource, store): (Resource, &str), name: &[u8]) -> bool {
         if name.strip_prefix(team.as_bytes()).is_some_and(|rest| rest.starts_with(b"/")) {
             return true;
