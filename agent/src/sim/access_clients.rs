@@ -189,11 +189,13 @@ impl World {
                 });
                 let ids: Vec<CredentialId> = result.revoked.iter().filter_map(|it| it.id).collect();
                 self.checker.on_revocation_reported(&ids);
-                // A name may belong to a new disk by now.
+                // A name may belong to a new disk by now. The leader also remembers the confirmation of an agent that
+                // has lost its file since, until that agent is back.
                 let has_confirmed = |m: &&mut Machine| {
                     result.confirmed.contains(&m.name)
                         && !result.silent.contains(&m.name)
                         && m.promises.since_us < sent_at
+                        && (m.promises.since_us == 0 || m.promises.saved > 0)
                 };
                 for machine in self.machines.iter_mut().filter(has_confirmed) {
                     machine.promises.revoked.extend(&ids);

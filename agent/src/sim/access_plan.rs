@@ -23,7 +23,7 @@ pub(super) fn draw(seed: u64) -> Plan {
         wall_us: agent.wall_us.clamp(-SKEW_MAX_US, SKEW_MAX_US),
         ..agent
     });
-    let agents = agents.collect();
+    let mut agents: Vec<AgentPlan> = agents.collect();
     let knobs = Knobs {
         // With three, the other agents have no log.
         replicas_max: random.pick(&[3, 4, 7]).unwrap_or(3),
@@ -42,6 +42,10 @@ pub(super) fn draw(seed: u64) -> Plan {
     steps.extend(fault_schedule::retention(&mut random, &phase, n));
     steps.extend(access_faults(&mut random, &phase, n));
     steps.sort_by_key(|step| step.at_us);
+    // A wiped agent has no certificate until the leader admits it, so it cannot introduce agents that have moved.
+    if steps.iter().any(|step| matches!(step.action, Action::Wipe { .. })) {
+        agents[1..].iter_mut().for_each(|agent| agent.join = (0..n).collect());
+    }
     let script = vec![generate::calls(Random::of(seed, "client", 0), n, phase.calm_at_us, SECOND)];
     Plan { seed, agents, knobs, script, consumers: Vec::new(), calm_at_us: phase.calm_at_us, steps }
 }
