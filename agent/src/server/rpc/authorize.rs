@@ -203,9 +203,9 @@ fn check_batch(team: &mut Team, batch: &[u8]) -> Result<(), Failure> {
     let invalid = |error: record::Malformed| invalid(format!("the batch was refused: {error}"));
     for record in outlines(batch).map_err(invalid)? {
         let stream = record.map_err(invalid)?.stream;
-        if team.last_written.as_deref() != Some(stream) {
+        if !team.writable.contains(stream) {
             require(&team.rights, Right::Write, Namespace::Streams, stream)?;
-            stream.clone_into(team.last_written.get_or_insert_default());
+            team.writable.insert(stream);
         }
     }
     Ok(())

@@ -5,6 +5,7 @@ use super::context::Context;
 use crate::access::check_team;
 use crate::machine::access::AccessTable;
 use crate::server::access::rights::Rights;
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::watch;
@@ -31,8 +32,30 @@ pub(super) enum Permissions {
 #[derive(Debug)]
 pub(super) struct Team {
     pub(super) rights: Rights,
-    /// The stream that was last found to be writable. Most appends then need no search among the grants.
-    pub(super) last_written: Option<String>,
+    pub(super) writable: WritableStreams,
+}
+
+/// A cache of streams that a team may write. A lookup is much cheaper than a search among many grants.
+#[derive(Debug, Default)]
+pub(super) struct WritableStreams {
+    names: HashSet<Box<str>>,
+    bytes: usize,
+}
+
+impl WritableStreams {
+    /// The memory at which the cache stops growing. Each RPC stream of a team's member has one.
+    const BYTES_MAX: usize = 64 << 10;
+
+    pub(super) fn contains(&self, stream: &str) -> bool {
+        self.names.contains(stream)
+    }
+
+    pub(super) fn insert(&mut self, stream: &str) {
+        if self.bytes < Self::BYTES_MAX {
+            self.bytes += size_of::<Box<str>>() + stream.len();
+            self.names.insert(stream.into());
+        }
+    }
 }
 
 impl Permissions {
@@ -57,7 +80,9 @@ impl Permissions {
             (Some(table), None) => Self::Role { has_own_authority: table.authority().is_some() },
             (Some(_), Some(team)) if check_team(team).is_err() => Self::ReservedTeam,
             (Some(_), Some(_)) if !has_teams.load(Ordering::Acquire) => Self::LevelTooLow,
-            (Some(table), Some(team)) => Self::Team(Team { rights: Rights::new(team, table), last_written: None }),
+            (Some(table), Some(team)) => {
+                Self::Team(Team { rights: Rights::new(team, table), writable: WritableStreams::default() })
+            }
         }
     }
 }
