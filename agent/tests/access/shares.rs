@@ -232,6 +232,8 @@ fn team_fills_only_its_share_of_consumers_pins_locks_and_keys() {
         count - errors.len()
     };
     cluster.block_on(admin.set_kv_limit(100_000_000)).unwrap();
+    // The concurrent writes above may all have been admitted to the default store.
+    cluster.block_on(admin.kv("other").put("a", "")).unwrap();
     let by_admin = (0..1_020).map(|n| admin.kv(&format!("admin-{n}"))).map(|kv| async move { kv.put("a", "").await });
     cluster.block_on(async { by_admin.collect::<JoinSet<_>>().join_all().await });
     assert_eq!((created("any-", 5), created("blue/", 135)), (1, 128));
