@@ -14,7 +14,7 @@ use std::time::Duration;
 const USES: u32 = 4;
 /// The interval at which the token is requested until the log has its authority.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// The number of such requests after which the operator is told to create the token.
+/// The number of such requests after which the agent prints `HINT` instead of a token.
 const ATTEMPTS_MAX: usize = 300;
 const HINT: &str = "to add a machine, run `quorate token create agent` on this one";
 
