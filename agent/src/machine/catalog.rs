@@ -277,11 +277,14 @@ impl Content {
     }
 
     /// Removes the tombstones without replicas, and frees the names of deleted topics.
+    ///
+    /// A removed holder may still run, and form a majority with one that has missed the deletion. It therefore counts
+    /// until no other holder remains.
     fn remove_finished(&mut self) {
         let gone: BTreeSet<u64> = self.holders.keys().copied().filter(|node| self.is_gone(*node)).collect();
         self.shards.retain(|_, shard| {
-            if shard.is_deleted {
-                shard.holders.retain(|node| !gone.contains(node));
+            if shard.is_deleted && shard.holders.is_subset(&gone) {
+                shard.holders.clear();
             }
             !shard.is_deleted || !shard.holders.is_empty() || !shard.former.is_empty()
         });

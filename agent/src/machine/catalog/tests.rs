@@ -80,6 +80,17 @@ fn name_is_free_once_most_replicas_are_gone_and_tombstones_stay_until_all_are() 
 }
 
 #[test]
+fn removed_holder_keeps_the_name_taken_while_it_could_form_a_majority_with_another() {
+    let mut cluster = Cluster::with_topic();
+    cluster.apply(Command::Catalog(CatalogCommand::Delete { first_shard: 1 }));
+    cluster.release(1);
+    cluster.apply(Command::Remove { node: 3, name: "n3".into(), heir: None });
+    assert_eq!(cluster.catalog.content().topics["orders"].phase, Phase::Deleting);
+    cluster.release(2);
+    assert!(cluster.catalog.content().topics.is_empty() && cluster.numbers().is_empty());
+}
+
+#[test]
 fn catalog_round_trips_through_checkpoint_and_frame() {
     let mut cluster = Cluster::with_topic();
     cluster.create("payments", 8);

@@ -191,8 +191,9 @@ fn unconfirmed(group: &Group<'_>, topic: &Topic) -> String {
     names(group, shards.filter(|shard| shard.may_have_quorum()).flat_map(|shard| &shard.holders))
 }
 
+/// Names those of `nodes` that are still members.
 fn names<'a>(group: &Group<'_>, nodes: impl Iterator<Item = &'a u64>) -> String {
-    let nodes: BTreeSet<&u64> = nodes.collect();
+    let nodes: BTreeSet<&u64> = nodes.filter(|node| !group.state.catalog.content().is_gone(**node)).collect();
     let names: BTreeSet<String> = nodes.into_iter().map(|node| group.name_of(*node)).collect();
     names.into_iter().collect::<Vec<_>>().join(", ")
 }
