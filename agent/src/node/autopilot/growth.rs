@@ -49,7 +49,9 @@ pub(super) fn learners(group: &Group<'_>) -> Option<Step> {
 fn replace_learner(group: &Group<'_>, waiting: &[NodeId]) -> Option<Step> {
     let Configuration { voters, learners, .. } = &group.status().configuration;
     let dead_after = group.settings(group.host).replace_after();
-    let dead = learners.iter().copied().find(|l| group.why_not_dead(*l, dead_after).is_none());
+    // A sole voter whose learners are all dead has no member that could confirm that.
+    let has_no_witness = voters.len() == 1 && learners.iter().all(|l| group.seems_dead(l.get()));
+    let dead = learners.iter().copied().find(|l| has_no_witness || group.why_not_dead(*l, dead_after).is_none());
     let newest = waiting.iter().copied().max_by_key(|n| group.parsed_version(*n))?;
     let version = group.parsed_version(newest).filter(|_| group.settings(group.host).upgrade);
     let is_older = |l: &NodeId| group.parsed_version(*l).is_some_and(|has| Some(has) < version);
