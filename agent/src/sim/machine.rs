@@ -54,6 +54,8 @@ pub(super) struct Machine {
     pub(super) shards: BTreeMap<ShardKey, ShardFolder>,
     /// The content of the catalog file that the node knows to be durable.
     pub(super) catalog: Option<StoredCatalog>,
+    /// The content that the last save has replaced. The node acts on it until it gets the result of that save.
+    pub(super) replaced_catalog: Option<StoredCatalog>,
     /// Whether a fault has ever removed the catalog file from this disk.
     pub(super) has_lost_catalog: bool,
     pub(super) identity: AgentIdentity,
@@ -193,6 +195,7 @@ impl Machine {
             main: StoredLog::default(),
             shards: BTreeMap::new(),
             catalog: None,
+            replaced_catalog: None,
             has_lost_catalog: false,
             identity: AgentIdentity::default(),
             promises: TablePromises::default(),
@@ -374,7 +377,7 @@ impl Machine {
         self.facts = Facts::default();
         self.main = StoredLog::default();
         self.shards.clear();
-        (self.catalog, self.has_lost_catalog) = (None, false);
+        (self.catalog, self.replaced_catalog, self.has_lost_catalog) = (None, None, false);
         (self.identity, self.promises) = Default::default();
         self.corrupted = false;
         self.corruption_known_at_start = 0;

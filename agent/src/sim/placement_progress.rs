@@ -104,6 +104,20 @@ impl World {
         if waits_for_dead && shard.target.iter().any(is_dead) {
             return None;
         }
+        // Without a free agent, a move has no safe end if neither its old nor its new members can form a majority.
+        let has_failed = |node: &u64| {
+            let has_lost_replica =
+                |m: usize| node_of(&m) == *node && has_had_fault(&m) && !self.has_folder(m, known.key);
+            is_dead(node) || self.available_members().any(has_lost_replica)
+        };
+        let lacks_majority = |nodes: Vec<&u64>| nodes.iter().filter(|it| has_failed(it)).count() * 2 >= nodes.len();
+        if takers.is_empty()
+            && shard.is_moving()
+            && lacks_majority(shard.target.iter().collect())
+            && lacks_majority(shard.previous.iter().collect())
+        {
+            return None;
+        }
         let configuration = self.checker_of(LogName::Shard(known.key))?.configuration();
         let members: BTreeSet<u64> = configuration.iter().flat_map(|c| c.members()).map(|node| node.get()).collect();
         if shard.is_moving() || members != shard.target.iter().copied().collect() {

@@ -103,7 +103,7 @@ impl World {
             FolderStep::SaveCatalog(catalog) => {
                 let saved = shard_files::save_catalog(&disk, &catalog);
                 if saved.is_ok() {
-                    self.machines[machine].catalog = Some(catalog);
+                    self.machines[machine].replaced_catalog = self.machines[machine].catalog.replace(catalog);
                 }
                 self.survive(machine, saved).map(ShardInput::CatalogSaved).and_then(answer)
             }

@@ -147,8 +147,13 @@ impl InvariantChecker {
 
     /// Checks a node's request to delete the folder of a replica that has moved away.
     pub(in crate::sim) fn on_folder_release(&mut self, by: &Machine, key: ShardKey) {
-        let saved = by.catalog.as_ref().and_then(|saved| saved.catalog.content().shards.get(&key.number));
-        self.check(saved.is_some_and(|shard| shard.former.contains(&by.node.get())), Invariant::CatalogDurable, || {
+        let is_former = |file: &Option<StoredCatalog>| {
+            let shard = file.as_ref().and_then(|saved| saved.catalog.content().shards.get(&key.number));
+            shard.is_some_and(|shard| shard.former.contains(&by.node.get()))
+        };
+        // A removal takes the order out of the catalog. The node may not know yet that this version is saved.
+        let was_former = is_former(&by.replaced_catalog) && !self.is_registered(by.node.get());
+        self.check(is_former(&by.catalog) || was_former, Invariant::CatalogDurable, || {
             format!("{} releases shard {key}, but its catalog file does not name it as a former holder", by.name)
         });
     }
