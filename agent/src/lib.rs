@@ -154,6 +154,8 @@ pub mod descriptor;
 pub mod diagnosis;
 pub mod duration;
 pub mod history;
+#[cfg(feature = "gateway")]
+mod json;
 pub mod limits;
 #[cfg(feature = "node")]
 pub mod machine;

@@ -13,7 +13,7 @@ use syn::visit::{self, Visit};
 const CRATES: [&str; 5] = ["agent", "certs", "membership", "raft", "transport"];
 
 /// The agent's top-level modules by layer, lowest first. A module may depend only on modules in lower layers.
-const LAYERS: [&[&str]; 13] = [
+const LAYERS: [&[&str]; 15] = [
     &[
         "codec",
         "duration",
@@ -44,6 +44,8 @@ const LAYERS: [&[&str]; 13] = [
     &["start"],
     &["wire"],
     &["client"],
+    &["json"],
+    &["gateway"],
     &["server"],
     &["backup", "sim", "state", "view"],
     &["cli"],

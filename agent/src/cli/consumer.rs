@@ -2,24 +2,18 @@
 
 use super::consume::{consumer_error, parse_start, usage_error};
 use super::find;
-use super::output::{CliError, Exit, Ui, bytes, now, records};
+use super::output::{CliError, Exit, Ui, bytes, records};
 use super::shards::{PerShard, Shards, number_list, of_shard};
 use super::table::{cell, table};
 use super::target::{Logs, Target};
 use super::{Global, confirm};
-use crate::client::{Client, ClientError, Code, ConsumerInfo, Start};
+use crate::client::{Client, ClientError, Code, ConsumerInfo};
+use crate::json::consumer::{ConsumerObject, ConsumersObject, ShardConsumerObject, describe, describe_in_shard};
 use crate::limits::{check_id, printable};
 use crate::offsets::LogPosition;
 use clap::{Args, Subcommand};
-use serde::Serialize;
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
 
-/// Maximum number of consumers for which a listing shows the age of the oldest unprocessed record. The number is
-/// limited because finding each age requires a read from the log. The consumers with the lowest offsets have priority.
-const AGES_MAX: usize = 100;
 const HEADER: [&str; 7] = ["NAME", "STREAM", "POSITION", "LAG", "AGE", "OWNER", "HOLDS"];
 
 /// Arguments of `quorate consumer`.
@@ -79,34 +73,6 @@ enum ConsumerCommand {
     },
 }
 
-#[derive(Serialize)]
-struct ConsumersObject {
-    v: u32,
-    consumers: Vec<ConsumerObject>,
-}
-
-/// A consumer in one shard of a topic.
-#[derive(Serialize)]
-struct ShardConsumerObject {
-    #[serde(flatten)]
-    consumer: ConsumerObject,
-    /// The id of the group's worker that owns the consumer, if any.
-    worker: Option<String>,
-}
-
-#[derive(Serialize)]
-struct ConsumerObject {
-    name: String,
-    stream: Option<String>,
-    position: u64,
-    lag: Option<u64>,
-    /// Age of the oldest unprocessed record, in seconds.
-    age_s: Option<u64>,
-    owner: Option<String>,
-    holds_back: bool,
-    holds_bytes: u64,
-}
-
 /// Runs a `quorate consumer` subcommand.
 pub(crate) async fn run(global: &Global, args: &ConsumerArgs, ui: &Ui) -> Result<(), CliError> {
     let command = async |logs| match logs {
@@ -151,7 +117,7 @@ async fn execute(client: &Client, command: &ConsumerCommand, ui: &Ui) -> Result<
             return if ui.is_json() { show(Vec::new(), ui) } else { Ok(()) };
         }
     };
-    show(with_ages(client, consumers).await, ui)
+    show(describe(client, consumers).await, ui)
 }
 
 /// Runs `command` on a topic. A command about one consumer concerns the shards in which that consumer exists.
@@ -198,25 +164,13 @@ async fn execute_on_shards(shards: &Shards, command: &ConsumerCommand, ui: &Ui) 
             dropped
         }
     };
-    let consumers = consumers.then(async |shard, consumers| Ok(with_workers(shard, consumers).await)).await;
+    let consumers = consumers.then(async |shard, consumers| Ok(describe_in_shard(shard, consumers).await)).await;
     let header = std::array::from_fn(|column| HEADER.get(column).copied().unwrap_or("WORKER"));
     let cells = |row: &&ShardConsumerObject| {
         let [name, stream, position, lag, age, owner, holds] = cells(&row.consumer);
         [name, stream, position, lag, age, owner, holds, cell(row.worker.as_deref())]
     };
     consumers.print(("consumers", &consumers.rows_by(|row| &row.consumer.name)), header, cells, ui)
-}
-
-/// Adds the ages, and the workers that own the consumers. A worker that the leader does not report is left unknown.
-async fn with_workers(shard: &Client, consumers: Vec<ConsumerInfo>) -> Vec<ShardConsumerObject> {
-    let tokens: Vec<Option<u64>> = consumers.iter().map(|info| info.is_owned.then_some(info.token)).collect();
-    let has_owner = tokens.iter().any(Option::is_some);
-    let workers = if has_owner { shard.workers_by_token().await.unwrap_or_default() } else { BTreeMap::new() };
-    let object = |(consumer, token): (ConsumerObject, Option<u64>)| ShardConsumerObject {
-        consumer,
-        worker: token.and_then(|token| workers.get(&token)).map(|id| format!("{id:016x}")),
-    };
-    with_ages(shard, consumers).await.into_iter().zip(tokens).map(object).collect()
 }
 
 async fn find_in_shards(shards: &Shards, name: &str) -> Result<PerShard<ConsumerInfo>, CliError> {
@@ -275,31 +229,6 @@ async fn get_consumer(client: &Client, name: &str) -> Result<ConsumerInfo, CliEr
     check_id("consumer name", name).map_err(usage_error)?;
     let none = || not_found(client, name, "");
     client.consumer_info(name).await.map_err(|error| find::error(error, false))?.ok_or_else(none)
-}
-
-/// Adds the age of each consumer's oldest unprocessed record. An age that cannot be read in time is left unknown.
-async fn with_ages(client: &Client, consumers: Vec<ConsumerInfo>) -> Vec<ConsumerObject> {
-    let object = |ConsumerInfo { name, stream, position, lag, owner, holds_back, holds_bytes, .. }| ConsumerObject {
-        name,
-        stream,
-        position,
-        lag,
-        age_s: lag.filter(|lag| *lag == 0),
-        owner,
-        holds_back,
-        holds_bytes,
-    };
-    let mut all: Vec<ConsumerObject> = consumers.into_iter().map(object).collect();
-    let mut lagging: Vec<&mut ConsumerObject> = all.iter_mut().filter(|consumer| consumer.age_s.is_none()).collect();
-    lagging.sort_by_key(|consumer| (consumer.position, Reverse(consumer.lag)));
-    let deadline = Instant::now() + client.timeout() / 2;
-    for consumer in lagging.into_iter().take(AGES_MAX) {
-        let next = client.first_from(Start::Offset(consumer.position), consumer.stream.as_deref());
-        let Ok(next) = timeout_at(deadline, next).await else { break };
-        let age_s = |time: i64| u64::try_from(now().saturating_sub(time) / 1_000_000).unwrap_or(0);
-        consumer.age_s = next.ok().map(|next| next.map_or(0, |item| age_s(item.time)));
-    }
-    all
 }
 
 fn show(consumers: Vec<ConsumerObject>, ui: &Ui) -> Result<(), CliError> {

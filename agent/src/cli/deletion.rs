@@ -4,9 +4,9 @@
 //! They never cause a write to the log, so they work even if the agents' disks are full.
 
 use super::output::{now, records, time};
-use super::pins::{self, Pin};
 use crate::api::{Code, Holder, ReadLevel, RetentionRequest, RetentionStatus, Start, TailFrom};
 use crate::client::{Client, ClientError};
+use crate::json::pins::{self, Pin};
 use quorate_raft::wal::EntryHeader;
 use serde::Serialize;
 use std::fmt;

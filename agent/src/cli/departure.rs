@@ -3,9 +3,10 @@
 use super::Global;
 use super::find::{self, AgentTarget, TIMEOUT_MIN};
 use super::output::{CliError, Exit, Ui};
-use super::shard_health::{self, describe_move, holds};
+use super::shard_moves::describe_move;
 use crate::client::{Client, ConnectOptions};
 use crate::diagnosis::shards::ShardCase;
+use crate::json::shard_health::{self, holds};
 use crate::limits::printable;
 use crate::topics::{ShardInfo, TopicInfo};
 use std::collections::BTreeSet;

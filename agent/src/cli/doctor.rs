@@ -3,17 +3,19 @@
 //! It collects diagnostics and prints the findings of [`crate::diagnosis`]. It changes nothing, locally or in the
 //! cluster.
 
+use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{self, CliError, Exit, Ui};
-use super::shard_health::{self, ShardCounts};
-use super::{Global, consumer_gaps, pin_problems};
 use crate::client::ClientError;
 use crate::config::addresses::Addresses;
 use crate::config::issued::is_issued_by_cluster;
 use crate::descriptor::{self, Descriptor};
 use crate::diagnosis::shards::ShardCase;
-use crate::diagnosis::{self, AuthorityKind, Case, Cause, Diagnosis, Finding, LocalFacts, Severity};
+use crate::diagnosis::{self, AuthorityKind, Case, Cause, Diagnosis, LocalFacts};
 use crate::diagnostics::{ClusterDiagnostics, ConnectFailure, PeerDiagnostics};
+use crate::json::doctor::{CatalogObject, DoctorObject, finding};
+use crate::json::shard_health::{self, ShardCounts};
+use crate::json::{consumer_gaps, pin_problems};
 use crate::limits::printable;
 use crate::server::offline::inspect::{InspectOptions, inspect, inspect_shards};
 use crate::server::offline::shards::StoredShards;
@@ -22,7 +24,6 @@ use clap::Args;
 use quorate_certs::Identity;
 use quorate_transport::Limits;
 use quorate_transport::rpc::RpcClient;
-use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,29 +54,6 @@ pub(crate) struct DoctorArgs {
     measure: bool,
 }
 
-#[derive(Serialize)]
-struct DoctorObject<'a> {
-    v: u32,
-    agent: Option<&'a str>,
-    leader: Option<&'a str>,
-    healthy: bool,
-    state: &'a [String],
-    findings: Vec<FindingObject<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    shards: Option<ShardCounts>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    catalogs: Vec<CatalogObject<'a>>,
-}
-
-/// One copy of the catalog in the inspected data directory.
-#[derive(Serialize)]
-struct CatalogObject<'a> {
-    file: &'a str,
-    version: Option<String>,
-    /// The reason why the copy is unusable.
-    error: Option<&'a String>,
-}
-
 /// Everything that the doctor has collected.
 #[derive(Default)]
 struct Collected {
@@ -83,16 +61,6 @@ struct Collected {
     shards: ShardCase,
     /// What the inspected data directory stores about shards.
     stored: StoredShards,
-}
-
-#[derive(Serialize)]
-struct FindingObject<'a> {
-    code: String,
-    severity: Severity,
-    title: &'a str,
-    about: &'a str,
-    evidence: String,
-    next: &'a [String],
 }
 
 /// Collects diagnostics, analyzes them and prints the findings.
@@ -344,17 +312,6 @@ fn object<'a>(diagnosis: &'a Diagnosis, shards: Option<ShardCounts>, stored: &'a
         findings: diagnosis.findings.iter().map(finding).collect(),
         shards,
         catalogs: catalogs.collect(),
-    }
-}
-
-fn finding(finding: &Finding) -> FindingObject<'_> {
-    FindingObject {
-        code: finding.cause.code(),
-        severity: finding.severity,
-        title: &finding.title,
-        about: &finding.about,
-        evidence: finding.evidence.join("; "),
-        next: &finding.next,
     }
 }
 

@@ -4,8 +4,8 @@ use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
 use crate::events;
+use crate::json::event::{DurableObject, SentObject};
 use clap::Args;
-use serde::Serialize;
 use std::ffi::OsString;
 use std::io::Read;
 
@@ -24,18 +24,6 @@ pub(crate) struct EventArgs {
     /// Append the event to the log, so that it is ordered and never lost. Needs a quorum; prints the offset
     #[arg(long, env = "QUORATE_DURABLE", hide_env = true, conflicts_with = "coalesce", value_parser = super::switch())]
     durable: bool,
-}
-
-#[derive(Serialize)]
-struct SentObject {
-    v: u32,
-    ltime: u64,
-}
-
-#[derive(Serialize)]
-struct DurableObject {
-    v: u32,
-    offset: u64,
 }
 
 /// Sends the event, or appends it to the log with `--durable`.

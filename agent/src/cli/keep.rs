@@ -4,13 +4,13 @@ use super::deletion::{self, Deletion, DeletionObject};
 use super::find;
 use super::limit_sources::LimitSources;
 use super::output::{CliError, Exit, Outcome, Ui, bytes, thousands};
-use super::pins::{self, Pin};
 use super::shards::{Shards, of_shard};
 use super::table::cell;
 use super::target::{Logs, Target};
 use super::{Global, confirm, hints};
 use crate::api::{Policy, RetentionRequest, RetentionStatus};
 use crate::client::{Client, ClientError};
+use crate::json::pins::{self, Pin};
 use bytesize::ByteSize;
 use clap::Args;
 use serde::Serialize;
@@ -176,7 +176,7 @@ async fn keep_log(client: &Client, policy: Option<Policy>, args: &RetentionArgs,
     }
     ui.line(&format!("keeps     {}", limits(policy)))?;
     ui.line(&format!("records   {}, from offset {first} to before {next}", thousands(next.saturating_sub(first))))?;
-    pins::rows(&pins.unwrap_or_default()).try_for_each(|row| ui.line(&ui.with_shard(&row)))
+    super::pins::rows(&pins.unwrap_or_default()).try_for_each(|row| ui.line(&ui.with_shard(&row)))
 }
 
 async fn keep_shards(shards: &Shards, policy: Option<Policy>, args: &RetentionArgs, ui: &Ui) -> Result<(), CliError> {

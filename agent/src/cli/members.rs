@@ -4,15 +4,14 @@
 use super::Global;
 use super::find::{self, AgentTarget};
 use super::inherited;
-use super::matching::{self, Pattern};
 use super::output::{CliError, Exit, Ui};
 use crate::client::{Client, Member};
 use crate::config::tags;
+use crate::json::matching::{self, Pattern};
+use crate::json::member::{MembersObject, STATES, object};
 use crate::limits::{check_name, printable, shown};
 use clap::Args;
 use comfy_table::{CellAlignment, Table};
-use serde::Serialize;
-use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -20,8 +19,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of characters of a tag value shown in the table.
 const VALUE_SHOWN_MAX: usize = 64;
-/// The gossip states, plus `unseen` for a member of the Raft group that gossip has not seen yet.
-const STATES: [&str; 6] = ["alive", "suspect", "leaving", "left", "failed", "unseen"];
 /// The Raft roles that a member can have.
 const ROLES: [&str; 4] = ["leader", "voter", "learner", "none"];
 
@@ -124,27 +121,6 @@ impl std::fmt::Display for Condition {
     }
 }
 
-#[derive(Serialize)]
-struct MembersObject<'a> {
-    v: u32,
-    members: Vec<MemberObject<'a>>,
-}
-
-#[derive(Serialize)]
-struct MemberObject<'a> {
-    name: &'a str,
-    id: String,
-    addr: &'a str,
-    state: &'a str,
-    raft: &'a str,
-    lag: Option<u64>,
-    rtt_ms: Option<f64>,
-    version: &'a str,
-    tags: &'a BTreeMap<String, String>,
-    draining: bool,
-    pinned: Option<&'a str>,
-}
-
 /// Truncates a tag value for the table. Values can be whole documents; `quorate tags` and JSON output show them in
 /// full.
 fn shortened(value: &str) -> String {
@@ -238,22 +214,6 @@ async fn wait(global: &Global, conditions: &[Condition], deadline: Instant) -> R
             ));
         }
         sleep(POLL_INTERVAL).await;
-    }
-}
-
-fn object(member: &Member) -> MemberObject<'_> {
-    MemberObject {
-        name: &member.name,
-        id: format!("{:016x}", member.id),
-        addr: &member.addr,
-        state: &member.state,
-        raft: &member.raft,
-        lag: member.lag,
-        rtt_ms: member.rtt_ms.map(|ms| (ms * 1_000.0).round() / 1_000.0),
-        version: &member.version,
-        tags: &member.tags,
-        draining: member.draining,
-        pinned: member.pinned.as_deref(),
     }
 }
 

@@ -7,16 +7,12 @@ use super::table::table;
 use super::target::{Logs, Target};
 use super::{Global, confirm};
 use crate::api::pins::check_pin_name;
-use crate::client::{Client, ClientError, MachineInfo, PinInfo};
+use crate::client::Client;
+use crate::json::pins::{Pin, PinKind, read, summary};
 use crate::limits::{Illegal, printable};
 use crate::spelling;
 use clap::Args;
 use serde::Serialize;
-use std::fmt;
-use std::time::Duration;
-
-/// The maximum number of pins that a summary names.
-const NAMED_MAX: usize = 8;
 
 /// Arguments of `quorate log unpin`.
 #[derive(Debug, Args)]
@@ -33,75 +29,6 @@ pub(crate) struct UnpinArgs {
 
 fn parse_name(text: &str) -> Result<String, Illegal> {
     check_pin_name(text).map(|()| text.to_owned())
-}
-
-/// Whether a pin belongs to a state machine or was set by name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum PinKind {
-    Machine,
-    Pin,
-}
-
-impl PinKind {
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::Machine => "machine",
-            Self::Pin => "pin",
-        }
-    }
-}
-
-/// The pin of a state machine, or a named pin.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Pin {
-    pub(super) kind: PinKind,
-    pub(super) name: String,
-    pub(super) offset: u64,
-    pub(super) blocks_retention: bool,
-}
-
-impl fmt::Display for Pin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the {} {} (from offset {})", self.kind.as_str(), printable(&self.name), self.offset)
-    }
-}
-
-/// Combines the pins of machines and the named pins, the lowest first.
-pub(super) fn merge(machines: &[MachineInfo], named: Vec<PinInfo>) -> Vec<Pin> {
-    let machines = machines.iter().map(|machine| Pin {
-        kind: PinKind::Machine,
-        name: machine.name.clone(),
-        offset: machine.pin,
-        blocks_retention: machine.blocks_retention,
-    });
-    let named = named.into_iter().map(|PinInfo { name, offset, blocks_retention }| Pin {
-        kind: PinKind::Pin,
-        name,
-        offset,
-        blocks_retention,
-    });
-    let mut all: Vec<Pin> = machines.chain(named).collect();
-    all.sort_by_key(|pin| pin.offset);
-    all
-}
-
-async fn read(client: &Client) -> Result<Vec<Pin>, ClientError> {
-    let (machines, named) = tokio::try_join!(client.machines(), client.pins())?;
-    Ok(merge(&machines, named))
-}
-
-/// Returns all pins, the lowest first. Returns `None` if the log does not support pins, or if no leader responds within
-/// `timeout`.
-pub(super) async fn read_within(client: &Client, timeout: Duration) -> Option<Vec<Pin>> {
-    tokio::time::timeout(timeout, read(client)).await.ok()?.ok()
-}
-
-/// Describes the first few of `pins`, and counts the others.
-pub(super) fn summary(pins: &[Pin]) -> Vec<String> {
-    let more = pins.len().saturating_sub(NAMED_MAX);
-    let more = (more > 0).then(|| format!("{more} more, which `quorate log pins` lists"));
-    pins.iter().take(NAMED_MAX).map(Pin::to_string).chain(more).collect()
 }
 
 /// Returns the rows that `status` and `log keep` print for `pins`.

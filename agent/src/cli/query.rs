@@ -3,10 +3,10 @@
 use super::Global;
 use super::event::payload;
 use super::find::{self, AgentTarget};
-use super::matching::{self, Pattern};
 use super::output::{CliError, Exit, Ui};
 use crate::client::{Client, Query};
 use crate::events::{PAYLOAD_BYTES_MAX, PayloadObject, QueryEnd, QueryFailure, QueryReply};
+use crate::json::matching::{self, Pattern};
 use crate::limits::{printable, push_printable};
 use clap::Args;
 use serde::Serialize;

@@ -3,11 +3,10 @@
 use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{self, CliError, Exit, Ui};
-use crate::events::ServiceObject;
+use crate::json::service::ServicesObject;
 use crate::limits::{printable, shown};
 use crate::services::{Service, ServiceState, check_name};
 use clap::Args;
-use serde::Serialize;
 
 /// Arguments of `quorate services`.
 #[derive(Debug, Args)]
@@ -22,12 +21,6 @@ pub(crate) struct ServicesArgs {
 
 pub(super) fn name(text: &str) -> Result<String, crate::limits::Illegal> {
     check_name(text).map(|()| text.to_owned())
-}
-
-#[derive(Serialize)]
-struct ServicesObject<'a> {
-    v: u32,
-    services: Vec<ServiceObject<'a>>,
 }
 
 /// Lists service instances.

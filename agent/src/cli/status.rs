@@ -2,31 +2,20 @@
 //!
 //! Problems are detected by the agent, not by this command.
 
-mod object;
 mod screen;
 
 use super::Global;
 use super::find;
 use super::output::{CliError, Exit, Ui};
-use super::pins::{self, Pin};
-use super::shard_health::{self, ShardCounts};
-use super::switch;
 use super::target::OneLog;
-use crate::api::pins::LEVEL_PINS;
-use crate::api::{Holder, QueueLoad, ReadLevel, RetentionRequest};
-use crate::client::{Client, Status};
-use crate::diagnosis::Cause;
+use super::{pins, shard_moves, switch};
+use crate::client::Client;
 use crate::diagnosis::shards::ShardCase;
-use crate::kv::{LEVEL_KEYS, STORE_DEFAULT, TOTAL_BYTES_DEFAULT, Usage};
+use crate::json::shard_health::{self, ShardCounts};
+use crate::json::status::{KeysObject, Report, all_pins, held_by, key_usage, object};
 use clap::Args;
-use object::{KeysObject, Report, object};
 use screen::{Scope, screen};
 use std::time::Duration;
-
-/// Timeout for asking the leader which consumers and backups keep the retention policy from deleting old records.
-const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
-/// Timeout for the size of the keys while there is no leader. An agent that has them answers at once.
-const LOCAL_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Arguments of `quorate status`.
 #[derive(Debug, Args)]
@@ -43,43 +32,6 @@ pub(crate) struct StatusArgs {
     check: bool,
     #[command(flatten)]
     log: OneLog,
-}
-
-/// The overall cluster state, as seen by one agent. The state names are a stable interface and are listed in the help.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ClusterState {
-    Healthy,
-    Alone,
-    Degraded,
-    NoLeader,
-    Forming,
-    Removed,
-}
-
-impl ClusterState {
-    fn of(status: &Status) -> Self {
-        let removed = Cause::NodeRemoved.code();
-        let max_tolerance = status.voters.len().saturating_sub(1) / 2;
-        match &status.leader {
-            _ if status.raft == "none" && codes(status).flatten().any(|code| code == removed) => Self::Removed,
-            None if status.log_id.is_none() => Self::Forming,
-            None => Self::NoLeader,
-            Some(_) if !status.healthy || (status.tolerates as usize) < max_tolerance => Self::Degraded,
-            Some(_) if status.voters.len() == 1 => Self::Alone,
-            Some(_) => Self::Healthy,
-        }
-    }
-
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::Healthy => "healthy",
-            Self::Alone => "alone",
-            Self::Degraded => "degraded",
-            Self::NoLeader => "no-leader",
-            Self::Forming => "forming",
-            Self::Removed => "removed",
-        }
-    }
 }
 
 /// Prints the cluster status as reported by one agent.
@@ -112,7 +64,7 @@ pub(crate) async fn run(global: &Global, args: &StatusArgs, ui: &Ui) -> Result<(
         })?;
     } else {
         let held = held_by.iter().flatten().map(|holder| format!("held by   {holder}"));
-        let moves = shards.iter().flat_map(shard_health::list_moves).map(|moving| format!("moving    {moving}"));
+        let moves = shards.iter().flat_map(shard_moves::list_moves).map(|moving| format!("moving    {moving}"));
         let scope = shard.map_or(Scope::Cluster(counts), Scope::Shard);
         for line in screen(&status, level, keys, scope)
             .into_iter()
@@ -145,50 +97,13 @@ async fn all_shards(client: &Client, timeout: Duration) -> Result<ShardCase, Cli
     shard_health::fetch(client, timeout).await.map_err(|error| find::error(error, false))
 }
 
-/// Returns the consumers and backups that keep the retention policy from deleting old records. Only the leader knows
-/// them, so the result is `None` if the leader does not respond quickly.
-async fn held_by(client: &Client, status: &Status) -> Option<Vec<Holder>> {
-    status.leader.as_ref()?;
-    let retention = tokio::time::timeout(LEADER_TIMEOUT, client.keep(RetentionRequest::Show)).await;
-    Some(retention.ok()?.ok()?.held_by)
-}
-
-/// Returns all pins. The result is `None` if the log does not support them, or if the leader does not respond quickly.
-async fn all_pins(client: &Client, status: &Status, level: Option<u64>) -> Option<Vec<Pin>> {
-    if status.leader.is_none() || level? < LEVEL_PINS.into() {
-        return None;
-    }
-    pins::read_within(client, LEADER_TIMEOUT).await
-}
-
-/// Returns the size of all stores, without needing a quorum. Returns `None` if keys and locks are not in use, or if the
-/// agent cannot serve them.
-async fn key_usage(client: &Client, status: &Status, level: Option<u64>) -> Option<Usage> {
-    let has_source = status.leader.is_some() || status.applied_index > 0;
-    if level? < LEVEL_KEYS.into() || !has_source || status.draining.contains(&status.name) {
-        return None;
-    }
-    let timeout = if status.leader.is_some() { LEADER_TIMEOUT } else { LOCAL_TIMEOUT };
-    let kv = client.kv(STORE_DEFAULT).with_read_level(ReadLevel::Committed);
-    let usage = tokio::time::timeout(timeout, kv.usage()).await.ok()?.ok()?;
-    (usage.keys > 0 || usage.locks > 0 || usage.bytes_max != TOTAL_BYTES_DEFAULT).then_some(usage)
-}
-
-/// Returns the number of records on the agent's disk that are not yet known to be committed.
-fn unconfirmed(status: &Status) -> u64 {
-    status.queues.iter().find(|queue| queue.name == QueueLoad::UNCONFIRMED).map_or(0, |queue| queue.depth)
-}
-
-/// Returns the diagnostic code, such as E0130, of each problem in `status`. Agents of older releases report no codes.
-fn codes(status: &Status) -> impl Iterator<Item = Option<&str>> {
-    (0..status.problems.len()).map(|at| status.codes.get(at)?.as_deref())
-}
-
 #[cfg(test)]
 mod tests {
     use super::screen::describe_records;
     use super::*;
-    use crate::api::{AppendStages, DiskHealth, DiskSpace, Latency};
+    use crate::api::{AppendStages, DiskHealth, DiskSpace, Latency, QueueLoad};
+    use crate::client::Status;
+    use crate::json::status::ClusterState;
 
     fn screen(status: &Status) -> Vec<String> {
         super::screen(status, Some(4), None, Scope::Cluster(None))

@@ -8,18 +8,15 @@ use super::shards::Shards;
 use super::table::{cell, table};
 use super::target::{Logs, Target};
 use super::{Global, confirm, switch};
-use crate::api::{Policy, RetentionRequest, Start, StreamInfo, StreamsRequest};
+use crate::api::{Policy, RetentionRequest, Start};
 use crate::client::{Client, ClientError};
+use crate::json::stream::{RetentionObject, StreamObject, StreamsObject, all};
 use crate::limits::{Illegal, check_stream, printable};
-use crate::streams::STREAMS_PAGE_MAX;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use std::time::Duration;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 
-/// Maximum number of log reads for one `stream list`. Once old records have been deleted, each stream needs a read to
-/// find its first remaining record.
-const READS_MAX: usize = 100;
 const LIST_HEADER: [&str; 6] = ["NAME", "FIRST", "LAST", "RECORDS", "BYTES", "LAST-TIME"];
 
 /// Arguments of `quorate stream`.
@@ -75,32 +72,6 @@ fn stream(text: &str) -> Result<String, Illegal> {
 }
 
 #[derive(Serialize)]
-struct StreamsObject {
-    v: u32,
-    streams: Vec<StreamObject>,
-}
-
-#[derive(Serialize)]
-struct StreamObject {
-    name: String,
-    /// The sequence number of the stream's first readable record, if there is one and it could be determined.
-    first: Option<u64>,
-    last: u64,
-    records: Option<u64>,
-    /// The total size of all records ever appended to the stream.
-    bytes: u64,
-    last_offset: Option<u64>,
-    last_time: Option<String>,
-    keep: RetentionObject,
-}
-
-#[derive(Serialize)]
-struct RetentionObject {
-    age_s: Option<u64>,
-    records: Option<u64>,
-}
-
-#[derive(Serialize)]
 struct PolicyObject<'a> {
     v: u32,
     #[serde(flatten)]
@@ -150,31 +121,9 @@ impl std::fmt::Display for HiddenRecords {
     }
 }
 
-impl RetentionObject {
-    fn of(policy: Policy) -> Self {
-        Self { age_s: policy.age_us.map(|us| us / 1_000_000), records: policy.records }
-    }
-}
-
-impl StreamObject {
-    /// Builds the JSON form of a stream. `first` is the sequence number of its first readable record, if known.
-    fn of(info: StreamInfo, first: Option<u64>) -> Self {
-        Self {
-            name: info.name,
-            first: first.filter(|first| *first <= info.records),
-            last: info.records,
-            records: first.map(|first| (info.records + 1).saturating_sub(first)),
-            bytes: info.bytes,
-            last_offset: info.last_offset,
-            last_time: info.last_time.map(|time| output::time(time, 6)),
-            keep: RetentionObject::of(info.policy),
-        }
-    }
-
-    fn cells(&self) -> [String; 6] {
-        let Self { name, first, last, records, last_time, .. } = self;
-        [printable(name), cell(*first), last.to_string(), cell(*records), bytes(self.bytes), cell(last_time.as_ref())]
-    }
+fn cells(stream: &StreamObject) -> [String; 6] {
+    let StreamObject { name, first, last, records, last_time, .. } = stream;
+    [printable(name), cell(*first), last.to_string(), cell(*records), bytes(stream.bytes), cell(last_time.as_ref())]
 }
 
 /// Lists streams, or shows or sets the retention policy of one.
@@ -193,44 +142,12 @@ async fn list(client: &Client, prefix: &str, ui: &Ui) -> Result<(), CliError> {
     if ui.is_json() {
         return ui.json(&StreamsObject { v: 1, streams });
     }
-    ui.line(&table(LIST_HEADER, streams.iter().map(StreamObject::cells)))
+    ui.line(&table(LIST_HEADER, streams.iter().map(cells)))
 }
 
 async fn list_shards(shards: &Shards, prefix: &str, ui: &Ui) -> Result<(), CliError> {
     let lists = shards.each(async |shard| all(shard, prefix).await.map_err(|error| find::error(error, false))).await;
-    lists.print(("streams", &lists.rows_by(|stream| &stream.name)), LIST_HEADER, |stream| stream.cells(), ui)
-}
-
-async fn all(client: &Client, prefix: &str) -> Result<Vec<StreamObject>, ClientError> {
-    client.barrier().await?;
-    let log_first = match client.team() {
-        // The retention status names the consumers of all teams.
-        Some(_) => client.status().await?.first,
-        None => client.keep(RetentionRequest::Show).await?.first,
-    };
-    let (mut reads, deadline) = (0..READS_MAX, Instant::now() + client.timeout() / 2);
-    let mut all: Vec<StreamObject> = Vec::new();
-    loop {
-        let after = all.last().map_or_else(String::new, |last| last.name.clone());
-        let page = client.streams(&StreamsRequest { prefix: prefix.into(), after, limit: STREAMS_PAGE_MAX }).await?;
-        let is_last = page.len() < STREAMS_PAGE_MAX as usize;
-        for info in page {
-            let first = if log_first == 0 && info.policy.age_us.is_none() {
-                Some(info.first)
-            } else if info.last_offset.is_some_and(|last| last < log_first) {
-                Some(info.records + 1)
-            } else if reads.next().is_some() {
-                let read = timeout_at(deadline, client.first_from(Start::First, Some(&info.name))).await;
-                read.ok().and_then(Result::ok).map(|item| item.map_or(info.records + 1, |item| item.stored.seq))
-            } else {
-                None
-            };
-            all.push(StreamObject::of(info, first));
-        }
-        if is_last {
-            return Ok(all);
-        }
-    }
+    lists.print(("streams", &lists.rows_by(|stream| &stream.name)), LIST_HEADER, |stream| cells(stream), ui)
 }
 
 fn describe_limits(policy: Policy) -> Vec<String> {

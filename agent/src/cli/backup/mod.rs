@@ -6,9 +6,10 @@ pub(super) mod input;
 
 use super::output::{self, CliError, Exit, Ui};
 use super::target::OneLog;
-use super::{Global, find, shard_health};
+use super::{Global, find};
 use crate::backup::VerifiedBackup;
 use crate::client::Client;
+use crate::json::shard_health;
 use crate::limits::printable;
 use crate::topics::{TopicFilter, TopicState};
 use clap::Args;

@@ -2,11 +2,11 @@
 //!
 //! All text from the agent is escaped before it is printed.
 
-use super::{ClusterState, codes, unconfirmed};
 use crate::api::{AppendStages, DiskHealth, DiskSpace, QueueLoad};
 use crate::cli::output::{self, thousands};
-use crate::cli::shard_health::ShardCounts;
 use crate::client::Status;
+use crate::json::shard_health::ShardCounts;
+use crate::json::status::{ClusterState, codes, unconfirmed};
 use crate::kv::Usage;
 use crate::limits::printable;
 

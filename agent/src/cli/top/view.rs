@@ -1,9 +1,10 @@
 //! The data shown by `quorate top`: the latest agent overviews, rates computed between refreshes, and recent events.
 
 use crate::api::{Member, Overview};
-use crate::cli::shard_health::{self, ShardCounts};
+use crate::cli::shard_moves;
 use crate::diagnosis::shards::ShardCase;
 use crate::events::Event;
+use crate::json::shard_health::{self, ShardCounts};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
@@ -94,7 +95,7 @@ impl View {
 
     /// Describes some of the moves in progress.
     pub(super) fn moves(&self) -> Vec<String> {
-        shard_health::list_moves(&self.shards)
+        shard_moves::list_moves(&self.shards)
     }
 
     /// Adds an event to the list of recent events.

@@ -1,22 +1,16 @@
 //! The condition of all shards, for `quorate status`, `top` and `doctor`.
 
-use super::output::thousands;
+use super::counts::thousands;
 use crate::client::{Client, ClientError, Status};
 use crate::diagnosis::shards::ShardCase;
-use crate::limits::printable;
-use crate::topics::{MoveInfo, ReplicaProblemKind, ShardInfo, TopicFilter, TopicState};
+use crate::topics::{ReplicaProblemKind, ShardInfo, TopicFilter, TopicState};
 use serde::Serialize;
 use std::fmt;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// A move is described as stalled after this many seconds without progress.
-const STALLED_SECS_MIN: u32 = 10;
-/// The maximum number of moves that `status` and `top` list.
-const LISTED_MOVES_MAX: usize = 3;
-
 /// Asks the connected agent about all topics. This needs no leader. The result is empty for an agent that is too old.
-pub(super) async fn fetch(client: &Client, timeout: Duration) -> Result<ShardCase, ClientError> {
+pub(crate) async fn fetch(client: &Client, timeout: Duration) -> Result<ShardCase, ClientError> {
     let deadline = Instant::now() + timeout;
     let listed = timeout_at(deadline, client.list_topics(TopicFilter::All, false)).await;
     let listed = listed.map_err(|_| ClientError::TimedOut { why: "the agent did not list its topics".into() })??;
@@ -30,39 +24,15 @@ pub(super) async fn fetch(client: &Client, timeout: Duration) -> Result<ShardCas
 }
 
 /// Returns whether the agent that now has this name holds a replica of `shard`.
-pub(super) fn holds(shard: &ShardInfo, name: &str) -> bool {
+pub(crate) fn holds(shard: &ShardInfo, name: &str) -> bool {
     let is_in = |agents: &[String]| agents.iter().any(|agent| agent == name);
     let is_member = is_in(&shard.target) || is_in(&shard.voters) || is_in(&shard.learners);
     shard.state < TopicState::Restoring && is_member && !is_in(&shard.removed)
 }
 
-/// Describes a move in a few words, such as `n1 -> n4 40%`.
-pub(super) fn describe_move(moving: &MoveInfo) -> String {
-    let (from, to, percent) = (printable(&moving.from.join(",")), printable(&moving.to.join(",")), moving.percent);
-    let what = match (from.is_empty(), to.is_empty()) {
-        (true, true) => "finishing".to_owned(),
-        (false, true) => format!("dropping {from}"),
-        (true, false) => format!("adding {to} {percent}%"),
-        (false, false) => format!("{from} -> {to} {percent}%"),
-    };
-    if moving.stalled_secs < STALLED_SECS_MIN { what } else { format!("{what}, stalled for {} s", moving.stalled_secs) }
-}
-
-/// Describes the moves that have stalled longest, one in each line.
-pub(super) fn list_moves(shards: &ShardCase) -> Vec<String> {
-    let all = shards.topics.iter().flat_map(|topic| topic.shards.iter().map(move |shard| (&topic.name, shard)));
-    let mut moves: Vec<_> =
-        all.filter_map(|(topic, shard)| Some((topic, shard.shard, shard.moving.as_ref()?))).collect();
-    moves.sort_by_key(|(.., moving)| std::cmp::Reverse(moving.stalled_secs.max(STALLED_SECS_MIN)));
-    let listed = moves.into_iter().take(LISTED_MOVES_MAX);
-    listed
-        .map(|(topic, shard, moving)| format!("shard {shard} of {}: {}", printable(topic), describe_move(moving)))
-        .collect()
-}
-
 /// Adds the problems of shards to those of the main log. A folder that was set aside does not affect any shard, so only
 /// `doctor` reports it.
-pub(super) fn add_problems(shards: &ShardCase, status: &mut Status) {
+pub(crate) fn add_problems(shards: &ShardCase, status: &mut Status) {
     let mut shards = shards.clone();
     shards.problems.retain(|problem| problem.kind != ReplicaProblemKind::SetAside);
     for finding in shards.findings() {
@@ -76,22 +46,22 @@ pub(super) fn add_problems(shards: &ShardCase, status: &mut Status) {
 
 /// The numbers of shards, without those that are being deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub(super) struct ShardCounts {
+pub(crate) struct ShardCounts {
     total: u64,
     /// Shards with a replica on the connected agent.
-    pub(super) held: u64,
+    pub(crate) held: u64,
     /// Shards that the connected agent leads.
-    pub(super) led: u64,
+    pub(crate) led: u64,
     /// Shards that are getting or dropping a replica.
     moving: u64,
     degraded: u64,
     /// Shards without a leader.
-    pub(super) unavailable: u64,
+    pub(crate) unavailable: u64,
 }
 
 impl ShardCounts {
     /// Counts the shards as the agent `name` sees them. Returns `None` if there are none.
-    pub(super) fn of(shards: &ShardCase, name: &str) -> Option<Self> {
+    pub(crate) fn of(shards: &ShardCase, name: &str) -> Option<Self> {
         let topics = shards.topics.iter().filter(|topic| topic.state != TopicState::Deleting);
         let shards: Vec<&ShardInfo> = topics.flat_map(|topic| &topic.shards).collect();
         let count = |matches: &dyn Fn(&ShardInfo) -> bool| shards.iter().filter(|shard| matches(shard)).count() as u64;

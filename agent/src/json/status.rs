@@ -3,40 +3,47 @@
 //!
 //! A field that an older agent does not report is still present, as null or an empty value.
 
-use super::{ClusterState, codes, unconfirmed};
-use crate::api::{DiskHealth, Holder, Latency, QueueLoad, ScrubState};
-use crate::cli::pins::Pin;
-use crate::cli::shard_health::ShardCounts;
-use crate::client::Status;
-use crate::kv::Usage;
+use super::pins::{self, Pin};
+use super::shard_health::ShardCounts;
+use crate::api::pins::LEVEL_PINS;
+use crate::api::{DiskHealth, Holder, Latency, QueueLoad, ReadLevel, RetentionRequest, ScrubState};
+use crate::client::{Client, Status};
+use crate::diagnosis::Cause;
+use crate::kv::{LEVEL_KEYS, STORE_DEFAULT, TOTAL_BYTES_DEFAULT, Usage};
 use serde::Serialize;
+use std::time::Duration;
+
+/// Timeout for asking the leader which consumers and backups keep the retention policy from deleting old records.
+const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Timeout for the size of the keys while there is no leader. An agent that has them answers at once.
+const LOCAL_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The complete JSON output: the agent's status, plus details that the command fetches separately.
 #[derive(Serialize)]
-pub(super) struct Report<'a> {
+pub(crate) struct Report<'a> {
     #[serde(flatten)]
-    pub(super) status: StatusObject<'a>,
+    pub(crate) status: StatusObject<'a>,
     /// The consumers and backups that keep the retention policy from deleting old records, or null if no leader
     /// responded.
-    pub(super) held_by: Option<Vec<Holder>>,
-    pub(super) version: &'a str,
+    pub(crate) held_by: Option<Vec<Holder>>,
+    pub(crate) version: &'a str,
     /// The highest feature level (cluster-wide format version) that the agent supports. It distinguishes builds that
     /// report the same release number.
-    pub(super) feature_level_supported: Option<u64>,
+    pub(crate) feature_level_supported: Option<u64>,
     /// The size of all stores, or null if keys and locks are not in use or the agent cannot report them.
-    pub(super) keys: Option<KeysObject>,
+    pub(crate) keys: Option<KeysObject>,
     /// The pins of state machines and the named pins, or null if no leader responded or the log does not support them.
-    pub(super) pins: Option<Vec<Pin>>,
+    pub(crate) pins: Option<Vec<Pin>>,
     /// The shard that the other fields describe. Absent for the main log.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) shard: Option<u32>,
+    pub(crate) shard: Option<u32>,
     /// The numbers of shards. Absent if there are no topics.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) shards: Option<ShardCounts>,
+    pub(crate) shards: Option<ShardCounts>,
 }
 
 #[derive(Serialize)]
-pub(super) struct KeysObject {
+pub(crate) struct KeysObject {
     count: u64,
     bytes: u64,
     bytes_max: u64,
@@ -51,7 +58,7 @@ impl From<Usage> for KeysObject {
 }
 
 #[derive(Serialize)]
-pub(super) struct StatusObject<'a> {
+pub(crate) struct StatusObject<'a> {
     v: u32,
     cluster: &'a str,
     log_id: Option<&'a str>,
@@ -194,7 +201,7 @@ struct LogObject {
     unconfirmed: u64,
 }
 
-pub(super) fn object(status: &Status) -> StatusObject<'_> {
+pub(crate) fn object(status: &Status) -> StatusObject<'_> {
     StatusObject {
         v: 1,
         cluster: &status.cluster,
@@ -233,4 +240,80 @@ pub(super) fn object(status: &Status) -> StatusObject<'_> {
         },
         queues: status.queues.iter().map(QueueObject::from).collect(),
     }
+}
+
+/// The overall cluster state, as seen by one agent. The state names are a stable interface and are listed in the help.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ClusterState {
+    Healthy,
+    Alone,
+    Degraded,
+    NoLeader,
+    Forming,
+    Removed,
+}
+
+impl ClusterState {
+    pub(crate) fn of(status: &Status) -> Self {
+        let removed = Cause::NodeRemoved.code();
+        let max_tolerance = status.voters.len().saturating_sub(1) / 2;
+        match &status.leader {
+            _ if status.raft == "none" && codes(status).flatten().any(|code| code == removed) => Self::Removed,
+            None if status.log_id.is_none() => Self::Forming,
+            None => Self::NoLeader,
+            Some(_) if !status.healthy || (status.tolerates as usize) < max_tolerance => Self::Degraded,
+            Some(_) if status.voters.len() == 1 => Self::Alone,
+            Some(_) => Self::Healthy,
+        }
+    }
+
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Healthy => "healthy",
+            Self::Alone => "alone",
+            Self::Degraded => "degraded",
+            Self::NoLeader => "no-leader",
+            Self::Forming => "forming",
+            Self::Removed => "removed",
+        }
+    }
+}
+
+/// Returns the consumers and backups that keep the retention policy from deleting old records. Only the leader knows
+/// them, so the result is `None` if the leader does not respond quickly.
+pub(crate) async fn held_by(client: &Client, status: &Status) -> Option<Vec<Holder>> {
+    status.leader.as_ref()?;
+    let retention = tokio::time::timeout(LEADER_TIMEOUT, client.keep(RetentionRequest::Show)).await;
+    Some(retention.ok()?.ok()?.held_by)
+}
+
+/// Returns all pins. The result is `None` if the log does not support them, or if the leader does not respond quickly.
+pub(crate) async fn all_pins(client: &Client, status: &Status, level: Option<u64>) -> Option<Vec<Pin>> {
+    if status.leader.is_none() || level? < LEVEL_PINS.into() {
+        return None;
+    }
+    pins::read_within(client, LEADER_TIMEOUT).await
+}
+
+/// Returns the size of all stores, without needing a quorum. Returns `None` if keys and locks are not in use, or if the
+/// agent cannot serve them.
+pub(crate) async fn key_usage(client: &Client, status: &Status, level: Option<u64>) -> Option<Usage> {
+    let has_source = status.leader.is_some() || status.applied_index > 0;
+    if level? < LEVEL_KEYS.into() || !has_source || status.draining.contains(&status.name) {
+        return None;
+    }
+    let timeout = if status.leader.is_some() { LEADER_TIMEOUT } else { LOCAL_TIMEOUT };
+    let kv = client.kv(STORE_DEFAULT).with_read_level(ReadLevel::Committed);
+    let usage = tokio::time::timeout(timeout, kv.usage()).await.ok()?.ok()?;
+    (usage.keys > 0 || usage.locks > 0 || usage.bytes_max != TOTAL_BYTES_DEFAULT).then_some(usage)
+}
+
+/// Returns the number of records on the agent's disk that are not yet known to be committed.
+pub(crate) fn unconfirmed(status: &Status) -> u64 {
+    status.queues.iter().find(|queue| queue.name == QueueLoad::UNCONFIRMED).map_or(0, |queue| queue.depth)
+}
+
+/// Returns the diagnostic code, such as E0130, of each problem in `status`. Agents of older releases report no codes.
+pub(crate) fn codes(status: &Status) -> impl Iterator<Item = Option<&str>> {
+    (0..status.problems.len()).map(|at| status.codes.get(at)?.as_deref())
 }

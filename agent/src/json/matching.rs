@@ -12,13 +12,13 @@ pub(crate) struct Pattern {
 
 /// Parses `KEY=REGEX`.
 pub(crate) fn parse(text: &str) -> Result<Pattern, String> {
-    let (key, value) = super::pair(text).map_err(|_| "write it as key=regex".to_owned())?;
+    let (key, value) = text.split_once('=').filter(|(key, _)| !key.is_empty()).ok_or("write it as key=regex")?;
     // Anchor the pattern to the entire value, as Serf does.
     let value = Regex::new(&format!("^(?:{value})$")).map_err(|error| {
         let why = error.to_string();
         why.lines().last().unwrap_or("it is not a regular expression").trim_start_matches("error: ").to_owned()
     })?;
-    Ok(Pattern { key, value })
+    Ok(Pattern { key: key.to_owned(), value })
 }
 
 /// Returns whether `tags` match all patterns.

@@ -15,16 +15,16 @@ use tokio::time::{Instant, timeout_at};
 const NAMED_MAX: usize = 8;
 
 /// The consumers whose next record was deleted, as detected by [`find`].
-pub(super) struct Gaps {
-    pub(super) problems: Vec<Problem>,
+pub(crate) struct Gaps {
+    pub(crate) problems: Vec<Problem>,
     /// Number of streams that could not be checked, although they have a lagging consumer. Reading the first record of
     /// these streams did not succeed in time.
-    pub(super) unchecked: usize,
+    pub(crate) unchecked: usize,
 }
 
 /// Finds consumers whose next record was deleted, checking as many as possible within `timeout`. Returns `None` if the
 /// list of consumers or the log's first offset cannot be fetched.
-pub(super) async fn find(client: &Client, timeout: Duration) -> Option<Gaps> {
+pub(crate) async fn find(client: &Client, timeout: Duration) -> Option<Gaps> {
     let start = Instant::now();
     let list = async || timeout_at(start + timeout, client.consumers()).await.ok()?.ok();
     let mut lagging = list().await?;
@@ -78,7 +78,7 @@ fn describe(consumer: &ConsumerInfo, missing: u64) -> String {
         (Some(stream), Some(_)) => format!("the stream {}", printable(stream)),
         _ => "the log".to_owned(),
     };
-    let (name, records) = (printable(&consumer.name), super::output::records(missing));
+    let (name, records) = (printable(&consumer.name), super::counts::records(missing));
     format!(
         "the consumer {name} is at offset {}, and retention or a trim has deleted {records} of {of} from there on",
         consumer.position

@@ -1,0 +1,91 @@
+//! Streams as JSON, with the first record that each still has.
+
+use crate::api::{Policy, RetentionRequest, Start, StreamInfo, StreamsRequest};
+use crate::client::{Client, ClientError};
+use crate::streams::STREAMS_PAGE_MAX;
+use serde::Serialize;
+use tokio::time::{Instant, timeout_at};
+
+/// Maximum number of log reads for one `stream list`. Once old records have been deleted, each stream needs a read to
+/// find its first remaining record.
+const READS_MAX: usize = 100;
+
+#[derive(Serialize)]
+pub(crate) struct StreamsObject {
+    pub(crate) v: u32,
+    pub(crate) streams: Vec<StreamObject>,
+}
+
+#[derive(Serialize)]
+pub(crate) struct StreamObject {
+    pub(crate) name: String,
+    /// The sequence number of the stream's first readable record, if there is one and it could be determined.
+    pub(crate) first: Option<u64>,
+    pub(crate) last: u64,
+    pub(crate) records: Option<u64>,
+    /// The total size of all records ever appended to the stream.
+    pub(crate) bytes: u64,
+    pub(crate) last_offset: Option<u64>,
+    pub(crate) last_time: Option<String>,
+    pub(crate) keep: RetentionObject,
+}
+
+#[derive(Serialize)]
+pub(crate) struct RetentionObject {
+    age_s: Option<u64>,
+    records: Option<u64>,
+}
+
+impl RetentionObject {
+    pub(crate) fn of(policy: Policy) -> Self {
+        Self { age_s: policy.age_us.map(|us| us / 1_000_000), records: policy.records }
+    }
+}
+
+impl StreamObject {
+    /// Builds the JSON form of a stream. `first` is the sequence number of its first readable record, if known.
+    fn of(info: StreamInfo, first: Option<u64>) -> Self {
+        Self {
+            name: info.name,
+            first: first.filter(|first| *first <= info.records),
+            last: info.records,
+            records: first.map(|first| (info.records + 1).saturating_sub(first)),
+            bytes: info.bytes,
+            last_offset: info.last_offset,
+            last_time: info.last_time.map(|time| super::time::time(time, 6)),
+            keep: RetentionObject::of(info.policy),
+        }
+    }
+}
+
+pub(crate) async fn all(client: &Client, prefix: &str) -> Result<Vec<StreamObject>, ClientError> {
+    client.barrier().await?;
+    let log_first = match client.team() {
+        // The retention status names the consumers of all teams.
+        Some(_) => client.status().await?.first,
+        None => client.keep(RetentionRequest::Show).await?.first,
+    };
+    let (mut reads, deadline) = (0..READS_MAX, Instant::now() + client.timeout() / 2);
+    let mut all: Vec<StreamObject> = Vec::new();
+    loop {
+        let after = all.last().map_or_else(String::new, |last| last.name.clone());
+        let page = client.streams(&StreamsRequest { prefix: prefix.into(), after, limit: STREAMS_PAGE_MAX }).await?;
+        let is_last = page.len() < STREAMS_PAGE_MAX as usize;
+        for info in page {
+            let first = if log_first == 0 && info.policy.age_us.is_none() {
+                Some(info.first)
+            } else if info.last_offset.is_some_and(|last| last < log_first) {
+                Some(info.records + 1)
+            } else if reads.next().is_some() {
+                let read = timeout_at(deadline, client.first_from(Start::First, Some(&info.name))).await;
+                read.ok().and_then(Result::ok).map(|item| item.map_or(info.records + 1, |item| item.stored.seq))
+            } else {
+                None
+            };
+            all.push(StreamObject::of(info, first));
+        }
+        if is_last {
+            return Ok(all);
+        }
+    }
+}
