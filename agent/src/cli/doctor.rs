@@ -11,11 +11,10 @@ use crate::config::addresses::Addresses;
 use crate::config::issued::is_issued_by_cluster;
 use crate::descriptor::{self, Descriptor};
 use crate::diagnosis::shards::ShardCase;
-use crate::diagnosis::{self, AuthorityKind, Case, Cause, Diagnosis, LocalFacts};
+use crate::diagnosis::{AuthorityKind, Case, Cause, Diagnosis, LocalFacts};
 use crate::diagnostics::{ClusterDiagnostics, ConnectFailure, PeerDiagnostics};
-use crate::json::doctor::{CatalogObject, DoctorObject, finding};
-use crate::json::shard_health::{self, ShardCounts};
-use crate::json::{consumer_gaps, pin_problems};
+use crate::json::doctor::{DoctorObject, Examination, diagnose};
+use crate::json::shard_health::ShardCounts;
 use crate::limits::printable;
 use crate::server::offline::inspect::{InspectOptions, inspect, inspect_shards};
 use crate::server::offline::shards::StoredShards;
@@ -24,6 +23,7 @@ use clap::Args;
 use quorate_certs::Identity;
 use quorate_transport::Limits;
 use quorate_transport::rpc::RpcClient;
+use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,6 +54,23 @@ pub(crate) struct DoctorArgs {
     measure: bool,
 }
 
+#[derive(Serialize)]
+struct Report<'a> {
+    #[serde(flatten)]
+    diagnosis: DoctorObject<'a>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    catalogs: Vec<CatalogObject<'a>>,
+}
+
+/// One copy of the catalog in the inspected data directory.
+#[derive(Serialize)]
+struct CatalogObject<'a> {
+    file: &'a str,
+    version: Option<String>,
+    /// The reason why the copy is unusable.
+    error: Option<&'a String>,
+}
+
 /// Everything that the doctor has collected.
 #[derive(Default)]
 struct Collected {
@@ -73,10 +90,7 @@ pub(crate) async fn run(global: &Global, args: &DoctorArgs, ui: &Ui) -> Result<(
                 return Err(CliError::new(Exit::Unreachable, what, "wait longer with --timeout"));
             }
         };
-    let mut diagnosis = diagnosis::diagnose_under(&case, authority_kind(&case));
-    shards.add_to(&mut diagnosis);
-    let counts = ShardCounts::of(&shards, diagnosis.agent.as_deref().unwrap_or_default());
-    diagnosis.headline.extend(counts.map(|counts| format!("shards    {counts}")));
+    let (mut diagnosis, counts) = diagnose(&case, &shards, authority_kind(&case));
     diagnosis.headline.extend(stored_lines(&stored));
     if ui.is_json() {
         ui.json(&object(&diagnosis, counts, &stored))?;
@@ -212,15 +226,9 @@ async fn request_diagnostics(global: &Global, ui: &Ui) -> Result<(ClusterDiagnos
         &global,
         if global.agent.is_some() || global.addr.is_some() { AgentTarget::One } else { AgentTarget::Any },
     )?;
-    let (response, listed) = tokio::join!(client.facts(true), shard_health::fetch(&client, request_timeout));
-    let mut response = response.map_err(|e| find::error(e, false));
-    if let Ok(picture) = &mut response
-        && picture.own.raft.leader.is_some()
-    {
-        let (gaps, pins) =
-            tokio::join!(consumer_gaps::find(&client, consumers_timeout), pin_problems::find(&client, pins_deadline));
-        let (gaps, count) = gaps.map_or((Vec::new(), 0), |gaps| (gaps.problems, gaps.unchecked));
-        picture.own.problems.extend(gaps.into_iter().chain(pins));
+    let mut examination = Examination::read(&client).await.map_err(|e| find::error(e, false));
+    if let Ok(examination) = &mut examination {
+        let count = examination.check_log(&client, consumers_timeout, pins_deadline).await;
         if count > 0 {
             ui.warn(
                 "consumers_unchecked",
@@ -229,10 +237,10 @@ async fn request_diagnostics(global: &Global, ui: &Ui) -> Result<(ClusterDiagnos
         }
     }
     client.close().await;
-    let picture = response?;
+    let Examination { picture, shards } = examination?;
     let warn =
         |error: &ClientError| ui.warn("shards_unchecked", &format!("the shards were not checked: {}", error.what()));
-    Ok((picture, listed.inspect_err(warn).unwrap_or_default()))
+    Ok((picture, shards.inspect_err(warn).unwrap_or_default()))
 }
 
 /// Requests diagnostics from the agent that holds the lock on the `--data` directory. Returns what it knows about shards.
@@ -297,22 +305,13 @@ fn rpc_client(dir: &Path) -> Option<RpcClient> {
     RpcClient::new(&identity, env!("CARGO_PKG_VERSION"), 0, Limits::default()).ok()
 }
 
-fn object<'a>(diagnosis: &'a Diagnosis, shards: Option<ShardCounts>, stored: &'a StoredShards) -> DoctorObject<'a> {
+fn object<'a>(diagnosis: &'a Diagnosis, shards: Option<ShardCounts>, stored: &'a StoredShards) -> Report<'a> {
     let catalogs = stored.catalogs.iter().map(|(file, version)| CatalogObject {
         file,
         version: version.as_ref().ok().map(u64::to_string),
         error: version.as_ref().err(),
     });
-    DoctorObject {
-        v: 1,
-        agent: diagnosis.agent.as_deref(),
-        leader: diagnosis.leader.as_deref(),
-        healthy: diagnosis.is_healthy(),
-        state: &diagnosis.headline,
-        findings: diagnosis.findings.iter().map(finding).collect(),
-        shards,
-        catalogs: catalogs.collect(),
-    }
+    Report { diagnosis: DoctorObject::of(diagnosis, shards), catalogs: catalogs.collect() }
 }
 
 /// Formats the report: a short summary of the state, then one block per finding.

@@ -8,7 +8,7 @@ use super::output::{CliError, Exit, Ui};
 use crate::client::{Client, Member};
 use crate::config::tags;
 use crate::json::matching::{self, Pattern};
-use crate::json::member::{MembersObject, STATES, object};
+use crate::json::member::{MembersObject, STATES, has_tags, object, select};
 use crate::limits::{check_name, printable, shown};
 use clap::Args;
 use comfy_table::{CellAlignment, Table};
@@ -141,12 +141,7 @@ pub(crate) async fn run(global: &Global, args: &MembersArgs, ui: &Ui) -> Result<
     } else {
         wait(global, &args.wait, deadline).await?
     };
-    members.sort_by(|a, b| a.name.cmp(&b.name).then(a.id.cmp(&b.id)));
-    members.retain(|member| {
-        args.name.as_ref().is_none_or(|name| member.name == *name)
-            && args.state.as_ref().is_none_or(|state| member.state == *state)
-            && matching::matches_all(&args.matching, &member.tags)
-    });
+    select(&mut members, args.name.as_deref(), args.state.as_deref(), &args.matching);
     filter_tags(&mut members, &args.tag, ui);
     if let Some(name) = args.name.as_ref().filter(|_| members.is_empty()) {
         let what = format!(
@@ -166,8 +161,7 @@ pub(crate) async fn run(global: &Global, args: &MembersArgs, ui: &Ui) -> Result<
 /// variable to set its own tags, so the filter is not applied if this command inherited the variable from a local
 /// agent's environment.
 fn filter_tags(members: &mut Vec<Member>, tags: &[tags::TagList], ui: &Ui) {
-    let has =
-        |member: &Member| tags.iter().flat_map(|list| &list.0).all(|(key, value)| member.tags.get(key) == Some(value));
+    let has = |member: &Member| has_tags(member, tags);
     if members.iter().all(has) {
         return;
     }

@@ -9,13 +9,9 @@ use super::find;
 use super::output::{CliError, Exit, Ui};
 use super::target::OneLog;
 use super::{pins, shard_moves, switch};
-use crate::client::Client;
-use crate::diagnosis::shards::ShardCase;
-use crate::json::shard_health::{self, ShardCounts};
-use crate::json::status::{KeysObject, Report, all_pins, held_by, key_usage, object};
+use crate::json::status::Gathered;
 use clap::Args;
 use screen::{Scope, screen};
-use std::time::Duration;
 
 /// Arguments of `quorate status`.
 #[derive(Debug, Args)]
@@ -37,40 +33,24 @@ pub(crate) struct StatusArgs {
 /// Prints the cluster status as reported by one agent.
 pub(crate) async fn run(global: &Global, args: &StatusArgs, ui: &Ui) -> Result<(), CliError> {
     let client = args.log.connect(global, ui).await?;
-    let mut status = client.status().await.map_err(|e| find::error(e, false))?;
-    let level = client.supported_level().await;
-    let (held_by, keys, pins, shards) = tokio::join!(
-        held_by(&client, &status),
-        key_usage(&client, &status, level),
-        all_pins(&client, &status, level),
-        all_shards(&client, global.timeout / 2),
-    );
-    match &shards {
-        Ok(shards) => shard_health::add_problems(shards, &mut status),
-        Err(error) => ui.warn("shards_unchecked", &format!("the shards were not checked: {}", error.message)),
+    let gathered = Gathered::read(&client, global.timeout / 2).await.map_err(|e| find::error(e, false))?;
+    let Gathered { status, level, held_by, keys, pins, shard, shards } = &gathered;
+    let shards = shards.as_ref().map_err(|error| find::error(error.clone(), false));
+    if let Err(error) = &shards {
+        ui.warn("shards_unchecked", &format!("the shards were not checked: {}", error.message));
     }
-    let counts = shards.as_ref().ok().and_then(|shards| ShardCounts::of(shards, &status.name));
-    let shard = Some(client.shard_number()).filter(|number| *number > 0);
     if ui.is_json() {
-        ui.json(&Report {
-            status: object(&status),
-            held_by,
-            version: &status.version,
-            feature_level_supported: level,
-            keys: keys.map(KeysObject::from),
-            pins,
-            shard,
-            shards: counts,
-        })?;
+        ui.json(&gathered.report())?;
     } else {
         let held = held_by.iter().flatten().map(|holder| format!("held by   {holder}"));
-        let moves = shards.iter().flat_map(shard_moves::list_moves).map(|moving| format!("moving    {moving}"));
-        let scope = shard.map_or(Scope::Cluster(counts), Scope::Shard);
-        for line in screen(&status, level, keys, scope)
+        let moves =
+            shards.iter().copied().flat_map(shard_moves::list_moves).map(|moving| format!("moving    {moving}"));
+        let scope = shard.map_or(Scope::Cluster(gathered.shard_counts()), Scope::Shard);
+        for line in screen(status, *level, *keys, scope)
             .into_iter()
             .chain(moves)
             .chain(held)
-            .chain(pins::rows(&pins.unwrap_or_default()))
+            .chain(pins::rows(pins.as_deref().unwrap_or_default()))
         {
             ui.line(&line)?;
         }
@@ -89,21 +69,13 @@ pub(crate) async fn run(global: &Global, args: &StatusArgs, ui: &Ui) -> Result<(
     if args.check { shards.map(drop) } else { Ok(()) }
 }
 
-/// Returns the condition of all shards. The result is empty if `client` belongs to one shard.
-async fn all_shards(client: &Client, timeout: Duration) -> Result<ShardCase, CliError> {
-    if client.shard_number() > 0 {
-        return Ok(ShardCase::default());
-    }
-    shard_health::fetch(client, timeout).await.map_err(|error| find::error(error, false))
-}
-
 #[cfg(test)]
 mod tests {
     use super::screen::describe_records;
     use super::*;
     use crate::api::{AppendStages, DiskHealth, DiskSpace, Latency, QueueLoad};
     use crate::client::Status;
-    use crate::json::status::ClusterState;
+    use crate::json::status::{ClusterState, object};
 
     fn screen(status: &Status) -> Vec<String> {
         super::screen(status, Some(4), None, Scope::Cluster(None))

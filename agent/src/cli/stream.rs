@@ -10,7 +10,7 @@ use super::target::{Logs, Target};
 use super::{Global, confirm, switch};
 use crate::api::{Policy, RetentionRequest, Start};
 use crate::client::{Client, ClientError};
-use crate::json::stream::{RetentionObject, StreamObject, StreamsObject, all};
+use crate::json::stream::{self as streams, RetentionObject, StreamObject, StreamsObject};
 use crate::limits::{Illegal, check_stream, printable};
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -148,6 +148,10 @@ async fn list(client: &Client, prefix: &str, ui: &Ui) -> Result<(), CliError> {
 async fn list_shards(shards: &Shards, prefix: &str, ui: &Ui) -> Result<(), CliError> {
     let lists = shards.each(async |shard| all(shard, prefix).await.map_err(|error| find::error(error, false))).await;
     lists.print(("streams", &lists.rows_by(|stream| &stream.name)), LIST_HEADER, |stream| cells(stream), ui)
+}
+
+async fn all(client: &Client, prefix: &str) -> Result<Vec<StreamObject>, ClientError> {
+    streams::describe(client, streams::list(client, prefix, "", usize::MAX).await?).await
 }
 
 fn describe_limits(policy: Policy) -> Vec<String> {

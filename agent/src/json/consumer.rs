@@ -6,12 +6,15 @@ use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use tokio::time::{Instant, timeout_at};
+use utoipa::ToSchema;
 
 /// Maximum number of consumers for which a listing shows the age of the oldest unprocessed record. The number is
 /// limited because finding each age requires a read from the log. The consumers with the lowest offsets have priority.
 const AGES_MAX: usize = 100;
 
-#[derive(Serialize)]
+/// The consumers that a request concerns.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Consumers)]
 pub(crate) struct ConsumersObject {
     pub(crate) v: u32,
     pub(crate) consumers: Vec<ConsumerObject>,
@@ -26,16 +29,28 @@ pub(crate) struct ShardConsumerObject {
     pub(crate) worker: Option<String>,
 }
 
-#[derive(Serialize)]
+/// A named reader whose position is stored in the log.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Consumer)]
 pub(crate) struct ConsumerObject {
     pub(crate) name: String,
+    /// The stream that the consumer reads, or null for the whole log.
+    #[schema(required)]
     pub(crate) stream: Option<String>,
+    /// The offset from which the consumer continues.
     pub(crate) position: u64,
+    /// The number of unprocessed records, or null if it is unknown.
+    #[schema(required)]
     pub(crate) lag: Option<u64>,
-    /// Age of the oldest unprocessed record, in seconds.
+    /// Age of the oldest unprocessed record, in seconds, or null if it was not read.
+    #[schema(required)]
     pub(crate) age_s: Option<u64>,
+    /// The client that holds the lease, if any.
+    #[schema(required)]
     pub(crate) owner: Option<String>,
+    /// Whether retention spares the records that the consumer has not processed.
     pub(crate) holds_back: bool,
+    /// The bytes that retention would delete without this consumer.
     pub(crate) holds_bytes: u64,
 }
 

@@ -15,16 +15,16 @@ use tokio::time::{Instant, timeout_at};
 const NAMED_MAX: usize = 8;
 
 /// The consumers whose next record was deleted, as detected by [`find`].
-pub(crate) struct Gaps {
-    pub(crate) problems: Vec<Problem>,
+pub(super) struct Gaps {
+    pub(super) problems: Vec<Problem>,
     /// Number of streams that could not be checked, although they have a lagging consumer. Reading the first record of
     /// these streams did not succeed in time.
-    pub(crate) unchecked: usize,
+    pub(super) unchecked: usize,
 }
 
 /// Finds consumers whose next record was deleted, checking as many as possible within `timeout`. Returns `None` if the
 /// list of consumers or the log's first offset cannot be fetched.
-pub(crate) async fn find(client: &Client, timeout: Duration) -> Option<Gaps> {
+pub(super) async fn find(client: &Client, timeout: Duration) -> Option<Gaps> {
     let start = Instant::now();
     let list = async || timeout_at(start + timeout, client.consumers()).await.ok()?.ok();
     let mut lagging = list().await?;

@@ -1,43 +1,53 @@
-//! The report of `quorate doctor` as JSON.
+//! The part of `quorate doctor` that works through the network, and its report as JSON.
 
-use super::shard_health::ShardCounts;
-use crate::diagnosis::{Finding, Severity};
+use super::shard_health::{self, ShardCounts};
+use super::{consumer_gaps, pin_problems};
+use crate::client::{Client, ClientError};
+use crate::diagnosis::shards::ShardCase;
+use crate::diagnosis::{self, AuthorityKind, Case, Diagnosis, Finding, Severity};
+use crate::diagnostics::ClusterDiagnostics;
 use serde::Serialize;
+use std::time::Duration;
+use tokio::time::Instant;
+use utoipa::ToSchema;
 
-#[derive(Serialize)]
+/// What is wrong with the cluster, and what to do about it.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Diagnosis)]
 pub(crate) struct DoctorObject<'a> {
-    pub(crate) v: u32,
-    pub(crate) agent: Option<&'a str>,
-    pub(crate) leader: Option<&'a str>,
-    pub(crate) healthy: bool,
-    pub(crate) state: &'a [String],
-    pub(crate) findings: Vec<FindingObject<'a>>,
+    v: u32,
+    /// The agent that was asked.
+    #[schema(required)]
+    agent: Option<&'a str>,
+    #[schema(required)]
+    leader: Option<&'a str>,
+    healthy: bool,
+    /// A summary of the state, as lines of text.
+    state: &'a [String],
+    findings: Vec<FindingObject<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) shards: Option<ShardCounts>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) catalogs: Vec<CatalogObject<'a>>,
+    #[schema(nullable = false)]
+    shards: Option<ShardCounts>,
 }
 
-/// One copy of the catalog in the inspected data directory.
-#[derive(Serialize)]
-pub(crate) struct CatalogObject<'a> {
-    pub(crate) file: &'a str,
-    pub(crate) version: Option<String>,
-    /// The reason why the copy is unusable.
-    pub(crate) error: Option<&'a String>,
-}
-
-#[derive(Serialize)]
-pub(crate) struct FindingObject<'a> {
+/// One problem. Causes come before their consequences.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Finding)]
+struct FindingObject<'a> {
+    /// The code for `quorate explain`, such as `E0101`.
     code: String,
+    /// `warning`, `error` or `critical`.
+    #[schema(value_type = String)]
     severity: Severity,
     title: &'a str,
+    /// The agent or object that the finding concerns.
     about: &'a str,
     evidence: String,
+    /// The steps that resolve the problem, in order.
     next: &'a [String],
 }
 
-pub(crate) fn finding(finding: &Finding) -> FindingObject<'_> {
+fn finding(finding: &Finding) -> FindingObject<'_> {
     FindingObject {
         code: finding.cause.code(),
         severity: finding.severity,
@@ -46,4 +56,59 @@ pub(crate) fn finding(finding: &Finding) -> FindingObject<'_> {
         evidence: finding.evidence.join("; "),
         next: &finding.next,
     }
+}
+
+impl<'a> DoctorObject<'a> {
+    pub(crate) fn of(diagnosis: &'a Diagnosis, shards: Option<ShardCounts>) -> Self {
+        Self {
+            v: 1,
+            agent: diagnosis.agent.as_deref(),
+            leader: diagnosis.leader.as_deref(),
+            healthy: diagnosis.is_healthy(),
+            state: &diagnosis.headline,
+            findings: diagnosis.findings.iter().map(finding).collect(),
+            shards,
+        }
+    }
+}
+
+/// What the agents report about themselves.
+pub(crate) struct Examination {
+    pub(crate) picture: ClusterDiagnostics,
+    pub(crate) shards: Result<ShardCase, ClientError>,
+}
+
+impl Examination {
+    /// Requests the diagnostics of all agents, and the condition of the shards. This needs no leader.
+    pub(crate) async fn read(client: &Client) -> Result<Self, ClientError> {
+        let (picture, shards) = tokio::join!(client.facts(true), shard_health::fetch(client, client.timeout()));
+        Ok(Self { picture: picture?, shards })
+    }
+
+    /// Adds the problems of consumers, machines and pins, which only a leader knows. Returns the number of streams
+    /// whose consumers could not be checked within `consumers_timeout`.
+    pub(crate) async fn check_log(
+        &mut self,
+        client: &Client,
+        consumers_timeout: Duration,
+        pins_deadline: Instant,
+    ) -> usize {
+        if self.picture.own.raft.leader.is_none() {
+            return 0;
+        }
+        let (gaps, pins) =
+            tokio::join!(consumer_gaps::find(client, consumers_timeout), pin_problems::find(client, pins_deadline));
+        let (gaps, unchecked) = gaps.map_or((Vec::new(), 0), |gaps| (gaps.problems, gaps.unchecked));
+        self.picture.own.problems.extend(gaps.into_iter().chain(pins));
+        unchecked
+    }
+}
+
+/// Diagnoses the main log and the shards. Also returns the numbers of shards, if there are any.
+pub(crate) fn diagnose(case: &Case, shards: &ShardCase, authority: AuthorityKind) -> (Diagnosis, Option<ShardCounts>) {
+    let mut diagnosis = diagnosis::diagnose_under(case, authority);
+    shards.add_to(&mut diagnosis);
+    let counts = ShardCounts::of(shards, diagnosis.agent.as_deref().unwrap_or_default());
+    diagnosis.headline.extend(counts.map(|counts| format!("shards    {counts}")));
+    (diagnosis, counts)
 }

@@ -3,13 +3,13 @@
 //! It is a stable interface: fields are never removed and never change their meaning.
 
 pub(crate) mod consumer;
-pub(crate) mod consumer_gaps;
+mod consumer_gaps;
 pub(crate) mod counts;
 pub(crate) mod doctor;
 pub(crate) mod event;
 pub(crate) mod matching;
 pub(crate) mod member;
-pub(crate) mod pin_problems;
+mod pin_problems;
 pub(crate) mod pins;
 pub(crate) mod service;
 pub(crate) mod shard_health;

@@ -20,7 +20,7 @@ const NAMED_MAX: usize = 8;
 
 /// Returns the problems of machines and pins. Returns none if the log does not support them, or if no leader responds
 /// before `deadline`.
-pub(crate) async fn find(client: &Client, deadline: Instant) -> Vec<Problem> {
+pub(super) async fn find(client: &Client, deadline: Instant) -> Vec<Problem> {
     let read = async { tokio::try_join!(client.machines(), client.pins()) };
     let Ok(Ok((machines, named))) = timeout_at(deadline, read).await else { return Vec::new() };
     let (diverged, others): (Vec<_>, Vec<_>) = machines.into_iter().partition(|machine| machine.divergence.is_some());

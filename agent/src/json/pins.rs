@@ -5,12 +5,13 @@ use crate::limits::printable;
 use serde::Serialize;
 use std::fmt;
 use std::time::Duration;
+use utoipa::ToSchema;
 
 /// The maximum number of pins that a summary names.
 const NAMED_MAX: usize = 8;
 
 /// Whether a pin belongs to a state machine or was set by name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum PinKind {
     Machine,
@@ -27,7 +28,7 @@ impl PinKind {
 }
 
 /// The pin of a state machine, or a named pin.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub(crate) struct Pin {
     pub(crate) kind: PinKind,
     pub(crate) name: String,

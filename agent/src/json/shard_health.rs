@@ -8,6 +8,7 @@ use serde::Serialize;
 use std::fmt;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
+use utoipa::ToSchema;
 
 /// Asks the connected agent about all topics. This needs no leader. The result is empty for an agent that is too old.
 pub(crate) async fn fetch(client: &Client, timeout: Duration) -> Result<ShardCase, ClientError> {
@@ -45,7 +46,7 @@ pub(crate) fn add_problems(shards: &ShardCase, status: &mut Status) {
 }
 
 /// The numbers of shards, without those that are being deleted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub(crate) struct ShardCounts {
     total: u64,
     /// Shards with a replica on the connected agent.

@@ -1,49 +1,127 @@
-//! The JSON output of `quorate status`. It is a stable interface: fields are never removed and never change their
-//! meaning.
+//! The status of the cluster or of a shard: the requests that gather it, and its JSON.
 //!
 //! A field that an older agent does not report is still present, as null or an empty value.
 
 use super::pins::{self, Pin};
-use super::shard_health::ShardCounts;
+use super::shard_health::{self, ShardCounts};
 use crate::api::pins::LEVEL_PINS;
 use crate::api::{DiskHealth, Holder, Latency, QueueLoad, ReadLevel, RetentionRequest, ScrubState};
-use crate::client::{Client, Status};
+use crate::client::{Client, ClientError, Status};
 use crate::diagnosis::Cause;
+use crate::diagnosis::shards::ShardCase;
 use crate::kv::{LEVEL_KEYS, STORE_DEFAULT, TOTAL_BYTES_DEFAULT, Usage};
 use serde::Serialize;
 use std::time::Duration;
+use utoipa::ToSchema;
 
 /// Timeout for asking the leader which consumers and backups keep the retention policy from deleting old records.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for the size of the keys while there is no leader. An agent that has them answers at once.
 const LOCAL_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The complete JSON output: the agent's status, plus details that the command fetches separately.
-#[derive(Serialize)]
-pub(crate) struct Report<'a> {
-    #[serde(flatten)]
-    pub(crate) status: StatusObject<'a>,
-    /// The consumers and backups that keep the retention policy from deleting old records, or null if no leader
-    /// responded.
+/// An agent's status, and the details that take further requests.
+pub(crate) struct Gathered {
+    /// The status, including the problems of shards.
+    pub(crate) status: Status,
+    /// The highest feature level that the agent supports.
+    pub(crate) level: Option<u64>,
     pub(crate) held_by: Option<Vec<Holder>>,
-    pub(crate) version: &'a str,
-    /// The highest feature level (cluster-wide format version) that the agent supports. It distinguishes builds that
-    /// report the same release number.
-    pub(crate) feature_level_supported: Option<u64>,
-    /// The size of all stores, or null if keys and locks are not in use or the agent cannot report them.
-    pub(crate) keys: Option<KeysObject>,
-    /// The pins of state machines and the named pins, or null if no leader responded or the log does not support them.
+    pub(crate) keys: Option<Usage>,
     pub(crate) pins: Option<Vec<Pin>>,
-    /// The shard that the other fields describe. Absent for the main log.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    /// The shard that the status describes, or `None` for the main log.
     pub(crate) shard: Option<u32>,
-    /// The numbers of shards. Absent if there are no topics.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) shards: Option<ShardCounts>,
+    /// The condition of all shards. It is empty if the status is that of one shard.
+    pub(crate) shards: Result<ShardCase, ClientError>,
 }
 
-#[derive(Serialize)]
-pub(crate) struct KeysObject {
+impl Gathered {
+    /// Reads the status of the log of `client`. This needs no leader: details that only a leader knows are left out
+    /// unless it responds quickly.
+    pub(crate) async fn read(client: &Client, shards_timeout: Duration) -> Result<Self, ClientError> {
+        let mut status = client.status().await?;
+        let level = client.supported_level().await;
+        let shard = Some(client.shard_number()).filter(|number| *number > 0);
+        let all_shards = async {
+            if shard.is_some() { Ok(ShardCase::default()) } else { shard_health::fetch(client, shards_timeout).await }
+        };
+        let (held_by, keys, pins, shards) = tokio::join!(
+            held_by(client, &status),
+            key_usage(client, &status, level),
+            all_pins(client, &status, level),
+            all_shards,
+        );
+        if let Ok(shards) = &shards {
+            shard_health::add_problems(shards, &mut status);
+        }
+        Ok(Self { status, level, held_by, keys, pins, shard, shards })
+    }
+
+    pub(crate) fn shard_counts(&self) -> Option<ShardCounts> {
+        ShardCounts::of(self.shards.as_ref().ok()?, &self.status.name)
+    }
+
+    pub(crate) fn report(&self) -> Report<'_> {
+        Report {
+            status: object(&self.status),
+            held_by: self.held_by.as_deref(),
+            version: &self.status.version,
+            feature_level_supported: self.level,
+            keys: self.keys.map(KeysObject::from),
+            pins: self.pins.as_deref(),
+            shard: self.shard,
+            shards: self.shard_counts(),
+        }
+    }
+}
+
+/// The status of the cluster or of one shard, as one agent sees it.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Status)]
+pub(crate) struct Report<'a> {
+    #[serde(flatten)]
+    #[schema(inline)]
+    status: StatusObject<'a>,
+    /// The consumers and backups that keep the retention policy from deleting old records, or null if no leader
+    /// responded.
+    #[schema(value_type = Option<Vec<HolderSchema>>, required)]
+    held_by: Option<&'a [Holder]>,
+    version: &'a str,
+    /// The highest feature level (cluster-wide format version) that the agent supports. It distinguishes builds that
+    /// report the same release number.
+    #[schema(required)]
+    feature_level_supported: Option<u64>,
+    /// The size of all stores, or null if keys and locks are not in use or the agent cannot report them.
+    #[schema(required)]
+    keys: Option<KeysObject>,
+    /// The pins of state machines and the named pins, or null if no leader responded or the log does not support them.
+    #[schema(required)]
+    pins: Option<&'a [Pin]>,
+    /// The shard that the other fields describe. Absent for the main log.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    shard: Option<u32>,
+    /// The numbers of shards. Absent if there are no topics.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    shards: Option<ShardCounts>,
+}
+
+/// A consumer, backup or member that keeps retention from deleting old records.
+#[derive(ToSchema)]
+#[schema(as = RetentionHolder)]
+#[expect(dead_code, reason = "it only describes the JSON of `Holder`")]
+struct HolderSchema {
+    /// `consumer`, `backup` or `member`.
+    kind: String,
+    name: String,
+    /// The first offset that must not be deleted yet. Null for a member.
+    #[schema(required)]
+    from: Option<u64>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = KeysUsage)]
+struct KeysObject {
     count: u64,
     bytes: u64,
     bytes_max: u64,
@@ -57,19 +135,24 @@ impl From<Usage> for KeysObject {
     }
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
+#[schema(as = AgentStatus)]
 pub(crate) struct StatusObject<'a> {
     v: u32,
     cluster: &'a str,
+    #[schema(required)]
     log_id: Option<&'a str>,
+    /// The responding agent.
     name: &'a str,
+    #[schema(required)]
     leader: Option<&'a str>,
     term: u64,
     healthy: bool,
-    /// The cluster state, as one of the names listed in `quorate status --help`.
+    /// `healthy`, `alone`, `degraded`, `no-leader`, `forming` or `removed`, as `quorate status --help` explains them.
     state: &'static str,
     voters: &'a [String],
     learners: &'a [String],
+    /// The number of further failures of voters that the log tolerates.
     tolerates: u32,
     log: LogObject,
     problems: &'a [String],
@@ -83,11 +166,14 @@ pub(crate) struct StatusObject<'a> {
 }
 
 /// The depth and size of a queue, with their limits. A value is null if there is no limit or it is unknown.
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
+#[schema(as = Queue)]
 struct QueueObject<'a> {
     name: &'a str,
     depth: u64,
+    #[schema(required)]
     depth_max: Option<u64>,
+    #[schema(required)]
     bytes: Option<u64>,
     bytes_max: u64,
     dropped: u64,
@@ -101,25 +187,31 @@ impl<'a> From<&'a QueueLoad> for QueueObject<'a> {
 }
 
 /// Disk space in bytes. A value is null if the operating system does not report it.
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
+#[schema(as = DiskSpace)]
 struct SpaceObject {
+    #[schema(required)]
     free: Option<u64>,
+    #[schema(required)]
     total: Option<u64>,
     reserve: u64,
     full: bool,
 }
 
 /// The health of the log on the agent's disk: corruption, repairs and scrubbing.
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
+#[schema(as = DiskHealth)]
 struct DiskObject<'a> {
     damaged_ranges: u64,
     damaged: Vec<DamagedObject<'a>>,
+    #[schema(required)]
     suspect_index: Option<u64>,
     repaired: RepairedObject,
     scrub: ScrubObject,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
+#[schema(as = DamagedRange)]
 struct DamagedObject<'a> {
     file: &'a str,
     offset: u64,
@@ -129,13 +221,15 @@ struct DamagedObject<'a> {
     lost: bool,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
+#[schema(as = Repaired)]
 struct RepairedObject {
     entries: u64,
     bytes: u64,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
+#[schema(as = Scrub)]
 struct ScrubObject {
     cycles: u64,
     cycle_bytes: u64,
@@ -166,7 +260,8 @@ impl<'a> From<&'a DiskHealth> for DiskObject<'a> {
 }
 
 /// Append latency by stage, in microseconds, over the last 30 to 60 seconds.
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
+#[schema(as = AppendLatency)]
 struct AppendObject {
     queue: LatencyObject,
     fsync: LatencyObject,
@@ -174,7 +269,8 @@ struct AppendObject {
     total: LatencyObject,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
+#[schema(as = Latency)]
 struct LatencyObject {
     count: u64,
     p50_us: u64,
@@ -190,9 +286,12 @@ impl From<&Latency> for LatencyObject {
     }
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
+#[schema(as = LogStatus)]
 struct LogObject {
+    /// The first offset that was not trimmed.
     first: u64,
+    /// The offset of the next record.
     next: u64,
     committed_index: u64,
     applied_index: u64,
@@ -281,14 +380,14 @@ impl ClusterState {
 
 /// Returns the consumers and backups that keep the retention policy from deleting old records. Only the leader knows
 /// them, so the result is `None` if the leader does not respond quickly.
-pub(crate) async fn held_by(client: &Client, status: &Status) -> Option<Vec<Holder>> {
+async fn held_by(client: &Client, status: &Status) -> Option<Vec<Holder>> {
     status.leader.as_ref()?;
     let retention = tokio::time::timeout(LEADER_TIMEOUT, client.keep(RetentionRequest::Show)).await;
     Some(retention.ok()?.ok()?.held_by)
 }
 
 /// Returns all pins. The result is `None` if the log does not support them, or if the leader does not respond quickly.
-pub(crate) async fn all_pins(client: &Client, status: &Status, level: Option<u64>) -> Option<Vec<Pin>> {
+async fn all_pins(client: &Client, status: &Status, level: Option<u64>) -> Option<Vec<Pin>> {
     if status.leader.is_none() || level? < LEVEL_PINS.into() {
         return None;
     }
@@ -297,7 +396,7 @@ pub(crate) async fn all_pins(client: &Client, status: &Status, level: Option<u64
 
 /// Returns the size of all stores, without needing a quorum. Returns `None` if keys and locks are not in use, or if the
 /// agent cannot serve them.
-pub(crate) async fn key_usage(client: &Client, status: &Status, level: Option<u64>) -> Option<Usage> {
+async fn key_usage(client: &Client, status: &Status, level: Option<u64>) -> Option<Usage> {
     let has_source = status.leader.is_some() || status.applied_index > 0;
     if level? < LEVEL_KEYS.into() || !has_source || status.draining.contains(&status.name) {
         return None;

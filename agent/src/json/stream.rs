@@ -5,6 +5,7 @@ use crate::client::{Client, ClientError};
 use crate::streams::STREAMS_PAGE_MAX;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
+use utoipa::ToSchema;
 
 /// Maximum number of log reads for one `stream list`. Once old records have been deleted, each stream needs a read to
 /// find its first remaining record.
@@ -16,23 +17,35 @@ pub(crate) struct StreamsObject {
     pub(crate) streams: Vec<StreamObject>,
 }
 
-#[derive(Serialize)]
+/// A stream with its statistics.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Stream)]
 pub(crate) struct StreamObject {
     pub(crate) name: String,
     /// The sequence number of the stream's first readable record, if there is one and it could be determined.
+    #[schema(required)]
     pub(crate) first: Option<u64>,
+    /// The sequence number of the stream's last record.
     pub(crate) last: u64,
+    /// The number of readable records, or null if it could not be determined.
+    #[schema(required)]
     pub(crate) records: Option<u64>,
     /// The total size of all records ever appended to the stream.
     pub(crate) bytes: u64,
+    #[schema(required)]
     pub(crate) last_offset: Option<u64>,
+    #[schema(format = DateTime, required)]
     pub(crate) last_time: Option<String>,
     pub(crate) keep: RetentionObject,
 }
 
-#[derive(Serialize)]
+/// The limits beyond which the records of a stream are hidden. Null means no limit.
+#[derive(Serialize, ToSchema)]
+#[schema(as = StreamRetention)]
 pub(crate) struct RetentionObject {
+    #[schema(required)]
     age_s: Option<u64>,
+    #[schema(required)]
     records: Option<u64>,
 }
 
@@ -58,34 +71,50 @@ impl StreamObject {
     }
 }
 
-pub(crate) async fn all(client: &Client, prefix: &str) -> Result<Vec<StreamObject>, ClientError> {
+/// Returns up to `limit` streams whose names begin with `prefix` and sort after `after`, including all that were
+/// written before this call.
+pub(crate) async fn list(
+    client: &Client,
+    prefix: &str,
+    after: &str,
+    limit: usize,
+) -> Result<Vec<StreamInfo>, ClientError> {
     client.barrier().await?;
+    let mut all: Vec<StreamInfo> = Vec::new();
+    while all.len() < limit {
+        let after = all.last().map_or(after, |last| &last.name).to_owned();
+        let limit = (limit - all.len()).min(STREAMS_PAGE_MAX as usize) as u32;
+        let page = client.streams(&StreamsRequest { prefix: prefix.into(), after, limit }).await?;
+        let is_last = page.len() < limit as usize;
+        all.extend(page);
+        if is_last {
+            break;
+        }
+    }
+    Ok(all)
+}
+
+/// Adds the first readable record of each stream. One that cannot be read in time is left unknown.
+pub(crate) async fn describe(client: &Client, streams: Vec<StreamInfo>) -> Result<Vec<StreamObject>, ClientError> {
     let log_first = match client.team() {
         // The retention status names the consumers of all teams.
         Some(_) => client.status().await?.first,
         None => client.keep(RetentionRequest::Show).await?.first,
     };
     let (mut reads, deadline) = (0..READS_MAX, Instant::now() + client.timeout() / 2);
-    let mut all: Vec<StreamObject> = Vec::new();
-    loop {
-        let after = all.last().map_or_else(String::new, |last| last.name.clone());
-        let page = client.streams(&StreamsRequest { prefix: prefix.into(), after, limit: STREAMS_PAGE_MAX }).await?;
-        let is_last = page.len() < STREAMS_PAGE_MAX as usize;
-        for info in page {
-            let first = if log_first == 0 && info.policy.age_us.is_none() {
-                Some(info.first)
-            } else if info.last_offset.is_some_and(|last| last < log_first) {
-                Some(info.records + 1)
-            } else if reads.next().is_some() {
-                let read = timeout_at(deadline, client.first_from(Start::First, Some(&info.name))).await;
-                read.ok().and_then(Result::ok).map(|item| item.map_or(info.records + 1, |item| item.stored.seq))
-            } else {
-                None
-            };
-            all.push(StreamObject::of(info, first));
-        }
-        if is_last {
-            return Ok(all);
-        }
+    let mut all = Vec::with_capacity(streams.len());
+    for info in streams {
+        let first = if log_first == 0 && info.policy.age_us.is_none() {
+            Some(info.first)
+        } else if info.last_offset.is_some_and(|last| last < log_first) {
+            Some(info.records + 1)
+        } else if reads.next().is_some() {
+            let read = timeout_at(deadline, client.first_from(Start::First, Some(&info.name))).await;
+            read.ok().and_then(Result::ok).map(|item| item.map_or(info.records + 1, |item| item.stored.seq))
+        } else {
+            None
+        };
+        all.push(StreamObject::of(info, first));
     }
+    Ok(all)
 }

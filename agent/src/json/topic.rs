@@ -3,18 +3,25 @@
 use crate::client::Client;
 use crate::topics::{MoveInfo, ShardInfo, TopicInfo, TopicState};
 use serde::Serialize;
+use utoipa::ToSchema;
 
-#[derive(Serialize)]
+/// All topics, sorted by name.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Topics)]
 pub(crate) struct TopicsObject<'a> {
     pub(crate) v: u32,
     pub(crate) topics: Vec<TopicRow<'a>>,
 }
 
-#[derive(Serialize)]
+/// A topic without the details of its shards.
+#[derive(Serialize, ToSchema)]
+#[schema(as = TopicSummary)]
 pub(crate) struct TopicRow<'a> {
     pub(crate) name: &'a str,
+    /// The cluster-wide numbers of the topic's shards.
     pub(crate) shards: Vec<u32>,
     pub(crate) replicas: u32,
+    #[schema(value_type = StateSchema)]
     pub(crate) state: TopicState,
     /// The size of one replica of each shard that has a leader.
     pub(crate) bytes: u64,
@@ -22,35 +29,91 @@ pub(crate) struct TopicRow<'a> {
     pub(crate) moving: usize,
 }
 
-#[derive(Serialize)]
+/// A topic with its shards.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Topic)]
 pub(crate) struct TopicObject<'a> {
     pub(crate) v: u32,
     pub(crate) name: &'a str,
+    #[schema(value_type = StateSchema)]
     pub(crate) state: TopicState,
     pub(crate) replicas: u32,
     pub(crate) shards: Vec<ShardObject<'a>>,
 }
 
-#[derive(Serialize)]
+/// One log of a topic. `first`, `next` and `bytes` are null while it has no leader.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Shard)]
 pub(crate) struct ShardObject<'a> {
     pub(crate) shard: u32,
     pub(crate) log_id: String,
+    #[schema(value_type = StateSchema)]
     pub(crate) state: TopicState,
+    #[schema(required)]
     pub(crate) leader: Option<&'a str>,
     pub(crate) voters: &'a [String],
     pub(crate) learners: &'a [String],
+    /// The agents that are meant to have a replica.
     pub(crate) target: &'a [String],
+    /// The agents that have a replica but were removed from the cluster.
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
+    #[schema(required = false)]
     pub(crate) removed: &'a [String],
+    /// The number of further failures that the shard tolerates.
     pub(crate) tolerates: u32,
+    #[schema(required)]
     pub(crate) first: Option<u64>,
+    #[schema(required)]
     pub(crate) next: Option<u64>,
+    #[schema(required)]
     pub(crate) bytes: Option<u64>,
+    #[schema(value_type = Option<MoveSchema>, required)]
     pub(crate) moving: Option<&'a MoveInfo>,
 }
 
+/// The condition of a topic or a shard.
+#[derive(ToSchema)]
+#[schema(as = TopicState, rename_all = "lowercase")]
+#[expect(dead_code, reason = "it only describes the JSON of `TopicState`")]
+enum StateSchema {
+    Ready,
+    Degraded,
+    Unavailable,
+    Creating,
+    Restoring,
+    Deleting,
+}
+
+/// A move of a shard's replicas to other agents.
+#[derive(ToSchema)]
+#[schema(as = ShardMove)]
+#[expect(dead_code, reason = "it only describes the JSON of `MoveInfo`")]
+struct MoveSchema {
+    /// The agents that lose their replicas.
+    from: Vec<String>,
+    /// The agents that receive replicas.
+    to: Vec<String>,
+    /// The part of the log that the slowest new replica has.
+    percent: u8,
+    /// The seconds since the move last made progress.
+    stalled_secs: u32,
+}
+
+impl<'a> TopicsObject<'a> {
+    pub(crate) fn of(topics: &'a [TopicInfo]) -> Self {
+        Self { v: 1, topics: topics.iter().map(TopicRow::of).collect() }
+    }
+}
+
+impl<'a> TopicObject<'a> {
+    pub(crate) fn of(topic: &'a TopicInfo) -> Self {
+        let shards = topic.shards.iter().map(ShardObject::of).collect();
+        Self { v: 1, name: &topic.name, state: topic.state, replicas: topic.replicas, shards }
+    }
+}
+
 impl<'a> ShardObject<'a> {
-    pub(crate) fn of(info: &'a ShardInfo) -> Self {
+    fn of(info: &'a ShardInfo) -> Self {
         let from_leader = |value: u64| info.leader.is_some().then_some(value);
         Self {
             shard: info.shard,
@@ -71,7 +134,7 @@ impl<'a> ShardObject<'a> {
 }
 
 impl<'a> TopicRow<'a> {
-    pub(crate) fn of(topic: &'a TopicInfo) -> Self {
+    fn of(topic: &'a TopicInfo) -> Self {
         Self {
             name: &topic.name,
             shards: topic.shards.iter().map(|shard| shard.shard).collect(),

@@ -30,9 +30,9 @@ fn shard_cells(shard: &ShardObject<'_>) -> [String; 9] {
 
 pub(super) async fn list(client: &Client, ui: &Ui) -> Result<(), CliError> {
     let all = client.topics().await.map_err(|error| find::error(error, false))?;
-    let topics = all.iter().map(TopicRow::of);
+    let object = TopicsObject::of(&all);
     if ui.is_json() {
-        return ui.json(&TopicsObject { v: 1, topics: topics.collect() });
+        return ui.json(&object);
     }
     let cells = |topic: TopicRow<'_>| {
         let numbers = match topic.shards[..] {
@@ -50,7 +50,10 @@ pub(super) async fn list(client: &Client, ui: &Ui) -> Result<(), CliError> {
             topic.moving.to_string(),
         ]
     };
-    ui.line(&table(["NAME", "STATE", "SHARDS", "NUMBERS", "REPLICAS", "BYTES", "MOVING"], topics.map(cells)))?;
+    ui.line(&table(
+        ["NAME", "STATE", "SHARDS", "NUMBERS", "REPLICAS", "BYTES", "MOVING"],
+        object.topics.into_iter().map(cells),
+    ))?;
     if all.is_empty() {
         ui.note("there are no topics; create one with `quorate topic create NAME --shards N`");
     }
@@ -59,12 +62,12 @@ pub(super) async fn list(client: &Client, ui: &Ui) -> Result<(), CliError> {
 
 pub(super) async fn show(client: &Client, name: &str, ui: &Ui) -> Result<(), CliError> {
     let topic = read(client, name, false).await?;
-    let shards: Vec<_> = topic.shards.iter().map(ShardObject::of).collect();
+    let object = TopicObject::of(&topic);
     if ui.is_json() {
-        return ui.json(&TopicObject { v: 1, name, state: topic.state, replicas: topic.replicas, shards });
+        return ui.json(&object);
     }
     let header = ["SHARD", "STATE", "LEADER", "REPLICAS", "TOLERATES", "FIRST", "NEXT", "BYTES", "MOVING"];
-    ui.line(&table(header, shards.iter().map(shard_cells)))?;
+    ui.line(&table(header, object.shards.iter().map(shard_cells)))?;
     if matches!(topic.state, TopicState::Degraded | TopicState::Unavailable) {
         ui.note(&format!("the topic {name} is {}; `quorate doctor` shows why", topic.state));
     }
