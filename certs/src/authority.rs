@@ -70,6 +70,16 @@ pub enum Scope {
     Dev,
 }
 
+impl Scope {
+    /// Returns the DNS zone to which the CA's name constraint limits it.
+    pub(crate) fn zone(self) -> String {
+        match self {
+            Self::Cluster(cluster) => cluster.zone(),
+            Self::Dev => "quorate.internal".to_owned(),
+        }
+    }
+}
+
 /// A newly issued certificate and its private key, PEM-encoded.
 pub struct Issued {
     /// The certificate.
@@ -249,7 +259,7 @@ impl Authority {
         Ok(dir)
     }
 
-    fn sign(&self, params: &CertificateParams) -> Result<Issued, CertsError> {
+    pub(crate) fn sign(&self, params: &CertificateParams) -> Result<Issued, CertsError> {
         let key = new_key()?;
         let certificate =
             params.signed_by(&key, &self.issuer).map_err(|e| CertsError::crypto("sign a certificate", e))?;
@@ -313,17 +323,13 @@ fn new_key() -> Result<KeyPair, CertsError> {
 
 /// Returns the parameters of a CA that may sign only leaf certificates.
 pub(crate) fn authority_params(scope: Scope, name: &str, validity: Validity) -> Result<CertificateParams, CertsError> {
-    let zone = match scope {
-        Scope::Cluster(cluster) => cluster.zone(),
-        Scope::Dev => "quorate.internal".to_owned(),
-    };
     let mut params = base_params(name, validity)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.use_authority_key_identifier_extension = false;
     // Constrain DNS names only: webpki rejects every certificate under a URI name constraint.
     params.name_constraints = Some(NameConstraints {
-        permitted_subtrees: vec![GeneralSubtree::DnsName(zone)],
+        permitted_subtrees: vec![GeneralSubtree::DnsName(scope.zone())],
         excluded_subtrees: Vec::new(),
     });
     Ok(params)
@@ -346,7 +352,7 @@ pub(crate) fn leaf_params(principal: &Principal, validity: Validity) -> Result<C
 
 /// Returns the parameters common to all certificates: name, validity period and a random serial number. By default
 /// rcgen derives the serial from the key, which would repeat it on renewal.
-fn base_params(common_name: &str, validity: Validity) -> Result<CertificateParams, CertsError> {
+pub(crate) fn base_params(common_name: &str, validity: Validity) -> Result<CertificateParams, CertsError> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
@@ -362,6 +368,6 @@ fn base_params(common_name: &str, validity: Validity) -> Result<CertificateParam
     Ok(params)
 }
 
-fn ia5(text: &str) -> Result<rcgen::string::Ia5String, CertsError> {
+pub(crate) fn ia5(text: &str) -> Result<rcgen::string::Ia5String, CertsError> {
     text.try_into().map_err(|e: rcgen::Error| CertsError::crypto("write a name", e))
 }

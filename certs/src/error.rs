@@ -135,6 +135,13 @@ pub enum CertsError {
     },
     /// A team and an agent or client have the same name, and would share this directory.
     TeamDirectory(PathBuf),
+    /// The CA's name constraint does not permit a host name.
+    HostName {
+        /// The requested name.
+        name: String,
+        /// The DNS zone to which the CA is limited.
+        zone: String,
+    },
     /// A certificate signing request is invalid.
     SigningRequest {
         /// The reason why it is invalid.
@@ -218,6 +225,10 @@ impl CertsError {
             Self::TeamDirectory(path) => [
                 format!("{} cannot contain both an identity and the members of a team", path.display()),
                 "choose another name, or move that directory away".into(),
+            ],
+            Self::HostName { name, zone } => [
+                format!("this authority cannot certify {name:?} (it is limited to host names that end in .{zone})"),
+                "use an IP address, or get the certificate from another authority".into(),
             ],
             Self::SigningRequest { why } => [
                 format!("the certificate signing request cannot be used ({why})"),

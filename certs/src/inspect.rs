@@ -9,10 +9,12 @@ use webpki::KeyUsage;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::anchors::Anchors;
+use crate::api_certificate::ApiCertificate;
+use crate::api_subject::ApiSubject;
 use crate::certificates::{dates, fingerprint};
 use crate::identity::{Paths, find_key_pair};
 use crate::pem::{certificates, keys};
-use crate::renewal::identities;
+use crate::renewal::{api_subject_in, identities};
 use crate::{Authority, CertsError, ClusterId, Date, Identity, Principal, Role, Who, files, warns_from};
 
 /// The type of a certificate.
@@ -193,6 +195,11 @@ fn verify_authority(dir: &Path, findings: &mut Vec<Finding>) {
 
 fn verify_identity(dir: &Path, authority: Option<&[u8]>, findings: &mut Vec<Finding>) {
     let path = dir.join("cert.pem");
+    if let Some(subject) = api_subject_in(dir) {
+        let (severity, text) =
+            verify_api(dir, &subject, authority).unwrap_or_else(|why| (Severity::Error, why.to_string()));
+        return findings.push(Finding { path, severity, text });
+    }
     let (severity, text) = match Identity::load(dir) {
         Err(error) => (Severity::Error, error.to_string()),
         Ok(identity) => {
@@ -217,6 +224,22 @@ fn verify_identity(dir: &Path, authority: Option<&[u8]>, findings: &mut Vec<Find
         }
     };
     findings.push(Finding { path, severity, text });
+}
+
+fn verify_api(dir: &Path, subject: &ApiSubject, authority: Option<&[u8]>) -> Result<(Severity, String), CertsError> {
+    let (certificate, now) = (ApiCertificate::load(dir)?, Date::now());
+    let (begin, end) = (certificate.validity().not_before, certificate.validity().not_after);
+    let authorities = authority.map(|pem| certificates(Path::new("ca.pem"), pem)).transpose()?;
+    let next = format!("renew it with `quorate certs renew {} --out PKI`", subject.name);
+    Ok(if authorities.is_some_and(|all| !all.iter().any(|it| certificate.is_signed_by(it))) {
+        (Severity::Error, format!("{subject} was not issued by the authority in the parent directory; issue it again"))
+    } else if now > end {
+        (Severity::Error, format!("{subject} expired at {end}; {next}"))
+    } else if now >= warns_from(begin, end) {
+        (Severity::Warning, format!("{subject} until {end} ({} days left); {next}", now.days_until(end)))
+    } else {
+        (Severity::Good, format!("{subject} until {end}"))
+    })
 }
 
 /// Escapes and truncates a name from a certificate, which could contain terminal control sequences.

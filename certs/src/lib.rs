@@ -37,11 +37,15 @@
 //! A cluster can also run an [`OwnAuthority`]. A new agent or client then proves a [`JoinToken`] as a [`Joiner`], and
 //! stores its certificate in an [`IdentityDir`]. Handshakes consult a [`Policy`] for revocations and authorities.
 //!
+//! The HTTP API is served with an [`ApiCertificate`], which identifies no agent or client.
+//!
 //! The crate opens no sockets and does not authorize requests.
 #![warn(missing_docs)]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod anchors;
+mod api_certificate;
+mod api_subject;
 mod authority;
 mod certificates;
 mod date;
@@ -72,6 +76,8 @@ mod token;
 mod trust;
 mod verdict;
 
+pub use api_certificate::ApiCertificate;
+pub use api_subject::{ApiHost, ApiSubject};
 pub use authority::{Authority, Issued, Scope, VALIDITY_CA_DAYS, VALIDITY_LEAF_DAYS, Validity};
 pub use certificates::{chain_not_after, not_after};
 pub use date::Date;

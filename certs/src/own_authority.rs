@@ -10,6 +10,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+use crate::api_subject::ApiSubject;
 use crate::authority::{authority_params, leaf_params};
 use crate::certificates::{OWN_AUTHORITY_PREFIX, dates, own_authority_cluster};
 use crate::{
@@ -85,6 +86,16 @@ impl OwnAuthority {
             return Err(CertsError::OtherCluster { ours: self.cluster, asked });
         }
         self.sign_params(&leaf_params(principal, validity)?, key)
+    }
+
+    /// Signs a certificate for `key` with which the HTTP API can be served. It too should be presented with the links.
+    pub fn sign_for_api(
+        &self,
+        key: &PublicKey,
+        subject: &ApiSubject,
+        validity: Validity,
+    ) -> Result<Vec<u8>, CertsError> {
+        self.sign_params(&subject.params(&self.cluster.zone(), validity)?, key)
     }
 
     /// Creates the next generation with a new key. Returns it and the link to it. Both are valid for the next ten

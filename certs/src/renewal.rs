@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use rustls_pki_types::CertificateDer;
 
+use crate::api_subject::ApiSubject;
 use crate::authority::{CA_CERT, VALIDITY_CA_DAYS};
 use crate::files::{self, Privacy};
 use crate::identity::{Paths, find_key_pair};
@@ -14,7 +15,7 @@ use crate::{Authority, CertsError, Date, Principal, Validity, not_after};
 
 impl Authority {
     /// Issues a new certificate and key for the identity in `out/<name>`, with the same name, role and cluster. Returns
-    /// the directory. The name of a team's member is `TEAM/NAME`.
+    /// the directory. The name of a team's member is `TEAM/NAME`. A certificate for the HTTP API keeps its addresses.
     ///
     /// The three identity files are replaced atomically. Other files in the directory, and other CAs in its `ca.pem`,
     /// are kept.
@@ -30,7 +31,10 @@ impl Authority {
                 there: describe_identities(out),
             });
         }
-        let mut issued = self.issue_for(&principal_in(&dir)?, validity)?;
+        let mut issued = match api_subject_in(&dir) {
+            Some(subject) => self.issue_api(&subject, validity)?,
+            None => self.issue_for(&principal_in(&dir)?, validity)?,
+        };
         issued.ca_pem = self.ca_bundle_for(&dir);
         // Resolve symlinks, so that the target is replaced and the link is preserved.
         let real = fs::canonicalize(&dir).map_err(|source| files::io_error(&dir, "read", source))?;
@@ -71,6 +75,12 @@ impl Authority {
 fn authorities_in(dir: &Path) -> Vec<CertificateDer<'static>> {
     let path = dir.join(CA_CERT);
     fs::read(&path).ok().and_then(|pem| certificates(&path, &pem).ok()).unwrap_or_default()
+}
+
+/// Returns the subject of the certificate in `dir`, if it was issued for the HTTP API.
+pub(crate) fn api_subject_in(dir: &Path) -> Option<ApiSubject> {
+    let path = Paths::of(dir).cert;
+    ApiSubject::from_der(certificates(&path, &fs::read(&path).ok()?).ok()?.first()?)
 }
 
 /// Returns the owner of the identity in `dir`, even if its certificate has expired.

@@ -8,10 +8,11 @@ use crate::access::check_team;
 use crate::limits::printable;
 use clap::Subcommand;
 use quorate_certs::{
-    AgentName, Authority, CertsError, ClusterId, Date, Finding, Identity, Inspection, Kind, NameError, Principal,
-    PrincipalError, Role, Scope, Severity, Subject, Validity,
+    AgentName, ApiHost, ApiSubject, Authority, CertsError, ClusterId, Date, Finding, Identity, Inspection, Kind,
+    NameError, Principal, PrincipalError, Role, Scope, Severity, Subject, Validity,
 };
 use serde::Serialize;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 /// Subcommands of `quorate certs`.
@@ -26,7 +27,7 @@ pub(crate) enum CertsCommand {
         #[arg(long, env = "QUORATE_CLUSTER", hide_env = true, value_name = "ID")]
         cluster: Option<ClusterId>,
     },
-    /// Issue a certificate for an agent or a client: OUT/NAME/{ca.pem,cert.pem,key.pem}
+    /// Issue a certificate for an agent, a client or the HTTP API: OUT/NAME/{ca.pem,cert.pem,key.pem}
     #[command(subcommand)]
     Issue(Issue),
     /// Renew a certificate: issue a new certificate and key for the same name, role and cluster
@@ -34,7 +35,7 @@ pub(crate) enum CertsCommand {
     /// The files in OUT/NAME are replaced, even if the certificate has expired. Copy them to the machine that uses
     /// them; an agent reloads them on SIGHUP, without a restart. The old certificate stays valid until it expires.
     Renew {
-        /// The name of an agent or client in OUT, or TEAM/NAME
+        /// The name of a certificate in OUT, or TEAM/NAME
         #[arg(value_name = "NAME", required_unless_present = "authority", value_parser = full_name)]
         name: Option<String>,
         /// Renew the certificate of the authority; certificates that it has issued stay valid
@@ -85,6 +86,30 @@ pub(crate) enum Issue {
         #[arg(long, env = "QUORATE_OUT", hide_env = true, value_name = "DIR")]
         out: PathBuf,
     },
+    /// Issue a server certificate for the HTTP API, to be used with `quorate agent --api-certs`
+    Api {
+        /// The name of the new directory, such as a1-api: 1 to 63 of the characters a-z, 0-9 and -
+        #[arg(value_name = "NAME")]
+        name: AgentName,
+        /// An IP address at which clients reach the API. Separate several with commas; may be repeated
+        #[arg(long, value_name = "ADDRESS", value_delimiter = ',', required_unless_present = "host", value_parser = reachable_ip)]
+        ip: Vec<IpAddr>,
+        /// A host name at which clients reach the API. The authority permits only names that end in
+        /// .CLUSTER.quorate.internal
+        #[arg(long, value_name = "HOST", value_delimiter = ',')]
+        host: Vec<String>,
+        /// The directory of the authority; the new files go to DIR/NAME
+        #[arg(long, env = "QUORATE_OUT", hide_env = true, value_name = "DIR")]
+        out: PathBuf,
+    },
+}
+
+fn reachable_ip(text: &str) -> Result<IpAddr, &'static str> {
+    match text.trim().trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {
+        Ok(ip) if ip.is_unspecified() => Err("give the addresses that clients connect to, not the one to listen on"),
+        Ok(ip) => Ok(ip),
+        Err(_) => Err("it is not an IP address; write it without a port, and use --host for a name"),
+    }
 }
 
 /// Validates the syntax of `NAME` or `TEAM/NAME`.
@@ -116,6 +141,10 @@ pub(crate) fn run(global: &Global, command: CertsCommand, ui: &Ui) -> Result<(),
         }
         CertsCommand::Issue(Issue::Client { name, role, out }) => {
             issue(&out, |cluster| Principal::client(cluster, role, &name), ui)
+        }
+        CertsCommand::Issue(Issue::Api { name, ip, host, out }) => {
+            let hosts = ip.into_iter().map(ApiHost::Ip).chain(host.into_iter().map(ApiHost::Name)).collect();
+            issue_api(&out, &ApiSubject { name, hosts }, ui)
         }
         CertsCommand::Renew { name: Some(name), out, authority: false, yes } => renew(&out, &name, yes, ui),
         CertsCommand::Renew { name: None, out, yes, .. } => renew_authority(&out, yes, ui),
@@ -204,6 +233,30 @@ fn issue(
     Ok(())
 }
 
+fn issue_api(out: &Path, subject: &ApiSubject, ui: &Ui) -> Result<(), CliError> {
+    let (authority, _) = authority_of_cluster(out)?;
+    let dir = authority.issue_api_to(subject, Validity::default(), out).map_err(|error| match error {
+        CertsError::Exists(_) => {
+            let next = format!("choose another name, such as {}-api, or move the old files away", subject.name);
+            CliError { hint: next, ..certs_error(error) }
+        }
+        CertsError::HostName { .. } => CliError::from_parts(Exit::Usage, error.what_and_next()),
+        error => certs_error(error),
+    })?;
+    show(&quorate_certs::inspect(&dir).map_err(certs_error)?, ui)?;
+    ui.note(&format!(
+        "next: copy {0} to the agent's machine, and start the agent with --api ADDRESS:7381 --api-certs {0}; clients trust {0}/ca.pem",
+        dir.display()
+    ));
+    Ok(())
+}
+
+/// Returns the subject of the inspected certificate, if it was issued for the HTTP API.
+fn api_subject(inspection: &Inspection) -> Option<ApiSubject> {
+    let certificate = quorate_certs::read_certificate(&inspection.path).ok()?;
+    ApiSubject::from_der(&certificate).filter(|_| inspection.kind == Kind::Unknown)
+}
+
 fn renew(out: &Path, name: &str, yes: bool, ui: &Ui) -> Result<(), CliError> {
     let (authority, _) = authority_of_cluster(out)?;
     let old = out.join(name);
@@ -218,11 +271,10 @@ fn renew(out: &Path, name: &str, yes: bool, ui: &Ui) -> Result<(), CliError> {
         "next: copy ca.pem, cert.pem and key.pem of {} over the old files on the machine of {name}",
         dir.display()
     );
-    ui.note(&match inspection.kind {
-        Kind::Agent => {
-            format!("{files}, then send SIGHUP to the agent (systemctl reload quorate); no restart is needed")
-        }
-        _ => files,
+    ui.note(&if inspection.kind == Kind::Agent || api_subject(&inspection).is_some() {
+        format!("{files}, then send SIGHUP to the agent (systemctl reload quorate); no restart is needed")
+    } else {
+        files
     });
     note_other_authorities(&authority, &dir, ui);
     warn_if_expiring(&dir, ui);
@@ -271,20 +323,36 @@ fn warn_if_expiring(dir: &Path, ui: &Ui) {
 }
 
 fn show(inspection: &Inspection, ui: &Ui) -> Result<(), CliError> {
+    let api = api_subject(inspection);
+    let hosts: Vec<_> = api.iter().flat_map(|api| &api.hosts).map(ApiHost::to_string).collect();
+    let name = api.as_ref().map(|api| api.name.to_string()).or_else(|| inspection.name.clone());
     if ui.is_json() {
-        return ui.json(&InspectionJson { v: 1, inspection });
+        let json = InspectionJson { v: 1, inspection };
+        if api.is_none() {
+            return ui.json(&json);
+        }
+        // `Kind` is exhaustive and released, so it has no variant for these certificates.
+        let unprintable =
+            |error| CliError::new(Exit::Error, format!("cannot print JSON ({error})"), "omit --format json");
+        let mut json = serde_json::to_value(json).map_err(unprintable)?;
+        (json["kind"], json["name"], json["hosts"]) = ("api".into(), name.into(), hosts.into());
+        return ui.json(&json);
     }
     let kind = match inspection.kind {
         Kind::Authority => "authority",
         Kind::Agent => "agent",
         Kind::Client => "client",
+        Kind::Unknown if api.is_some() => "api",
         Kind::Unknown => "unknown",
     };
     let row = |name: &str, value: &str| ui.line(&format!("{name:<12} {}", printable(value)));
     row("file", &inspection.path.display().to_string())?;
     row("kind", kind)?;
-    if let Some(name) = &inspection.name {
+    if let Some(name) = &name {
         row("name", name)?;
+    }
+    if !hosts.is_empty() {
+        row("hosts", &hosts.join(", "))?;
     }
     if let Some(role) = inspection.role {
         row("role", role.as_str())?;
