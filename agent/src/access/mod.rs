@@ -14,9 +14,9 @@ pub use request::AccessCall;
 pub(crate) use request::JoinTerms;
 #[cfg(any(feature = "client", feature = "node"))]
 pub(crate) use request::{AccessRequest, AccessResponse, NewToken};
-pub use request::{AuthorityInfo, RevokeTarget, Revoked};
 #[cfg(feature = "node")]
-pub(crate) use request::{ListPage, RowKey};
+pub(crate) use request::{ApiCertificateRequest, ListPage, RowKey};
+pub use request::{AuthorityInfo, RevokeTarget, Revoked};
 
 /// The feature level that introduces the access table.
 #[cfg(any(feature = "client", feature = "node"))]

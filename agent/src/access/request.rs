@@ -4,6 +4,7 @@ use super::credential::{CredentialId, CredentialInfo, Owner, check_owner_name};
 use super::grant::Grant;
 use crate::codec::{self, Malformed};
 use serde::{Deserialize, Serialize};
+use std::net::IpAddr;
 
 /// An encoded request, with the name of its sender. Any client may ask for the authority; all else
 /// needs an admin.
@@ -53,12 +54,28 @@ pub(crate) enum AccessRequest {
     Rotate {
         generation: u32,
     },
+    /// Signs a certificate for the sender's HTTP API. Only an agent sends it, and the response is a `Certified`.
+    ApiCertificate(ApiCertificateRequest),
 }
 
 impl AccessRequest {
     pub(crate) fn is_query(&self) -> bool {
-        matches!(self, Self::List { .. } | Self::Authority | Self::Share)
+        matches!(self, Self::List { .. } | Self::Authority | Self::Share | Self::ApiCertificate(_))
     }
+}
+
+/// The key and the addresses of a certificate for the HTTP API.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ApiCertificateRequest {
+    #[serde(with = "serde_bytes")]
+    pub(crate) csr: Vec<u8>,
+    pub(crate) ips: Vec<IpAddr>,
+}
+
+#[cfg(feature = "node")]
+impl ApiCertificateRequest {
+    /// The maximum number of addresses. It keeps the certificate below 2 KiB.
+    pub(crate) const IPS_MAX: usize = 64;
 }
 
 /// The public part of a token. Its secret stays with the client that generated it.

@@ -1,7 +1,7 @@
 //! The interface of the node for the cluster's own authority: its cryptography, its key file, and the messages that
 //! carry signing keys and requests for certificates.
 
-use crate::access::{CredentialId, Owner};
+use crate::access::{ApiCertificateRequest, CredentialId, Owner};
 use crate::machine::access::Authority;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -22,6 +22,15 @@ pub(crate) trait Signer: fmt::Debug + Send + Sync {
         issuer: (&Authority, &Secret),
         csr: &[u8],
         owner: &Owner,
+        validity: RangeInclusive<i64>,
+    ) -> Result<Vec<u8>, String>;
+
+    /// Signs a certificate for the HTTP API of the agent `name`. `validity` is in Unix seconds.
+    fn sign_for_api(
+        &self,
+        issuer: (&Authority, &Secret),
+        name: &str,
+        request: &ApiCertificateRequest,
         validity: RangeInclusive<i64>,
     ) -> Result<Vec<u8>, String>;
 

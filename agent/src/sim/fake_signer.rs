@@ -1,7 +1,7 @@
 //! An authority without cryptography. A private key and a CSR are the bytes of their key's id.
 
 use super::random::Random;
-use crate::access::{CredentialId, Owner};
+use crate::access::{ApiCertificateRequest, CredentialId, Owner};
 use crate::codec;
 use crate::machine::access::Authority;
 use crate::node::{Secret, Signer};
@@ -57,6 +57,16 @@ impl Signer for FakeSigner {
     ) -> Result<Vec<u8>, String> {
         let (key, signed_with) = (self.requested_key(csr)?, self.requested_key(&secret.0)?);
         Ok(codec::encode(&Certificate { key, owner: owner.clone(), signed_with, generation: issuer.generation }))
+    }
+
+    fn sign_for_api(
+        &self,
+        _issuer: (&Authority, &Secret),
+        _name: &str,
+        _request: &ApiCertificateRequest,
+        _validity: RangeInclusive<i64>,
+    ) -> Result<Vec<u8>, String> {
+        Err("simulated agents serve no HTTP API".into())
     }
 
     fn successor(&self, open: &Authority, secret: Option<&Secret>) -> Result<(Authority, Secret), String> {

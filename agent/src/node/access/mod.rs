@@ -12,9 +12,11 @@ use super::access_io::{AccessFile, AccessInput, AccessMessage};
 use super::failures::not_leading;
 use super::group::Group;
 use super::host::Host;
+use super::message::LeaderResponse;
 use super::replica::context::{Context, Requester};
 use super::signing_io::{EnrolCall, KeyMessage, SigningBoot};
-use crate::access::AccessCall;
+use crate::access::{AccessCall, AccessRequest};
+use crate::codec;
 use crate::machine::access::AccessTable;
 use crate::machine::registry::Command;
 use distribution::Distribution;
@@ -120,7 +122,7 @@ impl Access {
         }
     }
 
-    /// Queues a request on the leader.
+    /// Queues a request on the leader. A certificate for the HTTP API needs no entry, and is signed at once.
     pub(crate) fn request(
         &mut self,
         host: &Host,
@@ -129,7 +131,12 @@ impl Access {
         from: (Requester, Mono),
         call: AccessCall,
     ) {
-        self.requests.add(host, cx, now, from, call);
+        let Ok(AccessRequest::ApiCertificate(request)) = call.request() else {
+            return self.requests.add(host, cx, now, from, call);
+        };
+        let signing = self.signing.as_ref().filter(|_| cx.is_ready_leader()).ok_or_else(not_leading);
+        let certified = signing.and_then(|it| it.certify_api(&Group::new(host, cx, now), &call.caller, &request));
+        cx.respond(from.0, certified.map(|it| LeaderResponse::Machine(codec::encode_named(&it))));
     }
 
     pub(crate) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) {

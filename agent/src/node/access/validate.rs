@@ -5,6 +5,7 @@ use super::verdict::{Pending, Verdict, change, rejected, unix_time};
 use crate::access::{AccessRequest, AccessResponse, AuthorityInfo, Grant, ListPage, NewToken, RowKey};
 use crate::limits::printable;
 use crate::machine::access::{AccessCommand, Rejection, Row};
+use crate::node::failures::not_leading;
 use crate::node::group::Group;
 use std::collections::BTreeSet;
 
@@ -22,6 +23,7 @@ pub(super) fn validate(group: &Group<'_>, pending: &Pending) -> Verdict {
         AccessRequest::CreateToken(token) => create_token(group, pending, token),
         AccessRequest::Revoke(target) => revocation::revoke(group, pending, target),
         AccessRequest::Rotate { generation } => rotate(group, *generation),
+        AccessRequest::ApiCertificate(_) => Verdict::Refused(not_leading()),
         AccessRequest::Grant(it) => grant(group, pending, AccessCommand::Grant(it.clone()), describe("granting", it)),
         AccessRequest::RemoveGrant(it) => {
             grant(group, pending, AccessCommand::RemoveGrant(it.clone()), describe("withdrawing from", it))

@@ -1,12 +1,12 @@
 //! Adapts `quorate-certs` and the key file to the node's interface for an own authority.
 
 use super::signing_key::{self, StoredKey};
-use crate::access::{CredentialId, Owner, OwnerRole};
+use crate::access::{ApiCertificateRequest, CredentialId, Owner, OwnerRole};
 use crate::machine::access::Authority;
 use crate::node::{InitialAuthority, Secret, Signer, SigningBoot, SigningKey};
 use quorate_certs::{
-    AgentName, CertsError, ClusterId, Date, Identity, KeyHash, OwnAuthority, Principal, PrivateKey, PublicKey, Role,
-    Subject, Validity,
+    AgentName, ApiHost, ApiSubject, CertsError, ClusterId, Date, Identity, KeyHash, OwnAuthority, Principal,
+    PrivateKey, PublicKey, Role, Subject, Validity,
 };
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -65,9 +65,20 @@ impl Signer for CertSigner {
         validity: RangeInclusive<i64>,
     ) -> Result<Vec<u8>, String> {
         let (key, principal) = (PublicKey::from_csr(csr).map_err(text)?, principal(self.0, owner)?);
-        let lifetime = Duration::from_secs(validity.end().abs_diff(*validity.start()));
-        let validity = Validity::starting(Date::from_unix(*validity.start()), lifetime);
-        load(authority, secret)?.sign(&key, &principal, validity).map_err(text)
+        load(authority, secret)?.sign(&key, &principal, backdated(&validity)).map_err(text)
+    }
+
+    fn sign_for_api(
+        &self,
+        (authority, secret): (&Authority, &Secret),
+        name: &str,
+        request: &ApiCertificateRequest,
+        validity: RangeInclusive<i64>,
+    ) -> Result<Vec<u8>, String> {
+        let name = AgentName::new(name).map_err(|error| error.to_string())?;
+        let subject = ApiSubject { name, hosts: request.ips.iter().copied().map(ApiHost::Ip).collect() };
+        let key = PublicKey::from_csr(&request.csr).map_err(text)?;
+        load(authority, secret)?.sign_for_api(&key, &subject, backdated(&validity)).map_err(text)
     }
 
     fn successor(&self, open: &Authority, key: Option<&Secret>) -> Result<(Authority, Secret), String> {
@@ -77,6 +88,11 @@ impl Signer for CertSigner {
         };
         Ok((row(&next, open.generation.saturating_add(1), link)?, secret(next.key())))
     }
+}
+
+fn backdated(validity: &RangeInclusive<i64>) -> Validity {
+    let lifetime = Duration::from_secs(validity.end().abs_diff(*validity.start()));
+    Validity::starting(Date::from_unix(*validity.start()), lifetime)
 }
 
 fn principal(cluster: ClusterId, owner: &Owner) -> Result<Principal, String> {

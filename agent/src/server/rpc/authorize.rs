@@ -122,6 +122,12 @@ fn requirements<'a>(caller: &Caller, request: &'a Request) -> Result<(Role, Targ
                 | AccessRequest::RemoveGrant(_)
                 | AccessRequest::Share
                 | AccessRequest::SetShare(_) => (Role::Admin, Target::AllData),
+                // An agent passes its own request to the node directly.
+                AccessRequest::ApiCertificate(_) => {
+                    let what = "only an agent can request a certificate for its HTTP API".into();
+                    let hint = "start the agent with --api".into();
+                    return Err(Failure { code: Code::NotAuthorised, effect: Effect::NotApplied, what, hint });
+                }
             },
             RequestKind::Streams(request) => (Role::Read, Target::Streams(request)),
             RequestKind::Consume { ask: ask @ ConsumerRequest::List { .. }, .. } => {

@@ -8,7 +8,9 @@
 //! | `holders` | the leader | naming holders, and tracking which have stored the key |
 //! | `rotation` | the leader | replacing the authority |
 //! | `enrolment` | the leader | requests to join or to renew |
+//! | `api_certificate` | the leader | certificates for the HTTP API |
 
+mod api_certificate;
 mod enrolment;
 mod exchange;
 mod holders;
@@ -17,12 +19,13 @@ mod recipient;
 mod rotation;
 
 use super::verdict::change;
-use crate::access::LEVEL_ACCESS;
+use crate::access::{ApiCertificateRequest, LEVEL_ACCESS};
+use crate::api::Failure;
 use crate::machine::access::{AccessChange, AccessCommand, AccessTable};
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::replica::context::{Context, KeyCopies, Requester};
-use crate::node::signing_io::{EnrolCall, InitialAuthority, KeyMessage, Signer, SigningBoot};
+use crate::node::signing_io::{Certified, EnrolCall, InitialAuthority, KeyMessage, Signer, SigningBoot};
 use enrolment::Enrolments;
 use exchange::Exchange;
 use holders::Holders;
@@ -94,6 +97,16 @@ impl Signing {
     /// Queues a request for a certificate on the leader.
     pub(super) fn enrol(&mut self, cx: &mut Context, now: Now, from: (Requester, Mono), call: EnrolCall) {
         self.enrolments.add(cx, now, &*self.signer, from, call);
+    }
+
+    /// Signs a certificate for the HTTP API of the agent `name`.
+    pub(super) fn certify_api(
+        &self,
+        group: &Group<'_>,
+        name: &str,
+        request: &ApiCertificateRequest,
+    ) -> Result<Certified, Failure> {
+        api_certificate::sign(group, (&self.keyring, &*self.signer), name, request)
     }
 
     /// `table` is this agent's copy, if it has a valid one of its own log.
