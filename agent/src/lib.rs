@@ -134,6 +134,8 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+#[cfg(feature = "agent")]
+mod accept;
 pub mod access;
 pub mod api;
 #[cfg(feature = "cli")]

@@ -15,6 +15,7 @@ const CRATES: [&str; 5] = ["agent", "certs", "membership", "raft", "transport"];
 /// The agent's top-level modules by layer, lowest first. A module may depend only on modules in lower layers.
 const LAYERS: [&[&str]; 15] = [
     &[
+        "accept",
         "codec",
         "duration",
         "limits",

@@ -4,30 +4,16 @@
 //! The limit reserves file descriptors for the log and the service health checks. Eviction keeps clients that send
 //! nothing, read nothing or never disconnect from locking out the others (RFC 7766, section 6.2.3).
 
+use crate::accept::{AcceptQueue, GRACE};
 use crate::server::data_dir::files::open_files_max;
-use std::future::poll_fn;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{JoinHandle, yield_now};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
-/// A new connection is safe from eviction for this long, so that the client can send its request. Time spent in the
-/// accept queue counts toward this period.
-const REQUEST_GRACE: Duration = Duration::from_millis(400);
-/// Minimum time for which an accepted connection is safe from eviction. A client also gets this long to read its
-/// response. So even if idle connections fill the accept queue, the server can replace all its open connections once in
-/// each such interval.
-pub(super) const GRACE: Duration = Duration::from_millis(50);
-/// Length of the kernel's accept queue. Queued connections use no file descriptor, and a client that finds the queue
-/// full retries only after a second.
-const BACKLOG: i32 = 1024;
-/// Delay after a failed `accept`, which would fail again immediately while the process has no free file descriptor.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Minimum interval between two warnings about one port.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The usual limit on open files, for which the connection limits are chosen.
 const USUAL_FILE_LIMIT: usize = 1024;
 
@@ -54,20 +40,17 @@ impl EvictionGuard {
 
 /// A listener and its open connections. It uses at most two more file descriptors than its connection limit.
 pub(super) struct Acceptor {
-    protocol: &'static str,
-    listener: TcpListener,
+    queue: AcceptQueue,
     limit: usize,
     permits: Arc<Semaphore>,
     open: Vec<(EvictionGuard, JoinHandle<()>)>,
-    warned_at: Option<Instant>,
 }
 
 impl Acceptor {
     /// Takes over `listener`. `protocol` names the port in warnings.
     pub(super) fn new(protocol: &'static str, listener: std::net::TcpListener, limit: usize) -> io::Result<Self> {
-        socket2::SockRef::from(&listener).listen(BACKLOG)?;
-        let (listener, permits) = (TcpListener::from_std(listener)?, Arc::new(Semaphore::new(limit)));
-        Ok(Self { protocol, listener, limit, permits, open: Vec::new(), warned_at: None })
+        let (queue, permits) = (AcceptQueue::new(protocol, listener)?, Arc::new(Semaphore::new(limit)));
+        Ok(Self { queue, limit, permits, open: Vec::new() })
     }
 
     /// Accepts connections forever and runs `serve` for each in its own task. When a connection is evicted, its `serve`
@@ -76,34 +59,10 @@ impl Acceptor {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        // The earliest time at which a connection in the accept queue can have arrived. The kernel does not report
-        // arrival times, so every queued connection is assumed to have arrived then.
-        let mut queued_since = Instant::now();
         loop {
-            let mut was_empty = false;
-            let accepted = poll_fn(|context| {
-                let poll = self.listener.poll_accept(context);
-                was_empty |= poll.is_pending();
-                poll
-            })
-            .await;
-            if was_empty {
-                queued_since = Instant::now();
-            }
-            let stream = match accepted {
-                Ok((stream, _)) => stream,
-                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
-                Err(error) => {
-                    if self.may_warn() {
-                        tracing::warn!("cannot accept {} connections ({error}); retrying", self.protocol);
-                    }
-                    sleep(ACCEPT_RETRY_DELAY).await;
-                    continue;
-                }
-            };
+            let stream = self.queue.next().await;
             let permit = self.admit().await;
-            let end = (queued_since + REQUEST_GRACE).max(Instant::now() + GRACE);
-            let protection = EvictionGuard(Arc::new(Mutex::new(end)));
+            let protection = EvictionGuard(Arc::new(Mutex::new(self.queue.protected_until())));
             let connection = serve(stream, protection.clone());
             let task = tokio::spawn(async move {
                 connection.await;
@@ -139,17 +98,6 @@ impl Acceptor {
 
     fn evict(&mut self, index: usize) {
         self.open.swap_remove(index).1.abort();
-        if self.may_warn() {
-            let (protocol, limit) = (self.protocol, self.limit);
-            tracing::warn!("the {protocol} port is at its limit of {limit} connections; closing the longest idle ones");
-        }
-    }
-
-    fn may_warn(&mut self) -> bool {
-        let is_due = self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL);
-        if is_due {
-            self.warned_at = Some(Instant::now());
-        }
-        is_due
+        self.queue.warn_at_limit(self.limit, "the longest idle ones");
     }
 }

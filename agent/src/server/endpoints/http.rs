@@ -7,6 +7,7 @@ use super::coalesced::Coalesced;
 use super::connections::{self, Acceptor, EvictionGuard};
 use super::health::{Health, Verdict};
 use super::metrics;
+use crate::accept;
 use crate::server::rpc::context::Context;
 use bytes::Bytes;
 use http_body_util::Full;
@@ -72,7 +73,7 @@ async fn serve_connection(stream: TcpStream, protection: EvictionGuard, endpoint
     let service = service_fn(move |request| async move {
         protection.set(CONNECTION_TIME_MAX);
         let answer = answer(request, endpoints).await;
-        protection.set(connections::GRACE);
+        protection.set(accept::GRACE);
         answer
     });
     let mut server = http1::Builder::new();

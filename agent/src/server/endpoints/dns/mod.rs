@@ -11,6 +11,7 @@ mod zone;
 use self::directory::Directory;
 use self::message::Transport;
 use super::connections::{self, Acceptor, EvictionGuard};
+use crate::accept;
 use crate::server::rpc::context::Context;
 use std::io;
 use std::net::{TcpListener, UdpSocket};
@@ -63,6 +64,6 @@ async fn exchange(stream: &mut TcpStream, protection: Option<&EvictionGuard>, di
     let response = message::respond(&query, Transport::Tcp, local, directory).await;
     let bytes = response.and_then(|response| response.encode(u16::MAX)).ok_or(io::ErrorKind::InvalidData)?;
     let length = u16::try_from(bytes.len()).map_err(io::Error::other)?;
-    protect(connections::GRACE);
+    protect(accept::GRACE);
     stream.write_all(&[&length.to_be_bytes(), bytes.as_slice()].concat()).await
 }
