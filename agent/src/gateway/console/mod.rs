@@ -23,7 +23,30 @@ macro_rules! assets {
 }
 
 /// The files that the page loads, by their path below `/console/`.
-const ASSETS: &[(&str, &[u8])] = assets!["icon.svg"];
+const ASSETS: &[(&str, &[u8])] = assets![
+    "api.js",
+    "chart.js",
+    "cluster.js",
+    "console.css",
+    "consumers.js",
+    "detail.js",
+    "doctor.js",
+    "dom.js",
+    "feed.js",
+    "format.js",
+    "icon.svg",
+    "keys.js",
+    "main.js",
+    "picture.js",
+    "poll.js",
+    "records.js",
+    "screen.js",
+    "services.js",
+    "status.js",
+    "streams.js",
+    "topics.js",
+    "widgets.js",
+];
 
 /// Returns the routes of the page and its files.
 pub(super) fn routes() -> Router {

@@ -1,0 +1,83 @@
+// The cluster page: health, the picture, rates and latencies, and the members.
+
+import { get } from "./api.js";
+import { SeriesByKey } from "./chart.js";
+import { h } from "./dom.js";
+import { NONE, bytes, count, millis, plural, rate } from "./format.js";
+import { picture, roleOf, stateOf } from "./picture.js";
+import { poll } from "./poll.js";
+import { appendRate, latency, status } from "./status.js";
+import { badge, card, loaded, notice, prose, sparkline, stat, table, tagList, trend } from "./widgets.js";
+
+/** The doctor's page has the other problems. */
+const PROBLEMS_MAX = 4;
+
+/** @type {import("./screen.js").Page} */
+export function clusterPage(_params, signal) {
+  const lags = new SeriesByKey();
+  const members = poll(signal, 500, async () => {
+    const { members: all } = await get("members", {}, signal);
+    lags.retain(all.map((member) => member.id));
+    for (const member of all) lags.get(member.id).add(member.lag);
+    return all;
+  });
+  return () =>
+    loaded(status, (data) => {
+      // The notice above the page covers the members too.
+      const list = status.problem ? { ...members, problem: undefined } : members;
+      const quorum = `A quorum is ${Math.floor(data.voters.length / 2) + 1} of ${plural(data.voters.length, "voter")}`;
+      const lacksLag = data.leader && members.data?.every((member) => member.lag === null);
+      return [
+        problems(data),
+        summary(data),
+        h("div.overview", {},
+          card("Main log", data.voters.length > 0 && quorum, loaded(list, picture)),
+          h("div.trends", {},
+            trend("Append rate", rate(appendRate.latest), `peak ${rate(appendRate.peak)}`, appendRate),
+            latencyTrend("Append latency", latency.total, "no recent appends on this agent"),
+            latencyTrend("Disk sync", latency.fsync, "no recent writes"))),
+        card("Members", lacksLag && `Only the leader, ${data.leader}, reports lag`, loaded(list, (all) => memberTable(all, lags))),
+      ];
+    });
+}
+
+/** @param {Api.Status} status */
+function problems({ problems, problem_codes, state }) {
+  const items = problems.slice(0, PROBLEMS_MAX).map((text, i) =>
+    h("li", {}, problem_codes[i] && h("span.chip", {}, problem_codes[i]), h("span", {}, prose(text))),
+  );
+  if (problems.length > items.length) items.push(h("li", {}, `and ${problems.length - items.length} more`));
+  return items.length > 0 && notice(state, h("ul", {}, items), h("a.button", { href: "#doctor" }, "Diagnose"));
+}
+
+/** @param {Api.Status} status */
+function summary({ leader, term, tolerates, voters, log, space, shards, keys }) {
+  const impaired = shards && shards.degraded + shards.unavailable;
+  const tolerance = h("span", { class: !tolerates && voters.length > 2 && "warn" }, plural(tolerates, "failure"));
+  return h("div.stats", {},
+    stat("Leader", leader ?? h("span.bad", {}, "None"), `term ${count(term)}`),
+    stat("Tolerates", leader ? tolerance : NONE, plural(voters.length, "voter")),
+    stat("Records", count(log.next - log.first), `next offset ${count(log.next)}`),
+    stat("Log size", bytes(log.bytes), `${bytes(space.free)} free`),
+    stat("Shards", count(shards?.total ?? 0), shards ? `${count(impaired)} impaired, ${shards.moving} moving` : "no topics"),
+    stat("Keys", count(keys?.count), keys ? `${plural(keys.locks, "lock")} held` : "none reported"));
+}
+
+/** @type {(label: string, series: typeof latency.total, idle: string) => import("./dom.js").Child} */
+function latencyTrend(label, { p50, p99 }, idle) {
+  if (p99.latest === null) return trend(label, NONE, idle, p99, p50);
+  return trend(label, [millis(p99.latest), h("small", {}, " p99")], h("span.legend", {}, `p50 ${millis(p50.latest)}`), p99, p50);
+}
+
+/** @type {(members: Api.Member[], lags: SeriesByKey) => import("./dom.js").Child} */
+const memberTable = (members, lags) =>
+  table([
+    ["Name", (it) => [h("b", {}, it.name), it.name === status.data?.name && h("small", {}, " this agent")]],
+    ["State", (it) => badge(stateOf(it))],
+    ["Role", roleOf],
+    ["Address", (it) => it.addr, "mono"],
+    ["Lag in entries", (it) => (it.lag === null ? NONE : sparkline(lags.get(it.id), count(it.lag))), "number"],
+    ["Round trip", (it) => millis(it.rtt_ms), "number"],
+    ["Version", (it) => it.version || NONE],
+    ["Tags", (it) => tagList(it.tags), "wide"],
+  ], members, (it) => it.id);
