@@ -155,6 +155,8 @@ pub mod config;
 pub mod descriptor;
 pub mod diagnosis;
 pub mod duration;
+#[cfg(feature = "gateway")]
+mod gateway;
 pub mod history;
 #[cfg(feature = "gateway")]
 mod json;

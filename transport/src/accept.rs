@@ -212,7 +212,7 @@ async fn serve_rpc(
             conn.accept_bi().await.map_err(|e| handshake_aborted(crate::frame::FrameError::Lost(e)))?;
         let mut recv = FrameReader::new(recv, inner.limits.hello_bytes_max, connection_permit.frames.clone());
         hello::decode_rpc_hello(&read_handshake_frame(&mut recv).await?)?;
-        let welcome = hello::rpc_welcome(&welcome(inner, conn))?;
+        let welcome = hello::rpc_welcome(&welcome(inner, socket::canonical(conn.remote_address())))?;
         write_frame(&mut send, &welcome).await.map_err(handshake_aborted)?;
         send.finish().map_err(|_| Refused::from(Code::GoingAway))
     };
@@ -242,8 +242,7 @@ async fn serve_rpc(
     }
 }
 
-fn welcome(inner: &Inner, conn: &Connection) -> RpcWelcome {
-    let remote: SocketAddr = socket::canonical(conn.remote_address());
+pub(crate) fn welcome(inner: &Inner, remote: SocketAddr) -> RpcWelcome {
     let local_hello = hello::local_payload(&inner.local, inner.log_id(), inner.cluster, inner.port, remote);
     RpcWelcome {
         min: local_hello.min,

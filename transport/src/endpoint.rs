@@ -141,6 +141,12 @@ impl Endpoint {
         self.inner.node()
     }
 
+    /// Returns the handshake message that a client in this process would get now.
+    #[must_use]
+    pub fn rpc_welcome(&self) -> crate::rpc::RpcWelcome {
+        crate::accept::welcome(&self.inner, self.local_addr())
+    }
+
     /// Sets the id of the local replicated log, which is announced to peers in all future handshakes.
     pub fn set_log_id(&self, log_id: LogId) {
         *lock(&self.inner.log_id) = Some(log_id);

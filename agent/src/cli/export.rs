@@ -1,12 +1,12 @@
 //! `quorate export`: writes records losslessly as JSON lines.
 
 use super::machine_streams::MachineStreams;
-use super::merge::{self, Merge, Newest};
+use super::merge::{self, Merge};
 use super::new_file::{self, NewFile};
 use super::output::{self, CliError, Exit, Ui, now};
 use super::record::RecordObject;
 use super::shards::{Shards, in_shard, of_shard};
-use super::tail::last;
+use crate::client::last::{self, Newest};
 use super::target::{Logs, Target};
 use super::{Global, find, hints};
 use crate::client::{Client, ClientError, Item, ReadLevel, RecordFilter, Start, TailFrom};

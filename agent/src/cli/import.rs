@@ -7,7 +7,6 @@
 mod destination;
 mod file;
 mod imported;
-mod line;
 mod plan;
 mod reader;
 pub(super) mod source;

@@ -6,11 +6,9 @@
 
 use super::output::{CliError, Exit};
 use super::shards::Shards;
-use super::tail::last::{self, OffsetRange, StreamPredicate};
 use crate::client::{Client, ClientError, Item, ReadLevel, RecordFilter, Start, Tail, TailFrom};
 use crate::offsets::LogPosition;
 use futures_core::Stream;
-use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::future::poll_fn;
@@ -151,57 +149,6 @@ impl Merge {
     }
 }
 
-/// The newest records among those offered so far, up to a limit. Each is a time, a shard and an offset.
-pub(super) struct Newest {
-    limit: u64,
-    records: RefCell<BinaryHeap<Reverse<(i64, u32, u64)>>>,
-}
-
-impl Newest {
-    pub(super) fn new(limit: u64) -> Self {
-        Self { limit, records: RefCell::default() }
-    }
-
-    /// Offers the last matching records of one shard, and returns the end of that shard.
-    pub(super) async fn read(
-        &self,
-        client: &Client,
-        (filter, only): (&TailFrom, &RecordFilter),
-        is_omitted: Option<&StreamPredicate<'_>>,
-    ) -> Result<u64, ClientError> {
-        let OffsetRange { from, end } =
-            last::offset_range_without(client, (filter, only), is_omitted, self.limit).await?;
-        if from >= end {
-            return Ok(end);
-        }
-        let range = TailFrom { start: Start::Offset(from), until: Some(end), follow: false, ..filter.clone() };
-        let mut tail = client.tail_only(range, only.clone());
-        while let Some(item) = tail.next().await.transpose()? {
-            if !is_omitted.is_some_and(|is_omitted| is_omitted(&item.stored.record.stream)) {
-                self.offer(item.time, client.shard_number(), item.offset);
-            }
-        }
-        Ok(end)
-    }
-
-    fn offer(&self, time: i64, shard: u32, offset: u64) {
-        let mut records = self.records.borrow_mut();
-        records.push(Reverse((time, shard, offset)));
-        if records.len() as u64 > self.limit {
-            records.pop();
-        }
-    }
-
-    /// Returns `from`, narrowed to the part of the newest records that is in `shard`, which ends at `end`. Returns
-    /// `None` if there is nothing to read.
-    pub(super) fn narrow(&self, from: &TailFrom, shard: u32, end: u64) -> Option<TailFrom> {
-        let records = self.records.borrow();
-        let offsets = records.iter().filter(|Reverse((_, of, _))| *of == shard).map(|Reverse((.., offset))| *offset);
-        let first = offsets.min().or(from.follow.then_some(end))?;
-        Some(TailFrom { start: Start::Offset(first), until: (!from.follow).then_some(end), ..from.clone() })
-    }
-}
-
 /// Fails if several shards are selected and `from` names an offset.
 pub(super) fn check_range(shards: &Shards, from: &TailFrom) -> Result<(), CliError> {
     let position = LogPosition { start: from.start, until: from.until };
@@ -210,25 +157,4 @@ pub(super) fn check_range(shards: &Shards, from: &TailFrom) -> Result<(), CliErr
         return Err(CliError::new(Exit::Usage, "--read after= needs the one shard that has this offset", hint));
     }
     shards.check_position(position)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn newest_records_are_counted_over_all_shards() {
-        let newest = Newest::new(3);
-        for (time, shard, offset) in [(10, 1, 0), (30, 1, 1), (30, 1, 2), (20, 2, 7), (40, 2, 8), (5, 3, 0)] {
-            newest.offer(time, shard, offset);
-        }
-        let range = |follow, shard, end| {
-            let from = newest.narrow(&TailFrom { follow, ..TailFrom::default() }, shard, end)?;
-            Some((from.start, from.until))
-        };
-        assert_eq!(range(false, 1, 3), Some((Start::Offset(1), Some(3))));
-        assert_eq!(range(false, 2, 9), Some((Start::Offset(8), Some(9))));
-        assert_eq!(range(false, 3, 1), None);
-        assert_eq!(range(true, 3, 1), Some((Start::Offset(1), None)));
-    }
 }

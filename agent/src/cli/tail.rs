@@ -2,12 +2,13 @@
 //!
 //! Records are printed in log order, as the client returns them. The shards of a topic are merged by time.
 
-pub(super) mod last;
 mod print;
 mod printer;
 
 use super::find::{self, AgentTarget};
-use super::merge::{self, Merge, Newest};
+use super::merge::{self, Merge};
+use crate::client::last::{self, Newest};
+pub(super) use crate::offsets::parse_read_level as read_level;
 use super::output::{self, CliError, Exit, Ui, now};
 use super::shards::{Shards, of_shard};
 use super::target::{Logs, Target};
@@ -92,15 +93,6 @@ pub(crate) struct TailArgs {
 
 fn parse_position(text: &str) -> Result<LogPosition, offsets::OffsetError> {
     offsets::parse(text, now())
-}
-
-pub(super) fn read_level(text: &str) -> Result<ReadLevel, String> {
-    match (text, text.strip_prefix("after=")) {
-        ("committed", _) => Ok(ReadLevel::Committed),
-        ("linear", _) => Ok(ReadLevel::Linear),
-        (_, Some(offset)) => offset.parse().map(ReadLevel::After).map_err(|_| "after= takes an offset".into()),
-        _ => Err("use committed, linear or after=OFFSET".into()),
-    }
 }
 
 /// Prints records until the end is reached, `--number` records are printed, or stdout is closed.

@@ -142,7 +142,7 @@ impl Client {
 
     /// Sends a request, and repeats it while its outcome is unknown.
     pub(crate) async fn access(&self, request: &AccessRequest) -> Result<AccessResponse, ClientError> {
-        let (call, deadline) = (AccessCall::new(request), Instant::now() + self.shared.timeout);
+        let (call, deadline) = (AccessCall::new(request), Instant::now() + self.timeout);
         let frame = |id, timeout_ms| Request::Ask(RequestKind::Access { call: call.clone(), timeout_ms }).encode(id);
         let mut unknown = None;
         loop {

@@ -31,7 +31,7 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the agent may still leave.
     pub async fn leave(&self) -> Result<(), ClientError> {
-        let deadline = Instant::now() + self.shared.timeout;
+        let deadline = Instant::now() + self.timeout;
         let frame = |id: u64, timeout_ms: u32| Request::Ask(RequestKind::Leave { timeout_ms }).encode(id);
         match self.main_log().request(frame, deadline, false).await? {
             Response::Answer(ResponseKind::Removed) => Ok(()),
@@ -44,7 +44,7 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, leadership may still be transferred.
     pub async fn transfer(&self, to: Option<&str>) -> Result<Transferred, ClientError> {
-        let deadline = Instant::now() + self.shared.timeout;
+        let deadline = Instant::now() + self.timeout;
         let frame = |id: u64, timeout_ms: u32| {
             Request::Ask(RequestKind::Transfer { to: to.map(str::to_owned), timeout_ms }).encode(id)
         };
@@ -90,7 +90,7 @@ impl Client {
     }
 
     async fn autopilot(&self, request: AutopilotRequest) -> Result<AutopilotResponse, ClientError> {
-        let deadline = Instant::now() + self.shared.timeout;
+        let deadline = Instant::now() + self.timeout;
         let frame = |id: u64, timeout_ms: u32| {
             Request::Ask(RequestKind::Autopilot { ask: request.clone(), timeout_ms }).encode(id)
         };
@@ -133,7 +133,7 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the agent may still be forgotten.
     pub async fn forget(&self, name: &str) -> Result<Vec<u64>, ClientError> {
-        let deadline = Instant::now() + self.shared.timeout;
+        let deadline = Instant::now() + self.timeout;
         let frame = |id: u64, timeout_ms: u32| {
             Request::Ask(RequestKind::Forget { name: name.to_owned(), timeout_ms }).encode(id)
         };
@@ -149,7 +149,7 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the tags may still be changed.
     pub async fn tags(&self, name: Option<&str>, change: &TagsChange) -> Result<TagsOf, ClientError> {
-        let deadline = Instant::now() + self.shared.timeout;
+        let deadline = Instant::now() + self.timeout;
         let frame = |id: u64, timeout_ms: u32| {
             let (name, change) = (name.map(str::to_owned), change.clone());
             Request::Ask(RequestKind::Tags { name, change, timeout_ms }).encode(id)
@@ -169,7 +169,7 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the operation may still be carried out.
     pub async fn operate(&self, name: &str, verb: Verb) -> Result<Operated, ClientError> {
-        let deadline = Instant::now() + self.shared.timeout;
+        let deadline = Instant::now() + self.timeout;
         let is_idempotent = !matches!(verb, Verb::Remove { .. });
         let frame = |id: u64, timeout_ms: u32| {
             let (name, verb) = (name.to_owned(), verb.clone());

@@ -34,7 +34,7 @@ impl Client {
     /// If the future is dropped, the append may still be committed. To limit the wait, use the client's timeout
     /// instead: its error shows whether the append may have been committed.
     pub async fn append(&self, records: &[Record]) -> Result<Appended, ClientError> {
-        self.append_within(records, self.shared.timeout).await
+        self.append_within(records, self.timeout).await
     }
 
     /// Like [`append`](Self::append), with `timeout` instead of the client's timeout.

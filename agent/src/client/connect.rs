@@ -2,6 +2,7 @@
 //!
 //! TLS rejects agents of other clusters.
 
+use super::connection::{Connection, Connector};
 use super::error::ClientError;
 use crate::limits::shown;
 use quorate_certs::Refusal;
@@ -29,23 +30,30 @@ const REASONS_MAX: usize = 4;
 /// Fails immediately if every address rejects the client's identity, or if one reports it as revoked, because retrying
 /// would not help.
 pub(super) async fn connect_any(
-    rpc: &RpcClient,
+    connector: &Connector,
     addrs: &[String],
     deadline: Instant,
-) -> Result<(String, RpcConnection), ClientError> {
-    connect_during_rotation(rpc, addrs, deadline, None).await
+) -> Result<(String, Connection), ClientError> {
+    connect_during_rotation(connector, addrs, deadline, None).await
 }
 
 /// Like [`connect_any`], but an agent whose certificate has an unknown authority is retried until `renewed_by`.
 pub(super) async fn connect_during_rotation(
-    rpc: &RpcClient,
+    connector: &Connector,
     addrs: &[String],
     deadline: Instant,
     renewed_by: Option<Instant>,
-) -> Result<(String, RpcConnection), ClientError> {
+) -> Result<(String, Connection), ClientError> {
+    let rpc = match connector {
+        Connector::Quic(rpc) => rpc,
+        Connector::Local(agent) if agent.is_stopped() => {
+            return Err(ClientError::Unreachable { why: "this agent is stopping".into() });
+        }
+        Connector::Local(agent) => return Ok((agent.welcome().name.clone(), Connection::Local(agent.clone()))),
+    };
     loop {
         let failures = match try_addresses(rpc, addrs, deadline).await {
-            Ok(found) => return Ok(found),
+            Ok((addr, connection)) => return Ok((addr, Connection::Quic(connection))),
             Err(failures) => failures,
         };
         let refused = !failures.is_empty() && failures.iter().all(|failure| failure.refused);

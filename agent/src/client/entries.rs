@@ -274,7 +274,7 @@ impl EntryTail {
             }
             // While the tail follows the log, one step may last hours. So compute the retry deadline from the current
             // time whenever it is needed. A deadline computed before a long step would already have passed.
-            let new_deadline = || Instant::now() + self.client.shared.timeout;
+            let new_deadline = || Instant::now() + self.client.timeout;
             match self.step(self.retry_deadline.unwrap_or_else(new_deadline)).await {
                 // Only received data counts as progress. Otherwise an agent that alternately accepts and rejects the
                 // tail would cause endless retries.
@@ -299,7 +299,7 @@ impl EntryTail {
                 },
                 Ok(Step::Retry(error)) => {
                     self.disconnect();
-                    let new_deadline = Instant::now() + self.client.shared.timeout;
+                    let new_deadline = Instant::now() + self.client.timeout;
                     let left =
                         self.retry_deadline.get_or_insert(new_deadline).saturating_duration_since(Instant::now());
                     if left <= RETRY_PAUSE {
@@ -443,7 +443,7 @@ impl EntryTail {
     /// Checks that the agent serves the same log as the tail's earlier agents. A log restored from a backup counts as a
     /// different log, because its offsets may refer to different records. Returns a temporary failure as `Ok(Some(_))`.
     async fn verify_log(&mut self, session: &Session) -> Result<Option<ClientError>, ClientError> {
-        match agent_log_id(session, Instant::now() + self.client.shared.timeout).await {
+        match agent_log_id(session, Instant::now() + self.client.timeout).await {
             Ok(found) => self.bind(found).map(|()| None),
             Err(error) => Ok(Some(error)),
         }
@@ -458,7 +458,7 @@ impl EntryTail {
     /// Switches to the next agent after a rejection that may be specific to the current one.
     async fn switch_agent_after(&self, session: &Arc<Session>, code: Code) {
         let shared = &self.client.shared;
-        let left = self.retry_deadline.map_or(shared.timeout, |at| at.saturating_duration_since(Instant::now()));
+        let left = self.retry_deadline.map_or(self.client.timeout, |at| at.saturating_duration_since(Instant::now()));
         let has_time = self.retry_state.is_persistent() || left > FAILOVER_TIME_MIN;
         if shared.has_alternatives() && (code == Code::Unavailable || code == Code::NoQuorum && has_time) {
             shared.rotate(session).await;

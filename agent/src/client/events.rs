@@ -16,7 +16,7 @@ use crate::services::Service;
 use crate::shared_facts::Fact;
 use crate::wire::rpc::{Request, Response};
 use futures_core::Stream;
-use quorate_transport::rpc::{RpcRecv, RpcSend};
+use super::connection::{RecvHalf, SendHalf};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::sync::mpsc;
@@ -43,10 +43,10 @@ pub struct Query {
 
 /// The replies to a query, in order of arrival. Created by [`Client::query`].
 pub struct Replies {
-    recv: RpcRecv,
+    recv: RecvHalf,
     /// The send half of the stream. It is stored only to keep the stream open, because closing the send half makes the
     /// agent stop sending replies.
-    _send: RpcSend,
+    _send: SendHalf,
     deadline: Instant,
     end: Option<QueryEnd>,
     failures: Vec<QueryFailure>,
@@ -74,7 +74,7 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the event may still be sent.
     pub async fn event(&self, name: &str, payload: &[u8], coalesce: bool) -> Result<u64, ClientError> {
-        let deadline = Instant::now() + self.shared.timeout;
+        let deadline = Instant::now() + self.timeout;
         let request = Request::Ask(RequestKind::Event { name: name.to_owned(), payload: payload.to_vec(), coalesce });
         match self.request(|id, _: u32| request.encode(id), deadline, false).await? {
             Response::Told(Notification::Sent { ltime }) => Ok(ltime),
@@ -102,9 +102,9 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the members may still receive the query and run their handlers.
     pub async fn query(&self, query: Query) -> Result<Replies, ClientError> {
-        let deadline = Instant::now() + self.shared.timeout;
+        let deadline = Instant::now() + self.timeout;
         let Query { name, payload, members } = query;
-        let timeout_ms = agent_timeout_ms(self.shared.timeout);
+        let timeout_ms = agent_timeout_ms(self.timeout);
         let request = |level| match level {
             LEVEL_FAILURES_AND_FACTS.. => Ok(RequestKind::QueryWithFailures { name, payload, members, timeout_ms }),
             _ => Ok(RequestKind::Query { name, payload, members, timeout_ms }),
@@ -126,7 +126,7 @@ impl Client {
     /// This method is cancel safe.
     pub async fn watch(&self, kinds: &[&str]) -> Result<Watch, ClientError> {
         let selection = Selection::parse(kinds)?;
-        let deadline = Instant::now() + self.shared.timeout;
+        let deadline = Instant::now() + self.timeout;
         let streams = self.subscribe_to_events(&selection.kinds(), deadline).await?;
         let (events, watch) = mpsc::channel(EVENT_BUFFER_MAX);
         let mut sources = JoinSet::new();
@@ -151,7 +151,7 @@ impl Client {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn services(&self, name: Option<&str>) -> Result<Vec<Service>, ClientError> {
-        let deadline = Instant::now() + self.shared.timeout;
+        let deadline = Instant::now() + self.timeout;
         self.service_lists(name, false, deadline).await.map(|(first, _)| first)
     }
 
@@ -160,7 +160,7 @@ impl Client {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn follow_services(&self, name: Option<&str>) -> Result<ServiceWatch, ClientError> {
-        let deadline = Instant::now() + self.shared.timeout;
+        let deadline = Instant::now() + self.timeout;
         let (first, streams) = self.service_lists(name, true, deadline).await?;
         let (lists, watch) = mpsc::channel(1);
         tokio::spawn(follow_services(self.clone(), name.map(str::to_owned), first, streams, lists));
@@ -173,7 +173,7 @@ impl Client {
         name: Option<&str>,
         follow: bool,
         deadline: Instant,
-    ) -> Result<(Vec<Service>, (RpcRecv, RpcSend)), ClientError> {
+    ) -> Result<(Vec<Service>, (RecvHalf, SendHalf)), ClientError> {
         let request = RequestKind::Services { name: name.map(str::to_owned), follow };
         loop {
             let attempt = async {
@@ -192,7 +192,7 @@ impl Client {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn overview(&self) -> Result<Overview, ClientError> {
-        let deadline = Instant::now() + self.shared.timeout;
+        let deadline = Instant::now() + self.timeout;
         match self.request(|id, _: u32| Request::Ask(RequestKind::Overview).encode(id), deadline, true).await? {
             Response::Overview(overview) => Ok(*overview),
             _ => Err(unexpected("overview")),
@@ -221,7 +221,7 @@ impl Client {
         &self,
         change: Option<(String, Option<String>)>,
     ) -> Result<Vec<(String, Fact)>, ClientError> {
-        let deadline = Instant::now() + self.shared.timeout;
+        let deadline = Instant::now() + self.timeout;
         // Writing the same value twice is idempotent, so the request can be retried.
         let request = Request::Ask(RequestKind::SharedFacts { change });
         match self.request(|id, _: u32| request.encode(id), deadline, true).await? {
@@ -236,13 +236,13 @@ impl Client {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn monitor(&self, level: &str) -> Result<Monitor, ClientError> {
-        let deadline = Instant::now() + self.shared.timeout;
+        let deadline = Instant::now() + self.timeout;
         let (recv, send) = self.subscribe(RequestKind::Monitor { level: level.to_owned() }, deadline).await?;
         Ok(Monitor { recv, _send: send, missed: 0 })
     }
 
     /// Opens a dedicated stream and sends the request on it.
-    async fn open_stream(&self, request: RequestKind, deadline: Instant) -> Result<(RpcRecv, RpcSend), ClientError> {
+    async fn open_stream(&self, request: RequestKind, deadline: Instant) -> Result<(RecvHalf, SendHalf), ClientError> {
         let checked = |level| {
             if matches!(&request, RequestKind::Watch { kinds } if kinds.iter().any(|kind| kind == FACT)) {
                 RequiredLevel { level: LEVEL_FAILURES_AND_FACTS, what: "report changes of facts" }.check(level)?;
@@ -258,7 +258,7 @@ impl Client {
         &self,
         request: impl FnOnce(u64) -> Result<RequestKind, ClientError>,
         deadline: Instant,
-    ) -> Result<(RpcRecv, RpcSend), ClientError> {
+    ) -> Result<(RecvHalf, SendHalf), ClientError> {
         let session = self.main_log().shared.session(deadline).await?;
         let request = request(session.level())?;
         let lost = |why: String| ClientError::TimedOut { why };
@@ -273,13 +273,13 @@ impl Client {
         &self,
         kinds: &[String],
         deadline: Instant,
-    ) -> Result<(RpcRecv, RpcSend), ClientError> {
+    ) -> Result<(RecvHalf, SendHalf), ClientError> {
         self.subscribe(RequestKind::Watch { kinds: kinds.to_vec() }, deadline).await
     }
 
     /// Opens a subscription stream and waits for the agent to confirm it. Subscribing has no side effects, so it is
     /// retried until `deadline`.
-    async fn subscribe(&self, request: RequestKind, deadline: Instant) -> Result<(RpcRecv, RpcSend), ClientError> {
+    async fn subscribe(&self, request: RequestKind, deadline: Instant) -> Result<(RecvHalf, SendHalf), ClientError> {
         loop {
             let attempt = async {
                 let (mut recv, send) = self.open_stream(request.clone(), deadline).await?;
@@ -338,7 +338,7 @@ impl Stream for ServiceWatch {
 }
 
 /// Receives one complete service list, which may span several frames.
-pub(super) async fn next_services(recv: &mut RpcRecv, deadline: Option<Instant>) -> Result<Vec<Service>, ClientError> {
+pub(super) async fn next_services(recv: &mut RecvHalf, deadline: Option<Instant>) -> Result<Vec<Service>, ClientError> {
     let mut all = Vec::new();
     loop {
         match next(recv, deadline).await? {
@@ -358,7 +358,7 @@ async fn follow_services(
     client: Client,
     name: Option<String>,
     mut last: Vec<Service>,
-    mut streams: (RpcRecv, RpcSend),
+    mut streams: (RecvHalf, SendHalf),
     lists: mpsc::Sender<Result<Vec<Service>, ClientError>>,
 ) {
     if lists.send(Ok(last.clone())).await.is_err() {
@@ -372,7 +372,7 @@ async fn follow_services(
         let services = match notification {
             Ok(services) => services,
             Err(error) if !error.is_temporary() => return drop(lists.send(Err(error)).await),
-            Err(_) => match client.service_lists(name.as_deref(), true, Instant::now() + client.shared.timeout).await {
+            Err(_) => match client.service_lists(name.as_deref(), true, Instant::now() + client.timeout).await {
                 Ok((services, new_streams)) => {
                     streams = new_streams;
                     services
@@ -391,8 +391,8 @@ async fn follow_services(
 
 /// A subscription to an agent's log output. Created by [`Client::monitor`].
 pub struct Monitor {
-    recv: RpcRecv,
-    _send: RpcSend,
+    recv: RecvHalf,
+    _send: SendHalf,
     missed: u64,
 }
 
@@ -489,7 +489,7 @@ impl Stream for Watch {
 }
 
 /// Receives the agent's next notification on the stream.
-async fn next(recv: &mut RpcRecv, deadline: Option<Instant>) -> Result<Notification, ClientError> {
+async fn next(recv: &mut RecvHalf, deadline: Option<Instant>) -> Result<Notification, ClientError> {
     let late = || ClientError::TimedOut { why: "the agent did not respond in time".into() };
     let received = match deadline {
         Some(deadline) => timeout_at(deadline, recv.recv()).await.map_err(|_| late())?,
@@ -524,7 +524,7 @@ async fn follow_records(mut tail: Tail, events: mpsc::Sender<Result<Event, Clien
 async fn follow(
     client: Client,
     selection: Selection,
-    mut streams: (RpcRecv, RpcSend),
+    mut streams: (RecvHalf, SendHalf),
     events: mpsc::Sender<Result<Event, ClientError>>,
 ) {
     loop {
@@ -537,7 +537,7 @@ async fn follow(
             Ok(_) => continue,
             Err(error) if !error.is_temporary() => return drop(events.send(Err(error)).await),
             Err(_) => {
-                match client.subscribe_to_events(&selection.kinds(), Instant::now() + client.shared.timeout).await {
+                match client.subscribe_to_events(&selection.kinds(), Instant::now() + client.timeout).await {
                     Ok(new_streams) => {
                         streams = new_streams;
                         Event::Missed { count: 0 }

@@ -16,7 +16,7 @@ use super::{Client, Shared, error_from_failure, unexpected};
 use crate::api::{RequestKind, ResponseKind};
 use crate::limits::printable;
 use crate::wire::rpc::{Request, Response};
-use quorate_transport::rpc::RpcStream;
+use super::connection::FrameStream;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -87,7 +87,7 @@ async fn supervise(shared: Weak<Shared>, session: Weak<Session>) {
         sleep(PROBE_INTERVAL).await;
         let (Some(shared), Some(session)) = (shared.upgrade(), session.upgrade()) else { return };
         let Some(health) = session.health.get() else { return };
-        if session.connection().close_reason().is_some() || *health.borrow() == Health::Replaced {
+        if !session.connection().is_open() || *health.borrow() == Health::Replaced {
             return;
         }
         if health.receiver_count() == 0 {
@@ -124,7 +124,7 @@ fn update(health: &watch::Sender<Health>, probed: Health) {
 struct Probe {
     /// The probe's stream, and whether a read barrier on it is still unanswered. Only one barrier is sent at a time,
     /// because an agent may hold each one for up to a minute.
-    stream: Option<((RpcStream, StreamSlot), bool)>,
+    stream: Option<((FrameStream, StreamSlot), bool)>,
 }
 
 impl Probe {

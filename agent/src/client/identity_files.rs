@@ -1,7 +1,7 @@
 //! The directory from which a client reloads its identity, and the progress of its renewal.
 
 use quorate_certs::Identity;
-use quorate_transport::rpc::RpcConnection;
+use super::connection::Connection;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -40,7 +40,8 @@ impl IdentityFiles {
     }
 
     /// Starts a renewal if the agent's certificate shows that the authority of `identity` was rotated.
-    pub(super) fn connected(&self, identity: &Identity, connection: &RpcConnection) {
+    pub(super) fn connected(&self, identity: &Identity, connection: &Connection) {
+        let Connection::Quic(connection) = connection else { return };
         // The certificate is followed by the links between authorities, newest first.
         let is_rotated = connection.agent_chain().get(1).is_some_and(|link| !identity.chain().contains(link));
         if is_rotated && self.state().outdated.replace(identity.fingerprint()) != Some(identity.fingerprint()) {

@@ -2,7 +2,7 @@
 
 use super::error::ClientError;
 use crate::api::{Code, Effect, Failure};
-use quorate_transport::rpc::RpcConnection;
+use super::connection::Connection;
 
 /// The position of the agent's highest supported feature level (cluster-wide format version) within the feature bits of
 /// the handshake, as a bit shift.
@@ -10,7 +10,7 @@ pub(super) const LEVEL_SHIFT: u32 = 8;
 const LEVEL_MASK: u64 = 0xff;
 
 /// Returns the highest feature level (cluster-wide format version) that the connected agent supports.
-pub(super) fn level_of(connection: &RpcConnection) -> u64 {
+pub(super) fn level_of(connection: &Connection) -> u64 {
     (connection.welcome().features >> LEVEL_SHIFT) & LEVEL_MASK
 }
 

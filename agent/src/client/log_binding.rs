@@ -20,7 +20,7 @@ impl Client {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn log_id(&self) -> Result<String, ClientError> {
-        Ok(self.session_with_log_id(Instant::now() + self.shared.timeout).await?.1.to_string())
+        Ok(self.session_with_log_id(Instant::now() + self.timeout).await?.1.to_string())
     }
 
     /// Returns a client that only uses the log with this id. The client verifies the id once per connection.

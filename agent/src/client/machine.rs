@@ -27,7 +27,7 @@ impl Client {
 
     /// Runs a linearizable query.
     pub(crate) async fn query_machine<P: Protocol>(&self, query: &P::Query) -> Result<P::Response, ClientError> {
-        let mut retries = Retries::until(Instant::now() + self.shared.timeout);
+        let mut retries = Retries::until(Instant::now() + self.timeout);
         loop {
             let request = MachineRequest::query::<P>(query);
             match self.call_machine(request, P::LEVEL, retries.limits(), Expectation::Prompt).await {

@@ -84,6 +84,7 @@ mod append;
 mod attempts;
 mod closing;
 mod connect;
+mod connection;
 mod consumer;
 pub(crate) mod enrol;
 mod entries;
@@ -95,7 +96,10 @@ mod health;
 mod identity_files;
 mod item;
 mod kv;
+#[cfg(feature = "gateway")]
+pub(crate) mod last;
 mod level;
+pub(crate) mod local;
 mod lock;
 mod log_binding;
 mod machine;
@@ -159,6 +163,7 @@ use crate::diagnostics::ClusterDiagnostics;
 use crate::limits::RECORD_BYTES_MAX_DEFAULT;
 use crate::wire::rpc::{Request, Response};
 use attempts::{Attempts, RETRY_PAUSE, RETRY_PAUSE_MAX, agent_timeout_ms, bounded};
+use connection::Connector;
 use error::is_retryable;
 use level::RequiredLevel;
 use quorate_certs::{Date, Identity};
@@ -234,6 +239,7 @@ pub struct Client {
     /// Whether each read first waits until the agent has every previously acknowledged write (a read barrier), which
     /// makes reads linearizable.
     reads_own_writes: bool,
+    timeout: Duration,
 }
 
 /// The state of the clients of one log.
@@ -274,13 +280,13 @@ struct Shard {
 
 /// The endpoints that open connections, for the current and the previous identity.
 struct Diallers {
-    /// The identity of `current`.
-    identity: Arc<Identity>,
+    /// The identity of `current`, unless that connects within this process.
+    identity: Option<Arc<Identity>>,
     /// The endpoint for new connections.
-    current: RpcClient,
+    current: Connector,
     /// The endpoint of the previous identity. Tails (streaming reads of the log) may still use this endpoint's
     /// connections, so closing the client must close this endpoint too.
-    previous: Option<RpcClient>,
+    previous: Option<Connector>,
 }
 
 impl std::fmt::Debug for Client {
@@ -309,30 +315,28 @@ impl Client {
         if options.addrs.is_empty() {
             return Err(StartError::NoAddress);
         }
-        let common = Common {
-            rpc: Mutex::new(Diallers {
-                identity: Arc::clone(&options.identity),
-                current: dialler(&options.identity)?,
-                previous: None,
-            }),
-            identity_changes: AtomicUsize::new(0),
-            pool: pool::Pool::default(),
-            files: OnceLock::new(),
-        };
-        let shared = Shared {
-            common: Arc::new(common),
-            shard: None,
-            session_identity: AtomicUsize::new(0),
-            timeout: bounded(options.timeout),
-            record_bytes_max: AtomicUsize::new(options.record_bytes_max),
-            pinned: options.pinned,
-            configured_addrs: options.addrs.clone(),
-            addrs: Mutex::new(options.addrs),
-            session: tokio::sync::Mutex::new(None),
-            closing: Arc::default(),
-            writes: WriteSession::new(nonce::new_nonce().map_err(|error| StartError::Socket(error.what()))?),
-        };
-        Ok(Self { shared: Arc::new(shared), log_id: None, reads_own_writes: false })
+        let ConnectOptions { addrs, identity, timeout, record_bytes_max, pinned } = options;
+        let diallers = Diallers { current: dialler(&identity)?, identity: Some(identity), previous: None };
+        let mut shared = Shared::new(diallers, addrs).map_err(|error| StartError::Socket(error.what()))?;
+        (shared.timeout, shared.record_bytes_max, shared.pinned) = (bounded(timeout), record_bytes_max.into(), pinned);
+        Ok(Self::of(shared))
+    }
+
+    /// Creates a client that uses only `agent`.
+    #[cfg(feature = "gateway")]
+    pub(crate) fn local(agent: Arc<dyn local::LocalAgent>) -> Result<Self, ClientError> {
+        let addrs = vec![agent.welcome().name.clone()];
+        Shared::new(Diallers { current: Connector::Local(agent), identity: None, previous: None }, addrs).map(Self::of)
+    }
+
+    fn of(shared: Shared) -> Self {
+        Self { timeout: shared.timeout, shared: Arc::new(shared), log_id: None, reads_own_writes: false }
+    }
+
+    /// Returns a client with another request timeout. It shares the connection.
+    #[cfg(feature = "gateway")]
+    pub(crate) fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { timeout, ..self.clone() }
     }
 
     /// Creates a client for the shard of `route`.
@@ -351,7 +355,7 @@ impl Client {
             writes: WriteSession::new(nonce::new_nonce()?),
             shard: Some(Shard { main, route }),
         };
-        Ok(Self { shared: Arc::new(shared), log_id: None, reads_own_writes: self.reads_own_writes })
+        Ok(Self { shared: Arc::new(shared), log_id: None, ..*self })
     }
 
     /// Returns the client of the main log. It also sends the requests that concern an agent or the cluster, which a
@@ -383,9 +387,12 @@ impl Client {
 
     /// Returns the team that the client's identity belongs to. Agents send such a client no whole entries, and leave out
     /// what the team may not read.
-    #[cfg(any(feature = "postgres", feature = "sqlite"))]
+    #[cfg(any(feature = "gateway", feature = "postgres", feature = "sqlite"))]
     pub(crate) fn team(&self) -> Option<quorate_certs::AgentName> {
-        self.shared.diallers().identity.principal().team().cloned()
+        match &*self.shared.diallers() {
+            Diallers { current: Connector::Local(agent), .. } => agent.team(),
+            Diallers { identity, .. } => identity.as_ref()?.principal().team().cloned(),
+        }
     }
 
     /// Returns how often [`set_identity`](Self::set_identity) has replaced the identity.
@@ -447,7 +454,7 @@ impl Client {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn barrier(&self) -> Result<u64, ClientError> {
-        self.readable(RequestKind::Barrier, Instant::now() + self.shared.timeout).await
+        self.readable(RequestKind::Barrier, Instant::now() + self.timeout).await
     }
 
     /// Waits until the connected agent can serve all records before the offset `next`. Returns the offset after the
@@ -456,7 +463,7 @@ impl Client {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn wait_for(&self, next: u64) -> Result<u64, ClientError> {
-        self.readable(RequestKind::Await { next }, Instant::now() + self.shared.timeout).await
+        self.readable(RequestKind::Await { next }, Instant::now() + self.timeout).await
     }
 
     /// Closes the client's connections, so that agents need not wait for the idle timeout. The clients of the main log
@@ -481,11 +488,11 @@ impl Client {
 
     /// Returns the request timeout.
     pub(crate) fn timeout(&self) -> Duration {
-        self.shared.timeout
+        self.timeout
     }
 
     async fn send_request(&self, send_request: RequestKind, idempotent: bool) -> Result<ResponseKind, ClientError> {
-        let deadline = Instant::now() + self.shared.timeout;
+        let deadline = Instant::now() + self.timeout;
         let request = Request::Ask(send_request);
         let frame = |id: u64, _: u32| request.encode(id);
         match self.request(frame, deadline, idempotent).await? {
@@ -597,9 +604,9 @@ impl Client {
 }
 
 /// Creates an endpoint on its own UDP port that opens connections as `identity`.
-fn dialler(identity: &Identity) -> Result<RpcClient, StartError> {
+fn dialler(identity: &Identity) -> Result<Connector, StartError> {
     let limits = Limits { rpc_idle: IDLE_TIMEOUT, ..Limits::default() };
-    RpcClient::new(identity, env!("CARGO_PKG_VERSION"), 0, limits).map_err(|error| match error {
+    RpcClient::new(identity, env!("CARGO_PKG_VERSION"), 0, limits).map(Connector::Quic).map_err(|error| match error {
         BindError::Identity(why) => StartError::Identity(why),
         other => StartError::Socket(other.to_string()),
     })
@@ -627,6 +634,29 @@ fn unexpected(what: &str) -> ClientError {
 }
 
 impl Shared {
+    /// Creates the state of a client of the main log that is pinned to `addrs`, with the default limits.
+    fn new(diallers: Diallers, addrs: Vec<String>) -> Result<Self, ClientError> {
+        let common = Common {
+            rpc: Mutex::new(diallers),
+            identity_changes: AtomicUsize::new(0),
+            pool: pool::Pool::default(),
+            files: OnceLock::new(),
+        };
+        Ok(Self {
+            common: Arc::new(common),
+            shard: None,
+            session_identity: AtomicUsize::new(0),
+            timeout: TIMEOUT_DEFAULT,
+            record_bytes_max: AtomicUsize::new(RECORD_BYTES_MAX_DEFAULT),
+            pinned: true,
+            configured_addrs: addrs.clone(),
+            addrs: Mutex::new(addrs),
+            session: tokio::sync::Mutex::new(None),
+            closing: Arc::default(),
+            writes: WriteSession::new(nonce::new_nonce()?),
+        })
+    }
+
     fn addrs(&self) -> std::sync::MutexGuard<'_, Vec<String>> {
         self.addrs.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -635,15 +665,15 @@ impl Shared {
         self.common.rpc.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn identity(&self) -> Arc<Identity> {
-        Arc::clone(&self.diallers().identity)
+    fn identity(&self) -> Option<Arc<Identity>> {
+        self.diallers().identity.clone()
     }
 
     fn set_identity(&self, identity: Arc<Identity>) -> Result<(), StartError> {
         let new = dialler(&identity)?;
         let mut rpc = self.diallers();
         rpc.previous = Some(std::mem::replace(&mut rpc.current, new));
-        rpc.identity = identity;
+        rpc.identity = Some(identity);
         self.common.identity_changes.fetch_add(1, Ordering::Release);
         Ok(())
     }
@@ -651,7 +681,7 @@ impl Shared {
     /// Adopts the identity in the client's directory, if that is valid and differs from the current one.
     fn reload_identity(&self) {
         let Some(files) = self.common.files.get() else { return };
-        let adopt = |stored: Identity| match stored.fingerprint() == self.identity().fingerprint() {
+        let adopt = |stored: Identity| match self.identity().is_some_and(|it| it.fingerprint() == stored.fingerprint()) {
             true => Ok(()),
             false => self.set_identity(Arc::new(stored)).map_err(|error| error.to_string()),
         };
@@ -663,12 +693,12 @@ impl Shared {
     /// Reloads an expired identity before it is used. The task that does so earlier cannot run while the process is
     /// suspended, or blocked on its output.
     fn reload_if_expired(&self) {
-        if self.common.files.get().is_some() && Date::now() >= self.identity().not_after() {
+        if self.common.files.get().is_some() && self.identity().is_some_and(|it| Date::now() >= it.not_after()) {
             self.reload_identity();
         }
     }
 
-    fn dialler(&self) -> RpcClient {
+    fn dialler(&self) -> Connector {
         self.reload_if_expired();
         self.diallers().current.clone()
     }
@@ -720,8 +750,8 @@ impl Shared {
 
     fn install(self: &Arc<Self>, slot: &mut Option<Arc<Session>>, session: Session) -> Arc<Session> {
         let session = slot.insert(Arc::new(session));
-        if let Some(files) = self.common.files.get() {
-            files.connected(&self.identity(), session.connection());
+        if let Some((files, identity)) = self.common.files.get().zip(self.identity()) {
+            files.connected(&identity, session.connection());
         }
         if self.shard.is_some() {
             self.supervise_route(session);

@@ -132,7 +132,7 @@ impl Client {
         &self,
         command: &PinCommand,
     ) -> Result<Result<Option<MachineInfo>, PinError>, ClientError> {
-        let mut retries = Retries::until(Instant::now() + self.shared.timeout);
+        let mut retries = Retries::until(Instant::now() + self.timeout);
         loop {
             match self.submit_once::<PinProtocol>(command, retries.limits()).await {
                 Ok(result) => return Ok(result),

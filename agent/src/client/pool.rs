@@ -5,7 +5,7 @@
 
 use super::connect::connect_any;
 use super::error::ClientError;
-use quorate_transport::rpc::{RpcClient, RpcConnection};
+use super::connection::{Connector, Connection};
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -41,12 +41,12 @@ pub(super) enum Lane {
 }
 
 /// The right to use one stream of a connection.
-pub(super) type StreamSlot = Arc<RpcConnection>;
+pub(super) type StreamSlot = Arc<Connection>;
 
 /// An endpoint that opens connections with one identity.
 #[derive(Clone)]
 pub(super) struct Dialler {
-    pub(super) rpc: RpcClient,
+    pub(super) rpc: Connector,
     /// How often the client's identity had been replaced when the endpoint was created.
     pub(super) generation: usize,
 }
@@ -142,7 +142,7 @@ impl Link {
 
     fn available_slot(&self, dialler: &Dialler, lane: Lane) -> Option<StreamSlot> {
         let mut state = lock(&self.state);
-        state.connections.retain(|pooled| pooled.connection.close_reason().is_none());
+        state.connections.retain(|pooled| pooled.connection.is_open());
         let streams_max = if lane == Lane::Readers { READERS_MAX } else { STREAMS_MAX };
         let fits = |pooled: &&mut Pooled| {
             pooled.generation == dialler.generation
@@ -159,7 +159,7 @@ impl Link {
     }
 
     pub(super) fn is_connected(&self) -> bool {
-        lock(&self.state).connections.iter().any(|pooled| pooled.connection.close_reason().is_none())
+        lock(&self.state).connections.iter().any(|pooled| pooled.connection.is_open())
     }
 
     /// Returns for how long attempts have gone unanswered.

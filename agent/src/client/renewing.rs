@@ -44,8 +44,10 @@ impl Client {
         if shared.common.files.set(Arc::clone(&files)).is_err() {
             return self;
         }
-        if let Some(session) = shared.session.try_lock().ok().and_then(|slot| slot.clone()) {
-            files.connected(&shared.identity(), session.connection());
+        if let Some(session) = shared.session.try_lock().ok().and_then(|slot| slot.clone())
+            && let Some(identity) = shared.identity()
+        {
+            files.connected(&identity, session.connection());
         }
         let (mut guard, ended) = (Some(shared.closing.guard()), shared.closing.closed_or_dropped());
         let mut renewer = Renewer { shared: Arc::downgrade(&shared), files, attempts: 0, next_attempt: Instant::now() };
@@ -77,7 +79,7 @@ impl Client {
 
     /// Returns the identity for new connections.
     #[cfg(feature = "cli")]
-    pub(crate) fn identity(&self) -> Arc<Identity> {
+    pub(crate) fn identity(&self) -> Option<Arc<Identity>> {
         self.shared.identity()
     }
 }
@@ -96,7 +98,7 @@ impl Renewer {
     async fn tick(&mut self) -> Option<Duration> {
         let shared = self.shared.upgrade()?;
         shared.reload_identity();
-        let identity = shared.identity();
+        let identity = shared.identity()?;
         let poll_interval = (time_until(identity.not_after()) / 10).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
         let Some(due) = identity.renews_at().filter(|_| !identity.principal().is_agent()) else {
             return Some(poll_interval);

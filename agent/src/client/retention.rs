@@ -18,7 +18,7 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the request may still be carried out.
     pub async fn keep(&self, request: RetentionRequest) -> Result<RetentionStatus, ClientError> {
-        let deadline = Instant::now() + self.shared.timeout;
+        let deadline = Instant::now() + self.timeout;
         let needed = RequiredLevel { level: request.level().into(), what: "handle this retention request" };
         let frame =
             |id: u64, timeout_ms: u32| Request::Ask(RequestKind::Keep { ask: request.clone(), timeout_ms }).encode(id);

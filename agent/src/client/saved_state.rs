@@ -21,7 +21,7 @@ fn has_state_and_facts(session: &Session) -> bool {
 impl Client {
     /// Returns the cluster's gossiped key-value facts, or `None` if the agent is too old to support them.
     pub(crate) async fn saved_facts(&self) -> Result<Option<Vec<(String, Fact)>>, ClientError> {
-        let session = self.session(Instant::now() + self.shared.timeout).await?;
+        let session = self.session(Instant::now() + self.timeout).await?;
         if has_state_and_facts(&session) { self.shared_facts().await.map(Some) } else { Ok(None) }
     }
 
@@ -29,7 +29,7 @@ impl Client {
     /// acknowledged before the call. The result is empty if the agent is too old to serve checkpoints. Such an agent
     /// never trims its log, so its log alone is enough for a backup.
     pub(crate) async fn saved_state(&self) -> Result<Vec<u8>, ClientError> {
-        let deadline = Instant::now() + self.shared.timeout;
+        let deadline = Instant::now() + self.timeout;
         loop {
             self.barrier().await?;
             let session = self.session(deadline).await?;

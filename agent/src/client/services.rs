@@ -75,7 +75,7 @@ impl Client {
                 why: "services belong to one agent, so the client must be pinned".into(),
             });
         }
-        let deadline = Instant::now() + self.shared.timeout;
+        let deadline = Instant::now() + self.timeout;
         let needed = RequiredLevel { level: LEVEL_SERVICE_REQUESTS, what: "change services at run time" };
         let ask = |level| needed.check(level).map(|()| RequestKind::ChangeServices { request: encode_named(&request) });
         let (mut recv, _send) = self.open_stream_for_level(ask, deadline).await?;

@@ -13,7 +13,7 @@ use super::tail_connections::TailConnections;
 use crate::api::{RequestKind, ResponseKind, Status};
 use crate::wire::rpc::{Request, Response};
 use bytes::Bytes;
-use quorate_transport::rpc::{RpcConnection, RpcRecv, RpcSend, RpcStream};
+use super::connection::{Connection, RecvHalf, SendHalf, FrameStream};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -27,6 +27,9 @@ const QUEUE_MAX: usize = 1_024;
 const WRITE_FRAMES_MAX: usize = 64;
 /// If an agent sends nothing for this long while a request to it is pending, new requests go to another agent.
 pub(super) const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(400);
+/// How long a session within this process takes new requests. An agent without a log can move to a restored one, and
+/// only a new session learns its id.
+const LOCAL_LIFETIME: Duration = Duration::from_secs(2);
 
 /// A request that is ready to send: its id and the parts of its frame.
 type Outgoing = (u64, Vec<Bytes>);
@@ -78,7 +81,7 @@ impl SessionState {
 
 /// An open connection to one agent, with its pending requests.
 pub(super) struct Session {
-    connection: RpcConnection,
+    connection: Connection,
     state: Arc<Mutex<SessionState>>,
     queue: mpsc::Sender<Outgoing>,
     pub(super) tail_connections: TailConnections,
@@ -88,6 +91,7 @@ pub(super) struct Session {
     /// this agent. From then on, periodic probes update it.
     pub(super) health: OnceLock<watch::Sender<Health>>,
     binding: Option<ShardBinding>,
+    started_at: Instant,
 }
 
 /// The part of a session that exists only if it serves a shard.
@@ -116,14 +120,14 @@ fn lock(state: &Mutex<SessionState>) -> MutexGuard<'_, SessionState> {
 
 impl Session {
     /// Opens the request stream and spawns its reader and writer tasks.
-    pub(super) async fn start(connection: RpcConnection) -> Result<Self, ClientError> {
+    pub(super) async fn start(connection: Connection) -> Result<Self, ClientError> {
         let stream = connection.open().await.map_err(|error| ClientError::of_stream(&error))?;
         Ok(Self::on_stream(connection, stream).0)
     }
 
     /// Starts a session on a stream that is bound to the shard of `target`.
     pub(super) fn of_shard(BoundStream { stream, slot, is_relayed }: BoundStream, target: ShardTarget) -> Self {
-        let (session, reader) = Self::on_stream(RpcConnection::clone(&slot), stream);
+        let (session, reader) = Self::on_stream(Connection::clone(&slot), stream);
         let log_id = Arc::<str>::from(hex::encode(target.bind.log_id)).into();
         let (since, activity) = (Instant::now(), Arc::default());
         let binding = ShardBinding { target, since, activity, is_relayed, reader, _slot: slot };
@@ -131,7 +135,7 @@ impl Session {
     }
 
     /// Also returns the handle of the task that reads the responses.
-    fn on_stream(connection: RpcConnection, stream: RpcStream) -> (Self, AbortHandle) {
+    fn on_stream(connection: Connection, stream: FrameStream) -> (Self, AbortHandle) {
         let (recv, send) = stream.split();
         let state = Arc::new(Mutex::new(SessionState {
             next_id: 1,
@@ -143,8 +147,8 @@ impl Session {
         tokio::spawn(write(send, outgoing, state.clone()));
         let reader = tokio::spawn(read(recv, state.clone())).abort_handle();
         let tail_connections = TailConnections::new(connection.clone());
-        let (log_id, health) = Default::default();
-        (Self { connection, state, queue, tail_connections, log_id, health, binding: None }, reader)
+        let ((log_id, health), started_at) = (Default::default(), Instant::now());
+        (Self { connection, state, queue, tail_connections, log_id, health, binding: None, started_at }, reader)
     }
 
     pub(super) fn binding(&self) -> Option<&ShardBinding> {
@@ -162,7 +166,7 @@ impl Session {
         &self,
         lane: Lane,
         deadline: Instant,
-    ) -> Result<(RpcStream, StreamSlot), ClientError> {
+    ) -> Result<(FrameStream, StreamSlot), ClientError> {
         if let Some(binding) = &self.binding {
             return binding.target.open(lane, deadline).await.map(|bound| (bound.stream, bound.slot));
         }
@@ -171,7 +175,7 @@ impl Session {
     }
 
     /// Returns the underlying connection.
-    pub(super) fn connection(&self) -> &RpcConnection {
+    pub(super) fn connection(&self) -> &Connection {
         &self.connection
     }
 
@@ -183,11 +187,15 @@ impl Session {
     /// Returns `true` if the session is open and its agent is responsive.
     pub(super) fn is_usable(&self) -> bool {
         let state = lock(&self.state);
-        state.close_reason.is_none() && self.connection.close_reason().is_none() && state.silence() < UNRESPONSIVE_AFTER
+        let is_current = match (&self.connection, &self.binding) {
+            (Connection::Local(_), None) => self.started_at.elapsed() < LOCAL_LIFETIME,
+            _ => state.silence() < UNRESPONSIVE_AFTER,
+        };
+        state.close_reason.is_none() && self.connection.is_open() && is_current
     }
 
     pub(super) fn is_open(&self) -> bool {
-        lock(&self.state).close_reason.is_none() && self.connection.close_reason().is_none()
+        lock(&self.state).close_reason.is_none() && self.connection.is_open()
     }
 
     /// Returns whether a request is pending whose response is not delayed on purpose.
@@ -299,7 +307,7 @@ fn fail_pending(state: &Mutex<SessionState>, why: &str) {
     }
 }
 
-async fn write(mut send: RpcSend, mut outgoing: mpsc::Receiver<Outgoing>, state: Arc<Mutex<SessionState>>) {
+async fn write(mut send: SendHalf, mut outgoing: mpsc::Receiver<Outgoing>, state: Arc<Mutex<SessionState>>) {
     let mut batch = Vec::with_capacity(WRITE_FRAMES_MAX);
     while outgoing.recv_many(&mut batch, WRITE_FRAMES_MAX).await > 0 {
         for (id, frame) in batch.drain(..) {
@@ -324,7 +332,7 @@ async fn write(mut send: RpcSend, mut outgoing: mpsc::Receiver<Outgoing>, state:
     let _ = send.finish().await;
 }
 
-async fn read(mut recv: RpcRecv, state: Arc<Mutex<SessionState>>) {
+async fn read(mut recv: RecvHalf, state: Arc<Mutex<SessionState>>) {
     let why = loop {
         let frame = match recv.recv().await {
             Ok(Some(frame)) => frame,

@@ -8,7 +8,7 @@ use super::routes::Routes;
 use crate::api::RequestKind;
 use crate::topics::{Bind, LEVEL_TOPICS, TopicFilter, TopicRequest, TopicResponse};
 use crate::wire::rpc::{Request, Response};
-use quorate_transport::rpc::RpcStream;
+use super::connection::FrameStream;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
@@ -25,7 +25,7 @@ pub(super) struct ShardTarget {
 
 /// A stream whose requests concern one shard.
 pub(super) struct BoundStream {
-    pub(super) stream: RpcStream,
+    pub(super) stream: FrameStream,
     pub(super) slot: StreamSlot,
     /// Whether the agent has no replica, and relays the stream to one that has.
     pub(super) is_relayed: bool,
@@ -57,7 +57,7 @@ pub(super) async fn list(
 
 /// Requests the topics as the agent that serves `stream` knows them.
 pub(super) async fn list_on(
-    stream: &mut RpcStream,
+    stream: &mut FrameStream,
     filter: TopicFilter,
     deadline: Instant,
 ) -> Result<TopicResponse, ClientError> {
@@ -74,7 +74,7 @@ async fn open(
     dialler: &Dialler,
     lane: Lane,
     deadline: Instant,
-) -> Result<(RpcStream, StreamSlot), ClientError> {
+) -> Result<(FrameStream, StreamSlot), ClientError> {
     let slot = link.slot(dialler, lane, deadline).await?;
     REQUIRED_LEVEL.check(level_of(&slot))?;
     match timeout_at(deadline, slot.open()).await {
@@ -85,7 +85,7 @@ async fn open(
 }
 
 /// Sends one request that changes nothing, and waits for its response.
-async fn exchange(stream: &mut RpcStream, request: Request, deadline: Instant) -> Result<Response, ClientError> {
+async fn exchange(stream: &mut FrameStream, request: Request, deadline: Instant) -> Result<Response, ClientError> {
     let remote = stream.remote;
     let lost = |why: &str| ClientError::Unreachable { why: format!("{remote}: {why}") };
     let received = timeout_at(deadline, async {

@@ -8,7 +8,7 @@ use super::session::Session;
 use super::tail_connections::TailConnection;
 use crate::api::{RecordFilter, TailFrom};
 use crate::wire::rpc::{Request, Response};
-use quorate_transport::rpc::{RpcClient, RpcRecv, RpcSend};
+use super::connection::{Connector, RecvHalf, SendHalf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -26,10 +26,10 @@ const BIND_TIMEOUT: Duration = Duration::from_secs(3);
 /// An open tail stream from one agent.
 pub(super) struct TailSource {
     pub(super) session: Arc<Session>,
-    recv: RpcRecv,
+    recv: RecvHalf,
     /// The send half of the stream. It is stored only to keep the stream open, because closing the send half makes the
     /// agent stop serving the tail.
-    _send: RpcSend,
+    _send: SendHalf,
     _connection: TailConnection,
     /// Reports whether the agent is still up to date. Set only if the tail waits for new entries, because such a tail
     /// would wait forever at an agent that has stopped receiving entries.
@@ -56,7 +56,7 @@ impl TailSource {
     /// agent supports that. Every error that this returns for the main log is temporary.
     pub(super) async fn open(
         session: Arc<Session>,
-        (dialler, lane): (&RpcClient, Lane),
+        (dialler, lane): (&Connector, Lane),
         from: TailFrom,
         filter: Option<&RecordFilter>,
         health: Option<watch::Receiver<Health>>,

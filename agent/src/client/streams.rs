@@ -48,7 +48,7 @@ impl Client {
     /// ensure that the session's agent already has the log up to `offset`.
     pub(super) async fn records_before(&self, session: &Session, stream: &str, offset: u64) -> Option<u64> {
         let request = Request::Ask(RequestKind::Streams(StreamsRequest::named(stream)));
-        let deadline = Instant::now() + self.shared.timeout.min(COUNT_TIMEOUT);
+        let deadline = Instant::now() + self.timeout.min(COUNT_TIMEOUT);
         let Ok(Response::Streams(page)) = session.call(|id| request.encode(id), deadline).await else { return None };
         let info = page.into_iter().find(|info| info.name == stream)?;
         info.ends_before(offset).then_some(info.records)
@@ -59,7 +59,7 @@ impl Client {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn streams(&self, ask: &StreamsRequest) -> Result<Vec<StreamInfo>, ClientError> {
-        let deadline = Instant::now() + self.shared.timeout;
+        let deadline = Instant::now() + self.timeout;
         // Send an explicit page size, because agents before version 0.1.1 treat a limit of zero as a limit of one.
         let request = Request::Ask(RequestKind::Streams(StreamsRequest { limit: ask.page_size(), ..ask.clone() }));
         loop {

@@ -100,7 +100,7 @@ impl Tail {
 
     /// Returns a function that reports why this tail's agent receives no entries, if it is stalled. The function can be
     /// called while the tail is borrowed.
-    #[cfg(feature = "cli")]
+    #[cfg(feature = "gateway")]
     pub(crate) fn stall_reporter(&self) -> impl Fn() -> Option<ClientError> + use<> {
         let retry_state = Arc::clone(&self.retry_state);
         move || retry_state.stall()

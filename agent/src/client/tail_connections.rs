@@ -1,7 +1,7 @@
 //! Spreads the tails of one session over several connections, because an agent allows only 64 streams on each.
 
 use super::error::ClientError;
-use quorate_transport::rpc::{RpcClient, RpcConnection};
+use super::connection::{Connection, Connector};
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
@@ -9,23 +9,24 @@ use tokio::time::{Instant, timeout_at};
 const TAILS_MAX: usize = 48;
 
 /// A connection for one tail. It counts as used for as long as the tail keeps this.
-pub(super) type TailConnection = Arc<RpcConnection>;
+pub(super) type TailConnection = Arc<Connection>;
 
 /// The connections to one agent. The first is the session's own.
 pub(super) struct TailConnections(tokio::sync::Mutex<Vec<TailConnection>>);
 
 impl TailConnections {
-    pub(super) fn new(connection: RpcConnection) -> Self {
+    pub(super) fn new(connection: Connection) -> Self {
         Self(tokio::sync::Mutex::new(vec![Arc::new(connection)]))
     }
 
     /// Returns a connection that has room for another tail, and opens one if there is none.
-    pub(super) async fn get(&self, dialler: &RpcClient, deadline: Instant) -> Result<TailConnection, ClientError> {
+    pub(super) async fn get(&self, dialler: &Connector, deadline: Instant) -> Result<TailConnection, ClientError> {
         let unreachable = |why: String| ClientError::Unreachable { why };
         let mut all = timeout_at(deadline, self.0.lock()).await.map_err(|_| unreachable("still connecting".into()))?;
+        let Connector::Quic(dialler) = dialler else { return Ok(Arc::clone(&all[0])) };
         let first = Arc::as_ptr(&all[0]).addr();
         all.retain(|one| {
-            Arc::as_ptr(one).addr() == first || Arc::strong_count(one) > 1 && one.close_reason().is_none()
+            Arc::as_ptr(one).addr() == first || Arc::strong_count(one) > 1 && one.is_open()
         });
         if let Some(connection) = all.iter().find(|connection| Arc::strong_count(connection) <= TAILS_MAX) {
             return Ok(Arc::clone(connection));
@@ -37,7 +38,7 @@ impl TailConnections {
         if (known.node, known.boot_id) != (reached.node, reached.boot_id) {
             return Err(unreachable("the address of the agent leads to another one".into()));
         }
-        let connection = Arc::new(connection);
+        let connection = Arc::new(Connection::Quic(connection));
         all.push(Arc::clone(&connection));
         Ok(connection)
     }

@@ -64,7 +64,7 @@ pub(crate) fn resembles_token(text: &str) -> bool {
 }
 
 /// Replaces each token in `text`, or part of one, by its prefix.
-#[cfg(feature = "cli")]
+#[cfg(feature = "gateway")]
 pub(crate) fn without_tokens(mut text: String) -> String {
     for prefix in PREFIXES {
         let mut from = 0;

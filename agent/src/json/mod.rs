@@ -11,6 +11,8 @@ pub(crate) mod matching;
 pub(crate) mod member;
 mod pin_problems;
 pub(crate) mod pins;
+pub(crate) mod record;
+pub(crate) mod record_input;
 pub(crate) mod service;
 pub(crate) mod shard_health;
 pub(crate) mod status;

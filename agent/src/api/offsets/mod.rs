@@ -70,6 +70,18 @@ pub fn parse(text: &str, now: i64) -> Result<LogPosition, OffsetError> {
     })
 }
 
+/// Parses the name of a read level.
+#[cfg(feature = "gateway")]
+pub(crate) fn parse_read_level(text: &str) -> Result<crate::api::ReadLevel, String> {
+    use crate::api::ReadLevel;
+    match (text, text.strip_prefix("after=")) {
+        ("committed", _) => Ok(ReadLevel::Committed),
+        ("linear", _) => Ok(ReadLevel::Linear),
+        (_, Some(offset)) => offset.parse().map(ReadLevel::After).map_err(|_| "after= takes an offset".into()),
+        _ => Err("use committed, linear or after=OFFSET".into()),
+    }
+}
+
 fn parse_position(text: &str, now: i64) -> Result<LogPosition, OffsetError> {
     let open_ended = |start| Ok(LogPosition { start, until: None });
     match text {

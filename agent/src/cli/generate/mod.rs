@@ -1,4 +1,5 @@
-//! `quorate generate`: produces shell completions, manual pages, a Grafana dashboard and Prometheus alert rules.
+//! `quorate generate`: produces shell completions, manual pages, a Grafana dashboard, Prometheus alert rules and the
+//! OpenAPI document.
 
 use super::output::{CliError, Ui};
 use crate::limits::printable;
@@ -25,6 +26,8 @@ pub(crate) enum GenerateCommand {
     Grafana,
     /// Alert rules for Prometheus
     Alerts,
+    /// The OpenAPI document of the HTTP API
+    Openapi,
 }
 
 /// Writes the generated file to stdout, or the manual pages to their directory. `tree` describes all commands and
@@ -47,5 +50,6 @@ pub(crate) fn run(command: &GenerateCommand, mut tree: clap::Command, ui: &Ui) -
         }
         GenerateCommand::Grafana => ui.data(include_bytes!("grafana.json")),
         GenerateCommand::Alerts => ui.data(include_bytes!("alerts.yaml")),
+        GenerateCommand::Openapi => ui.data(crate::gateway::openapi::document().as_bytes()),
     }
 }

@@ -1,6 +1,6 @@
 //! Reads the input of an import line by line, and selects the records to import.
 
-use super::line::{self, Decoded};
+use crate::json::record_input::{self, Decoded};
 use crate::cli::output::{CliError, Exit, Outcome};
 use crate::events::EVENTS_STREAM;
 use crate::limits::{RECORD_BYTES_MAX_CEILING, is_reserved_stream};
@@ -82,7 +82,7 @@ impl<R: Read> Source<R> {
                 Ok(0) => return Ok(None),
                 Ok(LINE_BYTES_MAX) => return Err(self.invalid("it is too long", "shorten it")),
                 Ok(_) if self.text().is_empty() => {}
-                Ok(_) => return line::decode(self.text()).map(Some).map_err(|why| self.explain(&why)),
+                Ok(_) => return record_input::decode(self.text()).map(Some).map_err(|why| self.explain(&why)),
                 Err(error) => {
                     let what = format!("cannot read line {}", self.number);
                     return Err(CliError::system(&what, &error, "check where the input comes from"));

@@ -5,7 +5,7 @@ use super::report::read_error;
 use crate::cli::consume::parse_start;
 use crate::cli::output::{CliError, Ui};
 use crate::cli::record::{ValueField, printable_value};
-use crate::cli::tail::last;
+use crate::client::last;
 use crate::client::{Client, ClientError, KeyWatch, ReadLevel, RecordFilter, Start, TailFrom};
 use crate::kv::{Change, ChangeKind};
 use crate::limits::printable;

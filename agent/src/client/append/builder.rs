@@ -30,7 +30,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn append_builder<'a>(&'a self, records: &'a [Record]) -> AppendBuilder<'a> {
-        AppendBuilder { client: self, records, options: AppendOptions::default(), timeout: self.shared.timeout }
+        AppendBuilder { client: self, records, options: AppendOptions::default(), timeout: self.timeout }
     }
 }
 

@@ -72,7 +72,7 @@ impl Client {
     /// If the future is dropped, the append may still be committed. A retry is safe if `options` has an idempotency
     /// key.
     pub async fn append_on(&self, options: AppendOptions, records: &[Record]) -> Result<Appended, ClientError> {
-        self.append_on_within(options, records, self.shared.timeout).await
+        self.append_on_within(options, records, self.timeout).await
     }
 
     /// Like [`append_on`](Self::append_on), with `timeout` instead of the client's timeout.
@@ -113,7 +113,7 @@ impl Client {
         records: &[Record],
         expect: Vec<Expect>,
     ) -> Result<Appended, ClientError> {
-        let (options, deadline) = (AppendOptions::new(None, expect), Instant::now() + self.shared.timeout);
+        let (options, deadline) = (AppendOptions::new(None, expect), Instant::now() + self.timeout);
         let batch = encode(records, self.value_max(records).await)?;
         let result = self.send_append(&options, &batch, records.len(), deadline).await;
         result.map_err(|error| classify_error(error, &options, false))

@@ -161,7 +161,7 @@ impl Client {
         self.writer_with(bytes, move |batch, records| {
             let client = client.clone();
             async move {
-                let deadline = Instant::now() + client.shared.timeout;
+                let deadline = Instant::now() + client.timeout;
                 let result = client.append_encoded(&batch, records, deadline).await;
                 client.locate_invalid_record(&batch, result).await
             }
@@ -179,7 +179,7 @@ impl Client {
         self.writer_with(bytes, move |batch, records| {
             let client = client.clone();
             async move {
-                let result = client.append_encoded_deduplicated(&batch, records, client.shared.timeout).await;
+                let result = client.append_encoded_deduplicated(&batch, records, client.timeout).await;
                 client.locate_invalid_record(&batch, result).await
             }
         })

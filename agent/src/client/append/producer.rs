@@ -8,7 +8,7 @@ use crate::api::{
 };
 use crate::client::error::ClientError;
 use crate::client::level::RequiredLevel;
-use crate::client::{Client, unexpected};
+use crate::client::{Client, new_nonce, unexpected};
 use crate::record::Record;
 use crate::wire::rpc::{Request, Response};
 use bytes::Bytes;
@@ -136,7 +136,7 @@ impl ProducerShared {
             let ProducerRequest { batch, records, commit } = sent;
             let idempotency = Idempotency::Producer { name: self.name.clone(), token: self.token, at };
             let options = AppendOptions { commit, ..AppendOptions::new(Some(idempotency), Vec::new()) };
-            let deadline = Instant::now() + client.shared.timeout;
+            let deadline = Instant::now() + client.timeout;
             let result = client.append_idempotent(&options, &batch, records, deadline, may_be_committed).await;
             let mut state = self.lock();
             match result {
@@ -173,19 +173,7 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the producer may still be opened and its previous owner fenced.
     pub async fn producer(&self, name: &str) -> Result<Producer, ClientError> {
-        let mut claim = [0; 8];
-        getrandom::fill(&mut claim)
-            .map_err(|e| ClientError::Invalid { why: format!("the system random number generator failed: {e}") })?;
-        let request = OpenProducerRequest { who: String::new(), name: name.into(), claim: u64::from_le_bytes(claim) };
-        let deadline = Instant::now() + self.shared.timeout;
-        let frame = |id: u64, timeout_ms: u32| {
-            Request::Ask(RequestKind::Open { opening: request.clone(), timeout_ms }).encode(id)
-        };
-        let Response::Opened(OpenProducerResponse { token, appended, .. }) =
-            self.request_at_level(REQUIRED_LEVEL, frame, deadline, true).await?
-        else {
-            return Err(unexpected("producer"));
-        };
+        let OpenProducerResponse { token, appended, .. } = self.open_producer(name, new_nonce()?).await?;
         let state = Mutex::new(ProducerQueue {
             appended,
             unconfirmed: VecDeque::new(),
@@ -206,6 +194,18 @@ impl Client {
             deferred: VecDeque::new(),
             deferred_bytes: 0,
         })
+    }
+
+    /// Opens the producer `name` in the log. A repetition with the same `claim` returns the same fencing token.
+    pub(crate) async fn open_producer(&self, name: &str, claim: u64) -> Result<OpenProducerResponse, ClientError> {
+        let request = OpenProducerRequest { who: String::new(), name: name.into(), claim };
+        let frame = |id: u64, timeout_ms: u32| {
+            Request::Ask(RequestKind::Open { opening: request.clone(), timeout_ms }).encode(id)
+        };
+        match self.request_at_level(REQUIRED_LEVEL, frame, Instant::now() + self.timeout, true).await? {
+            Response::Opened(opened) => Ok(opened),
+            _ => Err(unexpected("producer")),
+        }
     }
 }
 

@@ -105,7 +105,7 @@ impl Client {
                 let lookup = ProducerLookup { who: String::new(), names: names.to_vec(), min_token };
                 Request::Ask(RequestKind::Producers { lookup, timeout_ms }).encode(id)
             };
-            match self.request_at_level(REQUIRED_LEVEL, frame, Instant::now() + self.shared.timeout, true).await {
+            match self.request_at_level(REQUIRED_LEVEL, frame, Instant::now() + self.timeout, true).await {
                 Ok(Response::Producers(found)) if found.len() == names.len() => states.extend(found),
                 Ok(_) => return Err(unexpected("lookup")),
                 Err(ClientError::Failed(Failure { code: Code::Refused, .. })) => return Ok(None),
@@ -149,7 +149,7 @@ impl Client {
                         ..AppendOptions::new(Some(idempotency), Vec::new())
                     }
                 };
-                let deadline = Instant::now() + client.shared.timeout;
+                let deadline = Instant::now() + client.timeout;
                 let result = match client.append_idempotent(&options, &batch, records, deadline, false).await {
                     Ok(appended) if !matches_record_count(&appended, records) => Err(unexpected("append")),
                     result => result.inspect(|_| lock(&queue).acknowledge(records)),

@@ -154,7 +154,7 @@ impl Lease {
 
     /// Waits for `condition` or the end of the lease, up to the client's timeout.
     async fn confirmed(&self, condition: impl Fn(&LeaseStatus) -> bool) -> Result<(), ClientError> {
-        match timeout(self.client.shared.timeout, self.status.wait(condition)).await {
+        match timeout(self.client.timeout, self.status.wait(condition)).await {
             Ok(status) => status.map(drop),
             Err(_) => Err(self.status.unconfirmed("the cluster has not confirmed the position in time")),
         }
@@ -304,7 +304,7 @@ impl Renewer {
 
     /// Sends one request. Returns `None`, after a pause, if it should be retried.
     async fn attempt(&self, request: &ConsumerRequest) -> Result<Option<Vec<ConsumerInfo>>, ClientError> {
-        let deadline = Instant::now() + self.client.shared.timeout;
+        let deadline = Instant::now() + self.client.timeout;
         let result = self.client.consumer_request_once(request, deadline).await.map_err(to_owner_error);
         self.status_tx.send_modify(|status| status.last_error = result.as_ref().err().cloned());
         match result {

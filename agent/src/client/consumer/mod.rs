@@ -84,6 +84,13 @@ impl Client {
             .map(drop)
     }
 
+    /// Commits a position and renews the lease, or with `releases` ends it.
+    #[cfg(feature = "gateway")]
+    pub(crate) async fn commit_consumer(&self, commit: crate::api::Commit, releases: bool) -> Result<(), ClientError> {
+        let request = ConsumerRequest::Commit { commit, releases };
+        self.consumer_request(request).await.map(drop).map_err(request::to_owner_error)
+    }
+
     /// Deletes a consumer. The consumer must have no owner.
     ///
     /// # Cancel safety
@@ -154,9 +161,36 @@ impl Consume {
     /// Requests the consumer's lease until it is granted. Stops after a failed attempt if `is_awaited` reports that the
     /// caller is no longer waiting.
     async fn acquire(self, if_owned: IfOwned, is_awaited: impl Fn() -> bool) -> Result<Consumer, ClientError> {
-        let Self { client, name, stream, mut begin, holds_back } = self;
+        let requested = Instant::now();
+        let info = self.request_lease(new_nonce()?, if_owned, is_awaited).await?;
+        let client = self.client.of_log(&self.client.log_id().await?);
+        let lease = Lease::start(client.clone(), &info, requested);
+        // Ignore a failed lease renewal here, because the first call on the consumer reports the failure again.
+        let _ = lease.renewed().await;
+        Ok(Consumer::new(client, info, lease))
+    }
+
+    /// Acquires the consumer's lease, which the caller must renew with [`Client::commit_consumer`]. Waits for another
+    /// owner until `waits_until`. A repetition with the same `claim` returns the same fencing token.
+    #[cfg(feature = "gateway")]
+    pub(crate) async fn open_unmanaged(
+        self,
+        claim: u64,
+        takes_over: bool,
+        waits_until: Instant,
+    ) -> Result<ConsumerInfo, ClientError> {
+        let if_owned = if takes_over { IfOwned::TakeOver } else { IfOwned::Wait };
+        self.request_lease(claim, if_owned, || Instant::now() < waits_until).await
+    }
+
+    async fn request_lease(
+        &self,
+        claim: u64,
+        if_owned: IfOwned,
+        is_awaited: impl Fn() -> bool,
+    ) -> Result<ConsumerInfo, ClientError> {
+        let Self { client, name, stream, mut begin, holds_back } = self.clone();
         let waits = matches!(if_owned, IfOwned::Wait | IfOwned::TakeOver);
-        let (claim, requested) = (new_nonce()?, Instant::now());
         let (mut start, mut is_standby) = (None::<Cursor>, false);
         let mut opened = loop {
             let request = ConsumerRequest::Open {
@@ -171,6 +205,12 @@ impl Consume {
             };
             match (client.consumer_request(request).await, begin) {
                 (Ok(opened), _) => break opened,
+                // The consumer does not exist yet, so resolve its start position (`begin`) to an offset and try again.
+                // The position is not resolved before the first attempt, because an existing consumer does not need it,
+                // and it may have been trimmed long ago.
+                (Err(ClientError::Failed(Failure { code: Code::NotFound, .. })), Some(spec)) => {
+                    (start, begin) = (Some(resolve_cursor(&client, spec, stream.as_deref()).await?), None);
+                }
                 (Err(error), _) if !is_awaited() => return Err(error),
                 // Another program owns the consumer, so keep waiting.
                 (Err(error), _) if waits && error.is_late() => is_standby = true,
@@ -178,20 +218,9 @@ impl Consume {
                 (Err(ClientError::Failed(Failure { code: Code::NoSpace, .. })), _) if is_standby => {
                     sleep(RETRY_PAUSE).await;
                 }
-                // The consumer does not exist yet, so resolve its start position (`begin`) to an offset and try again.
-                // The position is not resolved before the first attempt, because an existing consumer does not need it,
-                // and it may have been trimmed long ago.
-                (Err(ClientError::Failed(Failure { code: Code::NotFound, .. })), Some(spec)) => {
-                    (start, begin) = (Some(resolve_cursor(&client, spec, stream.as_deref()).await?), None);
-                }
                 (Err(error), _) => return Err(error),
             }
         };
-        let info = opened.pop().ok_or_else(|| unexpected("consumer"))?;
-        let client = client.of_log(&client.log_id().await?);
-        let lease = Lease::start(client.clone(), &info, requested);
-        // Ignore a failed lease renewal here, because the first call on the consumer reports the failure again.
-        let _ = lease.renewed().await;
-        Ok(Consumer::new(client, info, lease))
+        opened.pop().ok_or_else(|| unexpected("consumer"))
     }
 }

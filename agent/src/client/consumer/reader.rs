@@ -120,7 +120,7 @@ impl ConsumerReader {
                     }
                     ReaderState::Gap(until)
                 }
-                ReaderState::Trimmed => match self.check_trim().await {
+                ReaderState::Trimmed => match self.client.check_trim(self.stream.as_deref(), self.next_seq).await {
                     Ok((first, true)) => {
                         self.position = self.position.max(first);
                         ReaderState::Closed
@@ -140,17 +140,24 @@ impl ConsumerReader {
             };
         }
     }
+}
 
-    /// Returns the log's first available offset, and whether all of this consumer's unread records survived the trim.
-    async fn check_trim(&self) -> Result<(u64, bool), ClientError> {
-        let end = self.client.barrier().await?;
-        let first = self.client.first_from(Start::First, None).await?.map_or(end, |item| item.offset);
-        let (Some(stream), Some(next_seq)) = (self.stream(), self.next_seq) else { return Ok((first, false)) };
-        let records = self.client.stream_info(stream).await?.map_or(0, |info| info.records);
+impl Client {
+    /// Returns the log's first available offset, and whether the records of `stream` from the sequence number `next_seq`
+    /// on have survived a trim.
+    pub(crate) async fn check_trim(
+        &self,
+        stream: Option<&str>,
+        next_seq: Option<u64>,
+    ) -> Result<(u64, bool), ClientError> {
+        let end = self.barrier().await?;
+        let first = self.first_from(Start::First, None).await?.map_or(end, |item| item.offset);
+        let (Some(stream), Some(next_seq)) = (stream, next_seq) else { return Ok((first, false)) };
+        let records = self.stream_info(stream).await?.map_or(0, |info| info.records);
         if records < next_seq {
             return Ok((first, true));
         }
-        let next = self.client.first_from(Start::Offset(first), Some(stream)).await?;
+        let next = self.first_from(Start::Offset(first), Some(stream)).await?;
         Ok((first, next.is_some_and(|item| item.stored.seq <= next_seq)))
     }
 }

@@ -20,7 +20,7 @@ impl Client {
     /// Sends a consumer request, and retries it until the client's timeout. The exception is an `Open` request that
     /// timed out because another owner did not release the consumer. This function does not retry such a request.
     pub(super) async fn consumer_request(&self, request: ConsumerRequest) -> Result<Vec<ConsumerInfo>, ClientError> {
-        let deadline = Instant::now() + self.shared.timeout;
+        let deadline = Instant::now() + self.timeout;
         let mut earlier: Option<ClientError> = None;
         loop {
             let error = match self.consumer_request_once(&request, deadline).await {

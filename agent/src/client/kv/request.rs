@@ -19,7 +19,7 @@ const PAGE_BYTES: u32 = 1 << 20;
 impl Client {
     /// Reads keys.
     pub(super) async fn read_keys(&self, store: &str, level: ReadLevel, query: Query) -> Result<Body, ClientError> {
-        self.read_keys_until(store, level, query, Instant::now() + self.shared.timeout).await
+        self.read_keys_until(store, level, query, Instant::now() + self.timeout).await
     }
 
     async fn read_keys_until(
@@ -54,7 +54,7 @@ impl Client {
         mutation: Mutation,
         id: Option<String>,
     ) -> Result<Outcome, ClientError> {
-        let (session, mut retries) = (&self.shared.writes, Retries::until(Instant::now() + self.shared.timeout));
+        let (session, mut retries) = (&self.shared.writes, Retries::until(Instant::now() + self.timeout));
         let returns_values = matches!(&mutation, Mutation::Txn(txn) if txn.returns_values);
         let is_read_only = matches!(&mutation, Mutation::Txn(txn) if txn.is_read_only());
         let id = id.map(|id| IdempotencyKey { client: String::new(), id });

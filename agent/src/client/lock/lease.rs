@@ -155,7 +155,7 @@ impl Lease {
 
     /// Returns the fencing token once the lease holds the lock, or `None` if the lock is held and it does not wait.
     async fn acquire(&mut self) -> Result<Option<u64>, ClientError> {
-        let timeout = self.client.shared.timeout;
+        let timeout = self.client.timeout;
         // Only joining the queue has a deadline.
         let (mut deadline, mut earlier) = (Some(Instant::now() + timeout), None);
         loop {
@@ -247,7 +247,7 @@ impl Lease {
 
     /// Ends the lease. This stops once the lease would have expired anyway.
     async fn release(&mut self) -> Result<(), ClientError> {
-        let deadline = Instant::now() + self.client.shared.timeout.min(self.options.ttl);
+        let deadline = Instant::now() + self.client.timeout.min(self.options.ttl);
         while self.may_exist {
             self.client.shared.closing.error().map_or(Ok(()), Err)?;
             match self.submit(Some(LockAction::Release), deadline).await {

@@ -137,6 +137,19 @@ impl Topic {
         self.last_report().shards.iter().map(|shard| hex::encode(shard.log_id)).collect()
     }
 
+    /// Returns whether the connected agent still lists this topic, and not a newer one of the same name.
+    #[cfg(feature = "gateway")]
+    pub(crate) async fn is_current(&self) -> bool {
+        let listed = self.0.shards[0].list_topics(TopicFilter::Name(self.0.name.clone()), false).await;
+        listed.is_ok_and(|found| found.topics.iter().any(|topic| is_same_topic(topic, &self.last_report())))
+    }
+
+    /// Returns whether a request has found the topic deleted.
+    #[cfg(feature = "gateway")]
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.0.routes.deleted.get().is_some()
+    }
+
     pub(super) fn index_of(&self, key: &[u8]) -> usize {
         shard_index(key, self.0.shards.len() as u32) as usize
     }
@@ -182,7 +195,7 @@ impl Topic {
     }
 
     /// Returns the shard of the records' keys, or `None` if no record has a key.
-    fn of_records(&self, records: &[Record]) -> Result<Option<&Client>, ClientError> {
+    pub(crate) fn of_records(&self, records: &[Record]) -> Result<Option<&Client>, ClientError> {
         let mut keys = records.iter().map(|record| record.key.as_str()).filter(|key| !key.is_empty());
         let Some(first) = keys.next() else { return Ok(None) };
         let index = self.index_of(first.as_bytes());

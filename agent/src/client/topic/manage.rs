@@ -98,7 +98,7 @@ impl Client {
         filter: TopicFilter,
         from_leader: bool,
     ) -> Result<TopicResponse, ClientError> {
-        let (main, deadline) = (self.main_log(), Instant::now() + self.shared.timeout);
+        let (main, deadline) = (self.main_log(), Instant::now() + self.timeout);
         if filter == TopicFilter::All && main.session(deadline).await?.level() < REQUIRED_LEVEL.level {
             return Ok(TopicResponse::default());
         }
@@ -164,7 +164,7 @@ impl Client {
             local => local,
         };
         let is_found = local.as_ref().is_ok_and(|found| found.topics.iter().all(|t| t.state != TopicState::Deleting));
-        let limit = if is_found { CONFIRM_TIMEOUT } else { SEARCH_TIMEOUT }.min(self.shared.timeout / 2);
+        let limit = if is_found { CONFIRM_TIMEOUT } else { SEARCH_TIMEOUT }.min(self.timeout / 2);
         match timeout(limit, self.list_topics(filter.clone(), true)).await {
             Ok(Ok(current)) if local.as_ref().is_ok_and(|local| local.version == current.version) => return local,
             Ok(Ok(current)) => return Ok(current),
@@ -181,7 +181,7 @@ impl Client {
 
     /// Sends an idempotent change until its outcome is known or the timeout expires.
     async fn change_topics(&self, request: TopicRequest) -> Result<TopicResponse, ClientError> {
-        let (main, deadline) = (self.main_log(), Instant::now() + self.shared.timeout);
+        let (main, deadline) = (self.main_log(), Instant::now() + self.timeout);
         let mut unknown = None;
         loop {
             match main.topic_request(&request, deadline, false, Expectation::Delayed).await {

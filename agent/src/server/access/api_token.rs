@@ -1,5 +1,4 @@
 //! Authenticates the bearer of an API token against the access table.
-#![cfg_attr(not(test), expect(dead_code, reason = "no endpoint accepts API tokens yet"))]
 
 use crate::access::CredentialId;
 use crate::machine::access::{AccessTable, Detail};

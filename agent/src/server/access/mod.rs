@@ -1,5 +1,6 @@
 //! Enforces and stores the access table that the node provides.
 
+#[cfg(feature = "gateway")]
 pub(super) mod api_token;
 pub(super) mod enrolment;
 pub(super) mod identity;

@@ -1,7 +1,8 @@
 //! Serves the requests of clients.
 //!
 //! [`dispatcher::serve`] is the entry point for every transport. It reads requests from a [`source::RequestSource`], checks them with
-//! [`authorize::authorize`], and writes the responses to a [`sink::ResponseSink`]. [`quic`] implements both traits for a QUIC stream.
+//! [`authorize::authorize`], and writes the responses to a [`sink::ResponseSink`]. [`quic`] implements both traits for a QUIC stream, and
+//! `local` for the HTTP API.
 //!
 //! Only [`quic`] imports the transport to serve a client. [`peers`], the relay modules and [`diagnostics`] import it to call other agents.
 
@@ -17,6 +18,8 @@ pub(super) mod dispatcher;
 mod hold;
 pub(super) mod key_feed;
 mod lists;
+#[cfg(feature = "gateway")]
+pub(super) mod local;
 pub(crate) mod monitor;
 mod node_request;
 pub(super) mod peers;

@@ -4,10 +4,10 @@ use super::caller::Caller;
 use super::context::Context;
 use super::dispatcher;
 use super::sink::{Closed, ResponseSink};
-use super::source::{DecodedRequest, RequestSource, malformed};
+use super::source::{DecodedRequest, RequestSource, decode};
 use crate::access::CredentialId;
 use crate::api::Failure;
-use crate::wire::rpc::{Request, Response};
+use crate::wire::rpc::Response;
 use bytes::{Bytes, BytesMut};
 use quorate_transport::Code as Why;
 use quorate_transport::rpc::{RpcRecv, RpcSend, RpcStream};
@@ -30,11 +30,6 @@ impl RequestSource for QuicSource {
     fn ready(&mut self) -> Option<Result<DecodedRequest, Failure>> {
         self.0.ready().map(decode)
     }
-}
-
-fn decode(frame: Bytes) -> Result<DecodedRequest, Failure> {
-    let bytes = frame.len();
-    Request::decode(frame).map(|(id, what)| DecodedRequest::new(id, what, bytes)).map_err(malformed)
 }
 
 struct QuicSink {

@@ -5,6 +5,7 @@ use crate::codec::Malformed;
 use crate::kv::request::RESPONSE_BYTES_MAX;
 use crate::progress::LOOKUP_NAMES_MAX;
 use crate::wire::rpc::Request;
+use bytes::Bytes;
 
 /// The extra bytes that each request reserves within the limit on in-flight requests, in addition to its own size. They
 /// cover bookkeeping and a short response.
@@ -52,6 +53,11 @@ impl DecodedRequest {
     pub(in crate::server) fn new(id: u64, what: Request, bytes: usize) -> Self {
         Self { id, cost: bytes + response_reserve_bytes(&what), body: what }
     }
+}
+
+pub(super) fn decode(frame: Bytes) -> Result<DecodedRequest, Failure> {
+    let bytes = frame.len();
+    Request::decode(frame).map(|(id, what)| DecodedRequest::new(id, what, bytes)).map_err(malformed)
 }
 
 pub(super) fn malformed(error: Malformed) -> Failure {

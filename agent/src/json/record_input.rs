@@ -1,4 +1,4 @@
-//! Decodes one JSON line in the format of `quorate export` into a record.
+//! Decodes JSON objects in the format of `quorate export` into records.
 
 use crate::codec::from_base64;
 use crate::limits::{HEADERS_MAX, RECORD_BYTES_MAX_CEILING, STREAM_DEFAULT, is_reserved_stream};
@@ -16,18 +16,36 @@ const REASSIGNED: [&str; 7] = ["offset", "shard", "term", "time", "lamport", "se
 
 /// A decoded line.
 #[derive(Debug, PartialEq)]
-pub(super) struct Decoded {
-    pub(super) record: Record,
+pub(crate) struct Decoded {
+    pub(crate) record: Record,
     /// The names of the JSON fields that were not carried over into the record.
-    pub(super) dropped: Vec<String>,
+    pub(crate) dropped: Vec<String>,
 }
 
 /// Decodes and validates `line`. The error describes why it is invalid.
-pub(super) fn decode(line: &[u8]) -> Result<Decoded, String> {
+pub(crate) fn decode(line: &[u8]) -> Result<Decoded, String> {
     let fields: Fields<'_> = serde_json::from_slice(line).map_err(|error| {
         // serde sees only this line, so its "line 1" would be misleading.
         error.to_string().replace(" at line 1 column ", " at column ")
     })?;
+    to_record(fields, STREAM_DEFAULT)
+}
+
+/// Decodes and validates the objects in `text`, with or without line breaks between them. Each result comes with the
+/// position at which its object starts. Records without a stream get `stream`.
+pub(crate) fn decode_all<'a>(
+    text: &'a [u8],
+    stream: &'a str,
+) -> impl Iterator<Item = (usize, Result<Decoded, String>)> + 'a {
+    let mut objects = serde_json::Deserializer::from_slice(text).into_iter::<Fields<'a>>();
+    std::iter::from_fn(move || {
+        let start = text.len() - text[objects.byte_offset()..].trim_ascii_start().len();
+        let fields = objects.next()?.map_err(|error| error.to_string());
+        Some((start, fields.and_then(|fields| to_record(fields, stream))))
+    })
+}
+
+fn to_record(fields: Fields<'_>, stream: &str) -> Result<Decoded, String> {
     let value = match (fields.value, fields.value_b64.flatten()) {
         (Some(value), None) if value.get().starts_with('"') => {
             serde_json::from_str::<String>(value.get()).map_err(|error| error.to_string())?.into_bytes()
@@ -49,7 +67,7 @@ pub(super) fn decode(line: &[u8]) -> Result<Decoded, String> {
     by_name.sort_by(|a, b| a.0.cmp(&b.0));
     by_name.dedup_by(|a, b| a.0 == b.0);
     let record = Record {
-        stream: fields.stream.flatten().unwrap_or_else(|| STREAM_DEFAULT.into()),
+        stream: fields.stream.flatten().unwrap_or_else(|| stream.into()),
         key: fields.key.flatten().unwrap_or_default(),
         kind: fields.kind.flatten().unwrap_or_default(),
         headers: fields.headers_all.flatten().unwrap_or_else(|| by_name.clone()),
@@ -165,7 +183,7 @@ impl<'de> Visitor<'de> for Pairs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::record::RecordObject;
+    use crate::json::record::RecordObject;
     use crate::client::Item;
     use crate::record::Stored;
 

@@ -3,7 +3,9 @@
 //! Only the offsets of matches are kept in memory, and the scan stops as soon as it has enough.
 
 use crate::client::{Client, ClientError, ReadLevel, RecordFilter, Start, TailFrom};
-use std::collections::VecDeque;
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
+use std::sync::{Mutex, PoisonError};
 
 /// Number of records in the first backward step.
 const STEP: u64 = 1_000;
@@ -59,7 +61,7 @@ pub(crate) async fn offset_range_without(
 }
 
 /// Returns the offset after the last committed record, at the consistency level `read`.
-async fn end(client: &Client, read: ReadLevel) -> Result<u64, ClientError> {
+pub(crate) async fn end(client: &Client, read: ReadLevel) -> Result<u64, ClientError> {
     // An agent that has just started may not have caught up, and would report an outdated end of the log. An agent
     // answers a read that starts at a timestamp only after it has caught up. So first send such a read, with a
     // timestamp that matches no record.
@@ -92,4 +94,82 @@ async fn matches(
         last.push_back(item.offset);
     }
     Ok(last)
+}
+
+/// The newest records among those offered so far, up to a limit. Each is a time, a shard and an offset.
+pub(crate) struct Newest {
+    limit: u64,
+    records: Mutex<BinaryHeap<Reverse<(i64, u32, u64)>>>,
+}
+
+impl Newest {
+    pub(crate) fn new(limit: u64) -> Self {
+        Self { limit, records: Mutex::default() }
+    }
+
+    /// Offers the last matching records of one shard, and returns the end of that shard.
+    pub(crate) async fn read(
+        &self,
+        client: &Client,
+        (filter, only): (&TailFrom, &RecordFilter),
+        is_omitted: Option<&StreamPredicate<'_>>,
+    ) -> Result<u64, ClientError> {
+        let OffsetRange { from, end } =
+            offset_range_without(client, (filter, only), is_omitted, self.limit).await?;
+        if from >= end {
+            return Ok(end);
+        }
+        let range = TailFrom { start: Start::Offset(from), until: Some(end), follow: false, ..filter.clone() };
+        let mut tail = client.tail_only(range, only.clone());
+        while let Some(item) = tail.next().await.transpose()? {
+            if !is_omitted.is_some_and(|is_omitted| is_omitted(&item.stored.record.stream)) {
+                self.offer(item.time, client.shard_number(), item.offset);
+            }
+        }
+        Ok(end)
+    }
+
+    fn offer(&self, time: i64, shard: u32, offset: u64) {
+        let mut records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
+        records.push(Reverse((time, shard, offset)));
+        if records.len() as u64 > self.limit {
+            records.pop();
+        }
+    }
+
+    /// Returns the offset of the oldest of the newest records that are in `shard`.
+    pub(crate) fn first_in(&self, shard: u32) -> Option<u64> {
+        let records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
+        let offsets = records.iter().filter(|Reverse((_, of, _))| *of == shard).map(|Reverse((.., offset))| *offset);
+        offsets.min()
+    }
+
+    /// Returns `from`, narrowed to the part of the newest records that is in `shard`, which ends at `end`. Returns
+    /// `None` if there is nothing to read.
+    #[cfg(feature = "cli")]
+    pub(crate) fn narrow(&self, from: &TailFrom, shard: u32, end: u64) -> Option<TailFrom> {
+        let first = self.first_in(shard).or(from.follow.then_some(end))?;
+        Some(TailFrom { start: Start::Offset(first), until: (!from.follow).then_some(end), ..from.clone() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn newest_records_are_counted_over_all_shards() {
+        let newest = Newest::new(3);
+        for (time, shard, offset) in [(10, 1, 0), (30, 1, 1), (30, 1, 2), (20, 2, 7), (40, 2, 8), (5, 3, 0)] {
+            newest.offer(time, shard, offset);
+        }
+        let range = |follow, shard, end| {
+            let from = newest.narrow(&TailFrom { follow, ..TailFrom::default() }, shard, end)?;
+            Some((from.start, from.until))
+        };
+        assert_eq!(range(false, 1, 3), Some((Start::Offset(1), Some(3))));
+        assert_eq!(range(false, 2, 9), Some((Start::Offset(8), Some(9))));
+        assert_eq!(range(false, 3, 1), None);
+        assert_eq!(range(true, 3, 1), Some((Start::Offset(1), None)));
+    }
 }
