@@ -4,6 +4,7 @@
 //! rejected with the file, the line, the reason and a suggested fix.
 
 pub(crate) mod addresses;
+pub(crate) mod api;
 mod bounds;
 mod file;
 mod handlers;
@@ -164,6 +165,15 @@ pub struct Config {
     /// The address of the DNS endpoint for service lookups. Disabled by default.
     #[serde(deserialize_with = "addresses::deserialize_optional_socket")]
     pub dns: Option<SocketAddr>,
+    /// The address of the HTTP API and the web console. Disabled by default. Only loopback is served without TLS.
+    #[serde(deserialize_with = "api::deserialize_address")]
+    pub api: Option<SocketAddr>,
+    /// The directory with `cert.pem` and `key.pem` for the HTTP API. Not needed on loopback, or in a cluster with its
+    /// own authority.
+    pub api_certs: Option<PathBuf>,
+    /// The origins of the web pages that may call the HTTP API, such as `https://app.example.com`.
+    #[serde(deserialize_with = "api::deserialize_origins")]
+    pub api_origin: Vec<String>,
     /// Key-value labels that are visible to all members.
     pub tags: BTreeMap<String, String>,
 }
@@ -172,7 +182,7 @@ pub struct Config {
 const PROFILE_LEGACY_KEY: &str = "gossip_profile";
 
 /// All keys of the configuration file. A test checks that this list matches the fields of `Config`.
-const KEYS: [&str; 29] = [
+const KEYS: [&str; 32] = [
     "name",
     "data",
     "bind",
@@ -201,6 +211,9 @@ const KEYS: [&str; 29] = [
     "service",
     "http",
     "dns",
+    "api",
+    "api_certs",
+    "api_origin",
     "tags",
 ];
 
@@ -235,6 +248,9 @@ impl Default for Config {
             service: Vec::new(),
             http: None,
             dns: None,
+            api: None,
+            api_certs: None,
+            api_origin: Vec::new(),
             tags: BTreeMap::new(),
         }
     }

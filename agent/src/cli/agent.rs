@@ -8,7 +8,7 @@ use super::{Global, address, dev, logging, next_machine, switch};
 use crate::config::addresses::{self, Addresses};
 use crate::config::token::{TOKEN_VARIABLE, TokenSource};
 use crate::config::{
-    AgentHooks, AgentOptions, CheckedService, Config, ConfigError, GossipProfile, Handler, LogFormat, paths, tags,
+    AgentHooks, AgentOptions, CheckedService, Config, ConfigError, GossipProfile, Handler, LogFormat, api, paths, tags,
 };
 use crate::server::{self, Error, Extras};
 use clap::builder::{EnumValueParser, StringValueParser};
@@ -102,6 +102,25 @@ pub(crate) struct AgentArgs {
     /// The address at which to answer DNS queries for services, such as 127.0.0.1:7353 [default: none]
     #[arg(long, env = "QUORATE_DNS", hide_env = true, value_name = "ADDR", value_parser = unquoted(addresses::socket))]
     dns: Option<SocketAddr>,
+    /// The TCP address at which to serve the HTTP API and the web console. A port alone, such as 7381, means loopback;
+    /// other addresses use TLS [default: none]
+    #[arg(long, env = "QUORATE_API", hide_env = true, value_name = "ADDR", value_parser = unquoted(api::address))]
+    api: Option<SocketAddr>,
+    /// The directory with cert.pem and key.pem for --api, which are reloaded on SIGHUP [default: a certificate from the
+    /// cluster's own authority; none on loopback]
+    #[arg(long, env = "QUORATE_API_CERTS", hide_env = true, value_name = "DIR")]
+    api_certs: Option<PathBuf>,
+    /// The origin of a web page that may call --api, such as https://app.example.com. Separate several with commas; may
+    /// be repeated
+    #[arg(
+        long,
+        env = "QUORATE_API_ORIGIN",
+        hide_env = true,
+        value_name = "URL",
+        value_delimiter = ',',
+        value_parser = unquoted(api::origin)
+    )]
+    api_origin: Vec<String>,
     /// The highest feature level (cluster-wide format version) that this agent advertises. While any agent keeps the
     /// cluster at the previous version's level, all agents can be rolled back to that version [default: the highest
     /// that the agent supports]
@@ -244,6 +263,11 @@ fn resolve(global: &Global, args: &AgentArgs) -> Result<Config, ConfigError> {
     }
     config.http = args.http.or(config.http);
     config.dns = args.dns.or(config.dns);
+    config.api = args.api.or(config.api);
+    config.api_certs = args.api_certs.or(config.api_certs);
+    if !args.api_origin.is_empty() {
+        config.api_origin = args.api_origin;
+    }
     config.feature_level_max = args.feature_level_max.or(config.feature_level_max);
     config.shard_replicas_max = args.shard_replicas_max.unwrap_or(config.shard_replicas_max);
     if !args.tag.is_empty() {
@@ -265,7 +289,12 @@ fn resolve(global: &Global, args: &AgentArgs) -> Result<Config, ConfigError> {
 /// expanded by a shell.
 fn load(path: &Path) -> Result<Config, ConfigError> {
     let mut config = Config::load(path)?;
-    let paths = [("data", &mut config.data), ("certs", &mut config.certs), ("token_file", &mut config.token_file)];
+    let paths = [
+        ("data", &mut config.data),
+        ("certs", &mut config.certs),
+        ("token_file", &mut config.token_file),
+        ("api_certs", &mut config.api_certs),
+    ];
     for (key, configured) in paths {
         if let Some(configured) = configured {
             let refused = |why| ConfigError::new(format!("{}: {key}", path.display()), why, "correct it");

@@ -106,6 +106,12 @@ impl Config {
         if let Err(why) = limits::check_tags(&self.tags) {
             return bad("tags", why, "write tags as key=value");
         }
+        if self.api_certs.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
+            return bad("api_certs", "it is empty", "give a directory with cert.pem and key.pem");
+        }
+        if let Some(why) = self.api_origin.iter().find_map(|origin| super::api::origin(origin).err()) {
+            return bad("api_origin", why, "correct it");
+        }
         self.validate_own_authority()?;
         self.validate_tunables()
     }

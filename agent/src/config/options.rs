@@ -72,7 +72,7 @@ impl AgentOptions {
     /// Builds the options from a configuration. The data and certificate directories must be set, and the name is taken
     /// from the certificate.
     ///
-    /// The options do not include `http`, `dns`, `service`, `handler`, `feature_level_max` and
+    /// The options do not include `http`, `dns`, `api`, `service`, `handler`, `feature_level_max` and
     /// `shard_replicas_max`; use `Agent::from_config`
     /// to apply those too. If one of them is set, a warning is logged through `tracing`, or to stderr if the program
     /// has no subscriber.
@@ -166,6 +166,7 @@ fn ignored_fields_warning(config: &Config) -> Option<String> {
         ("`token_file`", config.token_file.is_some()),
         ("`http`", config.http.is_some()),
         ("`dns`", config.dns.is_some()),
+        ("`api`", config.api.is_some()),
         ("`service`", !config.service.is_empty()),
         ("`handler`", !config.handler.is_empty()),
         ("`feature_level_max`", config.feature_level_max.is_some()),

@@ -38,6 +38,8 @@ fn key_list_matches_config_struct_fields() {
         token_file: Some("t".into()),
         http: Some(([127, 0, 0, 1], 1).into()),
         dns: Some(([127, 0, 0, 1], 2).into()),
+        api: Some(([127, 0, 0, 1], 3).into()),
+        api_certs: Some("a".into()),
         feature_level_max: Some(2),
         ..Config::default()
     };

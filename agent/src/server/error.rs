@@ -139,7 +139,7 @@ pub enum Error {
     /// The agent cannot bind its main address.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// The agent cannot listen on an auxiliary (HTTP or DNS) port.
+    /// The agent cannot listen on an auxiliary (HTTP, DNS or API) port.
     Listen {
         /// The command-line flag that configures the port.
         flag: &'static str,

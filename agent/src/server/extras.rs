@@ -1,12 +1,13 @@
-//! Optional agent features: event handlers, service checks, and the HTTP and DNS endpoints.
+//! Optional agent features: event handlers, service checks, the HTTP and DNS endpoints, and the HTTP API.
 
 use crate::config::{CheckedService, Config, Handler};
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Optional features of an agent: event handlers, service checks, and the HTTP and DNS endpoints. All are disabled by
-/// default.
+/// Optional features of an agent: event handlers, service checks, the HTTP and DNS endpoints, and the HTTP API. All are
+/// disabled by default.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Extras {
@@ -18,6 +19,13 @@ pub struct Extras {
     pub http: Option<SocketAddr>,
     /// The address on which to answer DNS queries for services.
     pub dns: Option<SocketAddr>,
+    /// The address on which to serve the HTTP API and the web console. It needs the cargo feature `gateway`.
+    pub api: Option<SocketAddr>,
+    /// The directory with `cert.pem` and `key.pem` for the HTTP API. Without it, loopback is served without TLS, and
+    /// other addresses with a certificate from the cluster's own authority.
+    pub api_certs: Option<PathBuf>,
+    /// The origins of the web pages that may call the HTTP API.
+    pub api_origins: Vec<String>,
     /// The highest feature level (cluster-wide format version) that the agent advertises. Defaults to the highest level
     /// that this release supports.
     pub feature_level_max: Option<u32>,
@@ -33,6 +41,9 @@ impl Extras {
             services: CheckedServices::new(config.service.clone()),
             http: config.http,
             dns: config.dns,
+            api: config.api,
+            api_certs: config.api_certs.clone(),
+            api_origins: config.api_origin.clone(),
             feature_level_max: config.feature_level_max,
             shard_replicas_max: Some(config.shard_replicas_max),
         }

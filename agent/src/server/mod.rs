@@ -5,6 +5,8 @@
 //! implements `quorate agent`.
 
 mod access;
+#[cfg(feature = "gateway")]
+mod api;
 mod checks;
 mod data_dir;
 pub(crate) mod dev;
@@ -67,8 +69,8 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Starts an agent like [`start`](Self::start), with all settings in `config`, including handlers, services, HTTP
-    /// and DNS ports, and the maximum feature level.
+    /// Starts an agent like [`start`](Self::start), with all settings in `config`, including handlers, services, the HTTP,
+    /// DNS and API ports, and the maximum feature level.
     ///
     /// The `log` and `log_format` settings are ignored: logging applies to the whole process, so it is left to the
     /// program's `tracing` subscriber. The `data` setting is required even if `dev` is set, and so is `certs` unless
@@ -117,7 +119,7 @@ impl Agent {
             };
             // Restart on the same ports, so that peers and clients can still reach the agent.
             let options = AgentOptions { bind: handles.addr, ..options };
-            (extras.http, extras.dns) = (handles.http, handles.dns);
+            (extras.http, extras.dns, extras.api) = (handles.http, handles.dns, handles.api);
             let ended = loop {
                 match run_one_boot(options.clone(), &extras, &mut across_boots, |_| {}) {
                     Ok((_, BootOutcome::RestartAfterReset)) => {}
@@ -184,6 +186,22 @@ impl Agent {
     #[must_use]
     pub fn dns(&self) -> Option<SocketAddr> {
         self.handles.dns
+    }
+
+    /// Returns the address of the HTTP API, if enabled.
+    #[must_use]
+    pub fn api(&self) -> Option<SocketAddr> {
+        self.handles.api
+    }
+
+    /// Reads the files in `api_certs` again, and uses them for new connections to the HTTP API. Does nothing without that
+    /// setting.
+    ///
+    /// # Errors
+    /// Fails if the files are unusable, or the certificate is not valid now. The agent then keeps the old one.
+    #[cfg(feature = "gateway")]
+    pub fn reload_api_certs(&self) -> Result<(), Error> {
+        Ok(self.handles.api_certs.as_ref().map_or(Ok(()), api::CertificateFiles::reload)?)
     }
 
     /// Subscribes to the cluster's services as this agent sees them: first the current list, then a new list after each

@@ -284,9 +284,9 @@ fn cause(error: Error) -> String {
 }
 
 /// Lowers `replicas_max` to what the hard limit on open files allows, so that a large topic is refused before it takes
-/// the descriptors that the other logs need.
-pub(super) fn within_open_files(replicas_max: u32) -> u32 {
-    let files = open_files_hard_max().unwrap_or(u64::MAX).saturating_sub(OPEN_FILES_FOR_AGENT);
+/// the descriptors that the other logs need. `api_files` are set aside for the HTTP API.
+pub(super) fn within_open_files(replicas_max: u32, api_files: u64) -> u32 {
+    let files = open_files_hard_max().unwrap_or(u64::MAX).saturating_sub(OPEN_FILES_FOR_AGENT + api_files);
     // Zero would mean that the agent only relays, and topics would be created with fewer replicas.
     replicas_max.min(u32::try_from(files / OPEN_FILES_PER_REPLICA).unwrap_or(u32::MAX).max(1))
 }

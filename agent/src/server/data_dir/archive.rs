@@ -5,7 +5,7 @@
 
 use super::files::{at, create_dir, sync_dir};
 use super::gossip_state::{PEERS, TAGS};
-use super::keys::{NODE_KEY, NODE_KEY_COPY, QUIC_KEY};
+use super::keys::{API_CERTIFICATE, NODE_KEY, NODE_KEY_COPY, QUIC_KEY};
 use crate::server::error::Error;
 use quorate_certs::Identity;
 use std::fs;
@@ -148,7 +148,7 @@ pub(super) fn finish_leaving(path: &Path, time: &str) -> Result<PathBuf, Error> 
     let target = path.join(format!("left-{}", if is_plain { time } else { "unknown" }));
     create_dir(&target).map_err(at("create", &target))?;
     let logs = [LOG, CHECKPOINTS, STREAMS, SHARDS, CATALOG, CATALOG_COPY, ACCESS, REJOIN];
-    let small = [INIT, FORMATION, PEERS, TAGS, SERVICES, QUIC_KEY, NODE_KEY_COPY, NODE_KEY];
+    let small = [INIT, FORMATION, PEERS, TAGS, SERVICES, API_CERTIFICATE, QUIC_KEY, NODE_KEY_COPY, NODE_KEY];
     // The cluster's own authority revokes the certificate of an agent that leaves. Any other stays valid.
     let is_revoked = Identity::load_for_renewal(&path.join(IDENTITY)).is_ok_and(|own| own.renews_at().is_some());
     for name in logs.into_iter().chain(small).chain(is_revoked.then_some(IDENTITY)) {

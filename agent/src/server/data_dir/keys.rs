@@ -16,6 +16,8 @@ pub(in crate::server) const NODE_KEY_COPY: &str = "node.key.copy";
 pub(in crate::server) const QUIC_KEY: &str = "quic.key";
 /// File name of the signing key of the cluster's own authority.
 pub(in crate::server) const SIGNING_KEY: &str = "ca.key";
+/// The key and the certificate chain of the HTTP API, if the cluster's own authority has issued them.
+pub(in crate::server) const API_CERTIFICATE: &str = "api.pem";
 const QUIC_KEY_BYTES: usize = 40;
 
 /// Loads the node key. A corrupt key is restored from its copy, and a missing copy is recreated. A directory with

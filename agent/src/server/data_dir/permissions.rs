@@ -7,7 +7,7 @@
 use super::archive::{CATALOG, CATALOG_COPY, CHECKPOINTS, FORMATION, LOG, SERVICES, SHARDS, STREAMS};
 use super::files::{at, read, write};
 use super::gossip_state::{FACTS, PEERS, TAGS};
-use super::keys::{NODE_KEY, NODE_KEY_COPY, QUIC_KEY, SIGNING_KEY};
+use super::keys::{API_CERTIFICATE, NODE_KEY, NODE_KEY_COPY, QUIC_KEY, SIGNING_KEY};
 use super::ownership::{has_key, is_shared};
 use crate::server::error::Error;
 use std::fs;
@@ -15,7 +15,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
-const KEYS: [&str; 4] = [NODE_KEY, NODE_KEY_COPY, QUIC_KEY, SIGNING_KEY];
+const KEYS: [&str; 5] = [NODE_KEY, NODE_KEY_COPY, QUIC_KEY, SIGNING_KEY, API_CERTIFICATE];
 /// The agent's private files and directories, other than its keys. The contents of an owner-only directory need no
 /// further protection.
 const PRIVATE_FILES: [&str; 11] =

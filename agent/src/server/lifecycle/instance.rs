@@ -11,6 +11,8 @@ use crate::machine::settings::Settings;
 use crate::node::{self, AccessFile, Formation, ShardBoot};
 use crate::server::access::identity_renewal::Renewal;
 use crate::server::access::{Access, policy, signer, signing_key};
+#[cfg(feature = "gateway")]
+use crate::server::api::{ApiPort, CertificateFiles};
 use crate::server::data_dir::DataDir;
 use crate::server::data_dir::catalog_file::CatalogStore;
 use crate::server::data_dir::shard_folders::ShardFolders;
@@ -62,6 +64,9 @@ pub(in crate::server) struct AgentHandles {
     pub(in crate::server) addr: SocketAddr,
     pub(in crate::server) http: Option<SocketAddr>,
     pub(in crate::server) dns: Option<SocketAddr>,
+    pub(in crate::server) api: Option<SocketAddr>,
+    #[cfg(feature = "gateway")]
+    pub(in crate::server) api_certs: Option<CertificateFiles>,
     pub(in crate::server) events: broadcast::WeakSender<Arc<TimedEvent>>,
     pub(in crate::server) services: crate::server::rpc::services::ServiceListReceiver,
     /// The identity that the agent uses.
@@ -80,12 +85,24 @@ pub(in crate::server) struct AcrossBoots {
     /// The thread for event handlers and health checks. It is started with the agent, and keeps running when the node
     /// restarts.
     supervisor: Option<Supervisor>,
+    /// The certificate of `--api-certs`. Only the first boot reads the files, because they may be replaced at any time.
+    #[cfg(feature = "gateway")]
+    api_certs: Option<CertificateFiles>,
 }
 
 impl AcrossBoots {
     pub(in crate::server) fn new(stop: watch::Receiver<bool>, identity: watch::Sender<Option<Arc<Identity>>>) -> Self {
         let events = broadcast::channel(context::EVENT_CHANNEL_CAPACITY).0;
-        Self { stop, identity, identity_in_use: None, events, services: watch::channel(None).0, supervisor: None }
+        Self {
+            stop,
+            identity,
+            identity_in_use: None,
+            events,
+            services: watch::channel(None).0,
+            supervisor: None,
+            #[cfg(feature = "gateway")]
+            api_certs: None,
+        }
     }
 }
 
@@ -110,6 +127,7 @@ pub(in crate::server) struct RunningAgent {
     summary: watch::Receiver<AgentSummary>,
     descriptor: descriptor::DescriptorPublisher,
     threads: Vec<thread::JoinHandle<()>>,
+    api_thread: Option<thread::JoinHandle<()>>,
     diagnostics: facts::DiagnosticsRecorder,
     follower: log_follower::RecordFollower,
     renewal: Renewal,
@@ -131,6 +149,14 @@ impl RunningAgent {
         let advertise = advertised(&options)?;
         network::check_bindable(options.bind)?;
         let ports = endpoints::EndpointSockets::bind(extras)?;
+        let replicas_max =
+            extras.shard_replicas_max.unwrap_or(SHARD_REPLICAS_MAX_DEFAULT).min(SHARD_REPLICAS_MAX_CEILING);
+        #[cfg(feature = "gateway")]
+        let api_port = ApiPort::bind(extras, (&options, &identity), replicas_max, &mut across_boots.api_certs)?;
+        #[cfg(feature = "gateway")]
+        let (api, api_files) = api_port.as_ref().map_or((None, 0), |port| (Some(port.addr()), port.open_files_max()));
+        #[cfg(not(feature = "gateway"))]
+        let (api, api_files, api_thread) = extras.api.map_or(Ok((None, 0, None)), |_| Err(lacks_gateway()))?;
         let mut random = [0; 48];
         keys::fill_random(&mut random)?;
         let opened = data.open_log(identity.cluster(), u64_at(&random, 0))?;
@@ -151,8 +177,7 @@ impl RunningAgent {
         let persisted = data.read(opened, store.as_ref())?;
         data.refuse_unrepairable(&persisted)?;
         let shard_folders = ShardFolders::new(data.path(), identity.cluster().to_bytes(), data.node()?);
-        let replicas_max = extras.shard_replicas_max.unwrap_or(SHARD_REPLICAS_MAX_DEFAULT);
-        let replicas_max = within_open_files(replicas_max.min(SHARD_REPLICAS_MAX_CEILING));
+        let replicas_max = within_open_files(replicas_max, api_files);
         let folders = shard_folders.recover();
         let offered = folders.iter().filter_map(|key| Some((*key, recovered_shards::offered_log(data.path(), *key)?)));
         let (offered, set_aside) = (offered.collect(), recovered_shards::list_superseded(data.path()));
@@ -276,6 +301,11 @@ impl RunningAgent {
         let (http, dns) = (ports.http(), ports.dns());
         let endpoints_thread = ports.serve(context.clone());
         threads.push(endpoints_thread.map_err(|source| Error::System { what: "a thread", source })?);
+        #[cfg(feature = "gateway")]
+        let api_thread = api_port
+            .map(|port| port.serve(context.clone(), &endpoint, (&options, &identity), advertise))
+            .transpose()
+            .map_err(|source| Error::System { what: "a thread", source })?;
         let in_use = across_boots.identity_in_use.get_or_insert_with(|| watch::Sender::new(Arc::clone(&identity)));
         in_use.send_replace(Arc::clone(&identity));
         let handles = AgentHandles {
@@ -283,6 +313,9 @@ impl RunningAgent {
             addr,
             http,
             dns,
+            api,
+            #[cfg(feature = "gateway")]
+            api_certs: across_boots.api_certs.clone(),
             events: across_boots.events.downgrade(),
             services: context.services.clone(),
         };
@@ -332,6 +365,7 @@ impl RunningAgent {
             summary,
             descriptor,
             threads,
+            api_thread,
             diagnostics,
             follower,
             renewal,
@@ -359,6 +393,7 @@ impl RunningAgent {
             summary,
             descriptor,
             mut threads,
+            api_thread,
             diagnostics,
             follower,
             renewal,
@@ -376,6 +411,10 @@ impl RunningAgent {
         stopping.send_replace(true);
         let drained = async { while streams.join_next().await.is_some() {} };
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, drained).await;
+        // Requests of the HTTP API may still be relayed to other agents through the endpoint.
+        if let Some(thread) = api_thread {
+            let _ = tokio::task::spawn_blocking(move || thread.join()).await;
+        }
         endpoint.close(&Refused::new(Code::GoingAway, "the agent stops")).await;
         // Keep the data directory locked until the child processes have exited, so that none of them is still running
         // when the next agent starts.
@@ -414,6 +453,12 @@ impl RunningAgent {
             LoopExit::Revoked(by) => Err(Error::Revoked { by }),
         }
     }
+}
+
+#[cfg(not(feature = "gateway"))]
+fn lacks_gateway() -> crate::config::ConfigError {
+    let why = "this program was built without the HTTP API";
+    crate::config::ConfigError::new("`api` cannot be used", why, "enable the cargo feature `gateway` of quorate")
 }
 
 /// Starts the disk threads of the main log.

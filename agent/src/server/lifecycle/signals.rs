@@ -48,6 +48,12 @@ fn reload(reloader: &mut CertificateReloader, agent: &Agent, hooks: &AgentHooks)
         }
     }
     reloader.reload(agent);
+    #[cfg(feature = "gateway")]
+    if let Err(error) = agent.reload_api_certs() {
+        tracing::error!(
+            "SIGHUP: the new certificate of the HTTP API cannot be used, the agent keeps the old one: {error}"
+        );
+    }
 }
 
 #[cfg(unix)]
