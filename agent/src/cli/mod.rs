@@ -12,6 +12,7 @@ mod backlog;
 mod backup;
 mod certs;
 mod confirm;
+mod console;
 mod consume;
 mod consumer;
 mod deletion;
@@ -185,6 +186,8 @@ enum Command {
     Service(service::ServiceCommand),
     /// Show the cluster live: members, rates, latencies, services and events
     Top(top::TopArgs),
+    /// Show the cluster in a browser: members, records, streams, topics, consumers, keys and services
+    Console(console::ConsoleArgs),
     /// Follow the log output of an agent at any level, without changing the agent's own log level
     Monitor(monitor::MonitorArgs),
     /// Test connectivity between agents
@@ -352,6 +355,7 @@ fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
                 Command::Services(args) => services::run(&global, &args, ui).await,
                 Command::Service(command) => service::run(&global, command, ui).await,
                 Command::Top(args) => top::run(&global, &args, ui).await,
+                Command::Console(args) => console::run(&global, &args, ui).await,
                 Command::Monitor(args) => monitor::run(&global, &args, ui).await,
                 Command::Reachability(args) => reachability::run(&global, &args, ui).await,
                 Command::Rtt(args) => rtt::run(&global, &args, ui).await,
@@ -532,6 +536,7 @@ mod tests {
                 "services",
                 "service",
                 "top",
+                "console",
                 "monitor",
                 "reachability",
                 "rtt",

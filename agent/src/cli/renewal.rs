@@ -16,7 +16,7 @@ static RENEWALS: Mutex<Vec<Arc<IdentityFiles>>> = Mutex::new(Vec::new());
 
 /// Makes `client` keep the identity in `certs` current.
 pub(super) fn start(client: Client, certs: &Path) -> Client {
-    if client.identity().renews_at().is_none() {
+    if client.identity().and_then(|identity| identity.renews_at()).is_none() {
         return client;
     }
     let client = client.renewing(certs);

@@ -7,15 +7,15 @@ mod printer;
 
 use super::find::{self, AgentTarget};
 use super::merge::{self, Merge};
-use crate::client::last::{self, Newest};
-pub(super) use crate::offsets::parse_read_level as read_level;
 use super::output::{self, CliError, Exit, Ui, now};
 use super::shards::{Shards, of_shard};
 use super::target::{Logs, Target};
 use super::{Global, pair, switch};
+use crate::client::last::{self, Newest};
 use crate::client::{Client, ClientError, Item, ReadLevel, RecordFilter, Start, Tail, TailFrom};
 use crate::diagnosis::Cause;
 use crate::limits::{check_key, check_readable_stream};
+pub(super) use crate::offsets::parse_read_level as read_level;
 use crate::offsets::{self, LogPosition};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;

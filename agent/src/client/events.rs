@@ -1,6 +1,7 @@
 //! Client methods for events, queries to all members, event subscriptions, service discovery and the gossiped key-value
 //! facts.
 
+use super::connection::{RecvHalf, SendHalf};
 use super::error::ClientError;
 use super::item::Item;
 use super::level::RequiredLevel;
@@ -16,7 +17,6 @@ use crate::services::Service;
 use crate::shared_facts::Fact;
 use crate::wire::rpc::{Request, Response};
 use futures_core::Stream;
-use super::connection::{RecvHalf, SendHalf};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::sync::mpsc;
@@ -536,15 +536,13 @@ async fn follow(
             Ok(Notification::Happened { event, .. }) if selection.selects(&event) => event,
             Ok(_) => continue,
             Err(error) if !error.is_temporary() => return drop(events.send(Err(error)).await),
-            Err(_) => {
-                match client.subscribe_to_events(&selection.kinds(), Instant::now() + client.timeout).await {
-                    Ok(new_streams) => {
-                        streams = new_streams;
-                        Event::Missed { count: 0 }
-                    }
-                    Err(error) => return drop(events.send(Err(error)).await),
+            Err(_) => match client.subscribe_to_events(&selection.kinds(), Instant::now() + client.timeout).await {
+                Ok(new_streams) => {
+                    streams = new_streams;
+                    Event::Missed { count: 0 }
                 }
-            }
+                Err(error) => return drop(events.send(Err(error)).await),
+            },
         };
         if events.send(Ok(event)).await.is_err() {
             return;

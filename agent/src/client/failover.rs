@@ -8,6 +8,7 @@
 //! gain nothing. It could even end a tail that would otherwise have survived the outage.
 
 use super::connect::connect_any;
+use super::connection::FrameStream;
 use super::error::ClientError;
 use super::health::Health;
 use super::pool::{Lane, StreamSlot};
@@ -16,7 +17,6 @@ use super::{Client, Shared, error_from_failure, unexpected};
 use crate::api::{RequestKind, ResponseKind};
 use crate::limits::printable;
 use crate::wire::rpc::{Request, Response};
-use super::connection::FrameStream;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;

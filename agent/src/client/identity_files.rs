@@ -1,7 +1,7 @@
 //! The directory from which a client reloads its identity, and the progress of its renewal.
 
-use quorate_certs::Identity;
 use super::connection::Connection;
+use quorate_certs::Identity;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

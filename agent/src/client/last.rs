@@ -114,8 +114,7 @@ impl Newest {
         (filter, only): (&TailFrom, &RecordFilter),
         is_omitted: Option<&StreamPredicate<'_>>,
     ) -> Result<u64, ClientError> {
-        let OffsetRange { from, end } =
-            offset_range_without(client, (filter, only), is_omitted, self.limit).await?;
+        let OffsetRange { from, end } = offset_range_without(client, (filter, only), is_omitted, self.limit).await?;
         if from >= end {
             return Ok(end);
         }

@@ -1,8 +1,8 @@
 //! Checks that an agent is new enough for a request, by comparing feature levels (cluster-wide format versions).
 
+use super::connection::Connection;
 use super::error::ClientError;
 use crate::api::{Code, Effect, Failure};
-use super::connection::Connection;
 
 /// The position of the agent's highest supported feature level (cluster-wide format version) within the feature bits of
 /// the handshake, as a bit shift.

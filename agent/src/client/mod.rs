@@ -681,7 +681,8 @@ impl Shared {
     /// Adopts the identity in the client's directory, if that is valid and differs from the current one.
     fn reload_identity(&self) {
         let Some(files) = self.common.files.get() else { return };
-        let adopt = |stored: Identity| match self.identity().is_some_and(|it| it.fingerprint() == stored.fingerprint()) {
+        let adopt = |stored: Identity| match self.identity().is_some_and(|it| it.fingerprint() == stored.fingerprint())
+        {
             true => Ok(()),
             false => self.set_identity(Arc::new(stored)).map_err(|error| error.to_string()),
         };

@@ -4,8 +4,8 @@
 //! reader that falls behind cannot block requests or other readers.
 
 use super::connect::connect_any;
+use super::connection::{Connection, Connector};
 use super::error::ClientError;
-use super::connection::{Connector, Connection};
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -4,6 +4,7 @@
 //! A session never retries. It tracks whether each request was sent, so that the caller can decide whether a retry is
 //! safe.
 
+use super::connection::{Connection, FrameStream, RecvHalf, SendHalf};
 use super::error::ClientError;
 use super::health::Health;
 use super::level::level_of;
@@ -13,7 +14,6 @@ use super::tail_connections::TailConnections;
 use crate::api::{RequestKind, ResponseKind, Status};
 use crate::wire::rpc::{Request, Response};
 use bytes::Bytes;
-use super::connection::{Connection, RecvHalf, SendHalf, FrameStream};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;

@@ -1,6 +1,7 @@
 //! Opens streams that are bound to a shard, and requests lists of topics, on pooled connections.
 
 use super::attempts::agent_timeout_ms;
+use super::connection::FrameStream;
 use super::error::ClientError;
 use super::level::{RequiredLevel, level_of};
 use super::pool::{Dialler, Lane, Link, StreamSlot};
@@ -8,7 +9,6 @@ use super::routes::Routes;
 use crate::api::RequestKind;
 use crate::topics::{Bind, LEVEL_TOPICS, TopicFilter, TopicRequest, TopicResponse};
 use crate::wire::rpc::{Request, Response};
-use super::connection::FrameStream;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 

@@ -1,5 +1,6 @@
 //! The stream on which one agent serves a tail, and the lookup of that agent's log id.
 
+use super::connection::{Connector, RecvHalf, SendHalf};
 use super::error::ClientError;
 use super::failover::replaced;
 use super::health::Health;
@@ -8,7 +9,6 @@ use super::session::Session;
 use super::tail_connections::TailConnection;
 use crate::api::{RecordFilter, TailFrom};
 use crate::wire::rpc::{Request, Response};
-use super::connection::{Connector, RecvHalf, SendHalf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;

@@ -1,7 +1,7 @@
 //! Spreads the tails of one session over several connections, because an agent allows only 64 streams on each.
 
-use super::error::ClientError;
 use super::connection::{Connection, Connector};
+use super::error::ClientError;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
@@ -25,9 +25,7 @@ impl TailConnections {
         let mut all = timeout_at(deadline, self.0.lock()).await.map_err(|_| unreachable("still connecting".into()))?;
         let Connector::Quic(dialler) = dialler else { return Ok(Arc::clone(&all[0])) };
         let first = Arc::as_ptr(&all[0]).addr();
-        all.retain(|one| {
-            Arc::as_ptr(one).addr() == first || Arc::strong_count(one) > 1 && one.is_open()
-        });
+        all.retain(|one| Arc::as_ptr(one).addr() == first || Arc::strong_count(one) > 1 && one.is_open());
         if let Some(connection) = all.iter().find(|connection| Arc::strong_count(connection) <= TAILS_MAX) {
             return Ok(Arc::clone(connection));
         }

@@ -101,7 +101,11 @@ impl Cursor {
             let (fence, until, next_seq) = (suffix('f')?, suffix('u')?, suffix('s')?);
             Some(Position { next: text.parse().ok()?, next_seq, until, fence })
         };
-        Some(Self { tag: tag.parse().ok()?, stream, positions: positions.split('-').map(position).collect::<Option<_>>()? })
+        Some(Self {
+            tag: tag.parse().ok()?,
+            stream,
+            positions: positions.split('-').map(position).collect::<Option<_>>()?,
+        })
     }
 
     /// Fails unless the cursor is for `logs` logs with the tag `current`.

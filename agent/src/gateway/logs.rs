@@ -59,7 +59,12 @@ impl TopicCache {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) async fn resolve(&self, main: &Client, topic: Option<&str>, shard: Option<u32>) -> Result<Logs, Problem> {
+    pub(super) async fn resolve(
+        &self,
+        main: &Client,
+        topic: Option<&str>,
+        shard: Option<u32>,
+    ) -> Result<Logs, Problem> {
         let topic = match (topic, shard) {
             (None, None | Some(0)) => return Ok(Logs::One(main.clone())),
             (Some(name), _) => self.get(main, name).await?,

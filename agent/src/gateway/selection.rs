@@ -81,7 +81,8 @@ impl ReadParams {
         let cursor = resume.or(self.cursor.as_deref()).map(Cursor::parse).transpose()?;
         call.check_serves_reads()?;
         let logs = call.logs(target.topic.as_deref(), target.shard).await?;
-        let clients = key.as_deref().filter(|key| !key.is_empty()).map_or_else(|| logs.clients(), |it| vec![logs.of_key(it)]);
+        let clients =
+            key.as_deref().filter(|key| !key.is_empty()).map_or_else(|| logs.clients(), |it| vec![logs.of_key(it)]);
         check_position(position, clients.len())?;
         if clients.len() > 1 && matches!(read, ReadLevel::After(_)) {
             return Err(Problem::usage("read=after= needs the one shard that has this offset", "add shard or key"));
@@ -104,7 +105,10 @@ pub(super) fn parse_offset(text: &str) -> Result<LogPosition, Problem> {
 /// Fails if `position` names an offset, and there are several logs.
 pub(super) fn check_position(position: LogPosition, logs: usize) -> Result<(), Problem> {
     if logs > 1 && (position.until.is_some() || matches!(position.start, Start::Offset(_) | Start::AfterFirst(_))) {
-        return Err(Problem::usage("each shard of a topic has its own offsets", "add shard, or use start, end or a time"));
+        return Err(Problem::usage(
+            "each shard of a topic has its own offsets",
+            "add shard, or use start, end or a time",
+        ));
     }
     Ok(())
 }
@@ -130,9 +134,10 @@ impl Selection {
         }
         let end = async |(log, position): (&Client, &Position)| match self.end(log).await.map_err(Problem::of_read)? {
             end if end >= position.next => Ok(end),
-            _ if self.from.read == ReadLevel::Linear => {
-                Err(Problem::usage("the cursor is beyond the end of the log", "pass a response's cursor back unchanged"))
-            }
+            _ if self.from.read == ReadLevel::Linear => Err(Problem::usage(
+                "the cursor is beyond the end of the log",
+                "pass a response's cursor back unchanged",
+            )),
             _ => log.wait_for(position.next).await.map_err(Problem::of_read),
         };
         let mut ends = Vec::new();
@@ -146,7 +151,8 @@ impl Selection {
     async fn start(self, tag: LogTag, LogPosition { start, until }: LogPosition) -> Result<Located, Problem> {
         let ends: Vec<_> = self.logs.iter().map(|log| self.end(log)).collect();
         let mut ends = try_join_all(ends).await.map_err(Problem::of_read)?;
-        let too_slow = |_| Problem::new(ProblemCode::Busy, "the start was not found in time", "start at a time instead");
+        let too_slow =
+            |_| Problem::new(ProblemCode::Busy, "the start was not found in time", "start at a time instead");
         let timeout = self.logs.first().map(Client::timeout).unwrap_or_default();
         let starts = tokio::time::timeout(timeout, self.find_starts(start, &ends)).await.map_err(too_slow)??;
         ends.iter_mut().zip(&starts).for_each(|(end, start)| *end = (*end).max(*start));
@@ -166,7 +172,8 @@ impl Selection {
 
     async fn find_starts(&self, start: Start, ends: &[u64]) -> Result<Vec<u64>, Problem> {
         let (Start::BeforeEnd(count), 2..) = (start, ends.len()) else {
-            let starts: Vec<_> = self.logs.iter().zip(ends).map(|(log, end)| self.find_start(log, start, *end)).collect();
+            let starts: Vec<_> =
+                self.logs.iter().zip(ends).map(|(log, end)| self.find_start(log, start, *end)).collect();
             return try_join_all(starts).await;
         };
         if count > NEWEST_MAX {
@@ -189,7 +196,9 @@ impl Selection {
             }
             Start::First => log.status().await.map(|status| status.first),
             Start::AfterFirst(count) => log.status().await.map(|status| status.first.saturating_add(count).min(end)),
-            Start::BeforeEnd(count) => last::offset_range(log, (&self.from, &self.filter), count).await.map(|it| it.from),
+            Start::BeforeEnd(count) => {
+                last::offset_range(log, (&self.from, &self.filter), count).await.map(|it| it.from)
+            }
             Start::Time(_) => {
                 let first = log.tail(TailFrom { start, read: self.from.read, ..TailFrom::default() }).next().await;
                 first.transpose().map(|first| first.map_or(end, |item| item.offset))

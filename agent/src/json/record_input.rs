@@ -183,8 +183,8 @@ impl<'de> Visitor<'de> for Pairs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::json::record::RecordObject;
     use crate::client::Item;
+    use crate::json::record::RecordObject;
     use crate::record::Stored;
 
     fn exported(record: &Record) -> Vec<u8> {

@@ -1,1 +1,18 @@
-//! Tests of the HTTP API.
+//! Tests of the HTTP API, with real agent processes.
+#![allow(clippy::unwrap_used)]
+
+#[allow(dead_code)]
+#[path = "../process/cluster.rs"]
+mod cluster;
+#[allow(dead_code)]
+#[path = "../access/own.rs"]
+mod own;
+#[allow(dead_code)]
+#[path = "../process/program.rs"]
+mod program;
+#[allow(dead_code)]
+#[path = "../process/said.rs"]
+mod said;
+
+#[allow(dead_code)]
+mod api;

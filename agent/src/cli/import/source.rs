@@ -1,8 +1,8 @@
 //! Reads the input of an import line by line, and selects the records to import.
 
-use crate::json::record_input::{self, Decoded};
 use crate::cli::output::{CliError, Exit, Outcome};
 use crate::events::EVENTS_STREAM;
+use crate::json::record_input::{self, Decoded};
 use crate::limits::{RECORD_BYTES_MAX_CEILING, is_reserved_stream};
 use std::io::{BufRead, BufReader, Read};
 

@@ -178,8 +178,8 @@ impl ClusterPoller {
             let client = match self.others.get(addr) {
                 Some(client) => client.clone(),
                 None => {
-                    let options =
-                        ConnectOptions::new([addr.clone()], self.client.identity()).timeout(QUERY_TIMEOUT).pinned();
+                    let Some(identity) = self.client.identity() else { continue };
+                    let options = ConnectOptions::new([addr.clone()], identity).timeout(QUERY_TIMEOUT).pinned();
                     let Ok(client) = Client::new(options) else { continue };
                     self.others.entry(addr.clone()).or_insert(renewal::start(client, &self.certs)).clone()
                 }

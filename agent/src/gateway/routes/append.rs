@@ -152,7 +152,8 @@ fn decode_batch(body: &[u8], stream: &str) -> Result<Vec<Record>, Problem> {
         records.push(checked.map_err(|why| {
             let line = 1 + body[..start].iter().filter(|byte| **byte == b'\n').count();
             let why: String = why.chars().take(400).collect();
-            let problem = Problem::usage(format!("record {number} is invalid ({why})"), "correct it; none was appended");
+            let problem =
+                Problem::usage(format!("record {number} is invalid ({why})"), "correct it; none was appended");
             problem.with("line", &line).with("record", &number)
         })?);
     }

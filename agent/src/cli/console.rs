@@ -1,0 +1,78 @@
+//! `quorate console`: serves the web console on loopback, and sends its requests over QUIC with the user's certificate.
+
+use super::Global;
+use super::find::{self, AgentTarget};
+use super::output::{CliError, Exit, Ui};
+use crate::gateway::backend::{Backend, Readiness, Refusal};
+use crate::gateway::caller::Caller;
+use crate::gateway::listener::{self, Listener};
+use crate::gateway::quota::Quotas;
+use clap::Args;
+use quorate_certs::{ApiToken, KeyHash};
+use serde::Serialize;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// Far more than a few browser tabs use, and far below the usual limit on open files.
+const CONNECTIONS_MAX: usize = 128;
+
+/// Arguments of `quorate console`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "The agents need no --api. The printed URL contains a token with the rights of your certificate, \
+which is valid until this command ends."
+)]
+pub(crate) struct ConsoleArgs {
+    /// The port on 127.0.0.1; by default, any free one
+    #[arg(long, value_name = "PORT", default_value_t = 0, hide_default_value = true)]
+    port: u16,
+}
+
+#[derive(Serialize)]
+struct ConsoleObject<'a> {
+    v: u32,
+    url: &'a str,
+}
+
+/// The user, who is known by one random token.
+struct SingleCaller {
+    token: KeyHash,
+    caller: Arc<Caller>,
+}
+
+impl Backend for SingleCaller {
+    fn authenticate(&self, token: Option<&str>) -> Result<Arc<Caller>, Refusal> {
+        match token.and_then(|token| token.parse::<ApiToken>().ok()) {
+            Some(token) if token.matches(&self.token) => Ok(Arc::clone(&self.caller)),
+            _ => Err(Refusal::Token {
+                what: "the request does not have the token of this console".into(),
+                hint: "open the URL that `quorate console` has printed",
+            }),
+        }
+    }
+
+    fn readiness(&self) -> Readiness {
+        Readiness::Ready
+    }
+}
+
+/// Prints the URL, and serves it until the process is interrupted.
+pub(crate) async fn run(global: &Global, args: &ConsoleArgs, ui: &Ui) -> Result<(), CliError> {
+    let client = find::client(global, AgentTarget::Any)?;
+    client.status().await.map_err(|error| find::error(error, false))?;
+    let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, args.port));
+    let listener = Listener::bind(addr, CONNECTIONS_MAX)
+        .map_err(|error| CliError::system(&format!("cannot listen on {addr}"), &error, "choose another --port"))?;
+    let token = ApiToken::generate().map_err(|error| CliError::from_parts(Exit::Error, error.what_and_next()))?;
+    let url = format!("http://{}/console#token={}", listener.local_addr(), token.reveal());
+    let name = client.identity().map(|identity| identity.principal().name().to_string()).unwrap_or_default();
+    let caller = Arc::new(Caller::new(name.clone(), client, Quotas::default().of(&name)));
+    if ui.is_json() { ui.json(&ConsoleObject { v: 1, url: &url }) } else { ui.line(&url) }?;
+    ui.flush()?;
+    ui.note("open this URL in a browser on this machine; end with Ctrl-C");
+    let (_running, stop) = watch::channel(false);
+    let router = crate::gateway::router(Arc::new(SingleCaller { token: token.hash(), caller }), &[], stop.clone());
+    listener::serve(listener, None, router, stop).await;
+    Ok(())
+}
