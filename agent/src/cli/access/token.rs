@@ -17,6 +17,10 @@ use std::time::Duration;
 
 /// The maximum number of addresses in the suggested command.
 const ADDRESSES_MAX: usize = 3;
+/// How to use an API token. The cluster does not know which agents serve the API, so the address is an example.
+const API_USAGE: &str = "\
+to use it with an agent that has `--api 7381`, run: curl -H 'Authorization: Bearer TOKEN' localhost:7381/v1/status
+from another machine, use https:// and --cacert with the API's authority, which by default `quorate ca show` prints";
 
 /// Subcommands of `quorate token`.
 #[derive(Debug, Subcommand)]
@@ -41,7 +45,7 @@ pub(crate) enum TokenKind {
         #[arg(long, value_name = "SPAN", default_value = "90d", value_parser = at_least(10))]
         cert_ttl: Duration,
     },
-    /// Create a bearer token for HTTP
+    /// Create a bearer token for the HTTP API
     Api {
         #[command(flatten)]
         owner: OwnerArgs,
@@ -118,7 +122,9 @@ pub(crate) async fn run(global: &Global, TokenCommand::Create(kind): &TokenComma
             let (owner, client) = (owner.owner()?, find::client(global, AgentTarget::Any)?);
             let created = client.create_api_token(owner, *ttl).await;
             client.close().await;
-            return print(&created.map_err(creation_error)?, None, ui);
+            print(&created.map_err(creation_error)?, None, ui)?;
+            ui.note(API_USAGE);
+            return Ok(());
         }
     };
     let client = find::client(global, AgentTarget::Any)?;
