@@ -3,6 +3,7 @@
 use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
+use crate::diagnosis::AuthorityKind;
 use crate::gateway::backend::{Backend, Readiness, Refusal};
 use crate::gateway::caller::Caller;
 use crate::gateway::listener::{self, Listener};
@@ -50,6 +51,10 @@ impl Backend for SingleCaller {
                 hint: "open the URL that `quorate console` has printed",
             }),
         }
+    }
+
+    fn authority_kind(&self) -> AuthorityKind {
+        if super::renewal::is_active() { AuthorityKind::Own } else { AuthorityKind::Outside }
     }
 
     fn readiness(&self) -> Readiness {

@@ -88,13 +88,7 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the event may still be committed.
     pub async fn durable_event(&self, name: &str, payload: &[u8]) -> Result<u64, ClientError> {
-        let record = Record {
-            stream: EVENTS_STREAM.into(),
-            key: name.to_owned(),
-            kind: "event".into(),
-            ..Record::of(payload.to_vec())
-        };
-        Ok(self.append(&[record]).await?.first)
+        Ok(self.append(&[durable_event_record(name, payload)]).await?.first)
     }
 
     /// Sends a query to cluster members and returns their replies. The members must reply within the client's timeout.
@@ -125,10 +119,15 @@ impl Client {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn watch(&self, kinds: &[&str]) -> Result<Watch, ClientError> {
+        self.watch_buffered(kinds, EVENT_BUFFER_MAX).await
+    }
+
+    /// Like [`watch`](Self::watch), with a buffer of `capacity` events.
+    pub(crate) async fn watch_buffered(&self, kinds: &[&str], capacity: usize) -> Result<Watch, ClientError> {
         let selection = Selection::parse(kinds)?;
         let deadline = Instant::now() + self.timeout;
         let streams = self.subscribe_to_events(&selection.kinds(), deadline).await?;
-        let (events, watch) = mpsc::channel(EVENT_BUFFER_MAX);
+        let (events, watch) = mpsc::channel(capacity);
         let mut sources = JoinSet::new();
         if !selection.streams.is_empty() {
             let start = Start::Offset(self.status().await?.next);
@@ -335,6 +334,11 @@ impl Stream for ServiceWatch {
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.0.poll_recv(context)
     }
+}
+
+/// Returns the record that stores a durable event.
+pub(crate) fn durable_event_record(name: &str, payload: &[u8]) -> Record {
+    Record { stream: EVENTS_STREAM.into(), key: name.to_owned(), kind: "event".into(), ..Record::of(payload.to_vec()) }
 }
 
 /// Receives one complete service list, which may span several frames.

@@ -140,6 +140,8 @@ pub(crate) use append::resumable::{InputWriter, Resumed};
 pub use consumer::{Consume, Consumer};
 pub use entries::EntryTail;
 pub use error::{ClientError, StartError};
+#[cfg(feature = "gateway")]
+pub(crate) use events::durable_event_record;
 pub use events::{Monitor, Query, Replies, ServiceWatch, Watch};
 #[cfg(feature = "cli")]
 pub(crate) use group::SHARD_PAUSE;

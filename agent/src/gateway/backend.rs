@@ -1,6 +1,7 @@
 //! The interface between the gateway and the program that runs it.
 
 use super::caller::Caller;
+use crate::diagnosis::AuthorityKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -10,6 +11,10 @@ pub(crate) trait Backend: Send + Sync + 'static {
     fn authenticate(&self, token: Option<&str>) -> Result<Arc<Caller>, Refusal>;
 
     fn readiness(&self) -> Readiness;
+
+    /// Returns who issues the cluster's certificates. This must not need a leader, because the doctor's advice depends
+    /// on it.
+    fn authority_kind(&self) -> AuthorityKind;
 }
 
 /// The reason why a request has no caller.

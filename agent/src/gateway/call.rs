@@ -7,6 +7,7 @@ use super::logs::Logs;
 use super::problem::{Problem, ProblemCode};
 use super::query::{DurationParam, Query};
 use crate::client::{Client, TIMEOUT_DEFAULT, new_nonce};
+use crate::diagnosis::AuthorityKind;
 use crate::limits::check_id;
 use axum::body::Body;
 use axum::extract::FromRequestParts;
@@ -104,6 +105,10 @@ impl<P> Call<P> {
     pub(super) fn claim(&self) -> Result<u64, Problem> {
         let Some(key) = self.idempotency_key()? else { return new_nonce().map_err(Problem::of_read) };
         Ok(xxhash_rust::xxh3::xxh3_64(format!("{}\0{key}", self.caller.name).as_bytes()).max(1))
+    }
+
+    pub(super) fn authority_kind(&self) -> AuthorityKind {
+        self.backend.authority_kind()
     }
 
     /// Fails at once if this agent refuses to read logs.

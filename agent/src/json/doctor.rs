@@ -85,6 +85,11 @@ impl Examination {
         Ok(Self { picture: picture?, shards })
     }
 
+    /// Returns `false` if the agent has left out its peers, because it was already asking them for too many callers.
+    pub(crate) fn has_asked_others(&self) -> bool {
+        !self.picture.others.is_empty() || self.picture.own.members.is_empty()
+    }
+
     /// Adds the problems of consumers, machines and pins, which only a leader knows. Returns the number of streams
     /// whose consumers could not be checked within `consumers_timeout`.
     pub(crate) async fn check_log(

@@ -1,7 +1,10 @@
 //! `--match KEY=REGEX`: selects members that have a tag whose entire value matches a regular expression.
 
-use regex::Regex;
+use regex::{Regex, RegexBuilder};
 use std::collections::BTreeMap;
+
+/// The size limit that the crate `regex` applies by default.
+const COMPILED_BYTES_DEFAULT: usize = 10 << 20;
 
 /// A parsed `--match` argument.
 #[derive(Clone, Debug)]
@@ -12,9 +15,14 @@ pub(crate) struct Pattern {
 
 /// Parses `KEY=REGEX`.
 pub(crate) fn parse(text: &str) -> Result<Pattern, String> {
+    parse_within(text, COMPILED_BYTES_DEFAULT)
+}
+
+/// Parses `KEY=REGEX`, unless the compiled expression would exceed `bytes_max`.
+pub(crate) fn parse_within(text: &str, bytes_max: usize) -> Result<Pattern, String> {
     let (key, value) = text.split_once('=').filter(|(key, _)| !key.is_empty()).ok_or("write it as key=regex")?;
     // Anchor the pattern to the entire value, as Serf does.
-    let value = Regex::new(&format!("^(?:{value})$")).map_err(|error| {
+    let value = RegexBuilder::new(&format!("^(?:{value})$")).size_limit(bytes_max).build().map_err(|error| {
         let why = error.to_string();
         why.lines().last().unwrap_or("it is not a regular expression").trim_start_matches("error: ").to_owned()
     })?;

@@ -51,13 +51,20 @@ impl Client {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn consumers(&self) -> Result<Vec<ConsumerInfo>, ClientError> {
+        self.consumers_after("", usize::MAX).await
+    }
+
+    /// Returns up to `limit` consumers whose names sort after `after`.
+    pub(crate) async fn consumers_after(&self, after: &str, limit: usize) -> Result<Vec<ConsumerInfo>, ClientError> {
         let mut all: Vec<ConsumerInfo> = Vec::new();
         loop {
-            let from = all.last().map_or_else(String::new, |last| format!("{}\0", last.name));
+            let last = all.last().map_or(after, |last| &last.name);
+            let from = if last.is_empty() { String::new() } else { format!("{last}\0") };
             let page = self.consumer_request(ConsumerRequest::List { from }).await?;
             let is_last = page.len() < CONSUMERS_PAGE_MAX;
             all.extend(page);
-            if is_last {
+            if is_last || all.len() >= limit {
+                all.truncate(limit);
                 return Ok(all);
             }
         }

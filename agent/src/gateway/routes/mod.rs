@@ -1,12 +1,21 @@
 //! The operations of the API.
 
 mod append;
+mod cluster;
 mod consumers;
+mod events;
+mod lists;
 mod read;
 
 use utoipa_axum::router::OpenApiRouter;
 
 /// Returns all routes that need a token, with their descriptions.
 pub(super) fn all() -> OpenApiRouter {
-    OpenApiRouter::new().merge(append::routes()).merge(consumers::routes()).merge(read::routes())
+    OpenApiRouter::new()
+        .merge(append::routes())
+        .merge(consumers::routes())
+        .merge(read::routes())
+        .merge(lists::routes())
+        .merge(cluster::routes())
+        .merge(events::routes())
 }

@@ -2,6 +2,7 @@
 
 use crate::access::CredentialId;
 use crate::client::Client;
+use crate::diagnosis::AuthorityKind;
 use crate::gateway::backend::{Backend, Readiness, Refusal};
 use crate::gateway::caller::Caller;
 use crate::gateway::quota::Quotas;
@@ -79,6 +80,11 @@ impl Backend for AgentBackend {
             None => return Err(Refusal::Unavailable("this agent has no access table until it hears a leader".into())),
         };
         self.caller(principal.map_err(|refusal| refused(refusal.to_string()))?, Some(token))
+    }
+
+    fn authority_kind(&self) -> AuthorityKind {
+        let is_own = self.context.access.borrow().as_ref().is_some_and(|table| table.authority().is_some());
+        if is_own { AuthorityKind::Own } else { AuthorityKind::Outside }
     }
 
     fn readiness(&self) -> Readiness {
