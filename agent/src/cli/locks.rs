@@ -4,13 +4,13 @@ use super::Global;
 use super::find;
 use super::kv::{StoreArg, parse_prefix};
 use super::output::{CliError, Ui};
-use super::record::{ValueField, printable_value};
+use super::record::printable_value;
 use super::table::table;
 use super::target::OneLog;
-use crate::kv::LockInfo;
+use crate::json::locks::LocksObject;
+use crate::json::record::Values;
 use crate::limits::printable;
 use clap::Args;
-use serde::Serialize;
 
 /// Arguments of `quorate locks`.
 #[derive(Debug, Args)]
@@ -24,22 +24,6 @@ pub(crate) struct LocksArgs {
     log: OneLog,
 }
 
-#[derive(Serialize)]
-struct LocksObject<'a> {
-    v: u32,
-    locks: Vec<LockObject<'a>>,
-}
-
-#[derive(Serialize)]
-struct LockObject<'a> {
-    name: &'a str,
-    holder: &'a str,
-    token: u64,
-    #[serde(flatten)]
-    value: ValueField<'a>,
-    waiters: u64,
-}
-
 /// Prints the locks with their holders.
 pub(crate) async fn run(global: &Global, args: &LocksArgs, ui: &Ui) -> Result<(), CliError> {
     let client = args.log.connect(global, ui).await?;
@@ -47,14 +31,7 @@ pub(crate) async fn run(global: &Global, args: &LocksArgs, ui: &Ui) -> Result<()
     client.close().await;
     let locks = locks.map_err(|error| find::error(error, false))?;
     if ui.is_json() {
-        let objects = locks.iter().map(|LockInfo { name, holder, token, value, waiters }| LockObject {
-            name,
-            holder,
-            token: *token,
-            value: ValueField::of(value),
-            waiters: *waiters,
-        });
-        return ui.json(&LocksObject { v: 1, locks: objects.collect() });
+        return ui.json(&LocksObject::new(&locks, Values::Json));
     }
     let rows = locks.iter().map(|lock| {
         let value = if lock.value.is_empty() { "-".into() } else { printable_value(&lock.value) };

@@ -2,7 +2,7 @@
 
 use super::output;
 use crate::client::Item;
-pub(crate) use crate::json::record::{RecordObject, ValueField};
+pub(crate) use crate::json::record::RecordObject;
 use crate::limits::{printable, push_printable};
 
 /// Formats a record as one human-readable line: offset, time, stream, key and value.

@@ -51,7 +51,7 @@ pub(crate) struct RecordObject<'a> {
 }
 
 /// The field `value` or `value_b64` of an object other than a record, to be flattened into it.
-#[derive(Serialize, ToSchema)]
+#[derive(Default, Serialize, ToSchema)]
 pub(crate) struct ValueField<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = serde_json::Value, required = false)]

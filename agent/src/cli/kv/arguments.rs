@@ -8,7 +8,6 @@ use crate::client::Client;
 use crate::kv::{STORE_DEFAULT, check_key, check_prefix, check_store};
 use crate::limits::Illegal;
 use clap::Args;
-use std::time::Duration;
 
 /// The flag that selects a store.
 #[derive(Debug, Args)]
@@ -29,13 +28,6 @@ pub(super) fn parse_key(text: &str) -> Result<String, Illegal> {
 
 pub(in crate::cli) fn parse_prefix(text: &str) -> Result<String, Illegal> {
     check_prefix(text).map(|()| text.to_owned())
-}
-
-pub(super) fn parse_ttl(text: &str) -> Result<Duration, String> {
-    match crate::duration::parse(text) {
-        Ok(Duration::ZERO) => Err("a time to live cannot be zero; omit it for a key that does not expire".into()),
-        other => other.map_err(|error| error.to_string()),
-    }
 }
 
 /// The store that a command uses.

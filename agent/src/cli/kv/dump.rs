@@ -8,12 +8,12 @@
 //! | `consul kv export` | an array of objects with `key`, `flags` and `value` | Base64 |
 //! | `etcdctl get -w json` | an object with `header` and, unless it is empty, `kvs` | Base64, as are the keys |
 
-use super::input::{self, Object};
 use super::report::{input_error, keys};
 use crate::cli::import::source::{BYTE_ORDER_MARK, WRONG_FILE_TYPES};
 use crate::cli::output::{CliError, bytes};
 use crate::codec::from_base64;
 use crate::duration::DURATION_MAX;
+use crate::json::key_input::{self, Object};
 use crate::kv::{KEY_OVERHEAD_BYTES, TOTAL_BYTES_MAX, VALUE_BYTES_MAX, check_key};
 use crate::limits::shown;
 use serde::Deserialize;
@@ -144,7 +144,7 @@ impl Dump {
     fn add_exported(&mut self, fields: ExportedFields) -> Result<(), String> {
         let key = fields.key.ok_or("the object has no `key`")?;
         let about_key = |why: &str| format!("key {}: {why}", shown(&key));
-        let value = input::value(fields.value.as_deref(), fields.value_b64.as_deref());
+        let value = key_input::value(fields.value.as_deref(), fields.value_b64.as_deref());
         let value = value.map_err(|why| about_key(&why))?.ok_or_else(|| about_key("it has no `value`"))?;
         let ttl = fields.ttl_s.map(|seconds| {
             let ttl = Duration::try_from_secs_f64(seconds).ok().filter(|ttl| !ttl.is_zero() && *ttl <= DURATION_MAX);
@@ -165,7 +165,7 @@ fn invalid(error: &serde_json::Error) -> CliError {
     } else {
         "correct or remove that entry".to_owned()
     };
-    let what = format!("the input is not valid ({})", input::json_error(error));
+    let what = format!("the input is not valid ({})", key_input::json_error(error));
     CliError { line: Some(error.line() as u64), ..input_error(what, &hint) }
 }
 

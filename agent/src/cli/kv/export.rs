@@ -1,12 +1,13 @@
 //! `quorate kv export`: writes keys losslessly as JSON lines.
 
 use super::arguments::{Target, parse_prefix};
-use super::read::{KeyObject, Pages};
+use super::read::Pages;
 use super::report::{keys, read_error};
 use crate::cli::new_file::{self, NewFile};
 use crate::cli::output::{CliError, Exit, Ui};
-use crate::cli::record::ValueField;
 use crate::client::Kv;
+use crate::json::keys::KeyObject;
+use crate::json::record::ValueField;
 use clap::Args;
 use serde::Serialize;
 use std::io::{self, IsTerminal, Write};
@@ -54,7 +55,7 @@ async fn export(kv: &Kv, args: &ExportArgs, ui: &Ui) -> Result<u64, CliError> {
     let (mut file, mut pages, mut count) = (NewFile::create(&args.file)?, Pages::of(kv, &args.prefix), 0);
     while let Some(page) = pages.next().await.map_err(read_error)? {
         for entry in &page.keys {
-            let object = KeyObject::new(entry, Some(ValueField::exact(&entry.value)));
+            let object = KeyObject::new(entry, ValueField::exact(&entry.value));
             if is_terminal {
                 ui.json(&object)?;
             } else {

@@ -1,15 +1,16 @@
 //! `quorate kv get` and `quorate kv list`.
 
 use super::arguments::{Target, parse_key, parse_prefix};
-use super::report::{read_error, ttl_seconds};
+use super::report::read_error;
 use crate::cli::output::{CliError, Exit, Ui, json_line};
-use crate::cli::record::{ValueField, printable_value};
+use crate::cli::record::printable_value;
 use crate::cli::tail::read_level;
 use crate::client::{ClientError, Kv, ListBuilder, ReadLevel};
+use crate::json::keys::KeyObject;
+use crate::json::record::{ValueField, Values};
 use crate::kv::{KeyValue, PAGE_KEYS_MAX, Page};
 use crate::limits::{printable, shown};
 use clap::Args;
-use serde::Serialize;
 use std::io::{self, IsTerminal};
 
 /// The width beyond which a long key does not widen the column for all others.
@@ -50,25 +51,6 @@ pub(super) struct ListArgs {
     level: ReadArg,
 }
 
-/// A key in JSON.
-#[derive(Serialize)]
-pub(super) struct KeyObject<'a> {
-    /// The version of the format, unless the key is part of another object.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    v: Option<u32>,
-    key: &'a str,
-    #[serde(flatten)]
-    value: Option<ValueField<'a>>,
-    revision: u64,
-    ttl_s: Option<u64>,
-}
-
-impl<'a> KeyObject<'a> {
-    pub(super) fn new(entry: &'a KeyValue, value: Option<ValueField<'a>>) -> Self {
-        Self { v: Some(1), key: &entry.key, value, revision: entry.revision, ttl_s: entry.ttl.map(ttl_seconds) }
-    }
-}
-
 pub(super) async fn get(target: Target<'_>, args: &GetArgs, ui: &Ui) -> Result<(), CliError> {
     let found = target.with_client(async |client| {
         client.kv(target.store).with_read_level(args.level.read).get(&args.key).await.map_err(read_error)
@@ -78,7 +60,7 @@ pub(super) async fn get(target: Target<'_>, args: &GetArgs, ui: &Ui) -> Result<(
         return Err(CliError::new(Exit::NotFound, what, "`quorate kv list` shows its keys"));
     };
     if ui.is_json() {
-        ui.json(&KeyObject::new(&entry, Some(ValueField::of(&entry.value))))
+        ui.json(&KeyObject::new(&entry, ValueField::of(&entry.value)))
     } else if io::stdout().is_terminal() {
         let lines = entry.value.strip_suffix(b"\n").unwrap_or(&entry.value).split(|byte| *byte == b'\n');
         lines.into_iter().try_for_each(|line| ui.line(&printable_value(line)))
@@ -135,9 +117,9 @@ async fn print_json(mut pages: Pages<'_>, keys_only: bool, ui: &Ui) -> Result<()
             ui.data(br#"{"v":1,"keys":["#)?;
         }
         for entry in &page.keys {
-            let object = KeyObject::new(entry, (!keys_only).then(|| ValueField::of(&entry.value)));
+            let object = KeyObject::listed(entry, (!keys_only).then_some(Values::Json));
             ui.data(std::mem::replace(&mut separator, ",").as_bytes())?;
-            ui.data(json_line(&KeyObject { v: None, ..object })?.as_bytes())?;
+            ui.data(json_line(&object)?.as_bytes())?;
         }
         more = page.more;
     }

@@ -3,7 +3,6 @@
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Outcome, Ui, thousands};
 use crate::client::ClientError;
-use std::time::Duration;
 
 pub(super) fn read_error(error: ClientError) -> CliError {
     find::error(error, false)
@@ -37,9 +36,4 @@ pub(super) fn report_committed(printed: Result<(), CliError>, ui: &Ui) -> Result
 /// Formats a count of keys: `1 key`, `1,000 keys`.
 pub(super) fn keys(n: u64) -> String {
     format!("{} key{}", thousands(n), if n == 1 { "" } else { "s" })
-}
-
-/// Converts the remaining time to live of a key to whole seconds. It rounds up, because zero is not a time to live.
-pub(super) fn ttl_seconds(ttl: Duration) -> u64 {
-    (ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0)).max(1)
 }

@@ -4,15 +4,16 @@ use super::arguments::{Target, parse_prefix};
 use super::report::read_error;
 use crate::cli::consume::parse_start;
 use crate::cli::output::{CliError, Ui};
-use crate::cli::record::{ValueField, printable_value};
+use crate::cli::record::printable_value;
 use crate::client::last;
 use crate::client::{Client, ClientError, KeyWatch, ReadLevel, RecordFilter, Start, TailFrom};
+use crate::json::keys::ChangeObject;
+use crate::json::record::Values;
 use crate::kv::{Change, ChangeKind};
 use crate::limits::printable;
 use crate::offsets::LogPosition;
 use crate::record::kv::STORE_STREAM;
 use clap::Args;
-use serde::Serialize;
 use std::time::Duration;
 
 /// The interval at which a waiting watch checks whether it can receive changes.
@@ -33,22 +34,6 @@ pub(super) struct WatchArgs {
     /// Stop after this many lines
     #[arg(short = 'n', long, value_name = "N")]
     number: Option<u64>,
-}
-
-#[derive(Serialize)]
-struct ChangeObject<'a> {
-    v: u32,
-    key: &'a str,
-    #[serde(flatten)]
-    value: ValueField<'a>,
-    revision: u64,
-    deleted: bool,
-    /// Whether `key` is a prefix, all of whose keys were deleted.
-    prefix: bool,
-    /// Whether the key was deleted because its time to live ended.
-    expired: bool,
-    /// The revision from which a new watch continues after this line. Null while existing keys remain to be printed.
-    next_revision: Option<u64>,
 }
 
 pub(super) async fn run(target: Target<'_>, args: &WatchArgs, ui: &Ui) -> Result<(), CliError> {
@@ -122,19 +107,7 @@ fn watch_error(error: ClientError) -> CliError {
 fn print(change: &Change, next_revision: Option<u64>, ui: &Ui) -> Result<(), CliError> {
     let Change { kind, key, value, revision, .. } = change;
     if ui.is_json() {
-        let deleted = *kind != ChangeKind::Put;
-        let value = if deleted { ValueField::null() } else { ValueField::of(value) };
-        let (prefix, expired) = (*kind == ChangeKind::DeletePrefix, *kind == ChangeKind::Expire);
-        return ui.json(&ChangeObject {
-            v: 1,
-            key,
-            value,
-            revision: *revision,
-            deleted,
-            prefix,
-            expired,
-            next_revision,
-        });
+        return ui.json(&ChangeObject::new(change, next_revision, Values::Json));
     }
     let key = printable(key);
     let line = match kind {

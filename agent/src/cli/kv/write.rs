@@ -1,15 +1,16 @@
 //! `quorate kv put`, `quorate kv create` and `quorate kv delete`.
 
-use super::arguments::{Target, parse_key, parse_prefix, parse_ttl};
+use super::arguments::{Target, parse_key, parse_prefix};
 use super::input;
 use super::report::{keys, report_committed, write_error};
 use crate::cli::output::{CliError, Exit, Outcome, Ui};
 use crate::cli::{confirm, find};
 use crate::client::{Kv, PutBuilder};
+use crate::json::key_input::parse_ttl;
+use crate::json::keys::{DeletedObject, WrittenObject};
 use crate::kv::{Deleted, VALUE_BYTES_MAX};
 use crate::limits::{Illegal, check_id, shown};
 use clap::Args;
-use serde::Serialize;
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -60,20 +61,6 @@ pub(super) struct DeleteArgs {
 
 fn parse_id(text: &str) -> Result<String, Illegal> {
     check_id("id", text).map(|()| text.to_owned())
-}
-
-#[derive(Serialize)]
-struct WrittenObject<'a> {
-    v: u32,
-    key: &'a str,
-    revision: u64,
-}
-
-#[derive(Serialize)]
-struct DeletedObject {
-    v: u32,
-    deleted: u64,
-    revision: u64,
 }
 
 pub(super) async fn put(target: Target<'_>, args: PutArgs, ui: &Ui) -> Result<(), CliError> {
