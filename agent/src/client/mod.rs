@@ -148,7 +148,11 @@ pub(crate) use group::SHARD_PAUSE;
 pub use group::{Worker, WorkerGroup};
 pub(crate) use identity_files::IdentityFiles;
 pub use item::Item;
+#[cfg(feature = "gateway")]
+pub(crate) use kv::Changes;
 pub use kv::{KeyWatch, Kv, ListBuilder, PutBuilder, Txn};
+#[cfg(feature = "gateway")]
+pub(crate) use lock::{Acquire, LockFailure};
 pub use lock::{Lock, LockBuilder};
 pub(crate) use nonce::new_nonce;
 pub use tail::Tail;

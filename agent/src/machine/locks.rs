@@ -93,6 +93,14 @@ impl Lock {
         self.leases.iter().position(|other| other.id == lease)
     }
 
+    /// Returns the position of the lease that `command` selects.
+    fn position_for(&self, command: &LockCommand) -> Option<usize> {
+        match command.action.token() {
+            Some(token) => (token == self.token).then_some(0),
+            None => self.position(command.lease),
+        }
+    }
+
     fn info(&self) -> LockInfo {
         let (name, Lease { client, value, .. }) = (self.name.name.clone(), self.leases[0].clone());
         LockInfo { name, holder: client, token: self.token, value, waiters: self.leases.len() as u64 - 1 }
@@ -128,9 +136,9 @@ impl Locks {
         self.table.get(&qualified(store, name)).map(|lock| lock.token)
     }
 
-    /// Returns whether `lease` holds the lock.
-    pub(crate) fn is_holder(&self, lock: &LockName, lease: u64) -> bool {
-        self.table.get(&key_of(lock)).is_some_and(|lock| lock.leases[0].id == lease)
+    /// Returns whether `command` is about the lease that holds its lock.
+    pub(crate) fn is_about_holder(&self, command: &LockCommand) -> bool {
+        self.table.get(&key_of(&command.lock)).is_some_and(|lock| lock.position_for(command) == Some(0))
     }
 
     /// Ends all leases, but keeps the newest fencing token. Used after a restore from a backup.
@@ -181,10 +189,12 @@ impl Locks {
         });
     }
 
-    fn renew(&mut self, key: &[u8], lease: u64) {
+    /// Renews a lease for the time that `ttl_us` returns. The deadline never moves back, because the holder may rely on an
+    /// earlier and longer renewal.
+    fn renew(&mut self, key: &[u8], lease: u64, ttl_us: impl Fn(&mut Lease) -> u64) {
         self.table.update(key, |lock| {
             if let Some(lease) = Arc::make_mut(&mut lock.leases).iter_mut().find(|other| other.id == lease) {
-                lease.deadline_us = self.clock.us.saturating_add(lease.ttl_us);
+                lease.deadline_us = self.clock.us.saturating_add(ttl_us(lease)).max(lease.deadline_us);
             }
         });
     }
@@ -223,6 +233,9 @@ impl CommandMachine for Locks {
 
     fn validate(&self, _state: &StateView<'_>, command: &LockCommand) -> Result<(), LockError> {
         command.check().map_err(|illegal| LockError::Invalid(illegal.to_string()))?;
+        if command.action.token().is_some() && !self.is_about_holder(command) {
+            return Err(LockError::NotHeld);
+        }
         // All other commands are always written, because a command in flight may still create their lease.
         let LockAction::Acquire { waits, .. } = command.action else { return Ok(()) };
         match self.table.get(&key_of(&command.lock)) {
@@ -242,7 +255,13 @@ impl CommandMachine for Locks {
     ) -> Result<LeaseState, LockError> {
         self.validate(state, &command)?;
         self.clock = self.clock.at(at.term, at.lease_clock_us);
-        let (key, id) = (key_of(&command.lock), command.lease);
+        let key = key_of(&command.lock);
+        let lease = self.table.get(&key).and_then(|lock| lock.leases.get(lock.position_for(&command)?));
+        // Fencing tokens are public, and an id that is derived from an idempotency key can be guessed.
+        if lease.is_some_and(|lease| !at.client.is_empty() && lease.client != at.client) {
+            return Err(if command.action.token().is_some() { LockError::OtherClient } else { LockError::Held });
+        }
+        let (id, own_ttl_us) = lease.map_or((command.lease, 0), |lease| (lease.id, lease.ttl_us));
         match command.action {
             LockAction::Acquire { ttl_ms, value, .. } if self.state_of(&key, id) == LeaseState::Ended => {
                 let token = if self.table.get(&key).is_none() { self.next_token(at) } else { 0 };
@@ -250,8 +269,20 @@ impl CommandMachine for Locks {
                 let lease = Lease { id, client, value, ttl_us, deadline_us: self.clock.us.saturating_add(ttl_us) };
                 self.enqueue(&command.lock, token, lease);
             }
-            LockAction::Acquire { .. } | LockAction::Renew => self.renew(&key, id),
-            LockAction::Release => self.end(at, &key, id, |_| true),
+            LockAction::Acquire { ttl_ms, .. } => self.renew(&key, id, |lease| {
+                lease.ttl_us = ttl_ms * 1000;
+                lease.ttl_us
+            }),
+            LockAction::Renew => self.renew(&key, id, |lease| lease.ttl_us),
+            LockAction::RenewHeld { ttl_ms, .. } => {
+                let ttl_ms = ttl_ms.unwrap_or(own_ttl_us / 1000);
+                self.renew(&key, id, |_| ttl_ms * 1000);
+                return Ok(LeaseState::Renewed { ttl_ms });
+            }
+            LockAction::LeaveQueue if self.state_of(&key, id) != LeaseState::Waiting => {}
+            LockAction::Release | LockAction::ReleaseHeld { .. } | LockAction::LeaveQueue => {
+                self.end(at, &key, id, |_| true);
+            }
             LockAction::Expire { deadline_us } => {
                 self.end(at, &key, id, |lease| lease.deadline_us == deadline_us || mutant!(LockExpiryIgnoresRenewal));
             }
@@ -373,6 +404,30 @@ mod tests {
         let expiry = locks.expired(Term(1), 10 * SECOND).next().unwrap();
         run(&mut locks, (1, 10 * SECOND), 1, LockAction::Renew);
         assert_eq!(run(&mut locks, (1, 10 * SECOND), 1, expiry.action), LeaseState::Holding { token: 100 });
+    }
+
+    #[test]
+    fn client_cannot_change_the_lease_of_another() {
+        let mut locks = Locks::default();
+        run(&mut locks, (1, 0), 1, acquire(true));
+        let before = locks.clone();
+        let at = CommandContext { client: "other", term: Term(1), time: Wall(100), lease_clock_us: 0 };
+        let by_token = [LockAction::RenewHeld { token: 100, ttl_ms: None }, LockAction::ReleaseHeld { token: 100 }];
+        let by_id = [acquire(true), LockAction::Renew, LockAction::Release, LockAction::Expire { deadline_us: 0 }];
+        for action in by_token.into_iter().chain(by_id) {
+            let command = LockCommand { lock: name(), lease: 1, action };
+            assert!(locks.execute(&StateView::empty(), &at, command).is_err());
+        }
+        assert_eq!(locks, before);
+    }
+
+    #[test]
+    fn shorter_renewal_does_not_shorten_a_lease() {
+        let mut locks = Locks::default();
+        run(&mut locks, (1, 0), 1, acquire(true));
+        let renew = LockAction::RenewHeld { token: 100, ttl_ms: Some(1_000) };
+        assert_eq!(run(&mut locks, (1, 0), 0, renew), LeaseState::Renewed { ttl_ms: 1_000 });
+        assert_eq!(locks.expired(Term(1), 10 * SECOND - 1).count(), 0);
     }
 
     #[test]

@@ -19,6 +19,8 @@
 
 /// The start of the name of a store's stream.
 pub(crate) const STORE_STREAM: &str = "$kv/";
+/// The start of the name of the stream with the results of a store's writes.
+pub(crate) const RESULT_STREAM: &str = "$txn/";
 
 /// The header that names the offset of the stream's previous record.
 pub(crate) const AFTER: &str = "after";

@@ -104,7 +104,7 @@ impl World {
                 Phase::Holding { token }
             }
             (_, LeaseState::Waiting) => Phase::Waiting,
-            (_, LeaseState::Holding { .. } | LeaseState::Ended) => Phase::Acquiring,
+            (_, LeaseState::Holding { .. } | LeaseState::Renewed { .. } | LeaseState::Ended) => Phase::Acquiring,
         };
         let mut next_at = self.at + MS;
         if let Phase::Holding { token } = lease.phase {

@@ -38,18 +38,18 @@ pub(crate) struct LockName {
     pub(crate) name: String,
 }
 
-/// A change of one lease. Every command is idempotent.
+/// A change of one lease. Every command is idempotent, and has no effect on the lease of a client with another name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LockCommand {
     pub(crate) lock: LockName,
-    /// The random id of the lease, which only its client knows.
+    /// The id of the lease, which its client has chosen. Actions with a fencing token ignore it.
     pub(crate) lease: u64,
     pub(crate) action: LockAction,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum LockAction {
-    /// Takes the lock, or joins its queue if `waits` is set. Renews the lease if it already exists.
+    /// Takes the lock, or joins its queue if `waits` is set. If the lease already exists, renews it for `ttl_ms`.
     Acquire {
         ttl_ms: u64,
         #[serde(with = "binary")]
@@ -62,6 +62,12 @@ pub(crate) enum LockAction {
     Release,
     /// Ends the lease unless it was renewed after the leader saw this deadline.
     Expire { deadline_us: u64 },
+    /// Ends the lease unless it holds the lock.
+    LeaveQueue,
+    /// Renews the lease that holds the lock with `token`, for `ttl_ms` or else for its own time to live.
+    RenewHeld { token: u64, ttl_ms: Option<u64> },
+    /// Ends the lease that holds the lock with `token`.
+    ReleaseHeld { token: u64 },
 }
 
 /// The state of a lease.
@@ -73,9 +79,13 @@ pub(crate) enum LeaseState {
     Waiting,
     /// The lease has ended, or never existed.
     Ended,
+    /// The result of [`LockAction::RenewHeld`]: the lease holds the lock for at least this long.
+    Renewed {
+        ttl_ms: u64,
+    },
 }
 
-/// The reason why a lease was not created.
+/// The reason why a lease was not created or changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum LockError {
     /// Another lease holds the lock, and the client does not wait.
@@ -83,6 +93,10 @@ pub(crate) enum LockError {
     /// The lock has the maximum number of waiters, or the log that of leases.
     TooMany,
     Invalid(String),
+    /// The lock is not held with this fencing token.
+    NotHeld,
+    /// A client with another name holds the lock with this fencing token.
+    OtherClient,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,10 +124,25 @@ impl LockName {
     }
 }
 
+impl LockAction {
+    /// Returns the fencing token by which this action selects the lease, if it does.
+    #[cfg(feature = "node")]
+    pub(crate) fn token(&self) -> Option<u64> {
+        match self {
+            Self::RenewHeld { token, .. } | Self::ReleaseHeld { token } => Some(*token),
+            _ => None,
+        }
+    }
+}
+
 impl LockCommand {
     pub(crate) fn check(&self) -> Result<(), Illegal> {
         self.lock.check()?;
-        let LockAction::Acquire { ttl_ms, value, .. } = &self.action else { return Ok(()) };
+        let (ttl_ms, value) = match &self.action {
+            LockAction::Acquire { ttl_ms, value, .. } => (ttl_ms, &value[..]),
+            LockAction::RenewHeld { ttl_ms: Some(ttl_ms), .. } => (ttl_ms, &[][..]),
+            _ => return Ok(()),
+        };
         if !(LOCK_TTL_MIN..=LOCK_TTL_MAX).contains(&Duration::from_millis(*ttl_ms)) {
             return Err(out_of_range("time to live of a lock", "use 1 second to 24 hours".into()));
         }

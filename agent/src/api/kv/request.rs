@@ -121,6 +121,8 @@ pub(crate) enum Body {
         bytes: u32,
         is_committed: bool,
     },
+    /// A write with this idempotency key has succeeded, and its outcome is the `result` record at this offset.
+    StoredAt(u64),
 }
 
 /// The result of a write. It is also the value of a `result` record, so its encoding is a stored format.
@@ -166,9 +168,9 @@ impl Write {
     fn check(&self, value_bytes_max: usize) -> Result<(), Illegal> {
         if let Some(IdempotencyKey { id, .. }) = &self.id {
             check_id("id", id)?;
-            // The table of idempotency keys stores only an offset, which is the whole result of a put.
-            if !matches!(&self.mutation, Mutation::Txn(txn) if matches!(txn.operations[..], [Operation::Put { .. }])) {
-                return Err(out_of_range("id", "only a single put can have one".into()));
+            // The id is written to the log, which the role `read` must not cause.
+            if !matches!(&self.mutation, Mutation::Txn(txn) if !txn.is_read_only()) {
+                return Err(out_of_range("id", "only a write with a put or a delete of a key can have one".into()));
             }
         }
         match &self.mutation {
@@ -221,7 +223,6 @@ impl Txn {
         Ok(())
     }
 
-    #[cfg(feature = "client")]
     pub(crate) fn is_read_only(&self) -> bool {
         self.operations.iter().all(|operation| matches!(operation, Operation::Get(_)))
     }

@@ -53,6 +53,12 @@ impl<'a> PutBuilder<'a> {
         Self { condition: Some(Compare::absent(&self.key)), ..self }
     }
 
+    /// Replaces the condition with one about this key.
+    #[cfg(feature = "gateway")]
+    pub(crate) fn condition(self, condition: Option<Compare>) -> Self {
+        Self { condition, ..self }
+    }
+
     /// Sets an idempotency key, which also covers retries by another process with the same certificate name.
     ///
     /// If a put with this id has succeeded, nothing is written and the first revision is returned, even if the key or
@@ -74,7 +80,8 @@ impl<'a> PutBuilder<'a> {
         let operations = vec![Operation::Put { key, value, ttl_ms: ttl.map(millis) }];
         let txn = request::Txn { compares: condition.into_iter().collect(), operations, returns_values: false };
         match client.write_keys(store, Mutation::Txn(txn), id).await? {
-            Outcome::Written { revision, .. } => Ok(revision),
+            // A put gets results only if another kind of write has used its id.
+            Outcome::Written { revision, .. } | Outcome::Results { revision, .. } => Ok(revision),
             outcome => Err(key_conflict(compared_key, &outcome)),
         }
     }
@@ -154,11 +161,19 @@ pub struct Txn<'a> {
     client: &'a Client,
     store: &'a str,
     txn: request::Txn,
+    id: Option<String>,
 }
 
 impl<'a> Txn<'a> {
     pub(super) fn new(client: &'a Client, store: &'a str) -> Self {
-        Self { client, store, txn: request::Txn { returns_values: true, ..Default::default() } }
+        Self { client, store, txn: request::Txn { returns_values: true, ..Default::default() }, id: None }
+    }
+
+    /// Sets an idempotency key, unless the operations so far only read. If a write with this key has succeeded, nothing is
+    /// written and its result is returned.
+    #[cfg(feature = "gateway")]
+    pub(crate) fn id(self, id: Option<String>) -> Self {
+        Self { id: id.filter(|_| !self.txn.is_read_only()), ..self }
     }
 
     /// Adds comparisons.
@@ -198,7 +213,10 @@ impl<'a> Txn<'a> {
     /// If the future is dropped, the transaction may still be committed.
     pub async fn commit(self) -> Result<TxnResult, ClientError> {
         let deletes: Vec<bool> = self.txn.operations.iter().map(|op| matches!(op, Operation::Delete(_))).collect();
-        let (revision, results) = match self.client.write_keys(self.store, Mutation::Txn(self.txn), None).await? {
+        let has_reads = self.txn.operations.iter().any(|op| matches!(op, Operation::Get(_)));
+        let (revision, results) = match self.client.write_keys(self.store, Mutation::Txn(self.txn), self.id).await? {
+            // Another transaction has used the id.
+            Outcome::Written { revision, .. } if has_reads => (revision, Vec::new()),
             Outcome::Written { revision, .. } => {
                 let first = revision.saturating_add(1).saturating_sub(deletes.len() as u64);
                 let result = |(offset, is_delete)| match is_delete {

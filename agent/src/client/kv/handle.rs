@@ -140,7 +140,7 @@ impl Kv {
     /// # Cancel safety
     /// If the future is dropped, the deletion may still be committed.
     pub async fn delete(&self, key: impl Into<String>) -> Result<Deleted, ClientError> {
-        self.delete_key(key.into(), None).await
+        self.delete_key(key.into(), None, None).await
     }
 
     /// Deletes `key` if it has `revision`.
@@ -151,13 +151,20 @@ impl Kv {
     /// # Cancel safety
     /// If the future is dropped, the deletion may still be committed.
     pub async fn delete_if_revision(&self, key: impl Into<String>, revision: u64) -> Result<Deleted, ClientError> {
-        self.delete_key(key.into(), Some(revision)).await
+        let key = key.into();
+        self.delete_key(key.clone(), Some(Compare::revision(key, revision)), None).await
     }
 
-    async fn delete_key(&self, key: String, revision: Option<u64>) -> Result<Deleted, ClientError> {
-        let compares = revision.map(|revision| Compare::revision(&key, revision)).into_iter().collect();
+    /// Deletes `key` if `condition` is true, and at most once for the idempotency key `id`.
+    pub(crate) async fn delete_key(
+        &self,
+        key: String,
+        condition: Option<Compare>,
+        id: Option<String>,
+    ) -> Result<Deleted, ClientError> {
+        let compares = condition.into_iter().collect();
         let txn = request::Txn { compares, operations: vec![Operation::Delete(key.clone())], returns_values: false };
-        match self.client.write_keys(&self.store, Mutation::Txn(txn), None).await? {
+        match self.client.write_keys(&self.store, Mutation::Txn(txn), id).await? {
             Outcome::Written { revision, .. } => Ok(Deleted { count: 1, revision }),
             Outcome::Results { revision, .. } => Ok(Deleted { count: 0, revision }),
             outcome => Err(key_conflict(key, &outcome)),
@@ -270,7 +277,24 @@ impl Kv {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn locks(&self, prefix: &str) -> Result<Vec<LockInfo>, ClientError> {
-        lock::list(&self.client, &self.store, prefix).await
+        lock::list(&self.client, &self.store, prefix, None, usize::MAX).await.map(|(locks, _)| locks)
+    }
+
+    /// Like [`locks`](Self::locks), but returns at most `limit` locks after the name `after`, and whether more follow.
+    #[cfg(feature = "gateway")]
+    pub(crate) async fn locks_page(
+        &self,
+        prefix: &str,
+        after: Option<String>,
+        limit: usize,
+    ) -> Result<(Vec<LockInfo>, bool), ClientError> {
+        lock::list(&self.client, &self.store, prefix, after, limit).await
+    }
+
+    /// Returns a handle for the lock `name` whose caller renews and releases it.
+    #[cfg(feature = "gateway")]
+    pub(crate) fn manual_lock(&self, name: &str) -> lock::ManualLock {
+        lock::ManualLock::new(self.client.clone(), self.lock_name(name))
     }
 
     /// Returns the holder of the lock `name`, or `None` if the lock is free.

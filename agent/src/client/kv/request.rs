@@ -1,6 +1,6 @@
 //! Sends requests for keys, and retries them through other agents until their outcome is known.
 
-use crate::api::{Effect, ReadLevel, RequestKind};
+use crate::api::{Effect, ReadLevel, RequestKind, Start, TailFrom};
 use crate::client::error::ClientError;
 use crate::client::level::RequiredLevel;
 use crate::client::retries::Retries;
@@ -9,6 +9,7 @@ use crate::client::{Client, unexpected};
 use crate::codec;
 use crate::kv::request::{Action, Body, IdempotencyKey, KeysRequest, KeysResponse, Mutation, Outcome, Query, Write};
 use crate::kv::{LEVEL_KEYS, VALUE_BYTES_MAX};
+use crate::record::kv::RESULT_STREAM;
 use crate::wire::rpc::{Request, Response};
 use tokio::time::Instant;
 
@@ -91,6 +92,11 @@ impl Client {
                         is_retry |= is_committed;
                         request.response_bytes_max = bytes.saturating_mul(2);
                     }
+                    Ok(Body::StoredAt(offset)) => {
+                        // Boxed, so that the future of each write stays small.
+                        let stored = Box::pin(self.stored_outcome(store, offset)).await;
+                        return stored.map_err(|error| ClientError::Unknown { why: error.what() });
+                    }
                     Ok(Body::Forgotten) => break None,
                     Ok(_) => return Err(unexpected("write")),
                     Err(error) => {
@@ -109,6 +115,19 @@ impl Client {
                 // No attempt was applied, so start again with the log index from the response.
                 None => retries.after(ClientError::TimedOut { why: forgotten() }).await?,
             }
+        }
+    }
+
+    /// Reads the outcome of an earlier write from its `result` record. The outcome has no results if that record is
+    /// trimmed, or if the client is a team's member, because the stream has the results of all teams.
+    async fn stored_outcome(&self, store: &str, offset: u64) -> Result<Outcome, ClientError> {
+        let without_results = Outcome::Results { revision: offset.saturating_sub(1), results: Vec::new() };
+        let (start, until, read) = (Start::Offset(offset), Some(offset + 1), ReadLevel::After(offset));
+        let stream = Some(format!("{RESULT_STREAM}{store}"));
+        match self.tail(TailFrom { start, until, stream, read, ..TailFrom::default() }).next().await {
+            Some(Ok(item)) => codec::decode(&item.stored.record.value, "outcome").map_err(|_| unexpected("write")),
+            Some(Err(error)) if error.is_temporary() => Err(error),
+            Some(Err(_)) | None => Ok(without_results),
         }
     }
 

@@ -147,9 +147,14 @@ struct Reader {
 }
 
 fn open_tail(client: &Client, store: &str, prefix: &str, start: Start) -> Tail {
+    changes_from(client, store, prefix, start).persistent()
+}
+
+/// Returns a tail of the records that may change keys with `prefix`.
+pub(super) fn changes_from(client: &Client, store: &str, prefix: &str, start: Start) -> Tail {
     let from = TailFrom { start, follow: true, stream: Some(format!("{STORE_STREAM}{store}")), ..TailFrom::default() };
     let key_prefix = (!prefix.is_empty()).then(|| prefix.to_owned());
-    client.tail_only(from, RecordFilter { key_prefix, ..RecordFilter::default() }).persistent()
+    client.tail_only(from, RecordFilter { key_prefix, ..RecordFilter::default() })
 }
 
 impl Reader {
@@ -194,32 +199,36 @@ impl Reader {
         }
     }
 
-    /// Continues after a trim if it has deleted no change of this store that the watch has not passed. The store's
-    /// oldest remaining record shows that, because it names its predecessor.
     async fn skip_trimmed(&mut self) -> Result<(), ClientError> {
-        let position = self.tail.position().unwrap_or(0);
-        let oldest = match self.client.oldest_in(&format!("{STORE_STREAM}{}", self.store)).await {
-            // Another trim has overtaken the search. The tail fails again, which repeats it.
-            Err(error) if self.client.is_trim(&error) => return Ok(()),
-            oldest => oldest?,
-        };
-        let has_no_gap = |item: &Item| {
-            let named = item.stored.record.headers.iter().find(|(name, _)| name == AFTER);
-            let previous = named.map_or(item.offset.checked_sub(1), |(_, offset)| offset.parse().ok());
-            item.stored.seq == 1 || previous.is_some_and(|previous| previous < position)
-        };
-        match oldest.filter(has_no_gap) {
-            Some(item) => {
-                let start = Start::Offset(item.offset.max(position));
-                self.tail = open_tail(&self.client, &self.store, &self.prefix, start);
-                Ok(())
-            }
-            None => Err(ClientError::Trimmed { position, first: self.client.status().await?.first }),
+        // Without a new start the tail fails again, which repeats the search.
+        if let Some(start) = start_after_trim(&self.client, &self.store, self.tail.position().unwrap_or(0)).await? {
+            self.tail = open_tail(&self.client, &self.store, &self.prefix, Start::Offset(start));
         }
+        Ok(())
     }
 }
 
-fn change_of(item: Item, prefix: &str) -> Option<Change> {
+/// Returns where a watch at `position` continues after a trim, or `None` if another trim has overtaken the search.
+///
+/// Fails if the trim has deleted a change of the store that the watch has not passed. The store's oldest remaining record
+/// shows that, because it names its predecessor.
+pub(super) async fn start_after_trim(client: &Client, store: &str, position: u64) -> Result<Option<u64>, ClientError> {
+    let oldest = match client.oldest_in(&format!("{STORE_STREAM}{store}")).await {
+        Err(error) if client.is_trim(&error) => return Ok(None),
+        oldest => oldest?,
+    };
+    let has_no_gap = |item: &Item| {
+        let named = item.stored.record.headers.iter().find(|(name, _)| name == AFTER);
+        let previous = named.map_or(item.offset.checked_sub(1), |(_, offset)| offset.parse().ok());
+        item.stored.seq == 1 || previous.is_some_and(|previous| previous < position)
+    };
+    match oldest.filter(has_no_gap) {
+        Some(item) => Ok(Some(item.offset.max(position))),
+        None => Err(ClientError::Trimmed { position, first: client.status().await?.first }),
+    }
+}
+
+pub(super) fn change_of(item: Item, prefix: &str) -> Option<Change> {
     let record = Some(item.stored.record).filter(|record| affects(&record.kind, &record.key, prefix))?;
     let kind = match Kind::named(&record.kind)? {
         Kind::Put => ChangeKind::Put,

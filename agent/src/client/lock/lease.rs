@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 /// The longest time that one request waits for one agent.
 pub(super) const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// The shortest wait for a grant. The response to a shorter one could be late, which would look like a failed agent.
-const POLL_MIN: Duration = Duration::from_millis(250);
+pub(super) const POLL_MIN: Duration = Duration::from_millis(250);
 /// The delay after a failed request.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -269,7 +269,7 @@ pub(super) fn is_transient(error: &ClientError) -> bool {
     error.is_temporary() || matches!(error, ClientError::Failed(Failure { code: Code::NoSpace, .. }))
 }
 
-fn refusal(error: LockError) -> ClientError {
+pub(super) fn refusal(error: LockError) -> ClientError {
     let LockError::Invalid(why) = error else {
         return ClientError::Failed(Failure {
             code: Code::Refused,

@@ -12,18 +12,30 @@ fn invalid(illegal: Illegal) -> ClientError {
     ClientError::Invalid { why: illegal.to_string() }
 }
 
-pub(in crate::client) async fn list(client: &Client, store: &str, prefix: &str) -> Result<Vec<LockInfo>, ClientError> {
-    check_store(store).and(check_prefix(prefix)).map_err(invalid)?;
+/// Returns at most `limit` locks whose names follow `start_after`, and whether more follow them.
+pub(in crate::client) async fn list(
+    client: &Client,
+    store: &str,
+    prefix: &str,
+    start_after: Option<String>,
+    limit: usize,
+) -> Result<(Vec<LockInfo>, bool), ClientError> {
+    check_store(store)
+        .and(check_prefix(prefix))
+        .and(start_after.as_deref().map_or(Ok(()), check_prefix))
+        .map_err(invalid)?;
     let mut all: Vec<LockInfo> = Vec::new();
     loop {
-        let after = all.last().map(|last| last.name.clone());
+        let after = all.last().map(|last| last.name.clone()).or_else(|| start_after.clone());
         let query = LockQuery::List { store: store.into(), prefix: prefix.into(), after };
         let LockResponse::Page { locks, more } = client.query_machine::<LockProtocol>(&query).await? else {
             return Err(unexpected("locks"));
         };
         all.extend(locks);
-        if !more {
-            return Ok(all);
+        if !more || all.len() >= limit {
+            let more = more || all.len() > limit;
+            all.truncate(limit);
+            return Ok((all, more));
         }
     }
 }

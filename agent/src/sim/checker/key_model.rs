@@ -213,7 +213,11 @@ pub(super) fn normalized(mut body: Body) -> Body {
             (failure.what, failure.hint) = Default::default();
             Vec::new()
         }
-        Body::Outcome(Outcome::Written { .. }) | Body::Usage(_) | Body::Forgotten | Body::TooLarge { .. } => Vec::new(),
+        Body::Outcome(Outcome::Written { .. })
+        | Body::Usage(_)
+        | Body::Forgotten
+        | Body::TooLarge { .. }
+        | Body::StoredAt(_) => Vec::new(),
     };
     values.into_iter().for_each(|value| value.ttl = value.ttl.map(|_| Duration::ZERO));
     body

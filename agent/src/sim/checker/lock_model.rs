@@ -76,6 +76,9 @@ impl LockModel {
             (LockAction::Expire { deadline_us }, Some(lease)) if lease.deadline_us != *deadline_us => {}
             (LockAction::Release | LockAction::Expire { .. }, _) => queue.leases.retain(|lease| lease.id != *id),
             (LockAction::Renew, None) => {}
+            (LockAction::LeaveQueue | LockAction::RenewHeld { .. } | LockAction::ReleaseHeld { .. }, _) => {
+                return Err(LockError::Invalid("simulated clients do not send this action".into()));
+            }
         }
         if queue.leases.first().is_some_and(|first| Some(first.id) != holder) {
             self.token = u64::try_from(header.time.0).unwrap_or(0).max(self.token + 1);

@@ -38,6 +38,7 @@ pub(super) fn is_clock_due(cx: &Context, written_us: Option<u64>) -> bool {
 pub(super) fn released_by(cx: &Context, command: &MachineCommand) -> Option<LockName> {
     let body = (command.machine == LockProtocol::ID).then_some(&command.body)?;
     let command: LockCommand = codec::decode(body, "command").ok()?;
-    let ends_lease = matches!(command.action, LockAction::Release | LockAction::Expire { .. });
-    (ends_lease && cx.state.locks.is_holder(&command.lock, command.lease)).then_some(command.lock)
+    let ends_lease =
+        matches!(command.action, LockAction::Release | LockAction::ReleaseHeld { .. } | LockAction::Expire { .. });
+    (ends_lease && cx.state.locks.is_about_holder(&command)).then_some(command.lock)
 }

@@ -193,7 +193,7 @@ impl Draft {
     }
 
     pub(super) fn add(&mut self, plan: Plan<'_>) {
-        let Plan { store, changes, mut last_change, growth, write, mut id } = plan;
+        let Plan { store, changes, mut last_change, growth, write, id } = plan;
         self.effects.growth += growth;
         self.effects.writes.extend(write.map(|write| (write.session, write.seq)));
         let (count, before) = (changes.len(), last_change);
@@ -201,8 +201,8 @@ impl Draft {
             let offset = self.next_offset();
             let is_change = !matches!(kind, Kind::Result | Kind::Limit);
             let after = last_change.filter(|last| is_change && last + 1 != offset);
-            let write = write.filter(|_| n == count);
-            self.encode(KvRecord { kind, store, key, value: &value, write, after, ttl, revision }, id.take());
+            let (write, id) = (write.filter(|_| n == count), id.filter(|_| n == count));
+            self.encode(KvRecord { kind, store, key, value: &value, write, after, ttl, revision }, id);
             last_change = if is_change { Some(offset) } else { last_change };
             let changed = match kind {
                 Kind::Put => Some(Unapplied { value, revision: offset, deadline_us: ttl.map(|ttl| ttl.deadline_us) }),

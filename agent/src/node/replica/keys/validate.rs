@@ -31,7 +31,7 @@ pub(super) struct Validator<'s, I> {
 
 impl<'s, I: Iterator<Item = &'s Effects> + Clone> Validator<'s, I> {
     pub(super) fn validate<'w: 's>(&self, store: &'w str, write: &'w Write) -> Verdict<'w> {
-        let id = write.id.as_ref().map(hash);
+        let id = write.id.as_ref().map(IdHashes::of);
         if let Some(verdict) = self.check_session(write).or_else(|| self.check_id(id?)) {
             return verdict;
         }
@@ -43,13 +43,14 @@ impl<'s, I: Iterator<Item = &'s Effects> + Clone> Validator<'s, I> {
         if let Some(body) = reader.too_large().filter(|_| !matches!(outcome, Outcome::Refused(_))) {
             return Verdict::Done(body);
         }
-        if plan.changes.is_empty() && (!write.is_retry || mutant!(KeyRefusalNotCommitted)) {
+        // The id of a delete that finds no key is stored too. Otherwise a repetition could delete a newer key.
+        let id = id.and_then(|id| id.for_outcome(&outcome));
+        if plan.changes.is_empty() && id.is_none() && (!write.is_retry || mutant!(KeyRefusalNotCommitted)) {
             return Verdict::IfLeading(Ok(Body::Outcome(outcome)));
         }
-        if matches!(outcome, Outcome::Written { .. }) {
-            // Members advance their lease clocks to this value, so it must not be ahead of the leader's last tick.
-            plan.id = id.map(|id| (id, (self.state.cx.lease_clock.us() / 1_000_000) as u32));
-        } else {
+        // Members advance their lease clocks to this value, so it must not be ahead of the leader's last tick.
+        plan.id = id.map(|id| (id, (self.state.cx.lease_clock.us() / 1_000_000) as u32));
+        if !matches!(outcome, Outcome::Written { .. }) {
             // This also commits the refusal of a retry. Otherwise the first attempt, if it is only delayed, could still
             // be applied after the client has seen the refusal.
             plan.store_outcome(&outcome);
@@ -81,16 +82,19 @@ impl<'s, I: Iterator<Item = &'s Effects> + Clone> Validator<'s, I> {
     }
 
     /// Returns a verdict if a write with this idempotency key is in the log, or if the key cannot be stored.
-    fn check_id<'w>(&self, id: u128) -> Option<Verdict<'w>> {
+    fn check_id<'w>(&self, id: IdHashes) -> Option<Verdict<'w>> {
         let dedup = &self.state.cx.state.once;
-        if let Some(first) = dedup.ids.get(id) {
+        if let Some(first) = dedup.ids.get(id.written) {
             return Some(Verdict::Done(Body::Outcome(Outcome::Written { revision: first.first, deleted: 0 })));
         }
-        if self.state.has_id(id) {
+        if let Some(result) = dedup.ids.get(id.stored) {
+            return Some(Verdict::Done(Body::StoredAt(result.first)));
+        }
+        if self.state.has_id(id.written) || self.state.has_id(id.stored) {
             return Some(Verdict::Wait);
         }
         let (now_s, window_s) = ((self.clock_us / 1_000_000) as u32, dedup.memory.id_s);
-        if dedup.ids.has_capacity(id, false, self.state.ids(), (now_s, window_s)) {
+        if dedup.ids.has_capacity(id.written, false, self.state.ids(), (now_s, window_s)) {
             return None;
         }
         let what = format!("the log's table of ids is full: each id is retained for {} minutes", window_s / 60);
@@ -231,9 +235,31 @@ impl<'s, I: Iterator<Item = &'s Effects> + Clone> Validator<'s, I> {
     }
 }
 
-/// Hashes an idempotency key. No id of an append contains a control character, so the two kinds never collide.
-fn hash(key: &IdempotencyKey) -> u128 {
-    hash_of(&key.client, &format!("\u{1}{}", key.id))
+/// The hashes of an idempotency key. The table of ids stores only the offset of a write's last record, so the hash says
+/// what that record is.
+#[derive(Clone, Copy)]
+struct IdHashes {
+    /// The last record is a change, and its offset is the whole outcome.
+    written: u128,
+    /// The last record stores the outcome.
+    stored: u128,
+}
+
+impl IdHashes {
+    /// No id of an append contains a control character, so these never collide with one.
+    fn of(key: &IdempotencyKey) -> Self {
+        let hash = |kind: char| hash_of(&key.client, &format!("{kind}{}", key.id));
+        Self { written: hash('\u{1}'), stored: hash('\u{2}') }
+    }
+
+    /// Returns the hash to store with `outcome`. A write that has failed does not use up its id.
+    fn for_outcome(self, outcome: &Outcome) -> Option<u128> {
+        match outcome {
+            Outcome::Written { .. } => Some(self.written),
+            Outcome::Results { .. } => Some(self.stored),
+            Outcome::Conflict { .. } | Outcome::Refused(_) => None,
+        }
+    }
 }
 
 /// Copies the values that a transaction returns, as far as the request has reserved memory for them.
