@@ -6,10 +6,10 @@
 //! | `listener` | connections, TLS and their limits |
 //! | `auth` | tokens, and requests without one |
 //! | `backend`, `caller` | what serves the requests of each caller, and its limits |
-//! | `call`, `query`, `body` | the parts of a request |
+//! | `call`, `query`, `body`, `preconditions` | the parts of a request |
 //! | `routes`, `openapi` | the operations and their description |
 //! | `reader`, `cursor`, `sse` | reading logs in pages and as events |
-//! | `problem`, `response` | responses |
+//! | `problem`, `response`, `reserved` | responses |
 
 mod auth;
 pub(crate) mod backend;
@@ -22,10 +22,12 @@ pub(crate) mod listener;
 mod logs;
 pub(crate) mod openapi;
 mod page;
+mod preconditions;
 mod problem;
 mod query;
 pub(crate) mod quota;
 mod reader;
+mod reserved;
 mod response;
 mod routes;
 mod selection;

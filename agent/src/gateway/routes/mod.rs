@@ -4,7 +4,9 @@ mod append;
 mod cluster;
 mod consumers;
 mod events;
+mod keys;
 mod lists;
+mod locks;
 mod read;
 
 use utoipa_axum::router::OpenApiRouter;
@@ -15,6 +17,8 @@ pub(super) fn all() -> OpenApiRouter {
         .merge(append::routes())
         .merge(consumers::routes())
         .merge(read::routes())
+        .merge(keys::routes())
+        .merge(locks::routes())
         .merge(lists::routes())
         .merge(cluster::routes())
         .merge(events::routes())
