@@ -16,3 +16,7 @@ mod said;
 
 #[allow(dead_code)]
 mod api;
+mod appends;
+mod consumers;
+mod reads;
+mod requests;
