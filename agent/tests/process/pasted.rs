@@ -27,6 +27,7 @@ const WITH_AGENT: BlockTest =
 const BUILDS: BlockTest = Skipped("it builds the program");
 const THREE_MACHINES: BlockTest = Skipped("it needs three machines: `.ci/three-machines` has them");
 const RESTORED_CLUSTER: BlockTest = Skipped("it needs a cluster with topics: `topics/recovery.rs` runs it");
+const HTTP_CLIENTS: BlockTest = Skipped("`.ci/http` runs it, also over TLS and behind nginx");
 const CONTAINERS: BlockTest =
     Skipped("it needs a container engine: `containers.rs` runs the image and the pods in namespaces");
 
@@ -34,6 +35,7 @@ const CONTAINERS: BlockTest =
 const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("README.md", "cargo install", BUILDS),
     ("README.md", "quorate agent --dev &", NO_SETUP),
+    ("README.md", "quorate agent --dev --api", HTTP_CLIENTS),
     ("README.md", "quorate agent --dev --name a", NO_SETUP),
     ("README.md", "# on 10.73.0.1\nquorate agent", THREE_MACHINES),
     ("README.md", "# on 10.73.0.1\nquorate token", THREE_MACHINES),
@@ -75,6 +77,15 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("docs/events.md", "quorate event", WITH_AGENT),
     ("docs/events.md", "quorate query", Pasted { before: QUERY_SETUP, after: "" }),
     ("docs/events.md", "quorate facts", WITH_AGENT),
+    ("docs/http.md", "quorate agent --dev", HTTP_CLIENTS),
+    ("docs/http.md", "quorate agent --init", HTTP_CLIENTS),
+    ("docs/http.md", "for attempt", HTTP_CLIENTS),
+    ("docs/http.md", "opened=", HTTP_CLIENTS),
+    ("docs/http.md", "start=", HTTP_CLIENTS),
+    ("docs/http.md", "post()", HTTP_CLIENTS),
+    ("docs/http.md", "url=", HTTP_CLIENTS),
+    ("docs/http.md", "post()", HTTP_CLIENTS),
+    ("docs/http.md", "quorate topic", HTTP_CLIENTS),
     ("docs/keys-and-locks.md", "revision=", WITH_AGENT),
     ("docs/keys-and-locks.md", "echo", WITH_AGENT),
     ("docs/keys-and-locks.md", "quorate lock", WITH_AGENT),
