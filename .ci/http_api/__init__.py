@@ -1,0 +1,1 @@
+"""The checks of `.ci/http`, and the parts of `.ci/http-bench`."""
