@@ -8,6 +8,9 @@ declare namespace Api {
 
   interface Problem { status: number; code: string; title: string; detail?: string; hint?: string }
 
+  /** A part of a report that could not be checked. */
+  interface Warning { message: string }
+
   interface Latency { count: number; p50_us: number; p99_us: number }
 
   interface Status {
@@ -26,6 +29,7 @@ declare namespace Api {
     space: { free: number | null };
     keys: { count: number; locks: number } | null;
     shards?: { total: number; moving: number; degraded: number; unavailable: number };
+    warnings?: Warning[];
   }
 
   interface Member {
@@ -126,8 +130,8 @@ declare namespace Api {
     consumers: Listing & { consumers: Consumer[] };
     topics: { topics?: TopicRow[]; shards?: Shard[] };
     "kv/list": Listing & { keys: Key[] };
-    locks: { locks: Lock[] };
+    locks: Listing & { locks: Lock[] };
     services: { services: Service[] };
-    doctor: { state: string[]; findings: Finding[] };
+    doctor: { state: string[]; findings: Finding[]; warnings?: Warning[] };
   }
 }

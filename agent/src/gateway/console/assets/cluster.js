@@ -51,15 +51,16 @@ function problems({ problems, problem_codes, state }) {
 }
 
 /** @param {Api.Status} status */
-function summary({ leader, term, tolerates, voters, log, space, shards, keys }) {
-  const impaired = shards && shards.degraded + shards.unavailable;
+function summary({ leader, term, tolerates, voters, log, space, shards, keys, warnings }) {
   const tolerance = h("span", { class: !tolerates && voters.length > 2 && "warn" }, plural(tolerates, "failure"));
   return h("div.stats", {},
     stat("Leader", leader ?? h("span.bad", {}, "None"), `term ${count(term)}`),
     stat("Tolerates", leader ? tolerance : NONE, plural(voters.length, "voter")),
     stat("Records", count(log.next - log.first), `next offset ${count(log.next)}`),
     stat("Log size", bytes(log.bytes), `${bytes(space.free)} free`),
-    stat("Shards", count(shards?.total ?? 0), shards ? `${count(impaired)} impaired, ${shards.moving} moving` : "no topics"),
+    shards
+      ? stat("Shards", count(shards.total), `${count(shards.degraded + shards.unavailable)} impaired, ${shards.moving} moving`)
+      : stat("Shards", NONE, warnings ? "not checked" : "no topics"),
     stat("Keys", count(keys?.count), keys ? `${plural(keys.locks, "lock")} held` : "none reported"));
 }
 

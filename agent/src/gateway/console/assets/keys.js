@@ -7,13 +7,10 @@ import { duration, plural, shorten } from "./format.js";
 import { poll } from "./poll.js";
 import { card, empty, field, filters, loaded, pager, table } from "./widgets.js";
 
-/** The agent returns all locks at once. The prefix finds the others. */
-const LOCKS_MAX = 200;
-
 /** @type {import("./screen.js").Page} */
 export function keysPage({ store, prefix, after }, signal) {
   const keys = poll(signal, 1500, () => get("kv/list", { store, prefix, after, limit: 50, values: "text" }, signal));
-  const locks = poll(signal, 1500, async () => (await get("locks", { store, prefix }, signal)).locks);
+  const locks = poll(signal, 1500, () => get("locks", { store, prefix, limit: 100, values: "text" }, signal));
   const noKeys = prefix
     ? empty("No matching keys", "No key begins with this prefix.")
     : empty("No keys in this store", "Write one with `quorate kv put colour blue`.");
@@ -22,8 +19,8 @@ export function keysPage({ store, prefix, after }, signal) {
     filters(field("prefix", "Prefix", "all keys and locks", true), field("store", "Store", "default")),
     card("Keys", keys.data && `${plural(keys.data.keys.length, "key")}${keys.data.more ? " on this page" : ""}`,
       loaded(keys, (page) => [page.keys.length ? keyTable(page.keys) : noKeys, pager(page, page.keys.at(-1)?.key)])),
-    card("Locks", locks.data && `${plural(locks.data.length, "lock")}${locks.data.length > LOCKS_MAX ? `, ${LOCKS_MAX} shown` : ""}`,
-      loaded(locks, (all) => (all.length ? lockTable(all.slice(0, LOCKS_MAX)) : noLocks))),
+    card("Locks", locks.data && (locks.data.more ? "the first 100; a prefix finds others" : plural(locks.data.locks.length, "lock")),
+      loaded(locks, (page) => (page.locks.length ? lockTable(page.locks) : noLocks))),
   ];
 }
 
@@ -40,11 +37,8 @@ const keyTable = (keys) =>
   ], keys, (it) => it.key);
 
 /** @param {Api.Lock} lock */
-function showLock(lock) {
-  // This route returns a value that is JSON as JSON.
-  const value = typeof lock.value === "string" ? lock.value : JSON.stringify(lock.value);
-  showDetail("Lock", [["Name", lock.name], ["Holder", lock.holder], ["Fencing token", lock.token]], { ...lock, value });
-}
+const showLock = (lock) =>
+  showDetail("Lock", [["Name", lock.name], ["Holder", lock.holder], ["Fencing token", lock.token]], lock);
 
 /** @param {Api.Lock[]} locks */
 const lockTable = (locks) =>

@@ -124,7 +124,8 @@ function askForToken(reason) {
       reason && h("div", { role: "alert" }, notice("error", prose(reason))),
       h("label", {}, "API token", h("input", { name: "token", type: "password", required: true, autocomplete: "off" })),
       h("button.primary", {}, "Sign in"),
-      h("p", {}, "The token stays in this tab until you close it. An admin creates one with:"),
+      h("p", {}, prose("The token stays in this tab. If `quorate console` serves this page, open the link that it printed.")),
+      h("p", {}, "Otherwise, an admin creates a token with:"),
       h("code", {}, "quorate token create api NAME --role read")));
   find("input")?.focus();
 }
