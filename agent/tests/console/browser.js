@@ -1,0 +1,58 @@
+// Starts the installed Chromium, and opens tabs that note everything the console must never do.
+
+import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
+import { delimiter, join } from "node:path";
+import { fileURLToPath } from "node:url";
+import { chromium } from "playwright-core";
+import { TIMEOUT_MS } from "./agents.js";
+
+/** @import { Browser, BrowserContextOptions } from "playwright-core" */
+
+const ASSETS = fileURLToPath(new URL("../../src/gateway/console/assets", import.meta.url));
+
+export function launch() {
+  const executablePath = (process.env.PATH ?? "").split(delimiter).map((dir) => join(dir, "chromium")).find(existsSync);
+  assert(executablePath, "chromium is not on the PATH");
+  const quiet = ["--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
+  return chromium.launch({ executablePath, args: ["--disable-gpu", "--disable-quic", ...quiet] });
+}
+
+/**
+ * Opens the console at `url` in a new profile. `faults` collects script errors, violations of the content security
+ * policy, dialogs, requests that could change something, and requests to other origins.
+ * @param {Browser} browser
+ * @param {string} url
+ * @param {BrowserContextOptions} options
+ */
+export async function openConsole(browser, url, options = {}) {
+  const page = await browser.newPage({ viewport: { width: 1366, height: 768 }, ...options });
+  page.setDefaultTimeout(TIMEOUT_MS);
+  /** @type {string[]} */
+  const faults = [];
+  page.on("pageerror", (error) => faults.push(error.stack ?? error.message));
+  page.on("dialog", (dialog) => faults.push(`dialog: ${dialog.message()}`) && dialog.dismiss());
+  page.on("console", (message) => {
+    // Chromium logs each failed request. The API may refuse or be down, and the console shows that.
+    const isApiFailure = message.text().startsWith("Failed to load resource") && message.location().url.includes("/v1/");
+    if (message.type() === "error" && !isApiFailure) faults.push(`${message.text()} (${message.location().url})`);
+  });
+  page.on("request", (request) => {
+    const isOwn = new URL(request.url()).origin === new URL(url).origin;
+    if (!isOwn || request.method() !== "GET") faults.push(`${request.method()} ${request.url()}`);
+  });
+  await page.addInitScript(() => {
+    addEventListener("securitypolicyviolation", (event) => console.error(`violates ${event.violatedDirective}`));
+  });
+  if (process.env.QUORATE_CONSOLE_FROM_SOURCE) {
+    // This tries edited files without a build. The headers are still the agent's.
+    await page.route(/\/console(\/.*)?$/, async (route) => {
+      const { origin, pathname } = new URL(route.request().url());
+      const policy = (await fetch(`${origin}/console`)).headers.get("content-security-policy") ?? "";
+      const path = join(ASSETS, pathname.split("/")[2] || "index.html");
+      await route.fulfill({ path, headers: { "content-security-policy": policy } });
+    });
+  }
+  await page.goto(url);
+  return { page, faults };
+}

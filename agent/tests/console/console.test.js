@@ -1,0 +1,336 @@
+// Tests the console's pages in Chromium against real agents.
+
+import assert from "node:assert/strict";
+import { after, before, test } from "node:test";
+import { Cluster, append, until } from "./agents.js";
+import { launch, openConsole } from "./browser.js";
+
+/** @import { TestContext } from "node:test" */
+/** @import { Browser, BrowserContextOptions, Page } from "playwright-core" */
+/** @import { Agent } from "./agents.js" */
+
+const PAGES = ["Cluster", "Records", "Streams", "Topics", "Consumers", "Keys and locks", "Services", "Doctor"];
+
+const cluster = new Cluster();
+/** One agent without `--dev`, so it needs a token. */
+const secured = new Cluster();
+/** @type {Browser} */
+let browser;
+/** @type {Agent} */
+let agent;
+
+before(async () => {
+  [browser] = await Promise.all([launch(), cluster.form(), secured.start("vault", "--init")]);
+  [agent] = await cluster.byRole();
+  await cluster.run(agent, "topic", "create", "clicks", "--shards", "2");
+});
+
+after(async () => {
+  cluster.stop();
+  secured.stop();
+  await browser?.close();
+});
+
+/**
+ * Runs `steps` in a new tab, which must have no fault afterwards.
+ * @param {string} url
+ * @param {(page: Page) => Promise<unknown>} steps
+ * @param {BrowserContextOptions} [options]
+ */
+async function visit(url, steps, options) {
+  const { page, faults } = await openConsole(browser, url, options);
+  try {
+    await steps(page);
+  } catch (error) {
+    console.log(faults, await page.locator("body").innerText());
+    throw error;
+  } finally {
+    await page.close();
+  }
+  assert.deepEqual(faults, []);
+}
+
+/** @type {(page: Page, text: string, within?: string) => Promise<void>} */
+const sees = (page, text, within = "main") => page.locator(within).getByText(text).first().waitFor();
+
+/** @type {(page: Page, fragment: string) => Promise<unknown>} */
+const go = (page, fragment) => page.evaluate((hash) => (location.hash = hash), fragment);
+
+/** @type {(page: Page) => Promise<string[]>} */
+const shownValues = (page) => page.locator(".records td:last-child").allTextContents();
+
+/** @type {(page: Page) => Promise<string | null | undefined>} */
+const focusedText = (page) => page.evaluate(() => document.activeElement?.textContent);
+
+/** @type {(from: number, count: number) => { value: string }[]} */
+const numbered = (from, count) => Array.from({ length: count }, (_, i) => ({ value: `r${from + i}` }));
+
+/**
+ * Prints how long `action` takes.
+ * @param {TestContext} t
+ * @param {string} what
+ * @param {() => Promise<unknown>} action
+ */
+async function timed(t, what, action) {
+  const start = performance.now();
+  await action();
+  t.diagnostic(`${what} after ${Math.round(performance.now() - start)} ms`);
+}
+
+/** @param {string} label */
+const markup = (label) => `"><img src onerror=alert(1)><u>${label}</u>`;
+
+test("markup in every text that users can write is shown as text", async () => {
+  /** @param {string[]} args */
+  const run = (...args) => cluster.run(agent, ...args);
+  // These names cannot hold markup. If one of them ever can, it belongs below.
+  const name = markup("name");
+  for (const args of [
+    ["append", "x", "--stream", name],
+    ["topic", "create", name, "--shards", "1"],
+    ["service", "add", name, ":1"],
+    ["service", "add", "web", `${name}:1`],
+    ["tags", "--set", "<u>=x"],
+    ["kv", "put", "k", "v", "--store", name],
+    ["token", "create", "api", name, "--role", "read"],
+  ]) {
+    await assert.rejects(run(...args), { code: 2 }, args.join(" "));
+  }
+
+  await run("append", "read by the consumer", "--stream", "old");
+  await run("consume", markup("consumer"), "-o", "start", "-n", "1");
+  await run("append", "never read", "--stream", "old");
+  const labels = ["--key", markup("key"), "--type", markup("type"), "--correlation", markup("correlation")];
+  await run("append", `${markup("value")}\u202e\u001b`, "--stream", "markup", ...labels, "-H", `<u>name</u>=${markup("header")}`);
+  // The doctor names a consumer whose next record is deleted.
+  await run("log", "trim", "--before", "-1", "--yes");
+  await run("append", markup("in a topic"), "--topic", "clicks", "--key", "k", "--stream", "markup");
+  await run("kv", "put", markup("kv key"), markup("kv value"));
+  await run("tags", "--set", `note=${markup("agent tag")}`);
+  await run("service", "add", "web", ":1", "--ttl", "1h", "--tag", `note=${markup("service tag")}`);
+  await run("service", "maintenance", "web", "--reason", markup("reason"));
+  cluster.spawn("--agent", agent.name, "lock", markup("lock"), "--value", markup("lock value"), "--", "cat");
+
+  await visit(`${agent.origin}/console`, async (page) => {
+    /** @type {(texts: string[], within?: string) => Promise<void>} */
+    const showsAsText = async (texts, within) => {
+      for (const text of texts) await sees(page, text, within);
+      assert.equal(await page.locator("u, img[onerror]").count(), 0);
+    };
+    /** @type {[string, string[]][]} */
+    const expected = [
+      ["cluster", [markup("agent tag")]],
+      ["streams", ["markup"]],
+      ["streams?topic=clicks", ["markup"]],
+      ["topics", ["Shards of clicks", "Shard 2"]],
+      [`topics?name=${encodeURIComponent(markup("fragment"))}`, [markup("fragment")]],
+      ["consumers", [markup("consumer")]],
+      ["keys", ["kv key", "kv value", "lock", "lock value"].map(markup)],
+      ["services", ["service tag", "reason"].map(markup)],
+      ["doctor", [markup("consumer")]],
+      ["records?topic=clicks", [markup("in a topic")]],
+      ["records?stream=markup", [markup("key"), markup("type"), `${markup("value")}\\u{202e}\\u{1b}`]],
+    ];
+    for (const [fragment, texts] of expected) {
+      await go(page, fragment);
+      await showsAsText(texts);
+    }
+    await page.getByText(markup("value")).click();
+    await showsAsText([...["key", "type", "correlation", "header"].map(markup), "<u>name</u>", "\\u{202e}"], "dialog");
+    await go(page, "keys");
+    await page.getByRole("button", { name: markup("kv key") }).click();
+    await showsAsText(["kv key", "kv value"].map(markup), "dialog");
+  });
+  await run("consumer", "drop", markup("consumer"), "--yes");
+});
+
+test("the content security policy refuses markup, and the tests notice", async () => {
+  const { page, faults } = await openConsole(browser, `${agent.origin}/console/`);
+  await assert.rejects(page.evaluate(() => Reflect.set(document.body, "innerHTML", "<u>markup</u>")), /TrustedHTML/);
+  await until("the violation is noted", () => faults.some((fault) => fault.includes("require-trusted-types-for")));
+  await page.close();
+});
+
+test("new records appear, filters are in the URL, and a value keeps its digits", async (t) => {
+  await visit(`${agent.origin}/console#records?stream=live`, async (page) => {
+    await sees(page, "No matching records yet");
+    await append(agent, "live", [{ value: '{"id":9007199254740993}', key: "a" }, { value: "other", key: "b" }]);
+    await timed(t, "a new record is shown", () => sees(page, "9007199254740993"));
+    await page.getByLabel("Key", { exact: true }).fill("a");
+    await page.keyboard.press("Enter");
+    await page.waitForURL(/#records\?stream=live&key=a$/);
+    await page.reload();
+    await page.getByText("9007199254740993").click();
+    assert.deepEqual(await shownValues(page), ['{"id":9007199254740993}']);
+    assert.equal(await page.locator("dialog pre").textContent(), '{\n  "id": 9007199254740993\n}');
+    await go(page, "records?stream=live&offset=start");
+    await sees(page, "other");
+    assert.deepEqual(await shownValues(page), ['{"id":9007199254740993}', "other"]);
+    await go(page, "records?stream=not valid");
+    await sees(page, "is not valid");
+  });
+});
+
+test("a paused list stands still, and keeps the newest 1,000 records", async () => {
+  await append(agent, "burst", numbered(0, 1));
+  await visit(`${agent.origin}/console#records?stream=burst`, async (page) => {
+    await sees(page, "r0");
+    await page.getByRole("button", { name: "Pause" }).click();
+    await append(agent, "burst", numbered(1, 3000));
+    await sees(page, "3,000 new");
+    assert.deepEqual(await shownValues(page), ["r0"]);
+    await page.getByRole("button", { name: "Resume" }).click();
+    await sees(page, "r3000");
+    // Scrolling pauses too.
+    await page.mouse.wheel(0, 1000);
+    await sees(page, "paused");
+    assert.deepEqual(await shownValues(page), numbered(2001, 1000).map((record) => record.value).reverse());
+  });
+});
+
+test("a hidden tab closes its stream, and resumes it without a gap", async () => {
+  await append(agent, "hidden", numbered(0, 1));
+  await visit(`${agent.origin}/console#records?stream=hidden`, async (page) => {
+    // A headless tab is always visible.
+    const setHidden = (/** @type {boolean} */ value) =>
+      page.evaluate((value) => {
+        Object.defineProperty(document, "hidden", { value, configurable: true });
+        document.dispatchEvent(new Event("visibilitychange"));
+      }, value);
+    await sees(page, "r0");
+    await Promise.all([page.waitForEvent("requestfailed", (it) => it.url().includes("/follow")), setHidden(true)]);
+    // A new stream would begin with the last 100.
+    await append(agent, "hidden", numbered(1, 150));
+    await setHidden(false);
+    await sees(page, "151 records");
+  });
+});
+
+test("the keyboard reaches everything, and updates leave focus and selection alone", async () => {
+  await append(agent, "typed", numbered(0, 3));
+  await visit(`${agent.origin}/console`, async (page) => {
+    const { keyboard } = page;
+    await sees(page, "Members");
+    /** @param {string} selector */
+    const tabTo = async (selector, key = "Tab") => {
+      for (let presses = 0; !(await page.locator(`${selector}:focus`).count()); presses++) {
+        assert(presses < 30, `${key} does not reach ${selector}`);
+        await keyboard.press(key);
+      }
+      assert.equal(await page.locator(":focus").evaluate((it) => getComputedStyle(it).outlineStyle), "solid");
+    };
+    await tabTo('nav [href="#streams"]');
+    await keyboard.press("Enter");
+    await sees(page, "typed");
+    assert.equal(await focusedText(page), "Streams");
+
+    await keyboard.press("/");
+    await keyboard.type("typ");
+    await page.waitForURL(/#streams\?prefix=typ$/);
+    await sees(page, "1 stream");
+    await tabTo("td a");
+    await page.evaluate(() => getSelection()?.selectAllChildren(document.activeElement ?? document.body));
+    // This adds a row above the focused one.
+    await append(agent, "typ-a", numbered(0, 1));
+    await sees(page, "typ-a");
+    assert.equal(await focusedText(page), "typed");
+    assert.equal(await page.evaluate(() => String(getSelection())), "typed");
+
+    await keyboard.press("Enter");
+    await sees(page, "r2");
+    await tabTo(".records");
+    for (const key of ["ArrowDown", "ArrowDown", "Enter"]) await keyboard.press(key);
+    await sees(page, "r1", "dialog");
+    await keyboard.press("Escape");
+    await page.locator("tr:focus-within", { hasText: "r1" }).waitFor();
+    await sees(page, "paused");
+    await keyboard.press("p");
+    await page.getByRole("button", { name: "Pause" }).waitFor();
+
+    for (const [i, title] of PAGES.entries()) {
+      await keyboard.press(String(i + 1));
+      await page.locator("h1:focus", { hasText: title }).waitFor();
+    }
+  });
+});
+
+test("no page is wider than a phone", async () => {
+  await visit(`${agent.origin}/console`, async (page) => {
+    for (const title of PAGES) {
+      await page.locator("nav").getByText(title).click();
+      await sees(page, title, "h1");
+      await page.waitForFunction(() => !document.querySelector(".loading"));
+      assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 360, title);
+    }
+  }, { viewport: { width: 360, height: 740 } });
+});
+
+test("a token signs in, limits the pages, and ends with its revocation", async () => {
+  const [vault] = secured.agents;
+  const token = await secured.run(vault, "token", "create", "api", "shop/viewer", "--role", "read");
+  for (const stream of ["shop/orders", "payroll"]) await secured.run(vault, "append", "x", "--stream", stream);
+  await visit(`${vault.origin}/console#streams`, async (page) => {
+    const signIn = async (/** @type {string} */ text) => {
+      await page.getByLabel("API token").fill(text);
+      await page.keyboard.press("Enter");
+    };
+    await signIn("wrong");
+    await sees(page, "The token was not accepted", "form");
+    await signIn(` ${token} `);
+    await sees(page, "shop/orders");
+    assert.equal(await page.getByText("payroll").count(), 0);
+    await page.reload();
+    await sees(page, "shop/orders");
+    assert.deepEqual(await page.evaluate(() => [localStorage.length, document.cookie]), [0, ""]);
+    for (const fragment of ["doctor", "records?stream=payroll"]) {
+      await go(page, fragment);
+      await sees(page, "Not permitted for this token");
+    }
+    await page.getByRole("button", { name: "Sign out" }).click();
+    await signIn(token);
+    await go(page, "records");
+    await sees(page, "shop/orders");
+    await secured.run(vault, "revoke", "shop/viewer", "--yes");
+    await sees(page, "The token was not accepted", "form");
+    assert.equal(await page.evaluate(() => sessionStorage.length), 0);
+  });
+});
+
+test("the link of `quorate console` signs in, and its token leaves the address bar", async () => {
+  const command = secured.spawn("--agent", "vault", "console");
+  const [link, base] = await secured.printed(command, /(http:\/\/127\.0\.0\.1:\d+\/console)#token=\S+(?=\s)/);
+  await visit(link, async (page) => {
+    await sees(page, "vault", "table");
+    assert.equal(page.url(), `${base}#cluster`);
+  });
+  await visit(base, (page) => page.getByLabel("API token").waitFor());
+});
+
+test("a killed agent is shown, and the page of a killed agent is marked as stale until it returns", async (t) => {
+  const [leader, follower] = await cluster.byRole();
+  await visit(`${leader.origin}/console`, async (page) => {
+    const drawn = page.locator(".node", { hasText: follower.name });
+    await drawn.getByText("alive").waitFor();
+    await cluster.kill(follower);
+    await timed(t, "a killed agent is shown", () => drawn.getByText(/suspect|failed/).waitFor());
+    await sees(page, "cluster degraded");
+    await cluster.restart(follower);
+    await drawn.getByText("alive").waitFor();
+
+    await go(page, "records?stream=restart");
+    await append(leader, "restart", numbered(0, 1));
+    await sees(page, "r0");
+    await cluster.kill(leader);
+    await sees(page, "Reconnecting");
+    await append(follower, "restart", numbered(1, 1));
+    await cluster.restart(leader);
+    await sees(page, "r1");
+    assert.deepEqual(await shownValues(page), ["r1", "r0"]);
+
+    await go(page, "cluster");
+    await drawn.waitFor();
+    await cluster.kill(leader);
+    await sees(page, "Out of date");
+    await until("the last picture is dimmed", () => page.locator(".stale .picture").count());
+  });
+});
