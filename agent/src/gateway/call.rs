@@ -13,6 +13,7 @@ use axum::body::Body;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName};
+use futures_util::future::BoxFuture;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::ops::RangeInclusive;
@@ -24,6 +25,8 @@ use utoipa::IntoParams;
 pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// The range of the parameter `timeout`. Proxies usually wait for a minute.
 const TIMEOUTS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(60);
+/// The interval at which an open stream checks whether the agent was drained.
+const READINESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What authentication adds to a request.
 #[derive(Clone)]
@@ -113,10 +116,27 @@ impl<P> Call<P> {
 
     /// Fails at once if this agent refuses to read logs.
     pub(super) fn check_serves_reads(&self) -> Result<(), Problem> {
-        match self.backend.readiness() {
-            Readiness::Leaving(why) => Err(Problem::unreachable(why)),
-            Readiness::Ready | Readiness::Starting(_) => Ok(()),
-        }
+        check_serves_reads(&*self.backend)
+    }
+
+    /// Returns a future that resolves once this agent refuses to read logs.
+    pub(super) fn reads_refused(&self) -> BoxFuture<'static, Problem> {
+        let backend = Arc::clone(&self.backend);
+        Box::pin(async move {
+            loop {
+                tokio::time::sleep(READINESS_INTERVAL).await;
+                if let Err(problem) = check_serves_reads(&*backend) {
+                    return problem;
+                }
+            }
+        })
+    }
+}
+
+fn check_serves_reads(backend: &dyn Backend) -> Result<(), Problem> {
+    match backend.readiness() {
+        Readiness::Leaving(why) => Err(Problem::unreachable(why)),
+        Readiness::Ready | Readiness::Starting(_) => Ok(()),
     }
 }
 

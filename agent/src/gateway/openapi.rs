@@ -20,7 +20,7 @@ const PROBLEMS: [(&str, &str, &str); 12] = [
     ("413", "TooLarge", "The body is too large."),
     ("429", "Busy", "A limit is reached. Retry later."),
     ("500", "Internal", "Data is corrupt, or the agent has failed."),
-    ("503", "Unavailable", "There is no quorum, or this agent cannot serve now. Nothing was changed."),
+    ("503", "Unavailable", "There is no quorum, or this agent cannot serve now."),
     ("504", "Unknown", "The write may or may not have been applied. Repeat it with the same Idempotency-Key."),
     ("507", "NoSpace", "The disks are nearly full. Nothing was changed."),
 ];

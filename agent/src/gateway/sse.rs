@@ -89,7 +89,7 @@ impl Sink {
     }
 }
 
-/// Awaits `open`, and then streams what `run` sends, until it ends, the token ends, or the gateway stops.
+/// Awaits `open`, and then streams what `run` sends, until it ends, the token ends, or the agent is drained or stops.
 ///
 /// If `open` fails because of an outage, the response is a stream with only the event `problem`, because `EventSource`
 /// never reconnects after an error status.
@@ -101,7 +101,10 @@ pub(super) async fn respond<P: Sync, S, F>(
 where
     F: Future<Output = Result<(), Problem>> + Send + 'static,
 {
-    let opened = async { Ok((call.caller.quota.reader()?, open.await?)) };
+    let opened = async {
+        call.check_serves_reads()?;
+        Ok((call.caller.quota.reader()?, open.await?))
+    };
     let (permit, state) = match opened.await {
         Ok(opened) => opened,
         Err(problem) => return refuse(problem),
@@ -109,12 +112,14 @@ where
     let (sink, response) = stream();
     let last = Sink { buffer: Vec::new(), chunks: sink.chunks.clone() };
     let (events, caller, mut stop) = (run(state, sink), Arc::clone(&call.caller), call.stop.clone());
+    let drained = call.reads_refused();
     tokio::spawn(async move {
         let result = tokio::select! {
             biased;
             () = last.chunks.closed() => Ok(()),
             why = caller.ended() => Err(Problem::token_ended(why)),
             _ = stop.wait_for(|stop| *stop) => Err(Problem::stopping()),
+            problem = drained => Err(problem),
             result = events => result,
         };
         drop(permit);
