@@ -18,6 +18,25 @@ CHECKS = [
     "ignored_auth",
 ]
 OPEN_PATHS = {"/v1/openapi.json", "/readyz"}
+# A long `wait` would not end, and a short `timeout` rightly gives 503 on a busy machine.
+BOUNDED = {"wait": ["0", "1ms", "10ms"], "timeout": ["20s"]}
+# Random names would nearly always be refused or not found, so these are generated too.
+LIKELY: dict[str, list[str | int]] = {
+    "name": ["a", "b"],
+    "key": ["a", "b"],
+    "stream": ["a", "b"],
+    "store": ["default"],
+    "topic": ["a"],
+    "shard": [0, 1],
+    "offset": ["start", "end", "-1", "0"],
+}
+# One JSON object is a valid batch.
+RECORD = {
+    "type": "object",
+    "required": ["value"],
+    "properties": {"value": {}, "key": {"type": "string"}, "type": {"type": "string"}, "headers": {"type": "object"}},
+    "additionalProperties": False,
+}
 
 
 def check_tokens(port: int, document: Any) -> int:
@@ -31,20 +50,30 @@ def check_tokens(port: int, document: Any) -> int:
 
 
 def narrow(document: Any) -> None:
-    """Removes the event streams, which never end, and bounds the waits."""
+    """Removes the event streams, which never end, and adapts the inputs. The responses stay as documented."""
     for item in document["paths"].values():
         for method, operation in list(item.items()):
             if "text/event-stream" in operation["responses"].get("200", {}).get("content", {}):
                 del item[method]
             for parameter in operation.get("parameters", []):
-                if parameter["name"] == "wait":
-                    parameter["schema"] = {"enum": ["0", "1ms", "10ms"]}
+                if values := BOUNDED.get(parameter["name"]):
+                    parameter["schema"] = {"enum": values}
+                elif likely := LIKELY.get(parameter["name"]):
+                    parameter["schema"] = {"anyOf": [{"enum": likely}, parameter["schema"]]}
+            content = operation.get("requestBody", {}).get("content", {})
+            if "application/x-ndjson" in content:
+                content["text/plain"] = content.pop("application/x-ndjson")
+                content["application/json"] = {"schema": RECORD}
 
 
 def check(full: bool) -> None:
     with Fleet() as fleet:
         cluster = Cluster(fleet, 1)
         port, token = cluster.ports["n1"], cluster.token("fuzzer", "admin")
+        fleet.ask("n1", "topic", "create", "a", "--shards", "2")
+        fleet.ask("n1", "append", "--topic", "a", "--stream", "a", "--key", "a", "text", "--timeout", "60s")
+        fleet.ask("n1", "append", "--stream", "a", "--key", "a", '{"total":42}')
+        fleet.ask("n1", "kv", "put", "a", "text")
         document = request(port, "GET", "/v1/openapi.json", "")[1]
         print(f"{check_tokens(port, document)} operations check the token", flush=True)
         narrow(document)
