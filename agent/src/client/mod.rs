@@ -118,6 +118,7 @@ mod selection;
 mod services;
 mod session;
 mod shard_stream;
+mod shared_status;
 mod source;
 mod streams;
 mod tail;
@@ -266,6 +267,8 @@ struct Shared {
     session: tokio::sync::Mutex<Option<Arc<Session>>>,
     closing: Arc<closing::Closing>,
     writes: WriteSession,
+    /// Set within this process, where one client serves many callers.
+    status: Option<Box<shared_status::SharedStatus>>,
 }
 
 /// The state that the clients of the main log and of all shards share.
@@ -359,6 +362,7 @@ impl Client {
             session: tokio::sync::Mutex::new(None),
             closing: Arc::clone(&main.closing),
             writes: WriteSession::new(nonce::new_nonce()?),
+            status: main.status.as_ref().map(|_| Box::default()),
             shard: Some(Shard { main, route }),
         };
         Ok(Self { shared: Arc::new(shared), log_id: None, ..*self })
@@ -434,9 +438,15 @@ impl Client {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn status(&self) -> Result<Status, ClientError> {
-        match self.send_request(RequestKind::Status, true).await? {
-            ResponseKind::Status(status) => Ok(*status),
-            _ => Err(unexpected("status")),
+        let request = |client: Self| async move {
+            match client.send_request(RequestKind::Status, true).await? {
+                ResponseKind::Status(status) => Ok(*status),
+                _ => Err(unexpected("status")),
+            }
+        };
+        match &self.shared.status {
+            Some(shared) => shared.get(self, request).await,
+            None => request(self.clone()).await,
         }
     }
 
@@ -642,6 +652,7 @@ fn unexpected(what: &str) -> ClientError {
 impl Shared {
     /// Creates the state of a client of the main log that is pinned to `addrs`, with the default limits.
     fn new(diallers: Diallers, addrs: Vec<String>) -> Result<Self, ClientError> {
+        let status = matches!(diallers.current, Connector::Local(_)).then(Box::default);
         let common = Common {
             rpc: Mutex::new(diallers),
             identity_changes: AtomicUsize::new(0),
@@ -660,6 +671,7 @@ impl Shared {
             session: tokio::sync::Mutex::new(None),
             closing: Arc::default(),
             writes: WriteSession::new(nonce::new_nonce()?),
+            status,
         })
     }
 

@@ -1,6 +1,6 @@
 //! The stream on which one agent serves a tail, and the lookup of that agent's log id.
 
-use super::connection::{Connector, RecvHalf, SendHalf};
+use super::connection::{Connection, Connector, RecvHalf, SendHalf};
 use super::error::ClientError;
 use super::failover::replaced;
 use super::health::Health;
@@ -114,6 +114,10 @@ pub(super) async fn agent_log_id(session: &Session, deadline: Instant) -> Result
     }
     match &session.connection().welcome().log_id {
         Some(id) => Ok(Some(hex::encode(id.as_slice()))),
+        // Such a session is replaced every few seconds.
+        None if matches!(session.connection(), Connection::Local(_)) && session.log_id.initialized() => {
+            Ok(session.log_id.get().map(ToString::to_string))
+        }
         None => Ok(session.status(deadline).await?.log_id),
     }
 }
