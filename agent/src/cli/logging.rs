@@ -14,6 +14,7 @@ use filter::parse;
 use monitored::{MonitorFilter, MonitorLayer};
 use serde_json::{Map, Value};
 use std::io::{self, Write};
+use tracing::level_filters::LevelFilter;
 use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
@@ -28,14 +29,14 @@ pub(crate) struct LogLevel(reload::Handle<EnvFilter, Registry>);
 impl LogLevel {
     /// Replaces the log filter.
     pub(crate) fn set(&self, filter: &str) -> Result<(), String> {
-        let filter = parse(filter).map_err(|e| e.message)?;
+        let filter = parse_for_agent(filter).map_err(|e| e.message)?;
         self.0.reload(filter).map_err(|e| e.to_string())
     }
 }
 
 /// Initializes logging for an agent. Logging never blocks on a slow reader of stderr.
 pub(crate) fn start_agent(filter: &str, format: LogFormat) -> Result<LogLevel, CliError> {
-    let filter = parse(filter)?;
+    let filter = parse_for_agent(filter)?;
     lines::start(format);
     crate::server::set_flush_hook(lines::flush);
     std::panic::set_hook(Box::new(move |panic| {
@@ -48,6 +49,17 @@ pub(crate) fn start_agent(filter: &str, format: LogFormat) -> Result<LogLevel, C
     }));
     crate::server::rpc::monitor::LINES.enable();
     start(filter, format, move || EscapingWriter(lines::Lines, format))
+}
+
+/// Parses an agent's filter. It hides the warnings of the TLS and HTTP/2 libraries unless it names them or asks for
+/// details, because any peer can cause one for each connection or frame.
+fn parse_for_agent(text: &str) -> Result<EnvFilter, CliError> {
+    let filter = parse(text)?;
+    if !matches!(filter.max_level_hint(), Some(LevelFilter::WARN | LevelFilter::INFO)) {
+        return Ok(filter);
+    }
+    let unnamed = ["h2", "rustls"].into_iter().filter(|library| !text.contains(library));
+    Ok(unnamed.filter_map(|library| format!("{library}=error").parse().ok()).fold(filter, EnvFilter::add_directive))
 }
 
 /// Initializes logging for a client command.
