@@ -18,5 +18,8 @@ mod said;
 mod api;
 mod appends;
 mod consumers;
+mod listener;
+mod port;
 mod reads;
 mod requests;
+mod tls;
