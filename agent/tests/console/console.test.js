@@ -184,6 +184,7 @@ test("a paused list stands still, and keeps the newest 1,000 records", async () 
     // Scrolling pauses too.
     await page.mouse.wheel(0, 1000);
     await sees(page, "paused");
+    await sees(page, "r2001");
     assert.deepEqual(await shownValues(page), numbered(2001, 1000).map((record) => record.value).reverse());
   });
 });

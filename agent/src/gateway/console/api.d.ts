@@ -3,8 +3,8 @@
 declare namespace Api {
   type Tags = Record<string, string>;
 
-  /** A value is text if it is valid UTF-8, and Base64 otherwise. */
-  interface Value { value?: string; value_b64?: string }
+  /** With `values=text`, bytes that are not valid UTF-8 are replaced by U+FFFD. */
+  interface Value { value: string }
 
   interface Problem { status: number; code: string; title: string; detail?: string; hint?: string }
 

@@ -13,6 +13,15 @@ export class Series {
   /** @type {{ time: number, total: number }[]} */
   #totals = [];
 
+  /** @param {number} scaleMin The least height of the chart's scale, so that noise does not look like a peak. */
+  constructor(scaleMin = 0) {
+    this.scaleMin = scaleMin;
+  }
+
+  get spanMs() {
+    return (this.points.at(-1)?.time ?? 0) - (this.points[0]?.time ?? 0);
+  }
+
   get latest() {
     return this.points.at(-1)?.value ?? null;
   }
@@ -47,7 +56,7 @@ export class SeriesByKey {
 
   /** @param {string} key */
   get(key) {
-    const series = this.#all.get(key) ?? new Series();
+    const series = this.#all.get(key) ?? new Series(10);
     this.#all.set(key, series);
     return series;
   }
@@ -64,8 +73,8 @@ export class SeriesByKey {
  */
 export function chart(...all) {
   const end = all[0].points.at(-1)?.time ?? 0;
-  const span = Math.max(3000, end - (all[0].points[0]?.time ?? 0));
-  const top = Math.max(...all.map((series) => series.peak)) * 1.15 || 1;
+  const span = Math.max(3000, all[0].spanMs);
+  const top = Math.max(...all.map((series) => series.peak), all[0].scaleMin) * 1.15 || 1;
   const paths = all.map(({ points }, index) => {
     /** @type {string[][]} */
     const runs = [[]];

@@ -1,6 +1,6 @@
 // The panel that shows one record, key or lock in full.
 
-import { NEWLINE, h, render } from "./dom.js";
+import { h, render } from "./dom.js";
 import { bytes, count, indentJson, shorten } from "./format.js";
 import { icon } from "./widgets.js";
 
@@ -24,8 +24,7 @@ export function closeDetail() {
  * Returns the start of a value, for a cell of a table.
  * @param {Api.Value} item
  */
-export const preview = ({ value, value_b64 = "" }) =>
-  value === undefined ? h("i", {}, `binary, ${bytes(atob(value_b64).length)}`) : shorten(value, 200);
+export const preview = ({ value }) => shorten(value, 200);
 
 /** @param {[string, Child][]} fields */
 const list = (fields) => h("dl", {}, fields.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
@@ -37,9 +36,8 @@ const list = (fields) => h("dl", {}, fields.map(([name, value]) => [h("dt", {}, 
  * @param {Api.Value} item
  * @param {[string, string][]} headers
  */
-export function showDetail(title, fields, { value, value_b64 = "" }, headers = []) {
-  const text = value ?? value_b64;
-  const size = bytes(value === undefined ? atob(text).length : new Blob([text]).size);
+export function showDetail(title, fields, { value: text }, headers = []) {
+  const note = text.includes("\ufffd") ? "\ufffd stands for bytes that are not UTF-8" : bytes(new Blob([text]).size);
   const lines = indentJson(text.slice(0, SHOWN_MAX)).split("\n");
   /** @param {{ target: Element }} event */
   const copy = async ({ target }) =>
@@ -51,9 +49,9 @@ export function showDetail(title, fields, { value, value_b64 = "" }, headers = [
     list(fields.filter(([, it]) => it || it === 0)),
     headers.length > 0 && [h("h3", {}, "Headers"), list(headers)],
     h("header", {},
-      h("h3", {}, value === undefined ? "Value in Base64 " : "Value ", h("small", {}, size)),
+      h("h3", {}, "Value ", h("small", {}, note)),
       navigator.clipboard && h("button", { onclick: copy }, "Copy")),
-    h("pre", {}, lines.map((line, i) => [i > 0 && NEWLINE, line])),
+    h("pre", {}, { lines }),
     text.length > SHOWN_MAX && h("p", {}, `These are the first ${count(SHOWN_MAX)} characters. Copy takes all.`),
   ));
   dialog.showModal();

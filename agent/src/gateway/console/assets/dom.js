@@ -5,12 +5,10 @@ import { printable } from "./format.js";
 
 /** @typedef {Record<string, string | number | boolean | undefined | ((event: never) => unknown)>} Props */
 /** @typedef {{ tag: string, props: Props, children: Child[] }} View */
-/** @typedef {View | string | number | boolean | null | undefined | Children} Child */
+/** @typedef {View | { lines: string[] } | string | number | boolean | null | undefined | Children} Child */
 /** @typedef {{ [index: number]: Child, length: number }} Children */
 
 const SVG = "http://www.w3.org/2000/svg";
-/** The one text that is not escaped. */
-export const NEWLINE = h("#newline");
 
 /** @type {WeakMap<Node, { key: string, view: View | string }>} */
 const rendered = new WeakMap();
@@ -59,9 +57,9 @@ export function render(parent, children) {
  * @param {Map<string, View | string>} out
  */
 function flatten(child, path, out) {
-  if (child === NEWLINE) out.set(path, "\n");
-  else if (typeof child === "string" || typeof child === "number") out.set(path, printable(String(child)));
+  if (typeof child === "string" || typeof child === "number") out.set(path, printable(String(child)));
   else if (!child || child === true) return out;
+  else if ("lines" in child) out.set(path, child.lines.map(printable).join("\n"));
   else if ("tag" in child) out.set(`${child.tag} ${child.props.key === undefined ? path : `=${child.props.key}`}`, child);
   else for (let i = 0; i < child.length; i++) flatten(child[i], `${path}/${i}`, out);
   return out;

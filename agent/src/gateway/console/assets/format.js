@@ -31,7 +31,10 @@ const rounded = (n) => (n < 10 ? String(Number(n.toFixed(1))) : count(n));
 export const rate = (n) => (n === null ? NONE : `${rounded(n)}/s`);
 
 /** @param {number | null} ms */
-export const millis = (ms) => (ms === null ? NONE : `${ms < 1 ? ms.toFixed(2) : rounded(ms)} ms`);
+export function millis(ms) {
+  if (ms === null) return NONE;
+  return ms >= 1000 ? `${rounded(ms / 1000)} s` : `${ms < 1 ? ms.toFixed(2) : rounded(ms)} ms`;
+}
 
 /** @param {number | null} n */
 export function bytes(n) {

@@ -153,7 +153,7 @@ addEventListener("hashchange", () => (signedIn.signal.aborted || location.hash.s
 
 session.addEventListener("refused", (event) => {
   const { detail } = /** @type {CustomEvent<Error>} */ (event);
-  askForToken(hasToken() ? `The token was not accepted: ${detail.message}` : "");
+  askForToken(hasToken() ? `The token was not accepted (${detail.message}).` : "");
 });
 
 const theme = localStorage.getItem(THEME);

@@ -1,7 +1,7 @@
 // Draws the cluster: the leader, and a line to each member that it replicates the main log to.
 
 import { h } from "./dom.js";
-import { count, shorten } from "./format.js";
+import { count } from "./format.js";
 import { redraw } from "./screen.js";
 import { tone } from "./widgets.js";
 
@@ -15,6 +15,7 @@ const SIDE_MAX = 7;
 const CROWN = "M-7 5h14l1.5-9-5 3.5L0-6l-3.5 5.5-5-3.5z";
 const MACHINE = "M-7-7h14v5.5H-7zM-7 1.5h14V7H-7zM-4-4.2h.5M-4 4.2h.5";
 
+const COMPACT = new Intl.NumberFormat("en", { notation: "compact" });
 const narrow = matchMedia("(max-width: 640px)");
 narrow.onchange = redraw;
 
@@ -23,6 +24,12 @@ export const stateOf = ({ state, draining }) => (draining && state === "alive" ?
 
 /** @type {(member: Api.Member) => string} */
 export const roleOf = ({ raft }) => (raft === "none" ? "no log" : raft);
+
+/**
+ * Shortens a name in the middle, because the names of a cluster often differ only at the end.
+ * @param {string} name
+ */
+const abbreviate = (name) => (name.length > 14 ? `${name.slice(0, 6)}…${name.slice(-6)}` : name);
 
 /** @type {(member: Api.Member | undefined, x: number, y: number) => import("./dom.js").View} */
 function node(member, x, y) {
@@ -34,9 +41,9 @@ function node(member, x, y) {
     h("rect", { width: WIDTH, height: HEIGHT, rx: 12 }),
     h("g", { transform: "translate(29 29)" },
       h("circle.disc", { r: 17 }),
-      role === "leader" ? h("path.crown", { d: CROWN }) : h("path.machine", { d: MACHINE }),
+      !member || role === "leader" ? h("path.crown", { d: CROWN }) : h("path.machine", { d: MACHINE }),
       member && h("circle.dot", { cx: 12, cy: 12, r: 5.5 })),
-    h("text.name", { x: 56, y: 26 }, shorten(member?.name ?? "No leader", 14)),
+    h("text.name", { x: 56, y: 26 }, abbreviate(member?.name ?? "No leader")),
     h("text.role", { x: 56, y: 43 }, member ? [`${role} · `, h("tspan", {}, state)] : "appends fail"));
 }
 
@@ -47,8 +54,7 @@ function node(member, x, y) {
 function edge(member, path, x, y) {
   const { id, raft, state, lag } = member;
   if (raft === "none") return null;
-  const compact = lag && lag >= 10_000 ? `${count(lag / 1000)}k` : count(lag);
-  const label = lag ? `lag ${compact}` : lag === 0 && state === "alive" ? "in sync" : "";
+  const label = lag ? `lag ${COMPACT.format(lag)}` : lag === 0 && state === "alive" ? "in sync" : "";
   const width = label.length * 6 + 14;
   return h("g.edge", { key: `to ${id}`, class: `${raft} ${tone(state)}` },
     h("path", { d: path }),

@@ -6,7 +6,7 @@ import { redraw } from "./screen.js";
 /**
  * After a failure, `data` is the last good result, which was loaded at `time`.
  * @template T
- * @typedef {{ data?: T, problem?: Problem, time: number, isLoading: boolean }} Resource
+ * @typedef {{ data?: T, problem?: Problem, time: number }} Resource
  */
 
 /** @param {number} ms */
@@ -28,17 +28,15 @@ export async function visible() {
  */
 export function poll(signal, ms, load) {
   /** @type {Resource<T>} */
-  const resource = { time: 0, isLoading: true };
+  const resource = { time: 0 };
   (async () => {
     while (!signal.aborted) {
-      resource.isLoading = true;
       try {
         Object.assign(resource, { data: await load(), problem: undefined, time: Date.now() });
       } catch (error) {
         resource.problem = Problem.from(error);
         if (resource.problem.status === 403) resource.data = undefined;
       }
-      resource.isLoading = false;
       redraw();
       // A request that was refused is likely to be refused again.
       await sleep([400, 403].includes(resource.problem?.status ?? 0) ? 10_000 : ms);

@@ -14,7 +14,10 @@ import { badge, card, empty, failure, field, filters, loaded, loading, notice, p
 /** @import { Child, View } from "./dom.js" */
 /** @import { Page, Params } from "./screen.js" */
 
-/** While the list moves, only its top is visible, because scrolling pauses it. */
+/**
+ * While the list moves, only its top is drawn, because scrolling pauses it. A paused list gets this many more rows with
+ * each refresh, so that the tab stays responsive.
+ */
 const LIVE_ROWS = 100;
 const REFRESH_MS = 200;
 
@@ -62,10 +65,13 @@ function isReading() {
 /** @type {(filter: Params, signal: AbortSignal) => () => Child} */
 function live(filter, signal) {
   const feed = new Feed();
+  /** Keeps the rows apart from those of the previous filter. */
+  const started = performance.now();
   const arrivals = new Series();
   /** @type {WeakMap<object, View>} */
   const rows = new WeakMap();
   let shown = { entries: feed.entries, received: 0 };
+  let rowsMax = LIVE_ROWS;
   let isPaused = false;
   let isHeld = false;
 
@@ -78,6 +84,7 @@ function live(filter, signal) {
 
   function refresh() {
     isHeld = isPaused || isReading();
+    rowsMax = isHeld ? rowsMax + LIVE_ROWS : LIVE_ROWS;
     if (!isHeld) shown = { entries: feed.entries.toReversed(), received: feed.received };
     redraw();
   }
@@ -102,7 +109,7 @@ function live(filter, signal) {
         ? empty("No matching records yet", "Filters match whole names. New records appear here as they are appended.")
         : empty("No records yet", "Append one with `quorate append hello`, and it appears here.");
     }
-    const views = shown.entries.slice(0, isHeld ? undefined : LIVE_ROWS).map((entry) => {
+    const views = shown.entries.slice(0, rowsMax).map((entry) => {
       const view = rows.get(entry) ?? row(JSON.parse(entry.json), `${started} ${entry.number}`);
       rows.set(entry, view);
       return view;
@@ -110,7 +117,6 @@ function live(filter, signal) {
     return [problem && notice("warning", h("b", {}, "Reconnecting: "), prose(problem.message)), recordTable(views)];
   }
 
-  const started = performance.now();
   return () => {
     const state = feed.isConnected ? (isHeld ? "paused" : "live") : feed.problem ? "disconnected" : "connecting";
     const waiting = feed.received - shown.received;

@@ -28,7 +28,7 @@ export function servicesPage({ search = "", state }, signal) {
 
   return () => [
     filters(
-      field("search", "Search", "name, agent or tag", true),
+      field("search", "Search", "name, agent, tag", true),
       menu("state", "State", "All states", ["healthy", "failing", "lost", "starting"])),
     loaded(services, cards),
   ];

@@ -7,7 +7,7 @@ import { poll } from "./poll.js";
 /** @import { Resource } from "./poll.js" */
 
 /** @type {Resource<Api.Status>} */
-export let status = { time: 0, isLoading: true };
+export let status = { time: 0 };
 
 export const appendRate = new Series();
 export const latency = {

@@ -64,12 +64,11 @@ export function topicsPage(params, signal) {
       ["Shard", ({ shard }) => h("a", { href: href("records", { topic: chosen(), shard }) }, `Shard ${shard}`), "name"],
       ["State", (it) => badge(it.state)],
       ["Leader", (it) => it.leader ?? NONE],
-      ["Replicas", (it) => replicas(it, alive), "wide"],
-      ["Tolerates", (it) => it.tolerates, "number"],
+      ["Replicas", (it) => [replicas(it, alive), it.moving && move(it.moving)], "wide"],
+      ["Tolerates", (it) => (it.leader ? it.tolerates : NONE), "number"],
       ["Rate", (it) => sparkline(rates.get(it.log_id), rate(rates.get(it.log_id).latest)), "number"],
       ["Records", (it) => count(it.next === null ? null : it.next - (it.first ?? 0)), "number"],
       ["Size", (it) => bytes(it.bytes), "number"],
-      shards.some((it) => it.moving) && ["Move", (it) => (it.moving ? move(it.moving) : NONE), "wide"],
     ], shards, (it) => it.shard);
 
   const none = empty("No topics", "A topic spreads records over several logs: `quorate topic create NAME --shards 4`");
@@ -98,8 +97,8 @@ function replicas({ leader, voters, learners, target, removed = [] }, alive) {
 /** @param {Api.Move} moving */
 function move({ from, to, percent, stalled_secs }) {
   const ends = [from.length > 0 && `from ${from.join(", ")}`, to.length > 0 && `to ${to.join(", ")}`];
-  return h("span.chips", {},
-    ends.filter(Boolean).join(" ") || "finishing",
+  return h("span.chips.move", {},
+    `Moving ${ends.filter(Boolean).join(" ") || "is almost finished"}`,
     to.length > 0 && [h("progress", { max: 100, value: percent, "aria-label": "Copied" }), `${percent}%`],
     stalled_secs >= STALLED_SECONDS && badge("stalled", `stalled for ${duration(stalled_secs)}`));
 }

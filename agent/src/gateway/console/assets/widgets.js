@@ -2,7 +2,7 @@
 
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
-import { NONE, ago, shorten } from "./format.js";
+import { NONE, ago, duration, shorten } from "./format.js";
 import { href, route, setFilters } from "./screen.js";
 
 /** @import { Problem } from "./api.js" */
@@ -37,7 +37,11 @@ export const stat = (label, value, note) =>
 
 /** @type {(label: string, value: Child, note: Child, ...series: Series[]) => Child} */
 export const trend = (label, value, note, ...series) =>
-  h("div.card.stat.trend", {}, h("h2", {}, label), h("strong", {}, value), h("p", {}, note), chart(...series));
+  h("div.card.stat.trend", {},
+    h("h2", {}, label, series[0].spanMs >= 3000 && h("small", {}, `last ${duration(Math.round(series[0].spanMs / 1000))}`)),
+    h("strong", {}, value),
+    h("p", {}, note),
+    chart(...series));
 
 /** @type {(series: Series, value: string) => Child} */
 export const sparkline = (series, value) => h("span.spark", {}, chart(series), h("span", {}, value));
@@ -49,7 +53,7 @@ export function tagList(tags) {
 }
 
 /**
- * Shows one of the agent's messages as a sentence, with the commands between backticks as code.
+ * Shows a message with the commands between backticks as code.
  * @param {string} text
  */
 export const prose = (text) => text.split("`").map((part, i) => (i % 2 ? h("code", {}, part) : part));
@@ -128,15 +132,19 @@ let typing = 0;
  * @type {(name: string, label: string, placeholder: string, isInstant?: boolean) => Child}
  */
 export function field(name, label, placeholder, isInstant = false) {
-  /** @param {{ target: HTMLInputElement }} event */
-  const onchange = ({ target }) => target.isConnected && setFilters({ [name]: target.value });
+  const { page, params } = route();
+  /**
+   * An input also reports a change when it is removed, and by then the fragment names another page.
+   * @param {{ target: HTMLInputElement }} event
+   */
+  const onchange = ({ target }) => route().page === page && setFilters({ [name]: target.value });
   /** @param {{ target: HTMLInputElement }} event */
   const oninput = (event) => {
     clearTimeout(typing);
     if (isInstant || !event.target.value) typing = setTimeout(onchange, 250, event);
   };
   const props = { type: "search", name, placeholder, spellcheck: "false", autocapitalize: "off", autocomplete: "off" };
-  return h("label", {}, label, h("input", { ...props, value: route().params[name] ?? "", onchange, oninput }));
+  return h("label", {}, label, h("input", { ...props, value: params[name] ?? "", onchange, oninput }));
 }
 
 /**
