@@ -45,7 +45,7 @@ struct ListParams {
 
 /// A page of keys, in the order of their bytes.
 #[derive(Serialize, ToSchema)]
-struct KeysObject<'a> {
+struct KeyPageObject<'a> {
     v: u32,
     keys: Vec<TaggedKeyObject<'a>>,
     /// The newest revision that the page reflects.
@@ -74,7 +74,7 @@ struct TaggedKeyObject<'a> {
 #[utoipa::path(
     get, path = "/v1/kv/list", tag = "keys", operation_id = "list_keys",
     params(ListParams, StoreParams),
-    responses((status = OK, description = "A page of keys.", body = KeysObject))
+    responses((status = OK, description = "A page of keys.", body = KeyPageObject))
 )]
 async fn list(call: Call<(ListParams, StoreParams)>) -> Result<Response, Problem> {
     let (ListParams { prefix, after, limit, keys_only, read, values }, store) = &call.params;
@@ -92,7 +92,7 @@ async fn list(call: Call<(ListParams, StoreParams)>) -> Result<Response, Problem
         });
         let (revision, next_revision, more) = (page.revision(), page.next_revision, page.more);
         let cursor = Cursor::at(log, next_revision).to_string();
-        let object = KeysObject { v: 1, keys: keys.collect(), revision, next_revision, more, cursor };
+        let object = KeyPageObject { v: 1, keys: keys.collect(), revision, next_revision, more, cursor };
         Ok(((), reserved::json(&object)?))
     };
     let ((), body) = reserved::read(&call, read).await?;
