@@ -21,7 +21,8 @@ pub(crate) fn cluster_of(n: usize) -> OwnCluster {
 
 /// Returns the address of the API in the last run of the agent that has written `log`.
 pub(crate) fn addr_in(log: &str) -> Option<SocketAddr> {
-    let rest = log.rsplit_once("the HTTP API is served at ")?.1.split_once("://")?.1;
+    let last_run = log.rsplit_once(") listens on ").map_or(log, |(_, rest)| rest);
+    let rest = last_run.rsplit_once("the HTTP API is served at ")?.1.split_once("://")?.1;
     rest.split(|c: char| c.is_whitespace() || c == '"').next()?.parse().ok()
 }
 
