@@ -1,4 +1,4 @@
-// Starts the installed Chromium, and opens tabs that note everything the console must never do.
+// Starts the installed Chromium, and opens a tab that notes everything the console must never do.
 
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
@@ -7,7 +7,7 @@ import { fileURLToPath } from "node:url";
 import { chromium } from "playwright-core";
 import { TIMEOUT_MS } from "./agents.js";
 
-/** @import { Browser, BrowserContextOptions } from "playwright-core" */
+/** @import { Browser } from "playwright-core" */
 
 const ASSETS = fileURLToPath(new URL("../../src/gateway/console/assets", import.meta.url));
 
@@ -19,14 +19,12 @@ export function launch() {
 }
 
 /**
- * Opens the console at `url` in a new profile. `faults` collects script errors, violations of the content security
- * policy, dialogs, requests that could change something, and requests to other origins.
+ * Opens a tab. `faults` collects script errors, violations of the content security policy,
+ * dialogs, requests that could change something, and requests to other origins.
  * @param {Browser} browser
- * @param {string} url
- * @param {BrowserContextOptions} options
  */
-export async function openConsole(browser, url, options = {}) {
-  const page = await browser.newPage({ viewport: { width: 1366, height: 768 }, ...options });
+export async function openTab(browser) {
+  const page = await browser.newPage();
   page.setDefaultTimeout(TIMEOUT_MS);
   /** @type {string[]} */
   const faults = [];
@@ -38,7 +36,8 @@ export async function openConsole(browser, url, options = {}) {
     if (message.type() === "error" && !isApiFailure) faults.push(`${message.text()} (${message.location().url})`);
   });
   page.on("request", (request) => {
-    const isOwn = new URL(request.url()).origin === new URL(url).origin;
+    const isFirst = request.isNavigationRequest() && page.url() === "about:blank";
+    const isOwn = isFirst || new URL(request.url()).origin === new URL(page.url()).origin;
     if (!isOwn || request.method() !== "GET") faults.push(`${request.method()} ${request.url()}`);
   });
   await page.addInitScript(() => {
@@ -53,6 +52,5 @@ export async function openConsole(browser, url, options = {}) {
       await route.fulfill({ path, headers: { "content-security-policy": policy } });
     });
   }
-  await page.goto(url);
   return { page, faults };
 }

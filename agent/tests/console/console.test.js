@@ -3,10 +3,10 @@
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import { Cluster, append, until } from "./agents.js";
-import { launch, openConsole } from "./browser.js";
+import { launch, openTab } from "./browser.js";
 
 /** @import { TestContext } from "node:test" */
-/** @import { Browser, BrowserContextOptions, Page } from "playwright-core" */
+/** @import { Page } from "playwright-core" */
 /** @import { Agent } from "./agents.js" */
 
 const PAGES = ["Cluster", "Records", "Streams", "Topics", "Consumers", "Keys and locks", "Services", "Doctor"];
@@ -14,13 +14,14 @@ const PAGES = ["Cluster", "Records", "Streams", "Topics", "Consumers", "Keys and
 const cluster = new Cluster();
 /** One agent without `--dev`, so it needs a token. */
 const secured = new Cluster();
-/** @type {Browser} */
-let browser;
+const browser = await launch();
+/** @type {Awaited<ReturnType<typeof openTab>>} */
+let tab;
 /** @type {Agent} */
 let agent;
 
 before(async () => {
-  [browser] = await Promise.all([launch(), cluster.form(), secured.start("vault", "--init")]);
+  [tab] = await Promise.all([openTab(browser), cluster.form(), secured.start("vault", "--init")]);
   [agent] = await cluster.byRole();
   await cluster.run(agent, "topic", "create", "clicks", "--shards", "2");
 });
@@ -28,26 +29,29 @@ before(async () => {
 after(async () => {
   cluster.stop();
   secured.stop();
-  await browser?.close();
+  await browser.close();
 });
 
 /**
- * Runs `steps` in a new tab, which must have no fault afterwards.
+ * Runs `steps` at `url`, which must cause no fault. The tests share a tab, because opening one takes seconds.
  * @param {string} url
  * @param {(page: Page) => Promise<unknown>} steps
- * @param {BrowserContextOptions} [options]
  */
-async function visit(url, steps, options) {
-  const { page, faults } = await openConsole(browser, url, options);
+async function visit(url, steps, width = 1366) {
+  const { page, faults } = tab;
   try {
+    await page.setViewportSize({ width, height: 768 });
+    await page.goto(url);
     await steps(page);
+    assert.deepEqual(faults, []);
   } catch (error) {
     console.log(faults, await page.locator("body").innerText());
     throw error;
   } finally {
-    await page.close();
+    await page.evaluate(() => sessionStorage.clear());
+    await page.goto("about:blank");
+    faults.length = 0;
   }
-  assert.deepEqual(faults, []);
 }
 
 /** @type {(page: Page, text: string, within?: string) => Promise<void>} */
@@ -145,10 +149,12 @@ test("markup in every text that users can write is shown as text", async () => {
 });
 
 test("the content security policy refuses markup, and the tests notice", async () => {
-  const { page, faults } = await openConsole(browser, `${agent.origin}/console/`);
-  await assert.rejects(page.evaluate(() => Reflect.set(document.body, "innerHTML", "<u>markup</u>")), /TrustedHTML/);
-  await until("the violation is noted", () => faults.some((fault) => fault.includes("require-trusted-types-for")));
-  await page.close();
+  await visit(`${agent.origin}/console/`, async (page) => {
+    await assert.rejects(page.evaluate(() => Reflect.set(document.body, "innerHTML", "<u>markup</u>")), /TrustedHTML/);
+    await until("the violation is noted", () => tab.faults.some((fault) => fault.includes("require-trusted-types-for")));
+    await page.reload();
+    tab.faults.length = 0;
+  });
 });
 
 test("new records appear, filters are in the URL, and a value keeps its digits", async (t) => {
@@ -263,7 +269,7 @@ test("no page is wider than a phone", async () => {
       await page.waitForFunction(() => !document.querySelector(".loading"));
       assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 360, title);
     }
-  }, { viewport: { width: 360, height: 740 } });
+  }, 360);
 });
 
 test("a token signs in, limits the pages, and ends with its revocation", async () => {
