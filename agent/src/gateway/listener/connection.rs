@@ -23,6 +23,8 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::server::TlsStream;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The limit on encrypted bytes that wait for the socket: one TLS record. By default a stalled peer holds four.
+const ENCRYPTED_BYTES_MAX: usize = 16 << 10;
 /// The maximum size of the request line and the headers.
 const HEAD_BYTES_MAX: u32 = 64 << 10;
 /// The maximum number of concurrent requests on an HTTP/2 connection. RFC 9113 recommends at least 100.
@@ -95,7 +97,8 @@ async fn handshake(mut tls: Tls, first_byte: u8, socket: &mut Socket) -> Option<
         return None;
     }
     let config = tls.wait_for(Option::is_some).await.ok()?.clone()?;
-    let stream = TlsAcceptor::from(config).accept(socket).await;
+    let stream =
+        TlsAcceptor::from(config).accept_with(socket, |tls| tls.set_buffer_limit(Some(ENCRYPTED_BYTES_MAX))).await;
     stream.inspect_err(|error| tracing::debug!("a TLS handshake on the API port failed: {error}")).ok().map(Box::new)
 }
 

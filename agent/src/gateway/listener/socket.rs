@@ -15,7 +15,7 @@ pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The limit on unsent bytes in the kernel. Without it, a stalled peer costs megabytes, and a slow one seems stalled
 /// until it has read a third of them.
 #[cfg(target_os = "linux")]
-const UNSENT_BYTES_MAX: u32 = 128 << 10;
+const UNSENT_BYTES_MAX: u32 = 64 << 10;
 /// How long a closing connection discards what its peer sends, and how long it waits for more.
 const LINGER_TIME_MAX: Duration = Duration::from_secs(30);
 const LINGER_SILENCE_MAX: Duration = Duration::from_secs(2);
