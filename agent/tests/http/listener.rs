@@ -1,5 +1,6 @@
 //! Tests the API's port: its settings, the limits on connections, and its shutdown.
 
+use crate::api::addr_in;
 use crate::cluster::{Cluster, wait_until};
 use crate::port::{Raw, api_addr, api_token, connect_http2, get};
 use crate::said::CommandOutput;
@@ -242,6 +243,26 @@ fn stopping_agent_completes_responses_and_outlasts_no_client() {
     assert!(follower.read_until_closed().ends_with("\r\n0\r\n\r\n"));
     assert_eq!(silent.read_until_closed(), "");
     assert_eq!(cluster.wait_exit("n1"), 0);
+}
+
+#[test]
+fn port_is_kept_when_the_log_is_reset_to_a_snapshot() {
+    let mut cluster = Cluster::of(3);
+    let token = format!("Authorization: Bearer {}\r\n", api_token(&cluster, "n1"));
+    cluster.stop("n3");
+    wait_until("a record is appended", || (cluster.run_via("n1", &["append", "missed"]).code == 0).then_some(()));
+    cluster.run_via("n1", &["log", "trim", "--before", "end", "--yes"]).ok();
+    for name in ["n1", "n2"] {
+        cluster.wait_log(name, &["the log on this disk begins at entry"]);
+    }
+    cluster.restart("n3", &["--api", "0"]);
+    let addrs = wait_until("the agent has restarted with a new log", || {
+        Some(cluster.log("n3").lines().filter_map(addr_in).collect::<Vec<_>>()).filter(|addrs| addrs.len() > 1)
+    });
+    assert_eq!(addrs[0], addrs[1]);
+    wait_until("the API serves", || {
+        (Raw::connect(addrs[0]).request("GET /v1/records", &token).status() == 200).then_some(())
+    });
 }
 
 #[test]
