@@ -93,6 +93,7 @@ fn api_tokens_are_listed_and_revoked(cluster: &Cluster) {
     assert!(secret.parse::<ApiToken>().unwrap().hash().to_string().starts_with(id));
     let second = cluster.run_via("n1", &words("token create api red/web --role append --log trace"));
     assert!(second.ok().parse::<ApiToken>().is_ok() && !second.err.contains(second.out.trim()), "{}", second.err);
+    assert!(second.err.contains("curl -H 'Authorization: Bearer TOKEN'"), "{}", second.err);
     let row = json!({
         "id": id, "kind": "api_token", "name": "red/web", "role": "append", "state": "active",
         "expires": created["expires"], "by": "admin", "reused": false,

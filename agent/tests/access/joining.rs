@@ -1,5 +1,6 @@
 //! Tests `agent --init`, joining with a token, and `login`.
 
+use crate::api::{self, API, Api};
 use crate::cluster::{Cluster, wait_until};
 use crate::own::OwnCluster;
 use crate::program::Program;
@@ -100,9 +101,37 @@ fn printed_command_adds_four_agents_even_after_first_agent_is_killed() {
     cluster.wait_log("n6", &["cannot join", "no uses left"]);
 }
 
+/// Sends `token` to every agent in the right way and in the wrong ones, and returns each request with its reply.
+fn misuse_over_http(cluster: &OwnCluster, token: &str, join_token: &str) -> Vec<(String, api::Reply)> {
+    let bearer = format!("Bearer {token}");
+    let requests = [
+        ("POST", "/v1/records?stream=orders", bearer.clone()),
+        ("GET", "/v1/records", bearer.clone()),
+        ("GET", "/v1/status", bearer.clone()),
+        ("GET", "/v1/status?access_token={token}", bearer.clone()),
+        ("GET", "/v1/status?{token}", bearer.clone()),
+        ("GET", "/v1/members?name={token}", bearer.clone()),
+        ("GET", "/v1/streams?limit={token}", bearer.clone()),
+        ("GET", "/v1/{token}", bearer.clone()),
+        ("GET", "/v1/status", format!("{bearer}x")),
+        ("GET", "/v1/status", format!("Basic {token}")),
+        ("GET", "/v1/status", token.to_owned()),
+        ("GET", "/v1/status", format!("Bearer {join_token}")),
+    ];
+    let mut replies = Vec::new();
+    for agent in cluster.running() {
+        let api = Api::new(Api::at(cluster, &agent, token).addr, None);
+        for (method, path, authorization) in &requests {
+            let reply = api.send(method, &path.replace("{token}", token), &[("Authorization", authorization)], b"paid");
+            replies.push((format!("{method} {path}"), reply));
+        }
+    }
+    replies
+}
+
 #[test]
 fn no_token_or_key_reaches_children_logs_backups_or_output() {
-    let mut cluster = OwnCluster::with(1, &["--log", "trace"]);
+    let mut cluster = OwnCluster::with(1, &["--log", "trace", API[0], API[1]]);
     assert!(cluster.log("n1").contains("run `quorate token create agent`"));
     let (agent_token, client_token) = (cluster.token(JoinTokenOptions::agent()), cluster.token(client("app")));
     let dump = |name: &str| format!("env >{0}.new; mv {0}.new {0}", cluster.path(name).display());
@@ -113,7 +142,7 @@ fn no_token_or_key_reaches_children_logs_backups_or_output() {
     );
     fs::write(cluster.path("config.toml"), config).unwrap();
     let mut command = cluster.joiner("n2", &agent_token);
-    command.args(["--log", "trace", "--config"]).arg(cluster.path("config.toml"));
+    command.args(API).args(["--log", "trace", "--config"]).arg(cluster.path("config.toml"));
     cluster.spawn("n2", command).unwrap();
     cluster.wait_group(1, 1);
 
@@ -145,15 +174,18 @@ fn no_token_or_key_reaches_children_logs_backups_or_output() {
         });
     }
     let admin = cluster.path("pki/admin");
-    let api = cluster.retry_on("n1", &["token", "create", "api", "web", "--role", "read"]);
-    let api_token = api["token"].as_str().unwrap().to_owned();
+    let api_token = api::token(&cluster, "web", &["--role", "append"]);
+    let mut replies = misuse_over_http(&cluster, &api_token, &client_token);
     assert_eq!(run(&admin, &["revoke", "web"]), 0);
+    replies.extend(misuse_over_http(&cluster, &api_token, &client_token));
     assert_eq!(run(&admin, &["append", LAST_RECORD]), 0);
     assert_eq!(run(&admin, &["backup", backup.to_str().unwrap()]), 0);
     for args in [&["access", "list"][..], &["ca", "show"], &["status"], &["doctor", "--format", "json"]] {
         assert!([0, 9].contains(&run(&admin, args)), "{args:?}");
     }
 
+    assert!([200, 400, 401, 404].iter().all(|status| replies.iter().any(|(_, reply)| reply.status == *status)));
+    outputs.extend(replies.into_iter().map(|(path, it)| (path, format!("{:?} {}", it.headers, it.text()).into_bytes())));
     secrets.extend(keys.flat_map(|key| secrets_of_key(&key)));
     secrets.extend([&agent_token, &client_token, &api_token].into_iter().flat_map(|token| secrets_of_token(token)));
     assert!([agent_token, api_token].iter().all(|token| contains_any(token.as_bytes(), &secrets)));

@@ -2,6 +2,9 @@
 #![allow(clippy::unwrap_used)]
 
 #[allow(dead_code)]
+#[path = "../http/api.rs"]
+mod api;
+#[allow(dead_code)]
 #[path = "../process/cluster.rs"]
 mod cluster;
 #[cfg(target_os = "linux")]

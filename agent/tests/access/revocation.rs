@@ -1,8 +1,10 @@
-//! Tests that `revoke` disconnects a client from every agent, and that no crash, trim, recovery or restore undoes it.
+//! Tests that `revoke` disconnects a client from every agent, by QUIC and by HTTP, and that no crash, trim, recovery or
+//! restore undoes it.
 //!
 //! `QUORATE_REVOCATIONS=20` revokes that many clients of an outside authority in a cluster of nine agents, two of which
 //! have no log. An ignored test does the same with an own authority.
 
+use crate::api::{API, Api, addr_in, cluster_of};
 use crate::cluster::{Cluster, wait_until};
 use crate::commands::column;
 use crate::own::{LARGE, OwnCluster, agents_without_log};
@@ -13,9 +15,9 @@ use quorate_certs::{Identity, Issued, OwnAuthority, Principal, PrivateKey, Role,
 use serde_json::{Value, json};
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::Instant;
 
 /// Repeats an idempotent command until it succeeds, and returns its JSON.
 #[track_caller]
@@ -27,43 +29,86 @@ fn retry(cluster: &Cluster, via: &str, args: &[&str]) -> Value {
     })
 }
 
-/// Opens a tail as the client `name` on every agent, revokes the client, and waits until all tails have failed. Returns
-/// the client's directory, which is created if no login has done so.
-fn revoke_while_tailing(cluster: &Cluster, name: &str) -> PathBuf {
-    let certs = cluster.client_certs(name, Role::Read);
-    let start = |agent: &String| {
-        let mut command = cluster.command_via(agent, &certs, &["tail", "-f"]);
-        Program::start(command.stdout(Stdio::piped()).stderr(Stdio::piped()))
-    };
-    let mut tails: Vec<Program> = cluster.running().iter().map(start).collect();
-    for tail in &mut tails {
-        assert!(BufReader::new(tail.stdout.as_mut().unwrap()).read_line(&mut String::new()).unwrap() > 0);
+/// A client with the role `read`, which has a certificate for QUIC and a token for HTTP.
+struct Reader {
+    name: String,
+    certs: PathBuf,
+    token: String,
+}
+
+impl Reader {
+    /// Creates the token, and the certificate unless a login has done so. Waits until all agents accept the token.
+    fn new(cluster: &Cluster, name: &str) -> Self {
+        let created = retry(cluster, &cluster.running()[0], &["token", "create", "api", name, "--role", "read"]);
+        let token = created["token"].as_str().unwrap().to_owned();
+        let reader = Self { name: name.into(), certs: cluster.client_certs(name, Role::Read), token };
+        for agent in cluster.running() {
+            let api = reader.api(cluster, &agent);
+            wait_until("the agent knows the token", || (api.get("/v1/members").status == 200).then_some(()));
+        }
+        reader
     }
+
+    fn api(&self, cluster: &Cluster, agent: &str) -> Api {
+        Api::new(addr_in(&cluster.log(agent)).unwrap(), Some(&self.token))
+    }
+
+    fn curl(&self, cluster: &Cluster, agent: &str) -> Command {
+        let url = format!("http://{}/v1/records/follow?offset=start", self.api(cluster, agent).addr);
+        let mut command = Command::new("curl");
+        command.args(["-q", "-sSN", "--noproxy", "*", "-H", &format!("Authorization: Bearer {}", self.token), &url]);
+        command
+    }
+
+    /// Asserts that `agent` refuses the certificate and the token, with messages that contain `why`.
+    #[track_caller]
+    fn assert_refused_by(&self, cluster: &Cluster, agent: &str, why: &str) {
+        assert!(cluster.run_via_as(agent, &self.certs, &["tail"]).one_error(4).contains(why), "{agent}");
+        let problem = self.api(cluster, agent).get("/v1/records/follow").problem(401, "not_authorised");
+        assert!(problem["detail"].as_str().unwrap().contains(why), "{agent}: {problem}");
+    }
+}
+
+/// Opens tails by QUIC and by curl on every agent, revokes their client, and waits until all tails have failed.
+fn revoke_while_tailing(cluster: &Cluster, reader: &Reader) {
+    let agents = cluster.running();
+    let start = |mut command: Command| {
+        let mut tail = Program::start(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
+        assert!(BufReader::new(tail.stdout.as_mut().unwrap()).read_line(&mut String::new()).unwrap() > 0);
+        tail
+    };
+    let quic = agents.iter().map(|agent| cluster.command_via(agent, &reader.certs, &["tail", "-f"]));
+    let tails: Vec<_> = quic.chain(agents.iter().map(|agent| reader.curl(cluster, agent))).map(start).collect();
     let started = Instant::now();
     let wait = |tail: Program| std::thread::spawn(move || (tail.wait_with_output(), started.elapsed()));
     let tails: Vec<_> = tails.into_iter().map(wait).collect();
-    retry(cluster, "n1", &["revoke", name]);
-    let (returned, mut ended) = (started.elapsed(), Duration::ZERO);
-    for tail in tails {
-        let (output, after) = tail.join().unwrap();
+    retry(cluster, "n1", &["revoke", &reader.name]);
+    let returned = started.elapsed().as_millis();
+    let tails: Vec<_> = tails.into_iter().map(|tail| tail.join().unwrap()).collect();
+    let (quic, http) = tails.split_at(agents.len());
+    for (output, _) in quic {
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(4) && error.contains("revoked"), "{:?}: {error}", output.status);
-        ended = ended.max(after);
     }
-    let (agents, ended, returned) = (cluster.running().len(), ended.as_millis(), returned.as_millis());
-    println!("figure: {agents} tails ended {ended} ms after the start of revoke, which returned after {returned} ms");
-    certs
+    for (output, _) in http {
+        let events = String::from_utf8_lossy(&output.stdout);
+        assert!(events.rsplit_once("event: problem\n").is_some_and(|(_, last)| last.contains("revoked")), "{events}");
+    }
+    let [quic, http] = [quic, http].map(|tails| tails.iter().map(|(_, after)| after.as_millis()).max().unwrap());
+    println!(
+        "figure: on {} agents, tails ended {quic} ms (QUIC) and {http} ms (curl) after the start of revoke, which \
+         returned after {returned} ms",
+        agents.len()
+    );
 }
 
-/// Asserts that every running agent refuses the `revoked` clients, but serves another one.
+/// Asserts that every running agent refuses the `revoked` clients, but serves the `honest` one.
 #[track_caller]
-fn assert_refused(cluster: &Cluster, revoked: &[&Path]) {
-    let honest = cluster.client_certs("honest", Role::Read);
+fn assert_refused(cluster: &Cluster, revoked: &[&Reader], honest: &Reader) {
     for agent in cluster.running() {
-        for certs in revoked {
-            assert!(cluster.run_via_as(&agent, certs, &["tail"]).one_error(4).contains("revoked"), "{agent}");
-        }
-        assert_eq!(cluster.run_via_as(&agent, &honest, &["members"]).code, 0, "{agent}");
+        revoked.iter().for_each(|reader| reader.assert_refused_by(cluster, &agent, "revoked"));
+        assert_eq!(cluster.run_via_as(&agent, &honest.certs, &["members"]).code, 0, "{agent}");
+        honest.api(cluster, &agent).get("/v1/members").ok();
     }
 }
 
@@ -74,7 +119,7 @@ fn kill_all(cluster: &mut Cluster) {
 #[test]
 fn revoked_client_is_disconnected_everywhere_and_stays_refused() {
     let rounds = std::env::var("QUORATE_REVOCATIONS").ok().map(|rounds| rounds.parse::<usize>().unwrap());
-    let mut cluster = Cluster::of(if rounds.is_some() { LARGE } else { 3 });
+    let mut cluster = Cluster::of_with(if rounds.is_some() { LARGE } else { 3 }, &API);
     if rounds.is_some() {
         agents_without_log(&cluster);
     }
@@ -82,8 +127,9 @@ fn revoked_client_is_disconnected_everywhere_and_stays_refused() {
     retry(&cluster, "n1", &["append", "first"]);
     // This waits for the feature level, which the figures should not include.
     retry(&cluster, "n1", &["grant", "red", "read", "--stream", "shared"]);
-    let revoked = (0..rounds.unwrap_or(1)).map(|round| revoke_while_tailing(&cluster, &format!("app-{round}")));
-    let early = revoked.collect::<Vec<_>>().swap_remove(0);
+    let readers: Vec<_> = (0..rounds.unwrap_or(1)).map(|round| Reader::new(&cluster, &format!("app-{round}"))).collect();
+    readers.iter().for_each(|reader| revoke_while_tailing(&cluster, reader));
+    let (early, late, honest) = (&readers[0], Reader::new(&cluster, "late"), Reader::new(&cluster, "honest"));
     wait_until("all have confirmed", || {
         (retry(&cluster, "n1", &["revoke", "app-0"])["silent"] == json!([])).then_some(())
     });
@@ -91,12 +137,12 @@ fn revoked_client_is_disconnected_everywhere_and_stays_refused() {
     // Each agent refuses the client by itself, before there is a leader.
     kill_all(&mut cluster);
     for agent in &agents {
-        cluster.restart(agent, &[]);
-        cluster.run_via_as(agent, &early, &["tail"]).one_error(4);
+        cluster.restart(agent, &API);
+        early.assert_refused_by(&cluster, agent, "revoked");
     }
     retry(&cluster, "n1", &["append", "second"]);
     retry(&cluster, "n1", &["log", "trim", "--before", "end", "--yes"]);
-    assert_refused(&cluster, &[&early]);
+    assert_refused(&cluster, &[early], &honest);
 
     let token = retry(&cluster, "n1", &["token", "create", "api", "web", "--role", "read"]);
     let backup = cluster.path("backup").display().to_string();
@@ -106,7 +152,6 @@ fn revoked_client_is_disconnected_everywhere_and_stays_refused() {
     let status = cluster.wait_status("n1", "a leader", |status| status.leader.is_some());
     let survivor = status.voters.iter().find(|voter| *voter != "n1").unwrap();
     cluster.kill(survivor);
-    let late = cluster.client_certs("late", Role::Read);
     let output = wait_until("n1 confirms", || {
         let output = cluster.run_via("n1", &["revoke", "late", "--format", "json"]);
         (output.code == 0 && output.json()["confirmed"][0] == "n1").then_some(output)
@@ -119,8 +164,8 @@ fn revoked_client_is_disconnected_everywhere_and_stays_refused() {
     let log_id = status.log_id.unwrap();
     let recovered = cluster.run(&["recover", "--data", &data, "--confirm", &log_id, "--format", "json"]).json();
     assert_eq!(recovered["access"]["authority"], "outside");
-    cluster.restart(survivor, &[]);
-    assert_refused(&cluster, &[&early, &late]);
+    cluster.restart(survivor, &API);
+    assert_refused(&cluster, &[early, &late], &honest);
     assert!(column(&retry(&cluster, survivor, &["access", "list"])["credentials"], "name").contains(&"late"));
     cluster.stop(survivor);
     cluster.run(&["verify", "--data", &data]).ok();
@@ -133,36 +178,38 @@ fn revoked_client_is_disconnected_everywhere_and_stays_refused() {
     let target = cluster.data("with").display().to_string();
     let restored = cluster.run(&["restore", &backup, "--data", &target, "--access-from", &data, "--format", "json"]);
     assert_eq!((&restored.json()["access"]["tokens_void"], restored.err.as_str()), (&json!(false), ""));
-    cluster.start("with", &[]);
-    assert_refused(&cluster, &[&early, &late]);
+    cluster.start("with", &API);
+    assert_refused(&cluster, &[early, &late], &honest);
     assert!(has_token(&cluster, "with"));
     cluster.kill("with");
 
     let restored = cluster.run(&["restore", &backup, "--data", cluster.data("without").to_str().unwrap()]);
     assert!(restored.code == 0 && restored.err.contains("repeat each revocation"), "{}", restored.err);
-    cluster.start("without", &[]);
-    assert_refused(&cluster, &[&early]);
+    cluster.start("without", &API);
+    assert_refused(&cluster, &[early], &Reader::new(&cluster, "honest"));
     assert!(!has_token(&cluster, "without"));
-    cluster.run_via_as("without", &late, &["members"]).ok();
+    cluster.run_via_as("without", &late.certs, &["members"]).ok();
+    late.api(&cluster, "without").get("/v1/members").problem(401, "not_authorised");
 }
 
 #[test]
 #[ignore = "needs nine agents"]
 fn twenty_revocations_with_an_own_authority_reach_nine_agents_and_are_permanent() {
-    let mut cluster = OwnCluster::of(LARGE);
+    let mut cluster = cluster_of(LARGE);
     agents_without_log(&cluster);
     let (agents, backup) = (cluster.running(), cluster.path("backup").display().to_string());
     let login = |cluster: &OwnCluster, name: &str| {
-        cluster.login(name, JoinTokenOptions::client(Owner::new(name, OwnerRole::Read)))
+        cluster.login(name, JoinTokenOptions::client(Owner::new(name, OwnerRole::Read)));
+        Reader::new(cluster, name)
     };
     let honest = login(&cluster, "honest");
     retry(&cluster, "n1", &["append", "first"]);
     let names: Vec<_> = (0..20).map(|round| format!("app-{round}")).collect();
     let revoked: Vec<_> = names.iter().map(|name| login(&cluster, name)).collect();
-    let revoked: Vec<_> = revoked.iter().map(PathBuf::as_path).collect();
-    // The backup lists all twenty keys as valid.
+    let revoked: Vec<_> = revoked.iter().collect();
+    // The backup lists all twenty keys and tokens as valid.
     retry(&cluster, "n1", &["backup", &backup]);
-    names.iter().for_each(|name| _ = revoke_while_tailing(&cluster, name));
+    revoked.iter().for_each(|reader| revoke_while_tailing(&cluster, reader));
     wait_until("all have confirmed", || {
         (retry(&cluster, "n1", &["revoke", "app-19"])["silent"] == json!([])).then_some(())
     });
@@ -170,19 +217,19 @@ fn twenty_revocations_with_an_own_authority_reach_nine_agents_and_are_permanent(
     // Each agent runs alone, so only its own disk can know the revocation.
     kill_all(&mut cluster);
     for agent in &agents {
-        cluster.restart(agent, &[]);
-        assert_refused(&cluster, &revoked[19..]);
+        cluster.restart(agent, &API);
+        assert_refused(&cluster, &revoked[19..], &honest);
         cluster.kill(agent);
     }
-    agents.iter().for_each(|agent| cluster.restart(agent, &[]));
-    assert_refused(&cluster, &revoked);
+    agents.iter().for_each(|agent| cluster.restart(agent, &API));
+    assert_refused(&cluster, &revoked, &honest);
 
     // Without the entries and the files, the revocations can come only from a checkpoint.
     retry(&cluster, "n1", &["append", "second"]);
     retry(&cluster, "n1", &["log", "trim", "--before", "end", "--yes"]);
     let wait_for_empty_tails = |cluster: &OwnCluster| {
         for agent in &agents {
-            let tail = || cluster.run_via_as(agent, &honest, &["tail"]);
+            let tail = || cluster.run_via_as(agent, &honest.certs, &["tail"]);
             wait_until("the agent serves the trimmed log", || {
                 Some(tail()).filter(|it| it.code == 0 && it.out.is_empty())
             });
@@ -192,10 +239,10 @@ fn twenty_revocations_with_an_own_authority_reach_nine_agents_and_are_permanent(
     kill_all(&mut cluster);
     for agent in &agents {
         fs::remove_file(cluster.data(agent).join("access")).unwrap();
-        cluster.restart(agent, &[]);
+        cluster.restart(agent, &API);
     }
     wait_for_empty_tails(&cluster);
-    assert_refused(&cluster, &revoked);
+    assert_refused(&cluster, &revoked, &honest);
 
     let survivor = cluster.leader();
     let (data, log_id) = (cluster.data(&survivor).display().to_string(), cluster.status(&survivor).unwrap().log_id);
@@ -204,15 +251,15 @@ fn twenty_revocations_with_an_own_authority_reach_nine_agents_and_are_permanent(
     assert_eq!(cluster.restore(&backup, "without", &[])["access"]["authority"], "new");
     cluster.run(&["recover", "--data", &data, "--confirm", &log_id.unwrap()]).ok();
     for agent in [&survivor, "with"] {
-        cluster.launch(agent, |cluster| cluster.agent(agent, &[])).unwrap();
+        cluster.launch(agent, |cluster| cluster.agent(agent, &API)).unwrap();
         cluster.retry_on(agent, &["append", "again"]);
-        assert_refused(&cluster, &revoked);
+        assert_refused(&cluster, &revoked, &honest);
         cluster.kill(agent);
     }
-    cluster.launch("without", |cluster| cluster.agent("without", &[])).unwrap();
+    cluster.launch("without", |cluster| cluster.agent("without", &API)).unwrap();
     cluster.retry_on("without", &["append", "again"]);
-    for certs in revoked.into_iter().chain([honest.as_path()]) {
-        cluster.run_via_as("without", certs, &["tail"]).one_error(4);
+    for reader in revoked.into_iter().chain([&honest]) {
+        reader.assert_refused_by(&cluster, "without", "");
     }
 }
 
@@ -262,14 +309,15 @@ fn revocation_commits_when_all_disks_are_full() {
     let Some(disks) = names.iter().map(|name| SmallDisk::on(cluster.data(name))).collect::<Option<Vec<_>>>() else {
         return println!("{NO_DISK}");
     };
-    start(&mut cluster, &disks[0], "n1", "127.0.0.1:0", &["--bootstrap"]);
+    start(&mut cluster, &disks[0], "n1", "127.0.0.1:0", &["--bootstrap", API[0], API[1]]);
     let seed = cluster.addr("n1").to_string();
     for (name, disk) in names.iter().zip(&disks).skip(1) {
-        start(&mut cluster, disk, name, "127.0.0.1:0", &["--join", &seed]);
+        start(&mut cluster, disk, name, "127.0.0.1:0", &["--join", &seed, API[0], API[1]]);
     }
     cluster.wait_group(3, 0);
     retry(&cluster, "n1", &["append", "first"]);
     retry(&cluster, "n1", &["grant", "red", "read", "--stream", "shared"]);
+    let (reader, honest) = (Reader::new(&cluster, "app"), Reader::new(&cluster, "honest"));
     for (name, disk) in names.iter().zip(&disks) {
         disk.leave_free(1 << 20);
         cluster.wait_status(name, "a full disk", |status| status.space.full);
@@ -278,6 +326,6 @@ fn revocation_commits_when_all_disks_are_full() {
         let output = cluster.run_via("n1", &["append", "second", "--format", "json", "--timeout", "2s"]);
         output.err.contains("no_space").then_some(())
     });
-    let revoked = revoke_while_tailing(&cluster, "app");
-    assert_refused(&cluster, &[&revoked]);
+    revoke_while_tailing(&cluster, &reader);
+    assert_refused(&cluster, &[&reader], &honest);
 }

@@ -86,11 +86,17 @@ impl Cluster {
     /// are alive.
     #[track_caller]
     pub(crate) fn of(n: usize) -> Self {
+        Self::of_with(n, &[])
+    }
+
+    /// Like [`Self::of`], with further arguments for each agent.
+    #[track_caller]
+    pub(crate) fn of_with(n: usize, args: &[&str]) -> Self {
         let mut cluster = Self::new();
-        cluster.start("n1", &["--bootstrap"]);
+        cluster.start("n1", &[&["--bootstrap"], args].concat());
         let seed = cluster.addr("n1").to_string();
         for i in 2..=n {
-            cluster.start(&format!("n{i}"), &["--join", &seed]);
+            cluster.start(&format!("n{i}"), &[&["--join", &seed], args].concat());
         }
         let voters = expected_voters(n);
         cluster.wait_group(voters, n.min(7) - voters);
