@@ -185,7 +185,8 @@ fn no_token_or_key_reaches_children_logs_backups_or_output() {
     }
 
     assert!([200, 400, 401, 404].iter().all(|status| replies.iter().any(|(_, reply)| reply.status == *status)));
-    outputs.extend(replies.into_iter().map(|(path, it)| (path, format!("{:?} {}", it.headers, it.text()).into_bytes())));
+    outputs
+        .extend(replies.into_iter().map(|(path, it)| (path, format!("{:?} {}", it.headers, it.text()).into_bytes())));
     secrets.extend(keys.flat_map(|key| secrets_of_key(&key)));
     secrets.extend([&agent_token, &client_token, &api_token].into_iter().flat_map(|token| secrets_of_token(token)));
     assert!([agent_token, api_token].iter().all(|token| contains_any(token.as_bytes(), &secrets)));

@@ -50,7 +50,7 @@ impl Reader {
     }
 
     fn api(&self, cluster: &Cluster, agent: &str) -> Api {
-        Api::new(addr_in(&cluster.log(agent)).unwrap(), Some(&self.token))
+        Api::new(wait_until("the agent serves the API", || addr_in(&cluster.log(agent))), Some(&self.token))
     }
 
     fn curl(&self, cluster: &Cluster, agent: &str) -> Command {
@@ -127,7 +127,8 @@ fn revoked_client_is_disconnected_everywhere_and_stays_refused() {
     retry(&cluster, "n1", &["append", "first"]);
     // This waits for the feature level, which the figures should not include.
     retry(&cluster, "n1", &["grant", "red", "read", "--stream", "shared"]);
-    let readers: Vec<_> = (0..rounds.unwrap_or(1)).map(|round| Reader::new(&cluster, &format!("app-{round}"))).collect();
+    let readers: Vec<_> =
+        (0..rounds.unwrap_or(1)).map(|round| Reader::new(&cluster, &format!("app-{round}"))).collect();
     readers.iter().for_each(|reader| revoke_while_tailing(&cluster, reader));
     let (early, late, honest) = (&readers[0], Reader::new(&cluster, "late"), Reader::new(&cluster, "honest"));
     wait_until("all have confirmed", || {

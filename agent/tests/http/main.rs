@@ -14,6 +14,7 @@ mod program;
 #[path = "../process/said.rs"]
 mod said;
 
+mod access;
 #[allow(dead_code)]
 mod api;
 mod appends;
@@ -24,5 +25,6 @@ mod listener;
 mod locks;
 mod port;
 mod reads;
+mod reports;
 mod requests;
 mod tls;
