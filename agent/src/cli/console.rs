@@ -3,6 +3,7 @@
 use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
+use crate::client::Client;
 use crate::diagnosis::AuthorityKind;
 use crate::gateway::backend::{Backend, Readiness, Refusal};
 use crate::gateway::caller::Caller;
@@ -10,6 +11,8 @@ use crate::gateway::listener::{self, Listener};
 use crate::gateway::quota::Quotas;
 use clap::Args;
 use quorate_certs::{ApiToken, KeyHash};
+use quorate_transport::Limits;
+use quorate_transport::rpc::RpcClient;
 use serde::Serialize;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -40,6 +43,7 @@ struct ConsoleObject<'a> {
 struct SingleCaller {
     token: KeyHash,
     caller: Arc<Caller>,
+    client: Client,
 }
 
 impl Backend for SingleCaller {
@@ -57,6 +61,10 @@ impl Backend for SingleCaller {
         if super::renewal::is_active() { AuthorityKind::Own } else { AuthorityKind::Outside }
     }
 
+    fn dialler(&self) -> Option<RpcClient> {
+        RpcClient::new(&*self.client.identity()?, env!("CARGO_PKG_VERSION"), 0, Limits::default()).ok()
+    }
+
     fn readiness(&self) -> Readiness {
         Readiness::Ready
     }
@@ -72,12 +80,13 @@ pub(crate) async fn run(global: &Global, args: &ConsoleArgs, ui: &Ui) -> Result<
     let token = ApiToken::generate().map_err(|error| CliError::from_parts(Exit::Error, error.what_and_next()))?;
     let url = format!("http://{}/console#token={}", listener.local_addr(), token.reveal());
     let name = client.identity().map(|identity| identity.principal().name().to_string()).unwrap_or_default();
-    let caller = Arc::new(Caller::new(name.clone(), client, Quotas::default().of(&name)));
+    let caller = Arc::new(Caller::new(name.clone(), client.clone(), Quotas::default().of(&name)));
     if ui.is_json() { ui.json(&ConsoleObject { v: 1, url: &url }) } else { ui.line(&url) }?;
     ui.flush()?;
     ui.note("open this URL in a browser on this machine; end with Ctrl-C");
     let (_running, stop) = watch::channel(false);
-    let router = crate::gateway::router(Arc::new(SingleCaller { token: token.hash(), caller }), &[], stop.clone());
+    let router =
+        crate::gateway::router(Arc::new(SingleCaller { token: token.hash(), caller, client }), &[], stop.clone());
     listener::serve(listener, None, router, stop).await;
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use super::caller::Caller;
 use crate::diagnosis::AuthorityKind;
+use quorate_transport::rpc::RpcClient;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -15,6 +16,9 @@ pub(crate) trait Backend: Send + Sync + 'static {
     /// Returns who issues the cluster's certificates. This must not need a leader, because the doctor's advice depends
     /// on it.
     fn authority_kind(&self) -> AuthorityKind;
+
+    /// Returns a way to connect to other agents as this program. It may fetch only what every caller may read.
+    fn dialler(&self) -> Option<RpcClient>;
 }
 
 /// The reason why a request has no caller.

@@ -6,7 +6,7 @@ use super::caller::Caller;
 use super::logs::Logs;
 use super::problem::{Problem, ProblemCode};
 use super::query::{DurationParam, Query};
-use crate::client::{Client, TIMEOUT_DEFAULT, new_nonce};
+use crate::client::{Client, Member, TIMEOUT_DEFAULT, new_nonce};
 use crate::diagnosis::AuthorityKind;
 use crate::limits::check_id;
 use axum::body::Body;
@@ -141,6 +141,13 @@ fn check_serves_reads(backend: &dyn Backend) -> Result<(), Problem> {
 }
 
 impl<P: Sync> Call<P> {
+    /// Returns the members as the agent sees them, with the lags that the leader reports.
+    pub(super) async fn members(&self) -> Result<Vec<Member>, Problem> {
+        let mut members = self.client.members().await.map_err(Problem::of_read)?;
+        self.caller.lags.fill(&mut members, || self.backend.dialler()).await;
+        Ok(members)
+    }
+
     /// Returns the logs that the parameters `topic` and `shard` select.
     pub(super) async fn logs(&self, topic: Option<&str>, shard: Option<u32>) -> Result<Logs, Problem> {
         self.caller.topics.resolve(&self.client, topic, shard).await

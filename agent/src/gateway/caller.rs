@@ -1,5 +1,6 @@
 //! An authenticated caller, with its client and its limits.
 
+use super::lags::LagCache;
 use super::logs::TopicCache;
 use super::quota::Quota;
 use crate::client::Client;
@@ -13,13 +14,15 @@ pub(crate) struct Caller {
     pub(super) client: Client,
     pub(super) quota: Arc<Quota>,
     pub(super) topics: TopicCache,
+    pub(super) lags: LagCache,
     /// The reason why the token is no longer valid.
     end: watch::Sender<Option<String>>,
 }
 
 impl Caller {
     pub(crate) fn new(name: String, client: Client, quota: Arc<Quota>) -> Self {
-        Self { name, client, quota, topics: TopicCache::default(), end: watch::Sender::new(None) }
+        let (topics, lags) = Default::default();
+        Self { name, client, quota, topics, lags, end: watch::Sender::new(None) }
     }
 
     /// Ends the caller's streams and waiting requests, because its token is no longer valid.

@@ -18,6 +18,7 @@ mod call;
 pub(crate) mod caller;
 mod console;
 mod cursor;
+mod lags;
 pub(crate) mod listener;
 mod logs;
 pub(crate) mod openapi;

@@ -30,7 +30,7 @@ pub(crate) struct MemberObject<'a> {
     state: &'a str,
     /// `leader`, `voter`, `learner` or `none`.
     raft: &'a str,
-    /// The entries by which the member lags behind the leader. Null unless the responding agent leads.
+    /// The entries by which the member lags behind the leader. Null if the leader has not reported it.
     #[schema(required)]
     lag: Option<u64>,
     /// The round-trip time from the responding agent.

@@ -59,6 +59,8 @@ struct MembersParams {
 }
 
 /// Lists the members, as this agent sees them.
+///
+/// Unlike the command, it has the lags also if another agent leads. They are then up to a second old.
 #[utoipa::path(
     get, path = "/v1/members", tag = "cluster", operation_id = "list_members", params(MembersParams),
     responses((status = OK, description = "The members.", body = MembersObject))
@@ -74,7 +76,7 @@ async fn members(call: Call<MembersParams>) -> Result<Response, Problem> {
     let pattern = pattern.as_deref().map(|text| matching::parse_within(text, PATTERN_BYTES_MAX)).transpose();
     let pattern = pattern.map_err(|why| Problem::usage(format!("match: {why}"), "write it as match=KEY=REGEX"))?;
 
-    let mut members = call.client.members().await.map_err(Problem::of_read)?;
+    let mut members = call.members().await?;
     member::select(&mut members, name.as_deref(), state.as_deref(), pattern.as_slice());
     members.retain(|member| member::has_tags(member, tags.as_slice()));
     if let Some(name) = name.as_ref().filter(|_| members.is_empty()) {

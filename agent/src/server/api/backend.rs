@@ -12,7 +12,7 @@ use crate::server::rpc::context::Context;
 use crate::server::rpc::local::LocalConnection;
 use quorate_certs::{ApiToken, ClusterId, Date, Principal, Role};
 use quorate_transport::Endpoint;
-use quorate_transport::rpc::RpcWelcome;
+use quorate_transport::rpc::{RpcClient, RpcWelcome};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -31,6 +31,7 @@ type Callers = Arc<Mutex<BTreeMap<Option<CredentialId>, (Arc<Caller>, std::time:
 pub(in crate::server) struct AgentBackend {
     context: Context,
     welcome: RpcWelcome,
+    rpc: RpcClient,
     cluster: ClusterId,
     is_dev: bool,
     quotas: Quotas,
@@ -42,7 +43,15 @@ impl AgentBackend {
     pub(in crate::server) fn new(context: Context, endpoint: &Endpoint, cluster: ClusterId, is_dev: bool) -> Self {
         // The log id may change, so clients must ask for it.
         let welcome = RpcWelcome { log_id: None, ..endpoint.rpc_welcome() };
-        Self { context, welcome, cluster, is_dev, quotas: Quotas::default(), callers: Callers::default() }
+        Self {
+            context,
+            welcome,
+            rpc: endpoint.rpc_client(),
+            cluster,
+            is_dev,
+            quotas: Quotas::default(),
+            callers: Callers::default(),
+        }
     }
 
     fn caller(&self, principal: Principal, token: Option<ApiToken>) -> Result<Arc<Caller>, Refusal> {
@@ -85,6 +94,10 @@ impl Backend for AgentBackend {
     fn authority_kind(&self) -> AuthorityKind {
         let is_own = self.context.access.borrow().as_ref().is_some_and(|table| table.authority().is_some());
         if is_own { AuthorityKind::Own } else { AuthorityKind::Outside }
+    }
+
+    fn dialler(&self) -> Option<RpcClient> {
+        Some(self.rpc.clone())
     }
 
     fn readiness(&self) -> Readiness {
