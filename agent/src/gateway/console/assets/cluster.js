@@ -26,7 +26,6 @@ export function clusterPage(_params, signal) {
       // The notice above the page covers the members too.
       const list = status.problem ? { ...members, problem: undefined } : members;
       const quorum = `A quorum is ${Math.floor(data.voters.length / 2) + 1} of ${plural(data.voters.length, "voter")}`;
-      const lacksLag = data.leader && members.data?.every((member) => member.lag === null);
       return [
         problems(data),
         summary(data),
@@ -36,7 +35,7 @@ export function clusterPage(_params, signal) {
             trend("Append rate", rate(appendRate.latest), `peak ${rate(appendRate.peak)}`, appendRate),
             latencyTrend("Append latency", latency.total, "no recent appends on this agent"),
             latencyTrend("Disk sync", latency.fsync, "no recent writes"))),
-        card("Members", lacksLag && `Only the leader, ${data.leader}, reports lag`, loaded(list, (all) => memberTable(all, lags))),
+        card("Members", members.data && plural(members.data.length, "member"), loaded(list, (all) => memberTable(all, lags))),
       ];
     });
 }

@@ -9,7 +9,9 @@ import { card, empty, field, filters, loaded, pager, table } from "./widgets.js"
 
 /** @type {import("./screen.js").Page} */
 export function keysPage({ store, prefix, after }, signal) {
-  const keys = poll(signal, 1500, () => get("kv/list", { store, prefix, after, limit: 50, values: "text" }, signal));
+  // A committed read also works without a quorum.
+  const listed = { store, prefix, after, limit: 50, values: "text", read: "committed" };
+  const keys = poll(signal, 1500, () => get("kv/list", listed, signal));
   const locks = poll(signal, 1500, () => get("locks", { store, prefix, limit: 100, values: "text" }, signal));
   const noKeys = prefix
     ? empty("No matching keys", "No key begins with this prefix.")

@@ -38,7 +38,7 @@ export const stat = (label, value, note) =>
 /** @type {(label: string, value: Child, note: Child, ...series: Series[]) => Child} */
 export const trend = (label, value, note, ...series) =>
   h("div.card.stat.trend", {},
-    h("h2", {}, label, series[0].spanMs >= 3000 && h("small", {}, `last ${duration(Math.round(series[0].spanMs / 1000))}`)),
+    h("h2", {}, label, series[0].spanMs >= 3000 && h("small", {}, `last ${duration(Math.ceil(series[0].spanMs / 5000) * 5)}`)),
     h("strong", {}, value),
     h("p", {}, note),
     chart(...series));
