@@ -206,7 +206,8 @@ def run(size: Size, seed: int, fleet: Fleet, pool: ThreadPoolExecutor, stop: thr
     printed = {writer.name: writer.finish() for writer in appenders + loaders}
 
     log = read_stream(cluster, STREAM)
-    expect_equal("the number of records", [len(log)], [2 * size.kills * (size.singles + size.batched)])
+    if len(log) != (total := 2 * size.kills * (size.singles + size.batched)):
+        raise SystemExit(f"the log has {len(log)} records, and should have {total}")
     for writer in appenders + loaders:
         own = [(offset, value) for offset, value in log if value.startswith(writer.name)]
         expect_equal(f"the records of {writer.name}", [value for _, value in own], [*writer.sent])
