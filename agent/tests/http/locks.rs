@@ -126,6 +126,20 @@ fn waiters_are_served_in_order_and_leave_when_they_give_up() {
 }
 
 #[test]
+fn waiter_of_a_killed_agent_leaves_the_queue_before_its_ttl_ends() {
+    let mut cluster = cluster_of(3);
+    let leader = cluster.leader();
+    let follower = cluster.other_than(&leader);
+    let (api, doomed) = (writer(&cluster, &leader, "app"), writer(&cluster, &follower, "other"));
+    let fence = fence_of(&acquire(&api, "name=job&ttl=1h&wait=1s", None));
+    let _waiter = start_waiting(&doomed, "");
+    wait_for_waiters(&api, 1);
+    cluster.kill(&follower);
+    wait_for_waiters(&api, 0);
+    assert_eq!(renew(&api, "job", fence).ok()["ttl_s"], 3600);
+}
+
+#[test]
 fn only_the_holders_name_renews_or_releases_a_lock() {
     let cluster = cluster_of(1);
     let [owner, other, colleague, stranger] =

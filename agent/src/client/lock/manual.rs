@@ -18,6 +18,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 /// Bounds the claimed leases that keep their place in a queue although their caller has gone. Each takes a task.
 static ABANDONED: Semaphore = Semaphore::const_new(4_096);
 
+/// The longest time to live of a lease in the queue. It bounds how long a waiter blocks the lock after its agent has gone.
+const QUEUED_TTL_MAX: Duration = Duration::from_secs(10);
+
 /// A request for a lock.
 #[derive(Debug)]
 pub(crate) struct Acquire {
@@ -69,7 +72,11 @@ impl ManualLock {
     pub(crate) async fn acquire(self, request: Acquire) -> Result<u64, LockFailure> {
         let Acquire { ttl, value, wait, claim } = request;
         let lease = claim.map_or_else(new_nonce, Ok)?;
-        let join = LockAction::Acquire { ttl_ms: millis(ttl), value, waits: !wait.is_zero() };
+        let queued_ttl = if wait.is_zero() { ttl } else { ttl.min(QUEUED_TTL_MAX) };
+        let join = LockAction::Acquire { ttl_ms: millis(queued_ttl), value: value.clone(), waits: !wait.is_zero() };
+        let hold = LockAction::Acquire { ttl_ms: millis(ttl), value, waits: false };
+        let command = LockCommand { lock: self.lock.clone(), lease, action: hold.clone() };
+        command.check().map_err(|illegal| ClientError::Invalid { why: illegal.to_string() })?;
         let until = Instant::now() + wait;
         let mut candidate = Candidate {
             request: self,
@@ -79,7 +86,10 @@ impl ManualLock {
             has_joined: false,
             needs_cleanup: true,
         };
-        let result = candidate.acquire(join, ttl).await;
+        let mut result = candidate.acquire(join, queued_ttl).await;
+        if result.is_ok() && queued_ttl < ttl {
+            result = candidate.acquire(hold, ttl).await;
+        }
         let may_exist = candidate.has_joined || candidate.request.is_in_doubt;
         candidate.needs_cleanup = result.is_err() && may_exist;
         match result {
