@@ -3,15 +3,20 @@
 use super::problem::Problem;
 use super::quota::{Permit, Quota};
 use axum::body::{Body, HttpBody};
-use axum::http::{HeaderMap, header};
+use axum::extract::Request;
+use axum::http::{HeaderMap, HeaderValue, Version, header};
+use axum::middleware::Next;
+use axum::response::Response;
 use bytes::Bytes;
 use http_body_util::BodyExt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 const BODY_BYTES_MAX: usize = 8 << 20;
-/// What a body of unknown length reserves at first. If it grows larger, it reserves the maximum.
-const UNKNOWN_LENGTH_BYTES: usize = 64 << 10;
+/// The step in which a body of unknown length reserves memory.
+const STEP_BYTES: usize = 64 << 10;
 /// How long a client may send no part of its body.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// How long a whole body may take, so that one that trickles does not keep its reservation.
@@ -20,28 +25,31 @@ const DURATION_MAX: Duration = Duration::from_secs(300);
 /// A complete body.
 pub(super) struct Payload {
     pub(super) bytes: Bytes,
-    _permit: Permit,
+    _permits: Vec<Permit>,
 }
 
 /// Reads `body`, and waits up to `timeout` for memory.
 ///
-/// The memory is reserved at once. Bodies that reserved it piece by piece could all wait for each other.
+/// An announced length is reserved at once. Bodies that reserved it piece by piece could all wait for each other.
 pub(super) async fn read(
     mut body: Body,
     headers: &HeaderMap,
     quota: &Quota,
     timeout: Duration,
 ) -> Result<Payload, Problem> {
-    if headers.get(header::CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
-        return Err(Problem::usage("the body has a Content-Encoding", "send it uncompressed"));
+    let has_other = |name, plain: &str| {
+        headers.get_all(name).iter().any(|encoding| !encoding.as_bytes().eq_ignore_ascii_case(plain.as_bytes()))
+    };
+    if has_other(header::CONTENT_ENCODING, "identity") || has_other(header::TRANSFER_ENCODING, "chunked") {
+        return Err(Problem::usage("the body is encoded", "send it uncompressed"));
     }
     let too_large = || Problem::too_large(format!("a body has at most {} MiB", BODY_BYTES_MAX >> 20), "split it");
     let length = body.size_hint().exact().map(|length| usize::try_from(length).unwrap_or(usize::MAX));
-    let mut reserved = length.unwrap_or(UNKNOWN_LENGTH_BYTES);
+    let mut reserved = length.unwrap_or(STEP_BYTES);
     if reserved > BODY_BYTES_MAX {
         return Err(too_large());
     }
-    let mut permit = quota.bodies.acquire(reserved, timeout).await?;
+    let mut permits = vec![quota.bodies.acquire(reserved, timeout).await?];
     let (mut bytes, deadline) = (Vec::with_capacity(length.unwrap_or(0)), Instant::now() + DURATION_MAX);
     let incomplete = |why: &str| Problem::usage(format!("the body is incomplete: {why}"), "send it again");
     while let Some(frame) = timeout_at(deadline.min(Instant::now() + SILENCE_MAX), body.frame())
@@ -53,10 +61,36 @@ pub(super) async fn read(
             return Err(too_large());
         }
         if bytes.len() + data.len() > reserved {
-            permit = quota.bodies.acquire(BODY_BYTES_MAX, timeout).await?;
-            reserved = BODY_BYTES_MAX;
+            let more = (bytes.len() + data.len() - reserved).next_multiple_of(STEP_BYTES);
+            permits.push(quota.bodies.acquire(more, timeout).await?);
+            reserved += more;
         }
         bytes.extend_from_slice(&data);
     }
-    Ok(Payload { bytes: bytes.into(), _permit: permit })
+    Ok(Payload { bytes: bytes.into(), _permits: permits })
+}
+
+/// Whether a request's body was read to its end.
+#[derive(Clone, Default)]
+pub(super) struct BodyRead(Arc<AtomicBool>);
+
+impl BodyRead {
+    pub(super) fn set(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Announces that an HTTP/1 connection closes after a request whose body was not read. A client would otherwise send its
+/// next request into it, and not know whether that was applied.
+pub(super) async fn close_if_unread(mut request: Request, next: Next) -> Response {
+    if request.version() > Version::HTTP_11 || request.body().is_end_stream() {
+        return next.run(request).await;
+    }
+    let read = BodyRead::default();
+    request.extensions_mut().insert(read.clone());
+    let mut response = next.run(request).await;
+    if !read.0.load(Ordering::Relaxed) {
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
 }

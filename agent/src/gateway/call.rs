@@ -1,7 +1,7 @@
 //! The head of an authenticated request, as a handler gets it.
 
 use super::backend::{Backend, Readiness};
-use super::body::{self, Payload};
+use super::body::{self, BodyRead, Payload};
 use super::caller::Caller;
 use super::logs::Logs;
 use super::problem::{Problem, ProblemCode};
@@ -50,7 +50,8 @@ pub(super) struct CommonParams {
 #[into_params(parameter_in = Header)]
 #[expect(dead_code, reason = "it only describes the header")]
 pub(super) struct IdempotencyHeader {
-    /// A request that is repeated with the same key is applied once, and gets the first answer.
+    /// A request that is repeated with the same key is applied once, and gets the first answer. A request that opens
+    /// or acquires something is recognized only until another client has done so.
     #[param(rename = "Idempotency-Key", nullable = false, min_length = 1)]
     key: Option<String>,
 }
@@ -64,6 +65,7 @@ pub(super) struct Call<P> {
     pub(super) headers: HeaderMap,
     pub(super) stop: watch::Receiver<bool>,
     backend: Arc<dyn Backend>,
+    body_read: Option<BodyRead>,
 }
 
 impl<P: DeserializeOwned, S: Sync> FromRequestParts<S> for Call<P> {
@@ -80,7 +82,7 @@ impl<P: DeserializeOwned, S: Sync> FromRequestParts<S> for Call<P> {
             return Err(Problem::usage("timeout is out of range", "use 100ms to 60s"));
         }
         let (client, headers) = (caller.client.with_timeout(timeout), std::mem::take(&mut parts.headers));
-        Ok(Self { client, params, caller, headers, stop, backend })
+        Ok(Self { client, params, caller, headers, stop, backend, body_read: parts.extensions.remove() })
     }
 }
 
@@ -155,6 +157,8 @@ impl<P: Sync> Call<P> {
 
     /// Reads the request's body. It counts against the caller's quota until the result is dropped.
     pub(super) async fn body(&self, body: Body) -> Result<Payload, Problem> {
-        body::read(body, &self.headers, &self.caller.quota, self.client.timeout()).await
+        let payload = body::read(body, &self.headers, &self.caller.quota, self.client.timeout()).await?;
+        self.body_read.iter().for_each(BodyRead::set);
+        Ok(payload)
     }
 }

@@ -8,7 +8,7 @@
 //! ```
 
 use super::problem::{Problem, ProblemCode};
-use crate::client::Client;
+use crate::client::{Client, Item};
 use crate::limits::shown;
 use futures_util::future::try_join_all;
 use std::fmt;
@@ -79,6 +79,12 @@ impl Cursor {
     /// Creates a cursor at the offset `next` of one log.
     pub(super) fn at(tag: LogTag, next: u64) -> Self {
         Self { tag, stream: None, positions: vec![Position { next, ..Position::default() }] }
+    }
+
+    /// Moves the position in the log with the index `log` behind `item`.
+    pub(super) fn pass(&mut self, log: usize, item: &Item) {
+        let position = &mut self.positions[log];
+        (position.next, position.next_seq) = (item.offset + 1, self.stream.as_ref().map(|_| item.stored.seq + 1));
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, Problem> {

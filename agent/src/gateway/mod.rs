@@ -34,9 +34,10 @@ mod routes;
 mod selection;
 mod sse;
 
-use axum::extract::State;
+use axum::extract::{Request, State};
 use axum::http::header::{self, HeaderName, HeaderValue};
 use axum::http::{Method, StatusCode, Uri};
+use axum::middleware::Next;
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use axum::{Router, middleware};
@@ -65,7 +66,7 @@ pub(crate) fn router(backend: Arc<dyn Backend>, origins: &[String], stop: watch:
         .method_not_allowed_fallback(method_not_allowed)
         .fallback(unknown_route);
     let router = if origins.is_empty() { router } else { router.layer(cors(origins)) };
-    router.layer(middleware::map_response(add_common_headers))
+    router.layer(middleware::from_fn(complete_response))
 }
 
 fn cors(origins: Vec<HeaderValue>) -> CorsLayer {
@@ -79,8 +80,10 @@ fn cors(origins: Vec<HeaderValue>) -> CorsLayer {
         .max_age(PREFLIGHT_MAX_AGE)
 }
 
-async fn add_common_headers(mut response: Response) -> Response {
+/// Adds the headers of all responses.
+async fn complete_response(request: Request, next: Next) -> Response {
     const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
+    let mut response = body::close_if_unread(request, next).await;
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));

@@ -13,7 +13,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::Deserialize;
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use utoipa::{IntoParams, ToSchema};
 
 const RECORDS_DEFAULT: u32 = 100;
@@ -114,6 +114,8 @@ impl Page<'_> {
 
     /// Adds the records before `ends`, and returns whether it has reached them.
     async fn search(&mut self, selection: &Selection, cursor: &mut Cursor, ends: &[u64]) -> Result<bool, Problem> {
+        let busy = |_| Problem::busy("too many pages are being read", "send fewer requests at a time");
+        let _search = timeout(self.timeout, self.quota.searches.wait_for(1)).await.map_err(busy)?;
         let (started, start) = (Instant::now(), cursor.clone());
         let mut is_dense = selection.is_all();
         loop {

@@ -194,10 +194,17 @@ impl Problem {
         }
     }
 
-    /// Converts the error of a write that the client resends freely. After a temporary failure, an earlier attempt may
-    /// have been applied.
+    /// Converts the error of a write that the client resends freely. An earlier attempt may have been applied, unless
+    /// the request itself is refused.
     pub(super) fn of_idempotent_write(error: ClientError) -> Self {
-        if error.is_temporary() { Self::unknown(error.what()) } else { Self::of_write(error) }
+        if error.is_temporary() {
+            return Self::unknown(error.what());
+        }
+        let problem = Self::of_write(error);
+        match problem.code() {
+            ProblemCode::Conflict | ProblemCode::Fenced | ProblemCode::NotFound => problem.in_doubt(),
+            _ => problem,
+        }
     }
 
     pub(super) fn with_status(mut self, status: StatusCode) -> Self {

@@ -10,19 +10,24 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const BYTES_MAX: usize = 32 << 20;
 /// The number of pages and event streams that one identity may read at a time.
 const READERS_MAX: usize = 256;
+/// The number of one identity's event streams that read old records at a time. Each holds a few log entries in memory.
+const CATCH_UPS_MAX: usize = 4;
+/// Likewise for pages, which do not wait for their clients.
+const SEARCHES_MAX: usize = 16;
 /// All identities together get as much as this many.
 const IDENTITIES: usize = 4;
 
 /// The quotas of all identities.
 #[derive(Debug)]
 pub(crate) struct Quotas {
-    totals: [Arc<Semaphore>; 3],
+    totals: [Arc<Semaphore>; 5],
     by_name: Mutex<HashMap<String, Weak<Quota>>>,
 }
 
 impl Default for Quotas {
     fn default() -> Self {
-        let totals = [BYTES_MAX, BYTES_MAX, READERS_MAX].map(|max| Arc::new(Semaphore::new(IDENTITIES * max)));
+        let totals = [BYTES_MAX, BYTES_MAX, READERS_MAX, CATCH_UPS_MAX, SEARCHES_MAX]
+            .map(|max| Arc::new(Semaphore::new(IDENTITIES * max)));
         Self { totals, by_name: Mutex::default() }
     }
 }
@@ -34,7 +39,13 @@ impl Quotas {
         by_name.retain(|_, quota| quota.strong_count() > 0);
         by_name.get(name).and_then(Weak::upgrade).unwrap_or_else(|| {
             let pool = |at: usize, max| Pool { own: Arc::new(Semaphore::new(max)), total: self.totals[at].clone() };
-            let quota = Quota { bodies: pool(0, BYTES_MAX), pages: pool(1, BYTES_MAX), readers: pool(2, READERS_MAX) };
+            let quota = Quota {
+                bodies: pool(0, BYTES_MAX),
+                pages: pool(1, BYTES_MAX),
+                readers: pool(2, READERS_MAX),
+                catch_ups: pool(3, CATCH_UPS_MAX),
+                searches: pool(4, SEARCHES_MAX),
+            };
             let quota = Arc::new(quota);
             by_name.insert(name.into(), Arc::downgrade(&quota));
             quota
@@ -48,6 +59,8 @@ pub(crate) struct Quota {
     pub(super) bodies: Pool,
     pub(super) pages: Pool,
     readers: Pool,
+    pub(super) catch_ups: Pool,
+    pub(super) searches: Pool,
 }
 
 impl Quota {
@@ -84,12 +97,24 @@ impl Pool {
         if let Some(permit) = self.try_acquire(bytes) {
             return Ok(permit);
         }
-        let take = |from: &Arc<Semaphore>| Arc::clone(from).acquire_many_owned(units(bytes));
-        let both = async { Some(Permit { _held: [take(&self.own).await.ok()?, take(&self.total).await.ok()?] }) };
-        tokio::time::timeout(timeout, both).await.ok().flatten().ok_or_else(|| {
+        tokio::time::timeout(timeout, self.wait_for(bytes)).await.map_err(|_| {
             let what = format!("too many bytes are in flight: at most {} MiB for an identity", BYTES_MAX >> 20);
             Problem::busy(what, "send fewer requests at a time, and read their responses")
         })
+    }
+
+    /// Waits until `amount` is available. Callers are served in order.
+    pub(super) async fn wait_for(&self, amount: usize) -> Permit {
+        let take = |from: &Arc<Semaphore>| Arc::clone(from).acquire_many_owned(units(amount));
+        match (take(&self.own).await, take(&self.total).await) {
+            (Ok(own), Ok(total)) => Permit { _held: [own, total] },
+            // The semaphores are never closed.
+            _ => std::future::pending().await,
+        }
+    }
+
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.own.available_permits() == 0 || self.total.available_permits() == 0
     }
 }
 

@@ -68,15 +68,25 @@ impl Reader {
         self.current.as_ref()?.items.as_slice().first()
     }
 
+    /// Passes the next record and the cursor behind it to `accept`, and takes the record if that returns `true`.
+    pub(super) fn offer(&mut self, accept: impl FnOnce(&Item, &Cursor) -> bool) -> bool {
+        let Some((log, item)) = self.current.as_ref().and_then(|it| Some((it.log, it.items.as_slice().first()?)))
+        else {
+            return false;
+        };
+        let before = self.cursor.positions[log];
+        self.cursor.pass(log, item);
+        let is_accepted = accept(item, &self.cursor);
+        self.cursor.positions[log] = before;
+        is_accepted && self.take().is_some()
+    }
+
     /// Takes the next record if it has arrived, and moves the cursor behind it.
     pub(super) fn take(&mut self) -> Option<Item> {
         let chunk = self.current.as_mut()?;
-        let (item, position) = (chunk.items.next(), &mut self.cursor.positions[chunk.log]);
-        if let Some(item) = &item {
-            position.next = item.offset + 1;
-            position.next_seq = self.cursor.stream.as_ref().map(|_| item.stored.seq + 1);
-        }
+        let item = chunk.items.next().inspect(|item| self.cursor.pass(chunk.log, item));
         if chunk.items.len() == 0 {
+            let position = &mut self.cursor.positions[chunk.log];
             position.next = position.next.max(chunk.end);
             self.current = None;
         }

@@ -29,7 +29,7 @@ pub(super) async fn hold(response: Response, permit: Permit) -> Response {
 }
 
 /// Returns `bytes`, which keep `permit` until they are dropped.
-fn attach(bytes: Bytes, permit: Permit) -> Bytes {
+pub(super) fn attach(bytes: Bytes, permit: Permit) -> Bytes {
     Bytes::from_owner(Reserved { bytes, _permit: permit })
 }
 

@@ -5,6 +5,7 @@ use super::cursor::{Cursor, LogTag, Position};
 use super::logs::TargetParams;
 use super::problem::{Problem, ProblemCode};
 use super::query::{ReadParam, header_pairs};
+use super::quota::Quota;
 use crate::client::last::{self, Newest};
 use crate::client::{Client, ClientError, ReadLevel, RecordFilter, Start, TailFrom};
 use crate::json::record::Values;
@@ -91,7 +92,7 @@ impl ReadParams {
         let selection = Selection { logs, from: TailFrom { stream, key, read, ..TailFrom::default() }, filter };
         match cursor {
             Some(cursor) => selection.resume(tag, cursor).await,
-            None => selection.start(tag, position).await,
+            None => selection.start(tag, position, &call.caller.quota).await,
         }
     }
 }
@@ -148,17 +149,47 @@ impl Selection {
         Ok(Located { selection: self, cursor, ends })
     }
 
-    async fn start(self, tag: LogTag, LogPosition { start, until }: LogPosition) -> Result<Located, Problem> {
-        let ends: Vec<_> = self.logs.iter().map(|log| self.end(log)).collect();
-        let mut ends = try_join_all(ends).await.map_err(Problem::of_read)?;
+    async fn start(
+        self,
+        tag: LogTag,
+        LogPosition { start, until }: LogPosition,
+        quota: &Quota,
+    ) -> Result<Located, Problem> {
+        let mut ends = self.ends().await?;
         let too_slow =
             |_| Problem::new(ProblemCode::Busy, "the start was not found in time", "start at a time instead");
         let timeout = self.logs.first().map(Client::timeout).unwrap_or_default();
         let starts = tokio::time::timeout(timeout, self.find_starts(start, &ends)).await.map_err(too_slow)??;
         ends.iter_mut().zip(&starts).for_each(|(end, start)| *end = (*end).max(*start));
-        let positions = starts.into_iter().map(|next| Position { next, until, ..Position::default() }).collect();
+        let numbers: Vec<_> =
+            self.logs.iter().zip(&starts).map(|(log, next)| self.next_seq(log, *next, quota)).collect();
+        let numbers = try_join_all(numbers).await.map_err(Problem::of_read)?;
+        let position = |(next, next_seq)| Position { next, next_seq, until, fence: None };
+        let positions = starts.into_iter().zip(numbers).map(position).collect();
         let cursor = Cursor { tag, stream: self.whole_stream().map(str::to_owned), positions };
         Ok(Located { selection: self, cursor, ends })
+    }
+
+    /// Returns the sequence number of the first record from the offset `next` on, if one whole stream is selected.
+    async fn next_seq(&self, log: &Client, next: u64, quota: &Quota) -> Result<Option<u64>, ClientError> {
+        let Some(stream) = self.whole_stream() else { return Ok(None) };
+        let _search = quota.searches.wait_for(1).await;
+        let Some(info) = log.stream_info(stream).await? else { return Ok(Some(1)) };
+        if info.ends_before(next) {
+            return Ok(Some(info.records + 1));
+        }
+        match log.tail(TailFrom { start: Start::Offset(next), ..self.from.clone() }).next().await {
+            Some(Ok(first)) => Ok(Some(first.stored.seq)),
+            // The reader reports the trim.
+            Some(Err(error)) if log.is_trim(&error) => Ok(None),
+            Some(Err(error)) => Err(error),
+            None => Ok(Some(info.records + 1)),
+        }
+    }
+
+    /// Returns the end of each log, at the read level.
+    pub(super) async fn ends(&self) -> Result<Vec<u64>, Problem> {
+        try_join_all(self.logs.iter().map(|log| self.end(log)).collect::<Vec<_>>()).await.map_err(Problem::of_read)
     }
 
     /// Returns the offset after the last record of `log`, at the read level.

@@ -5,6 +5,8 @@
 use super::call::Call;
 use super::cursor::Cursor;
 use super::problem::Problem;
+use super::quota::{Permit, Quota};
+use super::reserved::attach;
 use axum::body::Body;
 use axum::http::{HeaderName, header};
 use axum::response::{IntoResponse, Response};
@@ -22,6 +24,8 @@ pub(super) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event
 pub(super) const POSITION_INTERVAL: Duration = Duration::from_secs(15);
 /// The size from which buffered events should be sent.
 const CHUNK_BYTES: usize = 32 << 10;
+/// A larger buffer counts against the caller's quota until it is sent.
+const UNCOUNTED_BYTES_MAX: usize = 2 * CHUNK_BYTES;
 /// A client that takes nothing for this long counts as stalled, and its reader should be dropped until it does.
 const STALL_TIMEOUT: Duration = Duration::from_millis(100);
 /// A stream ends if its client takes nothing for this long.
@@ -33,9 +37,38 @@ const PROBLEM_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) struct Sink {
     buffer: Vec<u8>,
     chunks: mpsc::Sender<Bytes>,
+    quota: Option<Arc<Quota>>,
+    /// The memory that is reserved for a large buffer, and its size.
+    reserved: Option<(Permit, usize)>,
+    /// The size of an event for which no memory was available.
+    awaited_bytes: Option<usize>,
 }
 
 impl Sink {
+    fn new(chunks: mpsc::Sender<Bytes>) -> Self {
+        Self { buffer: Vec::new(), chunks, quota: None, reserved: None, awaited_bytes: None }
+    }
+
+    /// Buffers an unnamed event that may be large, unless the caller has no memory for it. After `false`, call
+    /// [`flush`](Self::flush), which waits for that memory, and then offer the event again.
+    #[must_use]
+    pub(super) fn try_event(&mut self, id: &Cursor, data: &impl Serialize) -> bool {
+        let before = self.buffer.len();
+        self.event(None, Some(id), data);
+        let size = self.buffer.len();
+        if size <= self.reserved.as_ref().map_or(0, |(_, bytes)| *bytes).max(UNCOUNTED_BYTES_MAX) {
+            return true;
+        }
+        if let Some(permit) = self.quota.as_ref().and_then(|quota| quota.pages.try_acquire(size)) {
+            self.reserved = Some((permit, size));
+            return true;
+        }
+        self.buffer.truncate(before);
+        self.buffer.shrink_to_fit();
+        self.awaited_bytes = Some(size + CHUNK_BYTES);
+        false
+    }
+
     /// Buffers an event. Browsers send the last `id` when they reconnect.
     pub(super) fn event(&mut self, name: Option<&'static str>, id: Option<&Cursor>, data: &impl Serialize) {
         // Writes to memory do not fail.
@@ -62,21 +95,31 @@ impl Sink {
 
     /// Sends the buffered events, unless the client is stalled. Returns whether it did. Cancel safe.
     pub(super) async fn try_flush(&mut self) -> bool {
-        self.flush_within(STALL_TIMEOUT).await
+        self.awaited_bytes.is_none() && self.flush_within(STALL_TIMEOUT).await
     }
 
     /// Sends the buffered events, and fails if the client takes nothing for a long time. Cancel safe.
     pub(super) async fn flush(&mut self) -> Result<(), Problem> {
-        match self.flush_within(SEND_TIMEOUT).await {
-            true => Ok(()),
-            false => Err(Problem::busy("the events were not read in time", "reconnect, and read them faster")),
+        if !self.flush_within(SEND_TIMEOUT).await {
+            return Err(Problem::busy("the events were not read in time", "reconnect, and read them faster"));
         }
+        if let Some((quota, bytes)) = self.quota.as_ref().zip(self.awaited_bytes) {
+            self.reserved = None;
+            // Stalled streams of the same identity release their memory within this time.
+            self.reserved = Some((quota.pages.acquire(bytes, 2 * SEND_TIMEOUT).await?, bytes));
+            self.awaited_bytes = None;
+        }
+        Ok(())
     }
 
     async fn flush_within(&mut self, limit: Duration) -> bool {
         if !self.buffer.is_empty() {
             let Ok(Ok(permit)) = timeout(limit, self.chunks.reserve()).await else { return false };
-            permit.send(std::mem::take(&mut self.buffer).into());
+            let chunk = Bytes::from(std::mem::take(&mut self.buffer));
+            permit.send(match self.reserved.take() {
+                Some((memory, _)) => attach(chunk, memory),
+                None => chunk,
+            });
         }
         true
     }
@@ -109,8 +152,9 @@ where
         Ok(opened) => opened,
         Err(problem) => return refuse(problem),
     };
-    let (sink, response) = stream();
-    let last = Sink { buffer: Vec::new(), chunks: sink.chunks.clone() };
+    let (mut sink, response) = stream();
+    sink.quota = Some(Arc::clone(&call.caller.quota));
+    let last = Sink::new(sink.chunks.clone());
     let (events, caller, mut stop) = (run(state, sink), Arc::clone(&call.caller), call.stop.clone());
     let drained = call.reads_refused();
     tokio::spawn(async move {
@@ -145,5 +189,5 @@ fn stream() -> (Sink, Response) {
     let (chunks, mut receiver) = mpsc::channel(1);
     let body = futures_util::stream::poll_fn(move |cx| receiver.poll_recv(cx).map(|it| it.map(Ok::<_, Infallible>)));
     let headers = [(header::CONTENT_TYPE, "text/event-stream"), (BUFFERING, "no")];
-    (Sink { buffer: Vec::new(), chunks }, (headers, Body::from_stream(body)).into_response())
+    (Sink::new(chunks), (headers, Body::from_stream(body)).into_response())
 }

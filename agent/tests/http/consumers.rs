@@ -30,10 +30,16 @@ fn consumer_resumes_at_its_commit_on_any_agent() {
         assert_eq!(api.post(&format!("/v1/consumers/{path}"), "").problem(409, "conflict")["outcome"], "not_applied");
     }
     commit(&api, "poll?name=c", &first, &api.get("/v1/records").ok()).problem(400, "usage");
+    let head = cursor_of(&page).split_once('-').unwrap().0;
+    let beyond = json!({"cursor": format!("{head}-99s1f{}", first["fence"])});
+    for action in ["poll?name=c", "close?name=c"] {
+        commit(&api, action, &first, &beyond).problem(400, "usage");
+    }
 
     let second = other.post("/v1/consumers/open?name=c&stream=jobs&take_over=true", "").ok();
     assert!(second["fence"].as_u64() > first["fence"].as_u64());
-    commit(&api, "poll?name=c&wait=5", &first, &page).problem(409, "fenced");
+    // The client may have resent this commit, and an earlier attempt may have been applied.
+    assert_eq!(commit(&api, "poll?name=c&wait=5", &first, &page).problem(409, "fenced")["outcome"], "unknown");
     let page = commit(&api, "poll?name=c", &second, &second).ok();
     assert_eq!(numbers_of(&page), [4, 5, 6, 7, 8, 9]);
     let third = std::thread::scope(|scope| {
@@ -50,6 +56,9 @@ fn consumer_resumes_at_its_commit_on_any_agent() {
     trim(&cluster, &api, 13);
     assert_eq!(commit(&api, "poll?name=c", &fourth, &fourth).problem(410, "trimmed")["first"], 13);
     commit(&api, "close?name=c", &fourth, &fourth).ok();
+    for path in ["seek?name=c&offset=0", "open?name=new&offset=0"] {
+        assert_eq!(api.post(&format!("/v1/consumers/{path}"), "").problem(410, "trimmed")["first"], 13);
+    }
     assert_eq!(api.post("/v1/consumers/drop?name=c", "").ok()["consumers"], json!([]));
     api.post("/v1/consumers/drop?name=c", "").problem(404, "not_found");
 

@@ -103,6 +103,7 @@ fn deleted_records_are_never_skipped() {
     append_numbers(&api, "stream=busy", 1..3);
     let cursor = |query: &str| cursor_of(&api.get(&format!("/v1/records?limit=1&{query}")).ok()).to_owned();
     let (all, quiet, busy) = (cursor(""), cursor("stream=quiet"), cursor("stream=busy"));
+    let quiet_end = cursor("stream=quiet&offset=end");
     append_numbers(&api, "stream=busy", 3..10);
     append_numbers(&api, "stream=quiet", 10..11);
     trim(&cluster, &api, 10);
@@ -112,11 +113,13 @@ fn deleted_records_are_never_skipped() {
     }
     // This stream has lost no record that its reader lacks.
     assert_eq!(read_all(&api, "stream=quiet", &format!("cursor={quiet}")), [10]);
+    assert_eq!(read_all(&api, "stream=quiet", &format!("cursor={quiet_end}")), [10]);
     let mut events = api.events("/v1/records/follow?stream=quiet", &[("Last-Event-ID", &quiet)]).unwrap();
     assert_eq!(next_record(&mut events).data["value"], 10);
 
+    // This reader has not seen any record of its stream.
+    let short = cursor("stream=short&offset=end");
     append_numbers(&api, "stream=short", 11..20);
-    let short = cursor("stream=short");
     cluster.retry_on("n1", &["stream", "keep", "short", "--records", "2", "--yes"]);
     assert_eq!(api.get(&format!("/v1/records?stream=short&cursor={short}")).problem(410, "trimmed")["first"], 18);
     api.events(&format!("/v1/records/follow?stream=short&cursor={short}"), &[]).unwrap_err().problem(410, "trimmed");
@@ -133,6 +136,21 @@ fn stalled_follower_continues_without_a_gap() {
     (0..8).for_each(|_| drop(api.post("/v1/records/batch", line.repeat(250)).ok()));
     assert_eq!(api.get("/v1/records?offset=-1").ok()["records"][0]["offset"], 1_999);
     (0..2_000).for_each(|offset| assert_eq!(next_record(&mut events).data["offset"], offset));
+}
+
+#[test]
+fn large_events_wait_for_memory_and_none_is_lost() {
+    let cluster = cluster_of(1);
+    let api = Api::at(&cluster, "n1", &token(&cluster, "app", &APPEND));
+    // Each of these bytes takes six in JSON, so that the followers together exceed their identity's memory.
+    (0..4).for_each(|_| drop(api.post("/v1/records", vec![1; 1 << 20]).ok()));
+    let followers: Vec<Events> = (0..6).map(|_| api.events("/v1/records/follow", &[]).unwrap()).collect();
+    wait_until("the memory is used up", || (api.get("/v1/records?limit=1&timeout=3s").status == 429).then_some(()));
+    std::thread::scope(|scope| {
+        for mut events in followers {
+            scope.spawn(move || (0..4).for_each(|offset| assert_eq!(next_record(&mut events).data["offset"], offset)));
+        }
+    });
 }
 
 #[test]

@@ -51,7 +51,13 @@ fn invalid_requests_get_a_problem() {
     for query in ["straem=a", "stream=a&stream=b", "key=%FF", "header=a", "timeout=0", "timeout=1h", "expect_next=-1"] {
         assert_eq!(api.post(&format!("/v1/records?{query}"), "x").problem(400, "usage")["outcome"], "not_applied");
     }
-    api.send("POST", "/v1/records", &[("Content-Encoding", "gzip")], b"x").problem(400, "usage");
+    let unread = api.send("POST", "/v1/records", &[("Content-Encoding", "gzip")], b"x");
+    unread.problem(400, "usage");
+    assert_eq!(
+        (unread.header("connection"), api.post("/v1/records/batch", "x").header("connection")),
+        (Some("close"), None)
+    );
+    api.send("POST", "/v1/records", &[("If-Match", "*")], b"x").problem(400, "usage");
     assert_eq!(api.get("/v1/records").ok()["records"], serde_json::json!([]));
 }
 
@@ -77,7 +83,14 @@ fn identity_at_its_limits_is_refused_and_others_are_served() {
     assert_eq!(same.post("/v1/records?timeout=100ms", "x").problem(429, "busy")["outcome"], "not_applied");
     other.post("/v1/records", "x").ok();
     drop(uploads);
-    same.post("/v1/records", "x").ok();
+    let start_chunked = |_| {
+        let mut socket = TcpStream::connect(api.addr).unwrap();
+        let head = format!("Authorization: Bearer {}\r\nTransfer-Encoding: chunked", api.token.as_ref().unwrap());
+        write!(socket, "POST /v1/records HTTP/1.1\r\nHost: localhost\r\n{head}\r\n\r\n11000\r\n").unwrap();
+        socket.write_all(&[0; 0x11000]).map(|()| socket).unwrap()
+    };
+    let _small_uploads: Vec<_> = (0..8).map(start_chunked).collect();
+    same.post("/v1/records?timeout=5s", "x").ok();
 
     let follow = |api: &Api| api.events("/v1/records/follow?offset=end", &[]);
     let mut followers: Vec<_> = (0..256).map(|_| follow(&api).unwrap()).collect();

@@ -42,6 +42,11 @@ impl Changes {
         self.tail = None;
     }
 
+    /// Pauses, and makes [`next`](Self::next) return `change` again.
+    pub(crate) fn pause_before(&mut self, change: Change) {
+        (self.tail, self.position) = (None, change.revision);
+    }
+
     /// Moves the position past a trim, or fails if that has deleted a change of the store.
     pub(crate) async fn skip_trimmed(&mut self) -> Result<(), ClientError> {
         let first = self.client.status().await?.first;

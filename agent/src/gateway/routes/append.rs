@@ -1,8 +1,9 @@
 //! Appends records, and opens producers.
 
-use crate::client::{AppendOptions, Appended, Client, Expect, Idempotency};
+use crate::client::{AppendOptions, Appended, Client, ClientError, Expect, Idempotency};
 use crate::gateway::call::{Call, IdempotencyHeader};
 use crate::gateway::logs::{Logs, TargetParams};
+use crate::gateway::preconditions::refuse_all;
 use crate::gateway::problem::Problem;
 use crate::gateway::query::header_pairs;
 use crate::gateway::response::Json;
@@ -202,6 +203,7 @@ async fn send<P: Sync>(
     options: &OptionParams,
     target: &TargetParams,
 ) -> Result<Json<AppendedObject>, Problem> {
+    refuse_all(call, "conditions are parameters, such as expect_stream_next")?;
     let options = options.resolve(call.idempotency_key()?, &records[0])?;
     let log = choose_log(call.logs(target.topic.as_deref(), target.shard).await?, records, &options)?;
     let value_max = log.value_max(records).await;
@@ -213,7 +215,14 @@ async fn send<P: Sync>(
         true => log.append(records).await,
         false => log.append_on(options, records).await,
     };
-    let Appended { first, last, term, time: micros, deduped, .. } = appended.map_err(Problem::of_write)?;
+    let Appended { first, last, term, time: micros, deduped, .. } = appended.map_err(|error| match error {
+        ClientError::Expired { .. } if log.shard_number() > 0 => {
+            let shard = log.shard_number();
+            let hint = format!("a producer writes to one shard, and these records belong to {shard}; open it there");
+            Problem::of_write(error).with_hint(hint).with("shard", &shard)
+        }
+        error => Problem::of_write(error),
+    })?;
     Ok(Json(AppendedObject { v: 1, first, last, term, time: time(micros, 6), deduped, shard: log.shard_number() }))
 }
 

@@ -11,7 +11,7 @@ use crate::gateway::page::{PageObject, PageParams};
 use crate::gateway::problem::{Problem, ProblemCode};
 use crate::gateway::query::DurationParam;
 use crate::gateway::response::Json;
-use crate::gateway::selection::{Selection, check_position, parse_offset};
+use crate::gateway::selection::{Located, Selection, check_position, parse_offset};
 use crate::json::consumer::{ConsumerObject, describe};
 use crate::json::record::Values;
 use crate::limits::{check_id, check_readable_stream, shown};
@@ -157,6 +157,9 @@ async fn open(call: Call<(NameParams, OpenParams, TargetParams)>) -> Result<Json
             let acquired = logs.iter().zip(&opened).filter_map(|(log, info)| Some((log, info.as_ref().ok()?)));
             let releases = acquired.map(|(log, info)| log.commit_consumer(commit_of(name, position_of(info)), true));
             let is_partial = !join_all(releases.collect::<Vec<_>>()).await.is_empty();
+            if error.is_not_found() && !is_partial {
+                check_start(&logs[0], start).await?;
+            }
             return Err(open_problem(error, name, is_partial));
         }
     };
@@ -165,6 +168,23 @@ async fn open(call: Call<(NameParams, OpenParams, TargetParams)>) -> Result<Json
         commit(&logs, name, &cursor, false).await.map_err(Problem::in_doubt)?;
     }
     Ok(Json(OpenedConsumerObject { v: 1, fence: infos[0].token, cursor: cursor.to_string() }))
+}
+
+/// Fails if `start` is an offset that `log` does not have.
+async fn check_start(log: &Client, start: Option<Start>) -> Result<(), Problem> {
+    let Some(start @ (Start::Offset(_) | Start::AfterFirst(_))) = start else { return Ok(()) };
+    let end = log.barrier().await.map_err(Problem::of_read)?;
+    let first = log.status().await.map_err(Problem::of_read)?.first;
+    let offset = match start {
+        Start::AfterFirst(count) => first.saturating_add(count),
+        Start::Offset(offset) => offset,
+        _ => first,
+    };
+    if offset > end {
+        let what = format!("offset {offset} does not exist yet: the next record gets {end}");
+        return Err(Problem::not_found(what, format!("start at {end} or before")));
+    }
+    if offset < first { Err(Problem::trimmed(offset, first)) } else { Ok(()) }
 }
 
 fn owned(name: &str) -> Problem {
@@ -205,6 +225,12 @@ impl OwnerParams {
     }
 }
 
+/// Finds the records after `cursor`. Fails if it is beyond the end, because the leader would commit it unchecked.
+async fn locate(logs: &[Client], cursor: &Cursor) -> Result<Located, Problem> {
+    let from = TailFrom { stream: cursor.stream.clone(), read: ReadLevel::Linear, ..TailFrom::default() };
+    Selection { logs: logs.to_vec(), from, filter: RecordFilter::default() }.resume(cursor.tag, cursor.clone()).await
+}
+
 async fn commit(logs: &[Client], name: &str, cursor: &Cursor, releases: bool) -> Result<(), Problem> {
     let commits =
         logs.iter().zip(&cursor.positions).map(|(log, at)| log.commit_consumer(commit_of(name, *at), releases));
@@ -235,11 +261,8 @@ async fn poll(
     call.check_serves_reads()?;
     let (tag, logs) = logs_of(&call, name, target).await?;
     let cursor = owner.cursor(tag, logs.len())?;
-    let read = async {
-        let from = TailFrom { stream: cursor.stream.clone(), read: ReadLevel::Linear, ..TailFrom::default() };
-        let selection = Selection { logs: logs.clone(), from, filter: RecordFilter::default() };
-        Ok(async { page.read(selection.resume(tag, cursor.clone()).await?).await }.await)
-    };
+    let located = locate(&logs, &cursor).await?;
+    let read = async { Ok(page.read(located).await) };
     // A failed commit ends the read at once. A failed read waits for the commit, whose result matters more.
     let ((), page) = tokio::try_join!(commit(&logs, name, &cursor, false), read)?;
     page.map_err(|problem: Problem| match problem.code() {
@@ -257,7 +280,9 @@ async fn poll(
 async fn close(call: Call<(NameParams, OwnerParams, TargetParams)>) -> Result<Json<ChangedConsumersObject>, Problem> {
     let (NameParams { name }, owner, target) = &call.params;
     let (tag, logs) = logs_of(&call, name, target).await?;
-    commit(&logs, name, &owner.cursor(tag, logs.len())?, true).await?;
+    let cursor = owner.cursor(tag, logs.len())?;
+    locate(&logs, &cursor).await?;
+    commit(&logs, name, &cursor, true).await?;
     state_of(&logs, name).await.map(Json).map_err(|error| Problem::unknown(error.what()))
 }
 
@@ -272,6 +297,7 @@ async fn seek(call: Call<(NameParams, SeekParams, TargetParams)>) -> Result<Json
     let (_, logs) = logs_of(&call, name, target).await?;
     let start = parse_start(offset, logs.len())?;
     let logs = unowned(logs, name).await?;
+    check_start(&logs[0], Some(start)).await?;
     all_applied(join_all(logs.iter().map(|log| log.seek_consumer(name, start)).collect::<Vec<_>>()).await)?;
     state_of(&logs, name).await.map(Json).map_err(|error| Problem::unknown(error.what()))
 }

@@ -91,7 +91,10 @@ async fn send_changes(log: LogTag, mut changes: Changes, values: Values, mut sin
         let limit = position_at.saturating_duration_since(Instant::now()).min(OUTAGE_TIMEOUT);
         if let Some(change) = changes.next(limit).await.map_err(problem_of)? {
             let next = changes.position();
-            sink.event(None, Some(&Cursor::at(log, next)), &ChangeObject::new(&change, Some(next), values));
+            if !sink.try_event(&Cursor::at(log, next), &ChangeObject::new(&change, Some(next), values)) {
+                changes.pause_before(change);
+                sink.flush().await?;
+            }
         }
     }
 }
