@@ -9,14 +9,11 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Sequence
-from typing import Any, Self, TypeVar
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-T = TypeVar("T")
 
 
-def wait_for(what: str, test: Callable[[], T | None], patience: float = 60) -> T:
+def wait_for(what, test, patience=60):
     """Waits until the test gives something, and gives it."""
     end = time.time() + patience
     while True:
@@ -28,7 +25,7 @@ def wait_for(what: str, test: Callable[[], T | None], patience: float = 60) -> T
         time.sleep(0.1)
 
 
-def need(packages: dict[str, str]) -> None:
+def need(packages):
     """Installs Debian's packages whose programs are missing."""
     missing = [package for program, package in packages.items() if not shutil.which(program)]
     if missing:
@@ -38,20 +35,20 @@ def need(packages: dict[str, str]) -> None:
         subprocess.run([*sudo, *install, *missing], check=True, stdout=subprocess.DEVNULL)
 
 
-def free_port() -> int:
+def free_port():
     """A port that the system has chosen, for what must be known before a server starts."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
-        return int(taken.getsockname()[1])
+        return taken.getsockname()[1]
 
 
 class Fleet:
     """Ended with all that it has started when the block ends."""
 
-    def __init__(self) -> None:
+    def __init__(self):
         self.program = os.path.abspath(sys.argv[1] if len(sys.argv) > 1 else f"{ROOT}/target/release/quorate")
-        self.started: dict[str, subprocess.Popen[bytes]] = {}
+        self.started = {}
 
-    def __enter__(self) -> Self:
+    def __enter__(self):
         # Sockets and commands of other users get in as well.
         self.home = tempfile.mkdtemp(prefix="quorate-")
         os.chmod(self.home, 0o755)
@@ -61,7 +58,7 @@ class Fleet:
         self.quorate("certs", "issue", "client", "admin", "--role", "admin", "--out", f"{self.home}/pki")
         return self
 
-    def __exit__(self, failed: object, *_: object) -> None:
+    def __exit__(self, failed, *_):
         if failed:
             for name in self.started:
                 print(f"---- the end of the log of {name} ----", *self.log(name).split("\n")[-15:], sep="\n")
@@ -72,23 +69,23 @@ class Fleet:
             process.wait()
         shutil.rmtree(self.home, ignore_errors=True)
 
-    def quorate(self, *args: str, check: bool = True) -> str:
+    def quorate(self, *args, check=True):
         ended = subprocess.run([self.program, *args], env=self.environment, capture_output=True, text=True)
         if check and ended.returncode:
             raise SystemExit(f"quorate {' '.join(args)} ended with {ended.returncode}: {ended.stderr}")
         return ended.stdout
 
-    def run(self, name: str, command: Sequence[str], **how: Any) -> subprocess.Popen[bytes]:
+    def run(self, name, command, **how):
         """Starts a program in a group of its own; what it says goes to a file."""
         with open(f"{self.home}/{name}.log", "ab") as log:
             self.started[name] = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True, **how)
         return self.started[name]
 
-    def log(self, name: str) -> str:
+    def log(self, name):
         with open(f"{self.home}/{name}.log") as log:
             return log.read()
 
-    def agent(self, name: str, *args: str, before: Sequence[str] = ()) -> None:
+    def agent(self, name, *args, before=()):
         """Starts an agent: the first one founds the log, later ones join. `before`: what runs it."""
         if not os.path.exists(f"{self.home}/pki/{name}"):
             self.quorate("certs", "issue", "agent", name, "--out", f"{self.home}/pki")
@@ -100,23 +97,23 @@ class Fleet:
         self.run(name, command, env=self.environment)
         self.address(name)
 
-    def told(self, name: str, words: str) -> str:
+    def told(self, name, words):
         """The address behind these words in the newest log of an agent."""
         pattern = re.compile(re.escape(words) + r"(\S+)")
-        return str(wait_for(f"{name} says '{words}'", lambda: pattern.findall(self.log(name)))[-1])
+        return wait_for(f"{name} says '{words}'", lambda: pattern.findall(self.log(name)))[-1]
 
-    def address(self, name: str) -> str:
+    def address(self, name):
         return self.told(name, "listens on ")
 
-    def ask(self, name: str, *args: str, check: bool = True) -> str:
+    def ask(self, name, *args, check=True):
         return self.quorate("--addr", self.address(name), "--certs", f"{self.home}/pki/admin", *args, check=check)
 
-    def status(self, name: str) -> Any:
+    def status(self, name):
         return json.loads(self.ask(name, "status", "--format", "json"))
 
-    def signal(self, name: str, number: int) -> None:
+    def signal(self, name, number):
         os.killpg(self.started[name].pid, number)
 
-    def kill(self, name: str) -> None:
+    def kill(self, name):
         self.signal(name, signal.SIGKILL)
         self.started.pop(name).wait()
