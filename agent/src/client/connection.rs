@@ -116,6 +116,7 @@ impl RecvHalf {
     }
 }
 
+#[expect(clippy::large_enum_variant, reason = "nearly all streams are the large variant")]
 pub(super) enum SendHalf {
     Quic(RpcSend),
     Local(FrameSender),

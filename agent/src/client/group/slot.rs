@@ -52,6 +52,7 @@ pub(super) struct State {
 }
 
 /// The result of polling one shard for records.
+#[expect(clippy::large_enum_variant, reason = "it is never stored, and a box would cost an allocation for each poll")]
 pub(super) enum Polled {
     /// The consumer has a record in its buffer.
     Ready(BorrowedConsumer),
