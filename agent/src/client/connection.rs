@@ -101,6 +101,7 @@ impl FrameStream {
     }
 }
 
+#[expect(clippy::large_enum_variant, reason = "nearly all streams are the large variant")]
 pub(super) enum RecvHalf {
     Quic(RpcRecv),
     Local(FrameReceiver),
@@ -116,7 +117,6 @@ impl RecvHalf {
     }
 }
 
-#[expect(clippy::large_enum_variant, reason = "nearly all streams are the large variant")]
 pub(super) enum SendHalf {
     Quic(RpcSend),
     Local(FrameSender),
