@@ -307,15 +307,27 @@ fn running_commands_outlive_their_first_certificates() {
     assert!((0..3).any(attempt));
 }
 
+/// Asserts that curl reaches the HTTP API of the agent `name`, and accepts its certificate under `ca`.
+fn assert_curl_trusts(cluster: &OwnCluster, name: &str, ca: &Path) {
+    let port = wait_until("the agent serves the API", || crate::api::addr_in(&cluster.log(name))).port();
+    let mut curl = Command::new("curl");
+    curl.args(["-qsS", "--noproxy", "*", "-m", "60", "--cacert"]).arg(ca);
+    let output = CommandOutput::run(curl.arg(format!("https://127.0.0.1:{port}/readyz")));
+    assert_eq!(output.code, 0, "{name}: {}", output.err);
+}
+
 /// By default this outlasts one short certificate of each of three agents, with one rotation. `QUORATE_RENEWAL_SECONDS`
-/// selects nine agents, certificates for a minute, three rotations and six killed leaders. `QUORATE_OLD_BINARIES` lists
-/// released clients, which keep the first `ca.pem`.
+/// selects nine agents, certificates for a minute, three rotations, six killed leaders and the HTTP API.
+/// `QUORATE_OLD_BINARIES` lists released clients, which keep the first `ca.pem`.
 #[test]
 fn appends_tails_consumers_and_locks_continue_across_renewals() {
     let duration = std::env::var("QUORATE_RENEWAL_SECONDS").ok().map(|text| Duration::from_secs(text.parse().unwrap()));
     let ttl = Duration::from_secs(if duration.is_some() { 60 } else { 14 });
     let agents = if duration.is_some() { LARGE } else { 3 };
-    let mut cluster = OwnCluster::with(agents, &["--cert-ttl", &format!("{}s", ttl.as_secs())]);
+    let api: &[&str] = if duration.is_some() { &["--api", "0.0.0.0:0"] } else { &[] };
+    let mut cluster = OwnCluster::with(1, &[api, &["--cert-ttl", &format!("{}s", ttl.as_secs())]].concat());
+    (2..=agents).for_each(|i| cluster.add(&format!("n{i}"), api));
+    cluster.wait_group(agents.min(5), agents.min(7) - agents.min(5));
     let unrenewed = cluster.login("unrenewed", client("unrenewed"));
     let (first_ca, first_files) = (unrenewed.join("ca.pem"), contents(&unrenewed));
     // The library and three commands share this directory.
@@ -371,6 +383,7 @@ fn appends_tails_consumers_and_locks_continue_across_renewals() {
     let first_expiry = dirs.iter().map(|dir| Identity::load_for_renewal(dir).unwrap().not_after()).max().unwrap();
     dirs.push(app);
     let (started, mut keys, mut faults) = (Instant::now(), BTreeSet::new(), 0_u32);
+    let mut requests = 0;
     let (total, faults_max) = duration.map_or((ttl, 1), |duration| (duration, 9));
     while started.elapsed() < total || faults < faults_max || Date::now() <= first_expiry.plus_seconds(1) {
         // In the short form, the rotation follows the renewals that are due by time.
@@ -382,9 +395,13 @@ fn appends_tails_consumers_and_locks_continue_across_renewals() {
                 let leader = cluster.leader();
                 cluster.kill(&leader);
                 cluster.leader_other_than(&leader);
-                cluster.restart(&leader, &[]);
+                cluster.restart(&leader, api);
             }
             faults += 1;
+        }
+        if duration.is_some() {
+            assert_curl_trusts(&cluster, &format!("n{}", requests % agents + 1), &first_ca);
+            requests += 1;
         }
         for dir in dirs.iter().filter(|dir| keys.insert(key_in(dir))) {
             assert!(verify_with_openssl(&cluster, dir, &first_ca) || duration.is_none(), "install openssl");
@@ -401,6 +418,7 @@ fn appends_tails_consumers_and_locks_continue_across_renewals() {
         assert!(!writer.is_finished(), "an append has failed");
         std::thread::sleep(Duration::from_millis(200));
     }
+    println!("figure: curl made {requests} requests with the first ca.pem");
     is_done.store(true, Ordering::Release);
     let values = cluster.block_on(writer).unwrap();
     for reader in &mut readers {
