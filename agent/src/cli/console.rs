@@ -28,6 +28,7 @@ const CONNECTIONS_MAX: usize = 128;
 which is valid until this command ends."
 )]
 pub(crate) struct ConsoleArgs {
+    // It has no variable, because Kubernetes sets `QUORATE_PORT` for a service named quorate.
     /// The port on 127.0.0.1; by default, any free one
     #[arg(long, value_name = "PORT", default_value_t = 0, hide_default_value = true)]
     port: u16,

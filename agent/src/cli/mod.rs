@@ -480,7 +480,7 @@ mod tests {
                     continue;
                 };
                 if ["topic", "shard", "key-separator"].contains(&long)
-                    || [("export", "key"), ("backup", "all")].contains(&(command.get_name(), long))
+                    || [("export", "key"), ("backup", "all"), ("console", "port")].contains(&(command.get_name(), long))
                     || ["revoke", "grant"].contains(&command.get_name())
                     || ["recover", "restore"].contains(&command.get_name()) && !["data", "confirm"].contains(&long)
                 {
