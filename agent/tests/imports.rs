@@ -349,8 +349,8 @@ fn agent_modules_depend_only_on_lower_layers() {
 /// sink, not QUIC types.
 #[test]
 fn dispatcher_does_not_import_the_transport() {
-    // Modules that may import the transport: the QUIC adapter, and those that call other agents.
-    const EXEMPT: [&str; 5] = ["quic", "peers", "diagnostics", "relay", "relay_pool"];
+    // Modules that may import the transport: the two adapters, and those that call other agents.
+    const EXEMPT: [&str; 6] = ["quic", "local", "peers", "diagnostics", "relay", "relay_pool"];
     let imported = AGENT.imports.iter().flat_map(|(module, names)| names.values().map(move |path| (module, path)));
     let globbed = AGENT.globs.iter().flat_map(|(module, paths)| paths.iter().map(move |path| (module, path)));
     let written = AGENT.paths.iter().map(|(module, path)| (module, path));

@@ -482,6 +482,7 @@ mod tests {
                 if ["topic", "shard", "key-separator"].contains(&long)
                     || [("export", "key"), ("backup", "all"), ("console", "port")].contains(&(command.get_name(), long))
                     || ["revoke", "grant"].contains(&command.get_name())
+                    || command.get_name() == "api" && ["ip", "host"].contains(&long)
                     || ["recover", "restore"].contains(&command.get_name()) && !["data", "confirm"].contains(&long)
                 {
                     assert_eq!(arg.get_env(), None, "--{long} of {}", command.get_name());

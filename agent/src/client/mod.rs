@@ -438,15 +438,15 @@ impl Client {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn status(&self) -> Result<Status, ClientError> {
-        let request = |client: Self| async move {
-            match client.send_request(RequestKind::Status, true).await? {
+        let request = |timeout| async move {
+            match (Self { timeout, ..self.clone() }).send_request(RequestKind::Status, true).await? {
                 ResponseKind::Status(status) => Ok(*status),
                 _ => Err(unexpected("status")),
             }
         };
         match &self.shared.status {
-            Some(shared) => shared.get(self, request).await,
-            None => request(self.clone()).await,
+            Some(shared) => shared.get(self.timeout, request).await,
+            None => request(self.timeout).await,
         }
     }
 

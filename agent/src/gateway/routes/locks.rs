@@ -1,6 +1,6 @@
 //! Acquires, renews, releases and lists locks. The gateway keeps no state between these requests.
 
-use super::keys::StoreParams;
+use super::store::StoreParams;
 use crate::client::{Acquire, Effect, LockFailure};
 use crate::gateway::call::{Call, IdempotencyHeader};
 use crate::gateway::problem::{Problem, ProblemCode};

@@ -8,6 +8,7 @@ mod keys;
 mod lists;
 mod locks;
 mod read;
+mod store;
 
 use utoipa_axum::router::OpenApiRouter;
 

@@ -4,7 +4,7 @@
 //! [`authorize::authorize`], and writes the responses to a [`sink::ResponseSink`]. [`quic`] implements both traits for a QUIC stream, and
 //! `local` for the HTTP API.
 //!
-//! Only [`quic`] imports the transport to serve a client. [`peers`], the relay modules and [`diagnostics`] import it to call other agents.
+//! Only those two import the transport to serve a client. [`peers`], the relay modules and [`diagnostics`] import it to call other agents.
 
 mod authorize;
 pub(super) mod backlog;

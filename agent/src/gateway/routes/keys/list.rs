@@ -1,6 +1,5 @@
 //! Lists keys in pages.
 
-use super::{StoreParams, bind};
 use crate::client::ListBuilder;
 use crate::gateway::call::Call;
 use crate::gateway::cursor::Cursor;
@@ -9,6 +8,7 @@ use crate::gateway::problem::Problem;
 use crate::gateway::query::ReadParam;
 use crate::gateway::reserved;
 use crate::gateway::response::JSON;
+use crate::gateway::routes::store::{StoreParams, bind};
 use crate::json::keys::KeyObject;
 use crate::json::record::Values;
 use axum::http::header;

@@ -1,6 +1,5 @@
 //! Reads, writes and deletes one key.
 
-use super::{StoreParams, bind};
 use crate::client::{ClientError, PutBuilder};
 use crate::gateway::call::{Call, IdempotencyHeader};
 use crate::gateway::cursor::LogTag;
@@ -9,6 +8,7 @@ use crate::gateway::problem::{Problem, ProblemObject};
 use crate::gateway::query::{DurationParam, ReadParam};
 use crate::gateway::reserved;
 use crate::gateway::response::Json;
+use crate::gateway::routes::store::{StoreParams, bind};
 use crate::json::keys::{DeletedObject, WrittenObject};
 use crate::kv::{Compare, Deleted, VALUE_BYTES_MAX, check_key};
 use crate::limits::shown;

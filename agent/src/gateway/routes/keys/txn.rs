@@ -1,9 +1,9 @@
 //! Runs transactions.
 
-use super::StoreParams;
 use crate::gateway::call::{Call, IdempotencyHeader};
 use crate::gateway::problem::Problem;
 use crate::gateway::response::Json;
+use crate::gateway::routes::store::StoreParams;
 use crate::gateway::{preconditions, reserved};
 use crate::json::record::Values;
 use crate::json::txn::{TxnObject, why_failed};

@@ -1,10 +1,10 @@
 //! Sends the changes of keys as events.
 
-use super::{StoreParams, bind};
 use crate::client::{Changes, ClientError};
 use crate::gateway::call::Call;
 use crate::gateway::cursor::{Cursor, LogTag};
 use crate::gateway::problem::Problem;
+use crate::gateway::routes::store::{StoreParams, bind};
 use crate::gateway::sse::{self, LAST_EVENT_ID, POSITION_INTERVAL, Sink};
 use crate::json::keys::ChangeObject;
 use crate::json::record::Values;
