@@ -42,6 +42,7 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("CONTRIBUTING.md", "cargo test", BUILDS),
     ("agent/README.md", "quorate agent --dev", NO_SETUP),
     ("docs/access.md", "token=$(quorate token create client reports", Pasted { before: OWN_AUTHORITY, after: "" }),
+    ("docs/access.md", "quorate certs issue api", Pasted { before: "quorate certs init --out pki", after: "" }),
     ("docs/access.md", "quorate access list", Pasted { before: REVOCATION_SETUP, after: "" }),
     ("docs/access.md", "token=$(quorate token create client billing", Pasted { before: OWN_AUTHORITY, after: "" }),
     ("docs/backup.md", "quorate backup", WITH_AGENT),
