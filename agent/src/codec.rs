@@ -35,7 +35,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T
 }
 
 /// Decodes the output of [`base64`]. Returns `None` for invalid input.
-#[cfg(feature = "cli")]
+#[cfg(feature = "gateway")]
 pub(crate) fn from_base64(text: &str) -> Option<Vec<u8>> {
     let six = |byte: u8| {
         Some(match byte {

@@ -13,7 +13,7 @@ mod options;
 pub(crate) mod paths;
 mod services;
 mod syntax_hints;
-#[cfg(feature = "cli")]
+#[cfg(feature = "gateway")]
 pub(crate) mod tags;
 mod text;
 pub(crate) mod token;

@@ -20,7 +20,7 @@ const RETRY_TIME_MIN: Duration = Duration::from_secs(1);
 impl Client {
     /// Returns the highest feature level (cluster-wide format version) that the connected agent announced in its
     /// handshake, or `None` if the client is not connected.
-    #[cfg(feature = "cli")]
+    #[cfg(feature = "gateway")]
     pub(crate) async fn supported_level(&self) -> Option<u64> {
         self.shared.session.lock().await.as_ref().map(|session| session.level())
     }

@@ -23,7 +23,7 @@ mod order;
 mod pages;
 mod quorum;
 mod restored;
-#[cfg(feature = "cli")]
+#[cfg(feature = "gateway")]
 pub(crate) mod shards;
 #[cfg(test)]
 mod tests;

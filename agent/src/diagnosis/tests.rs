@@ -3,7 +3,7 @@
 
 mod directories;
 mod restored;
-#[cfg(feature = "cli")]
+#[cfg(feature = "gateway")]
 mod shards;
 mod upkeep;
 

@@ -1,6 +1,7 @@
 //! The JSON that commands print and the HTTP API returns, and the JSON that both accept.
 //!
 //! It is a stable interface: fields are never removed and never change their meaning.
+#![cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only commands use some of it"))]
 
 pub(crate) mod consumer;
 mod consumer_gaps;

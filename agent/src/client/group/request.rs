@@ -28,7 +28,7 @@ impl Client {
 
     /// Returns the ids of the workers that own consumers of this shard, by fencing token. A new leader learns them
     /// within a second.
-    #[cfg(feature = "cli")]
+    #[cfg(feature = "gateway")]
     pub(crate) async fn workers_by_token(&self) -> Result<std::collections::BTreeMap<u64, u64>, ClientError> {
         self.worker_request::<Vec<(u64, u64)>>(WorkerRequest::Owners).await.map(Vec::into_iter).map(Iterator::collect)
     }
