@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use syn::visit::{self, Visit};
 
-const CRATES: [&str; 5] = ["agent", "certs", "membership", "raft", "transport"];
+const CRATES: [&str; 6] = ["agent", "certs", "compare", "membership", "raft", "transport"];
 
 /// The agent's top-level modules by layer, lowest first. A module may depend only on modules in lower layers.
 const LAYERS: [&[&str]; 15] = [
@@ -71,7 +71,8 @@ struct CrateIndex {
 impl CrateIndex {
     fn read(src: &Path) -> Self {
         let mut index = Self::default();
-        index.parse_file(Vec::new(), &src.join("lib.rs"), src);
+        let root = if src.join("lib.rs").exists() { "lib.rs" } else { "main.rs" };
+        index.parse_file(Vec::new(), &src.join(root), src);
         index
     }
 

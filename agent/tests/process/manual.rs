@@ -18,7 +18,9 @@ pub(crate) fn root() -> PathBuf {
 /// Returns each page of the manual as its path from the repository root and its text.
 pub(crate) fn pages() -> Vec<(String, String)> {
     let mut pages = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"].map(str::to_owned).to_vec();
-    pages.extend(["agent", "certs", "membership", "raft", "transport"].map(|part| format!("{part}/README.md")));
+    pages.extend(
+        ["agent", "certs", "compare", "membership", "raft", "transport"].map(|part| format!("{part}/README.md")),
+    );
     for folder in ["docs", "docs/internals"] {
         let file_names = fs::read_dir(root().join(folder)).unwrap().map(|entry| entry.unwrap().file_name());
         let names = file_names.map(|name| format!("{folder}/{}", name.to_string_lossy()));

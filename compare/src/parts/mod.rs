@@ -1,0 +1,6 @@
+//! The three measurements.
+
+pub(crate) mod appends;
+pub(crate) mod failover;
+pub(crate) mod start;
+mod turns;

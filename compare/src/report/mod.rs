@@ -1,0 +1,5 @@
+//! Presents the results.
+
+pub(crate) mod chart;
+pub(crate) mod machine;
+pub(crate) mod tables;
