@@ -2,9 +2,13 @@
 
 use quorate::client::Client;
 use quorate::record::Record;
+use std::fs::File;
+use std::io::{BufWriter, Write};
+use std::ops::Range;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -25,6 +29,17 @@ impl LoadResults {
     /// Returns the latencies of the appends scheduled in `from..to`.
     pub(crate) fn between(&self, from: Instant, to: Instant) -> Vec<Duration> {
         self.acked.iter().filter(|(due, _)| (from..to).contains(due)).map(|(_, latency)| *latency).collect()
+    }
+
+    /// Appends one line for each acknowledged append to the file `path`.
+    pub(crate) fn write_timeline(&self, path: &Path, busy: Range<Instant>) {
+        let mut file = BufWriter::new(File::options().create(true).append(true).open(path).unwrap());
+        let (now, since_epoch) = (Instant::now(), UNIX_EPOCH.elapsed().unwrap());
+        for (due, latency) in &self.acked {
+            let period = if busy.contains(due) { "busy" } else { "quiet" };
+            writeln!(file, "{} {} {period}", (since_epoch - (now - *due)).as_micros(), latency.as_micros()).unwrap();
+        }
+        file.flush().unwrap();
     }
 }
 

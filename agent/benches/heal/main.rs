@@ -21,7 +21,9 @@
 //! - together: a repair, while an agent with an empty disk replicates the log and fetches such a snapshot.
 //!
 //! If `QUORATE_HEAL_OTHER_DIR` is set, the recovering agent and the backup write there, to simulate a separate machine.
-//! `QUORATE_HEAL_SCRUB_MIB_PER_SECOND` overrides the agent option of the same name.
+//! `QUORATE_HEAL_SCRUB_MIB_PER_SECOND` overrides the agent option of the same name. `QUORATE_BENCH_PROGRAM` names
+//! another build of the agent. `QUORATE_HEAL_TIMELINE` names a file to which every append is added as a line: its
+//! scheduled time since the Unix epoch and its latency, both in microseconds, and `busy` or `quiet`.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
@@ -42,7 +44,9 @@ const SETTLE: Duration = Duration::from_secs(1);
 /// Bytes left intact at both ends of a corrupted segment. They keep the damage in adjacent segments from merging into
 /// one damaged range.
 const INTACT_BYTES: usize = 2 << 20;
-/// Minimum size of a segment to corrupt. A full segment has 64 MiB.
+/// Size of a full segment.
+const SEGMENT_MIB: usize = 64;
+/// Minimum size of a segment to corrupt.
 const SEGMENT_BYTES_MIN: u64 = 48 << 20;
 /// Number of segments per agent that may remain after a trim.
 const SEGMENTS_LEFT: usize = 3;
@@ -67,9 +71,14 @@ fn main() {
     let is_selected = |what: &str| only.as_deref().is_none_or(|only| only == what);
     let mut fleet = Fleet::new();
     let mib = number("QUORATE_HEAL_MIB", 1024);
-    fleet.fill(mib);
-    // Some disks stay slow for a while after bulk writes, which would distort the first quiet period.
-    std::thread::sleep(10 * SETTLE);
+    if matches!(only.as_deref(), Some("state" | "together")) {
+        // These operations begin with a trim, which only needs a full segment to delete.
+        fleet.fill(SEGMENT_MIB);
+    } else {
+        fleet.fill(mib);
+        // Some disks stay slow for a while after bulk writes, which would distort the first quiet period.
+        std::thread::sleep(10 * SETTLE);
+    }
     if is_selected("scrub") {
         report("scrub", (0..rounds).map(|_| scrub(&mut fleet)));
     }
@@ -91,10 +100,11 @@ fn main() {
     }
     if is_selected("state") || is_selected("together") {
         fleet.fill_streams(STREAMS);
+        let oldest = ["n1", "n2", "n3"].map(|name| fleet.segments(name).remove(0));
         fleet.trim(fleet.status("n1").next);
         // An agent keeps two checkpoints (snapshots of its state), and deletes log entries only up to the older one.
-        // Wait until new checkpoints have been written, so that the trim can take effect.
-        std::thread::sleep(30 * SETTLE);
+        // The trim therefore takes effect only when new checkpoints have been written.
+        fleet.wait_until("the log is cut", |_| oldest.iter().all(|path| !path.exists()).then_some(()));
     }
     if is_selected("state") {
         report("state", (0..rounds).map(|n| snapshot_transfer(&mut fleet, n + 300)));
@@ -318,6 +328,9 @@ fn finish(fleet: &Fleet, load: Load, quiet: Instant, started: Instant, ended: In
     let second_quiet_start = Instant::now();
     std::thread::sleep(QUIET);
     let results = load.stop(fleet.handle());
+    if let Some(path) = std::env::var_os("QUORATE_HEAL_TIMELINE") {
+        results.write_timeline(path.as_ref(), started..ended);
+    }
     let mut quiet_latencies = results.between(quiet, started.min(quiet + 2 * QUIET));
     quiet_latencies.extend(results.between(second_quiet_start, Instant::now()));
     let mib_per_second = bytes as f64 / MIB / (ended - started).as_secs_f64();
