@@ -81,7 +81,7 @@ impl Workers {
         if pace.scrub_rate > 0 {
             threads.spawn("scrub", Priority::Low, move |pace| scrubber::run(&logs, &pace.scrub))?;
         }
-        threads.spawn("checkpoint", Priority::Normal, move |pace| {
+        threads.spawn("checkpoint", Priority::Low, move |pace| {
             checkpoints::serve(&checkpoint_jobs, &pace.snapshots, pace.scrub_rate > 0);
         })?;
         let workers = Self {
