@@ -31,6 +31,16 @@ impl Raft {
         }
     }
 
+    /// Makes the election timer of a follower expire now, unless it knows a leader or has voted in its term. A node
+    /// that is unfit to lead still delays its election.
+    #[doc(hidden)]
+    pub fn expire_election_timer(&mut self, now: crate::Now) {
+        if matches!(self.role, RoleState::Follower(_)) && self.leader().is_none() && self.hard_state.vote.is_none() {
+            let soon = now.mono.after(self.election_delay());
+            self.election_due = self.election_due.map(|due| due.min(soon));
+        }
+    }
+
     pub(crate) fn on_election_timeout(&mut self) {
         // Leave the current role first, so that a candidate that starts over sends no vote requests for the abandoned
         // term.

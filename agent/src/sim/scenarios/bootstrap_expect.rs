@@ -40,6 +40,31 @@ fn expected_number_of_agents_bootstraps_one_log() {
     }
 }
 
+/// The first leader is elected sooner than the shortest election timeout of 250 ms, and without a split vote.
+#[test]
+fn first_election_does_not_wait_for_election_timeout() {
+    for (agents, seed) in [1, 3, 5].into_iter().flat_map(|agents| (1..=4).map(move |seed| (agents, seed))) {
+        let mut w = World::new(Plan { seed, ..identical(agents, agents) });
+        w.wait_for("a log", 10 * SECOND, |w| !w.log_ids.is_empty());
+        w.wait_for(&format!("a leader of {agents} with seed {seed}"), 150 * MS, |w| w.leader().is_some());
+        w.append_ok(0);
+        assert_eq!(w.status(0).expect("it is up").term, 2, "{agents} agents, seed {seed}");
+    }
+}
+
+/// The member with the lowest id would start the first election. If it dies instead, the others elect a leader.
+#[test]
+fn first_election_falls_back_to_election_timeout() {
+    let mut w = World::new(identical(3, 3));
+    w.wait_for("a bootstrap vote", 10 * SECOND, |w| (0..3).any(|m| w.has_bootstrap_vote(m)));
+    let lowest = (0..3).min_by_key(|m| w.machines[*m].node).expect("there are agents");
+    w.wait_for("it has the log", SECOND, |w| w.status(lowest).is_some_and(|status| status.log_id.is_some()));
+    assert_eq!(w.leader(), None);
+    w.act(&Action::Kill { agent: lowest, down_us: 60 * SECOND });
+    w.wait_for("a leader", 5 * SECOND, |w| w.leader().is_some());
+    w.append_ok((lowest + 1) % 3);
+}
+
 /// More agents start than expected, in any order and one much later. The extra agents join the cluster.
 #[test]
 fn agents_beyond_expected_count_join_existing_cluster() {

@@ -22,6 +22,10 @@ impl RaftHandle {
         self.0.poll_output()
     }
 
+    pub(in crate::node::replica) fn expire_election_timer(&mut self, now: Now) {
+        self.0.expire_election_timer(now);
+    }
+
     pub(in crate::node::replica) fn share_send_window(&mut self, peer: NodeId, bytes: u64) -> bool {
         self.0.share_send_window(peer, bytes)
     }

@@ -6,6 +6,7 @@ mod checkpoint_cost;
 mod checkpoints;
 mod divergence;
 mod expiry;
+mod first_election;
 mod holders;
 mod markers;
 mod repair;
@@ -30,6 +31,7 @@ use apply::Apply;
 use bytes::Bytes;
 use checkpoints::Checkpoints;
 use divergence::DivergenceCheck;
+use first_election::FirstElection;
 pub(crate) use holders::retention_status;
 use markers::{DueEntry, MarkerScheduler};
 pub(crate) use markers::{RetentionChange, overdue};
@@ -56,6 +58,7 @@ pub(crate) struct Log {
     markers: MarkerScheduler,
     trimming: Trimming,
     resets: LogResets,
+    first_election: FirstElection,
 }
 
 impl Log {
@@ -72,6 +75,7 @@ impl Log {
             markers: MarkerScheduler::default(),
             trimming: Trimming::new(start.index),
             resets: LogResets::default(),
+            first_election: FirstElection::default(),
         }
     }
 
@@ -119,6 +123,7 @@ impl Log {
 
     pub(crate) fn bootstrap_jointly(&mut self, host: &Host, cx: &mut Context, now: Now, proposal: &Proposal) {
         self.replication.bootstrap_jointly(host, cx, now, proposal);
+        self.first_election.bootstrapped(host, cx);
     }
 
     /// Proposes one entry, given as kind, payload and record count. Returns its header if it was appended immediately.
@@ -137,6 +142,7 @@ impl Log {
     pub(crate) fn written(&mut self, cx: &mut Context, now: Now, ticket: PersistTicket) {
         self.replication.writes.durable(now.mono, ticket);
         cx.raft.handle(now, Input::Persisted { ticket });
+        self.first_election.written(cx, now);
     }
 
     /// Halts this node after the write-ahead log rejected an inconsistent write. Nothing more becomes durable until a
@@ -178,6 +184,7 @@ impl Log {
     /// Runs the periodic tick of all log components.
     pub(crate) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) {
         self.replication.writes.latency.tick(now.mono);
+        self.first_election.tick(host, cx, now);
         self.repair_server.tick(cx, now);
         self.repair.tick(host, cx, now);
         self.divergence.tick(host, cx, now);
