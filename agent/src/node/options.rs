@@ -72,8 +72,8 @@ pub struct Options {
     /// The number of log bytes applied between checkpoints. A checkpoint is taken at this limit or at
     /// `checkpoint_entries`, whichever is reached first. Default 128 MiB.
     pub checkpoint_bytes: u64,
-    /// How long the cluster must be healthy before the autopilot adds voters that increase fault tolerance. Default 1
-    /// s.
+    /// How long the cluster must be healthy before the autopilot adds voters that increase fault tolerance. The first
+    /// voters that join a new cluster do not wait. Default 1 s.
     pub growth_patience: Duration,
     /// The autopilot settings to use if the log contains none.
     pub autopilot: Settings,

@@ -5,8 +5,12 @@
 
 use super::step::Step;
 use crate::node::group::{Group, Vacancy};
-use quorate_raft::{Configuration, Mono, NodeId, mutant};
+use quorate_raft::{Configuration, Mono, NodeId, Term, mutant};
 use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// How long a cluster counts as new after one agent has bootstrapped it.
+const NEW_CLUSTER_PERIOD: Duration = Duration::from_secs(10);
 
 /// Adds registered, connected agents as learners, until the Raft group has `replicas_max` members. The limit may be
 /// exceeded in two cases:
@@ -82,13 +86,11 @@ pub(super) fn voters(group: &Group<'_>, chosen: &mut Option<(BTreeSet<NodeId>, M
     let candidates = group.choose_across_zones(&ready, &configuration.voters, goal - voter_count, None);
     let since = match chosen {
         Some((before, since)) if *before == candidates => *since,
-        _ => {
-            *chosen = Some((candidates, group.now.mono));
-            return None;
-        }
+        _ => chosen.insert((candidates.clone(), group.now.mono)).1,
     };
+    let has_waited = group.now.mono.since(since) >= group.host.options.growth_patience;
     let all_healthy = configuration.voters.iter().all(|v| group.is_healthy(*v));
-    if !all_healthy || group.now.mono.since(since) < group.host.options.growth_patience {
+    if !all_healthy || !(has_waited || completes_new_cluster(group, &candidates)) {
         return None;
     }
     *chosen = None;
@@ -100,4 +102,18 @@ pub(super) fn voters(group: &Group<'_>, chosen: &mut Option<(BTreeSet<NodeId>, M
         group.names_of(&candidates).join(", ")
     );
     group.is_healthy_majority(&voters).then_some(Step::Change { voters, learners, why })
+}
+
+/// Returns whether `candidates` are the first voters to join a new cluster, and can be promoted without a delay.
+///
+/// The delay protects a cluster in service from agents that fail right after they join, and lets agents of other zones
+/// arrive. A new cluster forms as it would with `--expect`, where the initial members vote from the start.
+fn completes_new_cluster(group: &Group<'_>, candidates: &BTreeSet<NodeId>) -> bool {
+    let voters = &group.status().configuration.voters;
+    // Only the process that bootstrapped the log leads in term 1, so its uptime bounds the age of the log.
+    let is_new = voters.len() == 1 && group.raft.term() == Term(1) && group.host.liveness.clock() < NEW_CLUSTER_PERIOD;
+    let zones = group.zones(voters.union(candidates));
+    let has_no_zones = zones.keys().all(Option::is_none);
+    let has_distinct_zones = zones.iter().all(|(zone, count)| zone.is_some() && *count == 1);
+    is_new && (has_no_zones || has_distinct_zones) && candidates.iter().all(|node| group.flap_count(node.get()) == 0)
 }

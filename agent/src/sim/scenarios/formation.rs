@@ -21,6 +21,31 @@ fn three_new_agents_become_voters_within_five_seconds() {
     assert!(w.at < 5 * SECOND);
 }
 
+/// Returns the time from the start of two joining agents at `start_us` until three agents vote.
+fn time_to_three_voters(start_us: u64, zones: [Option<&str>; 3]) -> u64 {
+    let mut three = plan(3);
+    three.agents[1..].iter_mut().for_each(|agent| agent.start_us = start_us);
+    three.agents.iter_mut().zip(zones).for_each(|(agent, zone)| agent.zone = zone.map(Into::into));
+    let mut w = World::new(three);
+    w.run_to(start_us);
+    w.wait_for("three voters", 5 * SECOND, |w| w.voters() == 3);
+    w.at - start_us
+}
+
+#[test]
+fn new_cluster_promotes_its_first_learners_without_delay() {
+    for zones in [[None; 3], [Some("x"), Some("y"), Some("z")]] {
+        let took = time_to_three_voters(50 * MS, zones);
+        assert!(took < 400 * MS, "{took} us with {zones:?}");
+    }
+}
+
+#[test]
+fn promotion_is_delayed_in_established_cluster_and_in_shared_zone() {
+    assert!(time_to_three_voters(20 * SECOND, [None; 3]) > SECOND);
+    assert!(time_to_three_voters(50 * MS, [Some("x"), Some("y"), Some("y")]) > SECOND);
+}
+
 /// Identical machines share one join list. Those that start first find each other and must keep looking for the
 /// bootstrapping agent.
 #[test]

@@ -51,7 +51,9 @@ fn rolling_upgrade_raises_feature_level_after_last_agent() {
     }
     w.upgrade_to(4, "1.2.0", FEATURE_LEVEL + 1);
     w.wait_for("the level is raised", 5 * SECOND, |w| w.level() == FEATURE_LEVEL + 1);
-    assert_eq!(w.checker.configurations().count(), before, "the configuration is unchanged");
+    // A checkpoint marker repeats the configuration.
+    let since: Vec<_> = w.checker.configurations().skip(before - 1).collect();
+    assert!(since.iter().all(|later| *later == since[0]), "the configuration has changed: {since:?}");
     assert_eq!(w.voters(), 5);
 
     w.machines[5].starting = false;
