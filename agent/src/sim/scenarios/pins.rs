@@ -40,6 +40,7 @@ impl World {
     /// Returns three agents with `machines`. Only retention causes checkpoints.
     fn with_machines(machines: &[MachineId]) -> Self {
         let mut plan = plan(3);
+        plan.seed = 2;
         plan.knobs.checkpoint_entries = 10_000;
         let mut w = Self::new(plan);
         w.wait_converged(15 * SECOND);

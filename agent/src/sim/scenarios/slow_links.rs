@@ -11,6 +11,7 @@ use crate::sim::world::World;
 /// Returns the link utilization of the last four seconds, in percent. Panics on an election or a failed append.
 fn saturate(bytes_per_second: u64, delay_us: u64, in_flight: usize, bytes: usize) -> u64 {
     let mut plan = plan(3);
+    plan.seed = 3;
     plan.knobs.segment_bytes = 1 << 20;
     plan.knobs.checkpoint_entries = 10_000;
     let mut w = World::new(plan);
