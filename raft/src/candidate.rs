@@ -65,8 +65,14 @@ impl Raft {
         let tally = Tally { granted: BTreeSet::from([self.node]) };
         self.role = RoleState::PreCandidate(PreCandidate { round, tally });
         self.reset_election_timer();
-        let last = self.log.last();
-        for to in self.other_voters() {
+        self.request_pre_votes();
+    }
+
+    /// Sends the current pre-vote request to the voters that have not granted it.
+    pub(crate) fn request_pre_votes(&mut self) {
+        let RoleState::PreCandidate(PreCandidate { round, tally }) = &self.role else { return };
+        let (round, last) = (*round, self.log.last());
+        for to in &self.other_voters() - &tally.granted {
             let message = self.new_request(to, Body::PreVote { round, last });
             self.outbox.push(crate::Output::Send { to, message });
         }

@@ -3,7 +3,7 @@
 //! A vote is sent only once it is durable. A pre-vote is not binding and is sent immediately.
 
 use crate::message::{Body, Fence};
-use crate::role::RoleState;
+use crate::role::{Follower, PendingAck, RoleState};
 use crate::{HardState, Message, NodeId, Position, Raft, mutant};
 
 impl Raft {
@@ -23,10 +23,21 @@ impl Raft {
     /// Responds whether this node would vote for `from` in the term after the message's term. A pre-vote does not reset
     /// the election timer. Otherwise repeated pre-votes from one node could keep all others from campaigning.
     pub(crate) fn on_pre_vote(&mut self, from: NodeId, message: &Message, round: u64, last: Position) {
-        let granted = message.term >= self.hard_state.term
-            && last.is_at_least_as_up_to_date_as(self.min_candidate_position())
-            && !self.is_sticky_against(from);
+        let is_up_to_date = last.is_at_least_as_up_to_date_as(self.min_candidate_position());
+        let granted = message.term >= self.hard_state.term && is_up_to_date && !self.is_sticky_against(from);
         self.respond(from, message.fence, Body::PreVoteReply { round, granted });
+        match &mut self.role {
+            // The leader may have crashed. Its host reports that in response to any message, and the caller then reports
+            // the leader as down.
+            RoleState::Follower(Follower { following: Some(following) }) if !granted && following.leader != from => {
+                following.ack = PendingAck::Now;
+            }
+            // `from` cannot win, and may have rejected this node while it still heard the leader.
+            RoleState::PreCandidate(_) if !last.is_at_least_as_up_to_date_as(self.log.last()) => {
+                self.request_pre_votes()
+            }
+            _ => {}
+        }
     }
 
     /// Handles a vote request. Grants at most one vote per term, to a candidate whose log is at least as up-to-date as

@@ -318,6 +318,43 @@ fn disconnect_speeds_up_election_but_does_not_depose_live_leader() {
     assert!(c.now - crashed_at < 100 * MS, "it took {} us", c.now - crashed_at);
 }
 
+/// The follower with the longer log notices the crash first, and is rejected by the one that has not noticed it yet.
+#[test]
+fn rejected_pre_candidate_asks_again_when_outdated_node_campaigns() {
+    for seed in 0..20 {
+        let mut c = Cluster::of(3).seed(seed);
+        let leader = c.elect();
+        c.settle();
+        let (ahead, behind) = (c.others(leader)[0], c.others(leader)[1]);
+        c.isolate(behind);
+        let ticket = c.propose(leader);
+        c.until("committed", |c| c.is_committed(ticket));
+        c.crash(leader);
+        c.run(5 * MS);
+        c.heal();
+        c.input(ahead, Input::PeerDown { peer: leader });
+        c.run(55 * MS);
+        assert_eq!(c.leader(), None, "seed {seed}");
+        c.input(behind, Input::PeerDown { peer: leader });
+        c.run(90 * MS);
+        assert_eq!(c.leader(), Some(ahead), "seed {seed}");
+    }
+}
+
+/// A follower finds out that its leader has crashed only by sending to it.
+#[test]
+fn follower_that_rejects_pre_vote_contacts_its_leader() {
+    let mut c = Cluster::of(3);
+    let leader = c.elect();
+    c.settle();
+    c.crash(leader);
+    c.run(5 * MS);
+    let (before, other) = (c.sent("append-reply"), c.others(leader)[0]);
+    c.input(other, Input::PeerDown { peer: leader });
+    c.run(55 * MS);
+    assert_eq!((c.leader(), c.sent("append-reply")), (None, before + 1));
+}
+
 /// A node that is marked as unfit to lead (`Input::Reluctant`) lets any other voter win, even if the unfit node is the
 /// first to notice the leader's failure. If no other node can win, the unfit node eventually campaigns.
 #[test]
