@@ -70,6 +70,8 @@ pub(crate) struct Window {
     /// The latest delay that was measured with little data in flight.
     last_light_delay: Option<Duration>,
     sample: Option<Sample>,
+    /// The end of the timed append that was last given up as lost.
+    abandoned: Option<LogIndex>,
 }
 
 /// The append that is being timed.
@@ -91,6 +93,7 @@ impl Window {
             is_base_delay_confirmed: false,
             last_light_delay: None,
             sample: None,
+            abandoned: None,
         }
     }
 
@@ -107,7 +110,13 @@ impl Window {
     }
 
     /// Starts to time the append that ends at `last`, unless another one is being timed.
+    ///
+    /// A retransmission is not timed (Karn's algorithm). The first copy may be about to arrive, and the link would then
+    /// seem fast enough to carry such appends together with the heartbeats.
     pub(crate) fn sent(&mut self, now: Mono, last: LogIndex, in_flight: impl FnOnce() -> u64) {
+        if self.abandoned == Some(last) {
+            return;
+        }
         self.sample.get_or_insert_with(|| Sample { last, sent: now, in_flight: in_flight() });
     }
 
@@ -165,7 +174,9 @@ impl Window {
     /// Handles the loss of the appends in flight. Halves the window if the timed append is overdue, because the path
     /// may be slower than estimated.
     pub(crate) fn abandon(&mut self, now: Mono) {
-        if self.sample.take().is_some_and(|sample| now.since(sample.sent) > self.round_trip() + QUEUE_MAX) {
+        let Some(sample) = self.sample.take() else { return };
+        self.abandoned = Some(sample.last);
+        if now.since(sample.sent) > self.round_trip() + QUEUE_MAX {
             self.resize(self.limits.window_bytes / 2);
         }
     }
@@ -223,6 +234,17 @@ mod tests {
             assert!(window.limits.window_bytes >= bytes_per_ms * base_ms);
             assert!(window.limits.append_bytes <= bytes_per_ms * 75);
         }
+    }
+
+    #[test]
+    fn late_first_copy_of_retransmitted_append_does_not_open_window() {
+        let mut window = Window::new();
+        run(&mut window, (80, 1), 80, 2);
+        window.sent(Mono(0), LogIndex(2), || 60_000);
+        window.abandon(Mono(700_000));
+        window.sent(Mono(740_000), LogIndex(2), || 60_000);
+        window.received(Mono(750_000), LogIndex(2));
+        assert!(window.limits.window_bytes < INITIAL_BYTES, "{window:?}");
     }
 
     #[test]
