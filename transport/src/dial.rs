@@ -16,7 +16,7 @@ use crate::frame::FrameError;
 use crate::hello::PROTOCOL;
 use crate::scope::{self, Scopes};
 use crate::session::{Session, Sessions};
-use crate::{BindError, Code, DialError, Limits, Reason, Refused, sanitize, socket, tuning};
+use crate::{BindError, Code, DialError, Limits, Reason, Refused, sanitize, socket, timer, tuning};
 
 /// QUIC's `CONNECTION_REFUSED` transport error code, sent when the server has no capacity for another handshake.
 const CONNECTION_REFUSED: u64 = 0x02;
@@ -47,16 +47,21 @@ impl Dialler {
         Self { quinn, transport, scopes }
     }
 
-    /// Creates a dialler for RPC connections that has a UDP port of its own, and accepts no connections.
-    pub(crate) fn on_ephemeral_port(limits: &Limits) -> Result<Self, BindError> {
+    /// Creates a dialler for RPC connections that has a UDP port of its own, and accepts no connections. With
+    /// `sessions`, it detects crashed agents.
+    pub(crate) fn on_ephemeral_port(limits: &Limits, sessions: Option<&Arc<Sessions>>) -> Result<Self, BindError> {
         let any = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
         let udp = socket::bind(any)?;
-        let runtime = quinn::default_runtime().ok_or(BindError::NoRuntime)?;
+        let runtime = timer::quic_runtime().ok_or(BindError::NoRuntime)?;
         // Without incoming connections, the keys for QUIC stateless resets need not survive a restart.
         let mut config = quinn::EndpointConfig::default();
         tuning::apply_endpoint_defaults(&mut config)?;
-        let quinn =
-            quinn::Endpoint::new(config, None, udp, runtime).map_err(|source| BindError::Io { addr: any, source })?;
+        let udp = match sessions {
+            Some(sessions) => sessions.wrap_socket(udp, runtime.as_ref()),
+            None => runtime.wrap_udp_socket(udp),
+        };
+        let quinn = udp.and_then(|udp| quinn::Endpoint::new_with_abstract_socket(config, None, udp, runtime));
+        let quinn = quinn.map_err(|source| BindError::Io { addr: any, source })?;
         Ok(Self::new(quinn, tuning::dialling_rpc(limits)?, Scopes::default()))
     }
 
@@ -124,6 +129,7 @@ impl TlsConnection {
         match self.session.rejection() {
             // quinn reports this like the close of the whole endpoint, which would end a reconnect loop.
             Some(why) => DialError::WeRefused { addr, why: why.clone() },
+            None if self.session.has_crashed() => DialError::Failed { addr, why: Reason::Silent.to_string() },
             None => handshake_error(&self.session.conn, addr, error, &|alert| self.credentials.refusal(alert)),
         }
     }

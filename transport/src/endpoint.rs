@@ -31,7 +31,7 @@ use crate::stats::{LinkStats, Stats};
 use crate::table::{CHANGES_MAX, Class};
 use crate::{
     BindError, Code, DialError, ExchangeError, Limits, LocalNode, LogId, Options, PeerInfo, Refused, SendError, accept,
-    bulk, connect, link, reconnect, socket, tuning, watchdog,
+    bulk, connect, link, reconnect, socket, timer, tuning, watchdog,
 };
 
 /// Frames from agents of up to this many bytes do not count against the memory budget for received frames. The
@@ -81,9 +81,11 @@ impl Endpoint {
         let udp = socket::bind(bind)?;
         let io = |source| BindError::Io { addr: bind, source };
         let port = udp.local_addr().map_err(io)?.port();
-        let runtime = quinn::default_runtime().ok_or(BindError::NoRuntime)?;
+        let runtime = timer::quic_runtime().ok_or(BindError::NoRuntime)?;
         let config = tuning::endpoint(&secrets)?;
-        let quinn = quinn::Endpoint::new(config, Some(server.clone()), udp, runtime).map_err(io)?;
+        let udp = sessions.wrap_socket(udp, runtime.as_ref()).map_err(io)?;
+        let quinn =
+            quinn::Endpoint::new_with_abstract_socket(config, Some(server.clone()), udp, runtime).map_err(io)?;
         let (events, queue) = EventSender::new(limits.events_max);
         let budget = Budget::of_bytes(limits.received_bytes_max, AGENT_SMALL_BYTES);
         let client_budget = Budget::of_bytes(limits.received_bytes_max, CLIENT_SMALL_BYTES);

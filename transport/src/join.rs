@@ -41,7 +41,7 @@ pub async fn request(addr: SocketAddr, joiner: &Joiner, request: Bytes, timeout:
     }
     let (limits, verdict) = (Limits::default(), Verdict::new());
     let tls = joiner.client(&verdict).map_err(|e| local(e.to_string()))?;
-    let dialler = Dialler::on_ephemeral_port(&limits).map_err(|e| local(e.to_string()))?;
+    let dialler = Dialler::on_ephemeral_port(&limits, None).map_err(|e| local(e.to_string()))?;
     let (started, waited) = (tokio::time::Instant::now(), timeout.min(limits.dial_deadline));
     let connecting = dialler.connect(addr, (tls, SERVER_NAME), &verdict, &refusal);
     let conn = tokio::time::timeout(waited, connecting).await.map_err(|_| DialError::NoAnswer { addr, waited })??;

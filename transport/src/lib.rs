@@ -120,12 +120,16 @@
 //! when sent data stays unacknowledged for `peer_unanswered`, so an agent that sends to a dead peer finds out quickly.
 //! Detecting the failure of an idle peer is up to the caller.
 //!
+//! On Linux, a connection to an agent is closed within some tens of milliseconds if the agent's host reports its port
+//! as closed, and the agent then does not respond to a ping. The reason is [`Reason::Silent`], as after a timeout.
+//!
 //! An endpoint also closes a connection when the policy rejects the peer's certificate, or when that certificate
 //! expires. Agents present renewed certificates to each other on their open connections, which then stay open.
 #![warn(missing_docs)]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod accept;
+mod activity;
 mod admission;
 mod bucket;
 mod budget;
@@ -134,6 +138,7 @@ mod certificate_update;
 mod close;
 mod congestion;
 mod connect;
+mod crash;
 mod credentials;
 mod dial;
 mod dial_locks;
@@ -172,7 +177,10 @@ mod source_prefix;
 mod stall;
 mod stats;
 mod table;
+mod timer;
 mod tuning;
+#[cfg(target_os = "linux")]
+mod udp;
 mod watchdog;
 
 pub use close::{Code, Reason, Refused};

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quinn::{RecvStream, SendStream, VarInt};
 use tokio::sync::oneshot;
 
+use crate::activity::Activity;
 use crate::dial::write_frame;
 use crate::frame::{FrameError, FrameReader};
 use crate::incoming::reject_datagrams;
@@ -25,9 +26,11 @@ pub(crate) async fn drive(inner: Arc<Inner>, link: Arc<Link>, send: SendStream, 
     let side = tokio::spawn(side_streams(inner.clone(), link.clone()));
     let datagrams = tokio::spawn(datagrams(inner.clone(), link.clone()));
     let renewals = tokio::spawn(report_renewals(inner.clone(), link.clone()));
+    let activity = Arc::new(Activity::new());
+    let probes = tokio::spawn(probe_when_silent(link.clone(), activity.clone()));
     let refused = tokio::select! {
         biased;
-        refused = read(&inner, &link, recv) => refused,
+        refused = read(&inner, &link, &activity, recv) => refused,
         why = expiry::expired(&link.session) => {
             inner.report_refusal(link.info.remote, why.clone(), None);
             Some(why)
@@ -38,12 +41,12 @@ pub(crate) async fn drive(inner: Arc<Inner>, link: Arc<Link>, send: SendStream, 
         link.close(why);
     }
     let reason = match (refused, link.conn.closed().await) {
-        _ if link.is_stalled() => Reason::Silent,
+        _ if link.is_stalled() || link.session.has_crashed() => Reason::Silent,
         (Some(why), _) => Reason::Local(why),
         (None, error) => Reason::of(&error),
     };
     link.outbox.close();
-    for task in [writer, side, datagrams, renewals] {
+    for task in [writer, side, datagrams, renewals, probes] {
         task.abort();
     }
     inner.unregister(&link, reason).await;
@@ -59,11 +62,12 @@ async fn write(link: Arc<Link>, mut send: SendStream) {
 
 /// Forwards received frames as events until the stream ends. Returns a close reason if the peer ended the stream or
 /// violated the protocol.
-async fn read(inner: &Inner, link: &Link, mut recv: FrameReader) -> Option<Refused> {
+async fn read(inner: &Inner, link: &Link, activity: &Activity, mut recv: FrameReader) -> Option<Refused> {
     let node = link.info.node;
     loop {
         match recv.next().await {
             Ok(Some(frame)) => {
+                activity.record_frame();
                 let bytes = frame.bytes;
                 let event = match link.class {
                     Class::Peer => Event::PeerFrame { node, bytes },
@@ -81,6 +85,10 @@ async fn read(inner: &Inner, link: &Link, mut recv: FrameReader) -> Option<Refus
             Err(error) => return error.close_reason(),
         }
     }
+}
+
+async fn probe_when_silent(link: Arc<Link>, activity: Arc<Activity>) {
+    activity.probe_when_silent(|| link.session.probe_port()).await;
 }
 
 async fn report_renewals(inner: Arc<Inner>, link: Arc<Link>) {

@@ -20,7 +20,7 @@ use crate::outbox::COPY_BYTES_MAX;
 use crate::reserve::SendWindowReserve;
 use crate::session::{Session, Sessions};
 use crate::{
-    BindError, Code, DialError, Limits, Reason, Refused, certificate_update, congestion, hello, socket, tuning,
+    BindError, Code, DialError, Limits, Reason, Refused, certificate_update, congestion, crash, hello, socket, tuning,
 };
 
 pub use crate::hello::RpcWelcome;
@@ -111,6 +111,7 @@ impl RpcRecv {
                 Ok(Some(frame.bytes))
             }
             Ok(None) => Ok(None),
+            Err(FrameError::Lost(error)) => Err(RpcError::Lost(self.session.close_reason(&error))),
             Err(error) => {
                 if let Some(why) = error.close_reason() {
                     self.reader.stop(why.code);
@@ -215,7 +216,12 @@ impl RpcSend {
         self.flush_small();
         while !self.pending.is_empty() {
             // Cancel safe: either nothing was written, or `pending` is advanced by exactly the bytes written.
-            let written = self.write().await?;
+            let written = match self.write().await {
+                Err(WriteError::ConnectionLost(error)) => {
+                    return Err(RpcError::Lost(self.session.close_reason(&error)));
+                }
+                result => result?,
+            };
             self.pending.drain(..written.chunks);
         }
         Ok(())
@@ -259,6 +265,19 @@ impl RpcSend {
     /// Cancel safe: dropping the future has no side effects.
     pub async fn stopped(&mut self) {
         let _ = self.stream.stopped().await;
+    }
+
+    /// Sends one small datagram that the agent ignores. If the agent has crashed and its host reports the closed port,
+    /// the connection closes shortly after. Call this when a response is late.
+    pub fn probe(&self) {
+        self.session.probe_port();
+    }
+
+    /// Pings the agent. The future returns `true` if nothing at all arrives from it within `limit` plus two round trips,
+    /// which means that its process or host is unreachable and not merely slow to serve a request.
+    pub fn is_unreachable(&self, limit: Duration) -> impl Future<Output = bool> + Send + use<> {
+        let session = self.session.clone();
+        async move { crash::responds(&session.conn, limit + 2 * session.conn.rtt()).await == Some(false) }
     }
 }
 
@@ -381,9 +400,10 @@ pub struct RpcClient {
 impl RpcClient {
     /// Creates a client on an ephemeral UDP port. Must be called inside a tokio runtime.
     pub fn new(identity: &Identity, version: &str, features: u64, limits: Limits) -> Result<Self, BindError> {
+        let sessions = Sessions::new(identity, None)?;
         Ok(Self {
-            dialler: Dialler::on_ephemeral_port(&limits)?,
-            sessions: Sessions::new(identity, None)?,
+            dialler: Dialler::on_ephemeral_port(&limits, Some(&sessions))?,
+            sessions,
             version: version.into(),
             features,
             budget: Budget::of_bytes(limits.received_bytes_max, SMALL_BYTES),
@@ -491,7 +511,7 @@ impl RpcConnection {
     /// # Cancel safety
     /// Cancel safe: dropping the future has no side effects.
     pub async fn open(&self) -> Result<RpcStream, RpcError> {
-        let streams = self.session.conn.open_bi().await.map_err(|e| RpcError::Lost(Reason::of(&e)))?;
+        let streams = self.session.conn.open_bi().await.map_err(|e| RpcError::Lost(self.session.close_reason(&e)))?;
         let id = self.session.conn.stable_id() as u64;
         Ok(RpcStream::new(self.session.clone(), id, streams, self.max, self.budget.clone()))
     }
@@ -501,12 +521,12 @@ impl RpcConnection {
     /// # Cancel safety
     /// Cancel safe: dropping the future has no side effects.
     pub async fn closed(&self) -> Reason {
-        Reason::of(&self.session.conn.closed().await)
+        self.session.close_reason(&self.session.conn.closed().await)
     }
 
     /// Returns the close reason, or `None` if the connection is still open.
     pub fn close_reason(&self) -> Option<Reason> {
-        self.session.conn.close_reason().map(|error| Reason::of(&error))
+        self.session.conn.close_reason().map(|error| self.session.close_reason(&error))
     }
 
     /// Returns the agent's UDP address.

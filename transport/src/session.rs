@@ -3,9 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
-use quinn::{Connection, ConnectionError};
+use quinn::{AsyncUdpSocket, Connection, ConnectionError};
 use quorate_certs::{AgentName, CertsError, Date, Identity, KeyHash, Peer, Policy, Principal, Tls};
 use rustls::AlertDescription;
 use rustls_pki_types::CertificateDer;
@@ -13,15 +15,18 @@ use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
+use crate::crash::{self, CrashDetector};
 use crate::credentials::Credentials;
 use crate::lock::lock;
 use crate::revocation_reports::RevocationReports;
-use crate::{Code, Refused};
+use crate::{Code, Reason, Refused, socket};
 
 /// The credentials for new handshakes, and the sessions that earlier ones have established.
 pub(crate) struct Sessions {
     state: Mutex<State>,
     identity_changed: watch::Sender<()>,
+    /// The endpoint's socket, if it reports closed ports.
+    socket: OnceLock<Weak<dyn AsyncUdpSocket>>,
 }
 
 struct State {
@@ -29,6 +34,8 @@ struct State {
     policy: Option<Arc<dyn Policy>>,
     /// The sessions by their connection's `stable_id`. A strong reference would keep an unused connection open.
     open: BTreeMap<usize, Weak<Session>>,
+    /// The sessions with agents, by their address and `stable_id`.
+    agents: BTreeMap<(SocketAddr, usize), Weak<Session>>,
     reports: RevocationReports,
 }
 
@@ -36,6 +43,9 @@ struct State {
 pub(crate) struct Session {
     pub(crate) conn: Connection,
     pub(crate) principal: Principal,
+    /// The peer's address, which never changes.
+    remote: SocketAddr,
+    crash: CrashDetector,
     /// The fingerprint of the local certificate that was presented in the handshake.
     pub(crate) local_fingerprint: [u8; 32],
     pub(crate) sessions: Arc<Sessions>,
@@ -50,9 +60,45 @@ pub(crate) struct Session {
 impl Sessions {
     pub(crate) fn new(identity: &Identity, policy: Option<Arc<dyn Policy>>) -> Result<Arc<Self>, CertsError> {
         let credentials = Credentials::new(identity)?.with_policy(policy.clone());
-        let state =
-            Mutex::new(State { credentials, policy, open: BTreeMap::new(), reports: RevocationReports::default() });
-        Ok(Arc::new(Self { state, identity_changed: watch::Sender::new(()) }))
+        let (open, agents, reports) = Default::default();
+        let state = Mutex::new(State { credentials, policy, open, agents, reports });
+        Ok(Arc::new(Self { state, identity_changed: watch::Sender::new(()), socket: OnceLock::new() }))
+    }
+
+    /// Prepares `udp` for the endpoint of these sessions, so that they learn of closed ports.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn wrap_socket(
+        self: &Arc<Self>,
+        udp: UdpSocket,
+        _: &dyn quinn::Runtime,
+    ) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        let sessions = Arc::downgrade(self);
+        let on_closed_port = move |addr| sessions.upgrade().into_iter().for_each(|it| it.check_agents_at(addr));
+        let socket: Arc<dyn AsyncUdpSocket> = Arc::new(crate::udp::Socket::new(udp, on_closed_port)?);
+        let _ = self.socket.set(Arc::downgrade(&socket));
+        Ok(socket)
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(crate) fn wrap_socket(
+        self: &Arc<Self>,
+        udp: UdpSocket,
+        runtime: &dyn quinn::Runtime,
+    ) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        runtime.wrap_udp_socket(udp)
+    }
+
+    /// Closes the connections to the agent at `addr`, whose port was reported as closed, unless that agent responds.
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code))]
+    fn check_agents_at(&self, addr: SocketAddr) {
+        let state = lock(&self.state);
+        let open: Vec<_> =
+            state.agents.range((addr, 0)..=(addr, usize::MAX)).filter_map(|(_, it)| it.upgrade()).collect();
+        // Dropping a session takes this lock.
+        drop(state);
+        for session in open.into_iter().filter(|session| session.crash.begin_check()) {
+            tokio::spawn(async move { session.crash.check(&session.conn).await });
+        }
     }
 
     pub(crate) fn credentials(&self) -> Credentials {
@@ -103,6 +149,8 @@ impl Sessions {
         let session = Arc::new(Session {
             conn: conn.clone(),
             principal: peer.principal().clone(),
+            remote: socket::canonical(conn.remote_address()),
+            crash: CrashDetector::default(),
             local_fingerprint: credentials.fingerprint,
             sessions: self.clone(),
             peer: Mutex::new(peer),
@@ -110,7 +158,12 @@ impl Sessions {
             rejection: OnceLock::new(),
             task: OnceLock::new(),
         });
-        lock(&self.state).open.insert(conn.stable_id(), Arc::downgrade(&session));
+        let mut state = lock(&self.state);
+        state.open.insert(conn.stable_id(), Arc::downgrade(&session));
+        if session.principal.is_agent() {
+            state.agents.insert((session.remote, conn.stable_id()), Arc::downgrade(&session));
+        }
+        drop(state);
         session.recheck(&self.credentials().tls)?;
         Ok(session)
     }
@@ -120,6 +173,23 @@ impl Session {
     /// Returns the reason if the policy has closed this connection. Data that quinn still buffers must be discarded.
     pub(crate) fn rejection(&self) -> Option<&Refused> {
         self.rejection.get()
+    }
+
+    /// Returns whether the connection was closed because the agent at its other end has crashed.
+    pub(crate) fn has_crashed(&self) -> bool {
+        self.crash.has_crashed()
+    }
+
+    /// Returns the reason for `error`, with which the connection has ended.
+    pub(crate) fn close_reason(&self, error: &ConnectionError) -> Reason {
+        if self.has_crashed() { Reason::Silent } else { Reason::of(error) }
+    }
+
+    /// Makes the peer's host report it if the peer has crashed.
+    pub(crate) fn probe_port(&self) {
+        if let Some(socket) = self.sessions.socket.get().and_then(Weak::upgrade) {
+            crash::probe_port(socket.as_ref(), &self.conn);
+        }
     }
 
     /// Returns the last second at which the peer's newest certificate is valid.
@@ -178,6 +248,7 @@ impl Drop for Session {
         let is_reported = self.principal.is_agent() && self.is_closed_as_revoked();
         let mut state = lock(&self.sessions.state);
         state.open.remove(&self.conn.stable_id());
+        state.agents.remove(&(self.remote, self.conn.stable_id()));
         if is_reported {
             state.reports.record(Instant::now(), self.principal.subject().name().clone());
         }

@@ -27,15 +27,21 @@ impl StallDetector {
         self.stalled_checks
     }
 
-    /// Runs `check` on a connection's statistics. The statistics count only frames that were successfully decrypted, so
-    /// a third party cannot make the connection appear alive.
+    /// Runs `check` on a connection's statistics.
     pub(crate) fn check_stats(&mut self, stats: &ConnectionStats) -> u32 {
-        let (rx, tx) = (&stats.frame_rx, &stats.frame_tx);
+        let tx = &stats.frame_tx;
         // Count the sent frames that need a response: datagrams, stream data, and QUIC's loss probes (PING and
         // IMMEDIATE_ACK). Other frame types only accompany one of these four.
         let sent = tx.datagram + tx.stream + tx.ping + tx.immediate_ack;
-        self.check(rx.acks + rx.datagram + rx.stream + rx.ping, sent)
+        self.check(frames_received(stats), sent)
     }
+}
+
+/// Returns the number of received frames that show that the peer is alive. Only frames that were successfully decrypted
+/// count, so a third party cannot make the connection appear alive.
+pub(crate) fn frames_received(stats: &ConnectionStats) -> u64 {
+    let rx = &stats.frame_rx;
+    rx.acks + rx.datagram + rx.stream + rx.ping
 }
 
 #[cfg(test)]

@@ -20,6 +20,9 @@ const INITIAL_WINDOW_BYTES: u64 = 1024 * 1024;
 const MTU_MAX: u16 = 6_400;
 /// Maximum ACK delay. The default of 25 ms would delay everything that waits for an acknowledgement.
 const ACK_DELAY: Duration = Duration::from_millis(5);
+/// The number of packets that the peer may leave unacknowledged for `ACK_DELAY`. A follower gets two for each append: the
+/// previous commit and the new entry. Its response then carries the acknowledgement, which saves a packet.
+const UNACKNOWLEDGED_PACKETS_MAX: u32 = 2;
 /// Per-stream flow control window, larger than the bandwidth-delay product of any LAN.
 const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 /// Connection-level flow control window between agents.
@@ -67,6 +70,9 @@ fn common(limits: &Limits, yields: bool) -> TransportConfig {
     mtu.upper_bound(MTU_MAX);
     let mut acks = AckFrequencyConfig::default();
     acks.max_ack_delay(Some(ACK_DELAY));
+    if !yields {
+        acks.ack_eliciting_threshold(VarInt::from_u32(UNACKNOWLEDGED_PACKETS_MAX));
+    }
     let mut config = TransportConfig::default();
     config
         .initial_rtt(INITIAL_RTT)
