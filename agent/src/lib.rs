@@ -159,6 +159,8 @@ pub mod duration;
 #[cfg(feature = "gateway")]
 mod gateway;
 pub mod history;
+#[cfg(feature = "client")]
+mod id_map;
 #[cfg(feature = "gateway")]
 mod json;
 pub mod limits;

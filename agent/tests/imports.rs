@@ -21,6 +21,7 @@ const LAYERS: [&[&str]; 15] = [
         "limits",
         "spelling",
         "history",
+        "id_map",
         "api/measures",
         "api/log_id",
         "api/consumers",

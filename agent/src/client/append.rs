@@ -50,7 +50,7 @@ impl Client {
     /// Appends an encoded and validated batch that contains `records` records.
     async fn append_encoded(&self, batch: &Bytes, records: usize, deadline: Instant) -> Result<Appended, ClientError> {
         let frame = |id: u64, timeout_ms: u32| {
-            let append = Append { timeout_ms, hops: 0, on_behalf_of: "".into(), batch: batch.clone() };
+            let append = Append { timeout_ms, hops: 0, on_behalf_of: Default::default(), batch: batch.clone() };
             Request::Append(append).encode(id)
         };
         match self.request(frame, deadline, false).await? {
@@ -69,7 +69,8 @@ impl Client {
         if largest <= known || largest > RECORD_BYTES_MAX_CEILING {
             return known;
         }
-        self.fetch_value_max().await.unwrap_or(known)
+        // Boxed, so that the future of each plain append stays small.
+        Box::pin(self.fetch_value_max()).await.unwrap_or(known)
     }
 
     /// Fetches and caches the cluster's maximum value size. Returns `None` if no agent responds.

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use quorate_transport::rpc::{RpcClient, RpcConnection, RpcError, RpcRecv, RpcSend, RpcWelcome};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Opens connections with one identity.
 #[derive(Clone)]
@@ -115,6 +116,14 @@ impl RecvHalf {
             Self::Local(recv) => Ok(recv.recv().await),
         }
     }
+
+    /// Returns the next frame if it is known to have arrived.
+    pub(super) fn ready(&mut self) -> Option<Bytes> {
+        match self {
+            Self::Quic(recv) => recv.ready(),
+            Self::Local(_) => None,
+        }
+    }
 }
 
 pub(super) enum SendHalf {
@@ -142,6 +151,21 @@ impl SendHalf {
     pub(super) async fn send(&mut self, parts: Vec<Bytes>) -> Result<(), RpcError> {
         self.queue(parts)?;
         self.flush().await
+    }
+
+    /// Finds out whether the agent has crashed. If so, the stream fails shortly after.
+    pub(super) fn probe(&self) {
+        if let Self::Quic(send) = self {
+            send.probe();
+        }
+    }
+
+    /// Pings the agent. The future returns `true` if nothing arrives from it within `limit`.
+    pub(super) fn is_unreachable(&self, limit: Duration) -> Option<impl Future<Output = bool> + Send + use<>> {
+        match self {
+            Self::Quic(send) => Some(send.is_unreachable(limit)),
+            Self::Local(_) => None,
+        }
     }
 
     /// Flushes and ends the stream.

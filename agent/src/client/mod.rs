@@ -568,6 +568,13 @@ impl Client {
         idempotent: bool,
         expectation: Expectation,
     ) -> Result<Response, ClientError> {
+        let expectation = match expectation {
+            Expectation::Delayed => expectation,
+            Expectation::Prompt if !idempotent => expectation,
+            // The session of a shard has a supervisor, which moves it.
+            _ if self.shared.shard.is_none() && self.shared.has_alternatives() => Expectation::Repeatable,
+            _ => Expectation::Prompt,
+        };
         let mut attempts = Attempts::until(deadline);
         // The last error from an agent, which is more informative than a later connection failure or timeout.
         let mut last_failure = None;
@@ -610,8 +617,12 @@ impl Client {
             };
             let Some(pause) = attempts.pause(Instant::now()) else { return Err(last) };
             match &last {
-                ClientError::Failed(f) if f.code == Code::Unavailable => self.shared.switch_agent(&session).await,
-                ClientError::Failed(f) if f.code == Code::NoQuorum => self.shared.on_no_quorum(&session).await,
+                ClientError::Failed(f) if f.code == Code::Unavailable => {
+                    Box::pin(self.shared.switch_agent(&session)).await
+                }
+                ClientError::Failed(f) if f.code == Code::NoQuorum => {
+                    Box::pin(self.shared.on_no_quorum(&session)).await
+                }
                 _ => {}
             }
             sleep(pause).await;
@@ -741,6 +752,22 @@ impl Shared {
 
     /// Returns the current session, or connects to an agent if there is no usable one.
     async fn session(self: &Arc<Self>, deadline: Instant) -> Result<Arc<Session>, ClientError> {
+        match self.usable_session() {
+            Some(session) => Ok(session),
+            // Boxed, so that the future of each request stays small.
+            None => Box::pin(self.await_session(deadline)).await,
+        }
+    }
+
+    /// Returns the current session, if it is usable and no other request is replacing it.
+    fn usable_session(&self) -> Option<Arc<Session>> {
+        let slot = self.session.try_lock().ok()?;
+        let identity = self.common.identity_changes.load(Ordering::Acquire);
+        let is_current = self.session_identity.load(Ordering::Relaxed) == identity;
+        slot.as_ref().filter(|session| is_current && session.is_usable()).cloned()
+    }
+
+    async fn await_session(self: &Arc<Self>, deadline: Instant) -> Result<Arc<Session>, ClientError> {
         let Ok(mut slot) = tokio::time::timeout_at(deadline, self.session.lock()).await else {
             return Err(ClientError::Unreachable { why: "still connecting".into() });
         };
@@ -760,8 +787,7 @@ impl Shared {
             }
         }
         if let Some(route) = self.route() {
-            // Boxed, so that the future of each plain append stays small.
-            return Box::pin(self.rebind(route, &mut slot, deadline)).await;
+            return self.rebind(route, &mut slot, deadline).await;
         }
         let session = self.connect(deadline).await?;
         Ok(self.install(&mut slot, session))

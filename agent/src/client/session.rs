@@ -12,21 +12,30 @@ use super::pool::{Lane, StreamSlot};
 use super::shard_stream::{BoundStream, ShardTarget};
 use super::tail_connections::TailConnections;
 use crate::api::{RequestKind, ResponseKind, Status};
+use crate::id_map::IdMap;
 use crate::wire::rpc::{Request, Response};
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 /// The maximum number of requests queued for writing. Further callers wait for capacity.
 const QUEUE_MAX: usize = 1_024;
 /// The maximum number of frames in one write.
 const WRITE_FRAMES_MAX: usize = 64;
+/// The number of responses after which their callers may run. Their next requests then reach the agent while the client
+/// is still reading, and their memory is still in the CPU's cache.
+const READ_FRAMES_MAX: usize = 128;
 /// If an agent sends nothing for this long while a request to it is pending, new requests go to another agent.
 pub(super) const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(400);
+/// If an agent is silent for this long while a response is due, the client checks whether the agent has crashed, and
+/// repeats that at growing intervals.
+const PROBE_AFTER: Duration = Duration::from_millis(10);
+/// After this long, the client also checks whether the agent is reachable at all.
+const PING_AFTER: Duration = Duration::from_millis(150);
 /// How long a session within this process takes new requests. An agent without a log can move to a restored one, and
 /// only a new session learns its id.
 const LOCAL_LIFETIME: Duration = Duration::from_secs(2);
@@ -49,6 +58,8 @@ pub(super) enum CallError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Expectation {
     Prompt,
+    /// Like `Prompt`, but the request fails if the agent is unreachable, because the caller can repeat it at another.
+    Repeatable,
     /// The request waits for a change, so a missing response does not show that the agent is unresponsive.
     Delayed,
 }
@@ -59,17 +70,48 @@ struct PendingRequest {
     response_tx: oneshot::Sender<Result<Response, CallError>>,
 }
 
+impl PendingRequest {
+    fn fail(self, why: &str) {
+        let error = match self.sent_at {
+            Some(_) => CallError::Sent(why.to_owned()),
+            None => CallError::NotSent(why.to_owned()),
+        };
+        let _ = self.response_tx.send(Err(error));
+    }
+}
+
 struct SessionState {
     next_id: u64,
-    waiting: BTreeMap<u64, PendingRequest>,
+    waiting: IdMap<PendingRequest>,
     last_received: Instant,
+    /// Set from an unanswered ping until the next response.
+    is_unreachable: bool,
     /// The reason why the session ended. `None` while it is open.
     close_reason: Option<String>,
 }
 
 impl SessionState {
     fn oldest_prompt(&self) -> Option<&PendingRequest> {
-        self.waiting.values().find(|waiting| waiting.expectation == Expectation::Prompt)
+        self.waiting.values().find(|waiting| waiting.expectation != Expectation::Delayed)
+    }
+
+    fn record_response(&mut self) {
+        (self.last_received, self.is_unreachable) = (Instant::now(), false);
+    }
+
+    fn has_repeatable(&self) -> bool {
+        self.waiting.values().any(|waiting| waiting.expectation == Expectation::Repeatable)
+    }
+
+    /// Fails the requests that can be repeated elsewhere. The outcome of the others would become unknown, so they wait.
+    fn mark_unreachable(&mut self) {
+        self.is_unreachable = true;
+        for (id, waiting) in std::mem::take(&mut self.waiting).into_entries() {
+            match waiting.expectation {
+                Expectation::Repeatable => waiting.fail("the agent is unreachable"),
+                Expectation::Prompt | Expectation::Delayed => self.waiting.insert(id, waiting),
+            }
+        }
     }
 
     fn silence(&self) -> Duration {
@@ -139,8 +181,9 @@ impl Session {
         let (recv, send) = stream.split();
         let state = Arc::new(Mutex::new(SessionState {
             next_id: 1,
-            waiting: BTreeMap::new(),
+            waiting: IdMap::default(),
             last_received: Instant::now(),
+            is_unreachable: false,
             close_reason: None,
         }));
         let (queue, outgoing) = mpsc::channel(QUEUE_MAX);
@@ -189,7 +232,7 @@ impl Session {
         let state = lock(&self.state);
         let is_current = match (&self.connection, &self.binding) {
             (Connection::Local(_), None) => self.started_at.elapsed() < LOCAL_LIFETIME,
-            _ => state.silence() < UNRESPONSIVE_AFTER,
+            _ => !state.is_unreachable && state.silence() < UNRESPONSIVE_AFTER,
         };
         state.close_reason.is_none() && self.connection.is_open() && is_current
     }
@@ -210,7 +253,7 @@ impl Session {
 
     /// Records that the agent has responded on another stream.
     pub(super) fn reset_silence(&self) {
-        lock(&self.state).last_received = Instant::now();
+        lock(&self.state).record_response();
     }
 
     /// Ends the session and fails its pending requests.
@@ -236,10 +279,13 @@ impl Session {
     ) -> Result<Response, CallError> {
         let (response_tx, response_rx) = oneshot::channel();
         // Reserve queue capacity before assigning the id, so that requests are sent in id order.
-        let permit = match tokio::time::timeout_at(deadline, self.queue.reserve()).await {
-            Err(_) => return Err(CallError::TimedOut { sent: false }),
-            Ok(Err(_)) => return Err(CallError::NotSent(self.close_reason())),
-            Ok(Ok(permit)) => permit,
+        let permit = match self.queue.try_reserve() {
+            Ok(permit) => permit,
+            Err(_) => match Box::pin(tokio::time::timeout_at(deadline, self.queue.reserve())).await {
+                Err(_) => return Err(CallError::TimedOut { sent: false }),
+                Ok(Err(_)) => return Err(CallError::NotSent(self.close_reason())),
+                Ok(Ok(permit)) => permit,
+            },
         };
         let id = {
             let mut state = lock(&self.state);
@@ -254,13 +300,17 @@ impl Session {
         if let Some(binding) = &self.binding {
             binding.activity.notify_one();
         }
-        let _guard = RemoveOnDrop { state: &self.state, id };
+        let guard = RemoveOnDrop { state: &self.state, id };
         permit.send((id, frame(id)));
         match tokio::time::timeout_at(deadline, response_rx).await {
-            Ok(Ok(result)) => result,
+            Ok(Ok(result)) => {
+                // The request was removed when it was answered.
+                std::mem::forget(guard);
+                result
+            }
             Ok(Err(_)) => Err(CallError::Sent(self.close_reason())),
             Err(_) => {
-                let sent = lock(&self.state).waiting.remove(&id).is_none_or(|waiting| waiting.sent_at.is_some());
+                let sent = lock(&self.state).waiting.remove(id).is_none_or(|waiting| waiting.sent_at.is_some());
                 Err(CallError::TimedOut { sent })
             }
         }
@@ -288,7 +338,7 @@ struct RemoveOnDrop<'a> {
 
 impl Drop for RemoveOnDrop<'_> {
     fn drop(&mut self) {
-        lock(self.state).waiting.remove(&self.id);
+        lock(self.state).waiting.remove(self.id);
     }
 }
 
@@ -298,32 +348,49 @@ fn fail_pending(state: &Mutex<SessionState>, why: &str) {
         state.close_reason.get_or_insert_with(|| why.to_owned());
         std::mem::take(&mut state.waiting)
     };
-    for PendingRequest { sent_at, response_tx, .. } in waiting.into_values() {
-        let error = match sent_at {
-            Some(_) => CallError::Sent(why.to_owned()),
-            None => CallError::NotSent(why.to_owned()),
-        };
-        let _ = response_tx.send(Err(error));
+    waiting.into_entries().for_each(|(_, waiting)| waiting.fail(why));
+}
+
+/// Checks on an agent that has sent nothing for `silence`, although a response is due.
+fn check_silent_agent(send: &SendHalf, state: &Arc<Mutex<SessionState>>, silence: Duration) {
+    if silence >= PROBE_AFTER {
+        send.probe();
+    }
+    if silence >= PING_AFTER
+        && lock(state).has_repeatable()
+        && let Some(is_unreachable) = send.is_unreachable(UNRESPONSIVE_AFTER - PING_AFTER)
+    {
+        let state = Arc::clone(state);
+        tokio::spawn(async move {
+            if is_unreachable.await {
+                lock(&state).mark_unreachable();
+            }
+        });
     }
 }
 
 async fn write(mut send: SendHalf, mut outgoing: mpsc::Receiver<Outgoing>, state: Arc<Mutex<SessionState>>) {
     let mut batch = Vec::with_capacity(WRITE_FRAMES_MAX);
-    while outgoing.recv_many(&mut batch, WRITE_FRAMES_MAX).await > 0 {
-        for (id, frame) in batch.drain(..) {
-            // Mark the request as sent from here on. If it is no longer in `waiting`, its caller was cancelled, so skip
-            // it.
-            match lock(&state).waiting.get_mut(&id) {
-                Some(waiting) => waiting.sent_at = Some(Instant::now()),
-                None => continue,
-            }
-            if let Err(error) = send.queue(frame) {
-                // The frame was rejected as too long, so none of it was sent.
-                if let Some(waiting) = lock(&state).waiting.remove(&id) {
-                    let _ = waiting.response_tx.send(Err(CallError::NotSent(error.to_string())));
-                }
-            }
+    let (mut probe_timer, mut is_armed) = (pin!(sleep(PROBE_AFTER)), false);
+    loop {
+        tokio::select! {
+            biased;
+            count = outgoing.recv_many(&mut batch, WRITE_FRAMES_MAX) => if count == 0 { break },
+            () = probe_timer.as_mut(), if is_armed => {}
         }
+        if is_armed && probe_timer.is_elapsed() {
+            let silence = lock(&state).silence();
+            check_silent_agent(&send, &state, silence);
+            is_armed = !silence.is_zero();
+            probe_timer.as_mut().reset(Instant::now() + PROBE_AFTER.max(silence / 2));
+        }
+        if batch.is_empty() {
+            continue;
+        }
+        if !std::mem::replace(&mut is_armed, true) {
+            probe_timer.as_mut().reset(Instant::now() + PROBE_AFTER);
+        }
+        queue_frames(&mut send, &mut batch, &state);
         if let Err(error) = send.flush().await {
             return fail_pending(&state, &error.to_string());
         }
@@ -332,23 +399,47 @@ async fn write(mut send: SendHalf, mut outgoing: mpsc::Receiver<Outgoing>, state
     let _ = send.finish().await;
 }
 
+/// Queues the requests of `batch` on the stream. They count as sent from here on.
+fn queue_frames(send: &mut SendHalf, batch: &mut Vec<Outgoing>, state: &Mutex<SessionState>) {
+    let (now, mut state) = (Instant::now(), lock(state));
+    for (id, frame) in batch.drain(..) {
+        // A request that is no longer waiting was cancelled.
+        let Some(waiting) = state.waiting.get_mut(id) else { continue };
+        waiting.sent_at = Some(now);
+        // A frame that is too long is rejected before any of it is sent.
+        if let Err(error) = send.queue(frame)
+            && let Some(waiting) = state.waiting.remove(id)
+        {
+            let _ = waiting.response_tx.send(Err(CallError::NotSent(error.to_string())));
+        }
+    }
+}
+
 async fn read(mut recv: RecvHalf, state: Arc<Mutex<SessionState>>) {
-    let why = loop {
-        let frame = match recv.recv().await {
+    let mut unyielded = 0;
+    let why = 'stream: loop {
+        let first = match recv.recv().await {
             Ok(Some(frame)) => frame,
             Ok(None) => break "the agent closed the stream".to_owned(),
             Err(error) => break error.to_string(),
         };
-        let Ok((id, response)) = Response::decode(frame) else {
-            break "the agent sent a malformed response".to_owned();
-        };
-        let waiting = {
-            let mut state = lock(&state);
-            state.last_received = Instant::now();
-            state.waiting.remove(&id)
-        };
-        if let Some(waiting) = waiting {
-            let _ = waiting.response_tx.send(Ok(response));
+        lock(&state).record_response();
+        for frame in std::iter::once(first).chain(std::iter::from_fn(|| recv.ready())) {
+            let Ok((id, response)) = Response::decode(frame) else {
+                break 'stream "the agent sent a malformed response".to_owned();
+            };
+            let waiting = lock(&state).waiting.remove(id);
+            if let Some(waiting) = waiting {
+                let _ = waiting.response_tx.send(Ok(response));
+            }
+            unyielded += 1;
+            if unyielded == READ_FRAMES_MAX {
+                break;
+            }
+        }
+        if unyielded == READ_FRAMES_MAX {
+            unyielded = 0;
+            tokio::task::yield_now().await;
         }
     };
     fail_pending(&state, &why);

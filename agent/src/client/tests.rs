@@ -356,6 +356,42 @@ async fn client_fails_over_from_unresponsive_agent_that_is_still_connected() {
     stuck.abort();
 }
 
+/// Forwards packets between one client and `agent` until the returned flag is set.
+async fn unpluggable(agent: &MockAgent) -> (MockAgent, Arc<std::sync::atomic::AtomicBool>) {
+    let socket = tokio::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let (front, agent) = (MockAgent::at(&socket.local_addr().unwrap().to_string()), agent.addr.parse().unwrap());
+    let is_unplugged = Arc::new(std::sync::atomic::AtomicBool::new(false));
+    let flag = is_unplugged.clone();
+    tokio::spawn(async move {
+        let (mut packet, mut client) = (vec![0; 1 << 16], agent);
+        while let Ok((length, from)) = socket.recv_from(&mut packet).await {
+            client = if from == agent { client } else { from };
+            if !flag.load(Ordering::Relaxed) {
+                let _ = socket.send_to(&packet[..length], if from == agent { client } else { agent }).await;
+            }
+        }
+    });
+    (front, is_unplugged)
+}
+
+/// The requests have less time than the connection's idle timeout.
+#[tokio::test]
+async fn only_idempotent_append_is_repeated_when_agent_becomes_unreachable() {
+    let cluster = MockCluster { features: 4 << level::LEVEL_SHIFT, ..MockCluster::new() };
+    let (first, is_unplugged) = unpluggable(&cluster.mock_agent("a", |_| Reaction::Respond(acked(1, 1)))).await;
+    let other = cluster.mock_agent("b", |_| Reaction::Respond(acked(2, 1)));
+    let (client, records) = (cluster.client([&first]), [Record::of("x")]);
+    assert_eq!(client.append(&records).await.unwrap().first, 1);
+    client.shared.addrs().push(other.addr.clone());
+    is_unplugged.store(true, Ordering::Relaxed);
+    let options = AppendOptions::new(Some(Idempotency::Id { id: "id".into(), is_brief: false }), Vec::new());
+    let timeout = IDLE_TIMEOUT - Duration::from_millis(100);
+    let (once, plain) =
+        tokio::join!(client.append_on_within(options, &records, timeout), client.append_within(&records, timeout));
+    assert_eq!(once.unwrap().first, 2);
+    assert!(matches!(plain, Err(ClientError::Unknown { .. })), "{plain:?}");
+}
+
 fn status(next: u64, record_bytes_max: usize) -> Response {
     let json = serde_json::json!({
         "cluster": "", "log_id": null, "name": "a", "node": 1, "version": "", "leader": null, "term": 1,

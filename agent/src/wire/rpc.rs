@@ -231,7 +231,7 @@ impl Request {
                 let timeout_ms = fields.u32()?;
                 let hops = fields.u8()?;
                 let len = fields.u8()?.into();
-                let on_behalf_of = fields.text(len)?.into();
+                let on_behalf_of = if len == 0 { Default::default() } else { fields.text(len)?.into() };
                 let options = if kind == APPEND_WITH_OPTIONS { Some(fields.append_options()?) } else { None };
                 let append = Append { timeout_ms, hops, on_behalf_of, batch: fields.rest() };
                 match options {

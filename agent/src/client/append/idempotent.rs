@@ -6,6 +6,7 @@ use crate::api::pins::LEVEL_PINS;
 use crate::api::{Append, AppendOptions, Appended, Code, Effect, Expect, Failure, Idempotency};
 use crate::client::error::ClientError;
 use crate::client::level::RequiredLevel;
+use crate::client::session::Expectation;
 use crate::client::{Client, RETRY_PAUSE, RETRY_PAUSE_MAX, bounded, unexpected};
 use crate::limits::HEADERS_MAX;
 use crate::record::{Record, outlines};
@@ -216,7 +217,8 @@ impl Client {
             level @ LEVEL_PINS => RequiredLevel { level: level.into(), what: "serve a state machine" },
             _ => REQUIRED_LEVEL,
         };
-        match self.request_at_level(needed, frame, deadline, false).await? {
+        let expectation = if options.once.is_some() { Expectation::Repeatable } else { Expectation::Prompt };
+        match self.request_expecting(needed, frame, deadline, false, expectation).await? {
             // Do not check the record count of a deduplicated response. Such a response describes the first append with
             // this idempotency key, which may have had a different number of records.
             Response::Appended(appended) if appended.deduped || matches_record_count(&appended, records) => {

@@ -89,9 +89,8 @@ impl Payload {
 }
 
 fn put_hex(out: &mut BytesMut, n: u64) {
-    for i in (0..16).rev() {
-        out.put_u8(b"0123456789abcdef"[(n >> (4 * i)) as usize & 15]);
-    }
+    let digits: [u8; 16] = std::array::from_fn(|i| b"0123456789abcdef"[(n >> (60 - 4 * i)) as usize & 15]);
+    out.put_slice(&digits);
 }
 
 fn get_hex(digits: &[u8]) -> Option<u64> {
