@@ -18,6 +18,7 @@ use crate::access::CredentialId;
 use crate::api::{Failure, Member, Overview, ResponseKind, Status};
 use crate::diagnostics::ClusterDiagnostics;
 use crate::events::Event;
+use crate::id_map::IdMap;
 use crate::node::{Input, Level, LogReset, Node, Output, Reply, Request, SigningInput, Topic};
 use crate::services::Service;
 use crate::shared_facts::Facts;
@@ -40,6 +41,8 @@ const INPUT_PASSES_MAX: usize = 256;
 /// a burst of client requests could delay them for a second.
 const INPUT_BATCH_TIME_MAX: Duration = Duration::from_millis(5);
 
+/// The timer is not postponed by less than this.
+const TIMER_SLACK: Duration = Duration::from_millis(10);
 /// A timer that fires this late means that the process was suspended or starved of CPU.
 const STALL_THRESHOLD: Duration = Duration::from_millis(20);
 /// After a stall of at least `STALL_THRESHOLD`, the event loop waits this long for network input before it handles
@@ -118,7 +121,7 @@ pub(super) struct EventLoop {
     pub(super) gate: Arc<SharedGate>,
     pub(super) summary: watch::Sender<AgentSummary>,
     /// Pending client requests by internal id.
-    pub(super) waiters: BTreeMap<u64, Waiter>,
+    pub(super) waiters: IdMap<Waiter>,
     pub(super) next_request: u64,
     pub(super) exchanges: BTreeMap<u64, oneshot::Sender<Bytes>>,
     pub(super) inputs: mpsc::UnboundedSender<Input>,
@@ -197,14 +200,15 @@ impl EventLoop {
     /// Arms the timer for the node's next deadline. If this call resets the timer, returns the earliest time at which
     /// the timer can fire.
     ///
-    /// A timer that would fire too early is not reset. The deadline moves with nearly every message, and resetting the
-    /// timer each time costs more than an occasional spurious wakeup.
-    fn arm_timer(&self, timer: Pin<&mut tokio::time::Sleep>) -> Option<Instant> {
+    /// A timer that would fire too early is reset only if the deadline has moved far, as it does on an idle agent. Under
+    /// load it moves with nearly every message, and resetting the timer costs more than an occasional spurious wakeup.
+    fn arm_timer(&self, mut timer: Pin<&mut tokio::time::Sleep>) -> Option<Instant> {
         let at = self.clock.instant(self.node.poll_timeout().unwrap_or(Mono(u64::MAX)));
-        if !timer.is_elapsed() && at >= timer.deadline() {
+        if !timer.is_elapsed() && (timer.deadline()..timer.deadline() + TIMER_SLACK).contains(&at) {
             return None;
         }
-        timer.reset(at);
+        // After `reset`, the runtime would still wake at the old deadline.
+        timer.set(tokio::time::sleep_until(at));
         Some(Instant::now().max(at.into()))
     }
 
@@ -347,11 +351,22 @@ impl EventLoop {
         });
     }
 
-    /// Executes all pending outputs of the node.
+    /// Executes all pending outputs of the node, in order except that responses to clients overtake heartbeats. A commit
+    /// produces both, and a client should not wait while the followers are notified.
     fn drain_outputs(&mut self) {
+        let mut heartbeats = Vec::new();
         while let Some(output) = self.node.poll_output() {
+            match &output {
+                Output::Send { message, .. } if network::is_heartbeat(message) => {
+                    heartbeats.push(output);
+                    continue;
+                }
+                Output::Answer { .. } => {}
+                _ => heartbeats.drain(..).for_each(|heartbeat| self.handle_output(heartbeat)),
+            }
             self.handle_output(output);
         }
+        heartbeats.into_iter().for_each(|heartbeat| self.handle_output(heartbeat));
     }
 
     fn handle_output(&mut self, output: Output) {
@@ -413,7 +428,7 @@ impl EventLoop {
             Output::BeginAnew(reset) => self.exit = Some(LoopExit::ResetLog(reset)),
             Output::Answer { request, result } => self.respond(request, result),
             Output::Told { request, told: notification } => {
-                if let Some(Waiter { replies, id, .. }) = self.waiters.get(&request) {
+                if let Some(Waiter { replies, id, .. }) = self.waiters.get_mut(request) {
                     replies.send_part(*id, Response::Told(notification));
                 }
             }
@@ -463,7 +478,7 @@ impl EventLoop {
     }
 
     fn respond(&mut self, request: u64, result: Result<Reply, Failure>) {
-        let Some(Waiter { replies, id, cost, shard }) = self.waiters.remove(&request) else { return };
+        let Some(Waiter { replies, id, cost, shard }) = self.waiters.remove(request) else { return };
         let response = match result {
             Ok(Reply::Answer(ResponseKind::Facts(report))) => {
                 return self.respond_diagnostics(report, (replies, id, cost));

@@ -126,6 +126,11 @@ pub(super) fn frame(node: u64, bytes: Bytes) -> Input {
     }
 }
 
+/// Returns whether `message` is a Raft append without entries, which may announce a commit.
+pub(super) fn is_heartbeat(message: &PeerMessage) -> bool {
+    matches!(message, PeerMessage::Raft(raft) if raft.entries.is_empty() && raft.message.commit().is_some())
+}
+
 /// Sends a message to a peer. If the message is a forwarded append and cannot even be queued, returns an input that
 /// reports the failure to the node. The node then knows that the append was never sent, instead of treating its outcome
 /// as unknown. Entries of a shard that do not fit into the queue are reported too.

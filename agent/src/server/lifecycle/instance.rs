@@ -342,7 +342,7 @@ impl RunningAgent {
             access,
             gate,
             summary: summary_sender,
-            waiters: BTreeMap::new(),
+            waiters: Default::default(),
             next_request: 0,
             exchanges: BTreeMap::new(),
             inputs,
