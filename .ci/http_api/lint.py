@@ -5,7 +5,7 @@ import sys
 
 from local_agents import ROOT
 
-PYTHON = ["examples/http/client.py", ".ci/http_api", ".ci/http-bench"]
+PYTHON = ["examples/http/client.py", ".ci/http_api", ".ci/http-bench", ".ci/elections"]
 GO = "examples/http/client.go"
 
 
@@ -14,7 +14,7 @@ def check() -> None:
     for command in (
         ["ruff", "check", *ruff, "--config=src=['.ci']", "--extend-select=B,E,I,UP,SIM", *PYTHON],
         ["ruff", "format", "--diff", *ruff, *PYTHON],
-        ["mypy", "--strict", f"--cache-dir={sys.prefix}/mypy-cache", *PYTHON],
+        ["mypy", "--strict", "--scripts-are-modules", f"--cache-dir={sys.prefix}/mypy-cache", *PYTHON],
         ["go", "vet", GO],
     ):
         if subprocess.run(command, cwd=ROOT).returncode:
