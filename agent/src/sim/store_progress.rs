@@ -4,12 +4,13 @@ use super::client::OperationOutcome;
 use super::invariant::Invariant;
 use super::key_client::TTL_MS_MAX;
 use super::lock_client::TTL_US_MAX;
+use super::machine::Machine;
 use super::plan::{MS, SECOND, letter};
 use super::store_request::{StoreRequest, acquire, decode, first_write, get, keys_request, lock_name, put, txn};
 use super::world::World;
-use crate::kv::TOTAL_BYTES_DEFAULT;
 use crate::kv::locks::LockCommand;
 use crate::kv::request::{Action, Body, KeysRequest, KeysResponse, Mutation};
+use crate::kv::{LEVEL_KEYS, TOTAL_BYTES_DEFAULT};
 
 /// The time limit for an agent to serve a request. It may first have to fetch a snapshot.
 const SERVE_WITHIN_US: u64 = 30 * SECOND;
@@ -21,6 +22,14 @@ const EXPIRE_WITHIN_US: u64 = 5 * SECOND;
 impl World {
     fn uses_keys(&self) -> bool {
         self.plan.knobs.keys_us > 0 && self.checker.violation().is_none()
+    }
+
+    /// Returns whether a dead member without support for keys holds the feature level back. It does so until an operator
+    /// removes it or it is evicted, which takes longer than a run.
+    fn lacks_level_of_keys(&self) -> bool {
+        let is_old = |machine: &&Machine| machine.retired && machine.feature_level < LEVEL_KEYS;
+        self.checker.level().is_none_or(|(level, _)| level < LEVEL_KEYS)
+            && self.machines.iter().filter(is_old).any(|machine| !self.checker.has_departed(machine.node.get()))
     }
 
     /// Returns the only write of a new session.
@@ -60,6 +69,7 @@ impl World {
         for &machine in machines {
             let deadline = self.at + SERVE_WITHIN_US;
             while self.uses_keys()
+                && !self.lacks_level_of_keys()
                 && !self.checker.has_departed(self.machines[machine].node.get())
                 && let Err(outcome) = self.write_and_read(machine)
             {
