@@ -568,12 +568,11 @@ impl Client {
         idempotent: bool,
         expectation: Expectation,
     ) -> Result<Response, ClientError> {
+        // The session of a shard has a supervisor, which moves it.
+        let cannot_move = || self.shared.shard.is_some() || !self.shared.has_alternatives();
         let expectation = match expectation {
-            Expectation::Delayed => expectation,
-            Expectation::Prompt if !idempotent => expectation,
-            // The session of a shard has a supervisor, which moves it.
-            _ if self.shared.shard.is_none() && self.shared.has_alternatives() => Expectation::Repeatable,
-            _ => Expectation::Prompt,
+            Expectation::Repeatable if cannot_move() => Expectation::Prompt,
+            expectation => expectation,
         };
         let mut attempts = Attempts::until(deadline);
         // The last error from an agent, which is more informative than a later connection failure or timeout.

@@ -59,6 +59,7 @@ pub(super) enum CallError {
 pub(super) enum Expectation {
     Prompt,
     /// Like `Prompt`, but the request fails if the agent is unreachable, because the caller can repeat it at another.
+    /// Only for reads and deduplicated writes: the first copy may still be applied after the caller's next request.
     Repeatable,
     /// The request waits for a change, so a missing response does not show that the agent is unresponsive.
     Delayed,

@@ -136,8 +136,8 @@ impl Client {
             Request::Ask(RequestKind::Keys { request: Box::new(request.clone()), timeout_ms }).encode(id)
         };
         let (limits, is_read) = (retries.limits(), request.is_read());
-        let Response::Machine(encoded) =
-            self.attempt(REQUIRED_LEVEL, frame, limits, is_read, Expectation::Prompt).await?
+        let expectation = if is_read { Expectation::Repeatable } else { Expectation::Prompt };
+        let Response::Machine(encoded) = self.attempt(REQUIRED_LEVEL, frame, limits, is_read, expectation).await?
         else {
             return Err(unexpected("keys"));
         };
