@@ -25,8 +25,8 @@ use icmp::SentPackets;
 
 /// How long a connection waits after it has found the send buffer full.
 const SEND_RETRY_DELAY: Duration = Duration::from_millis(1);
-/// The kernel fails one send for each ICMP message that it has received, whatever the destination of that send.
-const SEND_ATTEMPTS: usize = 4;
+/// The kernel fails one send or read for each ICMP message that it has received, whichever peer that concerns.
+const ATTEMPTS: usize = 4;
 /// Maximum number of ICMP messages that are read before other tasks may run.
 const ERROR_BATCH_MAX: usize = 32;
 
@@ -63,14 +63,18 @@ impl Socket {
         Ok(Self { shared, quic, errors: Mutex::new(errors), is_send_buffer_full: AtomicBool::new(false) })
     }
 
-    /// Reads datagrams. Returns `Ok(0)` if there are none now.
-    fn read(&self, bufs: &mut [IoSliceMut<'_>], meta: &mut [RecvMeta]) -> io::Result<usize> {
-        match self.quic.recv(self.shared.io.get_ref().into(), bufs, meta) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(0),
-            // quinn reads again after this error, within its limit on work. Any other error would end the endpoint.
-            Err(error) if icmp::may_have_caused(&error) => Err(io::ErrorKind::ConnectionReset.into()),
-            result => result,
+    /// Reads datagrams. Returns 0 if there are none now, and yields to other tasks during a flood of ICMP messages.
+    fn read(&self, cx: &Context<'_>, bufs: &mut [IoSliceMut<'_>], meta: &mut [RecvMeta]) -> Poll<io::Result<usize>> {
+        for _ in 0..ATTEMPTS {
+            match self.quic.recv(self.shared.io.get_ref().into(), bufs, meta) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Poll::Ready(Ok(0)),
+                // quinn would end the endpoint after this error.
+                Err(error) if icmp::may_have_caused(&error) => {}
+                result => return Poll::Ready(result),
+            }
         }
+        cx.waker().wake_by_ref();
+        Poll::Pending
     }
 }
 
@@ -101,7 +105,7 @@ impl AsyncUdpSocket for Socket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let socket = self.shared.io.get_ref();
         self.shared.sent.record(transmit.destination, transmit.contents);
-        for _ in 0..SEND_ATTEMPTS {
+        for _ in 0..ATTEMPTS {
             match self.quic.try_send(socket.into(), transmit) {
                 Ok(()) => break,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -127,14 +131,14 @@ impl AsyncUdpSocket for Socket {
     ) -> Poll<io::Result<usize>> {
         let _ = lock(&self.errors).as_mut().poll(cx);
         if self.shared.may_have_unread.load(Ordering::Relaxed) {
-            match self.read(bufs, meta)? {
+            match ready!(self.read(cx, bufs, meta))? {
                 0 => self.shared.may_have_unread.store(false, Ordering::Relaxed),
                 count => return Poll::Ready(Ok(count)),
             }
         }
         loop {
             let mut readiness = ready!(self.shared.io.poll_read_ready(cx))?;
-            let count = self.read(bufs, meta)?;
+            let count = ready!(self.read(cx, bufs, meta))?;
             if count < bufs.len() {
                 readiness.clear_ready();
             }
@@ -208,7 +212,7 @@ mod tests {
 
     async fn receive(socket: &Socket) -> Vec<u8> {
         let (mut buffer, mut meta) = ([0; 64], [RecvMeta::default()]);
-        while poll_fn(|cx| socket.poll_recv(cx, &mut [IoSliceMut::new(&mut buffer)], &mut meta)).await.is_err() {}
+        poll_fn(|cx| socket.poll_recv(cx, &mut [IoSliceMut::new(&mut buffer)], &mut meta)).await.unwrap();
         buffer[..meta[0].len].to_vec()
     }
 

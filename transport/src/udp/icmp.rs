@@ -22,8 +22,10 @@ const SAMPLE: Range<usize> = 13..21;
 const LONG_HEADER: u8 = 0x80;
 /// The number of packets that are remembered. A newer packet replaces a random older one.
 const SLOTS: usize = 1024;
-/// Room for the error, and for the control messages that quinn has enabled.
-const CONTROL_BYTES: usize = 512;
+
+/// Room for the error, and for the control messages that quinn has enabled. Their headers must be aligned.
+#[repr(align(8))]
+struct ControlBuffer([u8; 512]);
 
 /// Keyed hashes of recently sent packets and their destinations.
 pub(super) struct SentPackets {
@@ -69,10 +71,10 @@ pub(super) fn enable(socket: &UdpSocket) -> io::Result<()> {
 /// Reads one queued error. Returns the address if the error is a valid report of a closed port. Fails if the queue is
 /// empty.
 pub(super) fn read(socket: &UdpSocket, sent: &SentPackets) -> io::Result<Option<SocketAddr>> {
-    let (mut quoted, mut control) = ([0; SAMPLE.end], [0; CONTROL_BYTES]);
+    let (mut quoted, mut control) = ([0; SAMPLE.end], ControlBuffer([0; 512]));
     let mut buffers = [IoSliceMut::new(&mut quoted)];
     let flags = MsgFlags::MSG_ERRQUEUE | MsgFlags::MSG_DONTWAIT;
-    let message = recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut buffers, Some(&mut control), flags)?;
+    let message = recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut buffers, Some(&mut control.0), flags)?;
     let is_refusal = message.cmsgs().into_iter().flatten().any(|control| match control {
         ControlMessageOwned::Ipv4RecvErr(error, _) | ControlMessageOwned::Ipv6RecvErr(error, _) => {
             error.ee_errno == Errno::ECONNREFUSED as u32
