@@ -364,7 +364,8 @@ fn single_malicious_voter_cannot_halt_other_nodes() {
     c.settle();
     let attacker = c.others(leader)[0];
     for round in 0..6 {
-        let leader = c.elect();
+        // The term that the previous round has forged deposes the leader.
+        let leader = c.settle().elect();
         let victim = c.others(leader).into_iter().find(|id| *id != attacker).expect("another follower");
         let term = c.raft(victim).term().0 + 1;
         let heartbeat = forge_each_message_kind(&mut c, attacker, victim).swap_remove(7);
