@@ -64,15 +64,20 @@ pub(crate) fn apply_endpoint_defaults(config: &mut EndpointConfig) -> Result<(),
     Ok(())
 }
 
-/// Returns the transport settings shared by all connection types.
-fn common(limits: &Limits, yields: bool) -> TransportConfig {
-    let mut mtu = MtuDiscoveryConfig::default();
-    mtu.upper_bound(MTU_MAX);
+/// Returns how often the peer is asked to acknowledge. A connection that yields steers by delay, and needs more samples.
+pub(crate) fn ack_frequency(yields: bool) -> AckFrequencyConfig {
     let mut acks = AckFrequencyConfig::default();
     acks.max_ack_delay(Some(ACK_DELAY));
     if !yields {
         acks.ack_eliciting_threshold(VarInt::from_u32(UNACKNOWLEDGED_PACKETS_MAX));
     }
+    acks
+}
+
+/// Returns the transport settings shared by all connection types.
+fn common(limits: &Limits, yields: bool) -> TransportConfig {
+    let mut mtu = MtuDiscoveryConfig::default();
+    mtu.upper_bound(MTU_MAX);
     let mut config = TransportConfig::default();
     config
         .initial_rtt(INITIAL_RTT)
@@ -82,7 +87,7 @@ fn common(limits: &Limits, yields: bool) -> TransportConfig {
             bytes_per_second: limits.bulk_bytes_per_second,
         }))
         .mtu_discovery_config(Some(mtu))
-        .ack_frequency_config(Some(acks))
+        .ack_frequency_config(Some(ack_frequency(yields)))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
         .receive_window(window(AGENT_WINDOW_BYTES))
         .send_window(AGENT_WINDOW_BYTES)

@@ -61,9 +61,11 @@ fn bulk() -> Arc<TransportConfig> {
     tuning::dialling_bulk(&Limits::default()).unwrap()
 }
 
-/// Returns transport settings with plain Cubic.
+/// Returns transport settings with plain Cubic, which get as many acknowledgements as a bulk connection.
 fn plain_cubic() -> Arc<TransportConfig> {
-    tuning::dialling_peer(&Limits::default()).unwrap()
+    let mut config = Arc::into_inner(tuning::dialling_peer(&Limits::default()).unwrap()).unwrap();
+    config.ack_frequency_config(Some(tuning::ack_frequency(true)));
+    Arc::new(config)
 }
 
 /// Returns the bulk controller's throughput and heartbeat latency, each as a ratio to plain Cubic.
