@@ -2,13 +2,13 @@
 
 use super::plan;
 use crate::api::pins::{COMMANDS, EVENTS, MachineStart, PinCommand, PinError, PinResponse, SNAPSHOTS};
-use crate::api::{Code, Conflict, Failure, MachineInfo, SnapshotInfo};
+use crate::api::{Code, Conflict, Effect, Failure, MachineInfo, SnapshotInfo};
 use crate::codec;
 use crate::node::Reply;
 use crate::retention::Policy;
 use crate::sim::client::OperationKind;
 use crate::sim::pin_request::{MachineAppend, MachineId, PinRequest};
-use crate::sim::plan::{Action, MS, SECOND};
+use crate::sim::plan::{Action, MS, Plan, SECOND};
 use crate::sim::world::World;
 use serde::de::DeserializeOwned;
 
@@ -39,8 +39,10 @@ fn plain(stream: &str) -> PinRequest {
 impl World {
     /// Returns three agents with `machines`. Only retention causes checkpoints.
     fn with_machines(machines: &[MachineId]) -> Self {
-        let mut plan = plan(3);
-        plan.seed = 2;
+        Self::with_machines_from(plan(3), machines)
+    }
+
+    fn with_machines_from(mut plan: Plan, machines: &[MachineId]) -> Self {
         plan.knobs.checkpoint_entries = 10_000;
         let mut w = Self::new(plan);
         w.wait_converged(15 * SECOND);
@@ -53,9 +55,17 @@ impl World {
         self.send_pin_request(self.leader().unwrap(), request, 5 * SECOND)
     }
 
+    /// Sends `request` to the leader. Retries once, because a leader whose disk is full hands over.
     fn pin_call(&mut self, request: PinRequest) -> Result<Reply, Failure> {
-        let operation = self.begin_call(request);
-        self.wait_for_response(operation)
+        let mut attempt = || {
+            self.wait_for("a leader is elected", SECOND, |w| w.leader().is_some());
+            let operation = self.begin_call(request.clone());
+            self.wait_for_response(operation)
+        };
+        match attempt() {
+            Err(Failure { code: Code::NoQuorum, effect: Effect::NotApplied, .. }) => attempt(),
+            result => result,
+        }
     }
 
     #[track_caller]
@@ -253,20 +263,25 @@ fn snapshots_that_exceed_the_policy_do_not_call_for_more() {
 /// each snapshot is larger than the ordinary reserve.
 #[test]
 fn snapshots_fit_on_full_disks_and_retention_then_frees_space() {
-    let mut w = World::with_machines(&[M, N]);
-    for machine in [M, N] {
-        w.write_snapshot(machine, 10).unwrap();
+    for seed in 0..8 {
+        let mut plan = Plan { seed, ..plan(3) };
+        // With a segment for each record, the segments' headers would take more space than the reserve allows for.
+        plan.knobs.segment_bytes = 64 << 10;
+        let mut w = World::with_machines_from(plan, &[M, N]);
+        for machine in [M, N] {
+            w.write_snapshot(machine, 10).unwrap();
+        }
+        w.keep_at_most(Policy::new(None, None, Some(5)));
+        w.fill_with_commands(900 << 10);
+        w.run_to(w.at + 20 * SECOND);
+        assert_eq!(w.checker.first_offset(), 0, "full disks do not override a pin");
+        for machine in [M, N] {
+            assert!(w.info(machine).blocks_retention);
+            assert_eq!(w.append_command(0).unwrap_err().code, Code::NoSpace);
+            w.write_snapshot(machine, 11).unwrap();
+        }
+        w.wait_for("appends resume", 30 * SECOND, |w| w.append_command(0).is_ok());
     }
-    w.keep_at_most(Policy::new(None, None, Some(5)));
-    w.fill_with_commands(900 << 10);
-    w.run_to(w.at + 20 * SECOND);
-    assert_eq!(w.checker.first_offset(), 0, "full disks do not override a pin");
-    for machine in [M, N] {
-        assert!(w.info(machine).blocks_retention);
-        assert_eq!(w.append_command(0).unwrap_err().code, Code::NoSpace);
-        w.write_snapshot(machine, 11).unwrap();
-    }
-    w.wait_for("appends resume", 30 * SECOND, |w| w.append_command(0).is_ok());
 }
 
 #[test]
