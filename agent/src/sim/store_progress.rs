@@ -4,7 +4,6 @@ use super::client::OperationOutcome;
 use super::invariant::Invariant;
 use super::key_client::TTL_MS_MAX;
 use super::lock_client::TTL_US_MAX;
-use super::machine::Machine;
 use super::plan::{MS, SECOND, letter};
 use super::store_request::{StoreRequest, acquire, decode, first_write, get, keys_request, lock_name, put, txn};
 use super::world::World;
@@ -24,12 +23,11 @@ impl World {
         self.plan.knobs.keys_us > 0 && self.checker.violation().is_none()
     }
 
-    /// Returns whether a dead member without support for keys holds the feature level back. It does so until an operator
-    /// removes it or it is evicted, which takes longer than a run.
+    /// Returns whether a dead member, whose feature level is unknown, holds the log's level back. It does so until an
+    /// operator removes it or it is evicted, which takes longer than a run.
     fn lacks_level_of_keys(&self) -> bool {
-        let is_old = |machine: &&Machine| machine.retired && machine.feature_level < LEVEL_KEYS;
         self.checker.level().is_none_or(|(level, _)| level < LEVEL_KEYS)
-            && self.machines.iter().filter(is_old).any(|machine| !self.checker.has_departed(machine.node.get()))
+            && self.machines.iter().any(|machine| machine.lost && !self.checker.has_departed(machine.node.get()))
     }
 
     /// Returns the only write of a new session.

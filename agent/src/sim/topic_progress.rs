@@ -113,6 +113,10 @@ impl World {
                     break;
                 }
                 if self.at >= deadline {
+                    // A joint configuration that was in flight when the outage began may need the machines that are down.
+                    if self.checker.known_shard(key).is_some_and(|shard| !self.has_majority(shard, holders)) {
+                        return;
+                    }
                     let down: String = self.held_down.iter().map(|machine| letter(*machine)).collect();
                     let what = format!("{} does not serve while [{down}] is down: {why:?}", log.on(machine));
                     return self.checker.report_violation(invariant, what);

@@ -20,8 +20,8 @@ pub(in crate::sim) struct PinModel {
     pub(super) named: BTreeMap<String, u64>,
     /// The streams that have their own policy.
     pub(super) policies: BTreeSet<String>,
-    /// The record count and the last offset of each stream whose name has a slash.
-    streams: BTreeMap<String, (u64, u64)>,
+    /// The record count of each stream whose name has a slash, and its last offset if the agents know it.
+    streams: BTreeMap<String, (u64, Option<u64>)>,
 }
 
 impl PinModel {
@@ -47,7 +47,7 @@ impl PinModel {
         self.machines.values().map(|row| row.pin).chain(self.named.values().copied()).min().unwrap_or(u64::MAX)
     }
 
-    pub(super) fn count_record(&mut self, stream: &str, offset: u64) {
+    pub(super) fn count_record(&mut self, stream: &str, offset: Option<u64>) {
         self.streams.insert(stream.into(), (self.count(stream) + 1, offset));
     }
 
@@ -99,7 +99,9 @@ impl PinModel {
         let is_used = self.count(&format!("{name}/events")) + self.count(&format!("{name}/snapshots")) > 0;
         match (start, self.streams.get(&format!("{name}/commands"))) {
             (MachineStart::First { .. }, _) if is_used => None,
-            (MachineStart::First { offset }, Some((_, last))) => (first..=*last).contains(&offset).then_some(offset),
+            (MachineStart::First { offset }, Some((_, last))) => {
+                (first..last.map_or(next, |last| last + 1)).contains(&offset).then_some(offset)
+            }
             (MachineStart::First { .. }, None) | (MachineStart::End, _) => Some(next),
         }
     }

@@ -5,6 +5,7 @@ use super::pin_model::PinModel;
 use super::pin_observations::{PinObservations, Summary};
 use crate::api::pins::SnapshotInfo;
 use crate::checkpoint::Checkpoint;
+use crate::machine::dedup::LEVEL_DEDUP;
 use crate::machine::internal_command::{self, InternalCommand, StreamRetention};
 use crate::record::Record;
 use crate::sim::invariant::Invariant;
@@ -41,7 +42,8 @@ impl InvariantChecker {
         self.check(writer == owner, Invariant::ReservedStreams, || {
             format!("the record at {offset} comes from {writer:?}, but {} belongs to {owner:?}", record.stream)
         });
-        self.pins.model.count_record(&record.stream, offset);
+        let tracks_last_offsets = self.level().is_some_and(|(level, _)| level >= LEVEL_DEDUP);
+        self.pins.model.count_record(&record.stream, tracks_last_offsets.then_some(offset));
         if let Some((_, header)) = record.headers.iter().find(|(header, _)| header == SnapshotInfo::HEADER) {
             let counts = suffix == "snapshots" && self.pins.model.snapshot(name, header, offset);
             *(if counts { &mut self.pins.snapshots } else { &mut self.pins.snapshots_ignored }) += 1;
