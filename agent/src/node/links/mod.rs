@@ -185,11 +185,25 @@ impl Links {
             self.next_view = now.mono.after(VIEW_INTERVAL);
             self.views.send(host, cx, now);
             self.persist_addresses(host, cx);
-        } else if cx.awaits_log(host) && !self.persisted.iter().any(|known| known.awaits_log) {
-            // This agent has seen an existing log, so persist that fact immediately. If a `--bootstrap` agent restarted
-            // before the fact was on disk, the agent could create a second log.
+        } else if self.is_persisting_urgent(host, cx) {
             self.persist_addresses(host, cx);
         }
+    }
+
+    /// Returns whether the persisted peers lack something that must not wait for the periodic write.
+    fn is_persisting_urgent(&self, host: &Host, cx: &Context) -> bool {
+        // If a `--bootstrap` agent forgot in a restart that it has seen an existing log, it could create a second one.
+        if cx.awaits_log(host) && !self.persisted.iter().any(|known| known.awaits_log) {
+            return true;
+        }
+        // An agent without join addresses has no other way to find the voters after a restart.
+        let is_persisted = |node: u64| {
+            self.persisted
+                .iter()
+                .any(|known| known.node == node && cx.boots.of(node) == Some((known.epoch, known.boot)))
+        };
+        let mut voters = cx.raft.configuration().voters.iter().map(|voter| voter.get());
+        voters.any(|node| host.peers.is_up(node) && !is_persisted(node))
     }
 
     /// Requests the connections that this agent needs. The agent always connects to the Raft group. In a small cluster,

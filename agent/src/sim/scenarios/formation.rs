@@ -46,6 +46,27 @@ fn promotion_is_delayed_in_established_cluster_and_in_shared_zone() {
     assert!(time_to_three_voters(50 * MS, [Some("x"), Some("y"), Some("y")]) > SECOND);
 }
 
+/// A cluster can form faster than the periodic write of the peer addresses. Without them, the first agent, which has no
+/// join address, could not reach the other voters after a restart.
+#[test]
+fn address_and_boot_of_each_voter_are_persisted_at_once() {
+    let persisted_boot = |w: &World, voter: usize| {
+        let node = w.machines[voter].node.get();
+        w.machines[0].known.iter().find(|known| known.node == node).map(|known| known.epoch)
+    };
+    let mut three = plan(3);
+    three.agents[1..].iter_mut().for_each(|agent| agent.start_us = 50 * MS);
+    let mut w = World::new(three);
+    w.wait_for("three voters", 5 * SECOND, |w| w.voters() == 3);
+    w.run_to(w.at + 60 * MS);
+    assert_eq!([1, 2].map(|voter| persisted_boot(&w, voter)), [Some(1); 2]);
+
+    w.run_to(SECOND + 50 * MS);
+    w.act(&Action::Kill { agent: 1, down_us: 10 * MS });
+    w.run_to(w.at + 200 * MS);
+    assert_eq!(persisted_boot(&w, 1), Some(2));
+}
+
 /// Identical machines share one join list. Those that start first find each other and must keep looking for the
 /// bootstrapping agent.
 #[test]
