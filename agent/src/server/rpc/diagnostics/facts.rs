@@ -311,16 +311,23 @@ fn failure(text: String) -> ConnectFailure {
     ConnectFailure { word: "failed".into(), detail: String::new(), text }
 }
 
+fn unresolved(addr: &str, why: &dyn std::fmt::Display) -> ConnectFailure {
+    let text = match addr {
+        "" => "its address is unknown".into(),
+        _ => format!("{} does not resolve: {why}", crate::limits::shown(addr)),
+    };
+    ConnectFailure { word: "unresolved".into(), detail: String::new(), text }
+}
+
+/// Resolves the address of a member. It is empty if this agent has never learned it.
+async fn resolve(addr: &str) -> Result<impl Iterator<Item = SocketAddr>, ConnectFailure> {
+    tokio::net::lookup_host(addr).await.map_err(|error| unresolved(addr, &error))
+}
+
 /// Fetches the diagnostics of the agent at `addr`.
 async fn request(rpc: &RpcClient, addr: &str) -> Result<AgentDiagnostics, ConnectFailure> {
-    let unresolved = |why: &dyn std::fmt::Display| ConnectFailure {
-        word: "unresolved".into(),
-        detail: String::new(),
-        text: format!("{} does not resolve: {why}", crate::limits::shown(addr)),
-    };
-    let resolved = tokio::net::lookup_host(addr).await.map_err(|e| unresolved(&e))?;
-    let mut last = unresolved(&"it has no address");
-    for socket in resolved.take(2) {
+    let mut last = unresolved(addr, &"it has no address");
+    for socket in resolve(addr).await?.take(2) {
         match rpc.connect(socket, PEER_QUERY_TIMEOUT).await {
             Ok(connection) => return request_diagnostics(&connection).await.map_err(failure),
             Err(error) => last = trouble(&error),
@@ -338,5 +345,17 @@ async fn request_diagnostics(connection: &quorate_transport::rpc::RpcConnection)
         Ok((1, Response::Answer(ResponseKind::Facts(report)))) => Ok(report.own),
         Ok((_, Response::Failed(failure))) => Err(failure.what),
         _ => Err("the agent does not support this request; compare the versions".into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn unknown_address_is_not_reported_as_dns_failure() {
+        let text = async |addr| resolve(addr).await.err().unwrap().text;
+        assert_eq!(text("").await, "its address is unknown");
+        assert!(text("no-port").await.contains("does not resolve"));
     }
 }
