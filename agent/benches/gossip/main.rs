@@ -4,8 +4,8 @@
 //! Run with `cargo bench -p quorate --bench gossip`; pass cluster sizes as in `-- 3 10 50`. Quorate and Serf alternate
 //! for `QUORATE_GOSSIP_ROUNDS` (3) rounds, so that background load affects both. Each round idles for
 //! `QUORATE_GOSSIP_IDLE_SECONDS` (20) and kills `QUORATE_GOSSIP_KILLS` (3) agents. Both use `QUORATE_GOSSIP_PROFILE`
-//! (`lan`). If `serf` is not on the `PATH`, only Quorate is measured. The output shows medians and ratios (Quorate to
-//! Serf; below 1 is better):
+//! (`lan`). `QUORATE_BENCH_PROGRAM` selects another Quorate binary. If `serf` is not on the `PATH`, only Quorate is
+//! measured. The output shows medians and ratios (Quorate to Serf; below 1 is better):
 //!
 //! - full: time from the first agent listening until every agent lists all others;
 //! - cpu, memory, bytes: per idle agent. Bytes are the loopback traffic per agent per second, including all headers.

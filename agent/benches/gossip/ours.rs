@@ -99,7 +99,7 @@ impl Quorate {
             join,
             bootstrap,
         };
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        let mut command = quorate_command();
         launch.configure(&mut command).unwrap();
         if self.profile != "lan" {
             command.args(["--profile", &self.profile]);
@@ -210,9 +210,14 @@ impl Fleet for Quorate {
     }
 
     fn query(&self) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        let mut command = quorate_command();
         set_runtime_dir(&mut command, &self.layout.runtime_dir());
         command.args(["--agent", "n0", "query", "who"]);
         command
     }
+}
+
+/// Returns a command for the binary under test: `QUORATE_BENCH_PROGRAM` if set, otherwise this build's.
+fn quorate_command() -> Command {
+    Command::new(std::env::var_os("QUORATE_BENCH_PROGRAM").unwrap_or_else(|| env!("CARGO_BIN_EXE_quorate").into()))
 }
