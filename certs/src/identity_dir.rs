@@ -20,7 +20,14 @@ const PENDING_KEY: &str = "pending.key";
 #[derive(Debug)]
 pub struct IdentityDir {
     dir: PathBuf,
-    _lock: File,
+    lock: File,
+}
+
+impl Drop for IdentityDir {
+    fn drop(&mut self) {
+        // Closing is not enough: a child that another thread has forked shares the lock until it executes its program.
+        let _ = self.lock.unlock();
+    }
 }
 
 impl IdentityDir {
@@ -31,7 +38,7 @@ impl IdentityDir {
         let file = if cfg!(unix) { File::open(dir) } else { File::create(dir.join(".lock")) };
         let file = file.map_err(|source| io_error(dir, "lock", source))?;
         match file.try_lock() {
-            Ok(()) => Ok(Some(Self { dir: dir.to_owned(), _lock: file })),
+            Ok(()) => Ok(Some(Self { dir: dir.to_owned(), lock: file })),
             Err(TryLockError::WouldBlock) => Ok(None),
             Err(TryLockError::Error(source)) => Err(io_error(dir, "lock", source)),
         }
@@ -141,5 +148,16 @@ mod tests {
             assert_eq!(dir.current_key().unwrap().hash(), loaded);
             assert_eq!(dir.pending_key().unwrap().hash() == new.hash(), !is_switched, "{writes} writes");
         }
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn dropped_lock_is_released_although_child_process_shares_its_descriptor() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("identity");
+        let locked = IdentityDir::try_lock(&path).unwrap().unwrap();
+        let _inherited = locked.lock.try_clone().unwrap();
+        drop(locked);
+        assert!(IdentityDir::try_lock(&path).unwrap().is_some());
     }
 }

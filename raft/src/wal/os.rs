@@ -159,7 +159,7 @@ impl Disk for OsDisk {
         };
         // Readers take a shared lock, because NFS grants an exclusive lock only on a file that is open for writing.
         match if self.read_only { file.try_lock_shared() } else { file.try_lock() } {
-            Ok(()) => Ok(Box::new(OsLock { _file: file })),
+            Ok(()) => Ok(Box::new(OsLock(file))),
             Err(fs::TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
             // No writer can start on a file system without locks, so a reader needs none.
             Err(fs::TryLockError::Error(_)) if self.read_only => Ok(Box::new(NoLock)),
@@ -183,13 +183,18 @@ impl Disk for OsDisk {
     }
 }
 
-/// A file lock. The OS releases it when the file is closed, including after `kill -9`.
+/// A file lock. It is released on drop, and by the OS when the process ends, including after `kill -9`.
 #[derive(Debug)]
-struct OsLock {
-    _file: fs::File,
-}
+struct OsLock(fs::File);
 
 impl Lock for OsLock {}
+
+impl Drop for OsLock {
+    fn drop(&mut self) {
+        // Closing is not enough: a child that another thread has forked shares the lock until it executes its program.
+        let _ = self.0.unlock();
+    }
+}
 
 /// A no-op guard, used when a directory is accessed without locking.
 #[derive(Debug)]
@@ -275,5 +280,22 @@ impl File for OsFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.0.set_len(len)
+    }
+}
+
+#[cfg(test)]
+#[cfg(unix)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dropped_lock_is_released_although_child_process_shares_its_descriptor() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || fs::File::create(dir.path().join("lock")).unwrap();
+        let file = open();
+        file.try_lock().unwrap();
+        let _inherited = file.try_clone().unwrap();
+        drop(OsLock(file));
+        open().try_lock().unwrap();
     }
 }
