@@ -32,9 +32,12 @@ pub(super) fn revoke(group: &Group<'_>, pending: &Pending, target: &RevokeTarget
         }
         Err(rejection) => Verdict::Refused(rejected(&rejection)),
         Ok(false) if agent.is_none() => applied(group, target),
-        Ok(_) => agent.and_then(|(node, name)| obstacle(group, pending, node, &name)).unwrap_or_else(|| {
-            Verdict::Write(change, format!("revoking {}, as {} asked", describe(target), pending.caller))
-        }),
+        Ok(_) => {
+            let cut_off = agent.or_else(|| leaving_voter_of(group, target));
+            cut_off.and_then(|(node, name)| obstacle(group, pending, node, &name)).unwrap_or_else(|| {
+                Verdict::Write(change, format!("revoking {}, as {} asked", describe(target), pending.caller))
+            })
+        }
     }
 }
 
@@ -46,24 +49,43 @@ fn describe(target: &RevokeTarget) -> String {
     }
 }
 
-/// Returns the member that cannot connect or renew once `target` is revoked, with its name.
+/// Returns the name of the agent that cannot connect or renew once `target` is revoked.
 ///
 /// With an outside authority, the cluster does not know which key an agent uses. Revoking one key then removes no member.
-fn agent_of(group: &Group<'_>, target: &RevokeTarget) -> Option<(u64, String)> {
+fn agent_name(group: &Group<'_>, target: &RevokeTarget) -> Option<String> {
     let table = &group.state.access;
     let newest_of_agent =
         |it: &Credential| (it.is_agent_key() && it.successor().is_none()).then(|| it.owner.name.clone());
-    let name = match target {
-        RevokeTarget::Name(name) => name.clone(),
-        RevokeTarget::Id(short) => table.credentials_with(*short).find_map(newest_of_agent)?,
-        RevokeTarget::Key { id, .. } => table.credential(id).and_then(newest_of_agent)?,
-    };
+    match target {
+        RevokeTarget::Name(name) => Some(name.clone()),
+        RevokeTarget::Id(short) => table.credentials_with(*short).find_map(newest_of_agent),
+        RevokeTarget::Key { id, .. } => table.credential(id).and_then(newest_of_agent),
+    }
+}
+
+/// Returns the registered member that `target` belongs to, with its name.
+fn agent_of(group: &Group<'_>, target: &RevokeTarget) -> Option<(u64, String)> {
+    let name = agent_name(group, target)?;
     Some((group.state.registry.holder(&name)?.node, name))
+}
+
+/// Returns the voter that `target` belongs to, if that voter is leaving and so no longer registered.
+fn leaving_voter_of(group: &Group<'_>, target: &RevokeTarget) -> Option<(u64, String)> {
+    let name = printable(&agent_name(group, target)?);
+    let configuration = &group.status().configuration;
+    let mut voters = configuration.voters.union(&configuration.outgoing).map(|voter| voter.get());
+    let node = voters.find(|node| group.state.registry.has_departed(*node) && group.name_of(*node) == name)?;
+    Some((node, name))
 }
 
 /// Returns why the agent cannot be revoked now. It is cut off at once, so the other voters must be able to remove it.
 fn obstacle(group: &Group<'_>, pending: &Pending, node: u64, name: &str) -> Option<Verdict> {
-    let voters = &group.status().configuration.voters;
+    let configuration = &group.status().configuration;
+    // A joint configuration also needs a majority of the outgoing voters, which may depend on this agent.
+    if configuration.outgoing.iter().any(|voter| voter.get() == node) {
+        return Some(Verdict::Wait("a change of the voters to finish".into()));
+    }
+    let voters = &configuration.voters;
     let id = NodeId::new(node).filter(|id| voters.contains(id))?;
     if !group.is_health_known_since(pending.since) {
         return Some(Verdict::Wait("the voters to respond".into()));
