@@ -285,6 +285,7 @@ impl File for OsFile {
 
 #[cfg(test)]
 #[cfg(unix)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 
