@@ -215,7 +215,7 @@ impl Published {
     }
 
     /// Writes `descriptor` into `dir`, which the caller has made private.
-    fn within(dir: PathBuf, descriptor: Descriptor) -> Result<Self, DescriptorError> {
+    pub(crate) fn within(dir: PathBuf, descriptor: Descriptor) -> Result<Self, DescriptorError> {
         let (path, file) = write(&dir, &descriptor)?;
         Ok(Self { dir, path, _file: file, descriptor })
     }

@@ -2,6 +2,7 @@
 //! proxy.
 //! This module only executes commands and reports the results; the `nemesis` module decides which faults to inject.
 
+use super::boots;
 use super::proxy::Proxy;
 use crate::cli::output::{CliError, Exit};
 use crate::cli::tools::cluster::certs_error;
@@ -58,6 +59,8 @@ pub(super) struct AgentDirectory {
     pub(super) public: Vec<SocketAddr>,
     real: Vec<Mutex<SocketAddr>>,
     start_counts: Vec<AtomicU64>,
+    /// The directory in which the agents publish their descriptor files.
+    runtime: PathBuf,
     app: Arc<Identity>,
     ops: Arc<Identity>,
 }
@@ -71,6 +74,11 @@ impl AgentDirectory {
     /// Returns how many times the agent has been started.
     pub(super) fn start_count(&self, agent: usize) -> u64 {
         self.start_counts[agent].load(Ordering::SeqCst)
+    }
+
+    /// Returns a value that identifies the agent and changes whenever it restarts, even within its process.
+    pub(super) fn boot(&self, agent: usize) -> Option<u64> {
+        boots::fingerprint(&self.runtime, &agent_name(agent))
     }
 
     /// Returns a client that may append. It connects only to this agent, through the fault-injecting proxy.
@@ -118,6 +126,10 @@ impl AgentDirectory {
     }
 }
 
+fn agent_name(agent: usize) -> String {
+    format!("n{}", agent + 1)
+}
+
 fn connect(options: ConnectOptions) -> Result<Client, CliError> {
     Client::new(options).map_err(|e| CliError::from_parts(Exit::Error, e.what_and_next()))
 }
@@ -143,7 +155,6 @@ impl AgentExit {
 pub(super) struct Fleet {
     pub(super) agents: Vec<Agent>,
     pub(super) directory: Arc<AgentDirectory>,
-    runtime: PathBuf,
     proxy: Arc<Proxy>,
     scratch: PathBuf,
 }
@@ -159,7 +170,7 @@ impl Fleet {
         let runtime = layout.runtime_dir();
         let (mut agents, mut real) = (Vec::with_capacity(nodes), Vec::with_capacity(nodes));
         for i in 0..nodes {
-            let name = format!("n{}", i + 1);
+            let name = agent_name(i);
             let AgentPaths { certs, data, log } = layout.prepare_agent(&name).map_err(|error| match error {
                 LayoutError::Certs(e) => certs_error(&e),
                 LayoutError::Directory { path, source } => unmade(&path, source),
@@ -187,8 +198,8 @@ impl Fleet {
         descriptor::usable(&runtime, true).map_err(|e| CliError::from_parts(Exit::Error, e.what_and_next()))?;
         let public = (0..nodes).map(|i| proxy.public(i)).collect();
         let start_counts = (0..nodes).map(|_| AtomicU64::new(0)).collect();
-        let directory = Arc::new(AgentDirectory { public, real, start_counts, app, ops });
-        Ok(Self { agents, directory, runtime, proxy, scratch })
+        let directory = Arc::new(AgentDirectory { public, real, start_counts, runtime, app, ops });
+        Ok(Self { agents, directory, proxy, scratch })
     }
 
     pub(super) fn len(&self) -> usize {
@@ -249,7 +260,7 @@ impl Fleet {
             certs: &state.certs,
             data,
             log: &state.log,
-            runtime: &self.runtime,
+            runtime: &self.directory.runtime,
             bind,
             advertise: advertise.as_deref(),
             join: &join,

@@ -259,8 +259,8 @@ async fn produce(shared: Arc<Shared>, client: Client, name: String, mut rng: Spl
 async fn read(shared: Arc<Shared>, clients: Clients, mut rng: SplitMix64) {
     while shared.is_running() {
         let (client, agent) = clients.pick(&mut rng);
-        let start_count = |agent: usize| shared.directory.start_count(agent);
-        let before = agent.map(start_count);
+        let boot = || agent.and_then(|agent| shared.directory.boot(agent));
+        let before = boot();
         let end = shared.end.load(Ordering::Relaxed);
         let started = shared.now();
         let mut is_from_own_log = false;
@@ -288,14 +288,9 @@ async fn read(shared: Arc<Shared>, clients: Clients, mut rng: SplitMix64) {
         match response {
             Ok(next) => {
                 shared.observe_end(next);
-                // The committed offset that an agent reports never decreases while its process runs, but may be lower
-                // after a restart. The checker requires non-decreasing offsets within one `session`. So two reads share
-                // a session only if the same process served both.
-                let is_same_process = agent.is_some() && before == agent.map(start_count);
-                let session = (is_same_process && is_from_own_log).then(|| {
-                    let (agent, start_count) = (agent.unwrap_or_default() as u64, before.unwrap_or_default());
-                    agent << 32 | start_count
-                });
+                // The committed offset that an agent reports may decrease only at a restart, which also follows a log
+                // reset. The checker requires non-decreasing offsets within one `session`, so that is one boot.
+                let session = before.filter(|_| is_from_own_log && before == boot());
                 lock(&shared.history).reads.push(Read { session, span, level, next });
             }
             Err(error) => shared.read_failed(&error, "a read"),

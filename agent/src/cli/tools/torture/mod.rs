@@ -4,6 +4,7 @@
 
 mod archive;
 mod arguments;
+mod boots;
 mod clients;
 mod damage;
 mod fleet;
