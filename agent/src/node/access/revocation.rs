@@ -72,20 +72,15 @@ fn agent_of(group: &Group<'_>, target: &RevokeTarget) -> Option<(u64, String)> {
 /// Returns the voter that `target` belongs to, if that voter is leaving and so no longer registered.
 fn leaving_voter_of(group: &Group<'_>, target: &RevokeTarget) -> Option<(u64, String)> {
     let name = printable(&agent_name(group, target)?);
-    let configuration = &group.status().configuration;
-    let mut voters = configuration.voters.union(&configuration.outgoing).map(|voter| voter.get());
+    let mut voters = group.status().configuration.voters.iter().map(|voter| voter.get());
     let node = voters.find(|node| group.state.registry.has_departed(*node) && group.name_of(*node) == name)?;
     Some((node, name))
 }
 
 /// Returns why the agent cannot be revoked now. It is cut off at once, so the other voters must be able to remove it.
 fn obstacle(group: &Group<'_>, pending: &Pending, node: u64, name: &str) -> Option<Verdict> {
-    let configuration = &group.status().configuration;
-    // A joint configuration also needs a majority of the outgoing voters, which may depend on this agent.
-    if configuration.outgoing.iter().any(|voter| voter.get() == node) {
-        return Some(Verdict::Wait("a change of the voters to finish".into()));
-    }
-    let voters = &configuration.voters;
+    // Outgoing voters need no check, because the leader proposes no revocation during a joint configuration.
+    let voters = &group.status().configuration.voters;
     let id = NodeId::new(node).filter(|id| voters.contains(id))?;
     if !group.is_health_known_since(pending.since) {
         return Some(Verdict::Wait("the voters to respond".into()));

@@ -215,6 +215,41 @@ fn removed_agent_learns_of_removal_from_known_non_leader() {
     w.wait_converged(40 * SECOND);
 }
 
+/// One of two voters leaves and is revoked at the same time. The joint configuration needs both voters, so cutting the
+/// agent off could cost the quorum for good.
+#[test]
+fn revocation_of_an_outgoing_voter_waits_for_the_end_of_the_joint_configuration() {
+    let mut with_authority = plan(3);
+    (with_authority.knobs.access_us, with_authority.knobs.cert_ttl_secs) = (100 * MS, 3_600);
+    let mut w = World::new(with_authority);
+    w.wait_converged(15 * SECOND);
+    w.clients_run = false;
+    let leader = w.leader().expect("one leads");
+    let [first, second] = [1, 2].map(|step| (leader + step) % 3);
+    for agent in [first, second] {
+        w.machines[agent].restart_delay_us = None;
+    }
+    w.send_request(None, first, OperationKind::Leave, 10 * SECOND).expect("it is up");
+    w.run_to(w.at + 10 * SECOND);
+    assert_eq!(w.voters(), 2);
+
+    w.send_request(None, second, OperationKind::Leave, 10 * SECOND).expect("it is up");
+    let is_joint = |w: &mut World| w.active_configurations().iter().any(|c| c.outgoing.len() == 2);
+    // The joint phase is shorter than the polling interval of `wait_for`.
+    assert!((0..10_000).any(|_| w.run_until(MS / 10, is_joint)), "no joint configuration within a second");
+    w.act(&Action::Pause { agent: second, for_us: 150 * MS });
+    w.run_to(w.at + 20 * MS);
+    let entries = w.machines[leader].main.durable.log.len();
+    let revoke = w.send_request(None, leader, OperationKind::RevokeAgent { agent: second }, 10 * SECOND);
+    w.run_to(w.at + 100 * MS);
+    assert!(is_joint(&mut w));
+    assert_eq!(w.machines[leader].main.durable.log.len(), entries, "the revocation is not in the log yet");
+
+    let revoke = revoke.expect("it is up");
+    w.wait_for("the revocation ends", 11 * SECOND, |w| w.is_finished(revoke));
+    assert_eq!((w.outcome(revoke).label(), w.voters()), ("ok", 1));
+}
+
 /// While one of three voters is being removed, the quorum needs both remaining voters, so the simulator corrupts
 /// neither. An acknowledgment that is still in flight could commit an entry. If the sender's disk had been corrupted
 /// meanwhile, that entry would no longer be on a quorum of disks.
