@@ -97,6 +97,18 @@ impl ReadParams {
     }
 }
 
+/// Waits until the agent has the record at `offset`, and returns the end of its log.
+async fn wait_for_record(log: &Client, offset: u64) -> Result<u64, Problem> {
+    log.wait_for(offset.saturating_add(1)).await.map_err(|error| match error {
+        ClientError::TimedOut { .. } => Problem::new(
+            ProblemCode::NoQuorum,
+            format!("the record at offset {offset} did not reach this agent in time"),
+            "check that the record was appended; if so, retry later or use another agent",
+        ),
+        error => Problem::of_read(error),
+    })
+}
+
 pub(super) fn parse_offset(text: &str) -> Result<LogPosition, Problem> {
     // An unescaped plus sign arrives as a space.
     let text = text.strip_prefix(' ').map_or_else(|| text.to_owned(), |count| format!("+{count}"));
@@ -133,13 +145,13 @@ impl Selection {
             cursor.stream = self.whole_stream().map(str::to_owned);
             cursor.positions.iter_mut().for_each(|position| position.next_seq = None);
         }
-        let end = async |(log, position): (&Client, &Position)| match self.end(log).await.map_err(Problem::of_read)? {
+        let end = async |(log, position): (&Client, &Position)| match self.end(log).await? {
             end if end >= position.next => Ok(end),
             _ if self.from.read == ReadLevel::Linear => Err(Problem::usage(
                 "the cursor is beyond the end of the log",
                 "pass a response's cursor back unchanged",
             )),
-            _ => log.wait_for(position.next).await.map_err(Problem::of_read),
+            _ => wait_for_record(log, position.next - 1).await,
         };
         let mut ends = Vec::new();
         for pair in self.logs.iter().zip(&cursor.positions) {
@@ -189,15 +201,15 @@ impl Selection {
 
     /// Returns the end of each log, at the read level.
     pub(super) async fn ends(&self) -> Result<Vec<u64>, Problem> {
-        try_join_all(self.logs.iter().map(|log| self.end(log)).collect::<Vec<_>>()).await.map_err(Problem::of_read)
+        try_join_all(self.logs.iter().map(|log| self.end(log)).collect::<Vec<_>>()).await
     }
 
     /// Returns the offset after the last record of `log`, at the read level.
-    async fn end(&self, log: &Client) -> Result<u64, ClientError> {
+    async fn end(&self, log: &Client) -> Result<u64, Problem> {
         match self.from.read {
-            ReadLevel::Linear => log.barrier().await,
-            ReadLevel::After(offset) => log.wait_for(offset.saturating_add(1)).await,
-            ReadLevel::Committed => last::end(log, ReadLevel::Committed).await,
+            ReadLevel::Linear => log.barrier().await.map_err(Problem::of_read),
+            ReadLevel::After(offset) => wait_for_record(log, offset).await,
+            ReadLevel::Committed => last::end(log, ReadLevel::Committed).await.map_err(Problem::of_read),
         }
     }
 

@@ -67,6 +67,8 @@ fn pages_and_streams_have_no_gap() {
         api.get(&format!("/v1/records?{query}")).problem(400, "usage");
     }
     api.get("/v1/records?cursor=0123456789abcdef-0").problem(410, "other_log");
+    let late = api.get("/v1/records?read=after%3D999&timeout=2s").problem(503, "no_quorum");
+    assert!(late["detail"].as_str().unwrap().contains("offset 999"), "{late}");
 
     let end = api.get("/v1/records?offset=end&stream=odd&wait=100ms").ok();
     assert_eq!((numbers_of(&end), &end["at_end"]), (vec![], &json!(true)));
