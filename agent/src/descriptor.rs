@@ -215,7 +215,7 @@ impl Published {
     }
 
     /// Writes `descriptor` into `dir`, which the caller has made private.
-    pub(crate) fn within(dir: PathBuf, descriptor: Descriptor) -> Result<Self, DescriptorError> {
+    fn within(dir: PathBuf, descriptor: Descriptor) -> Result<Self, DescriptorError> {
         let (path, file) = write(&dir, &descriptor)?;
         Ok(Self { dir, path, _file: file, descriptor })
     }
@@ -361,7 +361,7 @@ fn read(file: File) -> Option<Descriptor> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
     fn sample_descriptor(name: &str) -> Descriptor {
@@ -378,6 +378,10 @@ mod tests {
             pid: 7,
             dev: false,
         }
+    }
+
+    pub(crate) fn publish_sample(dir: &Path, name: &str) -> Published {
+        Published::within(dir.into(), sample_descriptor(name)).unwrap()
     }
 
     fn private_dir() -> tempfile::TempDir {

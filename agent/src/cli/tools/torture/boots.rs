@@ -21,38 +21,21 @@ pub(super) fn fingerprint(runtime: &Path, name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::descriptor::{Descriptor, Published};
-
-    fn boot(runtime: &Path, name: &str) -> Published {
-        let descriptor = Descriptor {
-            v: 1,
-            name: name.into(),
-            node: "00000000000000aa".into(),
-            cluster: "c".into(),
-            log_id: None,
-            addr: "127.0.0.1:1".into(),
-            advertise: None,
-            data: "data".into(),
-            certs: "certs".into(),
-            pid: 7,
-            dev: false,
-        };
-        Published::within(runtime.into(), descriptor).unwrap()
-    }
+    use crate::descriptor::tests::publish_sample;
 
     #[test]
     fn restart_within_the_same_process_changes_the_fingerprint() {
         let runtime = tempfile::tempdir().unwrap();
         let n1 = || fingerprint(runtime.path(), "n1");
-        let first_boot = boot(runtime.path(), "n1");
+        let first_boot = publish_sample(runtime.path(), "n1");
         let before = n1().unwrap();
 
-        let _other_agent = boot(runtime.path(), "n10");
+        let _other_agent = publish_sample(runtime.path(), "n10");
         assert_eq!(n1(), Some(before));
 
         drop(first_boot);
         assert_eq!(n1(), None);
-        let _second_boot = boot(runtime.path(), "n1");
+        let _second_boot = publish_sample(runtime.path(), "n1");
         assert_ne!(n1().unwrap(), before);
     }
 }

@@ -288,8 +288,8 @@ async fn read(shared: Arc<Shared>, clients: Clients, mut rng: SplitMix64) {
         match response {
             Ok(next) => {
                 shared.observe_end(next);
-                // The committed offset that an agent reports may decrease only at a restart, which also follows a log
-                // reset. The checker requires non-decreasing offsets within one `session`, so that is one boot.
+                // The checker requires non-decreasing offsets within one `session`. An agent may report a lower offset
+                // after a restart, including the one after a log reset, so each boot is a separate session.
                 let session = before.filter(|_| is_from_own_log && before == boot());
                 lock(&shared.history).reads.push(Read { session, span, level, next });
             }
