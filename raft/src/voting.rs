@@ -32,6 +32,12 @@ impl Raft {
             RoleState::Follower(Follower { following: Some(following) }) if !granted && following.leader != from => {
                 following.ack = PendingAck::Now;
             }
+            // Both nodes could win their pre-votes and then split the vote, so the higher id gives way. It does not give
+            // way to a longer log: that node repeats its request in response to this one's, and if it cannot reach a
+            // quorum itself, it would stop this node every time.
+            RoleState::PreCandidate(_) if granted && last == self.log.last() && from < self.node => {
+                self.become_follower(None);
+            }
             // `from` cannot win, and may have rejected this node while it still heard the leader.
             RoleState::PreCandidate(_) if !last.is_at_least_as_up_to_date_as(self.log.last()) => {
                 self.request_pre_votes()

@@ -163,6 +163,19 @@ impl Cluster {
         self.drain(id, &[]);
     }
 
+    /// Makes these nodes candidates of the same term. `ids` must ascend, because a pre-candidate gives way to a lower id.
+    pub(crate) fn campaign_together(&mut self, ids: &[u64]) {
+        for &id in ids {
+            for other in self.others(node(id)) {
+                self.intercept(other, node(id), "pre-vote-reply");
+            }
+            self.time_out(node(id));
+            self.run(5 * MS);
+        }
+        self.release_intercepted();
+        assert!(ids.iter().all(|&id| self.raft(node(id)).role() == Role::Candidate));
+    }
+
     pub(crate) fn ticket(&mut self) -> Ticket {
         self.next_ticket += 1;
         Ticket(self.next_ticket)

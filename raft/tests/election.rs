@@ -36,12 +36,43 @@ fn three_nodes_elect_leader_in_one_round() {
 fn split_vote_eventually_elects_leader() {
     for seed in 0..20 {
         let mut c = Cluster::of(4).seed(seed);
-        for id in 1..=4 {
-            c.time_out(node(id));
-        }
+        c.campaign_together(&[1, 2, 3, 4]);
         c.elect();
         c.settle();
     }
+}
+
+/// Scenario E3: two nodes that start their pre-votes at the same moment grant each other's. Only one may go on, or they
+/// would split the vote and wait for another timeout.
+#[test]
+fn simultaneous_pre_votes_do_not_split_the_vote() {
+    for seed in 0..20 {
+        let mut c = Cluster::of(3).seed(seed);
+        c.crash(node(3));
+        c.time_out(node(1));
+        c.time_out(node(2));
+        c.run(50 * MS);
+        assert_eq!(c.leader().map(|leader| c.term(leader)), Some(2), "seed {seed}");
+    }
+}
+
+/// A node that gave way to a rival campaigns again if the rival does not win.
+#[test]
+fn pre_candidate_that_gave_way_campaigns_after_its_timeout() {
+    let mut c = Cluster::of(3);
+    c.intercept(node(3), node(2), "pre-vote-reply");
+    for other in [2, 3] {
+        c.intercept(node(other), node(1), "pre-vote-reply");
+    }
+    c.time_out(node(1));
+    c.time_out(node(2));
+    c.run(10 * MS);
+    assert_eq!(c.raft(node(2)).role(), Role::Follower);
+    c.crash(node(1));
+    c.release_intercepted();
+    assert_eq!((c.raft(node(2)).role(), c.term(node(2))), (Role::Follower, 1), "late grants do not count");
+    c.intercept(node(3), node(2), "pre-vote");
+    assert_eq!(c.elect(), node(2));
 }
 
 /// Scenarios E4, E5: the log with the later last term wins an election, and the longer log breaks a tie (§3.6.1).
@@ -68,8 +99,7 @@ fn candidate_with_outdated_log_is_rejected() {
 fn voter_votes_once_per_term_across_crashes() {
     for crash_after in 0..60 {
         let mut c = Cluster::of(3).seed(crash_after);
-        c.time_out(node(1));
-        c.time_out(node(2));
+        c.campaign_together(&[1, 2]);
         for _ in 0..crash_after {
             c.step(u64::MAX / 2);
         }
@@ -119,11 +149,7 @@ fn stale_term_message_is_ignored_and_sender_learns_current_term() {
 fn candidate_follows_leader_of_same_term() {
     let mut c = Cluster::of(3);
     // Nodes 1 and 2 both win their pre-votes, so the vote of node 3 decides the election.
-    c.time_out(node(1));
-    c.time_out(node(2));
-    c.until("two candidates", |c| {
-        [1, 2].iter().all(|n| c.raft(node(*n)).role() == Role::Candidate) || c.leader().is_some()
-    });
+    c.campaign_together(&[1, 2]);
     let leader = c.elect();
     c.settle();
     for id in c.others(leader) {
