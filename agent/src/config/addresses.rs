@@ -66,8 +66,11 @@ pub fn host_and_port(text: &str) -> Result<(), String> {
     let (host, port) = text.rsplit_once(':').ok_or_else(|| {
         format!("{} has no port (an agent listens on {PORT_DEFAULT} by default); write HOST:PORT", shown(text))
     })?;
-    if host.is_empty() || port.parse::<u16>().is_err() {
-        return Err(format!("{} is not HOST:PORT", shown(text)));
+    if host.is_empty() {
+        return Err(format!("{} has no host before its port", shown(text)));
+    }
+    if port.parse::<u16>().is_err() {
+        return Err(format!("{} has an invalid port (it must be a number of at most 65535)", shown(text)));
     }
     if let Some(inner) = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
         let (ip, scope) = inner.split_once('%').map_or((inner, None), |(ip, scope)| (ip, Some(scope)));
@@ -211,6 +214,13 @@ mod tests {
         }
         assert!(read("join = 7").unwrap_err().to_string().contains("10.0.0.1:7373"));
         assert!(read("join = \"a\"").unwrap_err().to_string().contains("has no port"));
+    }
+
+    #[test]
+    fn error_names_the_invalid_part_of_an_address() {
+        for (bad, why) in [(":7373", "no host"), ("a", "no port"), ("a:99999", "65535"), ("a:x", "invalid port")] {
+            assert!(host_and_port(bad).unwrap_err().contains(why), "{bad}");
+        }
     }
 
     #[test]
