@@ -5,6 +5,7 @@ use super::full_model::FullState;
 use super::full_search::{random_walks, visit_full, visit_random_walks};
 use super::machine::{Logs, Machine};
 use super::reduced_search::{explore, visit};
+use quorate_raft::mutants::{Mutant, choose};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -125,27 +126,29 @@ fn long_random_walks_violate_no_bootstrap_invariant() {
     }
 }
 
-/// State reduction must not hide bugs: the search of the reduced model finds each injected bug and prints a trace to
-/// it.
+/// State reduction must not hide bugs: the search of the reduced model finds the injected bug and prints a trace to it.
+fn assert_caught(mutant: Mutant, bounds: &Bounds) {
+    choose(Some(mutant));
+    let explored = explore(bounds);
+    choose(None);
+    let what = explored.violation.unwrap_or_else(|| panic!("{mutant:?} is not caught in {} states", explored.states));
+    println!("{mutant:?} after {} states: {what}", explored.states);
+    assert!(what.starts_with("two logs"), "{what}");
+}
+
 #[test]
-fn model_checker_catches_each_injected_bug() {
-    use quorate_raft::mutants::{Mutant, choose};
+fn model_checker_catches_injected_bugs() {
+    let blind = fault_free(3, Visibility::Blind);
+    assert_caught(Mutant::PledgeTwice, &Bounds { rounds: 2, ..blind });
+    assert_caught(Mutant::PledgeUnsynced, &Bounds { rounds: 1, crashes: 2, wipes: 1, ..blind });
+    assert_caught(Mutant::CertificateOfMajority, &Bounds { rounds: 1, wipes: 1, ..blind });
+    assert_caught(Mutant::ReleasedWithoutProof, &Bounds { rounds: 2, wipes: 1, call_offs: 1, ..blind });
+}
+
+#[test]
+#[ignore = "searches a million states; `.ci/nightly` runs it"]
+fn model_checker_catches_injected_bugs_with_long_traces() {
     let (sighted, blind) = (fault_free(5, Visibility::True), fault_free(3, Visibility::Blind));
-    let configs = [
-        (Mutant::PledgeTwice, Bounds { rounds: 2, ..blind }),
-        (Mutant::PledgeUnsynced, Bounds { rounds: 1, crashes: 2, wipes: 1, ..blind }),
-        (Mutant::CertificateOfMajority, Bounds { rounds: 1, wipes: 1, ..blind }),
-        (Mutant::ReleasedWithoutProof, Bounds { rounds: 2, wipes: 1, call_offs: 1, ..blind }),
-        (Mutant::VoteNotTold, Bounds { rounds: 2, wipes: 1, call_offs: 1, ..blind }),
-        (Mutant::SilenceIsEmpty, Bounds { rounds: 1, wipes: 1, probe_every: 0, ..sighted }),
-    ];
-    for (mutant, bounds) in configs {
-        choose(Some(mutant));
-        let explored = explore(&bounds);
-        choose(None);
-        let what =
-            explored.violation.unwrap_or_else(|| panic!("{mutant:?} is not caught in {} states", explored.states));
-        println!("{mutant:?} after {} states: {what}", explored.states);
-        assert!(what.starts_with("two logs"), "{what}");
-    }
+    assert_caught(Mutant::VoteNotTold, &Bounds { rounds: 2, wipes: 1, call_offs: 1, ..blind });
+    assert_caught(Mutant::SilenceIsEmpty, &Bounds { rounds: 1, wipes: 1, probe_every: 0, ..sighted });
 }
