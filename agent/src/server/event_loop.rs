@@ -550,7 +550,7 @@ impl EventLoop {
         };
         let (rpc, leader_status) = (self.endpoint.rpc_client(), replica.leader_status.clone());
         tokio::spawn(async move {
-            leader_status.fill_offsets(&rpc, upstream, &mut overview.status).await;
+            leader_status.fill_offsets_quickly(&rpc, upstream, &mut overview.status).await;
             replies.send(id, cost, Response::Overview(overview));
         });
     }

@@ -1,7 +1,7 @@
 //! Tests tails (readers of the log) across trims and restores, and on agents that receive no log entries because their
 //! disk is full or they are outside the Raft group.
 
-use crate::cluster::{Cluster, wait_until};
+use crate::cluster::{Cluster, WAIT_TIMEOUT, wait_until};
 use quorate::client::{Client, ClientError, Code, Expect, RecordFilter, RetentionRequest, Start, Tail, TailFrom};
 use quorate::record::Record;
 use std::time::Duration;
@@ -175,12 +175,16 @@ fn readers_fail_over_from_agent_with_full_disk() {
     assert_eq!(cluster.block_on(next_offset(&mut stuck)), Ok(1));
 }
 
+fn outside_agent(cluster: &Cluster) -> String {
+    let is_outside = |name: &String| cluster.status(name).is_ok_and(|s| s.raft == "none" && s.leader.is_some());
+    wait_until("an agent is outside the group", || cluster.running().into_iter().find(is_outside))
+}
+
 #[test]
 fn agent_outside_raft_group_reports_current_log_offsets() {
     let cluster = Cluster::of(8);
-    let is_outside = |name: &String| cluster.status(name).is_ok_and(|s| s.raft == "none" && s.leader.is_some());
-    let name = wait_until("an agent is outside the group", || cluster.running().into_iter().find(is_outside));
-    let (inside, outside) = (cluster.client("n1"), cluster.pinned_with_timeout(&name, crate::cluster::WAIT_TIMEOUT));
+    let name = outside_agent(&cluster);
+    let (inside, outside) = (cluster.client("n1"), cluster.pinned_with_timeout(&name, WAIT_TIMEOUT));
     cluster.block_on(async {
         inside.append_once("first", &[record("quiet")]).await.unwrap();
         append(&inside, "a", 19).await;
@@ -196,4 +200,22 @@ fn agent_outside_raft_group_reports_current_log_offsets() {
         idle_until(&mut outside.tail(following("quiet", Start::Offset(1))), 20).await;
     });
     assert_eq!(cluster.run_via(&name, &["tail", "-o", "-10", "--stream", "a"]).ok().lines().count(), 5);
+}
+
+/// Readers compute their start from the first offset, so a slow replica must not make it stale.
+#[test]
+fn agent_outside_raft_group_waits_for_offsets_of_slow_replica() {
+    let cluster = Cluster::of(8);
+    let leader = cluster.leader();
+    let (inside, outside) = (cluster.client("n1"), cluster.pinned_with_timeout(&outside_agent(&cluster), WAIT_TIMEOUT));
+    cluster.block_on(async {
+        append(&inside, "a", 20).await;
+        assert_eq!(outside.status().await.unwrap().first, 0);
+        inside.keep(RetentionRequest::Trim { before: 10 }).await.unwrap();
+    });
+    cluster.pause(&leader);
+    let status = cluster.spawn_task(async move { outside.status().await });
+    std::thread::sleep(Duration::from_millis(700));
+    cluster.signal(&leader, "CONT");
+    assert_eq!(cluster.block_on(status).unwrap().unwrap().first, 10);
 }

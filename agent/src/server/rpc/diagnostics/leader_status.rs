@@ -12,24 +12,28 @@ use quorate_transport::rpc::RpcClient;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
+use tokio::time::timeout;
 
 /// Timeout for the leader's status. An agent must report its own status even if the leader hangs.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
+/// Timeout for the offsets from which readers start. It includes a handshake, which takes several round trips.
+const OFFSETS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a response or a failure is cached. Each request costs a handshake.
 const CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// A cache of the leader's most recent status. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(in crate::server) struct LeaderStatusCache(Arc<Mutex<CacheState>>);
+pub(in crate::server) struct LeaderStatusCache(Arc<CacheState>);
 
 #[derive(Debug, Default)]
 struct CacheState {
     /// The shard whose status is cached, or `None` for the main log.
     shard: Option<Bind>,
-    cached: Option<CachedStatus>,
+    /// Locked during a request, so that concurrent callers share its result.
+    cached: Mutex<Option<CachedStatus>>,
     /// The log offsets from the most recent status that any replica reported.
-    offsets: Option<Offsets>,
+    offsets: watch::Sender<Option<Offsets>>,
 }
 
 #[derive(Debug)]
@@ -54,21 +58,39 @@ impl CachedStatus {
 }
 
 impl CacheState {
-    async fn refresh(&mut self, rpc: &RpcClient, source: SocketAddr) {
+    async fn fetch(&self, rpc: &RpcClient, source: SocketAddr, limit: Duration) -> CachedStatus {
         let requested_at = Instant::now();
-        let status =
-            tokio::time::timeout(REQUEST_TIMEOUT, fetch_status(rpc, source, self.shard.clone())).await.ok().flatten();
+        let status = timeout(limit, fetch_status(rpc, source, self.shard.clone(), limit)).await.ok().flatten();
         if let Some(status) = &status {
-            self.offsets = Some(Offsets { log_id: status.log_id.clone(), first: status.first, next: status.next });
+            let offsets = Offsets { log_id: status.log_id.clone(), first: status.first, next: status.next };
+            self.offsets.send_replace(Some(offsets));
         }
-        self.cached = Some(CachedStatus { source, requested_at, received_at: Instant::now(), status });
+        CachedStatus { source, requested_at, received_at: Instant::now(), status }
+    }
+
+    /// Fetches the offsets again, unless a request started after this call or `replica` is unresponsive.
+    async fn refresh_offsets(&self, rpc: &RpcClient, replica: SocketAddr) {
+        let called = Instant::now();
+        let mut cached = self.cached.lock().await;
+        let is_stale = |cached: &CachedStatus| {
+            !cached.is_recent(replica) || cached.status.is_some() && cached.requested_at < called
+        };
+        if cached.as_ref().is_none_or(is_stale) {
+            *cached = Some(self.fetch(rpc, replica, OFFSETS_TIMEOUT).await);
+        }
+    }
+
+    fn copy_offsets(&self, own: &mut Status) {
+        if let Some(offsets) = self.offsets.borrow().as_ref().filter(|offsets| offsets.log_id == own.log_id) {
+            (own.first, own.next) = (own.first.max(offsets.first), own.next.max(offsets.next));
+        }
     }
 }
 
 impl LeaderStatusCache {
     /// Creates a cache for the status of the shard that `bind` names. The default is one for the main log.
     pub(in crate::server) fn of_shard(bind: Bind) -> Self {
-        Self(Arc::new(Mutex::new(CacheState { shard: Some(bind), ..CacheState::default() })))
+        Self(Arc::new(CacheState { shard: Some(bind), ..CacheState::default() }))
     }
 
     /// Merges the status of the leader at address `leader` into `own`.
@@ -84,31 +106,33 @@ impl LeaderStatusCache {
     /// Readers compute their start position from the first offset, so that offset must be current. A response cached
     /// before this call is therefore used only if the replica is unresponsive.
     pub(in crate::server) async fn fill_offsets(&self, rpc: &RpcClient, replica: SocketAddr, own: &mut Status) {
-        let called = Instant::now();
-        let mut cache = self.0.lock().await;
-        let is_stale = |cached: &CachedStatus| {
-            !cached.is_recent(replica) || cached.status.is_some() && cached.requested_at < called
-        };
-        if cache.cached.as_ref().is_none_or(is_stale) {
-            cache.refresh(rpc, replica).await;
-        }
-        if let Some(offsets) = cache.offsets.as_ref().filter(|offsets| offsets.log_id == own.log_id) {
-            (own.first, own.next) = (own.first.max(offsets.first), own.next.max(offsets.next));
-        }
+        self.0.refresh_offsets(rpc, replica).await;
+        self.0.copy_offsets(own);
+    }
+
+    /// Like [`Self::fill_offsets`], but uses the last known offsets if the replica is slow. Liveness probes call this.
+    pub(in crate::server) async fn fill_offsets_quickly(&self, rpc: &RpcClient, replica: SocketAddr, own: &mut Status) {
+        let _ = timeout(REQUEST_TIMEOUT, self.0.refresh_offsets(rpc, replica)).await;
+        self.0.copy_offsets(own);
     }
 
     /// Returns the leader's status, or `None` if it does not respond.
     pub(in crate::server) async fn status(&self, rpc: &RpcClient, leader: SocketAddr) -> Option<Box<Status>> {
-        let mut cache = self.0.lock().await;
-        if cache.cached.as_ref().is_none_or(|cached| !cached.is_recent(leader)) {
-            cache.refresh(rpc, leader).await;
+        let mut cached = self.0.cached.lock().await;
+        if cached.as_ref().is_none_or(|cached| !cached.is_recent(leader)) {
+            *cached = Some(self.0.fetch(rpc, leader, REQUEST_TIMEOUT).await);
         }
-        cache.cached.as_ref().and_then(|cached| cached.status.clone())
+        cached.as_ref().and_then(|cached| cached.status.clone())
     }
 }
 
-async fn fetch_status(rpc: &RpcClient, leader: SocketAddr, shard: Option<Bind>) -> Option<Box<Status>> {
-    let connection = rpc.connect(leader, REQUEST_TIMEOUT).await.ok()?;
+async fn fetch_status(
+    rpc: &RpcClient,
+    leader: SocketAddr,
+    shard: Option<Bind>,
+    limit: Duration,
+) -> Option<Box<Status>> {
+    let connection = rpc.connect(leader, limit).await.ok()?;
     let mut stream = match shard {
         Some(bind) => match send_bind(&connection, bind).await? {
             (stream, Response::Bound { .. }) => stream,
