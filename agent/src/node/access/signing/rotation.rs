@@ -47,6 +47,8 @@ struct Candidate {
     cause: Cause,
     /// All nodes that may have the key, with their names.
     recipients: BTreeMap<u64, String>,
+    /// Whether the switch is proposed. Its entry lists the recipients as the holders, so there must be no further ones.
+    is_proposed: bool,
     /// The keys of agents that were already revoked when this one was generated.
     revoked: BTreeSet<CredentialId>,
     offer_at: Mono,
@@ -79,8 +81,9 @@ impl Rotation {
         lacking.retain(|voter| !holders.has_stored(*voter, &candidate.authority.key));
         let names: Vec<_> = lacking.iter().map(|voter| group.name_of(*voter)).collect();
         self.obstacle = Some(format!("most voters to store the new signing key (not yet: {})", names.join(", ")));
-        let others = lacking.into_iter().filter(|voter| *voter != host.me.get());
-        for voter in others {
+        lacking.remove(&host.me.get());
+        lacking.retain(|voter| !candidate.is_proposed || candidate.recipients.contains_key(voter));
+        for voter in lacking {
             let Some(recipient) = Recipient::of(host, &cx.state.access, now, voter) else { continue };
             candidate.recipients.insert(voter, recipient.name.clone());
             let (term, generation) = (cx.raft.term().0, candidate.authority.generation);
@@ -103,7 +106,9 @@ impl Rotation {
         let table = cx.state.access.clone();
         let Some(open) = table.authority() else { return };
         let exposed = self.candidate.take_if(|candidate| candidate.is_exposed(&table));
-        if self.candidate.is_some() {
+        if let Some(candidate) = &mut self.candidate {
+            // An earlier proposal has had no effect, or the candidate would be gone.
+            candidate.is_proposed = false;
             return;
         }
         let cause = match requested_by {
@@ -122,7 +127,9 @@ impl Rotation {
                 keyring.insert_candidate(SigningKey { generation, id, secret: secret.clone() });
                 let recipients = [(host.me.get(), host.options.name.clone())].into();
                 let revoked = table.revocations().filter(|it| it.owner.is_agent()).map(|it| it.id).collect();
-                self.candidate = Some(Candidate { authority, secret, cause, recipients, revoked, offer_at: now.mono });
+                let (is_proposed, offer_at) = (false, now.mono);
+                self.candidate =
+                    Some(Candidate { authority, secret, cause, recipients, is_proposed, revoked, offer_at });
                 self.attempts += 1;
                 cx.request_tick(now);
             }
@@ -136,9 +143,9 @@ impl Rotation {
     }
 
     /// Returns the switch to the candidate once a majority has stored its key, with a description for operators.
-    pub(super) fn next_change(&self, group: &Group<'_>, holders: &Holders) -> Option<(AccessChange, String)> {
-        let Candidate { authority, cause, recipients, .. } =
-            self.candidate.as_ref().filter(|candidate| holders.is_durable(group, &candidate.authority.key))?;
+    pub(super) fn next_change(&mut self, group: &Group<'_>, holders: &Holders) -> Option<(AccessChange, String)> {
+        let Candidate { authority, cause, recipients, is_proposed, .. } =
+            self.candidate.as_mut().filter(|candidate| holders.is_durable(group, &candidate.authority.key))?;
         let own_name = group.host.options.name.as_str();
         let (by, reason) = match cause {
             Cause::RequestedBy(name) => (name.as_str(), format!("as {name} asked")),
@@ -149,7 +156,8 @@ impl Rotation {
         let why = format!("rotating the certificate authority to generation {}, {reason}{loss}", authority.generation);
         let command = AccessCommand::Rotate { authority: authority.clone(), holders: recipients.clone() };
         let change = change(group, by, command);
-        (group.state.access.check(&change) == Ok(true)).then_some((change, why))
+        *is_proposed = group.state.access.check(&change) == Ok(true);
+        is_proposed.then_some((change, why))
     }
 }
 
