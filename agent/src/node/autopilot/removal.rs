@@ -5,7 +5,7 @@
 //! Gossip alone never causes a removal.
 
 use super::step::Step;
-use crate::node::group::Group;
+use crate::node::group::{Group, Members};
 use quorate_membership::State;
 use quorate_raft::{Configuration, Mono, NodeId, mutant};
 
@@ -16,15 +16,11 @@ pub(super) fn removal(group: &Group<'_>, known: &mut Option<(NodeId, Mono)>) -> 
         return Some(step);
     }
     let registry = &group.state.registry;
-    let Configuration { voters: before, learners, .. } = &group.status().configuration;
+    let before = &group.status().configuration.voters;
     let has_failed = |n: u64| group.host.members.member(n).is_some_and(|m| m.state == State::Failed);
     let must_be_removed =
         |n: &NodeId| registry.has_departed(n.get()) || has_failed(n.get()) && mutant!(RemovedByGossip);
-    let leaving = before.iter().chain(learners).copied().find(must_be_removed)?;
-    let (voters, learners) = group.without_or_replaced(leaving)?;
-    if group.leading.signing_key.is_last_source(leaving, &voters) {
-        return None;
-    }
+    let (leaving, (voters, learners)) = next_to_remove(group, must_be_removed)?;
     let since = known.filter(|(same, _)| *same == leaving).map_or(group.now.mono, |(_, since)| since);
     *known = Some((leaving, since));
     // A smaller set of voters tolerates fewer failures, so a majority of the remaining voters must be up right now.
@@ -49,6 +45,19 @@ pub(super) fn removal(group: &Group<'_>, known: &mut Option<(NodeId, Mono)>) -> 
         why += &format!(": {responsive} of the {} remaining voters have just answered, which is enough", voters.len());
     }
     Some(Step::Change { voters, learners, why })
+}
+
+/// Returns the next member to remove, and the configuration without it.
+///
+/// Voters are removed in order. Learners do not wait for them, because a voter may need a successor for which only the
+/// removal of a learner makes room.
+fn next_to_remove(group: &Group<'_>, must_be_removed: impl Fn(&NodeId) -> bool) -> Option<(NodeId, Members)> {
+    let Configuration { voters, learners, .. } = &group.status().configuration;
+    let voter = voters.iter().copied().find(&must_be_removed);
+    voter.into_iter().chain(learners.iter().copied().filter(&must_be_removed)).find_map(|leaving| {
+        let members = group.without_or_replaced(leaving)?;
+        (!group.leading.signing_key.is_last_source(leaving, &members.0)).then_some((leaving, members))
+    })
 }
 
 /// Removes a learner that has since joined another log, because it can never catch up with this one.

@@ -16,6 +16,7 @@ mod versions;
 
 pub(crate) use candidates::Vacancy;
 pub(crate) use duration_format::format_duration;
+pub(crate) use removal::Members;
 pub(crate) use role_changes::VoterChange;
 pub(crate) use tolerance::QuorumShortfall;
 

@@ -5,7 +5,7 @@ use quorate_raft::{Configuration, NodeId};
 use std::collections::BTreeSet;
 
 /// The voters and the learners of a configuration.
-type Members = (BTreeSet<NodeId>, BTreeSet<NodeId>);
+pub(crate) type Members = (BTreeSet<NodeId>, BTreeSet<NodeId>);
 
 impl Group<'_> {
     /// Returns the Raft configuration without `node`, or `None` if the result would lack a healthy majority.
