@@ -152,13 +152,17 @@ impl World {
         let has_majority = |voters: &BTreeSet<NodeId>| {
             voters.is_empty() || voters.iter().filter(|v| is_intact(v)).count() > voters.len() / 2
         };
-        // Without a copy of the signing key, the agent could not join again.
+        let current = self.active_configurations();
+        // Without a copy of the signing key, the agent could not join again. A sole voter that has departed stays until
+        // its successor has the key.
+        let stays = |m: &Machine| {
+            !self.checker.has_departed(m.node.get()) || current.iter().all(|c| c.voters.iter().eq([&m.node]))
+        };
         let keeps_signing_key = self.checker.access_table().authority().is_none_or(|open| {
             let has_key =
                 |m: &Machine| m.is_participant() && m.node != node && access_files::has_key(&m.disk, open.key);
-            self.machines.iter().any(|m| has_key(m) && !self.checker.has_departed(m.node.get()))
+            self.machines.iter().any(|m| has_key(m) && stays(m))
         });
-        let current = self.active_configurations();
         keeps_signing_key
             && !current.is_empty()
             && current.iter().all(|c| has_majority(&c.voters) && has_majority(&c.outgoing))
