@@ -42,12 +42,19 @@ pub(super) fn draw(seed: u64) -> Plan {
     steps.extend(fault_schedule::retention(&mut random, &phase, n));
     steps.extend(access_faults(&mut random, &phase, n));
     steps.sort_by_key(|step| step.at_us);
-    // A wiped agent has no certificate until the leader admits it, so it cannot introduce agents that have moved.
-    if steps.iter().any(|step| matches!(step.action, Action::Wipe { .. })) {
+    // An agent that is wiped or has departed has no certificate until the leader admits it again, so it cannot introduce
+    // agents that have moved.
+    let has = |selects: fn(&Action) -> bool| steps.iter().any(|step| selects(&step.action));
+    let has_move = has(|action| matches!(action, Action::Move { .. } | Action::MoveAll { .. }));
+    if has(|action| matches!(action, Action::Wipe { .. })) || (has_move && has(removes_agent)) {
         agents[1..].iter_mut().for_each(|agent| agent.join = (0..n).collect());
     }
     let script = vec![generate::calls(Random::of(seed, "client", 0), n, phase.calm_at_us, SECOND)];
     Plan { seed, agents, knobs, script, consumers: Vec::new(), calm_at_us: phase.calm_at_us, steps }
+}
+
+fn removes_agent(action: &Action) -> bool {
+    matches!(action, Action::Leave { .. } | Action::Remove { .. } | Action::Forget { .. } | Action::RevokeAgent { .. })
 }
 
 fn is_allowed(action: &Action) -> bool {
