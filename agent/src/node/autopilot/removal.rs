@@ -47,14 +47,13 @@ pub(super) fn removal(group: &Group<'_>, known: &mut Option<(NodeId, Mono)>) -> 
     Some(Step::Change { voters, learners, why })
 }
 
-/// Returns the next member to remove, and the configuration without it.
+/// Returns the first member that can be removed safely, and the configuration without it.
 ///
-/// Voters are removed in order. Learners do not wait for them, because a voter may need a successor for which only the
-/// removal of a learner makes room.
+/// One removal may depend on another. A running voter can leave only after a dead one is gone, and a sole voter may need
+/// a successor for which the removal of a learner makes room.
 fn next_to_remove(group: &Group<'_>, must_be_removed: impl Fn(&NodeId) -> bool) -> Option<(NodeId, Members)> {
     let Configuration { voters, learners, .. } = &group.status().configuration;
-    let voter = voters.iter().copied().find(&must_be_removed);
-    voter.into_iter().chain(learners.iter().copied().filter(&must_be_removed)).find_map(|leaving| {
+    voters.iter().chain(learners).copied().filter(must_be_removed).find_map(|leaving| {
         let members = group.without_or_replaced(leaving)?;
         (!group.leading.signing_key.is_last_source(leaving, &members.0)).then_some((leaving, members))
     })
