@@ -126,13 +126,14 @@ impl InvariantChecker {
 
     /// Checks what agents have shown before `at`, and who has the key of the open authority.
     pub(in crate::sim) fn check_access(&mut self, machines: &[Machine], at: u64) {
-        // A leader can lose power between applying an entry and showing its commit index to the checker. Its table is
-        // then checked once the next leader has committed that version or a later one.
+        // A leader can lose power between applying an entry and showing its commit index to the checker. Its table, and
+        // the certificates that follow it, are then checked once the next leader has committed that version or a later one.
         let committed = self.access.table.version();
-        let is_due = |(shown_at, shown): &mut (u64, Shown)| {
+        let is_due = |(shown_at, shown): &&(u64, Shown)| {
             *shown_at < at && !matches!(shown, Shown::Table(_, table) if table.version() > committed)
         };
-        let due: Vec<_> = self.access.unchecked.extract_if(.., is_due).collect();
+        let due = self.access.unchecked.iter().take_while(is_due).count();
+        let due: Vec<_> = self.access.unchecked.drain(..due).collect();
         for (_, shown) in due {
             let access = &self.access;
             match shown {
