@@ -36,10 +36,14 @@ pub(super) fn load_table(disk: &SimDisk) -> AccessFile {
     decode().map_or(AccessFile::Invalid, AccessFile::Valid)
 }
 
-/// Removes the table's file, or flips one of its bits. Returns whether there was one.
+/// Removes the table's file, or flips one of its bits. Returns whether that has changed anything.
 pub(super) fn destroy_table(disk: &SimDisk, is_removed: bool) -> bool {
     let path = [FOLDER, TABLE].concat();
-    if is_removed { disk.vanish(&path) } else { disk.flip_bit(&path, 0, 0) }
+    if is_removed {
+        return disk.vanish(&path);
+    }
+    // A second flip would repair the file.
+    matches!(load_table(disk), AccessFile::Valid(_)) && disk.flip_bit(&path, 0, 0)
 }
 
 pub(super) fn save_keys(disk: &SimDisk, keys: &[SigningKey]) -> Result<(), wal::Error> {
