@@ -4,6 +4,7 @@ use super::access_files;
 use super::invariant::Invariant;
 use super::plan::{MS, SECOND};
 use super::world::World;
+use crate::node::AccessFile;
 
 /// The time for a rotation that is due, and for all agents to renew after it.
 const WITHIN_US: u64 = 30 * SECOND;
@@ -33,9 +34,11 @@ impl World {
             let is_renewed = machine.identity.certified.is_some_and(|(key, generation)| {
                 generation == open.generation && table.credential(&key).is_some_and(|it| it.successor().is_none())
             });
+            let is_stored =
+                matches!(access_files::load_table(&machine.disk), AccessFile::Valid(copy) if copy.table == *table);
             let lacks = match () {
                 () if machine.access_table() != Some(table) => "does not enforce the committed table",
-                () if machine.promises.saved != table.version() => "has not stored the committed table",
+                () if !is_stored => "has not stored the committed table",
                 () if !is_renewed => "has no listed certificate from the open authority",
                 () if access_files::has_key(&machine.disk, open.key) == is_voter => continue,
                 () if is_voter => "is a voter without the signing key",
