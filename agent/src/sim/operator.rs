@@ -32,6 +32,11 @@ impl World {
                 self.machines[machine].disk.kill();
                 self.start_at(machine, self.at + MS);
                 acted = true;
+            } else if self.needs_join_addresses(machine) {
+                self.log(format_args!("the operator restarts {} with join addresses", letter(machine)));
+                self.join_all_others(machine);
+                self.act(&Action::Kill { agent: machine, down_us: MS });
+                acted = true;
             }
         }
         acted
@@ -60,6 +65,17 @@ impl World {
         let alone = self.checker.configuration().is_some_and(|c| c.voters.len() == 1 && c.voters.contains(&m.node));
         let damaged = m.process.as_ref().is_some_and(|p| !p.main.damaged.is_empty());
         alone && damaged && !m.corrupted && m.disk.counters().reads_failed > 0
+    }
+
+    /// Whether the agent cannot find the others, because all have moved and it has no join address. They do not look for
+    /// it, because it is outside the Raft group.
+    fn needs_join_addresses(&self, machine: usize) -> bool {
+        let m = &self.machines[machine];
+        let has_moved = |agent: usize| self.moves[agent] > 0 || !self.machines[agent].is_participant();
+        m.join.is_empty()
+            && (0..self.machines.len()).all(has_moved)
+            && self.checker.configuration().is_some_and(|c| !c.is_member(m.node))
+            && self.network.links_of(machine, m.start_count).is_empty()
     }
 
     /// Returns the reason to wipe this machine's disk, if there is one.

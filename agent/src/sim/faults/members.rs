@@ -46,6 +46,14 @@ impl World {
         self.at < self.leaving_until
             || !self.checker.catalog().retiring.is_empty()
             || self.operations.iter().any(|o| o.kind.removes_voter() && o.outcome.is_none())
+            || self.has_revocation_in_doubt()
+    }
+
+    /// Whether the revocation of an agent has ended without a definite result. Any later leader may still commit it,
+    /// which cuts the agent off at once.
+    fn has_revocation_in_doubt(&self) -> bool {
+        let revocations = self.operations.iter().filter(|o| matches!(o.kind, OperationKind::RevokeAgent { .. }));
+        revocations.filter_map(|o| o.outcome.as_ref()).any(|outcome| !matches!(outcome.label(), "ok" | "not-applied"))
     }
 
     pub(super) fn move_to_another_address(&mut self, agent: usize, down_us: u64) -> bool {
@@ -101,6 +109,11 @@ impl World {
         self.count_disk(agent);
         self.machines[agent].wipe(&mut self.streams.ids[agent]);
         self.machines[agent].promises.since_us = self.at;
+        self.join_all_others(agent);
+    }
+
+    /// Sets the join addresses that the agent uses from its next start.
+    pub(in crate::sim) fn join_all_others(&mut self, agent: usize) {
         let others = (0..self.machines.len()).filter(|m| *m != agent && self.machines[*m].is_participant());
         self.machines[agent].join = others.map(host).collect();
     }
