@@ -40,6 +40,8 @@ pub(super) struct Signing {
     signer: Arc<dyn Signer>,
     initial: Option<InitialAuthority>,
     keyring: Keyring,
+    /// Whether the file of the keys has changed, and no leader could be informed yet.
+    is_report_due: bool,
     exchange: Exchange,
     enrolments: Enrolments,
     /// `None` until this agent is a ready leader, and once its term is over.
@@ -57,15 +59,23 @@ struct Leading {
 impl Signing {
     pub(super) fn new(SigningBoot { signer, keys, initial }: SigningBoot) -> Self {
         let (keyring, exchange, enrolments) = (Keyring::new(keys), Exchange::default(), Enrolments::default());
-        Self { signer, initial, keyring, exchange, enrolments, leading: None }
+        Self { signer, initial, keyring, is_report_due: false, exchange, enrolments, leading: None }
     }
 
     pub(super) fn on_saved(&mut self, host: &Host, cx: &mut Context, now: Now, result: Result<(), String>) {
         self.keyring.on_saved(cx, now.mono, result);
-        if let Some(leader) = cx.reachable_leader(host).filter(|leader| host.supports(*leader) >= Some(LEVEL_ACCESS)) {
+        self.report(host, cx);
+        cx.request_tick(now);
+    }
+
+    /// Reports the stored keys to the leader, or defers that until there is one. The leader does not probe a former
+    /// voter again once that has reported no key.
+    fn report(&mut self, host: &Host, cx: &mut Context) {
+        let leader = cx.reachable_leader(host).filter(|leader| host.supports(*leader) >= Some(LEVEL_ACCESS));
+        self.is_report_due = leader.is_none();
+        if let Some(leader) = leader {
             self.keyring.report(cx, leader);
         }
-        cx.request_tick(now);
     }
 
     /// Handles a message from `node`. `table` is this agent's copy.
@@ -113,6 +123,9 @@ impl Signing {
     pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now, table: Option<&AccessTable>) {
         if let Some(table) = table {
             self.exchange.tick(host, cx, now.mono, &mut self.keyring, table);
+        }
+        if self.is_report_due {
+            self.report(host, cx);
         }
         let term = cx.raft.is_leader().then(|| cx.raft.term());
         if self.leading.take_if(|leading| Some(leading.term) != term).is_some() {
