@@ -14,9 +14,10 @@
 //! | 7 | users' state machines: their reserved streams and snapshots, and pins that limit trims |
 //! | 8 | topics: commands for the catalog. Its files, frames and threads exist only after the first `topic create` |
 //! | 9 | the access table: its commands, its checkpoint section, and its distribution to all agents |
+//! | 10 | retention by age measures elapsed time; the autopilot setting `replace_urgent_after` |
 //!
-//! Version 0.1.0 was released at level 2 and again at level 4; version 0.1.1 supports level 9. A new log still starts
-//! at level 1, so that every cluster exercises the upgrade path.
+//! Version 0.1.0 was released at level 2 and again at level 4; version 0.1.1 at level 9. Version 0.1.2 supports level 10.
+//! A new log still starts at level 1, so that every cluster exercises the upgrade path.
 //!
 //! An entry or message that an older release would not understand is written or sent only if the level of the log or
 //! the peer is known to be high enough. The level is part of the registry and therefore of checkpoints. An agent that
@@ -29,7 +30,7 @@
 use crate::machine::registry::LEVEL_BASE;
 
 /// The highest feature level (cluster-wide format version) that this release supports.
-pub const FEATURE_LEVEL: u32 = 9;
+pub const FEATURE_LEVEL: u32 = 10;
 /// The lowest feature level (cluster-wide format version) at which the replicated member registry stores the autopilot
 /// settings.
 pub(super) const LEVEL_SETTINGS: u32 = 2;
