@@ -42,6 +42,47 @@ pub enum Effect {
     None,
 }
 
+/// How far a write has got. It only rises, so that no later attempt or step can report the write as not applied.
+#[cfg(any(feature = "client", feature = "node"))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum WriteEffect {
+    /// Nothing has changed, and nothing will.
+    #[default]
+    NotApplied,
+    /// The write may have been applied, or may still be.
+    Unknown,
+    /// At least a part of the write is applied.
+    Applied,
+}
+
+#[cfg(any(feature = "client", feature = "node"))]
+impl WriteEffect {
+    pub(crate) fn raise(&mut self, to: Self) {
+        *self = to.max(*self);
+    }
+
+    /// Returns whether anything may have changed.
+    pub(crate) fn is_possible(self) -> bool {
+        self != Self::NotApplied
+    }
+
+    /// Returns `failure` as the result of a write with this effect. A partial result is reported as unknown.
+    #[cfg(feature = "node")]
+    pub(crate) fn report(self, failure: Failure) -> Failure {
+        if self.is_possible() { Failure { effect: Effect::Unknown, ..failure } } else { failure }
+    }
+}
+
+#[cfg(any(feature = "client", feature = "node"))]
+impl From<Effect> for WriteEffect {
+    fn from(effect: Effect) -> Self {
+        match effect {
+            Effect::Unknown => Self::Unknown,
+            Effect::NotApplied | Effect::None => Self::NotApplied,
+        }
+    }
+}
+
 /// An error response from an agent. It is displayed as `what`, followed by `hint`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{what}{}{hint}", if .hint.is_empty() { "" } else { "; " })]

@@ -29,6 +29,8 @@ pub use autopilot::{
     AutopilotDecision, AutopilotExplained, AutopilotMember, AutopilotRequest, AutopilotResponse, AutopilotState,
 };
 pub use conflict::Conflict;
+#[cfg(any(feature = "client", feature = "node"))]
+pub(crate) use failure::WriteEffect;
 pub use failure::{Code, Effect, Failure};
 pub(crate) use machine::{MACHINE_BODY_BYTES_MAX, MachineRequest, Protocol};
 pub use measures::{AppendStages, DamagedEntries, DiskHealth, DiskSpace, Histogram, Latency, QueueLoad, ScrubState};

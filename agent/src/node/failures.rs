@@ -1,6 +1,11 @@
 //! Failure responses shared by several components of the node.
 
 use crate::api::{Code, Effect, Failure};
+use std::time::Duration;
+
+/// How long an append or an operator's command waits for this agent to have a leader. The client then retries it, possibly
+/// through an agent that has one. The refusal also frees the memory that a client's requests to all shards share.
+pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The hint that explains how a removed agent can rejoin.
 pub(crate) const REJOIN_HINT: &str = "start it with a fresh data directory to join as a new node";

@@ -6,7 +6,7 @@
 use super::validate::validate;
 use super::verdict::{Pending, Verdict};
 use crate::access::{AccessCall, AccessRequest, AccessResponse, LEVEL_ACCESS, Revoked};
-use crate::api::{Code, Failure};
+use crate::api::{Code, Failure, WriteEffect};
 use crate::codec;
 use crate::machine::access::AccessChange;
 use crate::node::failures::{not_applied, not_leading, unknown_outcome};
@@ -136,6 +136,7 @@ impl Requests {
         let result = match validate(&group, pending) {
             Verdict::Done(response) => Ok(response),
             Verdict::Applied(response) => Ok(confirmed(&group, pending, response, has_confirmed)?),
+            Verdict::Refused(failure) if pending.is_proposed => Err(WriteEffect::Unknown.report(failure)),
             Verdict::Refused(failure) => Err(failure),
             Verdict::Write(change, why) => {
                 self.next.get_or_insert((self.all.len(), change, why));

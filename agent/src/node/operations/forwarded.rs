@@ -4,8 +4,8 @@
 //! change therefore delays a command but never changes its outcome.
 
 use super::pending::unfinished;
-use crate::api::{Code, Effect, Failure, Operated, ResponseKind, Verb};
-use crate::node::failures::not_applied;
+use crate::api::{Code, Effect, Failure, Operated, ResponseKind, Verb, WriteEffect};
+use crate::node::failures::{LEADER_TIMEOUT, not_applied};
 use crate::node::host::Host;
 use crate::node::message::{LeaderRequest, LeaderResponse};
 use crate::node::replica::context::{Context, Requester, Signal, Timer};
@@ -37,8 +37,8 @@ struct ForwardedCommand {
     /// The deadline that the leader was given for the last attempt.
     answer_by: Mono,
     tries: u32,
-    /// Whether an earlier attempt may have been written to the log without confirmation.
-    is_outcome_unknown: bool,
+    /// The effect of the attempts that have failed.
+    effect: WriteEffect,
     /// The failure of the last attempt.
     last: Option<Failure>,
 }
@@ -71,7 +71,7 @@ impl ForwardedCommands {
             is_in_flight: false,
             answer_by: now.mono,
             tries: 0,
-            is_outcome_unknown: false,
+            effect: WriteEffect::NotApplied,
             last: None,
         };
         self.0.insert(request, command);
@@ -80,13 +80,17 @@ impl ForwardedCommands {
 
     /// Times out expired commands and sends those that are due for an attempt.
     pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) {
-        let late: Vec<u64> = self.0.iter().filter(|(_, e)| e.deadline <= now.mono).map(|(id, _)| *id).collect();
+        let has_leader = cx.leader(host) == Some(host.me.get()) || cx.reachable_leader(host).is_some();
+        let lacks_leader = |e: &ForwardedCommand| {
+            !has_leader && !e.is_in_flight && !e.effect.is_possible() && e.since.after(LEADER_TIMEOUT) <= now.mono
+        };
+        let late: Vec<u64> =
+            self.0.iter().filter(|(_, e)| e.deadline <= now.mono || lacks_leader(e)).map(|(id, _)| *id).collect();
         for request in late {
             let Some(command) = self.0.remove(&request) else { continue };
             let failure = timeout_failure(host, cx, command);
             cx.answer(request, Err(failure));
         }
-        let has_leader = cx.leader(host) == Some(host.me.get()) || cx.reachable_leader(host).is_some();
         for (request, command) in self.0.iter_mut().filter(|(_, e)| !e.is_in_flight && e.next <= now.mono) {
             command.next = now.mono.after(RETRY_DELAY);
             if !has_leader {
@@ -123,14 +127,14 @@ impl ForwardedCommands {
                 let ms = u64::try_from(now.mono.since(command.since).as_millis()).unwrap_or(u64::MAX);
                 // Report `changed` even if the leader found nothing to do. An earlier attempt with an unknown outcome
                 // may have made the change.
-                let changed = done.changed || command.is_outcome_unknown;
+                let changed = done.changed || command.effect.is_possible();
                 self.0.remove(&request);
                 return cx.answer(request, Ok(ResponseKind::Operated(Operated { ms, changed, ..done })));
             }
             Ok(_) => not_applied(Code::NoQuorum, "the leader sent an answer that does not belong to this command", ""),
             Err(failure) => failure,
         };
-        command.is_outcome_unknown |= failure.effect == Effect::Unknown;
+        command.effect.raise(failure.effect.into());
         // Retry if the leader was deposed or busy. Do not retry if the leader used up its whole timeout. In that case
         // the error already says what the leader was waiting for, and a retry in the little time left would reveal
         // nothing new.
@@ -141,8 +145,8 @@ impl ForwardedCommands {
             return cx.timers.wake(Timer::Operations, command.next);
         }
         // An earlier attempt may have started the change, even though this attempt had no effect.
-        let is_begun = command.is_outcome_unknown && failure.code == Code::Late;
-        let failure = if is_begun { unfinished(&command.name, &failure.what) } else { failure };
+        let is_begun = command.effect.is_possible() && failure.code == Code::Late;
+        let failure = if is_begun { unfinished(&command.name, &failure.what) } else { command.effect.report(failure) };
         self.0.remove(&request);
         cx.answer(request, Err(failure));
     }
@@ -167,7 +171,7 @@ fn timeout_failure(host: &Host, cx: &Context, command: ForwardedCommand) -> Fail
         Some(failure) if cx.leader(host).is_some() => failure.what,
         _ => cx.why_no_leader(host),
     };
-    if command.is_outcome_unknown || command.is_in_flight {
+    if command.effect.is_possible() || command.is_in_flight {
         return Failure {
             code: Code::NoQuorum,
             effect: Effect::Unknown,

@@ -152,6 +152,18 @@ fn append_without_quorum_fails_by_deadline_with_correct_outcome() {
     assert_eq!(w.checker.offset_of(1), None, "what was not applied never appears");
 }
 
+/// The client needs the rest of its timeout to try another agent.
+#[test]
+fn agent_without_leader_refuses_append_long_before_its_deadline() {
+    let mut w = World::formed(3);
+    w.act(&Action::Halves { left: vec![0] });
+    w.run_to(w.at + 3 * SECOND);
+    let append = w.begin_append(0, 10 * SECOND);
+    w.run_to(w.at + 2 * SECOND);
+    let OperationOutcome::Answered(Err(failure)) = w.outcome(append) else { panic!("the append still waits") };
+    assert_eq!((failure.code, failure.effect), (Code::NoQuorum, Effect::NotApplied));
+}
+
 /// The connection that carried a forwarded append fails, while the two agents stay connected by another connection. The
 /// append's outcome is unknown, and the client learns that immediately rather than at its deadline.
 #[test]

@@ -64,6 +64,17 @@ fn deposed_leader_neither_answers_queries_nor_rejects_commands() {
 }
 
 #[test]
+fn commands_of_producers_and_consumers_in_the_log_of_a_deposed_leader_have_an_unknown_outcome() {
+    for name in [Name::Producer(0), Name::Consumer(1)] {
+        let (mut w, old) = cluster();
+        w.act(&Action::Isolate { agent: old });
+        let open = OperationKind::Program(Step::Open { name, claim: 1, takes_over: true });
+        let failure = w.request(old, open).unwrap_err();
+        assert_eq!((failure.code, failure.effect), (Code::NoQuorum, Effect::Unknown), "{failure}");
+    }
+}
+
+#[test]
 fn command_in_the_log_of_a_deposed_leader_has_an_unknown_outcome() {
     let (mut w, old) = cluster();
     w.act(&Action::Isolate { agent: old });

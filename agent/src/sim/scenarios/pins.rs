@@ -136,8 +136,9 @@ fn trim_stops_at_each_pin_and_names_the_way_out() {
         (2, "the pin p", "`quorate log unpin p`", PinCommand::Unpin { name: "p".into() }),
         (4, "the state machine m", "`quorate machine drop m`", PinCommand::Drop { name: "m".into(), id: M.1 }),
     ] {
-        let Failure { code, what, hint, .. } = w.request(1, OperationKind::Trim { before: 8 }).unwrap_err();
-        assert_eq!((code, w.checker.first_offset()), (Code::Conflict, first));
+        let Failure { code, effect, what, hint } = w.request(1, OperationKind::Trim { before: 8 }).unwrap_err();
+        assert_eq!((code, effect, w.checker.first_offset()), (Code::Conflict, Effect::Unknown, first));
+        assert_eq!(w.request(1, OperationKind::Trim { before: 8 }).unwrap_err().effect, Effect::NotApplied);
         assert!(what.contains(&format!("at offset {first}")) && what.contains(owner), "{what}");
         assert!(hint.contains(way_out), "{hint}");
         w.execute(release);

@@ -1,6 +1,6 @@
 //! Pending appends. Each is admitted, then proposed or forwarded to the leader, and answered exactly once.
 //!
-//! An append that is certainly not in the log is retried until its deadline. An append that may be in the log is
+//! An append that is certainly not in the log is retried while there is a leader. An append that may be in the log is
 //! retried only if it is idempotent.
 
 mod batcher;
@@ -17,7 +17,7 @@ use super::latency::Latency;
 use super::shares::level_for;
 use super::verdict::Verdict;
 use crate::api::{Append, AppendOptions, AppendStages, Appended, Code, Effect, Failure, Histogram};
-use crate::node::failures::not_applied;
+use crate::node::failures::{LEADER_TIMEOUT, not_applied};
 use crate::node::host::Host;
 use crate::node::io::{Class, Output, Reply};
 use crate::node::message::{LeaderRequest, PeerMessage};
@@ -38,9 +38,6 @@ pub(crate) const PEER_REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 const WAITING_MAX: usize = 16_384;
 const WAITING_BYTES_MAX: usize = 64 << 20;
 const SHARD_WAITING_BYTES_MAX: usize = 8 << 20;
-/// How long an append waits for a shard without a leader. A client's requests to all shards share one memory limit, which
-/// the appends for one shard must not use up.
-const SHARD_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before retrying an attempt that is known to have failed.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// Once this many entries are uncommitted, the leader collects new appends into a batch instead of proposing them at
@@ -604,9 +601,8 @@ impl Appends {
         if !not_proposed.is_empty() && cx.is_ready_leader() && is_window_full(host, cx) {
             not_proposed.drain(..).for_each(|pending| fail(cx, &pending, too_many_uncommitted()));
         }
-        let is_leaderless_shard = cx.shard.is_some() && !cx.raft.is_leader() && cx.reachable_leader(host).is_none();
-        let lacks_leader =
-            |pending: &Pending| is_leaderless_shard && is_late(pending.since.after(SHARD_LEADER_TIMEOUT));
+        let is_leaderless = !cx.raft.is_leader() && cx.reachable_leader(host).is_none();
+        let lacks_leader = |pending: &Pending| is_leaderless && is_late(pending.since.after(LEADER_TIMEOUT));
         for _ in 0..self.waiting.len() {
             match self.waiting.pop_front() {
                 Some((_, pending)) if is_late(pending.deadline) || lacks_leader(&pending) => {

@@ -198,9 +198,10 @@ fn check(validator: &Validator<'_>, request: &ConsumerRequest) -> Verdict<Vec<Co
 }
 
 pub(super) fn timed_out(request: &ConsumerRequest) -> Failure {
-    let what = match request {
-        ConsumerRequest::Open { name, .. } => format!("another client owns the consumer {}", printable(name)),
-        _ => "a majority of voters did not write the request in time".to_owned(),
-    };
-    Failure { effect: Effect::Unknown, ..not_applied(Code::Late, what, "retry: the request is idempotent") }
+    let hint = "retry: the request is idempotent";
+    if let ConsumerRequest::Open { name, .. } = request {
+        return not_applied(Code::Late, format!("another client owns the consumer {}", printable(name)), hint);
+    }
+    let what = "a majority of voters did not write the request in time";
+    Failure { effect: Effect::Unknown, ..not_applied(Code::Late, what, hint) }
 }

@@ -30,7 +30,7 @@ use super::context::{Context, Requester, Timer};
 use super::log::RetentionChange;
 use super::shares::{Scope, Share};
 use super::verdict::Verdict;
-use crate::api::{Code, Failure, WorkerRequest};
+use crate::api::{Code, Failure, WorkerRequest, WriteEffect};
 use crate::machine::teams::TeamCounts;
 use crate::node::failures::{not_applied, not_leading};
 use crate::node::host::Host;
@@ -320,7 +320,7 @@ impl Commands {
     pub(super) fn leadership_lost(&mut self, cx: &mut Context) {
         for pending in std::mem::take(self).pending.into_values() {
             let failure = if pending.entry.is_some() { pending.request.interrupted() } else { not_leading() };
-            cx.respond(pending.requester, Err(failure));
+            pending.respond(cx, Err(failure));
         }
     }
 
@@ -328,18 +328,28 @@ impl Commands {
         if let Some(pending) = self.pending.remove(&id) {
             self.lengths[pending.request.queue() as usize] -= 1;
             self.team_lengths[pending.request.queue() as usize].remove(pending.request.client());
-            cx.respond(pending.requester, result);
+            pending.respond(cx, result);
         }
     }
 }
 
 impl Pending {
+    /// Sends the result. Once the command is in the log, no failure says that it was not applied.
+    fn respond(&self, cx: &mut Context, result: Result<LeaderResponse, Failure>) {
+        let effect = match self.entry {
+            None => WriteEffect::NotApplied,
+            Some(index) if index > cx.applied.index => WriteEffect::Unknown,
+            Some(_) => WriteEffect::Applied,
+        };
+        cx.respond(self.requester, result.map_err(|failure| effect.report(failure)));
+    }
+
     fn timed_out(&self, host: &Host, cx: &Context) -> Failure {
         if matches!((&self.request, self.confirmation), (Request::Machine(query), Confirmation::At(_)) if query.is_query)
         {
             return not_applied(Code::Late, "the awaited change did not happen in time", "retry");
         }
-        self.request.timed_out(host, cx)
+        self.request.timed_out(host, cx, self.entry.is_some())
     }
 
     fn next_step(&self, validator: &Validator<'_>) -> Step {

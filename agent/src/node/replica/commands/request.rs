@@ -4,7 +4,7 @@ use super::batch::Write;
 use super::validator::Validator;
 use super::{consumers, machines, producers, retention};
 use crate::api::{Code, ConsumerRequest, Effect, Failure, MachineRequest, OpenProducerRequest, RetentionRequest};
-use crate::node::failures::{QUERY_BEFORE_RETRY, not_applied, not_committed, not_leading, unknown_outcome};
+use crate::node::failures::{QUERY_BEFORE_RETRY, not_applied, not_committed, unknown_outcome};
 use crate::node::host::Host;
 use crate::node::level::LEVEL_DEDUP;
 use crate::node::message::{LeaderRequest, LeaderResponse};
@@ -169,13 +169,14 @@ impl Request {
         }
     }
 
-    /// Returns the error for a request that has reached its deadline.
-    pub(super) fn timed_out(&self, host: &Host, cx: &Context) -> Failure {
+    /// Returns the error for a request that has reached its deadline. `is_proposed` means that it is in the log.
+    pub(super) fn timed_out(&self, host: &Host, cx: &Context, is_proposed: bool) -> Failure {
         let subject = match self {
             _ if self.queue() == Queue::Queries => {
                 let hint = "retry when `quorate status` shows a leader";
                 return Failure { effect: Effect::None, ..not_applied(Code::NoQuorum, cx.why_no_leader(host), hint) };
             }
+            Self::Consumer(ConsumerRequest::Open { .. }) if is_proposed => "the lease of the consumer",
             Self::Consumer(request) => return consumers::timed_out(request),
             Self::OpenProducer(_) => "the registration of the producer",
             Self::Retention(RetentionRequest::Trim { .. }) => "the trim",
@@ -196,7 +197,9 @@ impl Request {
         match self {
             // These requests are safe to retry. Each carries a random request id (`claim`) or a fencing token, by which
             // the next leader recognizes the retry.
-            Self::Consumer(_) | Self::OpenProducer(_) | Self::LookUpProducers(_) => not_leading(),
+            Self::Consumer(_) | Self::OpenProducer(_) | Self::LookUpProducers(_) => {
+                unknown_outcome(what, "retry: the request is idempotent")
+            }
             Self::Retention(_) => {
                 unknown_outcome(what, "check with `quorate log keep`, and repeat the command if needed")
             }
