@@ -2,6 +2,7 @@
 
 use super::error::ClientError;
 use super::level::RequiredLevel;
+use super::retries::Retries;
 use super::session::Expectation;
 use super::{Client, unexpected};
 use crate::access::{
@@ -11,13 +12,9 @@ use crate::access::{
 use crate::api::RequestKind;
 use crate::codec;
 use crate::wire::rpc::{Request, Response};
-use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_ACCESS as u64, what: "manage access" };
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// A request with an unknown outcome is repeated only if this much time is left.
-const RETRY_TIME_MIN: Duration = Duration::from_millis(500);
 
 /// The content of the access table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -144,27 +141,10 @@ impl Client {
     pub(crate) async fn access(&self, request: &AccessRequest) -> Result<AccessResponse, ClientError> {
         let (call, deadline) = (AccessCall::new(request), Instant::now() + self.timeout);
         let frame = |id, timeout_ms| Request::Ask(RequestKind::Access { call: call.clone(), timeout_ms }).encode(id);
-        let mut unknown = None;
-        loop {
-            match self
-                .request_expecting(REQUIRED_LEVEL, frame, deadline, request.is_query(), Expectation::Delayed)
-                .await
-            {
-                Ok(Response::Machine(body)) => {
-                    return codec::decode(&body, "response").map_err(|_| unexpected("access"));
-                }
-                Ok(_) => return Err(unexpected("access")),
-                Err(error) if error.is_temporary() && !error.is_safe_to_repeat() => {
-                    if Instant::now() + RETRY_TIME_MIN >= deadline {
-                        return Err(error);
-                    }
-                    unknown = Some(error);
-                    sleep(RETRY_PAUSE).await;
-                }
-                // This attempt was not applied, but the outcome of an earlier one is still unknown.
-                Err(error) if error.is_temporary() || error.is_late() => return Err(unknown.unwrap_or(error)),
-                Err(error) => return Err(error),
-            }
+        let retries = Retries::repeatable(request.is_query(), deadline).at_level(REQUIRED_LEVEL);
+        match self.request(retries.expecting(Expectation::Delayed), frame).await? {
+            Response::Machine(body) => codec::decode(&body, "response").map_err(|_| unexpected("access")),
+            _ => Err(unexpected("access")),
         }
     }
 }

@@ -3,19 +3,14 @@
 //! A request that could take effect twice is never resent.
 
 use super::error::ClientError;
-use super::{Client, RETRY_PAUSE, RETRY_PAUSE_MAX, is_inconclusive, unexpected};
+use super::retries::Retries;
+use super::{Client, unexpected};
 use crate::api::{
-    AutopilotExplained, AutopilotRequest, AutopilotResponse, AutopilotState, Code, Effect, Failure, Operated,
-    RequestKind, ResponseKind, TagsChange, TagsOf, Transferred, Verb,
+    AutopilotExplained, AutopilotRequest, AutopilotResponse, AutopilotState, Operated, RequestKind, ResponseKind,
+    TagsChange, TagsOf, Transferred, Verb,
 };
 use crate::wire::rpc::{Request, Response};
-use bytes::Bytes;
-use std::time::Duration;
-use tokio::time::{Instant, sleep};
-
-/// A request is retried only if at least this much time remains. A shorter attempt is pointless, because agents stop
-/// waiting and respond up to half a second before a request's timeout.
-const RETRY_TIME_MIN: Duration = Duration::from_secs(1);
+use tokio::time::Instant;
 
 impl Client {
     /// Returns the highest feature level (cluster-wide format version) that the connected agent announced in its
@@ -33,7 +28,7 @@ impl Client {
     pub async fn leave(&self) -> Result<(), ClientError> {
         let deadline = Instant::now() + self.timeout;
         let frame = |id: u64, timeout_ms: u32| Request::Ask(RequestKind::Leave { timeout_ms }).encode(id);
-        match self.main_log().request(frame, deadline, false).await? {
+        match self.main_log().request(Retries::once(deadline).local(), frame).await? {
             Response::Answer(ResponseKind::Removed) => Ok(()),
             _ => Err(unexpected("leave")),
         }
@@ -48,7 +43,7 @@ impl Client {
         let frame = |id: u64, timeout_ms: u32| {
             Request::Ask(RequestKind::Transfer { to: to.map(str::to_owned), timeout_ms }).encode(id)
         };
-        match self.request(frame, deadline, false).await? {
+        match self.request(Retries::once(deadline), frame).await? {
             Response::Answer(ResponseKind::Transferred(transferred)) => Ok(transferred),
             _ => Err(unexpected("transfer")),
         }
@@ -94,34 +89,9 @@ impl Client {
         let frame = |id: u64, timeout_ms: u32| {
             Request::Ask(RequestKind::Autopilot { ask: request.clone(), timeout_ms }).encode(id)
         };
-        match self.request_across_leaders(frame, deadline).await? {
+        match self.request(Retries::repeatable(!request.changes(), deadline), frame).await? {
             Response::Answer(ResponseKind::Autopilot(answer)) => Ok(*answer),
             _ => Err(unexpected("autopilot")),
-        }
-    }
-
-    /// Sends an idempotent request, and resends it if the agent loses contact with the leader before getting a result.
-    async fn request_across_leaders(
-        &self,
-        frame: impl Fn(u64, u32) -> Vec<Bytes> + Copy,
-        deadline: Instant,
-    ) -> Result<Response, ClientError> {
-        let mut unknown = None;
-        loop {
-            match self.request(frame, deadline, false).await {
-                Err(error @ ClientError::Failed(Failure { code: Code::NoQuorum, effect: Effect::Unknown, .. }))
-                    if Instant::now() + RETRY_TIME_MIN < deadline =>
-                {
-                    unknown = Some(error);
-                    sleep(RETRY_PAUSE).await;
-                }
-                // Report the earlier attempt's unknown outcome: that attempt may have been applied even though this one
-                // was not.
-                Err(error) if is_inconclusive(&error) && error.is_safe_to_repeat() => {
-                    return Err(unknown.unwrap_or(error));
-                }
-                result => return result,
-            }
         }
     }
 
@@ -137,7 +107,7 @@ impl Client {
         let frame = |id: u64, timeout_ms: u32| {
             Request::Ask(RequestKind::Forget { name: name.to_owned(), timeout_ms }).encode(id)
         };
-        match self.request_across_leaders(frame, deadline).await? {
+        match self.request(Retries::idempotent(deadline), frame).await? {
             Response::Answer(ResponseKind::Forgotten { nodes, .. }) => Ok(nodes),
             _ => Err(unexpected("forget")),
         }
@@ -154,7 +124,8 @@ impl Client {
             let (name, change) = (name.map(str::to_owned), change.clone());
             Request::Ask(RequestKind::Tags { name, change, timeout_ms }).encode(id)
         };
-        match self.main_log().request(frame, deadline, change.is_empty()).await? {
+        let retries = if change.is_empty() { Retries::read(deadline) } else { Retries::once(deadline) };
+        match self.main_log().request(retries.local(), frame).await? {
             Response::Answer(ResponseKind::Tags(tags)) => Ok(tags),
             _ => Err(unexpected("tags")),
         }
@@ -171,31 +142,17 @@ impl Client {
     pub async fn operate(&self, name: &str, verb: Verb) -> Result<Operated, ClientError> {
         let deadline = Instant::now() + self.timeout;
         let is_idempotent = !matches!(verb, Verb::Remove { .. });
-        let frame = |id: u64, timeout_ms: u32| {
+        let frame = |id: u64, timeout_ms: u32, _| {
             let (name, verb) = (name.to_owned(), verb.clone());
             Request::Ask(RequestKind::Operate { name, verb, timeout_ms }).encode(id)
         };
-        let mut unknown = None;
-        loop {
-            match self.request(frame, deadline, false).await {
-                Ok(Response::Answer(ResponseKind::Operated(done))) => {
-                    // If the response to an earlier attempt was lost, that attempt may have made the change, so report
-                    // `changed` in that case too.
-                    return Ok(Operated { changed: done.changed || unknown.is_some(), ..done });
-                }
-                Ok(_) => return Err(unexpected("operator")),
-                Err(error @ ClientError::Unknown { .. })
-                    if is_idempotent && Instant::now() + RETRY_PAUSE_MAX < deadline =>
-                {
-                    unknown = Some(error);
-                    sleep(RETRY_PAUSE_MAX).await;
-                }
-                // This attempt was not applied, but the outcome of the earlier one is still unknown.
-                Err(error) if unknown.is_some() && is_inconclusive(&error) => {
-                    return Err(unknown.unwrap_or_else(|| unexpected("operator")));
-                }
-                Err(error) => return Err(error),
+        let mut retries = if is_idempotent { Retries::idempotent(deadline) } else { Retries::once(deadline) };
+        match self.retry(&mut retries, frame).await.map_err(|error| error.after(retries.effect))? {
+            // An earlier attempt without a response may have made the change.
+            Response::Answer(ResponseKind::Operated(done)) => {
+                Ok(Operated { changed: done.changed || retries.effect.is_possible(), ..done })
             }
+            _ => Err(unexpected("operator")),
         }
     }
 }

@@ -5,6 +5,7 @@
 //! says so.
 
 use super::error::ClientError;
+use super::retries::Retries;
 use super::{Client, bounded, unexpected};
 use crate::api::{Append, Appended};
 use crate::limits::RECORD_BYTES_MAX_CEILING;
@@ -53,7 +54,7 @@ impl Client {
             let append = Append { timeout_ms, hops: 0, on_behalf_of: Default::default(), batch: batch.clone() };
             Request::Append(append).encode(id)
         };
-        match self.request(frame, deadline, false).await? {
+        match self.request(Retries::once(deadline), frame).await? {
             Response::Appended(appended) if matches_record_count(&appended, records) => Ok(appended),
             // The append was committed, but its offsets are unknown.
             Response::Appended(_) => Err(ClientError::Unknown { why: "the response does not match the batch".into() }),

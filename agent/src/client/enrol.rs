@@ -4,7 +4,9 @@
 //! so a lost response would otherwise be final.
 
 use super::error::is_retryable;
-use crate::api::{Code, Failure};
+#[cfg(feature = "agent")]
+use crate::api::WriteEffect;
+use crate::api::{Code, Effect, Failure};
 use crate::limits::{printable, shown};
 use crate::wire::enrol::{self, EnrolRequest, Enrolled};
 use bytes::Bytes;
@@ -38,6 +40,8 @@ const RETRY_PAUSE_URGENT: Duration = Duration::from_secs(1);
 pub(crate) enum EnrolError {
     /// No agent responded.
     Unreachable(String),
+    /// The connection failed after the request may have been sent.
+    Unanswered(String),
     /// The handshake failed. `is_ours` is whether this side rejected the agent's certificate.
     Handshake { agent: String, why: Refusal, is_ours: bool },
     /// The cluster did not grant the request.
@@ -52,7 +56,7 @@ impl EnrolError {
     pub(crate) fn what_and_next(&self) -> [String; 2] {
         let new_token = "create a new token with `quorate token create`";
         let (what, next) = match self {
-            Self::Unreachable(why) => {
+            Self::Unreachable(why) | Self::Unanswered(why) => {
                 (format!("no agent answers ({why})"), "check the address, and that the agent runs")
             }
             Self::Handshake { agent, why: Refusal::OtherAuthority | Refusal::OtherCluster { .. }, is_ours: true } => (
@@ -94,7 +98,7 @@ impl EnrolError {
     /// Returns whether the same request may succeed later.
     pub(crate) fn is_temporary(&self) -> bool {
         match self {
-            Self::Unreachable(_) | Self::Unusable(_) => true,
+            Self::Unreachable(_) | Self::Unanswered(_) | Self::Unusable(_) => true,
             Self::Handshake { why, .. } => !matches!(
                 why,
                 Refusal::OtherAuthority | Refusal::OtherCluster { .. } | Refusal::UnknownKey | Refusal::Revoked
@@ -112,13 +116,26 @@ impl EnrolError {
             Self::Failed(failure) => failure.code == Code::Conflict || !self.is_temporary(),
             Self::Handshake { why, is_ours, .. } => !is_ours && *why == Refusal::Revoked,
             Self::Unusable(_) | Self::Files(_) => true,
-            Self::Unreachable(_) => false,
+            Self::Unreachable(_) | Self::Unanswered(_) => false,
         }
     }
 
-    /// Orders the errors of several agents. One that has accepted the handshake knows the most.
+    /// Returns whether the cluster may have listed the key, and so used up the token.
+    #[cfg(feature = "agent")]
+    fn effect(&self) -> WriteEffect {
+        match self {
+            Self::Unanswered(_) => WriteEffect::Unknown,
+            Self::Failed(failure) => failure.effect.into(),
+            Self::Unusable(_) => WriteEffect::Applied,
+            Self::Unreachable(_) | Self::Handshake { .. } | Self::Files(_) => WriteEffect::NotApplied,
+        }
+    }
+
+    /// Orders the errors of several agents. An unknown outcome matters most, and then the reason of an agent that has
+    /// accepted the handshake.
     fn rank(&self) -> u8 {
         match self {
+            Self::Unanswered(_) | Self::Failed(Failure { effect: Effect::Unknown, .. }) => 4,
             Self::Unreachable(_) => 0,
             Self::Handshake { is_ours: true, .. } => 1,
             Self::Handshake { .. } => 2,
@@ -132,7 +149,7 @@ impl EnrolError {
             DialError::TheyRefused { why, .. } => Self::Handshake { agent: agent.into(), why, is_ours: false },
             other => {
                 let [why, _] = other.what_and_next();
-                Self::Unreachable(why)
+                if matches!(other, DialError::Failed { .. }) { Self::Unanswered(why) } else { Self::Unreachable(why) }
             }
         }
     }
@@ -174,6 +191,9 @@ impl Enrolment<'_> {
                 Ok(identity) => return Ok(identity),
                 // The deadline may have cut this pass short.
                 Err(error @ EnrolError::Unreachable(_)) => earlier.take().unwrap_or(error),
+                Err(error) if error.is_temporary() => {
+                    earlier.take().filter(|earlier: &EnrolError| earlier.effect() > error.effect()).unwrap_or(error)
+                }
                 Err(error) => error,
             };
             let limit = if error.is_temporary() { timeout } else { timeout.min(REJECTION_GRACE) };

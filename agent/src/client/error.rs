@@ -1,9 +1,9 @@
 //! Client errors, including whether the failed request was applied.
 //!
-//! A non-idempotent request that may have been applied always fails with [`Effect::Unknown`], usually as
+//! A write that may have been applied always fails with [`Effect::Unknown`], usually as
 //! [`ClientError::Unknown`].
 
-use crate::api::{Code, Conflict, Effect, Failure};
+use crate::api::{Code, Conflict, Effect, Failure, WriteEffect};
 use crate::limits::shown;
 use quorate_certs::CertsError;
 use quorate_transport::Reason;
@@ -15,8 +15,7 @@ use quorate_transport::rpc::RpcError;
 #[error("{}", self.text())]
 #[non_exhaustive]
 pub enum ClientError {
-    /// No agent could be reached in time. The request was not applied, unless it is idempotent and the response to an
-    /// earlier attempt was lost.
+    /// No agent could be reached in time. The request was not applied.
     Unreachable {
         /// The failure for each address.
         why: String,
@@ -38,8 +37,7 @@ pub enum ClientError {
         /// The reason why no result arrived.
         why: String,
     },
-    /// The request timed out, and is safe to retry. It was not applied, unless it is idempotent and its response was
-    /// lost.
+    /// The request timed out, and is safe to retry. It was not applied.
     TimedOut {
         /// The cause of the timeout.
         why: String,
@@ -181,10 +179,10 @@ impl ClientError {
         }
     }
 
-    /// Returns `true` if the request is safe to retry, because it was certainly not applied or is idempotent.
+    /// Returns `true` if the request is safe to retry, because it was certainly not applied.
     ///
-    /// If this returns `false`, read the log before retrying an append, or its records may be duplicated. To check
-    /// whether a retry can succeed, use [`is_temporary`](Self::is_temporary).
+    /// If this returns `false`, only an idempotent request is safe to retry. Read the log before retrying a plain
+    /// append, or its records may be duplicated. To check whether a retry can succeed, use [`is_temporary`](Self::is_temporary).
     #[must_use]
     pub fn is_safe_to_repeat(&self) -> bool {
         self.effect() != Effect::Unknown
@@ -213,6 +211,26 @@ impl ClientError {
         matches!(self, Self::Failed(Failure { code: Code::NotFound, .. }))
     }
 
+    /// Returns this error as the result of a write whose earlier attempts or steps had `effect`. It keeps its cause if
+    /// that can have an unknown outcome.
+    pub(crate) fn after(self, effect: WriteEffect) -> Self {
+        if !effect.is_possible() || self.effect() == Effect::Unknown {
+            return self;
+        }
+        let failed = |code, what: &str, hint: &str| {
+            let what = format!("{what}, but an earlier attempt may have been applied");
+            let hint = hint.trim_start_matches("nothing was changed; ").into();
+            Self::Failed(Failure { code, effect: Effect::Unknown, what, hint })
+        };
+        match self {
+            Self::Failed(failure) => failed(failure.code, &failure.what, &failure.hint),
+            Self::NotAuthorised { .. } => failed(Code::NotAuthorised, &self.what(), self.next_step()),
+            Self::Fenced { what, .. } => Self::Fenced { what, effect: Effect::Unknown },
+            Self::Expired { what, .. } => Self::Expired { what, effect: Effect::Unknown },
+            other => Self::Unknown { why: other.what() },
+        }
+    }
+
     /// Returns whether the failed request was applied.
     #[must_use]
     pub fn effect(&self) -> Effect {
@@ -227,6 +245,13 @@ impl ClientError {
                 Effect::NotApplied
             }
         }
+    }
+}
+
+pub(super) fn error_from_failure(failure: Failure) -> ClientError {
+    match failure.code {
+        Code::Unknown => ClientError::Unknown { why: failure.what },
+        _ => ClientError::Failed(failure),
     }
 }
 

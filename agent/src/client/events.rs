@@ -5,6 +5,7 @@ use super::connection::{RecvHalf, SendHalf};
 use super::error::ClientError;
 use super::item::Item;
 use super::level::RequiredLevel;
+use super::retries::Retries;
 use super::selection::Selection;
 use super::tail::Tail;
 use super::{Client, RETRY_PAUSE_MAX, agent_timeout_ms, error_from_failure, unexpected};
@@ -76,7 +77,7 @@ impl Client {
     pub async fn event(&self, name: &str, payload: &[u8], coalesce: bool) -> Result<u64, ClientError> {
         let deadline = Instant::now() + self.timeout;
         let request = Request::Ask(RequestKind::Event { name: name.to_owned(), payload: payload.to_vec(), coalesce });
-        match self.request(|id, _: u32| request.encode(id), deadline, false).await? {
+        match self.request(Retries::once(deadline).local(), |id, _| request.encode(id)).await? {
             Response::Told(Notification::Sent { ltime }) => Ok(ltime),
             _ => Err(unexpected("event")),
         }
@@ -192,7 +193,10 @@ impl Client {
     /// This method is cancel safe.
     pub async fn overview(&self) -> Result<Overview, ClientError> {
         let deadline = Instant::now() + self.timeout;
-        match self.request(|id, _: u32| Request::Ask(RequestKind::Overview).encode(id), deadline, true).await? {
+        match self
+            .request(Retries::read(deadline).local(), |id, _| Request::Ask(RequestKind::Overview).encode(id))
+            .await?
+        {
             Response::Overview(overview) => Ok(*overview),
             _ => Err(unexpected("overview")),
         }
@@ -222,8 +226,9 @@ impl Client {
     ) -> Result<Vec<(String, Fact)>, ClientError> {
         let deadline = Instant::now() + self.timeout;
         // Writing the same value twice is idempotent, so the request can be retried.
+        let retries = Retries::repeatable(change.is_none(), deadline).local();
         let request = Request::Ask(RequestKind::SharedFacts { change });
-        match self.request(|id, _: u32| request.encode(id), deadline, true).await? {
+        match self.request(retries, |id, _| request.encode(id)).await? {
             Response::Told(Notification::Facts(facts)) => Ok(facts),
             _ => Err(unexpected("facts")),
         }

@@ -1,4 +1,4 @@
-//! Moves readers away from an agent that is connected but receives no new entries.
+//! Moves readers and slow requests away from an agent that is connected but receives no new entries.
 //!
 //! A waiting reader cannot tell an idle log from an agent that has no leader, has a full disk or lacks the replicated
 //! state. The client therefore probes the agent with a read barrier, a request that only an up-to-date agent responds
@@ -12,8 +12,8 @@ use super::connection::FrameStream;
 use super::error::ClientError;
 use super::health::Health;
 use super::pool::{Lane, StreamSlot};
-use super::session::Session;
-use super::{Client, Shared, error_from_failure, unexpected};
+use super::session::{CallError, Session};
+use super::{Client, Shared, error_from_failure};
 use crate::api::{RequestKind, ResponseKind};
 use crate::limits::printable;
 use crate::wire::rpc::{Request, Response};
@@ -31,8 +31,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of other agents that are tried after each failed probe. It bounds the number of handshakes while
 /// the cluster has no quorum.
 const CANDIDATES_MAX: usize = 4;
-/// If a caller's read barrier takes longer than this, the client starts probing whether the agent is stalled.
-const BARRIER_SLOW: Duration = Duration::from_millis(200);
+/// How long after its first subscriber an agent is asked whether it has a leader. That is quicker than a probe, so a
+/// short-lived client finds the majority within a short timeout.
+const LEADER_CHECK_AFTER: Duration = Duration::from_millis(200);
 
 impl Client {
     /// Subscribes to the health of the session's agent. The agent is probed only while there are subscribers.
@@ -48,24 +49,23 @@ impl Client {
         health
     }
 
-    /// Sends a request that waits until the agent can serve certain records: a read barrier, or a wait for an offset.
-    /// Resends it to another agent if the first one is stalled.
-    pub(super) async fn readable(&self, ask: RequestKind, deadline: Instant) -> Result<u64, ClientError> {
-        let request = Request::Ask(ask);
-        loop {
-            let replaced = async {
-                sleep(BARRIER_SLOW).await;
-                let mut health = self.shared.session.lock().await.as_ref().map(|session| self.health_of(session));
-                replaced(health.as_mut()).await;
-            };
-            tokio::select! {
-                biased;
-                response = self.request(|id, _| request.encode(id), deadline, true) => return match response? {
-                    Response::Answer(ResponseKind::Readable { next }) => Ok(next),
-                    _ => Err(unexpected("barrier")),
-                },
-                () = replaced => {}
-            }
+    /// Awaits `call`, a request in `session`. If it takes longer than `slow_after`, the agent is probed, and the call is
+    /// abandoned once another agent has replaced it.
+    pub(super) async fn unless_replaced(
+        &self,
+        session: &Arc<Session>,
+        slow_after: Duration,
+        call: impl Future<Output = Result<Response, CallError>>,
+    ) -> Result<Response, CallError> {
+        let moved = async {
+            sleep(slow_after).await;
+            let mut health = self.shared.has_alternatives().then(|| self.health_of(session));
+            replaced(health.as_mut()).await;
+        };
+        tokio::select! {
+            biased;
+            result = call => result,
+            () = moved => Err(CallError::Sent("the agent has no leader, or is behind".into())),
         }
     }
 }
@@ -83,6 +83,17 @@ pub(super) async fn replaced(health: Option<&mut watch::Receiver<Health>>) {
 /// Probes the agent of a session until the session ends or is replaced.
 async fn supervise(shared: Weak<Shared>, session: Weak<Session>) {
     let (mut probe, mut tried) = (Probe::default(), 0);
+    sleep(LEADER_CHECK_AFTER).await;
+    if let (Some(shared), Some(session)) = (shared.upgrade(), session.upgrade())
+        && let Some(health) = session.health.get().filter(|health| health.receiver_count() > 0)
+        && shared.has_alternatives()
+        && session.status(Instant::now() + PROBE_TIMEOUT).await.is_ok_and(|status| status.leader.is_none())
+        && let Some((addr, other)) = find_up_to_date_agent(&shared, &session, &mut tried).await
+    {
+        shared.adopt(&addr, other).await;
+        health.send_replace(Health::Replaced);
+        return;
+    }
     loop {
         sleep(PROBE_INTERVAL).await;
         let (Some(shared), Some(session)) = (shared.upgrade(), session.upgrade()) else { return };

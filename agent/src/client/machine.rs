@@ -13,28 +13,20 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 impl Client {
-    /// Applies `command` at most once, and returns the state machine's result. `limits` is the time for one agent and
-    /// the deadline.
-    ///
-    /// The command is retried only while it certainly had no effect. Otherwise the error says that the outcome is unknown.
-    pub(crate) async fn submit_once<P: Protocol>(
+    /// Sends `command`, and returns the state machine's result. `retries` must not resend a command that could take
+    /// effect twice. Afterwards it has the effect of the failed attempts, which the error does not include.
+    pub(super) async fn submit<P: Protocol>(
         &self,
         command: &P::Command,
-        limits: (Duration, Instant),
+        retries: &mut Retries,
     ) -> Result<Result<P::Output, P::Error>, ClientError> {
-        self.call_machine(MachineRequest::command::<P>(command), P::LEVEL, limits, Expectation::Prompt).await
+        self.call_machine(MachineRequest::command::<P>(command), P::LEVEL, retries).await
     }
 
     /// Runs a linearizable query.
     pub(crate) async fn query_machine<P: Protocol>(&self, query: &P::Query) -> Result<P::Response, ClientError> {
-        let mut retries = Retries::until(Instant::now() + self.timeout);
-        loop {
-            let request = MachineRequest::query::<P>(query);
-            match self.call_machine(request, P::LEVEL, retries.limits(), Expectation::Prompt).await {
-                Ok(response) => return Ok(response),
-                Err(error) => retries.after(error).await?,
-            }
-        }
+        let mut retries = Retries::read(Instant::now() + self.timeout).with_short_attempts();
+        self.call_machine(MachineRequest::query::<P>(query), P::LEVEL, &mut retries).await
     }
 
     /// Runs a query that waits for a change. Returns `None` if there was none within about `timeout`.
@@ -43,8 +35,9 @@ impl Client {
         query: &P::Query,
         timeout: Duration,
     ) -> Result<Option<P::Response>, ClientError> {
-        let limits = (timeout, Instant::now() + timeout);
-        match self.call_machine(MachineRequest::query::<P>(query), P::LEVEL, limits, Expectation::Delayed).await {
+        let mut retries =
+            Retries::read(Instant::now() + timeout).with_attempt_timeout(timeout).expecting(Expectation::Delayed);
+        match self.call_machine(MachineRequest::query::<P>(query), P::LEVEL, &mut retries).await {
             Err(error) if error.is_late() => Ok(None),
             result => result.map(Some),
         }
@@ -54,13 +47,12 @@ impl Client {
         &self,
         request: MachineRequest,
         level: u32,
-        limits: (Duration, Instant),
-        expectation: Expectation,
+        retries: &mut Retries,
     ) -> Result<T, ClientError> {
-        let needed = RequiredLevel { level: level.into(), what: "serve this request" };
+        *retries = retries.at_level(RequiredLevel { level: level.into(), what: "serve this request" });
         let frame =
-            |id, timeout_ms| Request::Ask(RequestKind::Machine { request: request.clone(), timeout_ms }).encode(id);
-        match self.attempt(needed, frame, limits, request.is_query, expectation).await? {
+            |id, timeout_ms, _| Request::Ask(RequestKind::Machine { request: request.clone(), timeout_ms }).encode(id);
+        match self.retry(retries, frame).await? {
             Response::Machine(body) => codec::decode(&body, "response").map_err(|_| unexpected("command")),
             _ => Err(unexpected("command")),
         }

@@ -34,15 +34,17 @@
 //! - A request is retried if it was never sent, or if an agent rejected it with [`Code::NoQuorum`], [`Code::Busy`] or
 //!   [`Code::Unavailable`] and [`Effect::NotApplied`].
 //! - An idempotent request is also resent if its response was lost, although it may have been applied. This covers
-//!   reads of the log and of an agent's state; appends with an idempotency key, a precondition or a producer; consumer
-//!   and retention requests; writes of gossiped key-value facts; and [`operate`](Client::operate), except when it
-//!   removes an agent.
+//!   reads of the log and of an agent's state; appends with an idempotency key, a precondition or a producer; consumer,
+//!   retention, topic, access and autopilot requests; writes of gossiped key-value facts; `forget`; and
+//!   [`operate`](Client::operate), except when it removes an agent.
 //! - A plain [`append`](Client::append), an event, `leave`, `transfer`, the removal of an agent and a tag change are
-//!   never resent once they may have been applied. The error then has [`Effect::Unknown`]. `forget` and autopilot
-//!   requests are resent only if the agent reports that it lost contact with the leader.
+//!   never resent once they may have been applied.
 //! - Writes of keys and requests for locks are resent, and take effect at most once.
 //! - Queries and service changes are sent only once.
 //! - Other errors, such as [`Code::NoSpace`] or a failed precondition, are returned at once.
+//!
+//! A request that needs a leader moves to another agent if its own has had none for about a second. Once any attempt
+//! of a write may have been applied, its error has [`Effect::Unknown`], whatever the later attempts report.
 //!
 //! # Errors
 //!
@@ -169,14 +171,14 @@ use crate::api::{RequestKind, ResponseKind};
 use crate::diagnostics::ClusterDiagnostics;
 use crate::limits::RECORD_BYTES_MAX_DEFAULT;
 use crate::wire::rpc::{Request, Response};
-use attempts::{Attempts, RETRY_PAUSE, RETRY_PAUSE_MAX, agent_timeout_ms, bounded};
+use attempts::{RETRY_PAUSE, RETRY_PAUSE_MAX, agent_timeout_ms, bounded};
 use connection::Connector;
-use error::is_retryable;
-use level::RequiredLevel;
+use error::error_from_failure;
 use quorate_certs::{Date, Identity};
 use quorate_transport::rpc::RpcClient;
 use quorate_transport::{BindError, Limits};
-use session::{CallError, Expectation, Session};
+use retries::Retries;
+use session::{CallError, Session};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -427,7 +429,7 @@ impl Client {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn members(&self) -> Result<Vec<Member>, ClientError> {
-        match self.send_request(RequestKind::Members, true).await? {
+        match self.ask_agent(RequestKind::Members).await? {
             ResponseKind::Members(members) => Ok(members),
             _ => Err(unexpected("members")),
         }
@@ -439,7 +441,7 @@ impl Client {
     /// This method is cancel safe.
     pub async fn status(&self) -> Result<Status, ClientError> {
         let request = |timeout| async move {
-            match (Self { timeout, ..self.clone() }).send_request(RequestKind::Status, true).await? {
+            match (Self { timeout, ..self.clone() }).ask_agent(RequestKind::Status).await? {
                 ResponseKind::Status(status) => Ok(*status),
                 _ => Err(unexpected("status")),
             }
@@ -458,7 +460,7 @@ impl Client {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn facts(&self, others: bool) -> Result<ClusterDiagnostics, ClientError> {
-        match self.main_log().send_request(RequestKind::Facts { others }, true).await? {
+        match self.main_log().ask_agent(RequestKind::Facts { others }).await? {
             ResponseKind::Facts(picture) => Ok(*picture),
             _ => Err(unexpected("facts")),
         }
@@ -507,124 +509,21 @@ impl Client {
         self.timeout
     }
 
-    async fn send_request(&self, send_request: RequestKind, idempotent: bool) -> Result<ResponseKind, ClientError> {
-        let deadline = Instant::now() + self.timeout;
-        let request = Request::Ask(send_request);
-        let frame = |id: u64, _: u32| request.encode(id);
-        match self.request(frame, deadline, idempotent).await? {
+    /// Asks the connected agent about its own state.
+    async fn ask_agent(&self, ask: RequestKind) -> Result<ResponseKind, ClientError> {
+        let (request, retries) = (Request::Ask(ask), Retries::read(Instant::now() + self.timeout).local());
+        match self.request(retries, |id, _| request.encode(id)).await? {
             Response::Answer(answer) => Ok(answer),
             _ => Err(unexpected("question")),
         }
     }
 
-    /// Sends a request, and retries it until `deadline` as long as a retry is safe. The callback `frame` encodes the
-    /// request. Its arguments are the request id and the time in milliseconds within which the agent must respond.
-    async fn request(
-        &self,
-        frame: impl Fn(u64, u32) -> Vec<bytes::Bytes>,
-        deadline: Instant,
-        idempotent: bool,
-    ) -> Result<Response, ClientError> {
-        self.request_at_level(RequiredLevel::NONE, frame, deadline, idempotent).await
-    }
-
-    /// Like `request`, but fails without sending anything if the agent does not support the feature level (cluster-wide
-    /// format version) in `needed`.
-    fn request_at_level(
-        &self,
-        needed: RequiredLevel,
-        frame: impl Fn(u64, u32) -> Vec<bytes::Bytes>,
-        deadline: Instant,
-        idempotent: bool,
-    ) -> impl Future<Output = Result<Response, ClientError>> {
-        self.request_expecting(needed, frame, deadline, idempotent, Expectation::Prompt)
-    }
-
-    /// Sends a request for up to `timeout`, or until `deadline` if that is not much later. If that fails, the next
-    /// request goes to another agent, because this one may be cut off from the leader.
-    async fn attempt(
-        &self,
-        needed: RequiredLevel,
-        frame: impl Fn(u64, u32) -> Vec<bytes::Bytes>,
-        (timeout, deadline): (Duration, Instant),
-        idempotent: bool,
-        expectation: Expectation,
-    ) -> Result<Response, ClientError> {
-        let session = self.session(deadline).await?;
-        let now = Instant::now();
-        let deadline = if now + 2 * timeout < deadline { now + timeout } else { deadline };
-        let result = self.request_expecting(needed, frame, deadline, idempotent, expectation).await;
-        if result.as_ref().is_err_and(|error| error.is_temporary() && !error.is_late()) {
-            self.shared.switch_agent(&session).await;
-        }
-        result
-    }
-
-    async fn request_expecting(
-        &self,
-        needed: RequiredLevel,
-        frame: impl Fn(u64, u32) -> Vec<bytes::Bytes>,
-        deadline: Instant,
-        idempotent: bool,
-        expectation: Expectation,
-    ) -> Result<Response, ClientError> {
-        // The session of a shard has a supervisor, which moves it.
-        let cannot_move = || self.shared.shard.is_some() || !self.shared.has_alternatives();
-        let expectation = match expectation {
-            Expectation::Repeatable if cannot_move() => Expectation::Prompt,
-            expectation => expectation,
-        };
-        let mut attempts = Attempts::until(deadline);
-        // The last error from an agent, which is more informative than a later connection failure or timeout.
-        let mut last_failure = None;
-        loop {
-            let session = match self.session(deadline).await {
-                Err(ClientError::Unreachable { why }) => {
-                    return Err(last_failure.unwrap_or(ClientError::Unreachable { why }));
-                }
-                other => other?,
-            };
-            needed.check(session.level())?;
-            let now = Instant::now();
-            if let Some(last_failure) = last_failure.take_if(|_| attempts.is_expired(now)) {
-                return Err(last_failure);
-            }
-            let timeout_ms = attempts.timeout_ms(now);
-            let last = match session.call_expecting(|id| frame(id, timeout_ms), deadline, expectation).await {
-                Ok(Response::Failed(failure)) => {
-                    let should_retry =
-                        is_retryable(failure.code) && (idempotent || failure.effect == Effect::NotApplied);
-                    let error = error_from_failure(failure);
-                    if !should_retry {
-                        return Err(error);
-                    }
-                    last_failure = Some(error.clone());
-                    error
-                }
-                Ok(response) => return Ok(response),
-                Err(CallError::NotSent(why)) => ClientError::TimedOut { why },
-                Err(CallError::Sent(why)) if idempotent => ClientError::TimedOut { why },
-                Err(CallError::Sent(why)) => return Err(ClientError::Unknown { why }),
-                Err(CallError::TimedOut { sent }) => {
-                    let why = "the agent did not respond in time".to_owned();
-                    return Err(if sent && !idempotent {
-                        ClientError::Unknown { why }
-                    } else {
-                        last_failure.unwrap_or(ClientError::TimedOut { why })
-                    });
-                }
-            };
-            let Some(pause) = attempts.pause(Instant::now()) else { return Err(last) };
-            match &last {
-                ClientError::Failed(f) if f.code == Code::Unavailable => {
-                    Box::pin(self.shared.switch_agent(&session)).await
-                }
-                ClientError::Failed(f) if f.code == Code::NoQuorum => {
-                    Box::pin(self.shared.on_no_quorum(&session)).await
-                }
-                _ => {}
-            }
-            sleep(pause).await;
+    /// Sends a request that waits until the agent can serve certain records: a read barrier, or a wait for an offset.
+    async fn readable(&self, ask: RequestKind, deadline: Instant) -> Result<u64, ClientError> {
+        let request = Request::Ask(ask);
+        match self.request(Retries::read(deadline), |id, _| request.encode(id)).await? {
+            Response::Answer(ResponseKind::Readable { next }) => Ok(next),
+            _ => Err(unexpected("barrier")),
         }
     }
 }
@@ -636,23 +535,6 @@ fn dialler(identity: &Identity) -> Result<Connector, StartError> {
         BindError::Identity(why) => StartError::Identity(why),
         other => StartError::Socket(other.to_string()),
     })
-}
-
-fn error_from_failure(failure: Failure) -> ClientError {
-    match failure.code {
-        Code::Unknown => ClientError::Unknown { why: failure.what },
-        _ => ClientError::Failed(failure),
-    }
-}
-
-/// Returns `true` for timeouts and temporary failures. If a retry fails with such an error, the outcome of the earlier
-/// attempt is still unknown.
-fn is_inconclusive(error: &ClientError) -> bool {
-    match error {
-        ClientError::Unreachable { .. } | ClientError::TimedOut { .. } => true,
-        ClientError::Failed(failure) => is_retryable(failure.code) || failure.code == Code::Late,
-        _ => false,
-    }
 }
 
 fn unexpected(what: &str) -> ClientError {

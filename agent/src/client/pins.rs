@@ -132,13 +132,9 @@ impl Client {
         &self,
         command: &PinCommand,
     ) -> Result<Result<Option<MachineInfo>, PinError>, ClientError> {
-        let mut retries = Retries::until(Instant::now() + self.timeout);
-        loop {
-            match self.submit_once::<PinProtocol>(command, retries.limits()).await {
-                Ok(result) => return Ok(result),
-                Err(error) => retries.after(error).await?,
-            }
-        }
+        let mut retries = Retries::idempotent(Instant::now() + self.timeout).with_short_attempts();
+        let result = self.submit::<PinProtocol>(command, &mut retries).await;
+        result.map_err(|error| error.after(retries.effect))
     }
 }
 

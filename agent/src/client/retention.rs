@@ -2,6 +2,7 @@
 
 use super::error::ClientError;
 use super::level::RequiredLevel;
+use super::retries::Retries;
 use super::{Client, unexpected};
 use crate::api::{RequestKind, RetentionRequest, RetentionStatus};
 use crate::wire::rpc::{Request, Response};
@@ -13,7 +14,8 @@ impl Client {
     ///
     /// # Errors
     /// Fails with [`Code::NotFound`](crate::api::Code::NotFound) if the offset does not exist or was trimmed, and with
-    /// [`Code::Conflict`](crate::api::Code::Conflict) if the records are still needed, for example by a backup.
+    /// [`Code::Conflict`](crate::api::Code::Conflict) if the records are still needed, for example by a backup. A trim
+    /// that has deleted the records before a pin fails with that code and an unknown [effect](ClientError::effect).
     ///
     /// # Cancel safety
     /// If the future is dropped, the request may still be carried out.
@@ -22,7 +24,8 @@ impl Client {
         let needed = RequiredLevel { level: request.level().into(), what: "handle this retention request" };
         let frame =
             |id: u64, timeout_ms: u32| Request::Ask(RequestKind::Keep { ask: request.clone(), timeout_ms }).encode(id);
-        match self.request_at_level(needed, frame, deadline, true).await? {
+        let retries = Retries::repeatable(request == RetentionRequest::Show, deadline).at_level(needed);
+        match self.request(retries, frame).await? {
             Response::Kept(status) => Ok(status),
             _ => Err(unexpected("keep")),
         }

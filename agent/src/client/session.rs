@@ -238,6 +238,11 @@ impl Session {
         state.close_reason.is_none() && self.connection.is_open() && is_current
     }
 
+    /// Returns the time since the session was started.
+    pub(super) fn age(&self) -> Duration {
+        self.started_at.elapsed()
+    }
+
     pub(super) fn is_open(&self) -> bool {
         lock(&self.state).close_reason.is_none() && self.connection.is_open()
     }

@@ -3,6 +3,7 @@
 use super::error::ClientError;
 use super::item::Item;
 use super::level::RequiredLevel;
+use super::retries::Retries;
 use super::session::Session;
 use super::{Client, unexpected};
 use crate::api::{ReadLevel, RequestKind, Start, StreamInfo, StreamsRequest, TailFrom};
@@ -68,9 +69,8 @@ impl Client {
                 current = Some(self.session(deadline).await?);
                 self.readable(RequestKind::Barrier, deadline).await?;
             }
-            let Response::Streams(streams) =
-                self.request_at_level(REQUIRED_LEVEL, |id, _| request.encode(id), deadline, true).await?
-            else {
+            let retries = Retries::read(deadline).at_level(REQUIRED_LEVEL).local();
+            let Response::Streams(streams) = self.request(retries, |id, _| request.encode(id)).await? else {
                 return Err(unexpected("streams"));
             };
             let Some(before) = current else { return Ok(streams) };

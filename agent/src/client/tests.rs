@@ -17,6 +17,7 @@ mod lock;
 #[cfg(feature = "agent")]
 mod machine;
 mod persistent;
+mod retries;
 
 /// The upper bound for every wait. No test should need a tenth of it.
 const TEST_TIMEOUT: Duration = Duration::from_secs(10);

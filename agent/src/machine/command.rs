@@ -6,7 +6,7 @@
 //! 2. Implement [`Machine`] (the checkpoint section) and [`CommandMachine`] in a file of this folder.
 //! 3. List the machine under `@commands` in the table of [`State`](super::State).
 //!
-//! Clients then call `Client::submit_once` and `Client::query_machine`. Authorization, forwarding, batching and the wire formats need
+//! Clients then call `Client::submit` and `Client::query_machine`. Authorization, forwarding, batching and the wire formats need
 //! no change. `counter.rs` is a complete example.
 
 use super::log::LogMachine;

@@ -3,17 +3,18 @@
 
 use super::{encode, matches_record_count};
 use crate::api::pins::LEVEL_PINS;
-use crate::api::{Append, AppendOptions, Appended, Code, Effect, Expect, Failure, Idempotency};
+use crate::api::{Append, AppendOptions, Appended, Code, Effect, Expect, Failure, Idempotency, WriteEffect};
 use crate::client::error::ClientError;
 use crate::client::level::RequiredLevel;
+use crate::client::retries::Retries;
 use crate::client::session::Expectation;
-use crate::client::{Client, RETRY_PAUSE, RETRY_PAUSE_MAX, bounded, unexpected};
+use crate::client::{Client, bounded, unexpected};
 use crate::limits::HEADERS_MAX;
 use crate::record::{Record, outlines};
 use crate::wire::rpc::{Request, Response};
 use bytes::Bytes;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 /// The feature level (cluster-wide format version) that agents need for append options: idempotency keys, producers and
 /// preconditions.
@@ -93,15 +94,14 @@ impl Client {
         let deadline = Instant::now() + bounded(timeout);
         let batch = encode(records, self.value_max(records).await)?;
         if options.once.is_some() {
-            return self.append_idempotent(&options, &batch, records.len(), deadline, false).await;
+            return self.append_with_options(&options, &batch, records.len(), deadline, WriteEffect::NotApplied).await;
         }
         match self.append_with_generated_key(&options, &batch, records.len(), deadline).await {
             // The log refused the generated idempotency key, so append without a key. This append must not be resent
             // after an unknown outcome. If the first attempt was committed, the retry could fail its preconditions
             // because of that attempt.
             Err(error) if should_retry_without_key(&error) => {
-                let result = self.send_append(&options, &batch, records.len(), deadline).await;
-                result.map_err(|error| classify_error(error, &options, false))
+                self.append_with_options(&options, &batch, records.len(), deadline, WriteEffect::NotApplied).await
             }
             result => result,
         }
@@ -116,8 +116,7 @@ impl Client {
     ) -> Result<Appended, ClientError> {
         let (options, deadline) = (AppendOptions::new(None, expect), Instant::now() + self.timeout);
         let batch = encode(records, self.value_max(records).await)?;
-        let result = self.send_append(&options, &batch, records.len(), deadline).await;
-        result.map_err(|error| classify_error(error, &options, false))
+        self.append_with_options(&options, &batch, records.len(), deadline, WriteEffect::NotApplied).await
     }
 
     /// Like a plain append, but with a generated idempotency key if the cluster accepts one. With a key, the outcome is
@@ -164,7 +163,7 @@ impl Client {
                 AppendOptions { once: Some(generate_key()?), ..options.clone() },
                 deadline.min(Instant::now() + GENERATED_KEY_RETRY_WINDOW),
             );
-            let result = self.append_idempotent(&options, batch, records, until, false).await;
+            let result = self.append_with_options(&options, batch, records, until, WriteEffect::NotApplied).await;
             let window_expired = until < deadline && Instant::now() + DEADLINE_SLACK >= until;
             if !result.as_ref().is_err_and(|error| window_expired && error.is_temporary() && error.is_safe_to_repeat())
             {
@@ -173,42 +172,17 @@ impl Client {
         }
     }
 
-    /// Resends an idempotent append until its outcome is known or `deadline` passes. Set `may_be_committed` if an
-    /// earlier call has already sent this append.
-    pub(super) async fn append_idempotent(
+    /// Sends an append with options. If they make it idempotent, it is resent until its outcome is known or `deadline`
+    /// passes. `earlier` is the effect of earlier calls that have sent this append.
+    pub(super) async fn append_with_options(
         &self,
         options: &AppendOptions,
         batch: &Bytes,
         records: usize,
         deadline: Instant,
-        mut may_be_committed: bool,
+        earlier: WriteEffect,
     ) -> Result<Appended, ClientError> {
-        let mut pause = RETRY_PAUSE;
-        loop {
-            let error = match self.send_append(options, batch, records, deadline).await {
-                Ok(appended) => return Ok(appended),
-                Err(error) => error,
-            };
-            let is_lost = matches!(error, ClientError::Unknown { .. });
-            may_be_committed |= is_lost;
-            if is_lost && Instant::now() + pause < deadline {
-                sleep(pause).await;
-                pause = (pause * 2).min(RETRY_PAUSE_MAX);
-                continue;
-            }
-            return Err(classify_error(error, options, may_be_committed));
-        }
-    }
-
-    /// Sends an append with options, and retries only if it was certainly not applied.
-    async fn send_append(
-        &self,
-        options: &AppendOptions,
-        batch: &Bytes,
-        records: usize,
-        deadline: Instant,
-    ) -> Result<Appended, ClientError> {
-        let frame = |id: u64, timeout_ms: u32| {
+        let frame = |id: u64, timeout_ms: u32, _| {
             let append = Append { timeout_ms, hops: 0, on_behalf_of: "".into(), batch: batch.clone() };
             Request::OnTerms(append, Box::new(options.clone())).encode(id)
         };
@@ -217,8 +191,12 @@ impl Client {
             level @ LEVEL_PINS => RequiredLevel { level: level.into(), what: "serve a state machine" },
             _ => REQUIRED_LEVEL,
         };
-        let expectation = if options.once.is_some() { Expectation::Repeatable } else { Expectation::Prompt };
-        match self.request_expecting(needed, frame, deadline, false, expectation).await? {
+        let mut retries = match options.once {
+            Some(_) => Retries::idempotent(deadline).at_level(needed).expecting(Expectation::Repeatable),
+            None => Retries::once(deadline).at_level(needed),
+        };
+        retries.effect.raise(earlier);
+        match self.retry(&mut retries, frame).await.map_err(|error| classify_error(error, options, retries.effect))? {
             // Do not check the record count of a deduplicated response. Such a response describes the first append with
             // this idempotency key, which may have had a different number of records.
             Response::Appended(appended) if appended.deduped || matches_record_count(&appended, records) => {
@@ -243,14 +221,9 @@ fn generate_key() -> Result<Idempotency, ClientError> {
     Ok(Idempotency::Id { id: hex::encode(random), is_brief: true })
 }
 
-/// Converts an append failure into the error for the caller. `may_be_committed` is whether an earlier attempt may be in
-/// the log.
-fn classify_error(error: ClientError, options: &AppendOptions, may_be_committed: bool) -> ClientError {
+/// Converts an append failure into the error for the caller. `of_attempts` is the effect of all attempts.
+fn classify_error(error: ClientError, options: &AppendOptions, of_attempts: WriteEffect) -> ClientError {
     let is_producer = matches!(options.once, Some(Idempotency::Producer { .. }));
-    // Choose the effect (whether the append was applied) to report. Normally use the effect from the agent, because the
-    // agent may have retried the append itself. If one of this client's earlier attempts may have been committed, the
-    // effect is unknown.
-    let combined_effect = |effect| if may_be_committed { Effect::Unknown } else { effect };
     match error {
         // This append also commits a consumer's position, and that consumer now has a new owner. No earlier attempt was
         // committed either. The leader checks for a duplicate before it checks the consumer's owner, so it would have
@@ -261,16 +234,18 @@ fn classify_error(error: ClientError, options: &AppendOptions, may_be_committed:
         ClientError::Failed(Failure { code: Code::Conflict, what, effect, .. })
             if is_producer && (options.expect.is_empty() || effect == Effect::Unknown) =>
         {
-            ClientError::Fenced { what, effect: combined_effect(effect) }
+            ClientError::Fenced { what, effect }.after(of_attempts)
         }
         ClientError::Failed(Failure { code: Code::NotFound, what, effect, .. }) if is_producer => {
-            ClientError::Expired { what, effect: combined_effect(effect) }
+            ClientError::Expired { what, effect }.after(of_attempts)
         }
         // The leader checks for a duplicate before it checks the preconditions, so it would have recognised an earlier
         // attempt that was committed. The conflict was therefore caused by another write.
         ClientError::Failed(Failure { code: Code::Conflict, what, .. }) => ClientError::Conflict { what },
         error @ (ClientError::Invalid { .. } | ClientError::Failed(Failure { code: Code::Invalid, .. })) => error,
-        error if may_be_committed && error.effect() != Effect::Unknown => ClientError::Unknown { why: error.what() },
+        error if of_attempts.is_possible() && error.effect() != Effect::Unknown => {
+            ClientError::Unknown { why: error.what() }
+        }
         error => error,
     }
 }

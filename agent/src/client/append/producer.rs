@@ -4,10 +4,11 @@ use super::ordered::{IN_FLIGHT_BYTES_DEFAULT, OrderedWriter, Pending, WriterTask
 use super::{encode, matches_record_count};
 use crate::api::{
     AppendOptions, Appended, Code, Commit, Effect, Failure, Idempotency, OpenProducerRequest, OpenProducerResponse,
-    RequestKind,
+    RequestKind, WriteEffect,
 };
 use crate::client::error::ClientError;
 use crate::client::level::RequiredLevel;
+use crate::client::retries::Retries;
 use crate::client::{Client, new_nonce, unexpected};
 use crate::record::Record;
 use crate::wire::rpc::{Request, Response};
@@ -89,9 +90,8 @@ struct ProducerQueue {
     appended: u64,
     /// The requests that are not sent yet or whose outcome is unknown, in order.
     unconfirmed: VecDeque<ProducerRequest>,
-    /// Whether the first request in `unconfirmed` was sent before. If so, that earlier attempt may have been committed,
-    /// even if a retry is rejected.
-    may_be_committed: bool,
+    /// The effect of earlier calls that have sent the first request in `unconfirmed`.
+    effect: WriteEffect,
     /// The last consumer position that was committed together with an append, and that append's result.
     committed: Option<(Commit, Appended)>,
 }
@@ -128,22 +128,22 @@ impl ProducerShared {
     async fn send_all(&self, client: &Client) -> Result<Option<Appended>, ClientError> {
         let mut last = None;
         loop {
-            let (at, sent, may_be_committed) = {
+            let (at, sent, effect) = {
                 let mut state = self.lock();
                 let Some(sent) = state.unconfirmed.front().cloned() else { return Ok(last) };
-                (state.appended, sent, std::mem::replace(&mut state.may_be_committed, true))
+                (state.appended, sent, std::mem::replace(&mut state.effect, WriteEffect::Unknown))
             };
             let ProducerRequest { batch, records, commit } = sent;
             let idempotency = Idempotency::Producer { name: self.name.clone(), token: self.token, at };
             let options = AppendOptions { commit, ..AppendOptions::new(Some(idempotency), Vec::new()) };
             let deadline = Instant::now() + client.timeout;
-            let result = client.append_idempotent(&options, &batch, records, deadline, may_be_committed).await;
+            let result = client.append_with_options(&options, &batch, records, deadline, effect).await;
             let mut state = self.lock();
             match result {
                 Ok(appended) if matches_record_count(&appended, records) => {
                     state.appended = at + records as u64;
                     state.unconfirmed.pop_front();
-                    state.may_be_committed = false;
+                    state.effect = WriteEffect::NotApplied;
                     if let Some(commit) = options.commit {
                         state.committed = Some((commit, appended));
                     }
@@ -155,7 +155,7 @@ impl ProducerShared {
                         // This request was certainly not appended. Discard the later requests too, because they would
                         // follow a gap.
                         state.unconfirmed.clear();
-                        state.may_be_committed = false;
+                        state.effect = WriteEffect::NotApplied;
                     }
                     return Err(error);
                 }
@@ -177,7 +177,7 @@ impl Client {
         let state = Mutex::new(ProducerQueue {
             appended,
             unconfirmed: VecDeque::new(),
-            may_be_committed: false,
+            effect: WriteEffect::NotApplied,
             committed: None,
         });
         let shared =
@@ -202,7 +202,7 @@ impl Client {
         let frame = |id: u64, timeout_ms: u32| {
             Request::Ask(RequestKind::Open { opening: request.clone(), timeout_ms }).encode(id)
         };
-        match self.request_at_level(REQUIRED_LEVEL, frame, Instant::now() + self.timeout, true).await? {
+        match self.request(Retries::idempotent(Instant::now() + self.timeout).at_level(REQUIRED_LEVEL), frame).await? {
             Response::Opened(opened) => Ok(opened),
             _ => Err(unexpected("producer")),
         }

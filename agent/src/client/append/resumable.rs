@@ -6,8 +6,9 @@
 
 use super::matches_record_count;
 use super::ordered::{IN_FLIGHT_BYTES_DEFAULT, OrderedWriter, Pending, Stopped};
-use crate::api::{AppendOptions, Code, Failure, Idempotency, RequestKind};
+use crate::api::{AppendOptions, Code, Failure, Idempotency, RequestKind, WriteEffect};
 use crate::client::level::RequiredLevel;
+use crate::client::retries::Retries;
 use crate::client::{Client, ClientError, unexpected};
 use crate::progress::{LEVEL_PROGRESS, LOOKUP_NAMES_MAX, ProducerLookup, ProducerState, Progress};
 use crate::record::Record;
@@ -105,7 +106,7 @@ impl Client {
                 let lookup = ProducerLookup { who: String::new(), names: names.to_vec(), min_token };
                 Request::Ask(RequestKind::Producers { lookup, timeout_ms }).encode(id)
             };
-            match self.request_at_level(REQUIRED_LEVEL, frame, Instant::now() + self.timeout, true).await {
+            match self.request(Retries::read(Instant::now() + self.timeout).at_level(REQUIRED_LEVEL), frame).await {
                 Ok(Response::Producers(found)) if found.len() == names.len() => states.extend(found),
                 Ok(_) => return Err(unexpected("lookup")),
                 Err(ClientError::Failed(Failure { code: Code::Refused, .. })) => return Ok(None),
@@ -150,7 +151,10 @@ impl Client {
                     }
                 };
                 let deadline = Instant::now() + client.timeout;
-                let result = match client.append_idempotent(&options, &batch, records, deadline, false).await {
+                let result = match client
+                    .append_with_options(&options, &batch, records, deadline, WriteEffect::NotApplied)
+                    .await
+                {
                     Ok(appended) if !matches_record_count(&appended, records) => Err(unexpected("append")),
                     result => result.inspect(|_| lock(&queue).acknowledge(records)),
                 };

@@ -6,7 +6,7 @@
 
 use super::reader::Cursor;
 use super::request::to_owner_error;
-use crate::api::{Code, ConsumerInfo, ConsumerRequest, Failure};
+use crate::api::{Code, ConsumerInfo, ConsumerRequest, Failure, WriteEffect};
 use crate::client::closing::CloseGuard;
 use crate::client::error::ClientError;
 use crate::client::nonce::new_nonce;
@@ -263,6 +263,8 @@ impl Renewer {
 
     /// Runs until the lease is released or lost.
     async fn maintain(&mut self) -> Result<(), ClientError> {
+        // The effect of the unconfirmed attempts to move the position.
+        let mut effect = WriteEffect::NotApplied;
         loop {
             let DesiredState { done, seek, release } = self.desired_rx.borrow_and_update().clone();
             let LeaseStatus { token, seek: confirmed, committed, renewed, .. } = *self.status_tx.borrow();
@@ -271,7 +273,11 @@ impl Renewer {
                 self.move_to(token, seek).await?;
             } else if releases || done.position > committed || now >= renewed + RENEW_INTERVAL {
                 let request = ConsumerRequest::Commit { commit: done.commit(&self.name, token), releases };
-                if self.attempt(&request).await?.is_some() {
+                if done.position <= committed {
+                    effect = WriteEffect::NotApplied;
+                }
+                if self.attempt(&request, &mut effect).await?.is_some() {
+                    effect = WriteEffect::NotApplied;
                     self.status_tx.send_modify(|status| (status.committed, status.renewed) = (done.position, now));
                     if releases {
                         return Ok(());
@@ -291,8 +297,9 @@ impl Renewer {
         let Seek { claim, to: Cursor { position, next_seq: number } } = seek;
         let request =
             ConsumerRequest::Move { name: self.name.clone(), token, claim, position, number: number.unwrap_or(0) };
+        let mut effect = WriteEffect::NotApplied;
         loop {
-            let Some(mut response) = self.attempt(&request).await? else { continue };
+            let Some(mut response) = self.attempt(&request, &mut effect).await? else { continue };
             let info = response.pop().ok_or_else(|| unexpected("consumer"))?;
             self.status_tx.send_modify(|status| {
                 (status.token, status.seek) = (info.token, Some(seek));
@@ -303,18 +310,23 @@ impl Renewer {
     }
 
     /// Sends one request. Returns `None`, after a pause, if it should be retried.
-    async fn attempt(&self, request: &ConsumerRequest) -> Result<Option<Vec<ConsumerInfo>>, ClientError> {
-        let deadline = Instant::now() + self.client.timeout;
-        let result = self.client.consumer_request_once(request, deadline).await.map_err(to_owner_error);
+    async fn attempt(
+        &self,
+        request: &ConsumerRequest,
+        effect: &mut WriteEffect,
+    ) -> Result<Option<Vec<ConsumerInfo>>, ClientError> {
+        let result = self.client.consumer_request_once(request, effect).await.map_err(to_owner_error);
         self.status_tx.send_modify(|status| status.last_error = result.as_ref().err().cloned());
         match result {
             Ok(response) => Ok(Some(response)),
-            Err(lost @ (ClientError::Fenced { .. } | ClientError::Expired { .. })) => Err(lost),
+            Err(lost @ (ClientError::Fenced { .. } | ClientError::Expired { .. })) => Err(lost.after(*effect)),
             // The team has lost a grant. An owner that continued would process records without committing them.
-            Err(refused @ ClientError::Failed(Failure { code: Code::NotAuthorised, .. })) => Err(refused),
+            Err(refused @ ClientError::Failed(Failure { code: Code::NotAuthorised, .. })) => {
+                Err(refused.after(*effect))
+            }
             // A revoked program must not wait for its timeout to exit. The lease expires on its own.
             Err(refused @ ClientError::NotAuthorised { .. }) if self.desired_rx.borrow().release.is_some() => {
-                Err(refused)
+                Err(refused.after(*effect))
             }
             // Retry all other errors: even a rejected certificate or a full disk may be fixed before the lease expires.
             Err(_) => {

@@ -10,7 +10,7 @@ pub(super) use lease::runtime_ended;
 
 use super::error::ClientError;
 use super::{Client, unexpected};
-use crate::api::{CONSUMERS_PAGE_MAX, Code, ConsumerInfo, ConsumerRequest, Failure, Start};
+use crate::api::{CONSUMERS_PAGE_MAX, Code, ConsumerInfo, ConsumerRequest, Failure, Start, WriteEffect};
 use crate::client::nonce::new_nonce;
 use lease::Lease;
 use reader::{Cursor, resolve_cursor};
@@ -170,7 +170,8 @@ impl Consume {
     async fn acquire(self, if_owned: IfOwned, is_awaited: impl Fn() -> bool) -> Result<Consumer, ClientError> {
         let requested = Instant::now();
         let info = self.request_lease(new_nonce()?, if_owned, is_awaited).await?;
-        let client = self.client.of_log(&self.client.log_id().await?);
+        let log_id = self.client.log_id().await.map_err(|error| error.after(WriteEffect::Applied))?;
+        let client = self.client.of_log(&log_id);
         let lease = Lease::start(client.clone(), &info, requested);
         // Ignore a failed lease renewal here, because the first call on the consumer reports the failure again.
         let _ = lease.renewed().await;
@@ -199,6 +200,7 @@ impl Consume {
         let Self { client, name, stream, mut begin, holds_back } = self.clone();
         let waits = matches!(if_owned, IfOwned::Wait | IfOwned::TakeOver);
         let (mut start, mut is_standby) = (None::<Cursor>, false);
+        let mut effect = WriteEffect::NotApplied;
         let mut opened = loop {
             let request = ConsumerRequest::Open {
                 name: name.clone(),
@@ -210,22 +212,27 @@ impl Consume {
                 holds_back,
                 who: String::new(),
             };
-            match (client.consumer_request(request).await, begin) {
+            let result = client.consumer_request(request).await;
+            if let Err(error) = &result {
+                effect.raise(error.effect().into());
+            }
+            match (result, begin) {
                 (Ok(opened), _) => break opened,
                 // The consumer does not exist yet, so resolve its start position (`begin`) to an offset and try again.
                 // The position is not resolved before the first attempt, because an existing consumer does not need it,
                 // and it may have been trimmed long ago.
                 (Err(ClientError::Failed(Failure { code: Code::NotFound, .. })), Some(spec)) => {
-                    (start, begin) = (Some(resolve_cursor(&client, spec, stream.as_deref()).await?), None);
+                    let resolved = resolve_cursor(&client, spec, stream.as_deref()).await;
+                    (start, begin) = (Some(resolved.map_err(|error| error.after(effect))?), None);
                 }
-                (Err(error), _) if !is_awaited() => return Err(error),
+                (Err(error), _) if !is_awaited() => return Err(error.after(effect)),
                 // Another program owns the consumer, so keep waiting.
                 (Err(error), _) if waits && error.is_late() => is_standby = true,
                 (Err(error), _) if is_standby && error.is_temporary() => sleep(RETRY_PAUSE).await,
                 (Err(ClientError::Failed(Failure { code: Code::NoSpace, .. })), _) if is_standby => {
                     sleep(RETRY_PAUSE).await;
                 }
-                (Err(error), _) => return Err(error),
+                (Err(error), _) => return Err(error.after(effect)),
             }
         };
         opened.pop().ok_or_else(|| unexpected("consumer"))

@@ -2,10 +2,10 @@
 //!
 //! All of these requests are idempotent, so they can always be retried.
 
-use crate::api::{Code, ConsumerInfo, ConsumerRequest, Effect, Failure, RequestKind};
+use crate::api::{Code, ConsumerInfo, ConsumerRequest, Failure, RequestKind, WriteEffect};
 use crate::client::error::ClientError;
 use crate::client::level::RequiredLevel;
-use crate::client::session::Expectation;
+use crate::client::retries::Retries;
 use crate::client::{Client, unexpected};
 use crate::wire::rpc::{Request, Response};
 use std::time::Duration;
@@ -20,37 +20,40 @@ impl Client {
     /// Sends a consumer request, and retries it until the client's timeout. The exception is an `Open` request that
     /// timed out because another owner did not release the consumer. This function does not retry such a request.
     pub(super) async fn consumer_request(&self, request: ConsumerRequest) -> Result<Vec<ConsumerInfo>, ClientError> {
-        let deadline = Instant::now() + self.timeout;
-        let mut earlier: Option<ClientError> = None;
-        loop {
-            let error = match self.consumer_request_once(&request, deadline).await {
-                Err(error) if error.is_late() && matches!(request, ConsumerRequest::Open { .. }) => return Err(error),
-                Err(error) if error.is_temporary() => error,
-                result => return result,
-            };
-            // Report the earlier attempt's error in two cases: this attempt could not connect, or the earlier attempt
-            // may have been applied. A later failure does not show whether the earlier attempt was applied.
-            let is_unreachable = matches!(error, ClientError::Unreachable { .. });
-            let error =
-                earlier.filter(|earlier| is_unreachable || earlier.effect() == Effect::Unknown).unwrap_or(error);
-            if Instant::now() + ATTEMPT_TIMEOUT / 2 >= deadline {
-                return Err(error);
-            }
-            earlier = Some(error);
+        let is_read = matches!(request, ConsumerRequest::List { .. });
+        let mut retries =
+            Retries::repeatable(is_read, Instant::now() + self.timeout).with_attempt_timeout(ATTEMPT_TIMEOUT);
+        if matches!(request, ConsumerRequest::Open { .. }) {
+            retries = retries.ending_when_late();
         }
+        let mut effect = WriteEffect::NotApplied;
+        self.send_to_consumers(&request, retries, &mut effect).await.map_err(|error| error.after(effect))
     }
 
-    /// Sends a consumer request through one agent. If that agent cannot reach the leader, the next request goes to
-    /// another agent.
+    /// Sends a consumer's write through one agent, and raises `effect` by that of the failed attempts. If that agent
+    /// cannot reach the leader, the next request goes to another agent.
     pub(super) async fn consumer_request_once(
         &self,
         request: &ConsumerRequest,
-        deadline: Instant,
+        effect: &mut WriteEffect,
     ) -> Result<Vec<ConsumerInfo>, ClientError> {
-        let frame = |id: u64, timeout_ms: u32| {
+        let retries = self.for_one_agent(Retries::idempotent(Instant::now() + self.timeout), ATTEMPT_TIMEOUT).await?;
+        self.send_to_consumers(request, retries, effect).await
+    }
+
+    async fn send_to_consumers(
+        &self,
+        request: &ConsumerRequest,
+        retries: Retries,
+        effect: &mut WriteEffect,
+    ) -> Result<Vec<ConsumerInfo>, ClientError> {
+        let frame = |id: u64, timeout_ms: u32, _| {
             Request::Ask(RequestKind::Consume { ask: request.clone(), timeout_ms }).encode(id)
         };
-        match self.attempt(REQUIRED_LEVEL, frame, (ATTEMPT_TIMEOUT, deadline), true, Expectation::Prompt).await? {
+        let mut retries = retries.at_level(REQUIRED_LEVEL);
+        let result = self.retry(&mut retries, frame).await;
+        effect.raise(retries.effect);
+        match result? {
             Response::Consumers(consumers) => Ok(consumers),
             _ => Err(unexpected("consumers")),
         }
@@ -59,12 +62,11 @@ impl Client {
 
 /// Converts a rejection into `Fenced` or `Expired` if it means that the owner has lost the consumer.
 pub(super) fn to_owner_error(error: ClientError) -> ClientError {
+    let effect = error.effect();
     match error {
-        ClientError::Failed(Failure { code: Code::Conflict, what, .. }) => {
-            ClientError::Fenced { what, effect: Effect::NotApplied }
-        }
+        ClientError::Failed(Failure { code: Code::Conflict, what, .. }) => ClientError::Fenced { what, effect },
         ClientError::Failed(Failure { code: Code::NotFound, what, .. }) | ClientError::Conflict { what } => {
-            ClientError::Expired { what, effect: Effect::NotApplied }
+            ClientError::Expired { what, effect }
         }
         other => other,
     }

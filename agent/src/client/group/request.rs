@@ -2,7 +2,7 @@
 
 use crate::api::{RequestKind, WorkerRequest};
 use crate::client::error::ClientError;
-use crate::client::session::Expectation;
+use crate::client::retries::Retries;
 use crate::client::shard_stream::REQUIRED_LEVEL;
 use crate::client::{Client, unexpected};
 use crate::codec;
@@ -19,8 +19,9 @@ impl Client {
     pub(super) async fn worker_request<T: DeserializeOwned>(&self, request: WorkerRequest) -> Result<T, ClientError> {
         let frame =
             |id, timeout_ms| Request::Ask(RequestKind::Workers { request: request.clone(), timeout_ms }).encode(id);
-        let limits = (ATTEMPT_TIMEOUT, Instant::now() + ATTEMPT_TIMEOUT);
-        match self.attempt(REQUIRED_LEVEL, frame, limits, true, Expectation::Prompt).await? {
+        // The leader keeps the members of a group only in memory.
+        let retries = Retries::read(Instant::now() + ATTEMPT_TIMEOUT).at_level(REQUIRED_LEVEL);
+        match self.request(retries.with_attempt_timeout(ATTEMPT_TIMEOUT), frame).await? {
             Response::Machine(body) => codec::decode(&body, "response").map_err(|_| unexpected("workers")),
             _ => Err(unexpected("workers")),
         }

@@ -1,21 +1,24 @@
 //! Sends requests for keys, and retries them through other agents until their outcome is known.
 
-use crate::api::{Effect, ReadLevel, RequestKind, Start, TailFrom};
+use crate::api::{ReadLevel, RequestKind, Start, TailFrom, WriteEffect};
 use crate::client::error::ClientError;
 use crate::client::level::RequiredLevel;
 use crate::client::retries::Retries;
 use crate::client::session::Expectation;
-use crate::client::{Client, unexpected};
+use crate::client::{Client, RETRY_PAUSE, unexpected};
 use crate::codec;
 use crate::kv::request::{Action, Body, IdempotencyKey, KeysRequest, KeysResponse, Mutation, Outcome, Query, Write};
 use crate::kv::{LEVEL_KEYS, VALUE_BYTES_MAX};
 use crate::record::kv::RESULT_STREAM;
 use crate::wire::rpc::{Request, Response};
-use tokio::time::Instant;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_KEYS as u64, what: "serve keys" };
 /// The memory to reserve for a page of keys.
 const PAGE_BYTES: u32 = 1 << 20;
+/// A write that the log has refused as too old starts again only if this much time remains for its response.
+const RESTART_TIME_MIN: Duration = Duration::from_millis(500);
 
 impl Client {
     /// Reads keys.
@@ -37,13 +40,12 @@ impl Client {
         };
         let mut request = KeysRequest { store: store.into(), response_bytes_max, action: Action::Read(level, query) };
         check(&request)?;
-        let mut retries = Retries::until(deadline);
+        let mut retries = Retries::read(deadline).with_short_attempts().expecting(Expectation::Repeatable);
         loop {
-            match self.attempt_keys(&request, &retries).await {
+            match self.send_keys(&mut retries, |_| request.clone()).await? {
                 // Leave room for the value to grow meanwhile.
-                Ok(Body::TooLarge { bytes, .. }) => request.response_bytes_max = bytes.saturating_mul(2),
-                Ok(body) => return Ok(body),
-                Err(error) => retries.after(error).await?,
+                Body::TooLarge { bytes, .. } => request.response_bytes_max = bytes.saturating_mul(2),
+                body => return Ok(body),
             }
         }
     }
@@ -55,7 +57,7 @@ impl Client {
         mutation: Mutation,
         id: Option<String>,
     ) -> Result<Outcome, ClientError> {
-        let (session, mut retries) = (&self.shared.writes, Retries::until(Instant::now() + self.timeout));
+        let (session, deadline) = (&self.shared.writes, Instant::now() + self.timeout);
         let returns_values = matches!(&mutation, Mutation::Txn(txn) if txn.returns_values);
         let is_read_only = matches!(&mutation, Mutation::Txn(txn) if txn.is_read_only());
         let id = id.map(|id| IdempotencyKey { client: String::new(), id });
@@ -72,24 +74,30 @@ impl Client {
         let response_bytes_max = if returns_values { session.response_bytes() } else { 2 << 10 };
         let mut request = KeysRequest { store: store.into(), response_bytes_max, action: Action::Write(write) };
         check(&request)?;
+        let mut retries = Retries::repeatable(is_read_only, deadline).with_short_attempts();
         loop {
             let Some(sent_after) = session.recent_index() else {
                 // Boxed, so that the future of each write stays small.
-                Box::pin(self.read_keys_until(store, ReadLevel::Committed, Query::Usage, retries.deadline)).await?;
+                Box::pin(self.read_keys_until(store, ReadLevel::Committed, Query::Usage, deadline)).await?;
                 continue;
             };
             let numbered = session.begin();
-            let mut is_retry = false;
             let error = loop {
-                if let Action::Write(write) = &mut request.action {
-                    (write.seq, write.awaited) = (numbered.seq, session.awaited());
-                    (write.sent_after, write.is_retry) = (sent_after, is_retry);
-                }
-                match self.attempt_keys(&request, &retries).await {
+                let attempt = |effect: WriteEffect| {
+                    let mut request = request.clone();
+                    if let Action::Write(write) = &mut request.action {
+                        (write.seq, write.awaited) = (numbered.seq, session.awaited());
+                        (write.sent_after, write.is_retry) = (sent_after, effect.is_possible());
+                    }
+                    request
+                };
+                match self.send_keys(&mut retries, attempt).await {
                     Ok(Body::Outcome(Outcome::Refused(failure))) => return Err(ClientError::Failed(failure)),
                     Ok(Body::Outcome(outcome)) => return Ok(outcome),
                     Ok(Body::TooLarge { bytes, is_committed }) => {
-                        is_retry |= is_committed;
+                        if is_committed {
+                            retries.effect.raise(WriteEffect::Applied);
+                        }
                         request.response_bytes_max = bytes.saturating_mul(2);
                     }
                     Ok(Body::StoredAt(offset)) => {
@@ -99,21 +107,21 @@ impl Client {
                     }
                     Ok(Body::Forgotten) => break None,
                     Ok(_) => return Err(unexpected("write")),
-                    Err(error) => {
-                        is_retry |= error.effect() == Effect::Unknown && !is_read_only;
-                        if let Err(error) = retries.after(error).await {
-                            break Some(error);
-                        }
-                    }
+                    Err(error) => break Some(error),
                 }
             };
             let forgotten = || "the log no longer has the results of this client's writes from that time".to_owned();
             match error {
                 Some(error @ ClientError::Unknown { .. }) => return Err(error),
-                _ if is_retry => return Err(ClientError::Unknown { why: error.map_or_else(forgotten, |e| e.what()) }),
+                _ if retries.effect.is_possible() => {
+                    return Err(ClientError::Unknown { why: error.map_or_else(forgotten, |e| e.what()) });
+                }
                 Some(error) => return Err(error),
+                None if Instant::now() + RESTART_TIME_MIN >= deadline => {
+                    return Err(ClientError::TimedOut { why: forgotten() });
+                }
                 // No attempt was applied, so start again with the log index from the response.
-                None => retries.after(ClientError::TimedOut { why: forgotten() }).await?,
+                None => sleep(RETRY_PAUSE).await,
             }
         }
     }
@@ -131,14 +139,17 @@ impl Client {
         }
     }
 
-    async fn attempt_keys(&self, request: &KeysRequest, retries: &Retries) -> Result<Body, ClientError> {
-        let frame = |id, timeout_ms| {
-            Request::Ask(RequestKind::Keys { request: Box::new(request.clone()), timeout_ms }).encode(id)
+    /// Sends the request that `request` builds for each attempt, given the effect of the earlier ones.
+    async fn send_keys(
+        &self,
+        retries: &mut Retries,
+        request: impl Fn(WriteEffect) -> KeysRequest,
+    ) -> Result<Body, ClientError> {
+        let frame = |id, timeout_ms, effect| {
+            Request::Ask(RequestKind::Keys { request: Box::new(request(effect)), timeout_ms }).encode(id)
         };
-        let (limits, is_read) = (retries.limits(), request.is_read());
-        let expectation = if is_read { Expectation::Repeatable } else { Expectation::Prompt };
-        let Response::Machine(encoded) = self.attempt(REQUIRED_LEVEL, frame, limits, is_read, expectation).await?
-        else {
+        *retries = retries.at_level(REQUIRED_LEVEL);
+        let Response::Machine(encoded) = self.retry(retries, frame).await? else {
             return Err(unexpected("keys"));
         };
         let KeysResponse { applied, body } = codec::decode(&encoded, "response").map_err(|_| unexpected("keys"))?;

@@ -4,10 +4,11 @@
 //! which its last committed renewal was sent. The cluster starts counting later, so the client always stops first.
 
 use super::clock;
-use crate::api::{Code, Effect, Failure};
+use crate::api::{Code, Effect, Failure, WriteEffect};
 use crate::client::Client;
 use crate::client::closing::CloseGuard;
 use crate::client::error::ClientError;
+use crate::client::retries::Retries;
 use crate::kv::locks::{
     LeaseState, LockAction, LockCommand, LockError, LockName, LockProtocol, LockQuery, LockResponse,
 };
@@ -89,14 +90,14 @@ pub(super) struct Lease {
     options: LeaseOptions,
     id: u64,
     /// Whether the log may contain the lease.
-    may_exist: bool,
+    effect: WriteEffect,
     /// When the last committed renewal was sent.
     renewed: Duration,
 }
 
 impl Lease {
     pub(super) fn new(client: Client, options: LeaseOptions, id: u64) -> Self {
-        Self { client, options, id, may_exist: false, renewed: Duration::ZERO }
+        Self { client, options, id, effect: WriteEffect::NotApplied, renewed: Duration::ZERO }
     }
 
     /// Acquires and holds the lock until `release` arrives, then releases it.
@@ -137,48 +138,48 @@ impl Lease {
         }
     }
 
-    /// Sends one command. If it renews the lease, records when it was sent.
-    async fn submit(&mut self, action: Option<LockAction>, deadline: Instant) -> Result<Submitted, ClientError> {
+    /// Sends one command. If it renews the lease, records when it was first sent.
+    async fn submit(&mut self, action: Option<LockAction>, mut retries: Retries) -> Result<Submitted, ClientError> {
         let acquire = self.options.acquire(self.id);
         let command = LockCommand { action: action.unwrap_or(acquire.action), ..acquire };
         // Set beforehand, because this future may be dropped.
-        let (may_exist, sent) = (std::mem::replace(&mut self.may_exist, true), clock::now());
-        let limits = (self.options.attempt_timeout(), deadline);
-        let result = self.client.submit_once::<LockProtocol>(&command, limits).await;
+        let (before, sent) = (std::mem::replace(&mut self.effect, WriteEffect::Unknown), clock::now());
+        let result = self.client.submit::<LockProtocol>(&command, &mut retries).await;
+        self.effect = before.max(retries.effect);
         match &result {
-            Ok(Ok(_)) => self.renewed = sent,
-            Err(error) if error.effect() == Effect::Unknown => {}
-            Ok(Err(_)) | Err(_) => self.may_exist = may_exist,
+            Ok(Ok(_)) => (self.renewed, self.effect) = (sent, WriteEffect::Applied),
+            Ok(Err(_)) => {}
+            Err(error) => self.effect.raise(error.effect().into()),
         }
         result
+    }
+
+    fn retries(&self, deadline: Instant) -> Retries {
+        Retries::idempotent(deadline).with_attempt_timeout(self.options.attempt_timeout())
+    }
+
+    /// Renews the lease through one agent.
+    async fn renew(&mut self, deadline: Instant) -> Result<Submitted, ClientError> {
+        let retries = self.client.for_one_agent(Retries::idempotent(deadline), self.options.attempt_timeout()).await?;
+        self.submit(Some(LockAction::Renew), retries).await
     }
 
     /// Returns the fencing token once the lease holds the lock, or `None` if the lock is held and it does not wait.
     async fn acquire(&mut self) -> Result<Option<u64>, ClientError> {
         let timeout = self.client.timeout;
         // Only joining the queue has a deadline.
-        let (mut deadline, mut earlier) = (Some(Instant::now() + timeout), None);
+        let mut deadline = Some(Instant::now() + timeout);
         loop {
-            let mut state = match self.submit(None, deadline.unwrap_or(Instant::now() + timeout)).await {
+            let retries = self.retries(deadline.unwrap_or(Instant::now() + timeout));
+            let mut state = match self.submit(None, retries).await {
                 Ok(Ok(state)) => state,
                 Ok(Err(LockError::Held)) => return Ok(None),
-                Ok(Err(error)) => return Err(refusal(error)),
-                Err(error) => {
-                    let retries = match deadline {
-                        Some(deadline) => error.is_temporary() && Instant::now() + 5 * RETRY_PAUSE < deadline,
-                        None => is_transient(&error),
-                    };
-                    // An agent's reason says more than the failure to connect in the last moment.
-                    let is_unreachable = matches!(error, ClientError::Unreachable { .. });
-                    let error = earlier.take().filter(|_| is_unreachable).unwrap_or(error);
-                    if !retries {
-                        let is_in_doubt = self.may_exist && error.is_temporary() && error.effect() != Effect::Unknown;
-                        return Err(if is_in_doubt { ClientError::Unknown { why: error.what() } } else { error });
-                    }
-                    earlier = Some(error);
+                Ok(Err(error)) => return Err(refusal(error).after(self.effect)),
+                Err(error) if deadline.is_none() && is_transient(&error) => {
                     sleep(RETRY_PAUSE).await;
                     continue;
                 }
+                Err(error) => return Err(error.after(self.effect)),
             };
             deadline = deadline.filter(|_| !self.options.waits);
             if state == LeaseState::Waiting {
@@ -217,7 +218,7 @@ impl Lease {
             clock::sleep_until(self.renewed + self.options.renew_after()).await;
             let valid_until = self.renewed + self.options.valid_for();
             let left = valid_until.checked_sub(clock::now())?;
-            match self.submit(Some(LockAction::Renew), Instant::now() + left).await {
+            match self.renew(Instant::now() + left).await {
                 Ok(Ok(LeaseState::Holding { token: current })) if current == token => was_refused = false,
                 Ok(_) => return Some("it has expired, or the log was restored from a backup".into()),
                 Err(error) => {
@@ -248,17 +249,14 @@ impl Lease {
     /// Ends the lease. This stops once the lease would have expired anyway.
     async fn release(&mut self) -> Result<(), ClientError> {
         let deadline = Instant::now() + self.client.timeout.min(self.options.ttl);
-        while self.may_exist {
-            self.client.shared.closing.error().map_or(Ok(()), Err)?;
-            match self.submit(Some(LockAction::Release), deadline).await {
-                Ok(_) => break,
-                Err(error) if error.is_temporary() && Instant::now() + 2 * RETRY_PAUSE < deadline => {
-                    sleep(RETRY_PAUSE).await;
-                }
-                Err(error) => return Err(error),
-            }
+        if !self.effect.is_possible() {
+            return Ok(());
         }
-        Ok(())
+        self.client.shared.closing.error().map_or(Ok(()), Err)?;
+        let release = LockCommand { action: LockAction::Release, ..self.options.acquire(self.id) };
+        let mut retries = self.retries(deadline);
+        let result = self.client.submit::<LockProtocol>(&release, &mut retries).await;
+        result.map(drop).map_err(|error| error.after(retries.effect))
     }
 }
 

@@ -2,7 +2,7 @@
 //! the same name.
 
 use super::lease::{ATTEMPT_TIMEOUT_MAX, POLL_MIN, RETRY_PAUSE, is_transient, refusal};
-use crate::api::Effect;
+use crate::api::WriteEffect;
 use crate::client::error::ClientError;
 use crate::client::nonce::new_nonce;
 use crate::client::retries::Retries;
@@ -36,9 +36,9 @@ pub(crate) struct Acquire {
 #[derive(Debug)]
 pub(crate) enum LockFailure {
     /// Another lease holds the lock. The effect is unknown if an attempt without a response may still take it.
-    Held(Effect),
+    Held(WriteEffect),
     /// The lock is not held with the fencing token.
-    Lost(Effect),
+    Lost(WriteEffect),
     /// A client with another name holds the lock with the fencing token.
     OtherClient,
     Client(ClientError),
@@ -55,13 +55,13 @@ impl From<ClientError> for LockFailure {
 pub(crate) struct ManualLock {
     client: Client,
     lock: LockName,
-    /// Whether an attempt has ended without a result, so that it may have been applied or may still be.
-    is_in_doubt: bool,
+    /// The effect of the attempts that have ended without a result.
+    effect: WriteEffect,
 }
 
 impl ManualLock {
     pub(in crate::client) fn new(client: Client, lock: LockName) -> Self {
-        Self { client, lock, is_in_doubt: false }
+        Self { client, lock, effect: WriteEffect::NotApplied }
     }
 
     /// Takes the lock, and returns its fencing token. The time to live starts with the last command of this call.
@@ -90,10 +90,10 @@ impl ManualLock {
         if result.is_ok() && queued_ttl < ttl {
             result = candidate.acquire(hold, ttl).await;
         }
-        let may_exist = candidate.has_joined || candidate.request.is_in_doubt;
+        let may_exist = candidate.has_joined || candidate.request.effect.is_possible();
         candidate.needs_cleanup = result.is_err() && may_exist;
         match result {
-            Err(LockFailure::Client(error)) if candidate.has_joined => Err(in_doubt(error).into()),
+            Err(LockFailure::Client(error)) if candidate.has_joined => Err(error.after(WriteEffect::Applied).into()),
             result => result,
         }
     }
@@ -115,31 +115,22 @@ impl ManualLock {
         }
     }
 
-    fn effect(&self) -> Effect {
-        if self.is_in_doubt { Effect::Unknown } else { Effect::NotApplied }
-    }
-
     /// Sends a command until it has a result, or the client's timeout has passed.
     async fn submit(&mut self, lease: u64, action: LockAction) -> Result<LeaseState, LockFailure> {
         let command = LockCommand { lock: self.lock.clone(), lease, action };
         command.check().map_err(|illegal| ClientError::Invalid { why: illegal.to_string() })?;
-        let mut retries = Retries::until(Instant::now() + self.client.timeout);
-        let error = loop {
-            match self.client.submit_once::<LockProtocol>(&command, retries.limits()).await {
-                Ok(Ok(state)) => return Ok(state),
-                Ok(Err(LockError::Held)) => return Err(LockFailure::Held(self.effect())),
-                Ok(Err(LockError::NotHeld)) => return Err(LockFailure::Lost(self.effect())),
-                Ok(Err(LockError::OtherClient)) => return Err(LockFailure::OtherClient),
-                Ok(Err(error)) => break refusal(error),
-                Err(error) => {
-                    self.is_in_doubt |= error.effect() == Effect::Unknown;
-                    if let Err(error) = retries.after(error).await {
-                        break error;
-                    }
-                }
-            }
+        let mut retries = Retries::idempotent(Instant::now() + self.client.timeout).with_short_attempts();
+        let result = self.client.submit::<LockProtocol>(&command, &mut retries).await;
+        self.effect.raise(retries.effect);
+        let error = match result {
+            Ok(Ok(state)) => return Ok(state),
+            Ok(Err(LockError::Held)) => return Err(LockFailure::Held(self.effect)),
+            Ok(Err(LockError::NotHeld)) => return Err(LockFailure::Lost(self.effect)),
+            Ok(Err(LockError::OtherClient)) => return Err(LockFailure::OtherClient),
+            Ok(Err(error)) => refusal(error),
+            Err(error) => error,
         };
-        Err(if self.is_in_doubt { in_doubt(error) } else { error }.into())
+        Err(error.after(self.effect).into())
     }
 }
 
@@ -181,7 +172,7 @@ impl Candidate {
                 }
                 // The lease has expired in the queue, or another request with the same claim has removed it.
                 LeaseState::Ended if Instant::now() < self.until => join.clone(),
-                LeaseState::Ended => return Err(LockFailure::Held(self.request.effect())),
+                LeaseState::Ended => return Err(LockFailure::Held(self.request.effect)),
                 LeaseState::Renewed { .. } => return Err(unexpected("lock").into()),
             };
         }
@@ -228,9 +219,4 @@ impl Drop for Candidate {
 
 fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Returns `error` for a request that may have changed the lock.
-fn in_doubt(error: ClientError) -> ClientError {
-    if error.effect() == Effect::Unknown { error } else { ClientError::Unknown { why: error.what() } }
 }

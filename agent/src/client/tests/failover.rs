@@ -60,6 +60,26 @@ async fn readers_switch_from_partitioned_agent_only_if_another_is_up_to_date() {
     assert_eq!(tail.trouble(), None);
 }
 
+/// A deposed leader keeps a proposed append until its deadline.
+#[tokio::test]
+async fn idempotent_append_leaves_an_agent_that_holds_it_without_a_leader() {
+    let cluster = MockCluster { features: 4 << level::LEVEL_SHIFT, ..MockCluster::new() };
+    let deposed = cluster.mock_agent("a", |request| match request {
+        Request::Ask(RequestKind::Status) => Reaction::Respond(status(0, RECORD_BYTES_MAX_DEFAULT)),
+        _ => Reaction::Silence,
+    });
+    let other = cluster.mock_agent("b", |request| {
+        Reaction::Respond(match request {
+            Request::Ask(RequestKind::Status) => status_with_leader(),
+            Request::Ask(RequestKind::Barrier) => Response::Answer(ResponseKind::Readable { next: 1 }),
+            _ => acked(1, 1),
+        })
+    });
+    let client = client_with_long_timeout(&cluster, [&deposed, &other]);
+    connect_to_first(&client).await;
+    assert_eq!(client.append_once("id", &[Record::of("x")]).await.map(|appended| appended.first), Ok(1));
+}
+
 #[tokio::test]
 async fn tail_fails_over_from_agent_that_never_had_leader() {
     let cluster = MockCluster::new();

@@ -1,5 +1,6 @@
 //! End-to-end test of the example replicated state machine (a counter), using a client and a real agent.
 
+use crate::client::retries::Retries;
 use crate::client::{Client, ConnectOptions, TIMEOUT_DEFAULT};
 use crate::config::Config;
 use crate::machine::counter::{Counter, LIMIT, Overflow};
@@ -24,13 +25,10 @@ fn counter_returns_typed_results_and_survives_a_restart() {
         runtime.block_on(async {
             let options = ConnectOptions::new([agent.addr().to_string()], Identity::from_issued(&issued).unwrap());
             let client = Client::connect(options).await.unwrap();
-            let limits = (TIMEOUT_DEFAULT, tokio::time::Instant::now() + TIMEOUT_DEFAULT);
+            let retries = &mut Retries::once(tokio::time::Instant::now() + TIMEOUT_DEFAULT);
             assert_eq!(client.query_machine::<Counter>(&()).await.unwrap(), before);
-            assert_eq!(client.submit_once::<Counter>(&40, limits).await.unwrap(), Ok(before + 40));
-            assert_eq!(
-                client.submit_once::<Counter>(&LIMIT, limits).await.unwrap(),
-                Err(Overflow { value: before + 40 })
-            );
+            assert_eq!(client.submit::<Counter>(&40, retries).await.unwrap(), Ok(before + 40));
+            assert_eq!(client.submit::<Counter>(&LIMIT, retries).await.unwrap(), Err(Overflow { value: before + 40 }));
             client.close().await;
         });
     }

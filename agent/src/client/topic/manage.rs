@@ -4,24 +4,22 @@ use super::handle::Topic;
 use crate::api::{Code, Effect, Failure, RequestKind};
 use crate::client::error::ClientError;
 use crate::client::pool::{Link, first_success};
+use crate::client::retries::Retries;
 use crate::client::routes::{Route, Routes};
 use crate::client::session::Expectation;
 use crate::client::shard_stream::{REQUIRED_LEVEL, list};
-use crate::client::{Client, RETRY_PAUSE_MAX, is_inconclusive, new_nonce, unexpected};
+use crate::client::{Client, new_nonce, unexpected};
 use crate::topics::{TopicFilter, TopicInfo, TopicOptions, TopicRequest, TopicResponse, TopicState, check_topic_name};
 use crate::wire::rpc::{Request, Response};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 /// How long a lookup waits for the main log's leader after the connected agent has found the topic.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long a lookup waits for the main log's leader, and then for other agents, if the connected agent does not know
 /// the topic.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
-/// A change with an unknown outcome is sent again only if at least this much time remains. Agents report their own
-/// timeout shortly before the client's, and that report says more than the timeout of one more attempt.
-const RETRY_TIME_MIN: Duration = Duration::from_secs(1);
 
 /// The result of [`Client::create_topic`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,8 +101,9 @@ impl Client {
             return Ok(TopicResponse::default());
         }
         // An agent that waits for a leader is not unresponsive.
-        let expectation = if from_leader { Expectation::Delayed } else { Expectation::Prompt };
-        main.topic_request(&TopicRequest::List { filter, from_leader }, deadline, true, expectation).await
+        let retries = Retries::read(deadline);
+        let retries = if from_leader { retries.expecting(Expectation::Delayed) } else { retries.local() };
+        main.topic_request(&TopicRequest::List { filter, from_leader }, retries).await
     }
 
     /// Returns a handle of the topic `name`. Works while the main log has no leader.
@@ -181,34 +180,14 @@ impl Client {
 
     /// Sends an idempotent change until its outcome is known or the timeout expires.
     async fn change_topics(&self, request: TopicRequest) -> Result<TopicResponse, ClientError> {
-        let (main, deadline) = (self.main_log(), Instant::now() + self.timeout);
-        let mut unknown = None;
-        loop {
-            match main.topic_request(&request, deadline, false, Expectation::Delayed).await {
-                Err(error) if error.is_temporary() && !error.is_safe_to_repeat() => {
-                    if Instant::now() + RETRY_TIME_MIN >= deadline {
-                        return Err(error);
-                    }
-                    unknown = Some(error);
-                    sleep(RETRY_PAUSE_MAX).await;
-                }
-                // This attempt was not applied, but the outcome of an earlier one is still unknown.
-                Err(error) if is_inconclusive(&error) => return Err(unknown.unwrap_or(error)),
-                result => return result,
-            }
-        }
+        let retries = Retries::idempotent(Instant::now() + self.timeout).expecting(Expectation::Delayed);
+        self.main_log().topic_request(&request, retries).await
     }
 
-    async fn topic_request(
-        &self,
-        request: &TopicRequest,
-        deadline: Instant,
-        is_read: bool,
-        expectation: Expectation,
-    ) -> Result<TopicResponse, ClientError> {
+    async fn topic_request(&self, request: &TopicRequest, retries: Retries) -> Result<TopicResponse, ClientError> {
         let frame =
             |id, timeout_ms| Request::Ask(RequestKind::Topics { request: request.clone(), timeout_ms }).encode(id);
-        match self.request_expecting(REQUIRED_LEVEL, frame, deadline, is_read, expectation).await? {
+        match self.request(retries.at_level(REQUIRED_LEVEL), frame).await? {
             Response::Topics(response) => Ok(response),
             _ => Err(unexpected("topics")),
         }

@@ -156,7 +156,7 @@ async fn open(call: Call<(NameParams, OpenParams, TargetParams)>) -> Result<Json
         Err(error) => {
             let acquired = logs.iter().zip(&opened).filter_map(|(log, info)| Some((log, info.as_ref().ok()?)));
             let releases = acquired.map(|(log, info)| log.commit_consumer(commit_of(name, position_of(info)), true));
-            let is_partial = !join_all(releases.collect::<Vec<_>>()).await.is_empty();
+            let is_partial = !join_all(releases.collect::<Vec<_>>()).await.is_empty() || !error.is_safe_to_repeat();
             if error.is_not_found() && !is_partial {
                 check_start(&logs[0], start).await?;
             }
@@ -192,7 +192,7 @@ fn owned(name: &str) -> Problem {
     Problem::conflict(format!("another client owns the consumer {}", shown(name)), hint)
 }
 
-/// `is_partial` means that the consumer may have been created or taken over in other shards.
+/// `is_partial` means that the consumer may have been created or taken over, at least in some shards.
 fn open_problem(error: ClientError, name: &str, is_partial: bool) -> Problem {
     let problem = match error {
         ClientError::Failed(failure) if failure.code == Code::Late => owned(name),
@@ -239,7 +239,9 @@ async fn commit(logs: &[Client], name: &str, cursor: &Cursor, releases: bool) ->
 
 /// Returns the first error of the writes to several logs. Its outcome is certain only if all have failed for certain.
 fn all_applied(results: Vec<Result<(), ClientError>>) -> Result<(), Problem> {
-    let may_be_applied = |result: &Result<(), ClientError>| result.as_ref().err().is_none_or(ClientError::is_temporary);
+    let may_be_applied = |result: &Result<(), ClientError>| {
+        result.as_ref().err().is_none_or(|error| error.is_temporary() || !error.is_safe_to_repeat())
+    };
     let is_in_doubt = results.iter().any(may_be_applied);
     let result = results.into_iter().collect::<Result<(), _>>().map_err(Problem::of_idempotent_write);
     result.map_err(|problem| if is_in_doubt { problem.in_doubt() } else { problem })

@@ -1,7 +1,7 @@
 //! Acquires, renews, releases and lists locks. The gateway keeps no state between these requests.
 
 use super::store::StoreParams;
-use crate::client::{Acquire, Effect, LockFailure};
+use crate::client::{Acquire, LockFailure};
 use crate::gateway::call::{Call, IdempotencyHeader};
 use crate::gateway::problem::{Problem, ProblemCode};
 use crate::gateway::query::DurationParam;
@@ -194,5 +194,5 @@ fn problem_of(failure: LockFailure, name: &str) -> Problem {
         }
         LockFailure::Client(error) => return Problem::of_write(error),
     };
-    if effect == Effect::Unknown { problem.in_doubt() } else { problem }
+    if effect.is_possible() { problem.in_doubt() } else { problem }
 }
