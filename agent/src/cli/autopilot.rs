@@ -139,7 +139,8 @@ async fn config(global: &Global, args: ConfigArgs, ui: &Ui) -> Result<(), CliErr
     let settings = client
         .autopilot_config(args.set)
         .await
-        .map_err(|e| if writes { find::idempotent_error(e) } else { find::error(e, false) })?;
+        .map_err(|e| if writes { find::idempotent_error(e) } else { find::error(e, false) });
+    let settings = if writes { ui.record_write(settings)? } else { settings? };
     if ui.is_json() {
         let settings = settings.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
         ui.json(&ConfigObject { v: 1, settings })?;

@@ -17,6 +17,7 @@ pub(super) use errors::{consumer_error, usage_error};
 use super::Global;
 use super::output::{CliError, Ui};
 use super::target::Logs;
+use crate::api::WriteEffect;
 use crate::client::Client;
 use crate::limits::{check_id, check_readable_stream, check_stream};
 use crate::server::lifecycle::children::GRACE;
@@ -68,7 +69,8 @@ async fn open_and_consume(client: &Client, args: &ConsumeArgs, ui: &Ui) -> Resul
     };
     let mut consumer = opened.map_err(|error| consumer_error(error, args.offset.is_none()))?;
     if args.until_end {
-        consumer = consumer.until_end().await.map_err(|error| consumer_error(error, false))?;
+        let bounded = consumer.until_end().await;
+        consumer = bounded.map_err(|error| consumer_error(error, false).after(WriteEffect::Applied))?;
     }
     let gone = ui.stdout_closed();
     let mut child = None;

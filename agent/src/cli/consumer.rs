@@ -7,6 +7,7 @@ use super::shards::{PerShard, Shards, number_list, of_shard};
 use super::table::{cell, table};
 use super::target::{Logs, Target};
 use super::{Global, confirm};
+use crate::api::WriteEffect;
 use crate::client::{Client, ClientError, Code, ConsumerInfo};
 use crate::json::consumer::{ConsumerObject, ConsumersObject, ShardConsumerObject, describe, describe_in_shard};
 use crate::limits::{check_id, printable};
@@ -94,13 +95,13 @@ async fn execute(client: &Client, command: &ConsumerCommand, ui: &Ui) -> Result<
                 ui,
             )?;
             if let Some(target) = to.or(*offset) {
-                client.seek_consumer(name, target.start).await.map_err(find::idempotent_error)?;
+                ui.record_write(client.seek_consumer(name, target.start).await.map_err(find::idempotent_error))?;
             }
-            vec![get_consumer(client, name).await?]
+            get_moved(client, name).await?
         }
         ConsumerCommand::Skip { name, count, yes } => {
             skip(client, name, *count, *yes, ui).await?;
-            vec![get_consumer(client, name).await?]
+            get_moved(client, name).await?
         }
         ConsumerCommand::Drop { name, yes } => {
             let position = get_consumer(client, name).await?.position;
@@ -113,7 +114,7 @@ async fn execute(client: &Client, command: &ConsumerCommand, ui: &Ui) -> Result<
                 *yes,
                 ui,
             )?;
-            client.drop_consumer(name).await.map_err(find::idempotent_error)?;
+            ui.record_write(client.drop_consumer(name).await.map_err(find::idempotent_error))?;
             return if ui.is_json() { show(Vec::new(), ui) } else { Ok(()) };
         }
     };
@@ -138,20 +139,20 @@ async fn execute_on_shards(shards: &Shards, command: &ConsumerCommand, ui: &Ui) 
             let found = find_in_shards(shards, name).await?;
             confirm(&found, "moves", name, *yes)?;
             let seek = async |shard: &Client, _| {
-                shard.seek_consumer(name, position.start).await.map_err(find::idempotent_error)?;
-                Ok(vec![get_consumer(shard, name).await?])
+                ui.record_write(shard.seek_consumer(name, position.start).await.map_err(find::idempotent_error))?;
+                get_moved(shard, name).await
             };
             found.then(seek).await
         }
         ConsumerCommand::Skip { name, count, yes } => {
             skip(shards.require_one("skipping records")?, name, *count, *yes, ui).await?;
-            shards.each(async |shard| Ok(vec![get_consumer(shard, name).await?])).await
+            shards.each(async |shard| get_moved(shard, name).await).await
         }
         ConsumerCommand::Drop { name, yes } => {
             let found = find_in_shards(shards, name).await?;
             confirm(&found, "deletes", name, *yes)?;
             let delete = async |shard: &Client, _| {
-                shard.drop_consumer(name).await.map_err(find::idempotent_error).map(|_| Vec::new())
+                ui.record_write(shard.drop_consumer(name).await.map_err(find::idempotent_error)).map(|_| Vec::new())
             };
             let dropped = found.then(delete).await;
             if dropped.iter().next().is_some() {
@@ -216,10 +217,10 @@ async fn skip(client: &Client, name: &str, count: u64, yes: bool, ui: &Ui) -> Re
     let which = format!("{} ({offsets})", records(skipped));
     confirm::deletion(&format!("the consumer {shown} skips {which}"), yes, ui)?;
     consumer.done(&last);
-    consumer.close().await.map_err(|error| {
+    ui.record_write(consumer.close().await.map_err(|error| {
         let hint = "check the position with `quorate consumer show` before you repeat it";
         CliError { hint: hint.into(), ..find::error(error, true) }
-    })?;
+    }))?;
     let rest = if skipped < count { ", which is all that it had left" } else { "" };
     ui.warn("records_skipped", &format!("the consumer {name} skipped {which}{rest}"));
     Ok(())
@@ -229,6 +230,11 @@ async fn get_consumer(client: &Client, name: &str) -> Result<ConsumerInfo, CliEr
     check_id("consumer name", name).map_err(usage_error)?;
     let none = || not_found(client, name, "");
     client.consumer_info(name).await.map_err(|error| find::error(error, false))?.ok_or_else(none)
+}
+
+/// Reads the consumer that this command has just moved.
+async fn get_moved(client: &Client, name: &str) -> Result<Vec<ConsumerInfo>, CliError> {
+    get_consumer(client, name).await.map(|consumer| vec![consumer]).map_err(|error| error.after(WriteEffect::Applied))
 }
 
 fn show(consumers: Vec<ConsumerObject>, ui: &Ui) -> Result<(), CliError> {

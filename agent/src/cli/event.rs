@@ -31,11 +31,13 @@ pub(crate) async fn run(global: &Global, args: EventArgs, ui: &Ui) -> Result<(),
     let payload = payload("event", &args.name, args.payload)?;
     let client = find::client(global, AgentTarget::Any)?;
     if args.durable {
-        let offset = client.durable_event(&args.name, &payload).await.map_err(|error| find::error(error, true))?;
+        let offset = ui
+            .record_write(client.durable_event(&args.name, &payload).await.map_err(|error| find::error(error, true)))?;
         client.close().await;
         return if ui.is_json() { ui.json(&DurableObject { v: 1, offset }) } else { ui.line(&offset.to_string()) };
     }
-    let ltime = client.event(&args.name, &payload, args.coalesce).await.map_err(find::idempotent_error)?;
+    let ltime =
+        ui.record_write(client.event(&args.name, &payload, args.coalesce).await.map_err(find::idempotent_error))?;
     client.close().await;
     if ui.is_json() { ui.json(&SentObject { v: 1, ltime }) } else { Ok(()) }
 }

@@ -85,7 +85,7 @@ pub(crate) async fn run(global: &Global, args: FactsArgs, ui: &Ui) -> Result<(),
             };
         }
     };
-    let fact = client.write_fact(&key, value.as_deref()).await.map_err(find::idempotent_error)?;
+    let fact = ui.record_write(client.write_fact(&key, value.as_deref()).await.map_err(find::idempotent_error))?;
     client.close().await;
     if ui.is_json() { show(ui, &[(key, fact)]) } else { Ok(()) }
 }

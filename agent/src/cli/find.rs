@@ -318,6 +318,19 @@ pub(crate) fn error(error: ClientError, writes: bool) -> CliError {
     CliError { exit, ..cli_error }.outcome(outcome)
 }
 
+/// Converts the client error of a command that mostly reads, and writes only its own position.
+pub(crate) fn reader_error(error: ClientError) -> CliError {
+    let is_write =
+        matches!(error, ClientError::Unknown { .. } | ClientError::Failed(Failure { effect: Effect::Unknown, .. }));
+    match error {
+        ClientError::Fenced { effect: Effect::Unknown, .. } | ClientError::Expired { effect: Effect::Unknown, .. } => {
+            self::error(error, false).outcome(Outcome::Unknown)
+        }
+        error if is_write => idempotent_error(error),
+        error => self::error(error, false),
+    }
+}
+
 /// Converts the client error of an idempotent command. If the outcome is unknown, the hint says that a retry is safe.
 pub(crate) fn idempotent_error(error: ClientError) -> CliError {
     let is_unknown = matches!(error, ClientError::Unknown { .. });

@@ -35,7 +35,7 @@ pub(crate) async fn run(global: &Global, args: &ForgetArgs, ui: &Ui) -> Result<(
         let client = find::client(global, AgentTarget::Any)?;
         let nodes = client.forget(name).await;
         client.close().await;
-        nodes.map_err(find::idempotent_error)
+        ui.record_write(nodes.map_err(find::idempotent_error))
     };
     let (nodes, is_revoked) = depart(global, ui, Some(name), request).await?;
     if ui.is_json() {

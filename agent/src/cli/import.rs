@@ -18,6 +18,7 @@ use super::resume::{Prefixes, warn_skipped};
 use super::shards::join_all;
 use super::target::Target;
 use super::{Global, find};
+use crate::api::WriteEffect;
 use crate::api::pins::{EVENTS, SNAPSHOTS};
 use crate::client::{InputWriter, Pending, Stopped};
 use crate::events::EVENTS_STREAM;
@@ -131,7 +132,7 @@ pub(super) async fn run(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(
         }
         Input::Pipe(pipe) => std::thread::spawn(move || reader.run(Source::new(pipe), &selection, imported, has_id)),
     });
-    let appended = importer.run(messages, destination.writers(producers)).await?;
+    let appended = importer.run(messages, destination.writers(producers)).await.map_err(CliError::allowing_partial)?;
     client.close().await;
     if ui.is_json() {
         return ui.json(&ImportObject { v: 1, records: appended, skipped: importer.skipped });
@@ -246,6 +247,9 @@ impl Importer<'_> {
         let is_interrupted = result.as_ref().is_err_and(|error| error.exit == Exit::Interrupted);
         let end = async |writer: InputWriter| if is_interrupted { writer.stop().await } else { writer.finish().await };
         let mut written: Vec<_> = join_all(writers.into_iter().map(end)).await.into_iter().enumerate().collect();
+        if written.iter().any(|(_, result)| *result.as_ref().unwrap_or_else(|stopped| &stopped.appended) > 0) {
+            self.ui.raise_effect(WriteEffect::Applied);
+        }
         // An unknown outcome takes precedence over other failures.
         written.sort_by_key(|(_, result)| !result.as_ref().is_err_and(|stopped| stopped.unknown > 0));
         let written: Result<u64, _> =

@@ -162,9 +162,9 @@ async fn keep_log(client: &Client, policy: Option<Policy>, args: &RetentionArgs,
                 let what = format!("from now on every agent permanently deletes records{of_shard} beyond {beyond}");
                 confirm::deletion(&format!("{what}; {excess}"), args.yes, ui)?;
             }
-            plan.execute().await?
+            plan.execute(ui).await?
         }
-        policy => show_or_remove(client, policy).await?,
+        policy => show_or_remove(client, policy, ui).await?,
     };
     if ui.is_json() {
         return ui.json(&RetentionObject { v: 1, retention });
@@ -196,9 +196,9 @@ async fn keep_shards(shards: &Shards, policy: Option<Policy>, args: &RetentionAr
                 );
                 confirm::deletion_with_details(&plans.details(|plan| plan.excess.clone()), &what, args.yes, ui)?;
             }
-            plans.then(async |_, plan| plan.execute().await).await
+            plans.then(async |_, plan| plan.execute(ui).await).await
         }
-        policy => shards.each(async |shard| show_or_remove(shard, policy).await).await,
+        policy => shards.each(async |shard| show_or_remove(shard, policy, ui).await).await,
     };
     let cells = |Retention { policy, first, next, pins, .. }: &Retention| {
         let pins = cell(pins.as_ref().map(Vec::len));
@@ -212,9 +212,10 @@ async fn read_pins(client: &Client) -> Option<Vec<Pin>> {
 }
 
 /// Shows the policy, or replaces it with `unlimited`, which deletes nothing and so needs no confirmation.
-async fn show_or_remove(client: &Client, unlimited: Option<Policy>) -> Result<Retention, CliError> {
+async fn show_or_remove(client: &Client, unlimited: Option<Policy>, ui: &Ui) -> Result<Retention, CliError> {
     let request = unlimited.map_or(RetentionRequest::Show, RetentionRequest::Keep);
-    let log = client.keep(request).await.map_err(find::idempotent_error)?;
+    let log = client.keep(request).await.map_err(find::idempotent_error);
+    let log = if unlimited.is_some() { ui.record_write(log)? } else { log? };
     Ok(Retention::read(client, log.policy, &log, None).await)
 }
 
@@ -258,9 +259,10 @@ impl Plan {
         Ok(Self { client, policy, is_shorter, first_unexpired, excess })
     }
 
-    async fn execute(self) -> Result<Retention, CliError> {
+    async fn execute(self, ui: &Ui) -> Result<Retention, CliError> {
         let Self { client, policy, is_shorter, first_unexpired, .. } = self;
-        let mut log = client.keep(RetentionRequest::Keep(policy)).await.map_err(find::idempotent_error)?;
+        let mut log =
+            ui.record_write(client.keep(RetentionRequest::Keep(policy)).await.map_err(find::idempotent_error))?;
         // Trim the records that the new age limit has expired. The leader would delete them only gradually, because it
         // rate-limits age-based deletion as a guard against a wrong clock. Trimming at once is safe here, because the
         // leader's clock and the local clock agree that these records have expired. If the trim fails, the policy

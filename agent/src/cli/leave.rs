@@ -22,7 +22,7 @@ pub(crate) async fn run(global: &Global, ui: &Ui) -> Result<(), CliError> {
         let client = find::client(global, AgentTarget::One)?;
         let left = client.leave().await;
         client.close().await;
-        left.map_err(find::idempotent_error)
+        ui.record_write(left.map_err(find::idempotent_error))
     };
     let ((), is_revoked) = depart(global, ui, None, request).await?;
     if ui.is_json() {

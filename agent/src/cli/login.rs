@@ -16,6 +16,7 @@ use std::time::Duration;
 
 /// The interval at which a locked directory is tried again.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const REPEAT_HINT: &str = "repeat the command: that costs no further use of the token";
 
 /// Arguments of `quorate login`.
 #[derive(Debug, Args)]
@@ -41,7 +42,7 @@ pub(crate) async fn run(global: &Global, args: &LoginArgs, ui: &Ui) -> Result<()
     let source = TokenSource::new(args.token_file.clone(), std::env::var_os(TOKEN_VARIABLE));
     let token = source.read().map_err(|error| CliError { exit: Exit::Usage, ..error.into() })?;
     reject_wrong_certs_path(certs)?;
-    let identity = exchange(global, token, certs).await?;
+    let identity = ui.record_write(exchange(global, token, certs).await)?;
     let (name, role) = (identity.principal().name(), identity.principal().role().to_string());
     let expires = output::time(identity.not_after().unix().saturating_mul(1_000_000), 0);
     if ui.is_json() {
@@ -99,14 +100,16 @@ fn login_error(error: EnrolError) -> CliError {
     let parts = error.what_and_next();
     match error {
         EnrolError::Unreachable(_) => CliError::from_parts(Exit::Unreachable, parts),
+        EnrolError::Unanswered(_) => {
+            let [what, _] = parts;
+            CliError::new(Exit::Unknown, what, REPEAT_HINT).outcome(Outcome::Unknown)
+        }
         EnrolError::Handshake { .. } => CliError::from_parts(Exit::NotAuthorised, parts).outcome(Outcome::NotApplied),
         EnrolError::Failed(failure) => match find::error(ClientError::Failed(failure), true) {
-            error if error.exit == Exit::Unknown => {
-                CliError { hint: "repeat the command: that costs no further use of the token".into(), ..error }
-            }
+            error if error.exit == Exit::Unknown => CliError { hint: REPEAT_HINT.into(), ..error },
             error => error,
         },
-        EnrolError::Unusable(_) => CliError::from_parts(Exit::Error, parts),
+        EnrolError::Unusable(_) => CliError::from_parts(Exit::Error, parts).outcome(Outcome::Unknown),
         EnrolError::Files(error) => find::identity_error(&error),
     }
 }

@@ -117,7 +117,7 @@ async fn snapshot(client: &Client, name: &str, ui: &Ui) -> Result<(), CliError> 
         let hint = format!("`quorate machine show {name}` explains what to do");
         return Err(CliError::new(Exit::Refused, what, hint).outcome(Outcome::NotApplied));
     }
-    let requested = client.request_snapshot(name).await.map_err(find::idempotent_error)?;
+    let requested = ui.record_write(client.request_snapshot(name).await.map_err(find::idempotent_error))?;
     show(&wait_for_snapshot(client, requested, "the request is stored", ui).await?, ui)
 }
 
@@ -130,7 +130,7 @@ async fn accept(client: &Client, name: &str, yes: bool, ui: &Ui) -> Result<(), C
         "this accepts everything that the machine {name} has published, {objection}; the state of the next replica that writes a snapshot becomes the machine's state"
     );
     confirm::deletion(&what, yes, ui)?;
-    let accepted = client.accept_machine(name).await.map_err(find::idempotent_error)?;
+    let accepted = ui.record_write(client.accept_machine(name).await.map_err(find::idempotent_error))?;
     show(&wait_for_snapshot(client, accepted, "the published events are accepted", ui).await?, ui)
 }
 
@@ -148,13 +148,14 @@ async fn wait_for_snapshot(
             match client.machine_info(name).await {
                 Ok(Some(machine)) if machine.id == requested.id && machine.divergence.is_some() => {
                     let what = format!("{done}, but a replica of {name} has since reported a divergence");
-                    return Err(CliError::new(Exit::Conflict, what, format!("see `quorate machine show {name}`")));
+                    return Err(CliError::new(Exit::Conflict, what, format!("see `quorate machine show {name}`"))
+                        .allowing_partial());
                 }
                 Ok(Some(machine)) if machine.id == requested.id && machine.is_snapshot_requested => {}
                 Ok(Some(machine)) if machine.id == requested.id => return Ok(machine),
                 Ok(_) => {
                     let what = format!("the machine {name} was dropped before it had written the snapshot");
-                    return Err(CliError::new(Exit::NotFound, what, "see `quorate machine list`"));
+                    return Err(CliError::new(Exit::NotFound, what, "see `quorate machine list`").allowing_partial());
                 }
                 Err(error) if error.is_temporary() => {}
                 Err(error) => return Err(find::error(error, false)),
@@ -165,7 +166,7 @@ async fn wait_for_snapshot(
     timeout(client.timeout(), written_snapshot).await.unwrap_or_else(|_| {
         let what = format!("{done}, but no replica of {name} has written a snapshot within {}", written(client.timeout()));
         let hint = "start a program that opens the machine with the role append, or wait longer with --timeout; the request stays open";
-        Err(CliError::new(Exit::WaitTimeout, what, hint))
+        Err(CliError::new(Exit::WaitTimeout, what, hint).allowing_partial())
     })
 }
 
@@ -175,7 +176,7 @@ async fn drop_machine(client: &Client, name: &str, yes: bool, ui: &Ui) -> Result
         "this deletes the machine {name} and stops its replicas; its state is lost, and its records from offset {pin} on are no longer pinned"
     );
     confirm::deletion(&what, yes, ui)?;
-    client.drop_machine(name).await.map_err(find::idempotent_error)?;
+    ui.record_write(client.drop_machine(name).await.map_err(find::idempotent_error))?;
     ui.note(&format!("dropped the machine {name}"));
     if ui.is_json() { print_json(&[], ui) } else { Ok(()) }
 }

@@ -33,7 +33,7 @@ pub(super) async fn operate(
         () = report_progress(&client, ui, &watched) => unreachable!("it watches for ever"),
     };
     client.close().await;
-    done.map_err(find::idempotent_error)
+    ui.record_write(done.map_err(find::idempotent_error))
 }
 
 /// Prints every change of the leader and of the roles of the `watched` members. Runs until dropped.

@@ -4,6 +4,7 @@
 //! Text from remote machines never reaches a terminal unescaped.
 
 use super::hints;
+use crate::api::WriteEffect;
 use crate::config::token::without_tokens;
 pub(crate) use crate::json::counts::{records, thousands};
 pub(crate) use crate::json::time::{now, time};
@@ -130,6 +131,8 @@ pub(crate) struct CliError {
     pub(crate) revision: Option<Option<u64>>,
     /// Whether the command has already printed this error.
     pub(crate) is_reported: bool,
+    /// Whether `exit` is documented for a command that has done a part of its work.
+    pub(crate) allows_partial: bool,
     /// The exit status of a user-supplied command, which is returned instead of `exit`.
     pub(crate) status: Option<u8>,
 }
@@ -148,6 +151,7 @@ impl CliError {
             line: None,
             revision: None,
             is_reported: false,
+            allows_partial: false,
             status: None,
         }
     }
@@ -170,6 +174,27 @@ impl CliError {
     /// Sets whether the failed command changed anything.
     pub(crate) fn outcome(self, outcome: Outcome) -> Self {
         Self { outcome, ..self }
+    }
+
+    /// Keeps the exit code even if the command has changed something.
+    pub(crate) fn allowing_partial(self) -> Self {
+        Self { allows_partial: true, ..self }
+    }
+
+    /// Returns this error as the result of a command whose writes had `effect`. The failure of a later step, such as a
+    /// read or the output, does not show that nothing was changed.
+    pub(crate) fn after(self, effect: WriteEffect) -> Self {
+        if !effect.is_possible() || self.outcome == Outcome::Unknown {
+            return self;
+        }
+        if self.allows_partial || self.is_quiet() {
+            return self.outcome(Outcome::Unknown);
+        }
+        let (done, hint) = match effect {
+            WriteEffect::Applied => ("the change was applied", "check its result instead of repeating it"),
+            _ => ("the change may have been applied", "check whether it was before you repeat it"),
+        };
+        Self::new(Exit::Unknown, format!("{done}, but then: {}", self.message), hint).outcome(Outcome::Unknown)
     }
 
     /// Returns whether the command was stopped on purpose, by Ctrl-C or a closed pipe, rather than by a failure.
@@ -239,13 +264,21 @@ pub(crate) struct Ui {
     data: RefCell<BufWriter<io::Stdout>>,
     /// The shard that the command works on, or 0 for the main log.
     shard: Cell<u32>,
+    /// The effect of the command's writes so far.
+    effect: Cell<WriteEffect>,
 }
 
 impl Ui {
     /// Creates a `Ui` that writes in `format`.
     pub(crate) fn new(format: Format) -> Self {
         let data = RefCell::new(BufWriter::with_capacity(DATA_BYTES, io::stdout()));
-        Self { format, out: RefCell::new(BufWriter::new(anstream::stdout())), data, shard: Cell::new(0) }
+        Self {
+            format,
+            out: RefCell::new(BufWriter::new(anstream::stdout())),
+            data,
+            shard: Cell::new(0),
+            effect: Cell::default(),
+        }
     }
 
     /// Adds `--shard` to the commands that later notes, warnings and hints of errors suggest.
@@ -256,6 +289,20 @@ impl Ui {
     /// Returns `text` with the `--shard` of [`set_shard`](Self::set_shard) added to the commands that it suggests.
     pub(crate) fn with_shard(&self, text: &str) -> String {
         hints::for_shard(text, self.shard.get())
+    }
+
+    /// Records the `result` of a write, so that no later failure of the command reports it as not applied.
+    pub(crate) fn record_write<T>(&self, result: Result<T, CliError>) -> Result<T, CliError> {
+        match &result {
+            Ok(_) => self.raise_effect(WriteEffect::Applied),
+            Err(error) if error.outcome == Outcome::Unknown => self.raise_effect(WriteEffect::Unknown),
+            Err(_) => {}
+        }
+        result
+    }
+
+    pub(crate) fn raise_effect(&self, to: WriteEffect) {
+        self.effect.set(self.effect.get().max(to));
     }
 
     /// Returns whether the output format is JSON.
@@ -361,6 +408,7 @@ impl Ui {
 
     /// Prints the error to stderr and returns its exit code.
     pub(crate) fn fail(&self, error: &CliError) -> ExitCode {
+        let error = &error.clone().after(self.effect.get());
         // Flush partial results, so that they appear before the error.
         let _ = self.flush();
         if error.exit != Exit::Ok && !error.is_reported {
@@ -472,6 +520,17 @@ mod tests {
             json,
             r#"{"v":1,"error":{"code":"no_quorum","message":"nobody leads (2 of 3 are\nsilent)","outcome":"not_applied","hint":"start them"}}"#
         );
+    }
+
+    #[test]
+    fn failure_after_a_write_never_says_not_applied() {
+        let read = CliError::new(Exit::NoQuorum, "no leader", "").outcome(Outcome::NotApplied);
+        let result = |error: CliError| (error.exit, error.outcome);
+        assert_eq!(read.clone().after(WriteEffect::NotApplied), read);
+        for effect in [WriteEffect::Unknown, WriteEffect::Applied] {
+            assert_eq!(result(read.clone().after(effect)), (Exit::Unknown, Outcome::Unknown));
+            assert_eq!(result(read.clone().allowing_partial().after(effect)), (Exit::NoQuorum, Outcome::Unknown));
+        }
     }
 
     #[test]

@@ -108,7 +108,7 @@ async fn unpin_in_log(client: &Client, args: &UnpinArgs, ui: &Ui) -> Result<(), 
     let pin = find_named(&pins, &args.name).map_err(|error| find::or_not_granted(error, client, &args.name))?;
     let what = format!("this removes {pin}, so that retention and trims can permanently delete its records");
     confirm::deletion(&what, args.yes, ui)?;
-    client.unpin(&args.name).await.map_err(find::idempotent_error)?;
+    ui.record_write(client.unpin(&args.name).await.map_err(find::idempotent_error))?;
     ui.note(&format!("removed {pin}"));
     if ui.is_json() { ui.json(&PinsObject { v: 1, pins: &[] }) } else { Ok(()) }
 }
@@ -126,7 +126,9 @@ async fn unpin_in_shards(shards: &Shards, args: &UnpinArgs, ui: &Ui) -> Result<(
         let what = "this removes these pins, so that retention and trims can permanently delete their records";
         confirm::deletion_with_details(&pins.details(|pin| Some(pin.to_string())), what, args.yes, ui)?;
     }
-    let removed = pins.then(async |shard, pin| shard.unpin(name).await.map(|()| pin).map_err(find::idempotent_error));
+    let removed = pins.then(async |shard, pin| {
+        ui.record_write(shard.unpin(name).await.map_err(find::idempotent_error)).map(|()| pin)
+    });
     let removed = removed.await;
     removed.iter().for_each(|(shard, pin)| ui.note(&format!("shard {shard}: removed {pin}")));
     if ui.is_json() {

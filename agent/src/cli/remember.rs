@@ -58,7 +58,7 @@ pub(super) async fn run(global: &Global, args: &DedupWindowArgs, ui: &Ui) -> Res
     }
     let memory = DedupRetention { id_s, producer_s, ..current };
     if memory != current {
-        client.keep(RetentionRequest::Remember(memory)).await.map_err(find::idempotent_error)?;
+        ui.record_write(client.keep(RetentionRequest::Remember(memory)).await.map_err(find::idempotent_error))?;
     }
     if ui.is_json() {
         return ui.json(&DedupWindowObject { v: 1, ids_s: id_s, producers_s: producer_s });

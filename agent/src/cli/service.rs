@@ -119,7 +119,7 @@ pub(crate) async fn run(global: &Global, command: ServiceCommand, ui: &Ui) -> Re
         ServiceCommand::Renew { which, fail: None } => client.renew_service(which).await,
     };
     client.close().await;
-    let changed = changed.map_err(find::idempotent_error)?;
+    let changed = ui.record_write(changed.map_err(find::idempotent_error))?;
     if ui.is_json() { services::print_json(ui, changed.iter()) } else { Ok(()) }
 }
 

@@ -123,7 +123,7 @@ impl Failures {
     pub(super) fn into_result(self) -> Result<(), CliError> {
         let unknown = self.0.iter().find(|(_, error)| error.outcome == Outcome::Unknown);
         let Some((shard, error)) = unknown.or(self.0.first()) else { return Ok(()) };
-        let mut error = in_shard(*shard, error.clone());
+        let mut error = in_shard(*shard, error.clone()).allowing_partial();
         if self.0.len() > 1 {
             let others = self.0.iter().map(|(other, _)| *other).filter(|other| other != shard);
             error.message += &format!("; {} failed too", number_list(others));

@@ -174,7 +174,12 @@ impl StreamRetentionArgs {
     }
 
     /// Shows, previews or sets the policy in one log. Returns `None` if it is to be shown and there is no such stream.
-    async fn execute(&self, client: &Client, policy: Option<Policy>) -> Result<Option<StreamPolicy<'_>>, CliError> {
+    async fn execute(
+        &self,
+        client: &Client,
+        policy: Option<Policy>,
+        ui: &Ui,
+    ) -> Result<Option<StreamPolicy<'_>>, CliError> {
         let (stream, read_error) = (self.stream.as_str(), |error| find::error(error, false));
         let result = |policy, log_policy, would_hide| {
             Ok(Some(StreamPolicy { stream, policy, log_policy, keep: RetentionObject::of(policy), would_hide }))
@@ -195,7 +200,9 @@ impl StreamRetentionArgs {
                 None => return Ok(None),
             },
         };
-        result(policy, Some(client.keep(request).await.map_err(find::idempotent_error)?.policy), None)
+        let is_read = request == RetentionRequest::Show;
+        let log = client.keep(request).await.map_err(find::idempotent_error);
+        result(policy, Some(if is_read { log? } else { ui.record_write(log)? }.policy), None)
     }
 
     /// Returns a clause for the prompt about the records that `policy` hides at once, if they can be read in time.
@@ -222,7 +229,7 @@ async fn keep(client: &Client, args: &StreamRetentionArgs, ui: &Ui) -> Result<()
         let clauses = [args.question(policy)].into_iter().chain(args.hidden_clause(client, policy).await);
         confirm::proceed(&clauses.collect::<Vec<_>>().join("; "), args.yes, ui)?;
     }
-    let result = args.execute(client, policy).await?.ok_or_else(|| args.not_found(client, ""))?;
+    let result = args.execute(client, policy, ui).await?.ok_or_else(|| args.not_found(client, ""))?;
     if ui.is_json() {
         return ui.json(&PolicyObject { v: 1, policy: result });
     }
@@ -254,7 +261,7 @@ async fn keep_shards(shards: &Shards, args: &StreamRetentionArgs, ui: &Ui) -> Re
         let what = format!("{} from each of these shards of {topic}", args.question(policy));
         confirm::deletion_with_details(&details, &what, args.yes, ui)?;
     }
-    let results = shards.each(async |shard| args.execute(shard, policy).await).await;
+    let results = shards.each(async |shard| args.execute(shard, policy, ui).await).await;
     let results = results.found(|| args.not_found(&shards.clients()[0], &format!(" --topic {topic}")))?;
     let readers_get = |row: &StreamPolicy<'_>| match row.policy.is_off() {
         true => "all records".to_owned(),

@@ -51,7 +51,8 @@ pub(crate) async fn run(global: &Global, args: &TagsArgs, ui: &Ui) -> Result<(),
     let target = if args.name.is_some() { AgentTarget::Any } else { AgentTarget::One };
     let client = find::client(global, target)?;
     let failed = |e| if change.is_empty() { find::error(e, false) } else { find::idempotent_error(e) };
-    let response = client.tags(args.name.as_deref(), &change).await.map_err(failed)?;
+    let response = client.tags(args.name.as_deref(), &change).await.map_err(failed);
+    let response = if change.is_empty() { response? } else { ui.record_write(response)? };
     client.close().await;
     if ui.is_json() {
         return ui.json(&TagsObject { v: 1, name: &response.name, tags: &response.tags, notes: &response.notes });

@@ -41,7 +41,8 @@ pub(crate) async fn run(global: &Global, args: &TransferArgs, ui: &Ui) -> Result
             CliError { hint: format!("{}; `quorate status` lists the voters of the shard", error.hint), ..error }
         }
         error => error,
-    })?;
+    });
+    let done = ui.record_write(done)?;
     if ui.is_json() {
         ui.json(&TransferObject { v: 1, from: &done.from, to: &done.to, ms: done.ms })?;
     } else if done.from == done.to {

@@ -6,8 +6,8 @@ use super::output::{CliError, Exit, Outcome, Ui, now, records, time};
 use super::shards::{Shards, of_shard};
 use super::target::{Logs, Target};
 use super::{Global, confirm, hints};
-use crate::api::{RetentionRequest, RetentionStatus, Start};
-use crate::client::Client;
+use crate::api::{Code, Effect, Failure, RetentionRequest, RetentionStatus, Start};
+use crate::client::{Client, ClientError};
 use crate::offsets::{self, LogPosition};
 use clap::Args;
 use serde::Serialize;
@@ -108,9 +108,17 @@ impl Plan {
     }
 
     /// Trims the log, and returns its new first offset.
-    async fn execute(&self) -> Result<u64, CliError> {
+    async fn execute(&self, ui: &Ui) -> Result<u64, CliError> {
         let trimmed = self.client.keep(RetentionRequest::Trim { before: self.before }).await;
-        Ok(trimmed.map_err(find::idempotent_error)?.first)
+        ui.record_write(trimmed.map(|log| log.first).map_err(|error| match error {
+            // A trim that stops at a pin has its own exit code. An older leader reports it as not applied.
+            ClientError::Failed(Failure { code: Code::Conflict, effect, what, hint }) => {
+                let is_partial = effect == Effect::Unknown || self.deletion.is_pinned() && !self.deletion.is_empty();
+                let outcome = if is_partial { Outcome::Unknown } else { Outcome::NotApplied };
+                CliError::new(Exit::Conflict, what, hint).outcome(outcome)
+            }
+            error => find::idempotent_error(error),
+        }))
     }
 
     fn warn_unread(&self, ui: &Ui) {
@@ -135,7 +143,7 @@ async fn trim_log(client: &Client, args: &TrimArgs, ui: &Ui) -> Result<(), CliEr
         let what = format!("this permanently deletes {deletion}{of_shard} on every agent{}", deletion.holders_clause());
         confirm::deletion(&what, args.yes, ui)?;
     }
-    let first = plan.execute().await?;
+    let first = plan.execute(ui).await?;
     if !deletion.is_empty() && !deletion.is_pinned() {
         ui.note(&format!("deleted {deletion}"));
     }
@@ -165,7 +173,7 @@ async fn trim_shards(shards: &Shards, args: &TrimArgs, ui: &Ui) -> Result<(), Cl
         confirm::deletion_with_details(&plans.details(|plan| Some(plan.describe())), &what, args.yes, ui)?;
     }
     let execute = async |_: &Client, plan: Plan| {
-        let first = plan.execute().await?;
+        let first = plan.execute(ui).await?;
         plan.warn_unread(ui);
         let deleted = first.saturating_sub(plan.first);
         Ok(TrimRow { first, deleted: Some(deleted), would_delete: None, description: records(deleted) })
@@ -196,7 +204,7 @@ async fn resolve(client: &Client, log: &RetentionStatus, text: &str) -> Result<u
 }
 
 /// Converts the error of a read that is made before the trim request, when nothing has been changed yet.
-fn read_error(error: crate::client::ClientError) -> CliError {
+fn read_error(error: ClientError) -> CliError {
     find::error(error, false)
 }
 

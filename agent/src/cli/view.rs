@@ -302,7 +302,7 @@ async fn run_error(client: &Client, topic: Option<&str>, error: ViewError) -> Cl
 
 fn view_error(error: ViewError) -> CliError {
     let (exit, code) = match error {
-        ViewError::Client(error) => return find::error(error, false),
+        ViewError::Client(error) => return find::reader_error(error),
         ViewError::Shard { shard, cause } => return in_shard(shard, view_error(*cause)),
         ViewError::Invalid { .. } => (Exit::Usage, None),
         ViewError::Unavailable { .. } | ViewError::Connect { .. } | ViewError::Database { .. } => {

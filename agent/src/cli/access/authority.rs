@@ -76,11 +76,12 @@ async fn rotate(client: &Client, yes: bool, ui: &Ui) -> Result<AuthorityInfo, Cl
     let generation = read(client).await.map_err(|error| error.outcome(Outcome::NotApplied))?.generation;
     let what = format!("this replaces the signing key of generation {generation}, and voids all join tokens");
     confirm::deletion(&what, yes, ui)?;
-    client.rotate_authority(generation).await.map_err(|error| match find::error(error, true) {
+    let rotated = client.rotate_authority(generation).await;
+    ui.record_write(rotated.map_err(|error| match find::error(error, true) {
         error if error.exit == Exit::Unknown => {
             let hint = format!("it has succeeded if `quorate ca show` reports a generation above {generation}");
             CliError { hint, ..error }
         }
         error => error,
-    })
+    }))
 }

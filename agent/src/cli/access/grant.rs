@@ -84,7 +84,7 @@ impl GrantArgs {
 pub(crate) async fn run(global: &Global, args: &GrantArgs, ui: &Ui) -> Result<(), CliError> {
     let grant = args.grant()?;
     let client = find::client(global, AgentTarget::Any)?;
-    let result = change(&client, &grant, args.remove).await;
+    let result = change(&client, &grant, args.remove, ui).await;
     client.close().await;
     let (changed, remaining) = result?;
     let grants: Vec<_> = remaining.iter().map(GrantObject::of).collect();
@@ -109,13 +109,10 @@ pub(crate) async fn run(global: &Global, args: &GrantArgs, ui: &Ui) -> Result<()
 }
 
 /// Returns whether the request changed anything, and the team's grants after it.
-async fn change(client: &Client, grant: &Grant, is_removal: bool) -> Result<(bool, Vec<Grant>), CliError> {
+async fn change(client: &Client, grant: &Grant, is_removal: bool, ui: &Ui) -> Result<(bool, Vec<Grant>), CliError> {
     let changed = if is_removal { client.remove_grant(grant).await } else { client.grant(grant).await };
-    let changed = changed.map_err(find::idempotent_error)?;
-    let listed = client.access_list().await.map_err(|error| {
-        let what = format!("the change is committed, but the grants cannot be listed: {}", error.what());
-        CliError { message: what, hint: "see `quorate access list`".into(), ..find::error(error, false) }
-    })?;
+    let changed = ui.record_write(changed.map_err(find::idempotent_error))?;
+    let listed = client.access_list().await.map_err(|error| find::error(error, false))?;
     Ok((changed, listed.grants.into_iter().filter(|other| other.team == grant.team).collect()))
 }
 

@@ -4,6 +4,7 @@ use super::rows::{CredentialObject, credentials_table};
 use crate::access::{
     CredentialId, CredentialInfo, CredentialKind, CredentialState, Owner, OwnerRole, RevokeTarget, Revoked,
 };
+use crate::api::{Code, Effect, Failure};
 use crate::cli::find::{self, AgentTarget};
 use crate::cli::output::{CliError, Exit, Outcome, Ui};
 use crate::cli::{Global, confirm};
@@ -92,7 +93,7 @@ pub(crate) async fn run(global: &Global, args: &RevokeArgs, ui: &Ui) -> Result<(
     let client = find::client(global, AgentTarget::Any)?;
     let revoked = revoke(&client, &target, &identity, args.yes, ui).await;
     client.close().await;
-    print(&revoked?, ui)
+    print(&ui.record_write(revoked)?, ui)
 }
 
 async fn revoke(
@@ -120,7 +121,10 @@ async fn revoke(
     match client.revoke(target).await {
         Ok(revoked) => Ok(revoked),
         // The agents have accepted this identity a moment ago, and close its connection before they respond.
-        Err(ClientError::NotAuthorised { .. }) if is_own => {
+        Err(
+            ClientError::NotAuthorised { .. }
+            | ClientError::Failed(Failure { code: Code::NotAuthorised, effect: Effect::Unknown, .. }),
+        ) if is_own => {
             let what = "this command's own certificate is revoked, so it cannot see which agents have confirmed that";
             ui.warn("unconfirmed", &format!("{what}; to see them, repeat it with another certificate"));
             listed.iter_mut().for_each(|info| info.state = CredentialState::Revoked);

@@ -36,7 +36,8 @@ pub(super) async fn run(global: &Global, args: &ShareArgs, ui: &Ui) -> Result<()
         None => client.team_share().await,
     };
     client.close().await;
-    let percent = result.map_err(|error| find::error(error, args.percent.is_some()))?;
+    let percent = result.map_err(|error| find::error(error, args.percent.is_some()));
+    let percent = if args.percent.is_some() { ui.record_write(percent)? } else { percent? };
     if ui.is_json() {
         return ui.json(&ShareObject { v: 1, percent });
     }

@@ -122,7 +122,7 @@ pub(crate) async fn run(global: &Global, TokenCommand::Create(kind): &TokenComma
             let (owner, client) = (owner.owner()?, find::client(global, AgentTarget::Any)?);
             let created = client.create_api_token(owner, *ttl).await;
             client.close().await;
-            print(&created.map_err(creation_error)?, None, ui)?;
+            print(&ui.record_write(created.map_err(creation_error))?, None, ui)?;
             ui.note(API_USAGE);
             return Ok(());
         }
@@ -130,7 +130,7 @@ pub(crate) async fn run(global: &Global, TokenCommand::Create(kind): &TokenComma
     let client = find::client(global, AgentTarget::Any)?;
     let (created, addresses) = tokio::join!(client.create_join_token(options), addresses(&client));
     client.close().await;
-    let created = created.map_err(creation_error)?;
+    let created = ui.record_write(created.map_err(creation_error))?;
     let command = format!("QUORATE_TOKEN={} quorate {arguments} {addresses}", created.secret());
     print(&created, Some(&command), ui)
 }

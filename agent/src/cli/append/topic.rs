@@ -8,6 +8,7 @@ use super::batches::{Batch, Input, InputError, LineFormat};
 use super::lines::{self, RETRY_HINT, StopReason};
 use super::printed::{Origin, print_offsets};
 use super::rerun::{Lines, Rerun};
+use crate::api::WriteEffect;
 use crate::cli::backlog::InputRecord;
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Outcome, Ui, thousands};
@@ -86,7 +87,13 @@ pub(super) async fn append(topic: &Topic, format: LineFormat, name: Option<&str>
     let output_error = appender.output_error.filter(|error| error.exit != Exit::Ok);
     let stop_reason = output_error.map_or(stop_reason, |error| Err(StopReason::OutputFailed(error)));
     match appender.rerun {
-        Some(rerun) => appender.tally.result_with_id(stop_reason, &rerun),
+        Some(rerun) => {
+            // The error names no line to resume from, so its outcome refers to the whole input.
+            if appender.tally.last_appended > 0 {
+                ui.raise_effect(WriteEffect::Applied);
+            }
+            appender.tally.result_with_id(stop_reason, &rerun).map_err(CliError::allowing_partial)
+        }
         None => appender.tally.result(stop_reason),
     }
 }

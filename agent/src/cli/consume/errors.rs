@@ -18,7 +18,7 @@ pub(super) fn interrupted() -> CliError {
 pub(in crate::cli) fn consumer_error(error: ClientError, lacks_start: bool) -> CliError {
     let is_new = matches!(&error, ClientError::Failed(failure) if failure.code == Code::NotFound);
     let is_fenced = matches!(&error, ClientError::Fenced { .. });
-    let cli_error = find::error(error, false);
+    let cli_error = find::reader_error(error);
     if is_new && lacks_start {
         CliError { hint: "give a start offset, for example -o start".into(), ..cli_error }
     } else if is_fenced {

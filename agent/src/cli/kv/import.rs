@@ -8,6 +8,7 @@ use super::export::CountObject;
 use super::input;
 use super::read::Pages;
 use super::report::{input_error, keys, report_committed};
+use crate::api::WriteEffect;
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Outcome, Ui, bytes, thousands};
 use crate::client::{Client, ClientError, Kv};
@@ -53,7 +54,10 @@ pub(super) async fn run(target: Target<'_>, args: &ImportArgs, ui: &Ui) -> Resul
             result = write(&kv, phases, &mut written) => result,
             _ = tokio::signal::ctrl_c() => Err(CliError::new(Exit::Interrupted, "interrupted", "").outcome(Outcome::Unknown)),
         };
-        result.map_err(|error| with_progress(error, written, total))
+        if written > 0 {
+            ui.raise_effect(WriteEffect::Applied);
+        }
+        result.map_err(|error| with_progress(error, written, total).allowing_partial())
     });
     imported.await?;
     let printed = match ui.is_json() {

@@ -44,7 +44,7 @@ struct UsageObject {
 pub(super) async fn run(target: Target<'_>, args: &LimitArgs, ui: &Ui) -> Result<(), CliError> {
     let usage = target.with_client(async |client| {
         if let Some(size) = args.size {
-            client.set_kv_limit(size).await.map_err(find::idempotent_error)?;
+            ui.record_write(client.set_kv_limit(size).await.map_err(find::idempotent_error))?;
         }
         client.kv(target.store).usage().await.map_err(read_error)
     });

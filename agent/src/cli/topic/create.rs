@@ -44,7 +44,8 @@ struct CreatedObject<'a> {
 }
 
 pub(super) async fn run(client: &Client, args: &CreateArgs, ui: &Ui) -> Result<(), CliError> {
-    let created = client.create_topic(&args.name, args.options()).await.map_err(find::idempotent_error)?;
+    let created =
+        ui.record_write(client.create_topic(&args.name, args.options()).await.map_err(find::idempotent_error))?;
     let (name, replicas) = (&args.name, created.info.replicas);
     let shards: Vec<u32> = created.info.shards.iter().map(|shard| shard.shard).collect();
     let fewest = created.info.shards.iter().map(|shard| shard.target.len()).min().unwrap_or(0);

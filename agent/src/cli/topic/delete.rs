@@ -96,7 +96,7 @@ pub(super) async fn run(client: &Client, args: &DeleteArgs, ui: &Ui) -> Result<(
     } else {
         confirm::deletion(&format!("this permanently deletes {what}"), args.yes, ui)?;
     }
-    client.delete_exact_topic(&topic).await.map_err(find::idempotent_error)?;
+    ui.record_write(client.delete_exact_topic(&topic).await.map_err(find::idempotent_error))?;
     if ui.is_json() {
         return ui.json(&DeletedObject { v: 1, name, deleted: true, would_delete: None });
     }
