@@ -287,7 +287,8 @@ async fn probe(global: &Global, args: &DoctorArgs, case: &mut Case) {
     peers.extend(joins);
     peers.truncate(PROBES_MAX);
     let Some(rpc) = dir.as_deref().and_then(rpc_client).filter(|_| !peers.is_empty()) else { return };
-    let responses = asking::fetch_all(&rpc, peers.iter().map(|peers| peers.addr.clone()).collect()).await;
+    let addrs = peers.iter().map(|peers| peers.addr.clone()).collect();
+    let responses = asking::fetch_all(&rpc, addrs, asking::PEER_QUERY_TIMEOUT).await;
     for (peers, response) in peers.iter_mut().zip(responses) {
         match response {
             Ok(diagnostics) => {

@@ -7,16 +7,19 @@ use super::inherited;
 use super::output::{CliError, Exit, Ui};
 use crate::client::{Client, Member};
 use crate::config::tags;
+use crate::diagnosis::Cause;
 use crate::json::matching::{self, Pattern};
 use crate::json::member::{MembersObject, STATES, has_tags, object, select};
 use crate::limits::{check_name, printable, shown};
 use clap::Args;
 use comfy_table::{CellAlignment, Table};
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Polling interval of `--wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Timeout for the agent's problems, which are requested on the open connection.
+const LINKS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of characters of a tag value shown in the table.
 const VALUE_SHOWN_MAX: usize = 64;
 /// The Raft roles that a member can have.
@@ -136,6 +139,7 @@ pub(crate) async fn run(global: &Global, args: &MembersArgs, ui: &Ui) -> Result<
     let mut members = if args.wait.is_empty() {
         let client = find::client(global, AgentTarget::Any)?;
         let members = client.members().await.map_err(|e| find::error(e, false))?;
+        warn_of_broken_links(&client, ui).await;
         client.close().await;
         members
     } else {
@@ -154,6 +158,16 @@ pub(crate) async fn run(global: &Global, args: &MembersArgs, ui: &Ui) -> Result<
         ui.json(&MembersObject { v: 1, members: members.iter().map(object).collect() })
     } else {
         ui.line(&table(&members, args.detailed))
+    }
+}
+
+/// Warns of members that the leader cannot reach, which the list shows as alive. This is best effort.
+async fn warn_of_broken_links(client: &Client, ui: &Ui) {
+    // Unlike a status request, an overview does not wait for the leader.
+    let Ok(Ok(overview)) = timeout(LINKS_TIMEOUT, client.overview()).await else { return };
+    let (status, broken) = (overview.status, Some(Cause::LinkBroken.code()));
+    for (text, _) in status.problems.iter().zip(&status.codes).filter(|(_, code)| **code == broken) {
+        ui.warn("unreachable", text);
     }
 }
 

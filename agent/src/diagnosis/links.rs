@@ -20,7 +20,9 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
                 out.push(finding);
             }
         }
-        for member in diagnostics.members.iter().filter(|member| member.connected && member.state == "alive") {
+        // A member that gossip suspects may be dead, unless it has answered.
+        let runs = |member: &MemberDiagnostics| member.state == "alive" || view.facts_of(member.node).is_some();
+        for member in diagnostics.members.iter().filter(|member| member.connected && runs(member)) {
             if let Some(ms) = member.unheard_ms {
                 out.push(raft_messages_lost(
                     view,
@@ -113,10 +115,14 @@ fn unreachable_member(
     diagnostics: &AgentDiagnostics,
     member: &MemberDiagnostics,
 ) -> Option<Finding> {
-    let trouble = member.trouble.as_ref()?;
-    if !matches!(trouble.word.as_str(), "no_answer" | "failed" | "address" | "unresolved") {
-        return None;
-    }
+    let why = match &member.trouble {
+        Some(trouble) if matches!(trouble.word.as_str(), "no_answer" | "failed" | "address" | "unresolved") => {
+            trouble.text.clone()
+        }
+        Some(_) => return None,
+        // The first attempt to reconnect has not failed yet.
+        None => format!("it has not answered Raft for {}", format_duration(member.unheard_ms?)),
+    };
     let alive = liveness_evidence(view, diagnostics, member)?;
     let (me, name, addr) = (&diagnostics.name, &member.name, &member.addr);
     let severity = if view.is_leaderless() { Severity::Critical } else { Severity::Error };
@@ -130,7 +136,7 @@ fn unreachable_member(
     let finding =
         Finding::new(Cause::LinkBroken, format!("{first}-{second}"), format!("{name} runs, but {me} cannot reach it"))
             .severity(severity)
-            .evidence(format!("{me} connects to {name} at {addr}: {}", trouble.text))
+            .evidence(format!("{me} connects to {name} at {addr}: {why}"))
             .evidence(format!("{name}: {alive}; {last}"))
             .explains(member.node)
             .next(format!("allow UDP between {me} and {addr} in every firewall"))

@@ -50,6 +50,9 @@ pub(super) const LEVEL_EXPIRY: u32 = 5;
 /// comes from a query handler that failed or exceeded the output limit.
 pub(super) const LEVEL_PARTIAL_REPLIES: u32 = 5;
 
+/// The lowest feature level at which agents understand the leader's report of the voters that it cannot reach.
+pub(super) const LEVEL_UNREACHABLE_VOTERS: u32 = 10;
+
 pub(super) use crate::machine::dedup::LEVEL_DEDUP;
 
 const BOOTSTRAP_BIT: u64 = 1;

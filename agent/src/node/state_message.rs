@@ -101,6 +101,12 @@ pub enum StateMessage {
         /// The space, in bytes.
         bytes: u64,
     },
+    /// The leader reports the voters that it cannot reach. Sent only to agents that support feature level 10.
+    #[doc(hidden)]
+    Unreachable {
+        /// The voters. Empty once the leader reaches all of them again.
+        voters: BTreeSet<NodeId>,
+    },
 }
 
 /// The point at which a lagging member can start a new log.

@@ -135,6 +135,9 @@ fn explain_voter(group: &Group<'_>, node: NodeId) -> (&'static str, String) {
         return ("none", format!("the agent has a new disk, node {successor}, which gets its vote"));
     }
     if group.host.liveness.down_for(node.get()).is_none() {
+        if group.is_unreachable(node) {
+            return ("voter", "it keeps its vote: the leader cannot reach it, but it is not gone".into());
+        }
         let flaps =
             if group.is_flapping(node.get()) { "; it fails often, so it is the first to lose its vote" } else { "" };
         return ("voter", format!("it votes{flaps}"));

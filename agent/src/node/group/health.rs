@@ -58,6 +58,20 @@ impl Group<'_> {
         Some(self.now.mono.since(last)).filter(|elapsed| *elapsed >= UNRESPONSIVE_MIN)
     }
 
+    /// Returns whether this leader has been unable to reach `node` for `UNRESPONSIVE_MIN`, whatever gossip reports. A
+    /// connection that ended before the election counts too, so that a change of leader does not hide the failure.
+    pub(crate) fn is_unreachable(&self, node: NodeId) -> bool {
+        let last_up = self.host.peers.last_up(node.get(), self.now.mono);
+        let is_disconnected = last_up.is_some_and(|at| self.now.mono.since(at) >= UNRESPONSIVE_MIN);
+        is_disconnected || self.unresponsive_for(node).is_some()
+    }
+
+    /// Returns the voters that this leader cannot reach.
+    pub(crate) fn unreachable_voters(&self) -> BTreeSet<NodeId> {
+        let configuration = self.raft.configuration();
+        configuration.voters.union(&configuration.outgoing).copied().filter(|v| self.is_unreachable(*v)).collect()
+    }
+
     /// Returns whether `node` has responded within an election timeout.
     pub(crate) fn is_healthy(&self, node: NodeId) -> bool {
         let window = self.host.options.raft.election_timeout_max;

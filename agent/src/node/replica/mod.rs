@@ -26,6 +26,7 @@ mod requests;
 mod route;
 mod shares;
 pub(super) mod tolerance;
+mod unreachable;
 mod verdict;
 
 use super::boots::Boots;
@@ -205,6 +206,7 @@ impl Replica {
         cx.lease_clock.tick(now.mono, cx.is_ready_leader());
         cx.observe_leadership();
         self.tolerance.tick(cx, now);
+        self.tolerance.unreachable.tick(host, cx, now);
     }
 
     /// Runs the periodic log maintenance: repairing damage, comparing hashes with other members, and trimming.

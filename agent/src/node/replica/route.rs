@@ -69,6 +69,9 @@ impl Replica {
                 StateMessage::SnapshotSpace { after, bytes } if cx.log_seed() == Some(seed) => {
                     Leadership::on_snapshot_space(cx, node, SnapshotSpace { after, bytes, received_at: now.mono });
                 }
+                StateMessage::Unreachable { voters } => {
+                    self.tolerance.unreachable.received(host, cx, now, node, voters)
+                }
                 message => self.log.handle_state_message(host, cx, now, node, seed, message),
             },
             _ => unreachable!("the node passes only messages about the log"),

@@ -4,6 +4,7 @@
 //! Only the leader knows the other members' disk and log state, so other agents ask the leader when they report their
 //! status.
 
+use super::unreachable::UnreachableVoters;
 use crate::node::group::Group;
 use crate::node::replica::context::Context;
 use quorate_raft::{LogIndex, Mono, NodeId, Now};
@@ -28,6 +29,7 @@ pub(crate) struct Tolerance {
     /// On the leader: the voters that lack entries committed [`BEHIND_BY`] ago, and the time since which they have
     /// lacked them.
     behind: BTreeMap<NodeId, Mono>,
+    pub(crate) unreachable: UnreachableVoters,
 }
 
 impl Tolerance {
@@ -76,7 +78,7 @@ impl Tolerance {
         let behind = self.behind(group);
         let is_connected = |node: u64| node == group.host.me.get() || group.host.peers.is_up(node);
         let voters = group.settled_group(group.host).0.into_iter();
-        voters.filter(|node| !is_connected(*node) || !acknowledges(group, &behind, *node)).collect()
+        voters.filter(|node| !is_connected(*node) || !self.acknowledges(group, &behind, *node)).collect()
     }
 
     /// Returns how many more voters can fail before the cluster becomes unavailable, as far as this agent knows.
@@ -87,23 +89,25 @@ impl Tolerance {
         }
         let behind = self.behind(group);
         let margin = |voters: &BTreeSet<u64>| {
-            let counts = voters.iter().filter(|node| acknowledges(group, &behind, **node)).count();
+            let counts = voters.iter().filter(|node| self.acknowledges(group, &behind, **node)).count();
             counts.saturating_sub(voters.len() / 2 + 1)
         };
         let least = group.quorum_groups(group.host).iter().map(margin).min();
         u32::try_from(least.unwrap_or(0)).unwrap_or(u32::MAX)
     }
-}
 
-/// Returns whether this voter would acknowledge an append now.
-fn acknowledges(group: &Group<'_>, behind: &[NodeId], node: u64) -> bool {
-    if node == group.host.me.get() {
-        return !group.disk.is_low() && !group.applied.lacks_state;
+    /// Returns whether this voter would acknowledge an append now.
+    fn acknowledges(&self, group: &Group<'_>, behind: &[NodeId], node: u64) -> bool {
+        if self.unreachable.contains(group, node) {
+            return false;
+        }
+        if node == group.host.me.get() {
+            return !group.disk.is_low() && !group.applied.lacks_state;
+        }
+        let is_present = group.host.members.member(node).is_some_and(|member| member.state.is_present());
+        let Some(id) = NodeId::new(node).filter(|_| is_present) else { return false };
+        !group.raft.is_leader() || (!group.is_full(id) && group.has_state(id) && !behind.contains(&id))
     }
-    let is_present = group.host.members.member(node).is_some_and(|member| member.state.is_present());
-    let Some(id) = NodeId::new(node).filter(|_| is_present) else { return false };
-    !group.raft.is_leader()
-        || (!group.is_full(id) && group.has_state(id) && !behind.contains(&id) && group.unresponsive_for(id).is_none())
 }
 
 #[cfg(test)]

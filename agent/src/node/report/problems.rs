@@ -27,7 +27,7 @@ pub(super) fn problems(parts: ReportSources<'_>, tolerance: &Tolerance) -> Vec<P
     if cx.was_removed(host) {
         return vec![(Some(Cause::NodeRemoved), REMOVED.to_owned())];
     }
-    let voters = cx.group(host).0;
+    let (group, voters) = (Group::new(host, cx, now), cx.group(host).0);
     let mut problems = raft_problems(host, cx);
     problems.extend(log.repair.problems(host, cx).into_iter().map(coded));
     problems.extend(log.divergence.problems(host, cx).into_iter().map(with_cause(Cause::HistoriesDiffer)));
@@ -41,9 +41,9 @@ pub(super) fn problems(parts: ReportSources<'_>, tolerance: &Tolerance) -> Vec<P
     problems.extend(super::keys::frozen(cx).map(with_cause(Cause::KeysFrozen)));
     if let Some(shard) = &cx.shard {
         problems.extend(cx.leader(host).is_none().then(|| coded(leaderless(host, cx, links, now))));
-        problems.extend(voters.iter().filter_map(|voter| voter_problem(host, cx, *voter)));
+        problems.extend(voters.iter().filter_map(|voter| voter_problem(&group, tolerance, *voter)));
         if cx.raft.is_leader() {
-            problems.extend(leader_problems(&Group::new(host, cx, now), tolerance));
+            problems.extend(leader_problems(&group, tolerance));
         }
         return problems.into_iter().map(|(cause, text)| (cause, shard.aim_commands(&text))).collect();
     }
@@ -57,12 +57,12 @@ pub(super) fn problems(parts: ReportSources<'_>, tolerance: &Tolerance) -> Vec<P
         if cx.log_id.is_some() && cx.leader(host).is_none() {
             problems.push(coded(leaderless(host, cx, links, now)));
         }
-        problems.extend(voters.iter().filter_map(|voter| voter_problem(host, cx, *voter)));
+        problems.extend(voters.iter().filter_map(|voter| voter_problem(&group, tolerance, *voter)));
     }
     if cx.raft.is_leader() {
-        problems.extend(leader_problems(&Group::new(host, cx, now), tolerance));
+        problems.extend(leader_problems(&group, tolerance));
     }
-    problems.extend(zone_problem(&Group::new(host, cx, now), &voters).map(|text| (None, text)));
+    problems.extend(zone_problem(&group, &voters).map(|text| (None, text)));
     problems.extend(other_logs(host, cx, &voters).into_iter().map(with_cause(Cause::TwoHistories)));
     let rejected = links.rejected_peers.problems(host, cx, now);
     let rejected = rejected.into_iter().map(|(keyword, text)| (keyword.and_then(Cause::of_refusal), text));
@@ -127,13 +127,21 @@ fn gossip_problems(host: &Host, cx: &Context) -> Vec<Problem> {
     blocked.chain(unhealthy).collect()
 }
 
-fn voter_problem(host: &Host, cx: &Context, voter: u64) -> Option<Problem> {
-    if voter == host.me.get() {
-        return None;
-    }
-    let name = cx.name_of(host, voter);
-    let text = match host.members.member(voter).map(|m| m.state) {
-        Some(State::Alive | State::Leaving) => return None,
+fn voter_problem(group: &Group<'_>, tolerance: &Tolerance, voter: u64) -> Option<Problem> {
+    let (host, name) = (group.host, group.name_of(voter));
+    let state = if voter == host.me.get() { Some(State::Alive) } else { host.members.member(voter).map(|m| m.state) };
+    let text = match state {
+        Some(State::Alive | State::Leaving) => {
+            // `leader_problems` describes a voter that is connected.
+            let is_described = group.raft.is_leader() && group.is_present(voter);
+            let leader =
+                group.leader(host).filter(|_| !is_described && tolerance.unreachable.contains(group, voter))?;
+            let text = format!(
+                "the leader, {}, cannot reach voter {name}, although gossip lists it as running: check the network between the two",
+                group.name_of(leader)
+            );
+            return Some(with_cause(Cause::LinkBroken)(text));
+        }
         Some(state) => format!("voter {name} is {state}"),
         None => format!("voter {name} has not been seen since this agent started"),
     };

@@ -296,8 +296,11 @@ impl Log {
             StateMessage::Confirmed { index, holds } => self.resets.confirmed(host, cx, now, node, index, holds),
             // Nothing to do here. This `Running` message, a report of the lease clock, is not from the leader and so is
             // ignored. The `leadership` module handles `Take`, the request to accept entries despite a full disk.
-            // It also handles `SnapshotSpace`.
-            StateMessage::Running { .. } | StateMessage::Take { .. } | StateMessage::SnapshotSpace { .. } => {}
+            // It also handles `SnapshotSpace` and `Unreachable`.
+            StateMessage::Running { .. }
+            | StateMessage::Take { .. }
+            | StateMessage::SnapshotSpace { .. }
+            | StateMessage::Unreachable { .. } => {}
         }
     }
 

@@ -24,6 +24,8 @@ use tokio::task::JoinSet;
 
 /// Timeout for each other agent's diagnostics response. Short enough for interactive use.
 pub(crate) const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The round trips of a request on a new connection: two for TLS, one for the Hello and one for the request.
+const PEER_QUERY_ROUND_TRIPS: u64 = 4;
 /// Maximum number of refused sources, and of failed join addresses, that are tracked.
 const TRACKED_FAILURES_MAX: usize = 64;
 /// How long a refused connection appears in diagnostics: three times the longest retry interval.
@@ -269,11 +271,13 @@ pub(crate) fn trouble(error: &DialError) -> ConnectFailure {
     ConnectFailure { word: word.into(), detail, text: error.to_string() }
 }
 
-/// Concurrently fetches the diagnostics of the other agents listed in `report`. Waits at most [`PEER_QUERY_TIMEOUT`]
-/// for each agent.
+/// Concurrently fetches the diagnostics of the other agents listed in `report`. Waits for [`PEER_QUERY_TIMEOUT`],
+/// and on slow links up to twice as long.
 pub(in crate::server) async fn fetch_from_peers(rpc: RpcClient, report: &mut ClusterDiagnostics) {
     let addrs: Vec<String> = report.others.iter().map(|peer| peer.addr.clone()).collect();
-    let results = fetch_all(&rpc, addrs).await;
+    let rtt_us = report.own.members.iter().filter_map(|member| member.rtt_us).max().unwrap_or(0);
+    let transit = Duration::from_micros(rtt_us.saturating_mul(PEER_QUERY_ROUND_TRIPS));
+    let results = fetch_all(&rpc, addrs, PEER_QUERY_TIMEOUT + transit.min(PEER_QUERY_TIMEOUT)).await;
     for (peer, result) in report.others.iter_mut().zip(results) {
         match result {
             Ok(diagnostics) => peer.facts = Some(diagnostics),
@@ -283,14 +287,18 @@ pub(in crate::server) async fn fetch_from_peers(rpc: RpcClient, report: &mut Clu
 }
 
 /// Fetches the diagnostics of the agents at `addrs`. The results are in the same order.
-pub(crate) async fn fetch_all(rpc: &RpcClient, addrs: Vec<String>) -> Vec<Result<AgentDiagnostics, ConnectFailure>> {
+pub(crate) async fn fetch_all(
+    rpc: &RpcClient,
+    addrs: Vec<String>,
+    limit: Duration,
+) -> Vec<Result<AgentDiagnostics, ConnectFailure>> {
     let mut all = JoinSet::new();
     let count = addrs.len();
     for (at, addr) in addrs.into_iter().enumerate() {
         let rpc = rpc.clone();
         all.spawn(async move {
-            let result = tokio::time::timeout(PEER_QUERY_TIMEOUT, request(&rpc, &addr)).await;
-            let text = || format!("no answer from {addr} within {} ms", PEER_QUERY_TIMEOUT.as_millis());
+            let result = tokio::time::timeout(limit, request(&rpc, &addr, limit)).await;
+            let text = || format!("no answer from {addr} within {} ms", limit.as_millis());
             let timed_out = || ConnectFailure { word: "no_answer".into(), detail: String::new(), text: text() };
             (at, result.unwrap_or_else(|_| Err(timed_out())))
         });
@@ -325,10 +333,10 @@ async fn resolve(addr: &str) -> Result<impl Iterator<Item = SocketAddr>, Connect
 }
 
 /// Fetches the diagnostics of the agent at `addr`.
-async fn request(rpc: &RpcClient, addr: &str) -> Result<AgentDiagnostics, ConnectFailure> {
+async fn request(rpc: &RpcClient, addr: &str, limit: Duration) -> Result<AgentDiagnostics, ConnectFailure> {
     let mut last = unresolved(addr, &"it has no address");
     for socket in resolve(addr).await?.take(2) {
-        match rpc.connect(socket, PEER_QUERY_TIMEOUT).await {
+        match rpc.connect(socket, limit).await {
             Ok(connection) => return request_diagnostics(&connection).await.map_err(failure),
             Err(error) => last = trouble(&error),
         }
