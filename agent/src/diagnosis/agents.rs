@@ -3,6 +3,7 @@
 //!
 //! Connections are not checked here.
 
+use super::advice::{Directory, replace_if_safe};
 use super::case::CaseView;
 use super::humanize::{count, date, format_duration, format_offset, list, path};
 use super::{Cause, Finding, Severity};
@@ -24,7 +25,7 @@ const STALL_REPORT_MS: u64 = 30_000;
 pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
     for diagnostics in view.in_same_log() {
         let subject = view.subject(diagnostics);
-        check_halted(diagnostics, &subject, out);
+        check_halted(view, diagnostics, &subject, out);
         check_clock(diagnostics, &subject, out);
         check_term_churn(diagnostics, &subject, out);
     }
@@ -33,18 +34,21 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
     check_versions(view, out);
 }
 
-fn check_halted(diagnostics: &AgentDiagnostics, subject: &str, out: &mut Vec<Finding>) {
+fn check_halted(view: &CaseView<'_>, diagnostics: &AgentDiagnostics, subject: &str, out: &mut Vec<Finding>) {
     let name = &diagnostics.name;
-    let restart = || format!("read its log output, copy {}, then restart the agent", path(&diagnostics.data));
+    let restart = || {
+        format!(
+            "on the machine of {name}: read the log output, copy {}, then restart the agent",
+            path(&diagnostics.data)
+        )
+    };
     if let Some(why) = &diagnostics.raft.halted {
         let finding = Finding::new(Cause::RaftHalted, name.clone(), format!("{name} has stopped taking part in Raft"));
         let finding = finding
             .evidence(format!("{subject}: {why}; it neither votes nor acknowledges entries"))
             .explains(diagnostics.node);
-        out.push(finding.next(restart()).next(format!(
-            "if it stops again, and the other voters have a quorum: wipe {}, and the agent joins as a new node",
-            diagnostics.data
-        )));
+        let directory = Directory { agent: name, data: &diagnostics.data, node: Some(diagnostics.node) };
+        out.push(replace_if_safe(view, finding.next(restart()), "if it stops again, ", &directory));
     }
     // An agent also stops applying entries if its binary is too old for the log. That case is skipped here, because it
     // is reported as `ProgramTooOld`.
@@ -67,9 +71,9 @@ fn check_halted(diagnostics: &AgentDiagnostics, subject: &str, out: &mut Vec<Fin
             "{member} as leader sent entries that contradict committed ones of {subject} (committed up to entry {})",
             diagnostics.raft.committed
         );
-        out.push(finding.evidence(evidence).next(
-            "stop both agents, copy their data directories, and compare: `quorate log dump --data DIR --entries`",
-        ));
+        out.push(finding.evidence(evidence).next(format!(
+            "copy the data directories of {name} and {member}, stopping one agent at a time, and compare the copies: `quorate log dump --data DIR --entries`"
+        )));
     }
 }
 
@@ -163,19 +167,29 @@ fn check_multiple_logs(view: &CaseView<'_>, out: &mut Vec<Finding>) {
         None => format!("{} logs were bootstrapped with certificates of one authority", logs.len()),
     };
     let mut finding = Finding::new(Cause::TwoHistories, "logs", what);
-    for (log, names) in &logs {
-        let names: Vec<String> = names.iter().cloned().collect();
-        finding = finding.evidence(format!("log {log}: {}", list(&names)));
+    let agents_of = |log: &str| list(&logs.get(log).into_iter().flatten().cloned().collect::<Vec<_>>());
+    for log in logs.keys() {
+        finding = finding.evidence(format!("log {log}: {}", agents_of(log)));
     }
     if let Some((new, old)) = restored {
-        let next = format!(
-            "on every agent of log {old}: stop it, `mv DATA DATA.old`, and start it with --join and the address of an agent of log {new}; only DATA.old holds what came after the backup"
-        );
-        return out.push(finding.next(next));
+        let (restored, original) = (agents_of(new), agents_of(old));
+        let finding = finding.next(format!(
+            "only {original} can have records from after the backup: if log {old} should continue, stop {restored} and change nothing else"
+        ));
+        return out.push(finding.discards(&original, format!(
+            "if the restored log should replace it, on every agent of log {old}: stop it, `mv DATA DATA.old`, and start it with --join and the address of {restored}; that concerns the machines of {original}"
+        )));
     }
-    out.push(finding.next("decide which log to keep: read each with `quorate tail --addr HOST:PORT --certs DIR`").next(
-        "on every agent of the other log: stop it, `mv DATA DATA.old`, and start it with --join and the address of an agent of the log that you keep",
-    ));
+    // The diagnostics do not count records, so only the agents themselves can advise discarding an empty log.
+    let sides: Vec<String> = logs.values().filter_map(|names| names.first().cloned()).collect();
+    out.push(
+        finding
+            .next(format!(
+                "run `quorate status` on each of {}: it counts the records, and on a log without any it names the agents to reset",
+                list(&sides)
+            ))
+            .next(format!("if several logs have records, keep all data directories, and read `quorate explain {}`", Cause::TwoHistories.code())),
+    );
 }
 
 fn is_restored(id: &str, from: &str) -> bool {
@@ -304,14 +318,14 @@ pub(super) fn add_reported_problems(view: &CaseView<'_>, out: &mut Vec<Finding>)
                 Cause::ConsumerLostRecords => {
                     finding.next("to continue without those records: `quorate consumer seek NAME start`")
                 }
-                Cause::KeysNearLimit => finding.next("delete keys, or raise the limit: `quorate kv limit`"),
-                Cause::KeysFrozen => finding.next("free space, or delete old records: `quorate log trim`"),
+                Cause::KeysNearLimit => finding.next("raise the limit with `quorate kv limit`, or delete keys, which removes them on all agents"),
+                Cause::KeysFrozen => finding.next("free space, or delete old records on all agents: `quorate log trim`"),
                 Cause::ReplicaDiverged => {
                     finding.next("see the difference and the way out: `quorate machine show NAME`")
                 }
                 Cause::PinBlocksRetention => finding
                     .next("start a replica of that machine, or the program that owns the pin")
-                    .next("if it is no longer needed: `quorate machine drop NAME` or `quorate log unpin NAME`"),
+                    .next("if it is no longer needed: `quorate machine drop NAME` or `quorate log unpin NAME`; retention then deletes its records on all agents"),
                 Cause::HolderDeparted => finding.next("replace the signing key: `quorate ca rotate`"),
                 Cause::SigningKeyMissing => finding
                     .next("start an agent that has the key: `quorate ca show` lists them")

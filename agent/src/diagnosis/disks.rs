@@ -25,10 +25,10 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
         check_latency(diagnostics, &subject, out);
         check_corruption(
             &diagnostics.name,
-            &subject,
+            (&subject, &diagnostics.data),
             &diagnostics.disk.health.damaged,
             diagnostics.disk.health.damaged_ranges,
-            false,
+            diagnostics.raft.voters.len() + diagnostics.raft.learners.len() == 1,
             out,
         );
         check_lost_entries(diagnostics, &subject, out);
@@ -58,7 +58,7 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
         }
         check_corruption(
             &name,
-            "the directory",
+            ("the directory", &local.data),
             &local.damaged,
             local.damaged.len() as u64,
             local.known.is_empty(),
@@ -99,9 +99,9 @@ fn check_free_space(name: &str, subject: &str, space: &DiskSpace, data: &str, ou
 }
 
 fn add_free_space_steps(finding: Finding, data: &str) -> Finding {
-    let data = path(data);
+    let (name, data) = (finding.about.clone(), path(data));
     finding
-        .next(format!("see what uses the space: `df -h {data}; du -xsh {data}`"))
+        .next(format!("on the machine of {name}, see what uses the space: `df -h {data}; du -xsh {data}`"))
         .next("free some space, or enlarge the file system; the agent then accepts entries again by itself; never delete files in DATA/log")
 }
 
@@ -134,7 +134,7 @@ fn check_latency(diagnostics: &AgentDiagnostics, subject: &str, out: &mut Vec<Fi
         finding
             .severity(severity)
             .next("see which programs use the disk, and read the messages of the kernel: `iostat -x 1`, `dmesg | tail`")
-            .next(format!("stop the agent, and measure the disk: `quorate doctor --data {} --measure`", path(&diagnostics.data)))
+            .next(format!("if the other voters have a quorum, stop {}, and measure the disk on its machine: `quorate doctor --data {} --measure`", diagnostics.name, path(&diagnostics.data)))
             .next("move the data directory to a faster disk, or raise `election_timeout_ms_min` and `election_timeout_ms_max` on all agents"),
     );
 }
@@ -156,12 +156,13 @@ fn check_measured_latency(view: &CaseView<'_>, name: &str, out: &mut Vec<Finding
 
 fn check_corruption(
     name: &str,
-    subject: &str,
+    (subject, data): (&str, &str),
     ranges: &[DamagedEntries],
     total_ranges: u64,
     is_alone: bool,
     out: &mut Vec<Finding>,
 ) {
+    let data = path(data);
     for lost in [true, false] {
         let mut matching = ranges.iter().filter(|range| (range.lost || is_alone) == lost).peekable();
         if matching.peek().is_none() {
@@ -176,14 +177,17 @@ fn check_corruption(
         if total_ranges > ranges.len() as u64 {
             finding = finding.evidence(format!("{total_ranges} damaged ranges in all"));
         }
-        let verify_hint = "to list all damage, stop the agent and run `quorate verify --data DIR`";
+        let verify_hint =
+            format!("to list all damage, stop {name} and run `quorate verify --data {data}` on its machine");
         out.push(if lost {
-            finding
-                .evidence("no connected member has an intact copy of these entries")
-                .next(
-                    "restore the data directory of one member from a backup, and start it: the others get the entries from it",
-                )
-                .next("or discard the entries: `quorate recover --data DIR` shows what would be lost, and asks first")
+            let others = (!is_alone).then_some("start the members that are down, if any: one of them may have the entries");
+            others
+                .into_iter()
+                .fold(finding.evidence("no connected member has an intact copy of these entries"), Finding::next)
+                .next("if a backup has these records, read them there: `quorate restore FILE --data NEW-DIR` makes a separate cluster")
+                .discards("any other agent", format!(
+                    "to discard the entries, on the machine of {name}: stop the agent and run `quorate recover --data {data}`, which shows what would be lost, and asks first"
+                ))
         } else {
             finding
                 .evidence("other members have these entries; the agent repairs its log from them by itself")

@@ -2,7 +2,7 @@
 //!
 //! A finding never contains a key or a token, because the diagnostics contain none.
 
-use super::{Cause, Severity};
+use super::{Cause, Severity, without_wipe_advice};
 use std::collections::BTreeSet;
 
 /// A single diagnosed problem.
@@ -24,6 +24,8 @@ pub struct Finding {
     pub(super) explains: BTreeSet<u64>,
     /// Whether this finding explains why the queried agent cannot reach any peer.
     pub(super) isolates: bool,
+    /// The position of the first step that discards a data directory or its node, and the agents that it concerns.
+    pub(super) discarded: Option<(usize, String)>,
 }
 
 impl Finding {
@@ -38,17 +40,25 @@ impl Finding {
             next: Vec::new(),
             explains: BTreeSet::new(),
             isolates: false,
+            discarded: None,
         }
     }
 
+    /// Adds a line of evidence, without the advice that ends some messages of agents.
     pub(super) fn evidence(mut self, what: impl Into<String>) -> Self {
-        self.evidence.push(what.into());
+        self.evidence.push(without_wipe_advice(&what.into()).to_owned());
         self
     }
 
     pub(super) fn next(mut self, what: impl Into<String>) -> Self {
         self.next.push(what.into());
         self
+    }
+
+    /// Adds a step that discards the data directories or the nodes of `agents`. The step must name its machine.
+    pub(super) fn discards(mut self, agents: &str, step: impl Into<String>) -> Self {
+        self.discarded.get_or_insert_with(|| (self.next.len(), agents.to_owned()));
+        self.next(step)
     }
 
     pub(super) fn severity(self, severity: Severity) -> Self {

@@ -24,7 +24,7 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
     } else if own.formation.founding || (own.formation.bootstrap && own.up_ms < GRACE_PERIOD_MS) {
         // The agent is about to bootstrap the log, so there is nothing to report.
     } else if connected.is_empty() && !own.formation.seeds.is_empty() {
-        out.push(no_seed_responds(own));
+        out.push(no_seed_responds(view, own));
     } else if own.members.iter().any(|m| m.connected && m.log_id.is_some()) {
         let why = own.formation.waiting.clone().unwrap_or_else(|| "it has not heard from a leader yet".into());
         let finding = Finding::new(
@@ -41,26 +41,28 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
 
 fn waiting_for_expected(own: &AgentDiagnostics, expect: u32) -> Finding {
     let (seen, missing) = (&own.formation.seen, u64::from(expect).saturating_sub(own.formation.seen.len() as u64));
-    let finding = Finding::new(
-        Cause::WaitingForExpected,
-        own.name.clone(),
-        format!("{} missing: the cluster is bootstrapped when {expect} are connected", count(missing, "agent")),
-    );
+    let (title, step) = if missing == 0 {
+        let title =
+            format!("{} are connected, but have not bootstrapped the cluster", count(seen.len() as u64, "agent"));
+        (title, "wait some seconds, or remove the reason that the evidence names".to_owned())
+    } else {
+        let more = count(missing, "more agent");
+        (
+            format!("{} missing: the cluster is bootstrapped when {expect} are connected", count(missing, "agent")),
+            format!("start {more} with the same --expect {expect}, and with --join to one that runs"),
+        )
+    };
+    let finding = Finding::new(Cause::WaitingForExpected, own.name.clone(), title);
     let finding = finding.evidence(format!("seen: {}", list(seen)));
     // The `waiting` text already names the addresses that do not respond.
     let finding = match &own.formation.waiting {
         Some(waiting) => finding.evidence(waiting.clone()),
         None => own.dials.iter().fold(finding, |f, dial| f.evidence(format!("{}: {}", dial.seed, dial.trouble.text))),
     };
-    finding
-        .next(format!(
-            "start {} with the same --expect {expect}, and with --join to one that runs",
-            count(missing, "more agent")
-        ))
-        .next("do not start one of them with --bootstrap: that would create a second cluster")
+    finding.next(step).next("do not start one of them with --bootstrap: that would create a second cluster")
 }
 
-fn no_seed_responds(own: &AgentDiagnostics) -> Finding {
+fn no_seed_responds(view: &CaseView<'_>, own: &AgentDiagnostics) -> Finding {
     let mut finding =
         Finding::new(Cause::NoJoinAddress, own.name.clone(), format!("no join address of {} answers", own.name));
     for dial in &own.dials {
@@ -70,13 +72,17 @@ fn no_seed_responds(own: &AgentDiagnostics) -> Finding {
     if own.dials.is_empty() {
         finding = finding.evidence(format!("it tries {}", list(&own.formation.seeds)));
     }
-    finding
+    let finding = finding
         .next(format!(
             "check that an agent runs and listens at {}: run `quorate members` on that machine",
             list(&own.formation.seeds)
         ))
-        .next("allow UDP to these ports in every firewall between the machines")
-        .next("if this is the first agent of a new cluster, start it with --bootstrap instead of --join")
+        .next("allow UDP to these ports in every firewall between the machines");
+    // A certificate of the cluster's own authority proves that the cluster exists.
+    if view.has_own_authority {
+        return finding;
+    }
+    finding.next("only if this is the first agent of a new cluster, start it with --bootstrap instead of --join")
 }
 
 fn not_bootstrapped(own: &AgentDiagnostics, connected: &[String]) -> Finding {
@@ -92,8 +98,8 @@ fn not_bootstrapped(own: &AgentDiagnostics, connected: &[String]) -> Finding {
         finding = finding.evidence(format!("it is connected with {}, but none of them has a log", list(connected)));
     }
     finding
-        .next("start exactly one agent with --bootstrap")
-        .next("start all others with --join HOST:PORT of an agent that runs")
+        .next(format!("if the cluster exists already, start {} with --join HOST:PORT of one of its members", own.name))
+        .next("for a new cluster, start exactly one agent with --bootstrap, and all others with --join")
 }
 
 /// Reports new agents that the leader has not yet added to the cluster.

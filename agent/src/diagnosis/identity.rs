@@ -1,6 +1,7 @@
 //! Rules for node identity: copied data directories, removed nodes, and agent names that two nodes claim. A node is one
 //! data directory. The rules never decide which of two copies of a data directory should be kept.
 
+use super::advice::{Directory, join_as_new_node, local_agent, replace_if_safe};
 use super::case::CaseView;
 use super::humanize::{format_duration, list, path};
 use super::{Cause, Finding, Severity};
@@ -13,10 +14,8 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
         if own.raft.departed {
             let finding =
                 Finding::new(Cause::NodeRemoved, own.name.clone(), "this node was removed from the cluster").isolates();
-            out.push(removed(
-                finding.evidence("its log, or another member, says that it left or was removed"),
-                &own.data,
-            ));
+            let finding = finding.evidence("its log, or another member, says that it left or was removed");
+            out.push(add_remedies(view, finding, "", &machine_of(own), &own.data));
         }
     }
     check_peer_registries(view, out);
@@ -41,7 +40,7 @@ fn check_own_rejections(view: &CaseView<'_>, own: &AgentDiagnostics, out: &mut V
         let finding = Finding::new(cause, own.name.clone(), title(cause, detail, "this agent"))
             .evidence(format!("{} {refuse} it: {why}", list(&peer)))
             .isolates();
-        out.push(add_remedies(finding, cause, detail, &own.data));
+        out.push(add_remedies(view, finding, detail, &machine_of(own), &own.data));
     }
     for problem in &own.problems {
         let cause = problem.code.as_deref().and_then(Cause::of);
@@ -49,7 +48,8 @@ fn check_own_rejections(view: &CaseView<'_>, own: &AgentDiagnostics, out: &mut V
             && cause.shuts_out()
         {
             let finding = Finding::new(cause, own.name.clone(), title(cause, "", "this agent"));
-            out.push(add_remedies(finding.evidence(problem.text.clone()).isolates(), cause, "", &own.data));
+            let finding = finding.evidence(problem.text.clone()).isolates();
+            out.push(add_remedies(view, finding, "", &machine_of(own), &own.data));
         }
     }
 }
@@ -60,21 +60,21 @@ fn check_peer_registries(view: &CaseView<'_>, out: &mut Vec<Finding>) {
     let name = view.name().unwrap_or_else(|| format!("{me:016x}"));
     let data = view.case.local.as_ref().map(|local| local.data.clone());
     let data = data.or_else(|| view.own.map(|own| own.data.clone())).unwrap_or_default();
+    let machine = view.own.map_or_else(|| local_agent(view), machine_of);
+    let remedied = |finding, detail: &str| add_remedies(view, finding, detail, &machine, &data);
     for diagnostics in &view.others {
         let reporter = &diagnostics.name;
         if diagnostics.registry.forgotten.contains(&me) {
             let finding =
                 Finding::new(Cause::NodeRemoved, name.clone(), "this node was removed from the cluster").isolates();
-            out.push(removed(
-                finding.evidence(format!("the log of {reporter} says that node {me:016x} was removed")),
-                &data,
-            ));
+            let evidence = format!("the log of {reporter} says that node {me:016x} was removed");
+            out.push(remedied(finding.evidence(evidence), ""));
         }
         if let Some((_, holder)) = diagnostics.registry.superseded.iter().find(|(node, _)| *node == me) {
             let finding =
                 Finding::new(Cause::NodeRemoved, name.clone(), "this node was removed from the cluster").isolates();
             let evidence = format!("the log of {reporter} says that node {holder:016x} has taken its name");
-            out.push(removed(finding.evidence(evidence), &data));
+            out.push(remedied(finding.evidence(evidence), ""));
         }
         let boot = view.own.map(|own| own.boot).or_else(|| view.case.local.as_ref().map(|local| local.boot));
         let known = diagnostics.members.iter().find(|member| member.node == me).map_or(0, |member| member.boot);
@@ -88,7 +88,7 @@ fn check_peer_registries(view: &CaseView<'_>, out: &mut Vec<Finding>) {
                 "{reporter} has seen start number {known} of this node, but this directory has counted only {boot} starts"
             ))
             .isolates();
-            out.push(add_remedies(finding, Cause::DirectoryCopied, "stale", &data));
+            out.push(remedied(finding, "stale"));
         }
         let holder = diagnostics.registry.holders.iter().find(|(held, node, _)| *held == name && *node != me);
         let is_new = view.log_id().is_none();
@@ -96,7 +96,7 @@ fn check_peer_registries(view: &CaseView<'_>, out: &mut Vec<Finding>) {
             let finding = Finding::new(Cause::NameHeld, name.clone(), title(Cause::NameHeld, "", "this agent"))
                 .evidence(format!("the log of {reporter} says that node {node:016x} has the name {name}"))
                 .isolates();
-            out.push(add_remedies(finding, Cause::NameHeld, "", &data));
+            out.push(remedied(finding, ""));
         }
     }
 }
@@ -132,7 +132,7 @@ fn check_rejected_peers(view: &CaseView<'_>, out: &mut Vec<Finding>) {
                 format_duration(*ago_ms)
             ))
             .explains(*node);
-        out.push(add_remedies(finding, cause, detail, "DIR"));
+        out.push(add_remedies(view, finding, detail, &format!("{about} ({addr})"), ""));
     }
 }
 
@@ -142,11 +142,12 @@ fn check_node_left(view: &CaseView<'_>, out: &mut Vec<Finding>) {
         return;
     };
     let last = local.left.last().cloned().unwrap_or_default();
+    let (certs, token) = if view.has_own_authority { ("", ", with a new token") } else { (" --certs DIR", "") };
     out.push(
         Finding::new(Cause::NodeLeft, local.data.clone(), "this node has left the cluster")
             .evidence(format!("its data was moved to {}/{last}", local.data))
             .next(format!(
-                "to join again as a new node: `quorate agent --data {} --certs DIR --join HOST:PORT`",
+                "to join again as a new node{token}: `quorate agent --data {}{certs} --join HOST:PORT`",
                 path(&local.data)
             )),
     );
@@ -166,27 +167,41 @@ fn title(cause: Cause, detail: &str, subject: &str) -> String {
     }
 }
 
-fn removed(finding: Finding, data: &str) -> Finding {
-    add_remedies(finding, Cause::NodeRemoved, "", data)
+/// Names an agent by its address too, because a copy or a successor has the same name.
+fn machine_of(diagnostics: &AgentDiagnostics) -> String {
+    format!("{} ({})", diagnostics.name, diagnostics.advertise)
 }
 
-fn add_remedies(finding: Finding, cause: Cause, detail: &str, data: &str) -> Finding {
-    let data = path(data);
-    let rejoin_step =
-        format!("to join as a new node: stop the agent, `mv {data} {data}.old`, and start it with --join");
-    match (cause, detail) {
+/// Adds the steps for the rejected agent `agent`, whose data directory is `data`.
+fn add_remedies(view: &CaseView<'_>, finding: Finding, detail: &str, agent: &str, data: &str) -> Finding {
+    let name = finding.about.clone();
+    match (finding.cause, detail) {
         (Cause::DirectoryCopied, _) => {
-            finding
-                .next("find the other agent with this node key, and stop one of the two: `quorate members` shows its address")
-                .next(format!("{rejoin_step}; do this only while the others have a leader: without one they may need the entries on this disk"))
+            let finding = finding.next(format!(
+                "if the cluster has another agent with this node key, keep that one, and stop {agent}: `quorate members {name}` on a member shows the address in use"
+            ));
+            replace_if_safe(view, finding, "to let it join anyway, ", &Directory { agent, data, node: None })
         }
         (Cause::NameHeld, "name_kept") => finding
             .next("wait: the name is free when the other node has been silent for 30 s")
-            .next("or remove the other node at once: `quorate forget NAME`"),
-        (Cause::NameHeld, _) => finding
-            .next("stop one of the two agents: `quorate members` shows the address of the one that has the name")
-            .next("or give this agent another name: `quorate certs issue agent OTHER-NAME --out OUT`, then start it with --certs OUT/OTHER-NAME"),
+            .discards(
+                &format!("the former {name}"),
+                format!("or, if the former disk of {name} is lost for good, remove its node at once: `quorate forget {name}`"),
+            ),
+        (Cause::NameHeld, _) => {
+            let rename = if view.has_own_authority {
+                format!("if both should run, {agent} needs another --name, with a new --data and a new token")
+            } else {
+                format!("if both should run, give {agent} another name: `quorate certs issue agent OTHER-NAME --out OUT`, then start it with --certs OUT/OTHER-NAME")
+            };
+            finding
+                .next(format!("stop one of the two agents: `quorate members {name}` on a member shows the address of the one that has the name"))
+                .next(rename)
+        }
         (Cause::ProgramTooOld, _) => super::levels::add_upgrade_steps(finding),
-        _ => finding.next(rejoin_step),
+        // A removed node never returns, whatever its disk holds.
+        _ => finding
+            .discards(&name, join_as_new_node(view, agent, data))
+            .next("keep the old directory until you have checked that the cluster has all records that you need"),
     }
 }

@@ -89,7 +89,8 @@ fn check_level_held_back(view: &CaseView<'_>, out: &mut Vec<Finding>) {
     if !silent.is_empty() {
         finding = finding.evidence(format!("not connected, so their level is unknown: {}", list(&silent)));
         let names = list(&silent);
-        finding = finding.next(format!("start {names}; if an agent is lost for good: `quorate remove NAME`"));
+        finding =
+            finding.next(format!("start {names}; for each of them whose disk is lost for good: `quorate remove NAME`"));
     }
     out.push(finding.next("see which level each agent supports: `quorate autopilot state`"));
 }

@@ -2,6 +2,7 @@
 //! that directory.
 //! This module never opens the directory.
 
+use super::advice::{Directory, local_agent, replace_if_safe};
 use super::case::CaseView;
 use super::humanize::{list, path};
 use super::{Cause, Finding};
@@ -16,6 +17,7 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
         return;
     };
     let (data, quoted) = (&local.data, path(&local.data));
+    let agent = local_agent(view);
     for trouble in &local.troubles {
         let (cause, next) = match trouble.word.as_str() {
             "permission" => (
@@ -24,28 +26,20 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
                     "see who owns the files: `ls -ld {quoted} {quoted}/*`; run this command as the user that runs the agent"
                 ),
             ),
-            "loose" => (
-                Cause::DirectoryRefused,
-                format!(
-                    "run: `chmod 700 {quoted}; chmod 600 {quoted}/*.key*`; if another user may have read the keys, wipe the directory to join as a new node"
-                ),
-            ),
+            "loose" => (Cause::DirectoryRefused, format!("run: `chmod 700 {quoted}; chmod 600 {quoted}/*.key*`")),
             "foreign" => (
                 Cause::DirectoryForeign,
-                format!("restore the matching files in {data}, or wipe it to join as a new node"),
+                format!(
+                    "put the matching node key back into {data}, or use the certificates of the cluster that its log belongs to"
+                ),
             ),
             "restoring" => (
                 Cause::DirectoryForeign,
                 format!(
-                    "repeat the restore: `quorate restore FILE --data {quoted}`; or wipe the directory to start without the backup"
+                    "repeat the restore: `quorate restore FILE --data {quoted}`; or, to start without the backup, move {data} away on this machine"
                 ),
             ),
-            "damaged" => (
-                Cause::DamageLost,
-                format!(
-                    "list the damage: `quorate verify --data {quoted}`; if the other voters have a quorum, copy the directory, then wipe it to join as a new node"
-                ),
-            ),
+            "damaged" => (Cause::DamageLost, format!("list the damage: `quorate verify --data {quoted}`")),
             "absent" => (
                 Cause::DirectoryRefused,
                 "give the --data directory of an agent, or start an agent with this one first".into(),
@@ -62,7 +56,14 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
             _ => format!("{}: {data}", cause.title()),
         };
         let finding = Finding::new(cause, data.clone(), title);
-        out.push(finding.evidence(trouble.text.clone()).next(next).isolates());
+        let finding = finding.evidence(trouble.text.clone()).next(next).isolates();
+        let directory = Directory { agent: &agent, data, node: view.node() };
+        out.push(match trouble.word.as_str() {
+            "loose" => replace_if_safe(view, finding, "if another user may have read the keys, ", &directory),
+            "foreign" => replace_if_safe(view, finding, "if they are lost, ", &directory),
+            "damaged" => replace_if_safe(view, finding, "then, ", &directory),
+            _ => finding,
+        });
     }
     if view.own.is_some() {
         return;

@@ -7,12 +7,14 @@
 //! as a separate cause (see `order.rs`). For example, an expired certificate explains why no peer responds, which in
 //! turn explains why there is no quorum.
 
+mod advice;
 mod agents;
 mod case;
 mod cause;
 mod disks;
 mod explain;
 mod finding;
+mod foreign;
 mod formation;
 mod humanize;
 mod identity;
@@ -30,6 +32,7 @@ mod tests;
 mod trust;
 mod unfinished;
 
+pub(crate) use advice::without_wipe_advice;
 pub(crate) use case::AuthorityKind;
 pub use case::{Case, LocalFacts, LocalTrouble};
 pub use cause::{Cause, Severity};

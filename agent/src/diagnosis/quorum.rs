@@ -1,6 +1,7 @@
 //! Rules for the quorum: which voters are unreachable, for how long, and with what consequences.
 //! The findings recommend `quorate recover` only as a last resort, and state which data that command may lose.
 
+use super::advice::start_command;
 use super::case::CaseView;
 use super::humanize::{format_duration, list, path};
 use super::links::liveness_evidence;
@@ -158,11 +159,8 @@ fn quorum_down(
 ) -> Finding {
     let (needed, reached) = (all.len() / 2 + 1, all.iter().filter(|voter| voter.reached).count());
     let names: Vec<String> = dead.iter().map(|voter| voter.name.clone()).collect();
-    let one_of = if names.len() == 1 {
-        names.concat()
-    } else {
-        format!("any {} of {}", needed.saturating_sub(reached).max(1), list(&names))
-    };
+    let lacking = needed.saturating_sub(reached).max(1);
+    let which = if lacking >= names.len() { list(&names) } else { format!("any {lacking} of {}", list(&names)) };
     let mut finding = Finding::new(
         Cause::QuorumDown,
         "voters",
@@ -171,16 +169,32 @@ fn quorum_down(
     for voter in dead {
         finding = finding.evidence(describe_voter(view, own, voter));
     }
-    let highest_index = view.in_same_log().map(|diagnostics| diagnostics.raft.last).max().unwrap_or(own.raft.last);
-    finding
-        .next(format!("start {one_of} with its data directory: `quorate agent --data DIR --certs DIR`; the cluster then works again by itself"))
-        .next(format!(
-            "only if their disks are lost for good: stop {}, then run `quorate recover --data {}`; it keeps the entries on that disk (up to {}, known to be committed up to {}; the agents that answered hold entries up to {highest_index}); records that only the lost disks held are gone",
-            own.name,
-            path(&own.data),
-            own.raft.last,
-            own.raft.committed,
-        ))
+    let outcome = if lacking > names.len() {
+        "a quorum also needs voters that the other findings name"
+    } else {
+        "the cluster then works again by itself"
+    };
+    let directories = if lacking.min(names.len()) == 1 { "its data directory" } else { "their data directories" };
+    let finding = finding.next(format!("start {which} with {directories}: `{}`; {outcome}", start_command(view)));
+    // Voters that run but are cut off still have their disks. If they complete a quorum, a recovery only loses records.
+    let is_cut_off = |voter: &&VoterStatus<'_>| {
+        let is_dead = dead.iter().any(|other| other.node == voter.node);
+        !voter.reached && !is_dead && voter.member.is_some_and(|m| liveness_evidence(view, own, m).is_some())
+    };
+    if all.iter().filter(is_cut_off).count() >= lacking {
+        return finding;
+    }
+    let best = view.in_same_log().max_by_key(|it| (it.raft.last, std::ptr::eq(*it, own))).unwrap_or(own);
+    finding.discards(
+        "any other agent",
+        format!(
+            "only if their disks are lost for good: on the machine of {}, stop the agent and run `quorate recover --data {}`; of the agents that answered, it has the most entries (up to {}, known to be committed up to {}); records that only the lost disks held are gone",
+            best.name,
+            path(&best.data),
+            best.raft.last,
+            best.raft.committed,
+        ),
+    )
 }
 
 /// Builds the finding for a connected quorum that has had no leader for too long, for no known reason.
@@ -223,11 +237,17 @@ fn missing_voters(view: &CaseView<'_>, own: &AgentDiagnostics, dead: &[&VoterSta
             .severity(Severity::Warning)
             .evidence(describe_voter(view, own, voter))
             .explains(voter.node);
+        let name = &voter.name;
+        if view.facts_of(voter.node).is_some() {
+            let finding = Finding { title: format!("voter {name} runs, but is not connected"), ..finding };
+            return finding
+                .next("ask again in some seconds; if it lasts, check the network with `quorate reachability`");
+        }
         check
             .into_iter()
             .fold(finding, Finding::next)
-            .next(format!("start {} again with its data directory: `quorate agent --data DIR --certs DIR`", voter.name))
-            .next(format!("if it is lost for good: `quorate forget {}`", voter.name))
+            .next(format!("start {name} again with its data directory: `{}`", start_command(view)))
+            .discards(name, format!("if the disk of {name} is lost for good: `quorate forget {name}`"))
     };
     down.map(finding).collect()
 }
@@ -283,11 +303,14 @@ fn check_first_entry(view: &CaseView<'_>, out: &mut Vec<Finding>) {
         } else {
             finding.evidence(format!("disks that are nearly full: {}", list(&full)))
         };
-        out.push(
-            finding
-                .next("check the disks of the voters: `quorate status --agent NAME` on each machine shows fsync times and free space")
-                .next(format!("move leadership to another voter: `quorate transfer`; if that fails, stop {}", diagnostics.name)),
+        let finding = finding.next(
+            "check the disks of the voters: `quorate status --agent NAME` on each machine shows fsync times and free space",
         );
+        // Fewer than three voters have no quorum without their leader.
+        let transfer = (diagnostics.raft.voters.len() > 2).then(|| {
+            format!("move leadership to another voter: `quorate transfer`; if that fails, restart {}", diagnostics.name)
+        });
+        out.push(transfer.into_iter().fold(finding, Finding::next));
     }
 }
 

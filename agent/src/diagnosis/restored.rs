@@ -50,6 +50,7 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
             diagnostics.name, diagnostics.raft.last
         )
     });
+    let all = list(&voters.iter().map(|node| view.name_of(*node)).collect::<Vec<_>>());
     finding = refused.into_iter().fold(finding, Finding::explains);
     out.push(
         finding
@@ -61,9 +62,8 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
             .next(format!(
                 "do that on every voter; answer only on the one with the highest position (first the term, then the entry){best}; then start that agent"
             ))
-            .next(format!(
-                "only then, on each of the others: `mv {0} {0}.old`, and start the agent with --join: it joins as a new node",
-                path(&own.data)
+            .discards(&all, format!(
+                "only then, on the machines of {all} except the recovered one: `mv DATA DATA.old`, and start the agent with --join: it joins as a new node"
             )),
     );
 }

@@ -6,6 +6,7 @@
 use super::humanize::{count, format_duration, list};
 use super::{Cause, Diagnosis, Finding, order};
 use crate::topics::{ReplicaProblem, ReplicaProblemKind, ShardInfo, TopicInfo, TopicState};
+use std::collections::BTreeSet;
 
 /// The maximum number of shards that one finding describes.
 const DESCRIBED_MAX: usize = 8;
@@ -112,34 +113,60 @@ fn no_replicas(topic: &TopicInfo) -> Option<Finding> {
     let shards = select(topic, |shard| shard.state == TopicState::Restoring)?;
     let title =
         format!("no agent has a replica of {} of the topic {}", count(shards.len() as u64, "shard"), topic.name);
+    let holders: BTreeSet<String> = shards.iter().flat_map(|shard| shard.target.clone()).collect();
+    let holders: Vec<String> = holders.into_iter().collect();
     let describe = |shard: &ShardInfo| format!("its replicas were on the former nodes {}", list(&shard.target));
     Some(
         with_shards(Finding::new(Cause::TopicRestoring, &topic.name, title), &shards, describe)
-            .next("if those agents still have their disks: `quorate recover --rejoin LOG-ID --data DIR` on each, with the id of the main log")
+            .next(format!("if {} still have their disks: `quorate recover --rejoin LOG-ID --data DIR` on each of these machines, with the id of the main log", list(&holders)))
             .next("otherwise stop one agent, restore the backup of each shard there, and start it: `quorate restore FILE --data DIR`")
-            .next(format!("to use the name again, delete the topic with all its shards: `quorate topic delete {}`", topic.name)),
+            .next(format!("to use the name again, delete the topic with all its shards, on all agents: `quorate topic delete {}`", topic.name)),
     )
 }
 
 fn no_quorum(topic: &TopicInfo) -> Option<Finding> {
-    let shards = select(topic, |shard| shard.leader.is_none() && shard.state != TopicState::Restoring)?;
+    let mut shards = select(topic, |shard| shard.leader.is_none() && shard.state != TopicState::Restoring)?;
     let title = format!("the topic {} has no leader for {}", topic.name, count(shards.len() as u64, "shard"));
     let describe = |shard: &ShardInfo| {
-        format!("needs {} of {}{}", shard.target.len() / 2 + 1, list(&shard.target), missing_replicas(shard))
+        format!("needs {} of {}{}", shard.voters.len() / 2 + 1, list(&shard.voters), missing_replicas(shard))
     };
     let mut finding = with_shards(Finding::new(Cause::ShardNoQuorum, &topic.name, title), &shards, describe);
-    let is_lost = |shard: &&&ShardInfo| shard.removed.len() * 2 >= shard.target.len();
+    // An agent learns of a shard's leader only from that leader, so it may merely be cut off from it.
+    shards.retain(|shard| {
+        let is_working = |agent: &&String| !shard.impaired.contains(agent) && !shard.removed.contains(agent);
+        shard.voters.iter().filter(is_working).count() <= shard.voters.len() / 2
+    });
+    if shards.is_empty() {
+        return Some(finding.next(
+            "a majority of the replicas is connected, so an election is in progress, or this agent cannot reach the leader: ask again in some seconds, and ask another agent",
+        ));
+    }
+    let is_lost = |shard: &&&ShardInfo| shard.removed.len() * 2 >= shard.voters.len();
     if !shards.iter().all(|shard| is_lost(&shard)) {
         finding = finding
             .next("start the agents that are down, with their data directories; `quorate members` shows which run")
-            .next("if they all run, ask again in some seconds: an election may be in progress");
+            .next("if they all run, check the network between them: `quorate reachability`");
     }
     let lost = shards.iter().find(is_lost);
     let reason =
         if lost.is_some() { "its majority was removed or wiped" } else { "most of its disks are lost for good" };
+    let shard = lost.unwrap_or(&shards[0]);
+    // A replica that is down may be the newest one.
+    let left: Vec<String> = shard.voters.iter().filter(|agent| !shard.removed.contains(agent)).cloned().collect();
+    let which = match &left[..] {
+        [] => {
+            return Some(finding.next(format!(
+                "no voter of shard {} is left: `quorate explain {}`",
+                shard.shard,
+                Cause::ShardNoQuorum.code()
+            )));
+        }
+        [last] => format!("of {last}"),
+        _ => format!("with the most complete remaining replica, among {}", list(&left)),
+    };
     Some(finding.next(format!(
-        "if {reason}, a shard needs a recovery: stop the agent with its last replica, run `quorate recover --shard {} --data DIR`, and start it",
-        lost.unwrap_or(&shards[0]).shard
+        "if {reason}, a shard needs a recovery: on the machine {which}, stop the agent, run `quorate recover --shard {} --data DIR`, and start it",
+        shard.shard
     )))
 }
 
@@ -157,6 +184,7 @@ fn degraded(topic: &TopicInfo) -> Option<Finding> {
     if let Some(shard) = shards.iter().find(|shard| !may_return(shard).is_empty()) {
         finding = finding
             .next("start the impaired agents with their data directories, free space on them, or wait until they have caught up")
+.next("if they run, check that the shard's leader reaches them: `quorate reachability`")
             .next(format!("see the problems of a shard: `quorate status --shard {}`", shard.shard));
     }
     Some(finding.next(
@@ -182,7 +210,7 @@ fn of_replica(problem: &ReplicaProblem) -> Finding {
         ReplicaProblemKind::Lost => Finding::new(Cause::ReplicaLost, agent, format!("{agent} has lost a replica"))
             .next(format!("if the folder is intact but was moved or unreadable, correct that and restart {agent}; never use an older copy"))
             .next("otherwise wait: another agent gets the replica by itself, if the shard has a leader (`quorate topic show NAME`)")
-            .next(format!("if there is no other agent, start one; or, while all shards of {agent} have a leader without it, wipe its data directory and let it join again")),
+            .next(format!("if there is no other agent, start one; or, while the main log and all shards of {agent} have a quorum without it, move the data directory away on the machine of {agent}, and let it join again")),
         ReplicaProblemKind::Disk => {
             Finding::new(Cause::ShardFolderFailed, agent, format!("{agent} cannot create or delete the folder of a shard"))
                 .next(format!("check the free space and the permissions of DATA/shards on {agent}; it retries by itself"))
@@ -190,8 +218,8 @@ fn of_replica(problem: &ReplicaProblem) -> Finding {
         ReplicaProblemKind::UnknownFolder => {
             Finding::new(Cause::UnknownFolder, agent, format!("{agent} has a shard folder that is not in its catalog"))
                 .next(format!("see whether the shard exists: `quorate topic list`; {agent} opens the folder once its catalog lists it"))
-                .next(format!("if the shard is listed with another log id and has no leader: `quorate recover --shard {shard} --data DIR`"))
-                .next("if the records are not needed, stop the agent and move only that folder out of DATA/shards")
+                .next(format!("if the shard is listed with another log id and has no leader: `quorate recover --shard {shard} --data DIR` on the machine of {agent}, with the agent stopped"))
+                .next(format!("if the records are not needed, stop {agent}, and move only that folder out of DATA/shards on its machine"))
         }
         ReplicaProblemKind::Offered => {
             Finding::new(Cause::UnknownFolder, agent, format!("{agent} has a recovered log that is not adopted yet"))
@@ -200,7 +228,7 @@ fn of_replica(problem: &ReplicaProblem) -> Finding {
         ReplicaProblemKind::SetAside => {
             Finding::new(Cause::UnknownFolder, agent, format!("{agent} has set a replica aside after a recovery"))
                 .next("it may have records that the shard lacks; `quorate log dump --data DATA/shards/FOLDER` lists their offsets")
-                .next(format!("if they are not needed, delete that folder; {agent} reports it until its next start"))
+                .next(format!("if they are not needed, delete that folder on the machine of {agent}, which reports it until its next start"))
         }
     };
     finding.evidence(format!("shard {shard}: {what}"))
@@ -213,21 +241,11 @@ fn of_damage(damaged: &DamagedReplica) -> Finding {
         .next("to list the affected records first: `quorate verify --data DIR`")
 }
 
-/// Adds a warning to a finding whose steps discard a data directory or its node, or recover the main log.
+/// Inserts a warning before the step of a finding that discards a data directory or its node, or recovers the main log.
 fn protect_replicas(finding: &mut Finding) {
-    let at = match finding.cause {
-        // Only the last step of these discards a disk.
-        Cause::QuorumDown | Cause::VoterDown | Cause::RaftHalted | Cause::DirectoryCopied => {
-            finding.next.len().saturating_sub(1)
-        }
-        Cause::DirectoryRefused
-        | Cause::DirectoryForeign
-        | Cause::NameHeld
-        | Cause::BackupsRestored
-        | Cause::TwoHistories
-        | Cause::DamageLost => 0,
-        _ => return,
-    };
-    let warning = "this cluster has topics: do not wipe, move or forget a data directory unless each of its shards has a leader without it (`quorate topic show NAME`); after a recovery of the main log, run `quorate recover --rejoin` on it instead";
-    finding.next.insert(at, warning.into());
+    let Some((at, agents)) = finding.discarded.take() else { return };
+    let warning = format!(
+        "this cluster has topics: keep the data directory and the membership of {agents} unless each of its shards has a leader without it (`quorate topic show NAME`); after a recovery of the main log, use `quorate recover --rejoin` there instead"
+    );
+    finding.next.insert(at, warning);
 }

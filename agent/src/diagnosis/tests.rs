@@ -1,6 +1,7 @@
 //! Tests that each cause is reported exactly when the diagnostics show it, and that consequences of a root cause are
 //! suppressed.
 
+mod advice;
 mod directories;
 mod restored;
 #[cfg(feature = "gateway")]

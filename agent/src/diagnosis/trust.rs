@@ -2,10 +2,12 @@
 //! certificates at both ends of each connection.
 //! This module never sees a private key.
 
+use super::advice::{Directory, local_agent, replace_if_safe};
 use super::case::CaseView;
+use super::foreign::{self, Contact, is_foreign};
 use super::humanize::{date, format_duration, path};
-use super::{Cause, Finding};
-use crate::diagnostics::{AgentDiagnostics, CertificateDiagnostics, ConnectFailure, Problem};
+use super::{Cause, Finding, Severity};
+use crate::diagnostics::{AgentDiagnostics, CertificateDiagnostics, ConnectFailure, MemberDiagnostics, Problem};
 
 /// If a certificate becomes valid more than this many seconds in the future, the local clock is reported as probably
 /// wrong. New certificates are backdated by one hour.
@@ -14,6 +16,9 @@ const CLOCK_SUSPECT_S: i64 = 3_600;
 /// the certificate's lifetime. The same rule exists in `quorate_certs::warns_from`, but that function is not available
 /// in every build.
 const EXPIRY_WARNING_S: i64 = 30 * 24 * 3_600;
+
+/// How long a foreign agent at a join address is reported after the last attempt to connect, in milliseconds.
+const FOREIGN_SEED_REPORT_MS: u64 = 30_000;
 
 /// Maps the keyword of a certificate rejection to its cause.
 pub(super) fn cause_of(detail: &str) -> Option<Cause> {
@@ -60,7 +65,12 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
             let cause = cause_of(&trouble.detail).unwrap_or(Cause::CertificateUnusable);
             let dir = local.certificate.as_ref().map(|certificate| certificate.dir.as_str()).unwrap_or_default();
             let finding = Finding::new(cause, name.clone(), format!("{}: {name}", cause.title()));
-            out.push(add_remedies(view, finding.evidence(trouble.text.clone()).isolates(), cause, &name, dir));
+            let finding = add_remedies(view, finding.evidence(trouble.text.clone()).isolates(), cause, &name, dir);
+            out.push(add_new_identity(
+                view,
+                finding,
+                &Directory { agent: &local_agent(view), data: &local.data, node: None },
+            ));
         }
     }
     for diagnostics in view.all() {
@@ -128,7 +138,9 @@ fn check_expires_soon(
     let mut finding =
         Finding::new(Cause::CertificateEndsSoon, name, format!("the certificate of {name} expires in {left}"))
             .evidence(format!("{} in {}: valid until {}", own.subject, own.dir, date(own.not_after)));
-    finding.evidence.extend(reported.map(|problem| format!("{name} says: {}", problem.text)));
+    if let Some(problem) = reported {
+        finding = finding.evidence(format!("{name} says: {}", problem.text));
+    }
     out.push(add_remedies(view, finding, Cause::CertificateEndsSoon, name, &own.dir));
 }
 
@@ -136,16 +148,24 @@ fn check_expires_soon(
 fn check_connections(view: &CaseView<'_>, diagnostics: &AgentDiagnostics, out: &mut Vec<Finding>) {
     for member in &diagnostics.members {
         let Some(trouble) = &member.trouble else { continue };
-        check_rejection(view, diagnostics, &member.name, Some(member.node), trouble, out);
+        check_rejection(view, diagnostics, (&member.addr, Some(member)), trouble, out);
     }
     for dial in &diagnostics.dials {
-        check_rejection(view, diagnostics, &dial.seed, None, &dial.trouble, out);
+        let is_past = dial.ago_ms > FOREIGN_SEED_REPORT_MS && cause_of(&dial.trouble.detail).is_some_and(is_foreign);
+        if !(is_past && diagnostics.raft.leader.is_some()) {
+            let member = diagnostics.members.iter().find(|m| !m.connected && m.addr == dial.seed);
+            check_rejection(view, diagnostics, (&dial.seed, member), &dial.trouble, out);
+        }
     }
     for attempt in &diagnostics.knocks {
         let Some(cause) = cause_of(&attempt.trouble.detail).filter(|_| attempt.trouble.word == "not_trusted") else {
             continue;
         };
-        let known = |m: &&crate::diagnostics::MemberDiagnostics| {
+        if is_foreign(cause) {
+            out.push(foreign::calls(view, diagnostics, cause, attempt));
+            continue;
+        }
+        let known = |m: &&MemberDiagnostics| {
             !m.connected
                 && m.addr.rsplit_once(':').is_some_and(|(host, _)| host.trim_matches(['[', ']']) == attempt.from)
         };
@@ -155,7 +175,7 @@ fn check_connections(view: &CaseView<'_>, diagnostics: &AgentDiagnostics, out: &
         let about = source.map_or_else(|| attempt.from.clone(), |m| m.name.clone());
         // The connection attempts may come from a client with a bad certificate. Such a client does not affect the
         // cluster, so report only a warning.
-        let severity = if source.is_some() { cause.severity() } else { super::Severity::Warning };
+        let severity = if source.is_some() { cause.severity() } else { Severity::Warning };
         let mut finding = Finding::new(cause, about.clone(), format!("{}: {about}", cause.title()))
             .severity(severity)
             .evidence(format!(
@@ -175,11 +195,11 @@ fn check_connections(view: &CaseView<'_>, diagnostics: &AgentDiagnostics, out: &
 fn check_rejection(
     view: &CaseView<'_>,
     diagnostics: &AgentDiagnostics,
-    peer: &str,
-    node: Option<u64>,
+    (addr, member): (&str, Option<&MemberDiagnostics>),
     trouble: &ConnectFailure,
     out: &mut Vec<Finding>,
 ) {
+    let (peer, node) = (member.map_or(addr, |m| m.name.as_str()), member.map(|m| m.node));
     let Some(cause) = cause_of(&trouble.detail) else { return };
     let is_own_certificate = match trouble.word.as_str() {
         "they_refused" => true,
@@ -190,7 +210,7 @@ fn check_rejection(
     };
     let me = &diagnostics.name;
     let about = if is_own_certificate { me.as_str() } else { peer };
-    let is_mismatch = matches!(cause, Cause::OtherAuthority | Cause::OtherCluster | Cause::ClockOff);
+    let is_mismatch = is_foreign(cause) || cause == Cause::ClockOff;
     let title = match cause {
         Cause::OtherAuthority => format!("{me} and {peer} have certificates of different authorities (CA)"),
         Cause::OtherCluster => format!("{me} and {peer} have certificates of different clusters"),
@@ -215,8 +235,29 @@ fn check_rejection(
     let has_no_connections = !diagnostics.members.iter().any(|member| member.connected);
     finding.isolates =
         is_own(view, diagnostics) && has_no_connections && (is_own_certificate || is_mismatch || node.is_none());
-    let dir = diagnostics.certificate.as_ref().map(|own| own.dir.as_str()).unwrap_or_default();
-    out.push(add_remedies(view, finding, cause, about, dir));
+    let certs = diagnostics.certificate.as_ref().map(|own| own.dir.as_str()).unwrap_or_default();
+    if is_foreign(cause) {
+        let raft = &diagnostics.raft;
+        let member = member.filter(|m| raft.voters.contains(&m.node) || raft.learners.contains(&m.node));
+        if raft.leader.is_some() {
+            // The cluster works, and lacks at most this member.
+            finding.severity = member.map_or(Severity::Warning, |_| Severity::Error);
+        }
+        // One foreign address does not explain why the other members are missing.
+        finding.isolates &= !raft.member;
+        let (has_log, member) = (diagnostics.log_id.is_some(), member.map(|m| m.name.as_str()));
+        let contact = Contact { me, certs, data: &diagnostics.data, has_log, member, addr };
+        return out.push(foreign::add_steps(view, finding, &contact));
+    }
+    let finding = add_remedies(view, finding, cause, about, if is_own_certificate { certs } else { "" });
+    out.push(match (is_own_certificate, member) {
+        (true, _) => {
+            let directory = Directory { agent: me, data: &diagnostics.data, node: Some(diagnostics.node) };
+            add_new_identity(view, finding, &directory)
+        }
+        (false, Some(_)) => add_new_identity(view, finding, &Directory { agent: peer, data: "", node }),
+        (false, None) => finding,
+    });
 }
 
 /// Reports certificate errors from direct requests to peers. When the diagnosed agent is not running, its peers are
@@ -231,8 +272,7 @@ fn check_probes(view: &CaseView<'_>, out: &mut Vec<Finding>) {
             continue;
         };
         let Some(cause) = cause_of(&trouble.detail) else { continue };
-        let is_own_certificate =
-            trouble.word == "they_refused" && !matches!(cause, Cause::OtherAuthority | Cause::OtherCluster);
+        let is_own_certificate = trouble.word == "they_refused" && !is_foreign(cause);
         let about = if is_own_certificate { me.clone() } else { response.name.clone() };
         let mut finding =
             Finding::new(cause, about.clone(), format!("{}: between {me} and {}", cause.title(), response.name))
@@ -241,15 +281,32 @@ fn check_probes(view: &CaseView<'_>, out: &mut Vec<Finding>) {
                     response.addr, trouble.text
                 ));
         finding.explains.extend(response.node);
-        out.push(add_remedies(view, finding, cause, &about, dir));
+        out.push(if is_foreign(cause) {
+            let (has_log, member) = (local.log_id.is_some(), response.node.map(|_| response.name.as_str()));
+            let contact = Contact { me: &me, certs: dir, data: &local.data, has_log, member, addr: &response.addr };
+            foreign::add_steps(view, finding, &contact)
+        } else {
+            add_remedies(view, finding, cause, &about, if is_own_certificate { dir } else { "" })
+        });
     }
+}
+
+/// Adds the last resort for an unusable certificate of the cluster's own authority, which is part of `directory`.
+fn add_new_identity(view: &CaseView<'_>, finding: Finding, directory: &Directory<'_>) -> Finding {
+    if view.has_own_authority && (finding.cause == Cause::CertificateUnusable || is_foreign(finding.cause)) {
+        return replace_if_safe(view, finding, "if the files cannot be repaired, ", directory);
+    }
+    finding
 }
 
 fn add_remedies(view: &CaseView<'_>, finding: Finding, cause: Cause, name: &str, dir: &str) -> Finding {
     let (is_managed, dir) = (view.has_own_authority, path(dir));
-    let renew = format!("on the machine that keeps the authority: `quorate certs renew {name} --out PKI`");
+    // The owner of a rejected certificate may be known only by its address.
+    let is_address = name.contains(':') || name.parse::<std::net::IpAddr>().is_ok();
+    let owner = if is_address { "NAME" } else { name };
+    let renew = format!("on the machine that keeps the authority: `quorate certs renew {owner} --out PKI`");
     let replace = format!(
-        "copy the files in PKI/{name} over those in {dir} on the machine of {name}, then run `kill -HUP PID` there (no restart is needed)"
+        "copy the files in PKI/{owner} over those in {dir} on the machine of {name}, then run `kill -HUP PID` there (no restart is needed)"
     );
     match cause {
         Cause::CertificateRevoked => finding
@@ -263,10 +320,11 @@ fn add_remedies(view: &CaseView<'_>, finding: Finding, cause: Cause, name: &str,
         Cause::CertificateNotYetValid if is_managed => finding
             .next("compare the clocks: `date -u` on both machines; correct the wrong one with NTP")
             .next(format!("if they are right, keep {name} running: it replaces the certificate after a minute")),
-        Cause::CertificateUnusable | Cause::OtherAuthority if is_managed => finding
-            .next(format!("list the faults: `quorate certs verify {dir}`"))
-            .next("to join again, start the agent with an empty data directory and a token from `quorate token create agent`")
-            .next("a client needs `quorate login` with a new token"),
+        Cause::CertificateUnusable | Cause::OtherAuthority | Cause::OtherCluster if is_managed => {
+            let finding =
+                finding.next(format!("list the faults: `quorate certs verify {dir}` on the machine of {name}"));
+            if is_address { finding.next("a client needs `quorate login` with a new token") } else { finding }
+        }
         Cause::CertificateExpired | Cause::CertificateEndsSoon => {
             finding.next(renew).next(replace).next(format!("to see the certificate: `quorate certs inspect {dir}`"))
         }
@@ -277,13 +335,6 @@ fn add_remedies(view: &CaseView<'_>, finding: Finding, cause: Cause, name: &str,
         Cause::ClockOff => {
             finding.next("compare the clocks: `date -u` on both machines; correct the wrong one with NTP")
         }
-        Cause::OtherAuthority => finding
-            .next(format!("compare the authorities: `quorate certs inspect {dir}/ca.pem` on both machines"))
-            .next(format!("issue a new certificate on the machine that keeps the right authority: `quorate certs issue agent {name} --out OUT`"))
-            .next(replace.replace("PKI/", "OUT/")),
-        Cause::OtherCluster => finding
-            .next(format!("compare the cluster ids: `quorate certs inspect {dir}` on both machines"))
-            .next("remove the address of the other cluster from --join, or use a certificate of that cluster"),
         _ => finding.next(format!("list the faults: `quorate certs verify {dir}`")).next(renew).next(replace),
     }
 }

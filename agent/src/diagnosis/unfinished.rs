@@ -3,7 +3,7 @@
 //! work in progress is not reported.
 
 use super::case::CaseView;
-use super::humanize::{format_duration, list};
+use super::humanize::{count, format_duration, list};
 use super::{Cause, Finding, Severity};
 use crate::diagnostics::AgentDiagnostics;
 use std::collections::{BTreeMap, BTreeSet};
@@ -94,7 +94,7 @@ fn check_uncommitted_leaves(view: &CaseView<'_>, out: &mut Vec<Finding>) {
                     .next(format!(
                         "if it should stay: start it again with its data directory, then check `quorate members {name}`"
                     ))
-                    .next(format!("if it should go: `quorate remove {name}`, which refuses if that is not safe")),
+                    .next(format!("if it should go: `quorate remove {name}`, which needs a leader, and refuses if that is not safe")),
             );
         }
     }
@@ -131,7 +131,10 @@ fn check_demoted_learners(view: &CaseView<'_>, diagnostics: &AgentDiagnostics, o
         return;
     }
     let names: Vec<String> = demoted.iter().map(|node| view.name_of(*node)).collect();
-    let title = format!("{voter_count} agents vote, and {possible} could: `quorate demote` keeps others from voting");
+    let title = format!(
+        "the cluster has {}, and could have {possible}: `quorate demote` keeps agents from voting",
+        count(voter_count as u64, "voter")
+    );
     let mut finding = Finding::new(Cause::AutopilotHeld, "seats", title)
         .evidence(format!("running agents that `quorate demote` made learners: {}", list(&names)));
     for name in &names {

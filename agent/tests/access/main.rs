@@ -38,6 +38,7 @@ mod released;
 mod renewal;
 mod restoring;
 mod revocation;
+mod second_cluster;
 mod shares;
 mod table;
 mod teams;

@@ -49,7 +49,7 @@ pub(in crate::diagnosis) const CertificateRevoked: Page = Page {
     steps: &[
         "If the agent or client should not run, stop it.",
         "Otherwise give it a new identity: a token from `quorate token create`, or with an outside authority a certificate under another name.",
-        "An agent also needs an empty data directory.",
+        "On the machine of the revoked agent, and only while the others have a leader, also move the data directory away (`mv DATA DATA.old`).",
     ],
     avoid: "Do not reuse the old key: a revocation applies to every certificate for it.",
 };

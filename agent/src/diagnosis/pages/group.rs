@@ -8,11 +8,11 @@ pub(in crate::diagnosis) const TwoHistories: Page = Page {
     meaning: "Two agents with certificates of one authority were started with --bootstrap, and each created a log. Or a backup was restored while agents of the old log still run: then the finding says which log was restored. Agents of the two logs exchange gossip but no entries, so neither log loses anything.",
     detection: "Connected agents report logs with different ids.",
     steps: &[
-        "Decide which log to keep: read both with `quorate tail`.",
+        "Decide which log to keep: `quorate status` on an agent of each counts the records, and `quorate tail` reads them. If a machine lost its disk and was started with --bootstrap again, its log is the new one.",
         "Append the records that you need from the other log to the one that you keep.",
-        "On each agent of the other log: stop it, move its data directory away, and start it with --join.",
+        "On the machine of each agent that the finding lists for the other log: stop the agent, move its data directory away (`mv DATA DATA.old`), and start it with --join and without --bootstrap.",
     ],
-    avoid: "Never start more than one agent of a cluster with --bootstrap.",
+    avoid: "Do not change a data directory of the log that you keep. Never start more than one agent of a cluster with --bootstrap.",
 };
 
 pub(in crate::diagnosis) const AdvertiseUnreachable: Page = Page {
@@ -48,7 +48,7 @@ pub(in crate::diagnosis) const DatagramsBlocked: Page = Page {
 
 pub(in crate::diagnosis) const LinkBroken: Page = Page {
     meaning: "The member runs, but this agent cannot exchange Raft messages with it. Raft needs a direct connection between the two, so for Raft each counts as down to the other.",
-    detection: "Either this agent gets no answer when it connects, while another agent is connected with the member or gossip says that it is alive. Or the two are connected and small packets arrive, but Raft has had no answer for five seconds.",
+    detection: "Either this agent gets no answer when it connects, while another agent is connected with the member or gossip says that it is alive. Or the two are connected and small packets arrive, but Raft has had no answer for five seconds. The leader reports such a voter to all agents, whatever gossip says.",
     steps: &[
         "Allow UDP between the ports of both agents in every firewall.",
         "Check that large packets arrive: `ping -M do -s 1224 HOST`. Handshakes and large entries need packets of 1,200 bytes and more.",
@@ -61,7 +61,7 @@ pub(in crate::diagnosis) const AgentDown: Page = Page {
     meaning: "No agent runs on this data directory.",
     detection: "No process holds the lock of the directory.",
     steps: &[
-        "Start the agent: `quorate agent --data DIR --certs DIR`.",
+        "Start the agent: `quorate agent --data DIR`, with `--certs DIR` if its certificate is from an outside authority.",
         "If it stopped by itself, read its last log lines: `journalctl -u quorate -n 50`.",
         "If it does not start, run `quorate doctor --data DIR` again: it also reports what prevents a start.",
     ],
@@ -83,7 +83,8 @@ pub(in crate::diagnosis) const NobodyFounded: Page = Page {
     meaning: "A cluster begins when one agent bootstraps its log. All running agents are waiting for another agent to do that.",
     detection: "No connected agent has a log, and none was started with --bootstrap or --expect.",
     steps: &[
-        "Start exactly one agent with --bootstrap.",
+        "If the cluster exists already, start this agent with --join HOST:PORT, the address of a member.",
+        "For a new cluster, start exactly one agent with --bootstrap.",
         "Start all others with --join HOST:PORT, the address of an agent that runs.",
     ],
     avoid: "Never start two agents with --bootstrap: each creates a separate log.",
@@ -95,7 +96,7 @@ pub(in crate::diagnosis) const NoJoinAddress: Page = Page {
     steps: &[
         "Check that an agent runs at the address, and that it does not listen on loopback only.",
         "Allow UDP to that port in every firewall between the machines.",
-        "If this is the first agent of a new cluster, start it with --bootstrap.",
+        "Only if this is the first agent of a new cluster, start it with --bootstrap.",
     ],
     avoid: "Do not use --bootstrap to start an agent of an existing cluster: that creates a second cluster.",
 };
@@ -136,7 +137,7 @@ pub(in crate::diagnosis) const FirstEntryUncommitted: Page = Page {
     detection: "The leader was elected several election timeouts ago, and its first entry is not committed.",
     steps: &[
         "Check the disks of the voters: a sync may be slow, or hang.",
-        "Move leadership to another voter: `quorate transfer`. If that fails, stop the leader.",
+        "Move leadership to another voter: `quorate transfer`. If that fails, restart the leader.",
     ],
     avoid: "Do not repeat appends in a loop: the leader accepts none before that entry is committed.",
 };
@@ -147,7 +148,7 @@ pub(in crate::diagnosis) const QuorumDown: Page = Page {
     steps: &[
         "Start the missing voters with their data directories. The finding says how many are enough.",
         "If a machine is lost but its disk is not, move the disk to another machine. The address may change.",
-        "Only if the disks are lost for good: run `quorate recover --data DIR` on the surviving disk that holds the most entries. It says which records may be lost.",
+        "Only if the disks are lost for good: run `quorate recover --data DIR` on the machine whose surviving disk holds the most entries. It says which records may be lost.",
     ],
     avoid: "Do not use `quorate recover` while a missing disk may come back: after that the cluster refuses the disk.",
 };
@@ -164,10 +165,10 @@ pub(in crate::diagnosis) const VoterBehind: Page = Page {
 
 pub(in crate::diagnosis) const VoterDown: Page = Page {
     meaning: "A voter cannot be reached. The cluster serves as long as a quorum of voters remains, but tolerates fewer failures. If no quorum remains, E0130 is reported too.",
-    detection: "The voter does not answer `quorate doctor` within two seconds, gossip calls it suspect or failed, or neither the asked agent nor the leader is connected with it.",
+    detection: "The voter does not answer `quorate doctor` within two seconds (up to four on slow links), gossip calls it suspect or failed, or neither the asked agent nor the leader is connected with it.",
     steps: &[
         "Start the agent again with its data directory. It catches up by itself.",
-        "If its disk is lost for good: `quorate forget NAME`, then start a new agent in its place.",
+        "If the disk of the machine that the finding names is lost for good: `quorate forget NAME`, then start a new agent in its place.",
     ],
     avoid: "Do not use `quorate forget` on a voter that will come back soon: it would have to join as a new node.",
 };

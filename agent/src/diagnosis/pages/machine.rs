@@ -64,7 +64,7 @@ pub(in crate::diagnosis) const DiskReadOnly: Page = Page {
         "Check the disk before you write to it again.",
         "Run `mount -o remount,rw`, then start the agent. It checks its files at the start.",
     ],
-    avoid: "Do not go on with a failing disk: replace it, and let the agent join as a new node.",
+    avoid: "Do not go on with a failing disk. Once the other voters have a quorum, replace it, and let its agent join as a new node.",
 };
 
 pub(in crate::diagnosis) const DiskSlow: Page = Page {
@@ -83,8 +83,8 @@ pub(in crate::diagnosis) const DamageLost: Page = Page {
     detection: "A checksum did not match when entries were read, and the other members could not supply them.",
     steps: &[
         "Start the members that are down: one of them may hold the entries.",
-        "Or restore the data directory of one member from a backup, and start it. The other members get the entries from it.",
-        "Or discard the entries: `quorate recover --data DIR` shows what is lost, and asks before it changes anything.",
+        "If a backup has these records, read them there: `quorate restore FILE --data NEW-DIR` makes a separate cluster.",
+        "Or discard the entries, on the machine that the finding names: `quorate recover --data DIR` shows what is lost, and asks before it changes anything.",
     ],
     avoid: "Do not delete or edit segment files: that would destroy the intact entries in them too.",
 };
@@ -126,7 +126,7 @@ pub(in crate::diagnosis) const RaftHalted: Page = Page {
     steps: &[
         "Keep a copy of the data directory, and the log output of the process.",
         "Restart the agent: it reads and checks its files again.",
-        "If it stops again, and the other voters have a quorum, wipe the directory. The agent then joins as a new node.",
+        "If it stops again, and the other voters have a quorum, move the data directory away on the machine of the halted agent (`mv DATA DATA.old`), and start it with --join. It joins as a new node.",
     ],
     avoid: "Do not wipe the directory while the others have no quorum: it may hold entries that they need.",
 };
@@ -156,9 +156,10 @@ pub(in crate::diagnosis) const HistoriesDiffer: Page = Page {
     meaning: "Two members hold different entries at the same position of one log. A disk that lost data, a member that sends wrong data, or a bug can cause this.",
     detection: "Members compare hashes of their logs. A member stops taking part when most voters contradict it.",
     steps: &[
-        "Stop both agents, and copy their data directories.",
+        "Copy the data directories of both agents. Stop only one at a time, so that the cluster keeps its quorum.",
         "Compare the logs: `quorate log dump --data DIR --entries`.",
-        "Wipe the directory of the member that most others contradict, and report this as a bug, with the copies.",
+        "Only on the machine of the member that most voters contradict, which reports E0134: move the data directory away, and start the agent with --join.",
+        "Report this as a bug, with the copies.",
     ],
     avoid: "Do not keep a log only because it is longer.",
 };

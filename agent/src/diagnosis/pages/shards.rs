@@ -6,11 +6,11 @@ use super::Page;
 
 pub(in crate::diagnosis) const ShardNoQuorum: Page = Page {
     meaning: "A shard is a log with its own replicas, and needs a majority of them to elect a leader. Without one, appends of its keys and linearizable reads fail with exit code 6. The other shards and the main log are not affected.",
-    detection: "The agent knows no leader of the shard.",
+    detection: "The agent knows no leader of the shard. An agent that cannot reach the leader reports this too, so ask a second one.",
     steps: &[
         "See which agents hold the replicas: `quorate topic show NAME`.",
         "Start those that are down, with their data directories. If a machine is lost but its disk is not, move the disk to another machine.",
-        "If a majority of the disks is lost for good, stop the agent with the last replica, run `quorate recover --shard N --data DIR`, and start it. Records that only the lost disks had are lost.",
+        "If a majority of the disks is lost for good, stop the agent on the machine with the most complete replica, run `quorate recover --shard N --data DIR` there, and start it. Records that only the lost disks had are lost.",
         "If no replica is left, stop any agent, run `quorate restore FILE --data DIR` with the shard's backup, and start it.",
     ],
     avoid: "Do not wipe, forget or remove an agent that may come back: a shard without a leader cannot replace a replica, and needs that one for its majority.",
@@ -22,7 +22,7 @@ pub(in crate::diagnosis) const ShardDegraded: Page = Page {
     steps: &[
         "See the replicas and their problems: `quorate topic show NAME`, `quorate status --shard N`.",
         "Start the agents that are down, with their data directories, or free space on their disks. They catch up by themselves.",
-        "If an agent does not return, another one takes over its replicas after `replace_after`, or at once after `quorate remove NAME`. If each agent has the shard already, start one more.",
+        "If an agent does not return, another one takes over its replicas after `replace_after`, or at once after `quorate remove NAME` for the machine that is down. If each agent has the shard already, start one more.",
     ],
     avoid: "Do not stop another agent meanwhile without `quorate drain`, which refuses if a shard would lose its majority.",
 };
@@ -34,7 +34,7 @@ pub(in crate::diagnosis) const MoveStuck: Page = Page {
         "See which agent should receive the replica: `quorate topic show NAME`.",
         "Check that it runs, has free disk space, and reaches the shard's leader: `quorate members`, `quorate reachability`.",
         "If the copy is complete, start the shard's other agents. The voters change only while a majority of the old and of the new ones works.",
-        "After ten minutes without progress, the replica goes to another agent, if one can take it. If the receiving agent is gone for good, `quorate remove NAME` has that effect at once.",
+        "After ten minutes without progress, the replica goes to another agent, if one can take it. If the machine of the receiving agent is gone for good, `quorate remove NAME` has that effect at once.",
     ],
     avoid: "Do not stop the agent that the replica moves away from, and do not delete its folder: it votes until the move has finished.",
 };
@@ -56,8 +56,8 @@ pub(in crate::diagnosis) const ReplicaLost: Page = Page {
     steps: &[
         "If the folder is intact, but was moved, unmounted or made unreadable, correct that and restart the agent.",
         "Otherwise wait. While the other replicas are a majority, another agent gets the replica by itself: `quorate topic show NAME` shows the move.",
-        "If the others are no majority, recover the shard from one of them: `quorate recover --shard N --data DIR`.",
-        "This node never gets the shard again. If there is no other agent, start one. Or stop this one, move its data directory away, and start it with --join: it joins as a new node, and gets all its replicas again.",
+        "If the others are no majority, recover the shard on the machine with the most complete remaining replica: `quorate recover --shard N --data DIR`.",
+        "This node never gets the shard again. If there is no other agent, start one. Or, on the machine that has lost the replica, and while the main log and its other shards have a quorum without it: stop the agent, move its data directory away, and start it with --join; it joins as a new node, and gets all its replicas again.",
     ],
     avoid: "Do not put back an older copy of the folder, or that of another agent: it can undo acknowledged records. Do not wipe the data directory while another of its shards needs it for a majority.",
 };
@@ -78,8 +78,8 @@ pub(in crate::diagnosis) const UnknownFolder: Page = Page {
     steps: &[
         "Compare the name with the log ids in `quorate topic show NAME`. If the shard exists, let the agent reach the voters of the main log: it then gets the current catalog.",
         "See what the folder holds, with the agent stopped: `quorate log dump --data DIR --shard N`. For a folder that was set aside, give that folder as --data, without --shard.",
-        "If a restored main log lists the shard with an earlier log id, make this replica the shard's log: `quorate recover --shard N --data DIR`.",
-        "If the records are not needed, move only that folder out of DATA/shards, with the agent stopped.",
+        "If a restored main log lists the shard with an earlier log id, make this replica the shard's log: `quorate recover --shard N --data DIR` on the machine that has the folder.",
+        "If the records are not needed, move only that folder out of DATA/shards on the machine that the finding names, with the agent stopped.",
     ],
     avoid: "Do not delete the folder while its shard may exist: it may be part of that shard's majority.",
 };
@@ -88,9 +88,9 @@ pub(in crate::diagnosis) const TopicRestoring: Page = Page {
     meaning: "The catalog lists the topic, but no node of this cluster has a replica of these shards. Either the main log was restored from a backup, or all their agents were removed. The shards are not created empty, because readers would take that for the loss of their records.",
     detection: "None of the nodes that held a replica is a member.",
     steps: &[
-        "If the agents with the replicas still have their disks, stop each, run `quorate recover --rejoin LOG-ID --data DIR` with the id of the main log, and start it.",
+        "If the agents with the replicas still have their disks, stop each, run `quorate recover --rejoin LOG-ID --data DIR` on the machine of each, with the id of the main log, and start it.",
         "Otherwise stop one agent, run `quorate restore FILE --data DIR` with the backup of each shard, and start it.",
-        "To use the name again, delete the topic and create it: `quorate topic delete NAME`.",
+        "To use the name again, delete the topic on all agents, and create it: `quorate topic delete NAME`.",
     ],
     avoid: "Do not delete the topic while some of its shards still serve and have no backup: all of them are deleted.",
 };

@@ -21,7 +21,7 @@ pub(in crate::diagnosis) const DirectoryRefused: Page = Page {
     steps: &[
         "Give the directory to the user that runs the agent: `chown -R USER DATA`.",
         "Remove the permissions of other users: `chmod 700 DATA; chmod 600 DATA/*.key*`.",
-        "If another user may have read the keys, wipe the directory. The agent then joins as a new node.",
+        "If another user may have read the keys, and the other voters have a quorum: move the directory away on the machine that has it, and start the agent with --join. It joins as a new node.",
     ],
     avoid: "Do not run the agent as root to avoid this: root would own the new files, and the next start as another user would fail.",
 };
@@ -33,7 +33,7 @@ pub(in crate::diagnosis) const DirectoryForeign: Page = Page {
         "Put the node key back that belongs to the log (`node.key`, or its copy `node.key.copy`).",
         "Or use the certificates of the cluster that the log belongs to.",
         "After an interrupted restore, run `quorate restore` again.",
-        "Or wipe the directory. The agent then joins as a new node.",
+        "Or, if the other voters have a quorum: move the directory away on the machine that has it, and start the agent with --join. It joins as a new node.",
     ],
     avoid: "Do not copy node keys between agents: the cluster would take two disks for one.",
 };
@@ -53,9 +53,9 @@ pub(in crate::diagnosis) const BackupsRestored: Page = Page {
     meaning: "The data directories of the voters were restored from backups of different moments. Each agent counts its starts, and the others remember the count. A directory with a lower count is an old copy: it may lack votes and acknowledged records, so the others refuse it. Here so many voters refuse each other that no quorum is left.",
     detection: "There is no leader. The voters run, and refuse each other as copies or old backups.",
     steps: &[
-        "Stop all voters. On each, run `quorate recover --data DIR`. It shows what the disk holds, and changes nothing until you answer.",
+        "Stop all voters. On the machine of each, run `quorate recover --data DIR`. It shows what the disk holds, and changes nothing until you answer.",
         "Choose the directory with the highest position (first the term, then the entry). Run the command there again, and answer with the log id. Then start that agent: it continues alone with what its disk holds.",
-        "On each of the other voters, move the directory away (`mv DATA DATA.old`) and start the agent with --join. It joins as a new node, under its old name.",
+        "On the machine of each other voter, move the directory away (`mv DATA DATA.old`) and start the agent with --join. It joins as a new node, under its old name.",
     ],
     avoid: "Do not move any directory away before one agent runs again: until then they hold the only copies. Never recover two of them: that would make two separate logs.",
 };
@@ -84,13 +84,14 @@ pub(in crate::diagnosis) const CertificateNotYetValid: Page = Page {
 
 pub(in crate::diagnosis) const OtherAuthority: Page = Page {
     meaning: "The certificates of the two agents were issued by different authorities. An agent trusts only the authorities in its own ca.pem.",
-    detection: "The handshake failed with `other_authority` on one side or on both.",
+    detection: "The handshake failed with `other_authority` on one side or on both. Calls from the other side are only a warning, which ends 30 s after the last one.",
     steps: &[
-        "Compare the authorities: `quorate certs inspect DIR/ca.pem` on both machines.",
-        "Decide which authority belongs to the cluster. Issue a certificate from it for the other agent.",
-        "Replace ca.pem, cert.pem and key.pem together, and send SIGHUP to the agent.",
+        "Run `quorate status` on both machines, to see which side has the records.",
+        "If a machine lost its disk and was started with --init again, it has created a second cluster. Save any records that it has received. Then, only on the machine that lost its disk: stop the agent, move its data directory away, and start it without --init, with --join and a token of the original cluster.",
+        "If the two clusters are unrelated, remove the address of the other one from --join.",
+        "With an outside authority, compare `quorate certs inspect DIR/ca.pem` on both machines, and issue a certificate from the right one. Replace ca.pem, cert.pem and key.pem together, and send SIGHUP to the agent.",
     ],
-    avoid: "Do not copy only ca.pem: the agent would then trust the others, but they would not trust it.",
+    avoid: "Do not change a data directory on the side that has the records. Do not copy only ca.pem: the agent would then trust the others, but they would not trust it.",
 };
 
 pub(in crate::diagnosis) const OtherCluster: Page = Page {
@@ -99,7 +100,7 @@ pub(in crate::diagnosis) const OtherCluster: Page = Page {
     steps: &[
         "Compare the cluster ids: `quorate certs inspect DIR` on both machines.",
         "Remove addresses of other clusters from --join.",
-        "Or give the agent a certificate of the cluster that it should join, and a new data directory.",
+        "If an agent should change clusters, first remove it from its present one with `quorate leave` on the machine that moves. Then start it with a certificate of the other cluster.",
     ],
     avoid: "Do not make certificates for one cluster by hand from the authority of another.",
 };
@@ -120,8 +121,8 @@ pub(in crate::diagnosis) const DirectoryCopied: Page = Page {
     detection: "Each agent counts its starts. The cluster has seen a later start of this node, or the same start from another process.",
     steps: &[
         "Find the other agent with this node key: `quorate members` shows its address.",
-        "If that one should run, stop this one for good.",
-        "If this machine should run too, and the others have a leader: move the directory away, and start the agent with --join. It joins as a new node.",
+        "If that one should run, stop the refused agent, whose address the finding gives.",
+        "If both should run, and the others have a leader: move the directory away on the machine of the refused agent, and start the agent with --join. It joins as a new node.",
     ],
     avoid: "Do not put back an old directory of one agent while the others run: they refuse it. Old records come back with `quorate backup` and `quorate restore` only. If all voters were restored, read E0118 before you move any directory.",
 };
@@ -130,7 +131,7 @@ pub(in crate::diagnosis) const NodeRemoved: Page = Page {
     meaning: "The node was removed from the cluster for good: by `quorate leave`, `forget` or `remove`, by `recover` on another disk, or because a new disk took its name.",
     detection: "The log says that the node was removed, or the other agents refuse it for that reason.",
     steps: &[
-        "Stop the agent, and move its directory away: `mv DATA DATA.old`.",
+        "On the machine of the removed agent: stop it, and move its directory away (`mv DATA DATA.old`). If the cluster has topics and its main log was recovered, use `quorate recover --rejoin` there instead.",
         "Start the agent with --join. It joins as a new node, under the same name if no other agent has it.",
     ],
     avoid: "Do not edit the directory to bring the old node back: its log and its votes may be out of date.",
@@ -140,7 +141,7 @@ pub(in crate::diagnosis) const NameHeld: Page = Page {
     meaning: "The name of this agent belongs to another node. That node runs, or was last active less than 30 seconds ago.",
     detection: "The other agents refuse this one. They say which node holds the name, and how long it keeps the name.",
     steps: &[
-        "If the other node is gone, wait 30 s, or run `quorate forget NAME`.",
+        "If the machine of the other node is gone for good, wait 30 s, or run `quorate forget NAME`.",
         "If both agents should run, issue a certificate with another name for one of them.",
         "If one of them should not run, stop it: `quorate members` shows its address.",
     ],
@@ -152,7 +153,7 @@ pub(in crate::diagnosis) const NodeLeft: Page = Page {
     detection: "The data directory contains a left-TIME directory, but no node key.",
     steps: &[
         "Start the agent with --join to let it join as a new node.",
-        "Delete left-TIME when you do not need the old records: no program reads it.",
+        "Delete left-TIME on the machine that left when you do not need the old records: no program reads it.",
     ],
     avoid: "Do not move the files in left-TIME back: the cluster refuses that node.",
 };

@@ -21,7 +21,7 @@ pub(in crate::diagnosis) const LevelHeldBack: Page = Page {
     detection: "Some agents support a higher level than the log has. Others do not support it, or have not said what they support.",
     steps: &[
         "Upgrade the agents that the finding names, one at a time. Use `quorate drain` before you stop one. An agent with `feature_level_max` holds the level until you remove that setting.",
-        "Start those that are not connected. If one is lost for good: `quorate remove NAME`.",
+        "Start those that are not connected. If the machine of one is lost for good: `quorate remove NAME`.",
         "`quorate autopilot state` shows the level. It rises within seconds after the last upgrade.",
     ],
     avoid: "Do not leave an upgrade unfinished for weeks: commands that need the new level are refused until then.",
@@ -85,7 +85,7 @@ pub(in crate::diagnosis) const KeysNearLimit: Page = Page {
     detection: "The keys of all stores take nine tenths of the limit or more. Each key counts its name, its value and 64 bytes.",
     steps: &[
         "See the size and the limit: `quorate status`.",
-        "Delete keys that are no longer needed: `quorate kv delete --prefix PREFIX`. Give temporary keys a time to live.",
+        "Delete keys that are no longer needed, on all agents: `quorate kv delete --prefix PREFIX`. Give temporary keys a time to live.",
         "Or raise the limit, to at most 512 MiB: `quorate kv limit`. Every member needs memory and disk space for it.",
     ],
     avoid: "Do not trim the log because of this: a trim deletes old changes, but no key.",
@@ -95,9 +95,9 @@ pub(in crate::diagnosis) const KeysFrozen: Page = Page {
     meaning: "Every change of a key or a lock is a log entry, and the disks accept none. Keys can be read, but not written, and they do not expire. Locks cannot be taken, renewed or released. Each holder loses its lock within its time to live, and no other client gets it until there is space.",
     detection: "The leader refuses entries for lack of disk space (E0120), and there are keys or locks.",
     steps: &[
-        "Delete old records: `quorate log trim`. The current value of every key survives a trim.",
+        "Delete old records on all agents: `quorate log trim`. The current value of every key survives a trim.",
         "Or free other space on those disks. A trim needs room for a checkpoint, which contains all keys.",
-        "If the keys themselves fill the disks, delete some: `quorate kv delete --prefix`. That works on full disks while the keys take more than 1 MiB.",
+        "If the keys themselves fill the disks, delete some on all agents: `quorate kv delete --prefix`. That works on full disks while the keys take more than 1 MiB.",
         "Writes then resume automatically. Overdue keys and locks expire, and waiters get their locks.",
     ],
     avoid: "Never delete files in DATA/checkpoints: they may hold the only copy of the keys.",
@@ -110,7 +110,7 @@ pub(in crate::diagnosis) const PinBlocksRetention: Page = Page {
         "See all pins, and how many records each one keeps: `quorate log pins`.",
         "For a machine, start a replica whose certificate has the role append. `quorate machine snapshot NAME` waits until it has written a snapshot.",
         "For a view, start it, or find out why it is slow: `quorate consumer list`.",
-        "If the owner is no longer needed: `quorate machine drop NAME`, or `quorate log unpin NAME`.",
+        "If the owner is no longer needed: `quorate machine drop NAME`, or `quorate log unpin NAME`. Retention then deletes its records on all agents.",
     ],
     avoid: "Do not drop a machine only to free space: its state is lost. Do not tighten the retention policy: no policy and no trim passes a pin.",
 };
@@ -132,7 +132,7 @@ pub(in crate::diagnosis) const LeftInGossip: Page = Page {
     detection: "`quorate members` shows the state left, and the agent is still a voter or learner.",
     steps: &[
         "If it should stay, start the agent again with its data directory.",
-        "If it should go: `quorate remove NAME`. The command refuses if that would break the quorum.",
+        "If the machine that the finding names should go: `quorate remove NAME`. The command refuses if that would break the quorum.",
     ],
     avoid: "Do not wipe its disk before it is removed: until then the cluster may need the entries on it.",
 };

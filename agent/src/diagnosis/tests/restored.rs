@@ -75,8 +75,8 @@ fn recovered_log_is_not_reported_as_second_bootstrap() {
 }
 
 /// The cluster was restored from a backup. One agent of the original cluster was not reset, and connects to the
-/// restored cluster. Whichever agent is queried, the advice must be to discard the data directory that holds the
-/// original log.
+/// restored cluster. Whichever agent is queried, the advice says which agent has the newer records before it
+/// offers to discard them.
 #[test]
 fn finding_distinguishes_restored_log_from_original() {
     let old = [7; 16];
@@ -90,6 +90,7 @@ fn finding_distinguishes_restored_log_from_original() {
         let found = diagnose(&case(queried, vec![other])).findings;
         let two = found.iter().find(|f| f.cause == Cause::TwoHistories).unwrap_or_else(|| panic!("{found:?}"));
         assert!(two.title.contains(&format!("log {new} was restored from a backup of log {old}")), "{two:?}");
-        assert!(two.next[0].starts_with(&format!("on every agent of log {old}: stop it")), "{two:?}");
+        assert!(two.next[0].starts_with("only n2 can have records from after the backup"), "{two:?}");
+        assert!(two.next[1].contains(&format!("on every agent of log {old}: stop it")), "{two:?}");
     }
 }

@@ -5,7 +5,7 @@ use crate::diagnosis::shards::ShardCase;
 use crate::topics::{MoveInfo, ReplicaProblem, ReplicaProblemKind, ShardInfo, TopicInfo, TopicState};
 
 /// Returns a case with one topic, whose shards have these states and are on n1, n2 and n3.
-fn topic(states: &[TopicState]) -> ShardCase {
+pub(super) fn topic(states: &[TopicState]) -> ShardCase {
     let names: Vec<String> = ["n1", "n2", "n3"].map(Into::into).into();
     let shard = |(shard, state): (u32, &TopicState)| ShardInfo {
         shard,
@@ -56,6 +56,8 @@ fn removed_agents_are_not_to_be_started() {
     let degraded = finding(TopicState::Degraded, &["n3"]);
     assert_eq!(degraded.evidence, ["shard 1: tolerates 0 more failures; removed or wiped: n3"]);
     assert!(advises(&degraded, "another agent takes over") && !advises(&degraded, "start the"), "{degraded:?}");
+    let with_majority = finding(TopicState::Unavailable, &[]);
+    assert!(advises(&with_majority, "another agent") && !advises(&with_majority, "recover"), "{with_majority:?}");
     let repairable = finding(TopicState::Unavailable, &["n2"]);
     assert!(advises(&repairable, "start the") && !advises(&repairable, "majority was removed"), "{repairable:?}");
     let lost = finding(TopicState::Unavailable, &["n2", "n3"]);
