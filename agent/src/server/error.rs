@@ -233,7 +233,7 @@ impl Error {
             Self::Enrolment { what, next, .. } => [what.clone(), next.clone()],
             Self::Key(why) => [
                 format!("the node key cannot be used ({why})"),
-                "restore it, or wipe the data directory to join as a new node".into(),
+                "restore it; or, if the other voters have a quorum, move the data directory away on this machine to join as a new node".into(),
             ],
             Self::Bind(error) => error.what_and_next(),
             Self::Listen { flag, addr, source } => [
@@ -246,7 +246,7 @@ impl Error {
             ],
             Self::Revoked { by } => [
                 format!("the certificate of this agent was revoked (reported by {})", by.join(", ")),
-                "to join again, start it with an empty data directory and a new token, or with a new certificate"
+                "to join again, move the data directory away on this machine and use a new token, or start it with a new certificate"
                     .into(),
             ],
             // The following variants define their own `Display` text, and have no separate hint.

@@ -58,13 +58,16 @@ fn own_registration(group: &Group<'_>) -> Option<Step> {
 fn rejection_reason(group: &Group<'_>, new: &Registration, log_id: Option<[u8; 16]>) -> Option<String> {
     if log_id.is_some_and(|id| Some(id) != group.log_id) {
         let advice = group.host.shards.rejoin_advice();
-        return Some(format!("it belongs to another log; wipe its data directory to let it join this cluster{advice}"));
+        return Some(format!("it belongs to another log; `quorate doctor` says what to do{advice}"));
     }
     if log_id.is_some() {
         return Some("its data directory contains this log, but its name is not registered for this node".into());
     }
     if has_unlisted_key(group, new) {
-        let advice = "wipe its data directory, and join with a new token";
+        let name = crate::limits::printable(&new.name);
+        let advice = format!(
+            "on the machine of {name} that is not admitted, move the data directory away, and join with a new token"
+        );
         return Some(format!("the cluster has issued another key for this name; {advice}"));
     }
     let holder = group.state.registry.holder(&new.name).filter(|h| h.node != new.node)?.node;

@@ -273,7 +273,10 @@ impl Formation {
     pub(crate) fn waiting(&self, host: &Host, cx: &Context) -> Option<WaitReason> {
         if let Some(why) = self.refusal(host, cx) {
             let refused = Denied::word_of(&why);
-            return Some(WaitReason { text: format!("{NOT_ADMITTED}: {why}"), refused });
+            // If all voters were restored from backups, each is rejected as a copy, and none may be wiped.
+            let is_copy = matches!(refused, Some("stale" | "copy"));
+            let caution = if is_copy { "; run `quorate doctor` first: the others may need this disk" } else { "" };
+            return Some(WaitReason { text: format!("{NOT_ADMITTED}: {why}{caution}"), refused });
         }
         if cx.log_id.is_some() {
             return None;

@@ -22,12 +22,12 @@ impl ShardDirectory {
         self.catalog.content()
     }
 
-    /// Returns what must follow the advice to wipe the data directory of an agent that belongs to another log.
+    /// Returns what must follow the advice for an agent that belongs to another log.
     pub(crate) fn rejoin_advice(&self) -> &'static str {
         if self.content().topics.is_empty() {
             return "";
         }
-        "; but if the main log was recovered or restored, keep the shards: run `quorate recover --rejoin` instead"
+        "; if the main log was recovered or restored, keep the shards: run `quorate recover --rejoin` on the agents of the old log"
     }
 
     /// Returns whether `node` reports that its replica of `shard` is lost or unusable.

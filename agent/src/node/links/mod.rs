@@ -347,7 +347,7 @@ fn log_if_other_log(host: &Host, cx: &mut Context, peer: &Peer) {
         let name = crate::limits::printable(&peer.name);
         let (theirs, ours) = (hex::encode(theirs), hex::encode(ours));
         let text = format!(
-            "agent {name} belongs to another log ({theirs}) than this agent ({ours}), so they share no entries; wipe the data directory of one of them to let it join the other{}",
+            "agent {name} belongs to another log ({theirs}) than this agent ({ours}), so they share no entries; `quorate doctor` says what to do{}",
             host.shards.rejoin_advice()
         );
         cx.note(Level::Error, text);

@@ -3,6 +3,7 @@
 //! `admission` or the transport decides the rejection itself. Only the transport can detect that two connections use
 //! the same node key.
 
+use crate::diagnosis::without_wipe_advice;
 use crate::node::denied::Denied;
 use crate::node::host::Host;
 use crate::node::io::Level;
@@ -64,7 +65,7 @@ impl RejectedPeers {
         let logged_at = self.0.remove(&key).filter(is_recently_logged).map_or(now.mono, |old| old.logged_at);
         if logged_at == now.mono {
             let peer = describe_peer(host, cx, &key, addr);
-            cx.note(Level::Warn, format!("{peer} was refused: {why}"));
+            cx.note(Level::Warn, format!("{peer} was refused: {}", without_wipe_advice(&why)));
         }
         self.evict(now.mono);
         self.0.insert(key, RejectedPeer { addr, why, at: now.mono, logged_at });
@@ -91,7 +92,8 @@ impl RejectedPeers {
     /// recently rejected peer.
     pub(crate) fn problems(&self, host: &Host, cx: &Context, now: Now) -> Vec<(Option<&'static str>, String)> {
         let problem = |(node, name, addr, why, _): RejectionSummary<'_>| {
-            (Denied::word_of(why), format!("{} is not admitted: {why}", describe_peer(host, cx, &(node, name), addr)))
+            let peer = describe_peer(host, cx, &(node, name), addr);
+            (Denied::word_of(why), format!("{peer} is not admitted: {}", without_wipe_advice(why)))
         };
         self.recent(host, now).map(problem).collect()
     }

@@ -222,6 +222,15 @@ fn other_logs(host: &Host, cx: &Context, voters: &BTreeSet<u64>) -> Vec<String> 
     }
     let is_awaited = our_agents.is_empty() && cx.log_id.is_none();
     let our_agents = if is_awaited { "only the id given to --rejoin".to_owned() } else { join_names(our_agents) };
+    // Only a leader that has applied its log knows that it is empty.
+    let is_empty = cx.is_ready_leader() && cx.is_applied() && cx.state.log.next_offset() == 0;
+    let advice = if is_empty && host.shards.content().topics.is_empty() {
+        format!(
+            "the first has no records: to join the second, stop {our_agents}, move the data directory away on each of these machines, and start them with --join"
+        )
+    } else {
+        "keep the data directories until you have compared the logs, as `quorate explain E0114` describes".to_owned()
+    };
     let line = |(theirs, names): ([u8; 16], BTreeSet<String>)| {
         let restored = match () {
             () if log_id::is_restored(&ours, &theirs) => "; the first was restored from a backup of the second",
@@ -230,7 +239,7 @@ fn other_logs(host: &Host, cx: &Context, voters: &BTreeSet<u64>) -> Vec<String> 
         };
         let (ours, theirs, names) = (hex::encode(ours), hex::encode(theirs), join_names(names));
         format!(
-            "two logs were bootstrapped with certificates of one authority: log {ours} ({our_agents}) and log {theirs} ({names}){restored}; they share no entries; wipe the data directories of one log to let its agents join the other{}",
+            "two logs were bootstrapped with certificates of one authority: log {ours} ({our_agents}) and log {theirs} ({names}){restored}; they share no entries; {advice}{}",
             host.shards.rejoin_advice()
         )
     };

@@ -130,7 +130,7 @@ fn unusable(error: CertsError) -> Error {
         _ if dir_to_enrol(&error).is_none() => return error.into(),
         CertsError::Expired { .. } => "start the agent again",
         _ => {
-            "join again with an empty data directory and a token; if this is the only voter, delete its directory `identity` and run `quorate recover`"
+            "if the other voters have a quorum, join again with an empty data directory on this machine and a token; if this is the only voter, delete its directory `identity` and run `quorate recover`"
         }
     };
     let [what, _] = error.what_and_next();
@@ -236,7 +236,9 @@ fn replace(config: &Config, data: &Path, certs: &Path, identity: &Identity) -> R
     let is_temporary = error.is_temporary() || matches!(error, EnrolError::Handshake { is_ours: true, .. });
     let next = match is_temporary {
         true => "start the voters, or name a running agent with --join",
-        false => "wipe the data directory, and join with a new token",
+        false => {
+            "if the other voters have a quorum, move the data directory away on this machine, and join with a new token"
+        }
     };
     Err(match failure(&what, error) {
         Error::Enrolment { what, .. } => Error::Enrolment { what, next: next.into(), is_temporary },

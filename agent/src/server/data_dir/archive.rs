@@ -82,7 +82,7 @@ pub(in crate::server) fn refuse_unfinished_restore(path: &Path) -> Result<(), Er
     Err(Error::Foreign {
         path: path.into(),
         what: "contains a restore that was interrupted".into(),
-        next: "run `quorate restore` again, or wipe the directory to start without the backup",
+        next: "run `quorate restore` again, or move the directory away on this machine to start without the backup",
     })
 }
 

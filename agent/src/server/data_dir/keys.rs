@@ -55,7 +55,7 @@ pub(in crate::server) fn node_key(dir: &Path, has_log: bool) -> Result<NodeKey, 
         None => Err(Error::Foreign {
             path: dir.join(NODE_KEY),
             what: "is missing, although the data directory contains a log".into(),
-            next: "restore the key, or wipe the data directory to join as a new node",
+            next: "restore the key; or, if the other voters have a quorum, move the data directory away on this machine to join as a new node",
         }),
     }
 }

@@ -139,7 +139,7 @@ impl DataDir {
             return Err(Error::Foreign {
                 path,
                 what: format!("belongs to node {}, but {NODE_KEY} is the key of node {node}", opened.meta.node),
-                next: "restore the matching key, or wipe the data directory to join as a new node",
+                next: "restore the matching key; or, if the other voters have a quorum, move the data directory away on this machine to join as a new node",
             });
         }
         if opened.meta.cluster != cluster.to_bytes() {
@@ -217,7 +217,7 @@ impl DataDir {
             Err(error) => Err(Error::Foreign {
                 path,
                 what: format!("cannot be read ({error})"),
-                next: "this node may have voted to bootstrap a log, and the record of that vote is lost; wipe the data directory to join as a new node",
+                next: "this node may have voted to bootstrap a log, and the record of that vote is lost; if the other voters have a quorum, move the data directory away on this machine to join as a new node",
             }),
         }
     }

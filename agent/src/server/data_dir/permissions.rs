@@ -65,7 +65,7 @@ pub(super) fn restrict_permissions(dir: &Path) -> Result<(), Error> {
         warn_readable(dir, dir_mode);
     }
     if !restricted.is_empty() {
-        let next = "; if a key may have been copied, wipe the directory to join as a new node";
+        let next = "; if a key may have been copied and the other voters have a quorum, move the directory away on this machine to join as a new node";
         let next = if had_key { next } else { "" };
         tracing::warn!(
             "data directory {}: removed the permissions of other users on {}{next}",

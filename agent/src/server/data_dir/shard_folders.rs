@@ -189,7 +189,8 @@ impl ShardFolders {
         } else {
             return Ok(());
         };
-        Err(Error::Foreign { path: log.into(), what, next: "wipe the data directory to join as a new node" })
+        let next = "keep the other logs in this data directory: `quorate doctor` says how to replace this replica";
+        Err(Error::Foreign { path: log.into(), what, next })
     }
 
     /// Durably renames a folder, whose log must be closed. Succeeds if there is none.

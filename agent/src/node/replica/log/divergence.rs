@@ -142,7 +142,8 @@ impl DivergenceCheck {
         if is_outvoted && !self.is_outvoted {
             self.is_outvoted = true;
             let text = format!(
-                "most voters have another history than this agent at entry {index}, so this agent has stopped; wipe its data directory to join again as a new node"
+                "most voters have another history than this agent at entry {index}, so this agent has stopped; to join again as a new node, move the data directory away on the machine of {}",
+                host.options.name
             );
             cx.note(Level::Error, text.clone());
             cx.applied.halted = Some(text);

@@ -495,8 +495,7 @@ impl Repair {
         let mut problems = Vec::new();
         for DamagedRange { file, at, first, last, .. } in self.damaged.iter().take(LISTED_RANGES_MAX) {
             let (cause, next) = if self.lost.contains(first) {
-                let next =
-                    "no member can read them: restore a member from a backup, or discard them with `quorate recover`";
+                let next = "no member can read them: start the members that are down, restore a backup, or discard them with `quorate recover` on one machine, as `quorate doctor` describes";
                 (Cause::DamageLost, next)
             } else if members(host, cx).is_empty() {
                 let next = "no other member has a copy: restore a backup, or discard them with `quorate recover`";
