@@ -7,6 +7,7 @@ use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui, time};
 use crate::api::{AutopilotDecision, AutopilotMember, AutopilotState};
 use crate::limits::{check_name, printable};
+use crate::machine::settings::{AllSettings, Settings, URGENT_KEY};
 use clap::{Args, Subcommand};
 use comfy_table::Table;
 use serde::Serialize;
@@ -134,7 +135,7 @@ pub(crate) async fn run(global: &Global, command: AutopilotCommand, ui: &Ui) -> 
 }
 
 async fn config(global: &Global, args: ConfigArgs, ui: &Ui) -> Result<(), CliError> {
-    let writes = !args.set.is_empty();
+    let (writes, sets_urgent) = (!args.set.is_empty(), args.set.iter().any(|(key, _)| key == URGENT_KEY));
     let client = find::client(global, AgentTarget::Any)?;
     let settings = client
         .autopilot_config(args.set)
@@ -150,8 +151,22 @@ async fn config(global: &Global, args: ConfigArgs, ui: &Ui) -> Result<(), CliErr
             ui.line(&format!("{key:widest$}  {}", printable(value)))?;
         }
     }
+    if sets_urgent && !is_urgent_in_effect(&settings) {
+        ui.note(
+            "replace_urgent_after has no effect now: it applies only while replace_after is 10m, and must be shorter",
+        );
+    }
     client.close().await;
     Ok(())
+}
+
+fn is_urgent_in_effect(pairs: &[(String, String)]) -> bool {
+    let mut settings = AllSettings { base: Settings::default(), replace_urgent_after_ms: None };
+    for (key, value) in pairs {
+        // A newer leader may list further keys.
+        let _ = settings.set(key, value);
+    }
+    settings.replace_urgent_after().is_some()
 }
 
 async fn state(global: &Global, ui: &Ui) -> Result<(), CliError> {

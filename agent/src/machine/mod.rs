@@ -8,6 +8,7 @@
 
 pub(crate) mod access;
 pub(crate) mod access_command;
+mod additions;
 pub mod bootstrap;
 pub(crate) mod catalog;
 pub(crate) mod catalog_command;
@@ -69,7 +70,7 @@ macro_rules! apply {
 /// Declares [`State`] from a table of state machines. The table has four parts: the built-in machines, their
 /// [`OptionalSection`]s (`@optional`), the machines whose whole section older releases skip (`@skipped`), and the
 /// machines that clients send commands to (`@commands`). A number (the kind) identifies each section of a checkpoint,
-/// and the parts are in ascending order of these numbers. The catalog and the access table come last.
+/// and the parts are in ascending order of these numbers. The catalog, the access table and [`additions`] come last.
 macro_rules! machines {
     (
         $($(#[$doc:meta])* $name:ident: $machine:ty $([reads $other:ident])?,)*
@@ -107,7 +108,8 @@ macro_rules! machines {
                 $(save_section(&self.$skipped_name, to)?;)*
                 $($(#[cfg($cfg)])? save_section(&self.$command_name, to)?;)*
                 save_section(&self.catalog, to)?;
-                save_section(&self.access, to)
+                save_section(&self.access, to)?;
+                additions::save(&self.registry, to)
             }
 
             /// Returns whether any state machine stores its state in the checkpoint section `kind`.
@@ -120,6 +122,7 @@ macro_rules! machines {
                     $(<$optional>::KIND,)*
                     Catalog::SECTION,
                     AccessTable::SECTION,
+                    additions::SECTION,
                 ]
                 .contains(&kind)
             }
@@ -133,6 +136,7 @@ macro_rules! machines {
                     $(<$optional>::KIND => self.$owner.load_item(item),)*
                     Catalog::SECTION => self.catalog.load(item),
                     AccessTable::SECTION => self.access.load(item),
+                    additions::SECTION => additions::load(&mut self.registry, item),
                     _ => None,
                 }
             }

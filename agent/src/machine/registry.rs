@@ -9,7 +9,7 @@ use super::access_command::AccessChange;
 use super::bootstrap::Bootstrap;
 pub use super::bootstrap::Registration;
 use super::catalog_command::{CatalogCommand, Placement};
-use super::settings::Settings;
+use super::settings::{AllSettings, LEVEL_URGENT, REPLACE_URGENT_AFTER_MS_DEFAULT, Settings};
 use super::traits::{ApplyContext, Machine};
 use crate::codec;
 use quorate_raft::mutant;
@@ -81,6 +81,14 @@ pub enum Command {
     /// Changes the access table. A revoked agent is also removed from the registry. Requires feature level 9.
     #[doc(hidden)]
     Access(Box<AccessChange>),
+    /// Like `Configure`, and also sets `replace_urgent_after`. Requires feature level 10.
+    #[doc(hidden)]
+    ConfigureUrgent {
+        /// The other settings.
+        settings: Settings,
+        /// The new value, in milliseconds.
+        replace_urgent_after_ms: u64,
+    },
 }
 
 /// A Raft role that an operator has pinned. The autopilot does not change it.
@@ -109,7 +117,7 @@ impl PinnedRole {
     }
 }
 
-/// One item of the registry's checkpoint section. Together, the items describe the whole registry.
+/// One item of the registry's checkpoint section. Together, they describe all but `replace_urgent_after`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RegistryItem {
     /// A registered node, with its member name.
@@ -150,6 +158,9 @@ pub struct Registry {
     /// any.
     removed: BTreeMap<u64, Option<u64>>,
     settings: Option<Settings>,
+    /// `None` if it was never changed. Older releases reject an unknown [`RegistryItem`], so checkpoints store it in
+    /// another section.
+    pub(crate) replace_urgent_after_ms: Option<u64>,
     /// The feature level (cluster-wide format version), or zero if it was never raised.
     level: u32,
     /// In the log of a shard, the newest placement.
@@ -193,7 +204,7 @@ impl Machine for Registry {
 }
 
 impl Registry {
-    /// Returns the contents of the registry as checkpoint items, in a deterministic order.
+    /// Returns the items of the registry's checkpoint section, in a deterministic order.
     pub fn facts(&self) -> impl Iterator<Item = RegistryItem> {
         let holds = self.nodes.values().cloned().map(RegistryItem::Holds);
         let departed = self.departed.iter().copied().map(RegistryItem::Departed);
@@ -275,6 +286,9 @@ impl Registry {
                 }
             }
             Command::Configure(settings) => self.settings = Some(settings),
+            Command::ConfigureUrgent { settings, replace_urgent_after_ms } => {
+                (self.settings, self.replace_urgent_after_ms) = (Some(settings), Some(replace_urgent_after_ms));
+            }
             Command::RaiseLevel { level } => self.level = self.level.max(level),
             Command::Place(placement) if placement.version > self.placement.version => self.placement = placement,
             Command::Access(change) => {
@@ -338,6 +352,15 @@ impl Registry {
     #[must_use]
     pub fn settings(&self) -> Option<&Settings> {
         self.settings.as_ref()
+    }
+
+    /// Returns the settings that exist at the log's feature level. `defaults` applies if they were never changed.
+    pub(crate) fn all_settings(&self, defaults: &Settings) -> AllSettings {
+        let urgent = self.replace_urgent_after_ms.unwrap_or(REPLACE_URGENT_AFTER_MS_DEFAULT);
+        AllSettings {
+            base: self.settings().unwrap_or(defaults).clone(),
+            replace_urgent_after_ms: (self.level >= LEVEL_URGENT).then_some(urgent),
+        }
     }
 
     /// Returns the feature level, the cluster-wide format version that every member of this log supports. See

@@ -5,6 +5,7 @@
 //! | key | default | bounds | why |
 //! |---|---|---|---|
 //! | `replace_after` | 10 m | 1 s to 30 d | outlasts a reboot, an update or a cable swap; longer values prolong reduced fault tolerance |
+//! | `replace_urgent_after` | 2 m | 1 s to 30 d | outlasts a restart; applies if one more failure would stop the main log |
 //! | `stabilization` | 10 s | 0 s to 1 h | how long a learner must be stable before promotion; doubles per failure, up to 16 times |
 //! | `remove_after` | off | off, or 1 m to 365 d | a dead voter without a replacement stays, because each removal lowers the quorum |
 //! | `voters_min` | 3 | 1 to 7 | removal never leaves fewer voters |
@@ -19,7 +20,7 @@ use crate::spelling::nearest;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The autopilot settings. Add new fields at the end, with a default.
+/// The autopilot settings of feature level 2. Released programs construct and decode this struct, so it gains no field.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Settings {
@@ -45,7 +46,7 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         Self {
-            replace_after_ms: 10 * MINUTE_MS,
+            replace_after_ms: REPLACE_AFTER_MS_DEFAULT,
             stabilization_ms: 10 * SECOND_MS,
             remove_after_ms: 0,
             voters_min: 3,
@@ -65,7 +66,14 @@ const VOTERS_MAX: u32 = 7;
 /// The maximum number of failures tracked per agent.
 pub const FLAPS_MAX: u32 = 16;
 
-/// All setting keys, as written on the command line.
+/// The lowest feature level that has the setting [`URGENT_KEY`].
+pub(crate) const LEVEL_URGENT: u32 = 10;
+/// The key of the setting that [`AllSettings`] adds to [`KEYS`].
+pub(crate) const URGENT_KEY: &str = "replace_urgent_after";
+pub(crate) const REPLACE_URGENT_AFTER_MS_DEFAULT: u64 = 2 * MINUTE_MS;
+const REPLACE_AFTER_MS_DEFAULT: u64 = 10 * MINUTE_MS;
+
+/// The keys of [`Settings`], as written on the command line.
 pub const KEYS: [&str; 8] =
     ["replace_after", "stabilization", "remove_after", "voters_min", "zone_tag", "flaps_max", "flap_window", "upgrade"];
 
@@ -99,14 +107,7 @@ impl Settings {
             "flaps_max" => self.flaps_max = number(key, value, 1, FLAPS_MAX)?,
             "flap_window" => self.flap_window_ms = span(key, value, 10 * SECOND_MS, DAY_MS)?,
             "upgrade" => self.upgrade = parse_switch(value)?,
-            _ => {
-                let key: String = limits::printable(key).chars().take(64).collect();
-                let next = match nearest(&key, KEYS) {
-                    Some(nearest) => format!("did you mean {nearest}?"),
-                    None => format!("valid keys are {}", KEYS.join(", ")),
-                };
-                return bad(format!("the autopilot has no setting {key}"), next);
-            }
+            _ => return unknown_key(key, &KEYS),
         }
         Ok(())
     }
@@ -144,6 +145,48 @@ impl Settings {
     pub fn stabilization(&self, flaps: u32) -> Duration {
         Duration::from_millis(self.stabilization_ms.saturating_mul(1 << flaps.min(4)))
     }
+}
+
+/// [`Settings`], and the setting of feature level 10.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct AllSettings {
+    pub(crate) base: Settings,
+    /// `None` below [`LEVEL_URGENT`].
+    pub(crate) replace_urgent_after_ms: Option<u64>,
+}
+
+impl AllSettings {
+    /// Parses `value` and assigns it to the setting `key`. The caller checks the feature level.
+    pub(crate) fn set(&mut self, key: &str, value: &str) -> Result<(), BadSetting> {
+        match key {
+            URGENT_KEY => self.replace_urgent_after_ms = Some(span(key, value, SECOND_MS, 30 * DAY_MS)?),
+            _ if KEYS.contains(&key) => self.base.set(key, value)?,
+            _ => return unknown_key(key, &[&KEYS[..], &[URGENT_KEY]].concat()),
+        }
+        Ok(())
+    }
+
+    /// Returns every key with its value, formatted as on the command line.
+    pub(crate) fn pairs(&self) -> Vec<(&'static str, String)> {
+        let mut pairs = self.base.pairs();
+        pairs.extend(self.replace_urgent_after_ms.map(|ms| (URGENT_KEY, format_duration(ms))));
+        pairs
+    }
+
+    /// Returns `replace_urgent_after` if it is in effect: `replace_after` has its default, and is longer.
+    pub(crate) fn replace_urgent_after(&self) -> Option<Duration> {
+        let ms = self.replace_urgent_after_ms.filter(|ms| *ms < REPLACE_AFTER_MS_DEFAULT)?;
+        (self.base.replace_after_ms == REPLACE_AFTER_MS_DEFAULT).then(|| Duration::from_millis(ms))
+    }
+}
+
+fn unknown_key(key: &str, keys: &[&str]) -> Result<(), BadSetting> {
+    let key: String = limits::printable(key).chars().take(64).collect();
+    let next = match nearest(&key, keys.iter().copied()) {
+        Some(nearest) => format!("did you mean {nearest}?"),
+        None => format!("valid keys are {}", keys.join(", ")),
+    };
+    bad(format!("the autopilot has no setting {key}"), next)
 }
 
 fn span(key: &str, value: &str, min_ms: u64, max_ms: u64) -> Result<u64, BadSetting> {
@@ -223,6 +266,16 @@ mod tests {
         assert!(settings.set("voters_min", "0").is_err() && settings.set("upgrade", "maybe").is_err());
         assert!(settings.set("zone_tag", "a b").is_err());
         assert_eq!(settings, Settings::default());
+    }
+
+    #[test]
+    fn urgent_setting_never_lengthens_the_wait() {
+        let in_effect = |value| {
+            let mut settings = AllSettings { base: Settings::default(), replace_urgent_after_ms: None };
+            settings.set(URGENT_KEY, value).unwrap();
+            settings.replace_urgent_after()
+        };
+        assert_eq!(["9m", "10m", "1h"].map(in_effect), [Some(Duration::from_secs(540)), None, None]);
     }
 
     /// Missing fields get their defaults. A release that adds a field can therefore still read the settings that

@@ -95,3 +95,25 @@ fn checkpoint_sections_are_saved_in_ascending_order() {
     State::default().save(&mut written).unwrap();
     assert!(written.0.is_sorted_by_key(|(kind, ..)| *kind));
 }
+
+#[test]
+fn urgent_setting_survives_a_checkpoint_in_a_section_that_older_releases_skip() {
+    let sections_after = |command: registry::Command| {
+        let (mut state, mut sections) = (State::default(), CapturedSections::default());
+        state.apply(&entry(1, EntryKind::Registry, &codec::encode(&command))).unwrap();
+        state.save(&mut sections).unwrap();
+        (state, sections.0)
+    };
+    let settings = settings::Settings { voters_min: 5, ..Default::default() };
+    let (_, released) = sections_after(registry::Command::Configure(settings.clone()));
+    let (state, sections) = sections_after(registry::Command::ConfigureUrgent { settings, replace_urgent_after_ms: 7 });
+    let (last, others) = sections.split_last().unwrap();
+    assert_eq!(others, released);
+    assert_eq!(*last, (0x800E, 1, vec![b"\x81\xb4ReplaceUrgentAfterMs\x07".to_vec()]));
+    let mut loaded = State::default();
+    for (kind, _, items) in &sections {
+        assert!(State::has_section(*kind));
+        items.iter().for_each(|item| loaded.load(*kind, item).unwrap());
+    }
+    assert_eq!(loaded.registry, state.registry);
+}

@@ -31,7 +31,7 @@ use super::machine::Machine;
 use super::replay::configuration;
 use crate::codec;
 use crate::machine::registry::{Command, PinnedRole};
-use crate::machine::settings::Settings;
+use crate::machine::settings::{LEVEL_URGENT, Settings};
 use crate::node::{Bootstrap, RaftMessage};
 use crate::record;
 use quorate_raft::wal::{Entry, EntryKind};
@@ -108,6 +108,8 @@ pub(super) struct InvariantChecker {
     level: Option<(u32, u64)>,
     settings: Option<Settings>,
     replace_after: Duration,
+    /// The committed value of `replace_urgent_after`, if it was changed.
+    replace_urgent_after: Option<Duration>,
     levels_raised: u64,
     violation: Option<Violation>,
 }
@@ -416,6 +418,14 @@ impl InvariantChecker {
             Ok(Command::Catalog(_)) => {}
             Ok(Command::Place(placement)) => self.on_placement(placement),
             Ok(Command::Configure(settings)) => self.settings = Some(settings),
+            Ok(Command::ConfigureUrgent { settings, replace_urgent_after_ms }) => {
+                let level = self.level.map_or(0, |(level, _)| level);
+                self.check(level >= LEVEL_URGENT, Invariant::LevelForAll, || {
+                    format!("a setting is too new for level {level}")
+                });
+                self.settings = Some(settings);
+                self.replace_urgent_after = Some(Duration::from_millis(replace_urgent_after_ms));
+            }
             Ok(Command::RaiseLevel { level }) => {
                 let before = self.level.replace((level, entry.header().index.0)).map_or(0, |(level, _)| level);
                 self.check(level > before, Invariant::LevelForAll, || format!("feature level {level} is no raise"));

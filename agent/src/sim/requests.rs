@@ -347,7 +347,7 @@ impl World {
     }
 
     /// Returns the leader's autopilot state, if there is a leader and it responds within one tick.
-    fn autopilot_state(&mut self) -> Option<AutopilotState> {
+    pub(super) fn autopilot_state(&mut self) -> Option<AutopilotState> {
         let leader = self.leader()?;
         let number = self.send_request(None, leader, OperationKind::Autopilot, SECOND)?;
         self.run_to(self.at + self.plan.knobs.turn_us);

@@ -4,6 +4,7 @@
 //! The explanations are computed by the same rules that make the decisions.
 
 use super::decisions::Decisions;
+use super::replacement::{URGENT_REASON, urgent_after};
 use super::step::Step;
 use crate::api::{AutopilotExplained, AutopilotMember, AutopilotState, Code, Failure};
 use crate::limits::printable;
@@ -142,8 +143,16 @@ fn explain_voter(group: &Group<'_>, node: NodeId) -> (&'static str, String) {
             if group.is_flapping(node.get()) { "; it fails often, so it is the first to lose its vote" } else { "" };
         return ("voter", format!("it votes{flaps}"));
     }
-    match group.why_not_dead(node, group.settings(group.host).replace_after()) {
-        Some(why) => ("voter", format!("it keeps its vote: it {why}")),
+    let (urgent_after, has_standby) = (urgent_after(group), !group.ready(Vacancy::Replaced).is_empty());
+    let dead_after = urgent_after.filter(|_| has_standby).unwrap_or(group.settings(group.host).replace_after());
+    match group.why_not_dead(node, dead_after) {
+        Some(why) => {
+            let urgency = urgent_after.map_or(String::new(), |after| match has_standby {
+                true => format!("; the wait is shorter {URGENT_REASON}"),
+                false => format!("; a ready standby can replace it after {}, {URGENT_REASON}", format_duration(after)),
+            });
+            ("voter", format!("it keeps its vote: it {why}{urgency}"))
+        }
         None if group.status().configuration.learners.is_empty() => (
             "none",
             "it is dead, and no learner can replace it: let another agent join, or remove it with `quorate forget`"

@@ -189,7 +189,7 @@ type Rule = &'static str;
 fn rule_of(command: &Command) -> Rule {
     match command {
         Command::Depart { .. } | Command::Forget { .. } => "removal",
-        Command::Configure(_) => "settings",
+        Command::Configure(_) | Command::ConfigureUrgent { .. } => "settings",
         Command::Catalog(_) => "topics",
         Command::Access(_) => "access",
         _ => "wish",

@@ -13,9 +13,18 @@ use std::time::Duration;
 /// Minimum interval between two removals without a replacement.
 const REMOVAL_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The reason for an urgent replacement, as shown to operators.
+pub(super) const URGENT_REASON: &str = "because one more failure would stop the cluster (setting replace_urgent_after)";
+
+/// Returns `replace_urgent_after` if that setting is in effect, and one more failure would stop the log.
+pub(super) fn urgent_after(group: &Group<'_>) -> Option<Duration> {
+    (group.failures_tolerated() == 0).then(|| group.all_settings(group.host).replace_urgent_after()).flatten()
+}
+
 pub(super) fn replacement(group: &Group<'_>) -> Option<Step> {
     let Configuration { voters, learners, .. } = &group.status().configuration;
-    let dead_after = group.settings(group.host).replace_after();
+    let urgent_after = urgent_after(group);
+    let dead_after = urgent_after.unwrap_or(group.settings(group.host).replace_after());
     let dead = voters.iter().copied().filter(|v| group.why_not_dead(*v, dead_after).is_none());
     // Replace one voter at a time: a flapping one first, otherwise the one that has been gone the longest.
     let victim = dead.max_by_key(|v| (group.is_flapping(v.get()), group.host.liveness.down_for(v.get())))?;
@@ -26,7 +35,8 @@ pub(super) fn replacement(group: &Group<'_>) -> Option<Step> {
     let learners = learners.iter().copied().filter(|l| *l != standby).collect();
     let gone = format_duration(group.host.liveness.down_for(victim.get()).unwrap_or_default());
     let (standby, victim) = (group.name_of(standby.get()), group.name_of(victim.get()));
-    let why = format!("{standby} gets the vote of {victim}, which has been gone for {gone}");
+    let reason = urgent_after.map_or(String::new(), |_| format!(", {URGENT_REASON}"));
+    let why = format!("{standby} gets the vote of {victim}, which has been gone for {gone}{reason}");
     group.is_healthy_majority(&voters).then_some(Step::Change { voters, learners, why })
 }
 

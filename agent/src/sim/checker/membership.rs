@@ -11,10 +11,12 @@ use super::super::replay::configuration;
 use super::InvariantChecker;
 use crate::codec;
 use crate::machine::registry::{Command, Registry};
+use crate::machine::settings::{LEVEL_URGENT, REPLACE_URGENT_AFTER_MS_DEFAULT, Settings};
 use crate::node::Bootstrap;
 use quorate_raft::wal::{Entry, EntryKind};
 use quorate_raft::{Configuration, NodeId};
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 impl InvariantChecker {
     /// Checks that a quorum of the voters in a new Raft configuration has responded recently, and that the
@@ -36,8 +38,14 @@ impl InvariantChecker {
         let is_recent = |v: &&NodeId| **v == machine.node || last(v).is_some_and(|last| now.since(last) <= window);
         let answered = next.voters.iter().filter(is_recent).count();
         let (name, voters) = (&machine.name, next.voters.len());
-        let replace_after = self.settings.as_ref().map_or(self.replace_after, |s| s.replace_after());
         let known = registry_of(&open.entries);
+        let is_impaired = |v: &NodeId| {
+            self.is_draining(v.get())
+                || known.is_draining(v.get())
+                || machines.iter().any(|m| m.node == *v && (m.corrupted || m.had_disk_fault()))
+        };
+        let working = before.voters.iter().filter(is_recent).filter(|v| !is_impaired(v)).count();
+        let replace_after = self.replacement_delay(&known, working <= before.voters.len() / 2 + 1);
         let excused = |v: &NodeId| known.has_departed(v.get()) || known.superseded_by(v.get()).is_some();
         let lost =
             before.voters.iter().filter(|v| !next.voters.contains(v) && !next.learners.contains(v) && !excused(v));
@@ -53,6 +61,16 @@ impl InvariantChecker {
                 "entry {index} of {name} removes voter {wrong:?}, last heard from {heard:?} ago, and leaves {voters} voters"
             )
         });
+    }
+
+    /// Returns how long a voter must be silent before it is replaced. `is_urgent` is whether one more failure would stop
+    /// the log. `known` is from the leader's log, because the leader can act on an entry before its commit is observed.
+    fn replacement_delay(&self, known: &Registry, is_urgent: bool) -> Duration {
+        let usual = known.settings().or(self.settings.as_ref()).map_or(self.replace_after, |s| s.replace_after());
+        let urgent = known.replace_urgent_after_ms.map(Duration::from_millis).or(self.replace_urgent_after);
+        let urgent = urgent.unwrap_or(Duration::from_millis(REPLACE_URGENT_AFTER_MS_DEFAULT));
+        let has_level = known.level() >= LEVEL_URGENT || self.level.is_some_and(|(level, _)| level >= LEVEL_URGENT);
+        if is_urgent && has_level && usual == Settings::default().replace_after() { urgent.min(usual) } else { usual }
     }
 
     /// Checks that the feature level (cluster-wide format version) is raised only to a level that every member's

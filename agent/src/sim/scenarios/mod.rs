@@ -40,6 +40,7 @@ mod topics;
 mod trim;
 mod unreadable_entries;
 mod upgrades;
+mod urgent_replacement;
 mod voter_replacement;
 
 use super::client::{OperationKind, OperationOutcome};

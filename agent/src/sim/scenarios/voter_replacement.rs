@@ -2,13 +2,12 @@
 //! systems.
 
 use super::plan;
-use crate::machine::settings::Settings;
-use crate::sim::plan::{Action, MS, Plan, SECOND};
+use crate::sim::plan::{Action, Plan, SECOND};
 use crate::sim::world::World;
 use quorate_raft::{Configuration, NodeId};
 
 /// A duration longer than any scenario.
-const FOREVER_US: u64 = 100 * 3_600 * SECOND;
+pub(super) const FOREVER_US: u64 = 100 * 3_600 * SECOND;
 
 /// Returns a plan whose autopilot replaces a dead voter after `replace_after_us`.
 fn plan_with_replace_after(agents: usize, replace_after_us: u64) -> Plan {
@@ -33,7 +32,7 @@ impl World {
     }
 
     /// Returns the voters other than the leader, and the learners.
-    fn followers_and_learners(&self) -> (Vec<usize>, Vec<usize>) {
+    pub(super) fn followers_and_learners(&self) -> (Vec<usize>, Vec<usize>) {
         let (c, leader) = (self.configuration(), self.leader());
         let all = 0..self.machines.len();
         let followers = all.clone().filter(|m| Some(*m) != leader && c.voters.contains(&self.machines[*m].node));
@@ -63,20 +62,19 @@ fn rolling_reboot_does_not_change_raft_configuration() {
     assert_eq!(w.configuration_count(), before);
 }
 
-/// A voter dies permanently. After the default ten minutes, a standby learner replaces it in one joint change, so there
-/// are never fewer than three voters.
+/// A voter dies permanently. One more failure would stop the log, so a standby learner replaces it after two minutes.
+/// That is one joint change, so there are never fewer than three voters.
 #[test]
-fn learner_replaces_dead_voter_atomically_after_ten_minutes() {
+fn learner_replaces_dead_voter_atomically_after_two_minutes() {
     let mut w = World::formed(4);
     let (followers, learners) = w.followers_and_learners();
     let (dead, standby) = (followers[0], learners[0]);
     let (before, died) = (w.configuration_count(), w.at);
     w.act(&Action::Kill { agent: dead, down_us: FOREVER_US });
-    w.run_to(died + 600 * SECOND);
+    w.run_to(died + 120 * SECOND);
     assert_eq!(w.configuration_count(), before, "too early");
     assert!(w.votes(dead) && !w.votes(standby));
     w.wait_for("the standby learner is promoted", 60 * SECOND, |w| w.votes(standby));
-    assert!(w.at - died >= Settings::default().replace_after_ms * MS, "too early");
     assert_eq!(w.configuration_count(), before + 2, "the joint phase and its end");
     assert!(w.checker.configurations().skip(before).all(|c| c.voters.len() == 3));
     assert!(!w.configuration().is_member(w.machines[dead].node));

@@ -37,7 +37,7 @@ use crate::machine::State;
 use crate::machine::bootstrap::Bootstrap;
 use crate::machine::checkpoint_marker::CheckpointMarker;
 use crate::machine::command::StateView;
-use crate::machine::settings::Settings;
+use crate::machine::settings::{AllSettings, Settings};
 use crate::node::boots::Boots;
 use crate::node::failures::not_applied;
 use crate::node::host::Host;
@@ -221,6 +221,11 @@ impl Context {
         let stored =
             if self.shard.is_some() { host.shards.content().settings.as_ref() } else { self.state.registry.settings() };
         stored.unwrap_or(&host.options.autopilot)
+    }
+
+    /// Returns the autopilot settings of the main log, including those that shards do not use.
+    pub(crate) fn all_settings(&self, host: &Host) -> AllSettings {
+        self.state.registry.all_settings(&host.options.autopilot)
     }
 
     /// Records when this agent's current leadership began. Returns whether it has begun or ended since the last call.

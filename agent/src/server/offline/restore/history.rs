@@ -120,8 +120,11 @@ impl<'a> RestoredLogWriter<'a> {
         if contents.level > self.registry.level() && self.has_markers {
             self.append_command(&Command::RaiseLevel { level: contents.level })?;
         }
-        if let Some(settings) = contents.state.registry.settings() {
-            self.append_command(&Command::Configure(settings.clone()))?;
+        if let Some(settings) = contents.state.registry.settings().cloned() {
+            self.append_command(&match contents.state.registry.replace_urgent_after_ms {
+                Some(replace_urgent_after_ms) => Command::ConfigureUrgent { settings, replace_urgent_after_ms },
+                None => Command::Configure(settings),
+            })?;
         }
         if !self.has_markers {
             return self.log.finish(self.last.term);
