@@ -112,7 +112,7 @@ pub struct Config {
     /// same value. Ignored if the data directory already contains a log.
     pub expect: u32,
     /// Whether to create a new cluster with its own certificate authority. Ignored if the data directory already
-    /// contains a certificate.
+    /// contains a certificate. The agent first tries the other `join` addresses for 10 s, and fails if one answers.
     pub init: bool,
     /// The lifetime of agents' certificates in the cluster that `init` creates. Defaults to 30 days.
     #[serde(with = "file::optional_duration")]

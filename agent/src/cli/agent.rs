@@ -59,7 +59,7 @@ pub(crate) struct AgentArgs {
     #[arg(long, env = "QUORATE_EXPECT", hide_env = true, value_name = "N", value_parser = unquoted(value_parser!(u32)))]
     expect: Option<u32>,
     /// Create a new cluster with its own certificate authority, which other agents join with a token; ignored once the
-    /// agent has a certificate
+    /// agent has a certificate. With --join, fails if another agent answers there within 10 s
     #[arg(
         long,
         env = "QUORATE_INIT",

@@ -118,7 +118,6 @@ impl Config {
 
     fn validate_own_authority(&self) -> Result<(), InvalidKey> {
         let conflicts = [
-            (!self.join.is_empty(), "--join", "use --init on the first machine, and --join with a token on the others"),
             (self.token_file.is_some(), "--token-file", "use --init on the first machine, and a token on the others"),
             (self.expect > 0, "--expect", "omit --expect: the first agent starts alone, and the others join it"),
             (self.certs.is_some(), "--certs", "omit --certs, or use --bootstrap with your own certificate files"),

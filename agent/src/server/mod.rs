@@ -75,7 +75,8 @@ impl Agent {
     /// The `log` and `log_format` settings are ignored: logging applies to the whole process, so it is left to the
     /// program's `tracing` subscriber. The `data` setting is required even if `dev` is set, and so is `certs` unless
     /// the cluster has its own authority. With `token_file`, or a certificate that has expired, this call asks the
-    /// cluster for a certificate for some seconds. Call it again if the error [is transient](Error::is_passing).
+    /// cluster for a certificate for some seconds. Call it again if the error [is transient](Error::is_passing). With
+    /// `init` and `join`, the first start searches for an existing cluster for 10 s.
     ///
     /// # Errors
     /// Fails if the configuration or the certificate is invalid, or the agent cannot listen; see [`Error`]. Nothing is

@@ -269,6 +269,15 @@ pub(super) fn check_bindable(addr: SocketAddr) -> Result<(), Error> {
     }
 }
 
+/// Resolves the configured advertise address. Returns `None` if there is none, in which case the agent learns its
+/// address from a peer.
+pub(super) fn resolve_advertised(advertise: Option<&str>) -> Result<Option<SocketAddr>, Error> {
+    let Some(text) = advertise else { return Ok(None) };
+    let unresolved = |why: String| Error::Unresolved { name: text.into(), why };
+    let mut found = addresses::resolve_host(text).map_err(|error| unresolved(error.to_string()))?;
+    found.next().map(Some).ok_or_else(|| unresolved("it has no address".into()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -388,7 +388,7 @@ fn init_and_tokens_are_refused_with_conflicting_settings_or_another_log() {
         String::from_utf8(output.stderr).unwrap()
     };
     let addr = cluster.addr("n1").to_string();
-    for flags in [&["--join", &addr][..], &["--expect", "3"], &["--certs", "pki"], &["--dev"], &["--token-file", "t"]] {
+    for flags in [&["--expect", "3"][..], &["--certs", "pki"], &["--dev"], &["--token-file", "t"]] {
         let mut command = cluster.agent("new", &["--init"]);
         command.args(flags);
         assert!(refusal(command).contains(&format!("together with {}", flags[0])), "{flags:?}");

@@ -29,6 +29,7 @@ mod authority;
 mod certificates;
 mod commands;
 mod departures;
+mod init_safeguards;
 mod joining;
 mod mistakes;
 mod operations;

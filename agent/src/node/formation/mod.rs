@@ -75,7 +75,7 @@ impl Formation {
         } else {
             Some(now.after(formation.look_for))
         };
-        let searches_first = !is_interrupted && !seeds.is_empty();
+        let searches_first = !is_interrupted && !seeds.is_empty() && !formation.look_for.is_zero();
         let joint_bootstrap = JointBootstrap::restore(options, boot, now);
         Self {
             seeds,

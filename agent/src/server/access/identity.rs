@@ -4,6 +4,7 @@
 //! `cert.pem` is written last. A start that was interrupted before it begins again, and one after it ignores `init` and
 //! the token.
 
+use super::existing_cluster;
 use super::identity_renewal::{known_addrs, renewal_request, sign_own_certificate};
 use super::signing_key;
 use crate::client::enrol::{EnrolError, Enrolment};
@@ -34,7 +35,7 @@ pub(crate) struct Prepared {
     pub(crate) is_new_cluster: bool,
 }
 
-/// Obtains a valid certificate if `config` calls for the cluster's own authority. Blocks for several seconds at most.
+/// Obtains a valid certificate if `config` calls for the cluster's own authority. Blocks for about ten seconds at most.
 pub(crate) fn prepare(config: Config, token: &TokenSource) -> Result<Prepared, Error> {
     config.check()?;
     let unchanged = |config| Ok(Prepared { config, is_new_cluster: false });
@@ -52,6 +53,11 @@ pub(crate) fn prepare(config: Config, token: &TokenSource) -> Result<Prepared, E
     let has_certificate = || certs.join("cert.pem").exists();
     if !config.init && !token.is_given() && !has_certificate() {
         return unchanged(config);
+    }
+    // Search before anything is written, so that a refused or interrupted start leaves the directory empty.
+    if config.init && !config.join.is_empty() && !has_certificate() && !data.join(LOG).exists() {
+        refuse_departed(&data)?;
+        block_on(existing_cluster::refuse(&config))??;
     }
     // Opening completes an interrupted `leave`, which archives the certificate.
     let locked = DataDir::open(&data)?;

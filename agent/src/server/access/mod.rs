@@ -3,6 +3,7 @@
 #[cfg(feature = "gateway")]
 pub(super) mod api_token;
 pub(super) mod enrolment;
+mod existing_cluster;
 pub(super) mod identity;
 pub(super) mod identity_renewal;
 pub(super) mod policy;

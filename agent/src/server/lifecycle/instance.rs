@@ -14,6 +14,7 @@ use crate::server::access::{Access, policy, signer, signing_key};
 #[cfg(feature = "gateway")]
 use crate::server::api::{ApiPort, CertificateFiles};
 use crate::server::data_dir::DataDir;
+use crate::server::data_dir::archive::INIT;
 use crate::server::data_dir::catalog_file::CatalogStore;
 use crate::server::data_dir::shard_folders::ShardFolders;
 use crate::server::data_dir::{access_file, keys, log_folder, recovered_shards, rejoin_file};
@@ -146,7 +147,7 @@ impl RunningAgent {
         let data = DataDir::open(&options.data)?;
         // Check for transient failures before opening the log, because each open increments the node's persistent count
         // of starts (its boot epoch).
-        let advertise = advertised(&options)?;
+        let advertise = network::resolve_advertised(options.advertise.as_deref())?;
         network::check_bindable(options.bind)?;
         let ports = endpoints::EndpointSockets::bind(extras)?;
         let replicas_max =
@@ -498,15 +499,6 @@ fn archive_data(data: DataDir) -> Result<(), Error> {
     Ok(())
 }
 
-/// Resolves the configured advertise address. Returns `None` if there is none, in which case the agent learns its
-/// address from a peer.
-fn advertised(options: &AgentOptions) -> Result<Option<SocketAddr>, Error> {
-    let Some(text) = &options.advertise else { return Ok(None) };
-    let unresolved = |why: String| Error::Unresolved { name: text.clone(), why };
-    let mut addresses = crate::config::addresses::resolve_host(text).map_err(|error| unresolved(error.to_string()))?;
-    addresses.next().map(Some).ok_or_else(|| unresolved("it has no address".into()))
-}
-
 fn u64_at(random: &[u8; 48], at: usize) -> u64 {
     random.get(at..).and_then(|r| r.first_chunk()).map_or(0, |b| u64::from_le_bytes(*b))
 }
@@ -539,7 +531,8 @@ fn node_options(
         formation: Formation {
             bootstrap: options.bootstrap,
             seeds: options.join.clone(),
-            look_for: node::LOOK_FOR_DEFAULT,
+            // No other agent can have a log under the authority that `--init` has just created.
+            look_for: if options.data.join(INIT).exists() { Duration::ZERO } else { node::LOOK_FOR_DEFAULT },
             expect: options.expect as usize,
         },
         keys,
