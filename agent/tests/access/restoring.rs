@@ -29,6 +29,7 @@ fn backup_of_all_logs_restores_with_the_same_a_new_or_an_outside_authority() {
             .retry_on("n1", &["append", value, "--topic", "orders", "--key", "k", "--stream", stream, "--id", value]);
     }
     cluster.retry_on("n1", &["grant", "red", "read", "--stream", "shared"]);
+    cluster.retry_on("n1", &["autopilot", "config", "--set", "replace_urgent_after=45s"]);
     let (backup, old) = (cluster.path("backup").display().to_string(), cluster.data("n1").display().to_string());
     cluster.run(&["backup", &backup, "--all", "--timeout", "60s"]).ok();
     cluster.retry_on("n1", &["revoke", "late"]);
@@ -45,6 +46,7 @@ fn backup_of_all_logs_restores_with_the_same_a_new_or_an_outside_authority() {
 
     assert_eq!(cluster.restore(&backup, "new", &[])["access"]["authority"], "new");
     cluster.launch("new", |cluster| cluster.agent("new", &[])).unwrap();
+    assert_eq!(cluster.retry_on("new", &["autopilot", "config"])["settings"]["replace_urgent_after"], "45s");
     let token = cluster.retry_on("new", &["token", "create", "client", "red/app", "--role", "read"]);
     cluster.login_with(token["token"].as_str().unwrap(), &cluster.path("again")).ok();
     assert_rights(&cluster, "new", &cluster.path("again"), &member);
