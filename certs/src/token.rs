@@ -4,6 +4,9 @@
 //! |---|---|
 //! | join | `qj1_`, an Ed25519 seed (32 bytes), the hash of the authority's key (32), a checksum (4) |
 //! | API | `qa1_`, the start of the secret's hash (8 bytes), `_`, the secret (32) |
+//!
+//! The seed of a join token consists of 24 random bytes, the marker `QCL1`, and the first 4 bytes of the cluster id.
+//! Unlike the authority, that id never changes. In a token of version 0.1.1, all 32 bytes are random.
 
 use std::fmt;
 use std::hint::black_box;
@@ -11,13 +14,19 @@ use std::str::FromStr;
 
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use rustls_pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
+use x509_parser::prelude::{FromDer, X509Certificate};
 
+use crate::certificates::own_authority_cluster;
 use crate::entropy::entropy;
-use crate::{CertsError, KeyHash};
+use crate::{CertsError, ClusterId, KeyHash};
 
 const JOIN_PREFIX: &str = "qj1_";
 const API_PREFIX: &str = "qa1_";
 const CHECKSUM_BYTES: usize = 4;
+/// The random part of a seed that names a cluster. Its 192 bits exceed the 128-bit strength of Ed25519.
+const SEED_RANDOM_BYTES: usize = 24;
+const CLUSTER_MARKER: &[u8] = b"QCL1";
+const CLUSTER_PREFIX_BYTES: usize = 4;
 const API_ID_BYTES: usize = 8;
 /// The DER of an Ed25519 private key in PKCS #8, up to the seed (RFC 8410 §7).
 const ED25519_PRIVATE_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
@@ -90,7 +99,32 @@ pub struct JoinToken {
 impl JoinToken {
     /// Generates a token for the cluster whose authority has the key `authority`.
     pub fn generate(authority: KeyHash) -> Result<Self, CertsError> {
-        Self::new(entropy()?, authority).ok_or_else(|| CertsError::crypto("make a key", "the seed was rejected"))
+        Self::from_new_seed(entropy()?, authority)
+    }
+
+    /// Generates a token that also names its cluster. Returns `None` unless `certificate`, in DER, is that of a
+    /// cluster's own authority.
+    #[doc(hidden)]
+    pub fn generate_under(certificate: &[u8]) -> Result<Option<Self>, CertsError> {
+        let cluster =
+            X509Certificate::from_der(certificate).ok().and_then(|(_, it)| own_authority_cluster(it.subject()));
+        let Some((cluster, authority)) = cluster.zip(KeyHash::of_certificate(certificate)) else { return Ok(None) };
+        let mut seed: [u8; 32] = entropy()?;
+        seed[SEED_RANDOM_BYTES..]
+            .copy_from_slice(&[CLUSTER_MARKER, &cluster.to_bytes()[..CLUSTER_PREFIX_BYTES]].concat());
+        Self::from_new_seed(seed, authority).map(Some)
+    }
+
+    /// Returns whether the token was created in `cluster`, or `None` if it names no cluster. This serves diagnostics,
+    /// and proves nothing.
+    #[doc(hidden)]
+    pub fn is_of_cluster(&self, cluster: ClusterId) -> Option<bool> {
+        let prefix = self.seed[SEED_RANDOM_BYTES..].strip_prefix(CLUSTER_MARKER)?;
+        Some(cluster.to_bytes().starts_with(prefix))
+    }
+
+    fn from_new_seed(seed: [u8; 32], authority: KeyHash) -> Result<Self, CertsError> {
+        Self::new(seed, authority).ok_or_else(|| CertsError::crypto("make a key", "the seed was rejected"))
     }
 
     fn new(seed: [u8; 32], authority: KeyHash) -> Option<Self> {

@@ -194,7 +194,8 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
     }
     let (reload_args, initial_level) = ((global.clone(), args.clone()), config.log.clone());
     let current_level = std::sync::Mutex::new(initial_level);
-    let extras = Extras::from_config(&config);
+    let token = Arc::new(TokenSource::new(config.token_file.clone(), std::env::var_os(TOKEN_VARIABLE)));
+    let extras = Extras::from_config(&config, &token);
     let (handlers, services) = (extras.handlers.clone(), extras.services.clone());
     let reload = move || {
         let config = resolve(&reload_args.0, &reload_args.1).map_err(|e| e.to_string())?;
@@ -213,7 +214,6 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
     if config.cert_ttl.is_some() && !config.init {
         tracing::warn!("--cert-ttl has no effect without --init");
     }
-    let token = TokenSource::new(config.token_file.clone(), std::env::var_os(TOKEN_VARIABLE));
     let is_new_cluster = Arc::new(AtomicBool::new(false));
     let (is_announced, data) = (Arc::clone(&is_new_cluster), config.data.clone().unwrap_or_default());
     let started = move |agent: &server::Agent| {

@@ -60,8 +60,8 @@ impl EnrolError {
                 (format!("no agent answers ({why})"), "check the address, and that the agent runs")
             }
             Self::Handshake { agent, why: Refusal::OtherAuthority | Refusal::OtherCluster { .. }, is_ours: true } => (
-                format!("the agent at {agent} belongs to another cluster (its certificate has another authority)"),
-                "check the address, and that the token was created in that cluster",
+                format!("the agent at {agent} belongs to another cluster, or its authority was replaced"),
+                "check the address, and create a new token in that cluster",
             ),
             Self::Handshake { agent, why, is_ours: true } => (
                 format!("the agent at {agent} is not trusted ({why})"),

@@ -4,7 +4,7 @@ use super::Client;
 use super::error::ClientError;
 use crate::access::{CredentialId, JoinTerms, NewToken, Owner, OwnerRole};
 use crate::api::{Code, Effect, Failure};
-use quorate_certs::{ApiToken, CertsError, JoinToken, KeyHash, Role};
+use quorate_certs::{ApiToken, CertsError, JoinToken, Role};
 use std::fmt;
 use std::time::Duration;
 
@@ -103,8 +103,8 @@ impl Client {
     async fn create_for_current_authority(&self, options: &JoinTokenOptions) -> Result<CreatedToken, ClientError> {
         let authority = self.authority().await?.ok_or_else(outside_authority)?;
         let malformed = || ClientError::Protocol { why: "the certificate of the authority is malformed".into() };
-        let key = KeyHash::of_certificate(&authority.certificate).ok_or_else(malformed)?;
-        let token = JoinToken::generate(key).map_err(generation_error)?;
+        let token =
+            JoinToken::generate_under(&authority.certificate).map_err(generation_error)?.ok_or_else(malformed)?;
         let cert_ttl_secs = options.cert_ttl.map(|ttl| ttl.as_secs());
         let join = Some(JoinTerms { uses: options.uses, cert_ttl_secs, generation: authority.generation });
         let (id, owner) = (CredentialId(token.key_hash().to_bytes()), options.owner.clone());

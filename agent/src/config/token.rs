@@ -6,8 +6,10 @@ use quorate_certs::{JoinToken, TokenError};
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::Read;
+#[cfg(unix)]
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 /// The environment variable that holds a token. Child processes do not inherit it.
 pub(crate) const TOKEN_VARIABLE: &str = "QUORATE_TOKEN";
@@ -18,12 +20,18 @@ const SECRET_DIGITS_MIN: usize = 16;
 /// The number of bytes that are read from a token's file. A token in UTF-16 has fewer than 300.
 const FILE_BYTES_MAX: u64 = 4 << 10;
 
-/// The origin of a join token. It is read only when it is needed, so a used token's file can be deleted.
+/// The origin of a join token. Only joining needs it, so a used token's file can be deleted.
 pub(crate) struct TokenSource {
     file: Option<PathBuf>,
     variable: Option<OsString>,
     /// The token, once it was read. The file may be a pipe, which cannot be read again.
     token: OnceLock<JoinToken>,
+}
+
+impl std::fmt::Debug for TokenSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("TokenSource").finish_non_exhaustive()
+    }
 }
 
 impl TokenSource {
@@ -35,6 +43,24 @@ impl TokenSource {
 
     pub(crate) fn is_given(&self) -> bool {
         self.file.is_some() || self.variable.is_some()
+    }
+
+    /// Reads a token that the agent does not need, for [`get`](Self::get). Ignores errors, and never blocks on a pipe.
+    pub(crate) fn read_if_available(self: &Arc<Self>) {
+        if self.file.as_deref().is_none_or(Path::is_file) {
+            let _ = self.read();
+        }
+        // A terminal is not read, because that would suspend an agent in the background.
+        #[cfg(unix)]
+        if self.file.as_ref().and_then(|file| file.metadata().ok()).is_some_and(|it| it.file_type().is_fifo()) {
+            let source = Arc::clone(self);
+            let _ = std::thread::Builder::new().name("token".into()).spawn(move || drop(source.read()));
+        }
+    }
+
+    /// Returns the token if it has been read.
+    pub(crate) fn get(&self) -> Option<&JoinToken> {
+        self.token.get()
     }
 
     pub(crate) fn read(&self) -> Result<&JoinToken, ConfigError> {

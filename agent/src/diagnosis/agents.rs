@@ -330,6 +330,9 @@ pub(super) fn add_reported_problems(view: &CaseView<'_>, out: &mut Vec<Finding>)
                 Cause::SigningKeyMissing => finding
                     .next("start an agent that has the key: `quorate ca show` lists them")
                     .next("if the key is lost: `quorate ca rotate`, after which all clients must log in again"),
+                Cause::ForeignToken => finding
+                    .next(format!("if {about} is in the right cluster, restart it without the token"))
+                    .next(format!("otherwise start {about} with the token and a new, empty --data; keep its old directory, which may have the only copy of its records")),
                 Cause::KeyReused => {
                     finding.next("revoke the name, and give each copy a new token: `quorate revoke NAME`")
                 }

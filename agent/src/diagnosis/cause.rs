@@ -207,6 +207,8 @@ causes! {
     HolderDeparted = 180, Warning, "a former member may still have the signing key";
     /// The leader does not have the signing key of the cluster's own authority.
     SigningKeyMissing = 185, Error, "the leader has no signing key";
+    /// An agent's join token was created in another cluster than its data directory.
+    ForeignToken = 187, Error, "an agent has a token of another cluster";
     /// The agent reports a problem that has no dedicated code.
     Reported = 190, Warning, "an agent reports a problem";
 }

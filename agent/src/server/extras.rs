@@ -1,5 +1,6 @@
 //! Optional agent features: event handlers, service checks, the HTTP and DNS endpoints, and the HTTP API.
 
+use crate::config::token::TokenSource;
 use crate::config::{CheckedService, Config, Handler};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -31,11 +32,13 @@ pub struct Extras {
     pub feature_level_max: Option<u32>,
     /// The maximum number of replicas of shards that the agent holds. Defaults to 64; values above 128 count as 128.
     pub shard_replicas_max: Option<u32>,
+    /// The join token. The agent reports a problem if it is of another cluster.
+    pub(crate) token: Option<Arc<TokenSource>>,
 }
 
 impl Extras {
     /// Takes the fields of `config` that [`AgentOptions`](crate::config::AgentOptions) does not hold.
-    pub(crate) fn from_config(config: &Config) -> Self {
+    pub(crate) fn from_config(config: &Config, token: &Arc<TokenSource>) -> Self {
         Self {
             handlers: Handlers::new(config.handler.clone()),
             services: CheckedServices::new(config.service.clone()),
@@ -46,6 +49,7 @@ impl Extras {
             api_origins: config.api_origin.clone(),
             feature_level_max: config.feature_level_max,
             shard_replicas_max: Some(config.shard_replicas_max),
+            token: (!config.dev).then(|| Arc::clone(token)),
         }
     }
 }

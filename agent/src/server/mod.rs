@@ -82,8 +82,9 @@ impl Agent {
     /// Fails if the configuration or the certificate is invalid, or the agent cannot listen; see [`Error`]. Nothing is
     /// left running.
     pub fn from_config(config: &Config) -> Result<Self, Error> {
-        let prepared = prepare(config.clone(), &TokenSource::new(config.token_file.clone(), None))?;
-        Self::start_with(AgentOptions::resolve_as::<Error>(&prepared.config)?, &Extras::from_config(config))
+        let token = Arc::new(TokenSource::new(config.token_file.clone(), None));
+        let prepared = prepare(config.clone(), &token)?;
+        Self::start_with(AgentOptions::resolve_as::<Error>(&prepared.config)?, &Extras::from_config(config, &token))
     }
 
     /// Starts an agent on its own thread and returns once it is listening. The agent then bootstraps or joins its

@@ -1,6 +1,7 @@
 //! Tests the safeguards against a second cluster that `--init` creates by mistake.
 
 use crate::cluster::{Cluster, wait_until};
+use crate::commands::column;
 use crate::own::OwnCluster;
 use crate::said::CommandOutput;
 use quorate::client::JoinTokenOptions;
@@ -56,4 +57,42 @@ fn init_does_not_wait_for_its_own_address() {
     let own = "127.0.0.1:9";
     cluster.launch("n1", |cluster| cluster.agent("n1", &["--init", "--advertise", own, "--join", own])).unwrap();
     assert!(!cluster.log("n1").contains("no other agent has answered"));
+}
+
+/// Restarts `n1` with `token`, and returns whether it reports the token as foreign.
+fn is_foreign(cluster: &mut OwnCluster, token: &str) -> bool {
+    cluster.restart_with("n1", |command| _ = command.env("QUORATE_TOKEN", token));
+    let status =
+        wait_until("n1 leads", || Some(cluster.retry_on("n1", &["status"])).filter(|status| status["leader"] == "n1"));
+    let doctor = CommandOutput::run(&mut cluster.command(&["doctor", "--format", "json", "--timeout", "60s"]));
+    let report: serde_json::Value = serde_json::from_str(&doctor.out).unwrap();
+    let is_reported = column(&report["findings"], "code").contains(&"E0187");
+    assert_eq!(status["problem_codes"].to_string().contains("E0187"), is_reported, "{status}");
+    cluster.stop("n1");
+    is_reported
+}
+
+#[test]
+fn token_of_another_cluster_is_reported_and_an_own_token_never_is() {
+    let foreign = OwnCluster::of(1).token(JoinTokenOptions::agent());
+    let mut cluster = OwnCluster::of(1);
+    let (own, log_id) = (cluster.token(JoinTokenOptions::agent()), cluster.status("n1").unwrap().log_id.unwrap());
+    // The access table lists five authorities.
+    for _ in 0..5 {
+        cluster.retry_on("n1", &["ca", "rotate", "--yes"]);
+    }
+    let (backup, data) = (cluster.path("backup").display().to_string(), cluster.data("n1"));
+    cluster.retry_on("n1", &["backup", &backup]);
+    cluster.stop("n1");
+    let check = |cluster: &mut OwnCluster| assert!(is_foreign(cluster, &foreign) && !is_foreign(cluster, &own));
+    check(&mut cluster);
+
+    fs::remove_file(data.join("ca.key")).unwrap();
+    fs::remove_dir_all(cluster.identity_dir("n1")).unwrap();
+    cluster.run(&["recover", "--data", data.to_str().unwrap(), "--confirm", &log_id]).ok();
+    check(&mut cluster);
+
+    fs::remove_dir_all(&data).unwrap();
+    assert_eq!(cluster.restore(&backup, "n1", &[])["access"]["authority"], "new");
+    check(&mut cluster);
 }

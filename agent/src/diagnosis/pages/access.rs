@@ -63,3 +63,14 @@ pub(in crate::diagnosis) const SigningKeyMissing: Page = Page {
     ],
     avoid: "Do not start an agent with --init and an empty data directory: that creates another cluster.",
 };
+
+pub(in crate::diagnosis) const ForeignToken: Page = Page {
+    meaning: "The agent was given a token to join one cluster, but its data directory already belongs to another, and it serves that one. Usually --init ran on this machine by mistake. Records that clients write here do not reach the token's cluster.",
+    detection: "The token in QUORATE_TOKEN or --token-file names another cluster than the agent's certificate. A token of the agent's own cluster is not reported, even if it has expired or a rotation has voided it.",
+    steps: &[
+        "Find out which cluster the agent should be in: `quorate status` shows the cluster and the voters, on this machine and on the one that created the token.",
+        "If the agent is in the right cluster, restart it without the token.",
+        "Otherwise, on the machine of that agent, save its records with `quorate export`, and start it with the token, without --init, and with a new, empty --data.",
+    ],
+    avoid: "Do not delete the old data directory before you have checked its records: it may have the only copy.",
+};

@@ -215,6 +215,9 @@ impl RunningAgent {
         let diagnostics = facts::DiagnosticsRecorder::default();
         diagnostics
             .set_identity(&identity, &std::path::absolute(&options.certs).unwrap_or_else(|_| options.certs.clone()));
+        if let Some(token) = &extras.token {
+            diagnostics.set_token(token);
+        }
         let addr = endpoint.local_addr();
         let clock = Clock::start();
         let keys = Arc::new(keys::BootstrapKeys(data.node_key()?));

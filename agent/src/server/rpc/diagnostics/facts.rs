@@ -3,8 +3,9 @@
 //!
 //! This module only gathers data. It does not evaluate the data, and does not change the agent.
 
-use super::access;
+use super::{access, foreign_token};
 use crate::api::{RequestKind, ResponseKind, Status};
+use crate::config::token::TokenSource;
 use crate::diagnosis::Cause;
 use crate::diagnostics::{
     AgentDiagnostics, CertificateDiagnostics, ClusterDiagnostics, ConnectFailure, FailedInbound, FailedJoin, Problem,
@@ -45,6 +46,7 @@ struct State {
     dials: BTreeMap<String, FailureRecord>,
     /// The identity in use and its certificate directory.
     identity: Option<(Arc<Identity>, PathBuf)>,
+    token: Option<Arc<TokenSource>>,
 }
 
 /// Records connection failures and the current certificate for diagnostics. Cheap to clone.
@@ -83,6 +85,22 @@ impl DiagnosticsRecorder {
         Some(Problem { code: Some(cause.code()), text })
     }
 
+    /// Records the agent's join token, and logs a warning if it is of another cluster. Call it after `set_identity`.
+    pub(in crate::server) fn set_token(&self, token: &Arc<TokenSource>) {
+        token.read_if_available();
+        self.state().token = Some(Arc::clone(token));
+        if let Some(problem) = self.token_problem(None, false) {
+            tracing::warn!("{}", problem.text);
+        }
+    }
+
+    fn token_problem(&self, table: Option<&AccessTable>, has_leader: bool) -> Option<Problem> {
+        // Without a leader, the table may lack the newest authority.
+        let table = table.filter(|_| has_leader);
+        let state = self.state();
+        foreign_token::problem(state.token.as_ref()?.get()?, &state.identity.as_ref()?.0, table)
+    }
+
     /// Returns whether the certificate expires soon, or `None` if the agent does not renew it by itself.
     pub(in crate::server) fn is_renewal_overdue(&self) -> Option<bool> {
         let identity = Arc::clone(&self.state().identity.as_ref()?.0);
@@ -94,11 +112,13 @@ impl DiagnosticsRecorder {
         self.state().identity.as_ref().map(|(identity, _)| identity.not_after().unix())
     }
 
-    /// Adds a problem to `status` if the certificate has expired or expires soon, and one if the agent has no access `table`.
+    /// Adds a problem to `status` if the certificate has expired or expires soon, if the agent has no access `table`, and
+    /// if its token is of another cluster.
     pub(in crate::server) fn fill_status(&self, status: &mut Status, data: &Path, table: Option<&AccessTable>) {
         let is_leaderless = status.log_id.is_some() && status.leader.is_none();
         let missing = table.is_none().then(|| access::table_missing(data, is_leaderless)).flatten();
-        for Problem { code, text } in self.expiry_problem().into_iter().chain(missing) {
+        let foreign = self.token_problem(table, status.leader.is_some());
+        for Problem { code, text } in self.expiry_problem().into_iter().chain(missing).chain(foreign) {
             status.codes.resize(status.problems.len(), None);
             status.problems.push(text);
             status.codes.push(code);
@@ -161,6 +181,7 @@ impl DiagnosticsRecorder {
             diagnostics.problems.push(Problem { code: Some(Cause::DiskReadOnly.code()), text });
         }
         diagnostics.problems.extend(self.expiry_problem());
+        diagnostics.problems.extend(self.token_problem(table, diagnostics.raft.leader.is_some()));
         let is_leaderless = diagnostics.log_id.is_some() && diagnostics.raft.leader.is_none();
         match table {
             Some(table) => diagnostics.problems.extend(access::exposed_keys(table)),

@@ -3,5 +3,6 @@
 
 mod access;
 pub(crate) mod facts;
+mod foreign_token;
 pub(in crate::server) mod leader_status;
 pub(in crate::server) mod path_probe;
