@@ -1,5 +1,5 @@
-//! Checks that programs written against the released Rust API still compile and work. `b22d19c/` covers what the
-//! release at that commit added; the other files cover the API of the first release, commit `752f031`.
+//! Checks that programs written against the released Rust API still compile and work. `b22d19c/` and `9d7fa16c/`
+//! cover what the releases at those commits added; the other files cover the first release, commit `752f031`.
 //!
 //! The per-crate files pin the shape of the API. Each struct is destructured and rebuilt with its released fields, each
 //! enum is matched without a wildcard, and each function is assigned to its released type. `programs.rs` runs typical
@@ -52,6 +52,14 @@ macro_rules! held {
     };
 }
 
+/// Asserts at compile time that each struct has the listed public fields with the listed types. A struct may have
+/// further fields.
+macro_rules! fields {
+    ($($name:ident { $($field:ident: $type:ty),* $(,)? })*) => {
+        $($(const _: fn(&$name) -> &$type = |it| &it.$field;)*)*
+    };
+}
+
 /// Asserts that each function has its released signature.
 macro_rules! functions {
     ($($function:path: $type:ty;)*) => {
@@ -77,6 +85,8 @@ macro_rules! later {
 mod b22d19c;
 mod certs;
 mod later;
+#[path = "9d7fa16c/mod.rs"]
+mod level9;
 mod library;
 mod membership;
 mod paths;

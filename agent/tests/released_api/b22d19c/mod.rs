@@ -1,14 +1,6 @@
 //! Pins the Rust API that the release at commit `b22d19c` added to the API of the first release. `b22d19c` is version
 //! 0.1.0 and supports feature level 4 (the cluster-wide format version).
 
-/// Asserts at compile time that each struct has the listed public fields with the listed types. A struct may have
-/// further fields.
-macro_rules! fields {
-    ($($name:ident { $($field:ident: $type:ty),* $(,)? })*) => {
-        $($(const _: fn(&$name) -> &$type = |it| &it.$field;)*)*
-    };
-}
-
 /// Asserts at compile time that each listed name refers to the same type in the re-exporting module (left of `=`) and
 /// in the defining module.
 macro_rules! same_types {
