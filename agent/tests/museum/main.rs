@@ -19,6 +19,7 @@ mod commands;
 mod directories;
 mod frames;
 mod frozen;
+mod http;
 mod programs;
 mod settings;
 mod shape;

@@ -14,7 +14,7 @@ use std::net::TcpListener;
 impl CommandRecorder<'_> {
     /// Records only the exit code of a command that prints no JSON lines.
     #[track_caller]
-    fn run_text_command(&mut self, args: &str) {
+    pub(super) fn run_text_command(&mut self, args: &str) {
         let typed = args.replace("DIR", self.dir.to_str().unwrap());
         CommandOutput::run(&mut self.program.bare_command(&typed.split(' ').collect::<Vec<_>>())).ok();
         self.results.push(CommandResult { command_line: args.to_owned(), code: 0, out: Vec::new(), err: None });
@@ -23,7 +23,7 @@ impl CommandRecorder<'_> {
     /// Records the first output line of a command that runs forever. Calls `provoke` repeatedly until that line
     /// appears.
     #[track_caller]
-    fn run_until_first_line(&mut self, args: &str, more: &[&str], provoke: impl Fn()) {
+    pub(super) fn run_until_first_line(&mut self, args: &str, more: &[&str], provoke: impl Fn()) {
         let path = self.dir.join("watched");
         let mut command = self.program.bare_command(&args.split(' ').collect::<Vec<_>>());
         command.args(more).args(["--format", "json", "--timeout", "60s"]).stdout(fs::File::create(&path).unwrap());

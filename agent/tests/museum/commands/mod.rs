@@ -4,6 +4,7 @@
 
 mod flags;
 mod level4;
+mod level9;
 
 use crate::cluster::{Cluster, wait_until};
 use crate::programs::{Program, current_build, released};
@@ -16,7 +17,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The commits of the releases, oldest first. Each has a fixture directory here.
-const RELEASES: [&str; 2] = ["752f031", "b22d19c"];
+const RELEASES: [&str; 3] = ["752f031", "b22d19c", "9d7fa16c"];
 
 /// A command with its exit code and output.
 struct CommandResult {
@@ -209,12 +210,12 @@ fn long_running_commands(cluster: &mut Cluster, program: &Program) -> Vec<Comman
     recorder.results
 }
 
-fn fixture_path(release: &str, file: &str) -> PathBuf {
+pub(crate) fn fixture_path(release: &str, file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/museum/commands").join(release).join(file)
 }
 
 /// Returns the release whose fixtures the script `make-commands` is writing, or `None` in a normal test run.
-fn release_being_recorded() -> Option<String> {
+pub(crate) fn release_being_recorded() -> Option<String> {
     std::env::var("QUORATE_MUSEUM_RELEASE").ok()
 }
 
@@ -299,11 +300,17 @@ fn feature_level_4_commands_say_all_released_json_keys() {
     assert_compatible(&RELEASES[1..], "level4.ndjson", level4::commands);
 }
 
+/// Compares the output of the commands for keys, locks, machines, topics, views, services and access.
+#[test]
+fn feature_level_9_commands_say_all_released_json_keys() {
+    assert_compatible(&RELEASES[2..], "level9.ndjson", level9::commands);
+}
+
 /// Every released command has a recorded output fixture.
 #[test]
 fn every_released_command_has_output_fixture() {
     let latest = RELEASES[RELEASES.len() - 1];
-    let files = ["said.ndjson", "long.ndjson", "level4.ndjson"];
+    let files = ["said.ndjson", "long.ndjson", "level4.ndjson", "level9.ndjson"];
     let typed: Vec<CommandResult> = files.into_iter().flat_map(|file| recorded_results(latest, file)).collect();
     let flags = fs::read_to_string(fixture_path(latest, "flags.txt")).unwrap();
     let commands: Vec<&str> = flags.lines().filter_map(|line| line.strip_prefix("quorate ")).collect();

@@ -11,12 +11,12 @@ use serde_json::Value;
 use std::fs;
 
 /// Runs a command through the agent `a`, with JSON output.
-fn run(cluster: &Cluster, args: &[&str], input: &[u8]) -> CommandOutput {
+pub(super) fn run(cluster: &Cluster, args: &[&str], input: &[u8]) -> CommandOutput {
     let mut command = cluster.command_via("a", &cluster.client_certs("admin", Role::Admin), args);
     CommandOutput::run_with_input(command.args(["--format", "json", "--timeout", "60s"]), input)
 }
 
-fn records(cluster: &Cluster, args: &[&str]) -> Vec<Value> {
+pub(super) fn records(cluster: &Cluster, args: &[&str]) -> Vec<Value> {
     lines(run(cluster, &[&["tail", "--read", "linear"], args].concat(), b"").ok())
 }
 
@@ -30,7 +30,7 @@ fn file(fixture: &DataDirFixture, name: &str) -> String {
 
 /// Asserts that the command prints the same as in the release, except for the age of a consumer's oldest record.
 #[track_caller]
-fn assert_same_output(cluster: &Cluster, fixture: &DataDirFixture, command: &[&str]) {
+pub(super) fn assert_same_output(cluster: &Cluster, fixture: &DataDirFixture, command: &[&str]) {
     let released = fixture.json(&format!("{}.json", command.join("-")));
     let mut differences = missing(&released, &run(cluster, command, b"").json());
     differences.retain(|difference| !difference.contains(".age_s was"));

@@ -29,6 +29,12 @@ pub(crate) fn filled<T: DeserializeOwned>() -> Vec<T> {
     all
 }
 
+/// Returns the first value of [`filled`], for a type with too many combinations of variants to generate them all.
+pub(crate) fn first<T: DeserializeOwned>() -> T {
+    let mut filler = Filler { number: 0, empty: false, choices: Vec::new(), chosen: 0 };
+    T::deserialize(&mut filler).expect("a type of the wires can be filled")
+}
+
 struct Filler {
     number: u64,
     /// Whether options are `None` and lists are empty.

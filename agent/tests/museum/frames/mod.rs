@@ -2,6 +2,7 @@
 
 mod fill;
 mod level4;
+mod level9;
 mod said;
 // The module `talk` is partly unused here. Its code for recording gossip runs only when a released version makes the
 // fixtures.
@@ -25,8 +26,11 @@ const FRAMES_752F031: &str = include_str!("released.txt");
 /// The frames of the release at commit `b22d19c` that differ from those of `752f031`, plus all gossip messages recorded
 /// with `b22d19c`.
 const FRAMES_B22D19C: &str = include_str!("b22d19c.txt");
+/// The frames of the release at commit `9d7fa16c` that differ from those of both earlier releases, plus its gossip.
+const FRAMES_9D7FA16C: &str = include_str!("9d7fa16c.txt");
+const RELEASES: [&str; 3] = [FRAMES_752F031, FRAMES_B22D19C, FRAMES_9D7FA16C];
 
-/// Enum variants that no release knows. They need feature level 5 (the cluster-wide format version). Each variant is
+/// Enum variants that need feature level 5 (the cluster-wide format version). Each variant is
 /// sent only to a peer that supports this level, or is written to the log only once the cluster is at this level.
 const LEVEL_5: [&str; 7] =
     ["ChangeServices", "Fact", "Machine", "PartialReply", "Producers", "QueryWithFailures", "SavedUnconfirmed"];
@@ -95,6 +99,8 @@ const LEVEL_9: [&str; 19] = [
     "Rotate",
     "SetShare",
 ];
+/// Enum variants that no release knows. They need feature level 10.
+const LEVEL_10: [&str; 0] = [];
 
 /// One line of a fixture file: the kind of frame, its bytes, and what the released version decoded from them.
 struct ReleasedFrame {
@@ -113,9 +119,9 @@ fn released(file: &str) -> Vec<ReleasedFrame> {
     file.lines().map(line).collect()
 }
 
-/// Returns the frames of both releases, excluding gossip.
-fn frames_of_both() -> impl Iterator<Item = ReleasedFrame> {
-    [FRAMES_752F031, FRAMES_B22D19C].into_iter().flat_map(released).filter(|frame| !GOSSIP.contains(&&*frame.kind))
+/// Returns the frames of all releases, excluding gossip.
+fn released_frames() -> impl Iterator<Item = ReleasedFrame> {
+    RELEASES.into_iter().flat_map(released).filter(|frame| !GOSSIP.contains(&&*frame.kind))
 }
 
 /// The kinds of gossip message. Their fixture lines have no decoded form.
@@ -124,8 +130,8 @@ const GOSSIP: [&str; 3] = ["datagram", "exchange", "reply"];
 /// The current build decodes every frame of a released agent, client or log to the same value.
 #[test]
 fn released_frames_decode_to_same_values() {
-    for ReleasedFrame { kind, bytes, meaning } in frames_of_both() {
-        let current = level4::meaning(&kind, bytes).unwrap_or_else(|e| panic!("{e}: {kind} {meaning}"));
+    for ReleasedFrame { kind, bytes, meaning } in released_frames() {
+        let current = level9::meaning(&kind, bytes).unwrap_or_else(|e| panic!("{e}: {kind} {meaning}"));
         assert_eq!(missing(&meaning, &current), [""; 0], "{kind} {meaning}");
     }
 }
@@ -135,11 +141,12 @@ fn released_frames_decode_to_same_values() {
 /// with a default. The current build must therefore re-encode these structs to exactly the released bytes.
 #[test]
 fn frames_without_field_names_encode_to_same_bytes_as_in_releases() {
-    for ReleasedFrame { kind, bytes, meaning } in frames_of_both() {
+    for ReleasedFrame { kind, bytes, meaning } in released_frames() {
         let again = match (&*kind, bytes[0]) {
             // These frames are encoded with field names, and their decoders skip unknown fields, so their bytes may
             // change.
-            ("request", 4 | 5) | ("response", 72 | 74 | 76 | 77) | ("peer", 9 | 41) | ("service", _) => continue,
+            ("request", 4 | 5 | 7) | ("response", 72 | 74 | 76 | 77 | 82) | ("peer", 9 | 41 | 43..=45) => continue,
+            ("service", _) => continue,
             ("request", _) => Request::decode(bytes.clone()).map(|(id, it)| it.encode(id).concat()).unwrap(),
             ("response", _) => Response::decode(bytes.clone()).map(|(id, it)| it.encode(id).concat()).unwrap(),
             ("peer", _) => encode_peer(&decode_peer(bytes.clone()).unwrap()).concat(),
@@ -154,7 +161,7 @@ fn frames_without_field_names_encode_to_same_bytes_as_in_releases() {
 }
 
 /// A released agent closes the connection when it receives an unknown enum variant. Each new variant must therefore
-/// require a feature level (the cluster-wide format version), and must be in the list of that level, such as [`LEVEL_7`].
+/// require a feature level (the cluster-wide format version), and must be in the list of that level, such as [`LEVEL_10`].
 #[test]
 fn enum_variants_unknown_to_releases_are_listed_with_their_feature_level() {
     fn collect(value: &Value, variants: &mut BTreeSet<String>) {
@@ -171,13 +178,11 @@ fn enum_variants_unknown_to_releases_are_listed_with_their_feature_level() {
         }
     }
     let (mut known, mut current) = (BTreeSet::new(), BTreeSet::new());
-    frames_of_both().for_each(|frame| collect(&frame.meaning["body"], &mut known));
-    for frame in level4::all() {
-        collect(&level4::meaning(frame.kind, frame.bytes).unwrap()["body"], &mut current);
+    released_frames().for_each(|frame| collect(&frame.meaning["body"], &mut known));
+    for frame in level9::all() {
+        collect(&level9::meaning(frame.kind, frame.bytes).unwrap()["body"], &mut current);
     }
-    let listed: BTreeSet<&str> =
-        LEVEL_5.into_iter().chain(LEVEL_6).chain(LEVEL_7).chain(LEVEL_8).chain(LEVEL_9).collect();
-    assert_eq!(current.difference(&known).map(String::as_str).collect::<BTreeSet<_>>(), listed);
+    assert_eq!(current.difference(&known).map(String::as_str).collect::<BTreeSet<_>>(), BTreeSet::from(LEVEL_10));
 }
 
 /// The first release decodes every frame of the current build to the same value. The exceptions are listed here, with
@@ -217,6 +222,7 @@ fn first_release_decodes_frames_of_current_build() {
                     .chain(&LEVEL_7)
                     .chain(&LEVEL_8)
                     .chain(&LEVEL_9)
+                    .chain(&LEVEL_10)
                     .any(|later| why.contains(&format!("unknown variant `{later}`"))) => {}
             Some(Err(why)) => panic!("the released program refuses it ({why}): {} {meaning}", frame.kind),
             None => {
@@ -231,18 +237,18 @@ fn first_release_decodes_frames_of_current_build() {
 #[test]
 fn fixtures_cover_every_released_frame_type() {
     let of = |kind: &str| -> BTreeSet<u8> {
-        frames_of_both().filter(|frame| frame.kind == kind).map(|frame| frame.bytes[0]).collect()
+        released_frames().filter(|frame| frame.kind == kind).map(|frame| frame.bytes[0]).collect()
     };
-    assert_eq!(of("request"), (1..=5).collect());
-    assert_eq!(of("response"), (65..=77).collect());
-    assert_eq!(of("peer"), (1..=9).chain([16, 17, 18, 32, 40, 41]).collect());
+    assert_eq!(of("request"), (1..=7).collect());
+    assert_eq!(of("response"), (65..=77).chain(80..=83).collect());
+    assert_eq!(of("peer"), (1..=9).chain([16, 17, 18, 32]).chain(40..=45).collect());
 }
 
 /// Replays the gossip that released members sent to member 1. The current build must accept every message and reach the
 /// same view of the membership.
 #[test]
 fn gossip_from_released_versions_is_accepted() {
-    [FRAMES_752F031, FRAMES_B22D19C].into_iter().for_each(replay_gossip);
+    RELEASES.into_iter().for_each(replay_gossip);
 }
 
 fn replay_gossip(file: &str) {

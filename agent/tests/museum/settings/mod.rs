@@ -1,6 +1,7 @@
 //! Checks that configuration files and environment variables written for released versions still work.
 
 mod level4;
+mod level9;
 
 use crate::cluster::Cluster;
 use crate::said::CommandOutput;
@@ -15,6 +16,7 @@ use serde_json::json;
 fn released_sample_configs_parse_to_defaults() {
     assert_eq!(Config::parse(include_str!("config.toml"), "config.toml"), Ok(Config::default()));
     assert_eq!(Config::parse(include_str!("b22d19c/config.toml"), "config.toml"), Ok(Config::default()));
+    assert_eq!(Config::parse(include_str!("9d7fa16c/config.toml"), "config.toml"), Ok(Config::default()));
 }
 
 /// Starts an agent with a file that sets every released key to a distinct value.

@@ -48,6 +48,9 @@ fn keys_and_locks_are_refused_until_the_last_agent_is_upgraded() {
     let Some(old) = released(&cluster) else { return };
     let (new, names) = (current_build(&cluster), ["n1", "n2", "n3", "n4"]);
     old.bootstrap(&mut cluster, &names);
+    if supported_level(&cluster, "n1") >= 6 {
+        return println!("not tried: this release has keys and locks already");
+    }
     let can_consume = supported_level(&cluster, "n1") >= 4;
     let endpoints = AgentAddrs::default();
     names.iter().for_each(|name| endpoints.add(cluster.addr(name).to_string()));

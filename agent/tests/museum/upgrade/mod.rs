@@ -3,6 +3,7 @@
 
 mod features;
 mod keys;
+mod level9;
 mod load;
 mod topics;
 
@@ -151,8 +152,7 @@ fn rolling_upgrade_under_load_loses_and_duplicates_nothing() {
 }
 
 /// In a mixed-version cluster, gossiped events, queries and key-value facts travel between agents of the current build
-/// without disconnecting any agent. Agents of the first release receive none of them; agents of the second release take
-/// part.
+/// without disconnecting any agent. Agents of the first release receive none of them; agents of later releases take part.
 #[test]
 fn events_and_queries_work_in_mixed_version_cluster() {
     let mut cluster = Cluster::new();
@@ -255,7 +255,7 @@ fn trim_is_refused_until_all_agents_are_upgraded() {
     println!("figure: a log of the released program is upgraded under load ({stats}), and trimmed");
 }
 
-/// The cluster is upgraded from feature level 4 (the cluster-wide format version). Before, during and after the
+/// The cluster is upgraded from feature level 4 (the cluster-wide format version) or higher. Before, during and after the
 /// upgrade, both the released and the current command line use idempotency keys, producers, consumers, trims and
 /// backups. Afterwards the released binary refuses to run an agent on the upgraded log.
 #[test]
@@ -264,7 +264,8 @@ fn producers_consumers_and_trims_survive_upgrade_from_level_4() {
     let Some(old) = released(&cluster) else { return };
     let (new, mut script) = (current_build(&cluster), Script::default());
     old.bootstrap(&mut cluster, &["n1", "n2", "n3"]);
-    if supported_level(&cluster, "n1") < 4 {
+    let released_level = supported_level(&cluster, "n1");
+    if released_level < 4 {
         return println!("not tried: this release does not have these features");
     }
     script.round(&cluster, "n1", &old, &new);
@@ -277,12 +278,12 @@ fn producers_consumers_and_trims_survive_upgrade_from_level_4() {
     wait_until("a new agent leads", || (cluster.leader() != "n3").then_some(()));
     script.round(&cluster, "n3", &old, &new);
     script.round(&cluster, "n1", &new, &old);
-    assert_eq!(level(&cluster), 4);
+    assert_eq!(level(&cluster), released_level);
     replace(&mut cluster, "n3", &new, &[]);
     wait_until("the level is raised", || (level(&cluster) == u64::from(FEATURE_LEVEL)).then_some(()));
     // Each call of `round` imports a file twice, and the second import must append nothing. From here on, only the
     // current build runs the second import. The cluster is now at the newest feature level. From level 5 on, the
-    // current build records an import's progress under names that the released binary does not look up.
+    // current build records an import's progress under names that a binary of level 4 does not look up.
     for (name, program) in [("n1", &old), ("n2", &new), ("n3", &old), ("n1", &new)] {
         script.round(&cluster, name, program, &new);
     }
@@ -296,7 +297,9 @@ fn producers_consumers_and_trims_survive_upgrade_from_level_4() {
     }
     restart(&mut cluster, "n3", &new).unwrap();
     script.round(&cluster, "n3", &new, &new);
-    println!("figure: ids, producers, consumers and trims continue across an upgrade from feature level 4");
+    println!(
+        "figure: ids, producers, consumers and trims continue across an upgrade from feature level {released_level}"
+    );
 }
 
 /// One agent's `feature_level_max` caps the feature level (the cluster-wide format version) at the level that a release

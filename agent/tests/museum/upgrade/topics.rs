@@ -1,6 +1,6 @@
 //! Topics in a cluster that is upgraded from a release, and the released clients of that cluster.
 
-use super::{level, replace};
+use super::{level, replace, supported_level};
 use crate::cluster::{Cluster, wait_until};
 use crate::programs::{current_build, released};
 use quorate::node::level::FEATURE_LEVEL;
@@ -11,6 +11,9 @@ fn topics_need_all_agents_upgraded_and_released_clients_use_the_main_log() {
     let Some(old) = released(&cluster) else { return };
     let (new, names) = (current_build(&cluster), ["n1", "n2", "n3"]);
     old.bootstrap(&mut cluster, &names);
+    if supported_level(&cluster, "n1") >= 8 {
+        return println!("not tried: this release has topics already");
+    }
     let create = ["topic", "create", "t", "--shards", "3", "--timeout", "60s"];
     for name in names {
         // The older agent is the one that is asked, the leader, or a third one.
