@@ -15,6 +15,7 @@ pub(super) use arguments::parse_start;
 pub(super) use errors::{consumer_error, usage_error};
 
 use super::Global;
+use super::find::{self, AgentTarget};
 use super::output::{CliError, Ui};
 use super::target::Logs;
 use crate::api::WriteEffect;
@@ -41,7 +42,7 @@ pub(crate) async fn run(global: &Global, args: &ConsumeArgs, ui: &Ui) -> Result<
         Logs::Topic(shards) => open_and_consume(shards.require_one("a consumer")?, args, ui).await,
         Logs::One(client) => open_and_consume(&client, args, ui).await,
     };
-    args.target.run(global, ui, command).await
+    args.target.run_with(args.spread.apply(find::client(global, AgentTarget::Any)?), ui, command).await
 }
 
 async fn open_and_consume(client: &Client, args: &ConsumeArgs, ui: &Ui) -> Result<(), CliError> {

@@ -71,6 +71,7 @@ mod service;
 mod services;
 mod shard_moves;
 mod shards;
+mod spread;
 mod starting;
 mod status;
 mod stopped_log;

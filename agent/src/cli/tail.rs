@@ -9,6 +9,7 @@ use super::find::{self, AgentTarget};
 use super::merge::{self, Merge};
 use super::output::{self, CliError, Exit, Ui, now};
 use super::shards::{Shards, of_shard};
+use super::spread::SpreadArg;
 use super::target::{Logs, Target};
 use super::{Global, pair, switch};
 use crate::client::last::{self, Newest};
@@ -88,6 +89,8 @@ pub(crate) struct TailArgs {
     #[arg(long, env = "QUORATE_PRINT", hide_env = true, value_name = "FORMAT", allow_hyphen_values = true, value_parser = print::parse)]
     print: Option<print::Template>,
     #[command(flatten)]
+    spread: SpreadArg,
+    #[command(flatten)]
     target: Target,
 }
 
@@ -106,7 +109,7 @@ pub(crate) async fn run(global: &Global, args: &TailArgs, ui: &Ui) -> Result<(),
     if args.number == Some(0) || until.is_some_and(|until| matches!(start, Start::Offset(from) if from >= until)) {
         return Ok(());
     }
-    let client = find::client(global, AgentTarget::Any)?;
+    let client = args.spread.apply(find::client(global, AgentTarget::Any)?);
     let from =
         TailFrom { start, until, follow, stream: args.stream.clone(), key: args.key.clone(), read: args.read, hops: 0 };
     let read = async {

@@ -73,7 +73,16 @@ impl Target {
         ui: &Ui,
         command: impl AsyncFnOnce(Logs) -> Result<(), CliError>,
     ) -> Result<(), CliError> {
-        let client = find::client(global, AgentTarget::Any)?;
+        self.run_with(find::client(global, AgentTarget::Any)?, ui, command).await
+    }
+
+    /// Like [`run`](Self::run), with the given client.
+    pub(super) async fn run_with(
+        &self,
+        client: Client,
+        ui: &Ui,
+        command: impl AsyncFnOnce(Logs) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
         let result = async { command(self.resolve(&client, ui).await?).await }.await;
         client.close().await;
         result

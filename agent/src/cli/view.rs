@@ -4,6 +4,7 @@ use super::find::{self, AgentTarget};
 use super::interrupt::interrupted;
 use super::output::{CliError, Exit, Ui};
 use super::shards::in_shard;
+use super::spread::SpreadArg;
 use super::target::{Logs, Target, lookup_error};
 use super::{Global, confirm, switch};
 use crate::client::Client;
@@ -80,6 +81,8 @@ pub(crate) struct ViewArgs {
     #[arg(long, env = "QUORATE_SKIP_TRIMMED", hide_env = true, value_parser = switch())]
     skip_trimmed: bool,
     #[command(flatten)]
+    spread: SpreadArg,
+    #[command(flatten)]
     target: Target,
 }
 
@@ -97,7 +100,7 @@ pub(crate) async fn run(global: &Global, command: &ViewCommand, ui: &Ui) -> Resu
         let what = format!("This replaces the tables of the view {}, and stops the process that runs it", args.name);
         confirm::proceed(&what, args.yes, ui)?;
     }
-    let client = find::client(global, AgentTarget::Any)?;
+    let client = args.spread.apply(find::client(global, AgentTarget::Any)?);
     let result = match &args.target {
         // The view looks the topic up by itself, so that it waits for an unavailable cluster.
         Target { topic: Some(topic), shard: None } => operate(&client, Some(topic), database, args, ui).await,

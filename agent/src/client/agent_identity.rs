@@ -13,9 +13,7 @@ impl Client {
             while identities.changed().await.is_ok() {
                 let Some(shared) = shared.upgrade() else { return };
                 let identity = Arc::clone(&identities.borrow_and_update());
-                if let Err(error) = (Self { timeout: shared.timeout, shared, log_id: None, reads_own_writes: false })
-                    .set_identity(identity)
-                {
+                if let Err(error) = Self::of(shared).set_identity(identity) {
                     tracing::warn!("a client cannot use the agent's new certificate, and keeps the old one: {error}");
                 }
             }

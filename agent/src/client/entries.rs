@@ -10,8 +10,10 @@ use super::pool::Lane;
 use super::retry_state::TailRetryState;
 use super::session::Session;
 use super::source::{Received, TailSource, agent_log_id};
+use super::spread::AgentSelector;
 use super::{Client, error_from_failure};
 use crate::api::{Code, Failure, ReadLevel, RecordFilter, Start, TailFrom};
+use crate::limits::printable;
 use crate::record::outlines;
 use crate::wire::found::{RecordPosition, decode_found};
 use crate::wire::rpc::Response;
@@ -58,6 +60,8 @@ pub struct EntryTail {
     /// tail that reads one stream.
     last_seq: Option<u64>,
     source: Option<TailSource>,
+    /// Set if the client spreads its reads.
+    selector: Option<Box<AgentSelector>>,
     /// The connections that the tail uses if it reads a shard.
     pub(super) lane: Lane,
     pub(super) ready: VecDeque<TailItem>,
@@ -137,6 +141,7 @@ impl EntryTail {
         };
         Self {
             log_id: client.log_id.clone(),
+            selector: client.spreads_reads.then(|| Box::new(AgentSelector::new(&client, from.follow))),
             from,
             client,
             begin,
@@ -342,6 +347,9 @@ impl EntryTail {
 
     fn disconnect(&mut self) {
         self.source = None;
+        if let Some(selector) = &mut self.selector {
+            selector.disconnected();
+        }
         self.retry_state.set_agent(None);
     }
 
@@ -498,7 +506,10 @@ impl EntryTail {
             self.should_switch_agent = false;
         }
         self.resolve_start().await?;
-        let session = self.client.shared.session(deadline).await?;
+        let mut session = self.client.shared.session(deadline).await?;
+        if let Some(selector) = &mut self.selector {
+            session = selector.session(session, deadline).await;
+        }
         // Check the log id before requesting the tail. A log that was restored from a backup may end before the tail's
         // position. An agent with such a log would send nothing for a long time.
         if self.log_id.is_some()
@@ -514,7 +525,10 @@ impl EntryTail {
                 from.read = ReadLevel::After(self.committed - 1);
             }
         }
-        let health = (from.follow || from.read != ReadLevel::Committed).then(|| self.client.health_of(&session));
+        let health = (from.follow || from.read != ReadLevel::Committed).then(|| match &mut self.selector {
+            Some(selector) => selector.supervise(&session),
+            None => self.client.health_of(&session),
+        });
         match TailSource::open(
             Arc::clone(&session),
             (&self.client.shared.dialler(), self.lane),
@@ -534,6 +548,8 @@ impl EntryTail {
                 return Ok(Some(error));
             }
         }
+        let agent = &session.connection().welcome().name;
+        tracing::debug!("reading shard {} from {}", self.client.shard_number(), printable(agent));
         self.retry_state.set_agent(health);
         Ok(None)
     }

@@ -109,6 +109,7 @@ mod nonce;
 mod pins;
 mod pool;
 mod renewing;
+mod replicas;
 mod retention;
 mod retries;
 mod retry_state;
@@ -122,6 +123,7 @@ mod session;
 mod shard_stream;
 mod shared_status;
 mod source;
+mod spread;
 mod streams;
 mod tail;
 mod tail_connections;
@@ -248,6 +250,8 @@ pub struct Client {
     /// Whether each read first waits until the agent has every previously acknowledged write (a read barrier), which
     /// makes reads linearizable.
     reads_own_writes: bool,
+    /// Whether tails prefer followers and learners to the agent of the session.
+    spreads_reads: bool,
     timeout: Duration,
 }
 
@@ -271,6 +275,7 @@ struct Shared {
     writes: WriteSession,
     /// Set within this process, where one client serves many callers.
     status: Option<Box<shared_status::SharedStatus>>,
+    replicas: replicas::Replicas,
 }
 
 /// The state that the clients of the main log and of all shards share.
@@ -340,8 +345,9 @@ impl Client {
         Shared::new(Diallers { current: Connector::Local(agent), identity: None, previous: None }, addrs).map(Self::of)
     }
 
-    fn of(shared: Shared) -> Self {
-        Self { timeout: shared.timeout, shared: Arc::new(shared), log_id: None, reads_own_writes: false }
+    fn of(shared: impl Into<Arc<Shared>>) -> Self {
+        let shared: Arc<Shared> = shared.into();
+        Self { timeout: shared.timeout, shared, log_id: None, reads_own_writes: false, spreads_reads: false }
     }
 
     /// Returns a client with another request timeout. It shares the connection.
@@ -366,6 +372,7 @@ impl Client {
             writes: WriteSession::new(nonce::new_nonce()?),
             status: main.status.as_ref().map(|_| Box::default()),
             shard: Some(Shard { main, route }),
+            replicas: replicas::Replicas::default(),
         };
         Ok(Self { shared: Arc::new(shared), log_id: None, ..*self })
     }
@@ -564,6 +571,7 @@ impl Shared {
             closing: Arc::default(),
             writes: WriteSession::new(nonce::new_nonce()?),
             status,
+            replicas: replicas::Replicas::default(),
         })
     }
 

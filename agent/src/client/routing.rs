@@ -122,7 +122,7 @@ impl Shared {
     }
 
     /// Requests the routes of all shards of the topic, unless that was done within `age_max`.
-    async fn refresh_routes(&self, route: &Route, age_max: Duration) {
+    pub(super) async fn refresh_routes(&self, route: &Route, age_max: Duration) {
         let mut requested_at = route.routes.requested_at.lock().await;
         if requested_at.elapsed() < age_max {
             return;

@@ -92,6 +92,7 @@ mod restored;
 mod retention;
 mod sick_disk;
 mod side_ports;
+mod spreading;
 mod start;
 mod startup_waits;
 mod streams;

@@ -2,6 +2,7 @@
 
 use crate::cli::global::switch;
 use crate::cli::output::{CliError, Exit, now};
+use crate::cli::spread::SpreadArg;
 use crate::cli::target::Target;
 use crate::offsets::{self, LogPosition};
 use clap::Args;
@@ -42,6 +43,8 @@ pub(crate) struct ConsumeArgs {
     /// Take over the consumer immediately, instead of waiting for its current owner to stop
     #[arg(long, env = "QUORATE_TAKE_OVER", hide_env = true, value_parser = switch())]
     pub(super) take_over: bool,
+    #[command(flatten)]
+    pub(super) spread: SpreadArg,
     #[command(flatten)]
     pub(super) target: Target,
 }

@@ -34,12 +34,16 @@ pub(super) struct WatchArgs {
     /// Stop after this many lines
     #[arg(short = 'n', long, value_name = "N")]
     number: Option<u64>,
+    /// Read from a follower or learner that is caught up, and from the leader only if there is none
+    #[arg(long)]
+    spread: bool,
 }
 
 pub(super) async fn run(target: Target<'_>, args: &WatchArgs, ui: &Ui) -> Result<(), CliError> {
     let watched = target.with_client(async |client| {
+        let client = if args.spread { client.spread_reads() } else { client.clone() };
         tokio::select! {
-            result = print_changes(client, target.store, args, ui) => result,
+            result = print_changes(&client, target.store, args, ui) => result,
             () = ui.stdout_closed() => Ok(()),
         }
     });

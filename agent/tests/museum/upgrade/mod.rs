@@ -117,6 +117,12 @@ fn rolling_upgrade_under_load_loses_and_duplicates_nothing() {
     let endpoints = AgentAddrs::default();
     names.iter().for_each(|name| endpoints.add(cluster.addr(name).to_string()));
     assert_both_clis_work(&cluster, &old, &new);
+    wait_until("a released follower serves `tail --spread`", || {
+        let leader = cluster.leader();
+        let output = new.run(&cluster, &leader, &["tail", "--spread", "--log", "debug", "--timeout", "30s"]);
+        assert!(output.ok().contains("asked") && output.err.contains("reading shard 0 from"), "{}", output.err);
+        (!output.err.contains(&format!("reading shard 0 from {leader}"))).then_some(())
+    });
     let load = Load::by([&old, &new], &endpoints);
     for (n, name) in names.iter().enumerate() {
         let addr = cluster.addr(name).to_string();
