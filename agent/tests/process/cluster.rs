@@ -150,7 +150,8 @@ impl Cluster {
 
     /// Builds a `quorate` command that inherits no `QUORATE_*` setting and shares no directory with other tests.
     pub(crate) fn command(&self, args: &[&str]) -> Command {
-        let mut command = isolated(env!("CARGO_BIN_EXE_quorate"));
+        let program = std::env::var("QUORATE_TEST_BINARY");
+        let mut command = isolated(program.as_deref().unwrap_or(env!("CARGO_BIN_EXE_quorate")));
         // Pass on `QUORATE_MUTANT`, which selects a deliberately injected bug for mutation testing, so that the agents
         // have the bug too.
         command.envs(std::env::var_os("QUORATE_MUTANT").map(|mutant| ("QUORATE_MUTANT", mutant)));
