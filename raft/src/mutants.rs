@@ -315,6 +315,12 @@ mutants! {
     TimeGoesBack,
     /// Log timestamps follow the leader's clock, even if that clock is far ahead of the other members' clocks.
     OneClockSteers,
+    /// Retention takes the newest timestamp for the present.
+    TimestampIsPresent,
+    /// Records seem older after the clocks have jumped ahead.
+    ClockStepIgnored,
+    /// The leader does not report that timestamps are inaccurate.
+    StalledTimestampTrusted,
     /// Sequence numbers that a deposed leader assigned to uncommitted entries stay reserved.
     NumbersKept,
 

@@ -2,6 +2,8 @@
 //!
 //! [`crate::wire::rpc`] defines their encoding on a stream.
 
+#[cfg(feature = "node")]
+pub(crate) mod ages;
 mod append;
 mod autopilot;
 mod conflict;

@@ -1,6 +1,7 @@
 //! The checkpoint section with the state that feature level 10 adds to older machines, whose own sections cannot grow.
 
-use super::registry::Registry;
+use super::State;
+use super::retention::Span;
 use super::traits::Sections;
 use crate::codec;
 use serde::{Deserialize, Serialize};
@@ -12,11 +13,14 @@ pub(super) const SECTION: u16 = 0x800E;
 #[derive(Serialize, Deserialize)]
 enum Item {
     ReplaceUrgentAfterMs(u64),
+    Span(Span),
 }
 
 /// Writes the section, unless it is empty.
-pub(super) fn save<S: Sections>(registry: &Registry, to: &mut S) -> Result<(), S::Error> {
-    let items: Vec<Item> = registry.replace_urgent_after_ms.map(Item::ReplaceUrgentAfterMs).into_iter().collect();
+pub(super) fn save<S: Sections>(state: &State, to: &mut S) -> Result<(), S::Error> {
+    let setting = state.registry.replace_urgent_after_ms.map(Item::ReplaceUrgentAfterMs);
+    let spans = state.keep.timeline.spans().iter().copied().map(Item::Span);
+    let items: Vec<Item> = setting.into_iter().chain(spans).collect();
     if !items.is_empty() {
         to.section(SECTION, items.len())?;
     }
@@ -24,9 +28,10 @@ pub(super) fn save<S: Sections>(registry: &Registry, to: &mut S) -> Result<(), S
 }
 
 /// Loads one item. Returns `None` if it is invalid.
-pub(super) fn load(registry: &mut Registry, item: &[u8]) -> Option<()> {
+pub(super) fn load(state: &mut State, item: &[u8]) -> Option<()> {
     match codec::decode(item, "item of feature level 10").ok()? {
-        Item::ReplaceUrgentAfterMs(ms) => registry.replace_urgent_after_ms = Some(ms),
+        Item::ReplaceUrgentAfterMs(ms) => state.registry.replace_urgent_after_ms = Some(ms),
+        Item::Span(span) => state.keep.timeline.load(span)?,
     }
     Some(())
 }

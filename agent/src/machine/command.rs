@@ -37,6 +37,7 @@ pub(crate) struct CommandContext<'a> {
 pub(crate) struct StateView<'a> {
     pub(crate) log: &'a LogMachine,
     pub(crate) retention: &'a RetentionState,
+    /// The time at which the age of records is measured.
     pub(crate) now: Wall,
     pub(crate) lease_clock_us: u64,
     /// The offset before which the leader has found all records to exceed the retention policy. It is more precise than
@@ -44,12 +45,16 @@ pub(crate) struct StateView<'a> {
     pub(crate) expired_before: u64,
 }
 
-impl StateView<'_> {
+impl<'a> StateView<'a> {
+    pub(crate) fn new(log: &'a LogMachine, retention: &'a RetentionState, now: Wall, lease_clock_us: u64) -> Self {
+        Self { log, retention, now, lease_clock_us, expired_before: 0 }
+    }
+
     /// Returns the view of an empty log.
     #[cfg(test)]
     pub(crate) fn empty() -> Self {
         static EMPTY: std::sync::LazyLock<(LogMachine, RetentionState)> = std::sync::LazyLock::new(Default::default);
-        Self { log: &EMPTY.0, retention: &EMPTY.1, now: Wall(0), lease_clock_us: 0, expired_before: 0 }
+        Self::new(&EMPTY.0, &EMPTY.1, Wall(0), 0)
     }
 
     /// Returns whether the retention policy would delete the record at `offset`, if nothing protected it.

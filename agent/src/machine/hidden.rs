@@ -22,12 +22,26 @@ impl Hidden {
     /// Computes the filter from the stream policies in `state` at time `now`.
     #[must_use]
     pub fn of(state: &State, now: Wall) -> Self {
-        let visible = |stream: &str, &Policy { age_us, records, .. }: &Policy| VisibleRange {
+        Self::at(state, now, state.keep.running_us())
+    }
+
+    /// Like [`of`](Self::of), with a reading of the lease clock that may be newer than the one in `state`.
+    pub(crate) fn at(state: &State, now: Wall, lease_clock_us: u64) -> Self {
+        // The filter stays in use while more records arrive, and says nothing about their age.
+        let newest = |stream| match state.log.stream(stream).map(|stream| stream.time) {
+            None => i64::MIN,
+            // The time of a record from before feature level 4 is not stored.
+            Some(0) => i64::MAX,
+            Some(time) => time,
+        };
+        let since =
+            |stream, age| state.keep.hidden_until(age, now, lease_clock_us).min(newest(stream)).saturating_add(1);
+        let visible = |stream, &Policy { age_us, records, .. }: &Policy| VisibleRange {
             number: records.map_or(0, |records| state.log.next_in(stream).saturating_sub(records)),
-            since: age_us.map_or(i64::MIN, |age| now.0.saturating_sub(i64::try_from(age).unwrap_or(i64::MAX))),
+            since: age_us.map_or(i64::MIN, |age| since(stream, age)),
         };
         let streams = state.keep.streams().iter();
-        Self(streams.map(|(stream, policy)| (stream.as_str().into(), visible(stream, policy))).collect())
+        Self(streams.map(|(stream, policy)| (stream.as_str().into(), visible(stream.as_str(), policy))).collect())
     }
 
     /// Returns whether no stream has a retention policy, so that no record is hidden.

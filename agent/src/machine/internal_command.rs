@@ -49,6 +49,8 @@ const CLOCK: u16 = 9;
 /// The command kind for a client's command to a state machine. The required feature level (cluster-wide format version)
 /// depends on that machine.
 const MACHINE: u16 = 10;
+/// The command kind `CLOCK_REPORT` requires feature level 10.
+const CLOCK_REPORT: u16 = 11;
 const COMMIT_BYTES: usize = 41;
 
 /// A replicated command that changes internal state instead of appending user records.
@@ -79,6 +81,22 @@ pub enum InternalCommand {
     /// A client's command for a state machine.
     #[doc(hidden)]
     Machine(MachineCommand),
+    /// Records what the leader has observed of the voters' clocks.
+    #[doc(hidden)]
+    ClockReport(ClockReport),
+}
+
+/// A step of the voters' clocks, or a change in the accuracy of timestamps.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClockReport {
+    /// How much further the clocks have moved than time has passed, since the last report.
+    pub(crate) step_us: i64,
+    /// The first timestamp that is not the time at which its entry was written. `None` if timestamps are accurate from
+    /// this entry on.
+    pub(crate) inaccurate_from: Option<i64>,
+    /// Whether the leader has watched the clocks since before the last report.
+    pub(crate) is_continuous: bool,
 }
 
 /// An encoded command, and the id of the state machine that applies it.
@@ -165,6 +183,7 @@ pub fn encode(lease_clock_us: u64, requests: &[InternalCommand]) -> Bytes {
             InternalCommand::Expire(before) => (EXPIRE, codec::encode_named(before)),
             InternalCommand::Clock(time) => (CLOCK, codec::encode_named(time)),
             InternalCommand::Machine(command) => (MACHINE, codec::encode(command)),
+            InternalCommand::ClockReport(report) => (CLOCK_REPORT, codec::encode_named(report)),
         };
         out.put_u16_le(kind);
         out.put_u16_le(0);
@@ -217,6 +236,9 @@ pub fn decode(mut payload: &[u8]) -> Result<(u64, Vec<InternalCommand>), String>
             EXPIRE => InternalCommand::Expire(codec::decode(body, "first offset").map_err(|e| e.to_string())?),
             CLOCK => InternalCommand::Clock(codec::decode(body, "time").map_err(|e| e.to_string())?),
             MACHINE => InternalCommand::Machine(codec::decode(body, "command").map_err(|e| e.to_string())?),
+            CLOCK_REPORT => {
+                InternalCommand::ClockReport(codec::decode(body, "clock report").map_err(|e| e.to_string())?)
+            }
             _ => return Err(format!("an internal command has unknown kind {kind}; upgrade this agent")),
         });
     }
@@ -247,6 +269,7 @@ mod tests {
             InternalCommand::Remember(DedupRetention::default()),
             InternalCommand::Expire(7),
             InternalCommand::Clock(-7),
+            InternalCommand::ClockReport(ClockReport { step_us: -1, inaccurate_from: Some(2), is_continuous: true }),
             InternalCommand::Machine(MachineCommand { machine: 1, client: "app".into(), body: vec![2] }),
         ];
         let payload = encode(5, &requests);

@@ -109,7 +109,7 @@ macro_rules! machines {
                 $($(#[cfg($cfg)])? save_section(&self.$command_name, to)?;)*
                 save_section(&self.catalog, to)?;
                 save_section(&self.access, to)?;
-                additions::save(&self.registry, to)
+                additions::save(self, to)
             }
 
             /// Returns whether any state machine stores its state in the checkpoint section `kind`.
@@ -136,7 +136,7 @@ macro_rules! machines {
                     $(<$optional>::KIND => self.$owner.load_item(item),)*
                     Catalog::SECTION => self.catalog.load(item),
                     AccessTable::SECTION => self.access.load(item),
-                    additions::SECTION => additions::load(&mut self.registry, item),
+                    additions::SECTION => additions::load(self, item),
                     _ => None,
                 }
             }
@@ -148,6 +148,8 @@ macro_rules! machines {
                     $($(#[cfg($cfg)])? <$command_machine as command::Registered>::ID => {
                         Some(<$command_machine as command::Registered>::LEVEL)
                     })*
+                    // Its queries write nothing, so they need only the frames that came with locks.
+                    <RetentionState as command::Registered>::ID => Some(<Locks as command::Registered>::LEVEL),
                     _ => None,
                 }
             }
@@ -156,6 +158,7 @@ macro_rules! machines {
             pub(crate) fn machine(&self, id: u16) -> Option<&dyn EncodedMachine> {
                 match id {
                     $($(#[cfg($cfg)])? <$command_machine as command::Registered>::ID => Some(&self.$command_name),)*
+                    <RetentionState as command::Registered>::ID => Some(&self.keep),
                     _ => None,
                 }
             }
@@ -171,7 +174,7 @@ macro_rules! machines {
                     _ => return None,
                 };
                 let (now, lease_clock_us) = (at.time, at.lease_clock_us);
-                Some((machine, StateView { log: &self.log, retention: &self.keep, now, lease_clock_us, expired_before: 0 }))
+                Some((machine, StateView::new(&self.log, &self.keep, now, lease_clock_us)))
             }
         }
     };
@@ -210,7 +213,12 @@ machines! {
 impl State {
     /// Returns the state that a command machine may read, at the given time and lease clock.
     pub(crate) fn view(&self, now: Wall, lease_clock_us: u64) -> StateView<'_> {
-        StateView { log: &self.log, retention: &self.keep, now, lease_clock_us, expired_before: 0 }
+        StateView::new(&self.log, &self.keep, now, lease_clock_us)
+    }
+
+    /// Returns the highest reading of the lease clock that an applied entry has carried.
+    pub(crate) fn lease_clock_us(&self) -> u64 {
+        self.keep.running_us().max(self.once.lease_clock_us()).max(self.keys.clock_us())
     }
 
     /// Applies one entry to every machine.

@@ -5,8 +5,11 @@
 //! The log can be trimmed only directly before a checkpoint marker, an entry at which every member takes a checkpoint.
 //! Elapsed time is measured on the lease clock, which advances only while the log has a leader.
 
+mod age;
+mod timeline;
 mod trim_points;
 
+pub(super) use timeline::Span;
 pub use trim_points::TrimPoint;
 
 use super::checkpoint_marker::CheckpointMarker;
@@ -19,6 +22,7 @@ use quorate_raft::{LogIndex, Wall, mutant};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use timeline::Timeline;
 use trim_points::{TRIM_POINTS_MAX, thin};
 
 /// The leader writes this many checkpoint markers within the span of log that the retention limit keeps. A marker is an
@@ -45,6 +49,9 @@ const CLOCK_EVERY_US: u64 = 30_000_000;
 /// its last recorded value by this much. After a restart, the agent does not know how much time had elapsed since the
 /// value was recorded. Without this slack, records that had already expired would become visible again.
 const CLOCK_SLACK_US: u64 = CLOCK_EVERY_US + 5_000_000;
+/// The time for per-stream age limits is recorded early if its last value, advanced by the lease clock, is behind by
+/// more than this. Members that cannot rely on their own clock use that value.
+const CLOCK_LAG_MAX_US: u64 = 2_000_000;
 
 /// A timestamp that may advance only at a limited rate. `running_us` is the moment at which the timestamp was recorded.
 /// That moment is measured on a clock that advances only while the log has a leader.
@@ -82,6 +89,7 @@ pub struct RetentionState {
     holds: BTreeMap<String, Hold>,
     /// The per-stream retention policies.
     streams: Arc<BTreeMap<String, Policy>>,
+    pub(crate) timeline: Timeline,
     /// The position of the last applied entry.
     last: Start,
 }
@@ -132,6 +140,16 @@ impl RetentionState {
             last: start_of(last),
             ..self.clone()
         }
+    }
+
+    /// Completes the state of a log that was restored from a backup with the state `original`, and whose last entry has
+    /// the timestamp `last`. A backup does not say when its records were written on the lease clock, so all count as
+    /// written at its end.
+    #[cfg(feature = "agent")]
+    pub(crate) fn restored(mut self, original: &Self, last: Wall) -> Self {
+        let lease_clock_us = self.lease_clock_us;
+        Arc::make_mut(&mut self.trim_points).iter_mut().for_each(|point| point.running_us = lease_clock_us);
+        Self { timeline: original.timeline.until(last, lease_clock_us), ..self }
     }
 
     /// Returns the lease clock as recorded in the log: the total time during which the log had a leader, in
@@ -186,11 +204,24 @@ impl RetentionState {
         &self.streams
     }
 
-    /// Returns the timestamp up to which records may be deleted by age, or `None` if the policy has no age limit. This
-    /// timestamp advances by at most one day per hour, even if the wall clock jumps ahead.
+    /// Returns the timestamp beyond which the wall clock expires no record, or `None` if the policy has no age limit.
+    /// This timestamp advances by at most one day per hour, even if the wall clock jumps ahead.
     #[must_use]
     pub fn aged_until(&self, now: Wall, lease_clock_us: u64) -> Option<i64> {
         Some(self.wall_clock_cutoff(now)?.min(self.age_cutoff?.limit(lease_clock_us)))
+    }
+
+    /// Returns the age cutoff for a checkpoint marker with the timestamp `time`. Clocks that are behind do not lower
+    /// it, because it would be slow to catch up again.
+    pub(crate) fn next_age_cutoff(&self, now: Wall, time: Wall, lease_clock_us: u64) -> Option<i64> {
+        let unchanged = self.aged_until(time, lease_clock_us)?.min(self.age_cutoff?.until_us);
+        self.aged_until(now, lease_clock_us).max(Some(unchanged))
+    }
+
+    /// Returns the last recorded time for per-stream age limits, advanced by the lease clock.
+    pub(crate) fn recorded_stream_time(&self, lease_clock_us: u64) -> Option<Wall> {
+        let RateLimitedTime { until_us, running_us } = self.clock?;
+        Some(Wall(until_us.saturating_add_unsigned(lease_clock_us.saturating_sub(running_us))))
     }
 
     /// Returns the time against which per-stream age limits are evaluated. Normally this is `now`. The result is
@@ -205,7 +236,8 @@ impl RetentionState {
     /// Returns the current time for per-stream age limits, if a new log entry should record that time now.
     pub(crate) fn due_stream_time(&self, now: Wall, lease_clock_us: u64) -> Option<i64> {
         let Some(clock) = self.clock else { return self.has_stream_age().then_some(now.0) };
-        let is_due = lease_clock_us.saturating_sub(clock.running_us) >= CLOCK_EVERY_US;
+        let lags = self.recorded_stream_time(lease_clock_us)?.0 < now.0.saturating_sub_unsigned(CLOCK_LAG_MAX_US);
+        let is_due = lags || lease_clock_us.saturating_sub(clock.running_us) >= CLOCK_EVERY_US;
         // If the wall clock goes backwards, keep the recorded time. That time may advance only at a limited rate, so it
         // would be slow to catch up again.
         is_due.then(|| now.0.clamp(clock.until_us, clock.limit(lease_clock_us)))
@@ -312,19 +344,14 @@ impl RetentionState {
 
     /// Returns a test for whether all records before a trim point exceed the policy's limits, scaled by `tenths / 10`.
     fn is_past(&self, now: Wall, lease_clock_us: u64, tenths: u64) -> impl Fn(&&TrimPoint) -> bool {
-        let Policy { age_us, bytes, records } = self.policy;
+        let Policy { bytes, records, .. } = self.policy;
         let scaled = move |limit: u64| limit.saturating_mul(tenths) / 10;
-        let extra_age = i64::try_from(age_us.map_or(0, |age| scaled(age).saturating_sub(age))).unwrap_or(i64::MAX);
-        let aged_until = self.aged_until(now, lease_clock_us).map(|until| until.saturating_sub(extra_age));
+        let expired_until = self.expired_until(now, lease_clock_us, tenths);
         move |trim_point: &&TrimPoint| {
-            // A wrong wall clock may have given records timestamps far in the future. So also measure a record's age in
-            // a second way: as the time for which the log has had a leader since the record was written.
-            let by_lease_clock =
-                age_us.is_some_and(|age| lease_clock_us.saturating_sub(trim_point.running_us) >= scaled(age));
-            let by_time = aged_until.is_some_and(|until| trim_point.time.0 <= until);
+            let by_age = expired_until.is_some_and(|until| trim_point.time.0 <= until);
             let by_bytes = bytes.is_some_and(|most| self.bytes - trim_point.bytes >= scaled(most));
             let by_records = records.is_some_and(|most| self.last.next_offset - trim_point.next_offset >= scaled(most));
-            by_lease_clock || by_time || by_bytes || by_records
+            by_age || by_bytes || by_records
         }
     }
 
@@ -337,7 +364,7 @@ impl RetentionState {
                     self.apply_marker(header, &marker, lowest_pin)?;
                 }
             }
-            EntryKind::Normal if header.count == 0 => self.apply_commands(&entry.payload(), lowest_pin)?,
+            EntryKind::Normal if header.count == 0 => self.apply_commands(header, &entry.payload(), lowest_pin)?,
             EntryKind::Normal | EntryKind::Noop | EntryKind::Founding | EntryKind::Registry => {}
         }
         // Older releases do not count bytes. Counting therefore starts at the first checkpoint marker, an entry at
@@ -386,6 +413,9 @@ impl RetentionState {
             self.policy = policy;
         }
         Arc::make_mut(&mut self.trim_points).push_back(trim_point);
+        if let Some(time) = self.begin().map(|begin| begin.time) {
+            self.timeline.trim(time);
+        }
         let begin = self.begin().map(TrimPoint::index);
         let trim_points = Arc::make_mut(&mut self.trim_points);
         // Keep one extra trim point before the one that the first readable offset needs. The log on disk may still
@@ -399,7 +429,7 @@ impl RetentionState {
         Ok(())
     }
 
-    fn apply_commands(&mut self, payload: &[u8], lowest_pin: u64) -> Result<(), String> {
+    fn apply_commands(&mut self, header: &EntryHeader, payload: &[u8], lowest_pin: u64) -> Result<(), String> {
         let (lease_clock_us, requests) = internal_command::decode(payload)?;
         self.lease_clock_us = self.lease_clock_us.max(lease_clock_us);
         for request in requests {
@@ -429,6 +459,7 @@ impl RetentionState {
                     self.clock =
                         self.has_stream_age().then_some(RateLimitedTime { until_us, running_us: lease_clock_us })
                 }
+                InternalCommand::ClockReport(report) => self.timeline.apply(&report, header.time, self.lease_clock_us),
                 InternalCommand::Open(_)
                 | InternalCommand::Consume(_)
                 | InternalCommand::Commits(_)

@@ -49,6 +49,9 @@ pub(super) const LEVEL_EXPIRY: u32 = 5;
 /// The lowest feature level (cluster-wide format version) at which agents understand partial replies. Such a reply
 /// comes from a query handler that failed or exceeded the output limit.
 pub(super) const LEVEL_PARTIAL_REPLIES: u32 = 5;
+/// The lowest feature level (cluster-wide format version) at which the leader reports steps of the clocks and inaccurate
+/// timestamps in the log.
+pub(super) const LEVEL_CLOCK_REPORTS: u32 = 10;
 
 /// The lowest feature level at which agents understand the leader's report of the voters that it cannot reach.
 pub(super) const LEVEL_UNREACHABLE_VOTERS: u32 = 10;

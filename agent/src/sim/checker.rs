@@ -53,6 +53,8 @@ struct CommittedEntry {
     chain: u64,
     next_offset: u64,
     time: Wall,
+    /// The simulated time at which the entry was first applied.
+    at: u64,
     lamport: u64,
     /// The total size of all entries up to and including this one.
     bytes: u64,
@@ -356,6 +358,7 @@ impl InvariantChecker {
             chain: header.chain,
             next_offset: header.next_offset(),
             time: header.time,
+            at,
             lamport: header.lamport,
             bytes: last.map_or(0, |last| last.bytes) + header.encoded_len() as u64,
         });
@@ -364,7 +367,7 @@ impl InvariantChecker {
         {
             self.holders.extend(bootstrap_entry.founders().map(|member| (member.name.clone(), member.node)));
         }
-        self.check_deletion(entry);
+        self.check_deletion(entry, at);
         match header.kind {
             // Internal commands contain no records.
             EntryKind::Normal if header.count == 0 => {

@@ -295,7 +295,7 @@ fn topic_request(request: TopicRequest, timeout_us: u64) -> RequestBody {
     RequestBody::Ask(RequestKind::Topics { request, timeout_ms: u32::try_from(timeout_us / MS).unwrap_or(u32::MAX) })
 }
 
-fn retention_request(request: RetentionRequest, timeout_us: u64) -> RequestBody {
+pub(super) fn retention_request(request: RetentionRequest, timeout_us: u64) -> RequestBody {
     RequestBody::Ask(RequestKind::Keep { ask: request, timeout_ms: u32::try_from(timeout_us / MS).unwrap_or(u32::MAX) })
 }
 

@@ -123,6 +123,10 @@ pub fn harness(mutant: Mutant) -> Harness {
         Mutant::CopiedStateVotes => {
             Harness::Tales("majority_progress::unconfirmed_snapshot_does_not_count_in_state_hash_majority")
         }
+        // Generated runs set no age limit.
+        Mutant::TimestampIsPresent | Mutant::ClockStepIgnored | Mutant::StalledTimestampTrusted => {
+            Harness::Tales("record_ages::")
+        }
         Mutant::StateFromAnyone => Harness::Tales("trim::forged_snapshot_is_rejected"),
         // A member without a snapshot gets one within seconds. A generated run would expose this bug only if it lost
         // voters during those seconds.

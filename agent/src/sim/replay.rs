@@ -111,8 +111,7 @@ impl ReplayState {
         self.pins.apply(at, entry)?;
         let (term, time) = (entry.header().term, entry.header().time);
         let Some((lease_clock_us, commands)) = lock_commands(entry)? else { return Ok(()) };
-        let state =
-            StateView { log: &self.log, retention: &self.retention, now: time, lease_clock_us, expired_before: 0 };
+        let state = StateView::new(&self.log, &self.retention, time, lease_clock_us);
         // A refused command changes nothing.
         for (client, command) in commands {
             let _ =

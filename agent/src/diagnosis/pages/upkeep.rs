@@ -70,12 +70,12 @@ pub(in crate::diagnosis) const ConsumerLostRecords: Page = Page {
 };
 
 pub(in crate::diagnosis) const RecordsOverdue: Page = Page {
-    meaning: "By the clocks, records are older than `quorate log keep --age` allows, although the cluster has not run for that long. Either it was off, or the clocks of most voters have jumped ahead. The records are deleted at up to a day's worth each hour.",
+    meaning: "By the clocks, records are older than `quorate log keep --age` allows, although the cluster has not run for that long. Either it was off, or the clocks of most voters have jumped ahead. The records are deleted at up to a day's worth each hour. From feature level 10, a jump that running agents have seen deletes nothing early.",
     detection: "Records are past the limit by an hour or more, and are not deleted yet.",
     steps: &[
         "Compare `date -u` on the voters with the true time.",
         "If the clocks are right, do nothing: the warning ends when the records are deleted.",
-        "If they are wrong, stop the deleting with `quorate log keep --off`, and correct them. Until the true time has reached the time of the log (E0147), limit the log with --bytes or --records.",
+        "If they are wrong, stop the deleting with `quorate log keep --off`, and correct them. Then set the limit again.",
     ],
     avoid: "Do not wait if the clocks are wrong: deleted records come back only from a backup.",
 };

@@ -64,7 +64,7 @@ impl TestLog {
     }
 
     fn marker(&mut self, first: Option<u64>, keep: Option<Policy>) -> Result<(), String> {
-        let aged_us = self.state.keep.aged_until(self.now(), self.lease_clock_us);
+        let aged_us = self.state.keep.next_age_cutoff(self.now(), self.now(), self.lease_clock_us);
         let marker = CheckpointMarker { first, keep, aged_us, ..CheckpointMarker::new(9, self.lease_clock_us) };
         let group = Configuration::sole(NodeId::new(1).unwrap());
         self.apply_entry(EntryKind::Configuration, marker.encode(&group).into(), 0)
@@ -349,6 +349,19 @@ fn expire_command_only_advances_first_offset_within_log() {
     assert!(log.apply_command(InternalCommand::Expire(11)).is_err());
 }
 
+/// The lease clock of a restored log's markers comes from the file that was being read, and can be far too low.
+#[test]
+fn restored_records_count_as_written_at_the_end_of_the_backup() {
+    let mut log = TestLog::new();
+    log.records(10);
+    log.marker(None, None).unwrap();
+    log.lease_clock_us += DAY;
+    log.marker(None, None).unwrap();
+    let restored = log.state.keep.clone().restored(&log.state.keep, log.now());
+    assert!(restored.old_until(HOUR, log.now(), DAY, i64::MAX) < 0);
+    assert_eq!(restored.old_until(HOUR, log.now(), DAY + HOUR, i64::MAX), log.time);
+}
+
 struct CapturedItems(Vec<(u16, Vec<u8>)>, u16);
 
 impl Sections for CapturedItems {
@@ -375,7 +388,9 @@ fn retention_state_round_trips_and_is_omitted_when_unused() {
         log.records(3);
         log.state.save(&mut written).unwrap();
         assert_eq!(written.0.iter().any(|(kind, _)| *kind == RetentionState::SECTION), is_used);
-        assert_eq!(written.1 == RetentionState::KIND, is_used, "the clock is in a section that released clients skip");
+        for skipped in [RetentionState::KIND, crate::machine::additions::SECTION] {
+            assert_eq!(written.0.iter().any(|(kind, _)| *kind == skipped), is_used, "released clients skip the clocks");
+        }
         let last = log.last.unwrap();
         let mut loaded = State {
             keep: RetentionState::after(&last),
@@ -389,5 +404,7 @@ fn retention_state_round_trips_and_is_omitted_when_unused() {
         log.apply_entry(EntryKind::Normal, internal_command::encode(0, &[InternalCommand::Hold(hold)]), 0).unwrap();
         log.limit_stream(Some(DAY));
         log.stream_time_after(MINUTE);
+        let report = internal_command::ClockReport { step_us: 5, inaccurate_from: None, is_continuous: false };
+        log.apply_command(InternalCommand::ClockReport(report)).unwrap();
     }
 }

@@ -91,6 +91,7 @@ impl Replica {
             boots: Boots::on_disk(&boot),
             clocks: Clocks::new(options.raft.election_timeout_max),
             disk: DiskUsage::default(),
+            clock_watch: context::ClockWatch::default(),
             lease_clock: LeaseClock::default(),
             leases: Default::default(),
             awaiting_snapshot: Default::default(),

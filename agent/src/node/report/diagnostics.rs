@@ -224,7 +224,7 @@ fn log_ahead(parts: ReportSources<'_>) -> Option<crate::diagnostics::Problem> {
 fn consumer_behind(parts: ReportSources<'_>) -> Option<crate::diagnostics::Problem> {
     let (cx, retention) = (parts.cx, &parts.cx.state.keep);
     let trim_offset = retention
-        .passed(parts.now.wall, cx.lease_clock.us(), CONSUMER_WARNING_TENTHS)
+        .passed(cx.present(parts.host, parts.now)?, cx.lease_clock.us(), CONSUMER_WARNING_TENTHS)
         .filter(|trim_offset| *trim_offset > retention.first())?;
     let held = cx.state.consumers.blocking_retention(&cx.state.log).filter(|consumer| consumer.position < trim_offset);
     let slowest = held.min_by_key(|consumer| consumer.position)?;
@@ -239,8 +239,7 @@ fn consumer_behind(parts: ReportSources<'_>) -> Option<crate::diagnostics::Probl
 /// Reports that age-based deletion is catching up, and so runs faster than real time. `status` does not list this as a
 /// problem, because catching up is correct after a long downtime.
 fn overdue(parts: ReportSources<'_>) -> Option<crate::diagnostics::Problem> {
-    let text =
-        crate::node::replica::log::overdue(parts.cx, parts.log.replication.time(parts.host, parts.cx, parts.now))?;
+    let text = crate::node::replica::log::overdue(parts.cx, parts.cx.cluster_time(parts.host, parts.now))?;
     Some(crate::diagnostics::Problem { code: Some(Cause::RecordsOverdue.code()), text })
 }
 

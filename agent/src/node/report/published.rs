@@ -77,7 +77,7 @@ impl Publisher {
             let second = now.wall.0 / 1_000_000;
             let (last, hidden) = &*self.last.hidden;
             if (*last != second || became_current) && !(cx.state.keep.streams().is_empty() && hidden.is_empty()) {
-                next.hidden = Arc::new((second, Hidden::of(&cx.state, cx.stream_time(host, now))));
+                next.hidden = Arc::new((second, Hidden::at(&cx.state, cx.stream_time(host, now), cx.lease_clock.us())));
             }
         }
         (has_moved || next != *self.last).then_some(next)

@@ -7,7 +7,18 @@ use crate::sim::client::OperationKind;
 use crate::sim::invariant::Invariant;
 use quorate_raft::wal::{Entry, EntryKind};
 
+/// The true age of a record may be short of an age limit by one in this many parts, because it is measured from the
+/// record's commit, and the lease clock advances in ticks.
+const AGE_ERROR_PARTS: u64 = 50;
+
 impl InvariantChecker {
+    /// Returns the first offset, the timestamp and the true time of the commit of each entry with records.
+    #[cfg(test)]
+    pub(in crate::sim) fn record_times(&self) -> impl Iterator<Item = (u64, quorate_raft::Wall, u64)> {
+        let with_records = self.ledger.windows(2).filter(|pair| pair[0].next_offset < pair[1].next_offset);
+        with_records.map(|pair| (pair[0].next_offset, pair[1].time, pair[1].at))
+    }
+
     /// Returns the first readable offset according to the committed entries.
     pub(in crate::sim) fn first_offset(&self) -> u64 {
         self.retention.first
@@ -28,7 +39,7 @@ impl InvariantChecker {
     }
 
     /// Checks that a committed entry deletes only records that an operator asked to delete.
-    pub(super) fn check_deletion(&mut self, entry: &Entry) {
+    pub(super) fn check_deletion(&mut self, entry: &Entry, at: u64) {
         let Some(first_offset) = first_set_by(entry) else { return };
         let next = entry.header().next_offset();
         let by_policy = self.retention.records_min.map_or(0, |least| next.saturating_sub(least));
@@ -39,7 +50,9 @@ impl InvariantChecker {
         });
         let by_age = self.retention.age_us_min.map_or(0, |least| {
             let cutoff = entry.header().time.0.saturating_sub_unsigned(least);
-            let expired = self.ledger.partition_point(|committed| committed.time.0 <= cutoff);
+            // Timestamps can stall or lie in the future, so a record may also expire by its true age.
+            let is_old = |committed_at: u64| at - committed_at >= least - least / AGE_ERROR_PARTS;
+            let expired = self.ledger.partition_point(|committed| committed.time.0 <= cutoff || is_old(committed.at));
             expired.checked_sub(1).map_or(0, |last| self.ledger[last].next_offset)
         });
         let level = self.level().map_or(1, |(level, _)| level);

@@ -18,7 +18,7 @@ fn with_learner() -> World {
 
 impl World {
     #[track_caller]
-    fn try_transfer(&mut self, via: usize, to: Option<usize>) -> Result<Transferred, (Code, Effect)> {
+    pub(super) fn try_transfer(&mut self, via: usize, to: Option<usize>) -> Result<Transferred, (Code, Effect)> {
         let operation = self.send_request(None, via, OperationKind::Transfer { to }, 5 * SECOND).expect("it is up");
         self.wait_for("a transfer ends", 6 * SECOND, |w| w.is_finished(operation));
         match self.outcome(operation) {

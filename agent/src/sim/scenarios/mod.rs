@@ -31,6 +31,7 @@ mod operator_commands;
 mod pins;
 mod process_pauses;
 mod producers;
+mod record_ages;
 mod record_expiry;
 mod rejoin;
 mod retention;

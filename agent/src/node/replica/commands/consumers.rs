@@ -79,7 +79,7 @@ fn with_stream_number(cx: &Context, id: u128, mut request: ConsumerRequest) -> C
 
 /// Returns one page of consumers, sorted by name and starting at `from`.
 fn page(validator: &Validator<'_>, from: &str) -> Vec<ConsumerInfo> {
-    let Validator { cx, now, .. } = *validator;
+    let cx = validator.cx;
     let mut matching: Vec<&Consumer> = cx.state.consumers.iter().filter(|consumer| *consumer.name >= *from).collect();
     if matching.len() > CONSUMERS_PAGE_MAX {
         matching.select_nth_unstable_by_key(CONSUMERS_PAGE_MAX, |consumer| &consumer.name);
@@ -87,7 +87,7 @@ fn page(validator: &Validator<'_>, from: &str) -> Vec<ConsumerInfo> {
     }
     matching.sort_unstable_by_key(|consumer| &consumer.name);
     let retention = &cx.state.keep;
-    let by_policy = retention.passed(now.wall, cx.lease_clock.us(), 10).unwrap_or(0);
+    let by_policy = retention.passed(validator.state_view().now, cx.lease_clock.us(), 10).unwrap_or(0);
     let describe = |consumer: &Consumer| {
         let holds = consumer.holds_back && !consumer.is_idle(&cx.state.log);
         let holds_bytes = if holds { retention.bytes_between(consumer.position, by_policy) } else { 0 };

@@ -27,6 +27,13 @@ pub(crate) struct Clocks {
     reading_ttl: Duration,
 }
 
+/// The range that contains true time if the clocks of a majority of the voters are right.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct TrueTime {
+    pub(super) earliest: Wall,
+    pub(super) latest: Wall,
+}
+
 /// The wall clock reading from a peer's last message.
 #[derive(Clone, Copy, Debug)]
 struct Reading {
@@ -56,7 +63,7 @@ pub(crate) fn log_ahead_warning(last: i64, clocks: i64) -> Option<String> {
     })
 }
 
-fn micros(mono: Mono) -> i64 {
+pub(super) fn micros(mono: Mono) -> i64 {
     i64::try_from(mono.0).unwrap_or(i64::MAX)
 }
 
@@ -93,14 +100,26 @@ impl Clocks {
     /// reading are ignored. Returns `None` unless a majority has readings, so that a disconnected node does not rely on
     /// its own clock alone.
     pub(crate) fn median(&self, now: Now, own: u64, voters: impl Iterator<Item = u64>) -> Option<Wall> {
+        let (clocks, _) = self.of_majority(now, own, voters)?;
+        // Use the lower median. With two clocks the slower one decides, so a faulty fast clock cannot push log time
+        // ahead.
+        Some(Wall(clocks[(clocks.len() - 1) / 2]))
+    }
+
+    /// Returns the bounds of true time, or `None` unless a majority has readings. Any majority of readings includes a
+    /// right clock, even if all voters without a reading have right clocks too.
+    pub(super) fn true_time(&self, now: Now, own: u64, voters: impl Iterator<Item = u64>) -> Option<TrueTime> {
+        let (clocks, majority) = self.of_majority(now, own, voters)?;
+        Some(TrueTime { earliest: Wall(clocks[clocks.len() - majority]), latest: Wall(clocks[majority - 1]) })
+    }
+
+    /// Returns the voters' sorted clocks and the size of a majority, if that many are known.
+    fn of_majority(&self, now: Now, own: u64, voters: impl Iterator<Item = u64>) -> Option<(Vec<i64>, usize)> {
         let mut all = 0;
         let read = |v| if v == own { Some(now.wall.0) } else { self.read(v, now) };
         let mut clocks: Vec<i64> = voters.inspect(|_| all += 1).filter_map(read).collect();
         clocks.sort_unstable();
-        // Use the lower median. With two clocks the slower one decides, so a faulty fast clock cannot push log time
-        // ahead.
-        let median = clocks.get(clocks.len().saturating_sub(1) / 2).copied().map(Wall);
-        median.filter(|_| clocks.len() > all / 2)
+        (clocks.len() > all / 2).then_some((clocks, all / 2 + 1))
     }
 
     /// Returns the timestamp for a new entry. This is the local time `ours`, capped at 1 s after the voters' `median`
@@ -214,6 +233,20 @@ mod tests {
         assert_eq!((clocks.median(later, 1, [1, 2, 3].into_iter()), clocks.ahead(2, later)), (None, None));
         clocks.record(2, Wall(2_000_000), later.mono);
         assert_eq!(clocks.median(later, 1, [1, 2, 3].into_iter()), Some(Wall(2_000_000)));
+    }
+
+    /// The median of three of five clocks can be wrong, although a majority of the five is right.
+    #[test]
+    fn bounds_of_true_time_allow_for_voters_without_readings() {
+        let mut clocks = Clocks::new(Duration::from_millis(500));
+        let mut bounds_with = |node, wall| {
+            clocks.record(node, Wall(wall), Mono(0));
+            clocks.true_time(now(0, 100), 1, 1..=5).map(|time| (time.earliest.0, time.latest.0))
+        };
+        assert_eq!(bounds_with(2, 900), None);
+        assert_eq!(bounds_with(3, 900), Some((100, 900)));
+        assert_eq!(bounds_with(4, 100), Some((100, 900)));
+        assert_eq!(bounds_with(5, 100), Some((100, 100)));
     }
 
     #[test]

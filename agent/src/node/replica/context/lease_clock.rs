@@ -27,9 +27,15 @@ impl LeaseClock {
         }
     }
 
-    /// Advances the clock to a value from the leader or the log. Does nothing if the clock is already past that value.
+    /// Advances the clock to a value from the log. Does nothing if the clock is already past that value.
     pub(crate) fn advance_to(&mut self, us: u64) {
         self.us = self.us.max(us);
+    }
+
+    /// Adopts the leader's value, but not below `logged_us`, the highest value in the log. A leader that has restarted
+    /// resumes from the log. If this agent stayed ahead of it, the clock would jump once this agent leads.
+    pub(crate) fn follow(&mut self, us: u64, logged_us: u64) {
+        self.us = us.max(logged_us);
     }
 
     /// Returns the value that a tick at `now` would give the clock, in microseconds.

@@ -3,6 +3,7 @@
 //! This module makes no decisions. Each component keeps its private state to itself. State that other components need
 //! is stored here, and is written only by the component that owns it.
 
+mod clock_watch;
 mod clocks;
 mod counts;
 mod dial_policy;
@@ -19,6 +20,7 @@ mod shard;
 mod time;
 mod timers;
 
+pub(crate) use clock_watch::ClockWatch;
 pub(crate) use clocks::{Clocks, format_skew, is_skewed, log_ahead_warning};
 pub(crate) use counts::Counters;
 pub(crate) use disk_usage::{DiskUsage, REPLICA_SLOT_BYTES, SnapshotSpace};
@@ -44,7 +46,7 @@ use crate::node::host::Host;
 use crate::node::message::View;
 use crate::retention::Policy;
 use quorate_raft::wal::{Entry, EntryKind};
-use quorate_raft::{LogIndex, Mono, NodeId, Now, Position, Term};
+use quorate_raft::{LogIndex, Mono, NodeId, Now, Position, Term, Wall};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -73,6 +75,8 @@ pub(crate) struct Context {
     pub(crate) view_received_at: Mono,
     pub(crate) boots: Boots,
     pub(crate) clocks: Clocks,
+    /// Written by `log`.
+    pub(crate) clock_watch: ClockWatch,
     pub(crate) disk: DiskUsage,
     pub(crate) lease_clock: LeaseClock,
     /// The leader's own state about leases. Written by `commands`.
@@ -202,7 +206,8 @@ impl Context {
     pub(crate) fn state_view(&self, host: &Host, now: Now) -> StateView<'_> {
         let (policy, before) = self.leading.expired;
         let expired_before = if self.raft.is_leader() && policy == self.state.keep.policy() { before } else { 0 };
-        StateView { expired_before, ..self.state.view(self.cluster_time(host, now), self.lease_clock.us()) }
+        let present = self.present(host, now).unwrap_or(Wall(i64::MIN));
+        StateView { expired_before, ..self.state.view(present, self.lease_clock.us()) }
     }
 
     /// Returns whether all committed entries are applied. Policy decisions must not use older state.

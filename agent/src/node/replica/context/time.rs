@@ -1,10 +1,14 @@
-//! The skew between this agent's clock and those of the Raft group.
+//! The time according to the clocks of the Raft group, and the skew of this agent's clock.
 
 use super::Context;
-use super::clocks::{format_skew, is_skewed};
+use super::clocks::{Clocks, TrueTime, format_skew, is_skewed};
 use crate::node::host::Host;
+use crate::node::level::LEVEL_CLOCK_REPORTS;
 use quorate_raft::{Configuration, NodeId, Now, Wall};
 use std::collections::BTreeSet;
+
+/// How far the leader's clock may be behind before timestamps follow the other voters, in microseconds.
+const BEHIND_MAX_US: i64 = 100_000;
 
 impl Context {
     /// Returns the median of the voters' clocks, or `None` without readings from a majority. During joint consensus,
@@ -14,6 +18,36 @@ impl Context {
         let median = |set: &BTreeSet<NodeId>| self.clocks.median(now, host.me.get(), set.iter().map(|v| v.get()));
         let next = median(voters)?;
         if outgoing.is_empty() { Some(next) } else { Some(next.min(median(outgoing)?)) }
+    }
+
+    /// Returns the bounds of true time, or `None` without readings from a majority. During joint consensus, they hold
+    /// for both configurations.
+    pub(super) fn true_time(&self, host: &Host, now: Now) -> Option<TrueTime> {
+        let Configuration { voters, outgoing, .. } = self.raft.configuration();
+        let bounds = |set: &BTreeSet<NodeId>| self.clocks.true_time(now, host.me.get(), set.iter().map(|v| v.get()));
+        let next = bounds(voters)?;
+        let old = if outgoing.is_empty() { next } else { bounds(outgoing)? };
+        Some(TrueTime { earliest: next.earliest.min(old.earliest), latest: next.latest.max(old.latest) })
+    }
+
+    /// Returns the time at which the age of records is measured, or `None` without readings from a majority. It is not
+    /// ahead of true time while a majority's clocks are right, and excludes a step that the log does not record yet.
+    pub(crate) fn present(&self, host: &Host, now: Now) -> Option<Wall> {
+        let earliest = self.true_time(host, now)?.earliest;
+        Some(self.reported_until(now.mono).map_or(earliest, |until| earliest.min(until)))
+    }
+
+    /// Returns the timestamp for an entry that follows one with the timestamp `previous`.
+    pub(crate) fn timestamp(&self, host: &Host, now: Now, previous: Option<Wall>) -> Wall {
+        let (median, continued) = (self.median_clock(host, now), self.continued_time(now.mono));
+        let time = Clocks::log_time(now.wall, median, previous);
+        let is_behind = median.max(continued).is_some_and(|other| other.0.saturating_sub(now.wall.0) > BEHIND_MAX_US);
+        let Some(TrueTime { earliest, latest }) = is_behind.then(|| self.true_time(host, now)).flatten() else {
+            return time;
+        };
+        // If the known clocks disagree, time continues at its normal rate, as far as another voter's clock confirms it.
+        let is_confirmed = latest > now.wall && self.raft.configuration().outgoing.is_empty();
+        time.max(continued.filter(|_| is_confirmed).map_or(earliest, |time| time.min(latest).max(earliest)))
     }
 
     /// Returns how far the local clock is ahead, in microseconds. A leader compares with the voters' median, and a
@@ -35,9 +69,16 @@ impl Context {
     }
 
     /// Returns the current time for evaluating the age limits of stream policies, which hide old records from readers.
-    /// The time is computed so that no record is hidden too early, even if the local clock is wrong or all clocks jump.
+    /// Like [`present`](Self::present), it does not rely on the clock of one agent.
     pub(crate) fn stream_time(&self, host: &Host, now: Now) -> Wall {
-        self.state.keep.stream_time(self.cluster_time(host, now), self.lease_clock.us())
+        let cluster_time = self.cluster_time(host, now);
+        // Leaders of older releases record the time too rarely.
+        if self.state.registry.level() < LEVEL_CLOCK_REPORTS {
+            return cluster_time;
+        }
+        // A follower knows only its own clock and the leader's, which need not be a majority.
+        let recorded = self.state.keep.recorded_stream_time(self.lease_clock.us()).filter(|_| !self.raft.is_leader());
+        self.present(host, now).max(recorded.map(|time| time.min(cluster_time))).unwrap_or(Wall(i64::MIN))
     }
 
     /// Describes the skew between a voter's clock and the voters' median, if it exceeds the limit.

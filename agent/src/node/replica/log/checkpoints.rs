@@ -132,8 +132,7 @@ impl Checkpoints {
         self.last = Some(last);
         self.configuration = Some(checkpoint.configuration);
         self.runs = checkpoint.runs;
-        let state = &cx.state;
-        cx.lease_clock.advance_to(state.keep.running_us().max(state.once.lease_clock_us()).max(state.keys.clock_us()));
+        cx.lease_clock.advance_to(cx.state.lease_clock_us());
     }
 
     /// Returns a snapshot of the currently applied state, to answer a client's request.

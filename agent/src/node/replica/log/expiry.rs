@@ -44,8 +44,7 @@ pub(super) struct Expiry {
 }
 
 impl Expiry {
-    /// Starts the reads that are due. `time` is the timestamp that a new entry would get. The local log begins after
-    /// the entry `start`.
+    /// Starts the reads that are due. Ages are measured at `time`. The local log begins after the entry `start`.
     pub(super) fn tick(&mut self, cx: &mut Context, now: Now, time: Wall, start: LogIndex) {
         self.age.tick(cx, now, time, start);
         let required = SizeScan::required(cx, now, start);
@@ -84,7 +83,7 @@ struct AgeSearch {
     /// The newest entry known to be expired. `retained` is the oldest one known not to be.
     expired: Option<EntryHeader>,
     retained: Option<EntryHeader>,
-    /// The timestamp of the log's first entry. Needed only if the log does not start with a checkpoint marker, an entry
+    /// The log's first timestamp. Needed only if the log does not start with a checkpoint marker, an entry
     /// whose timestamp the replicated state records.
     origin: Option<Wall>,
     probe: Option<Probe>,
@@ -123,7 +122,9 @@ impl AgeSearch {
         let latest = since
             .0
             .saturating_add_unsigned(lease_clock_us.saturating_sub(running_then).saturating_mul(AGE_CUTOFF_SPEED_MAX));
-        retention.aged_until(time.min(Wall(latest)), lease_clock_us)
+        let age_us = retention.policy().age_us?;
+        let limit = retention.aged_until(time.min(Wall(latest)), lease_clock_us)?;
+        Some(retention.old_until(age_us, time, lease_clock_us, limit))
     }
 
     fn first(&self, cx: &Context, time: Wall) -> Option<u64> {
@@ -152,6 +153,8 @@ impl AgeSearch {
     fn probed(&mut self, cx: &mut Context, now: Now, probe: Probe, entry: Option<&EntryHeader>) {
         match (entry.filter(|entry| entry.index == probe.index), probe.range) {
             (None, _) => self.not_before = now.mono.after(RETRY_AFTER),
+            // The first entry of a jointly bootstrapped log has no timestamp.
+            (Some(entry), None) if entry.time == Wall(0) => self.read(cx, entry.index.next(), None),
             (Some(entry), None) => self.origin = Some(entry.time),
             (Some(entry), Some(mut range)) => {
                 self.learn(&mut range, *entry);

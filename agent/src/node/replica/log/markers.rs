@@ -84,13 +84,14 @@ pub(crate) struct MarkerScheduler {
 }
 
 impl MarkerScheduler {
-    /// Returns the entry that is due, with its ticket. `time` is the timestamp that a new entry would get.
+    /// Returns the entry that is due, with its ticket. Ages are measured at `time`, and a new entry would get
+    /// `timestamp`.
     pub(super) fn next(
         &mut self,
         host: &Host,
         cx: &mut Context,
         now: Now,
-        (time, checkpoints): (Wall, &Checkpoints),
+        (time, timestamp, checkpoints): (Wall, Wall, &Checkpoints),
         requested: Option<RetentionChange>,
     ) -> Option<(u64, DueEntry)> {
         let level = cx.state.registry.level();
@@ -127,7 +128,7 @@ impl MarkerScheduler {
         if is_due || is_affordable && expired.at_marker.is_some() || !uses_commands && expired.exact.is_some() {
             (self.follows_trim, self.full_since) = (first.is_some(), cx.leading.no_space_since);
             let first = first.max(expired.at_marker).max(expired.exact);
-            return Some(self.marker(host, cx, now, time, RetentionChange { first, policy }));
+            return Some(self.marker(host, cx, now, (time, timestamp), RetentionChange { first, policy }));
         }
         let first = expired.exact.max(expired.at_marker);
         if uses_commands && is_exact_due { self.build_command_entry(host, cx, now, first) } else { None }
@@ -164,7 +165,7 @@ impl MarkerScheduler {
         host: &Host,
         cx: &mut Context,
         now: Now,
-        time: Wall,
+        (time, timestamp): (Wall, Wall),
         change: RetentionChange,
     ) -> (u64, DueEntry) {
         let lease_clock_us = cx.lease_clock.us();
@@ -173,7 +174,7 @@ impl MarkerScheduler {
         let pending = self.command_in_flight.and_then(|(_, first)| first).unwrap_or(0);
         let marker = CheckpointMarker {
             first: change.first.map(|first| first.max(pending)),
-            aged_us: cx.state.keep.aged_until(time, lease_clock_us),
+            aged_us: cx.state.keep.next_age_cutoff(time, timestamp, lease_clock_us),
             keep: change.policy,
             ..CheckpointMarker::new(cx.record_bytes_max as u64, lease_clock_us)
         };
@@ -195,7 +196,7 @@ impl MarkerScheduler {
         first: Option<u64>,
     ) -> Option<(u64, DueEntry)> {
         let lease_clock_us = cx.lease_clock.us();
-        let clock = cx.state.keep.due_stream_time(cx.cluster_time(host, now), lease_clock_us);
+        let clock = cx.present(host, now).and_then(|time| cx.state.keep.due_stream_time(time, lease_clock_us));
         let requests: Vec<InternalCommand> =
             first.map(InternalCommand::Expire).into_iter().chain(clock.map(InternalCommand::Clock)).collect();
         if requests.is_empty() {
@@ -230,7 +231,7 @@ fn warn_of_holders(host: &Host, cx: &mut Context, first: Option<u64>) {
 }
 
 /// Returns a warning if age-based deletion is far behind the wall clock. Deletion then catches up by running faster
-/// than real time. `time` is the timestamp that a new entry would get.
+/// than real time. Ages are measured at `time`.
 pub(crate) fn overdue(cx: &Context, time: Wall) -> Option<String> {
     let overdue = cx.state.keep.overdue_us(time, cx.lease_clock.us()).filter(|us| *us >= OVERDUE_WARNING_US)?;
     Some(format!(

@@ -22,6 +22,7 @@ mod writes;
 use super::context::Context;
 use crate::bootstrap::Proposal;
 use crate::checkpoint::{Checkpoint, Loaded, Written};
+use crate::machine::internal_command::{self, InternalCommand};
 use crate::machine::log::LogMachine;
 use crate::node::host::Host;
 use crate::node::io::{Level, RepairFailed};
@@ -36,7 +37,7 @@ pub(crate) use holders::retention_status;
 use markers::{DueEntry, MarkerScheduler};
 pub(crate) use markers::{RetentionChange, overdue};
 use quorate_raft::wal::{DamagedRange, Entry, EntryHeader, EntryKind, Repaired, Start};
-use quorate_raft::{Input, LogIndex, Now, Outcome, PersistTicket, Position};
+use quorate_raft::{Input, LogIndex, Now, Outcome, PersistTicket, Position, Wall, mutant};
 use repair::Repair;
 use repair_server::RepairServer;
 use replication::Replication;
@@ -135,7 +136,11 @@ impl Log {
         ticket: u64,
         entry: (EntryKind, Bytes, u32),
     ) -> Option<EntryHeader> {
-        self.replication.propose(host, cx, now, ticket, entry)
+        let header = self.replication.propose(host, cx, now, ticket, entry)?;
+        if header.count > 0 {
+            cx.watch_timestamp(now, header.time);
+        }
+        Some(header)
     }
 
     /// Reports to the Raft core that all writes up to `ticket` are durable.
@@ -184,6 +189,7 @@ impl Log {
     /// Runs the periodic tick of all log components.
     pub(crate) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) {
         self.replication.writes.latency.tick(now.mono);
+        self.report_clocks(host, cx, now);
         self.first_election.tick(host, cx, now);
         self.repair_server.tick(cx, now);
         self.repair.tick(host, cx, now);
@@ -198,6 +204,18 @@ impl Log {
         self.trimming.tick(host, cx, now, self.checkpoints.retained(), self.repair.trimmed_by_peer());
     }
 
+    /// Observes the clocks. On the leader, proposes a report if they have made a step or timestamps are inaccurate.
+    fn report_clocks(&mut self, host: &Host, cx: &mut Context, now: Now) {
+        let Some(last) = self.replication.tail.last().map(|last| last.time) else { return };
+        cx.watch_clocks(host, now, last);
+        let Some(report) = cx.due_clock_report(host, now, last) else { return };
+        let payload = internal_command::encode(cx.lease_clock.us(), &[InternalCommand::ClockReport(report)]);
+        let ticket = cx.token();
+        if let Some(header) = self.propose(host, cx, now, ticket, (EntryKind::Normal, payload, 0)) {
+            cx.clock_report_proposed(report, &header);
+        }
+    }
+
     /// Proposes an entry if one is due: either a checkpoint marker, at which all members save a checkpoint, or a
     /// retention entry. Returns whether a checkpoint marker was proposed. If so, the marker includes `requested`, the
     /// operator's retention change.
@@ -208,10 +226,13 @@ impl Log {
         now: Now,
         requested: Option<RetentionChange>,
     ) -> bool {
-        let time = self.replication.time(host, cx, now);
+        let timestamp = self.replication.time(host, cx, now);
+        // While the present is unknown, records expire only by the lease clock.
+        let time =
+            if mutant!(TimestampIsPresent) { timestamp } else { cx.present(host, now).unwrap_or(Wall(i64::MIN)) };
         self.markers.expiry.tick(cx, now, time, self.trimming.last_trimmed());
         cx.leading.expired = (cx.state.keep.policy(), self.markers.expiry.first(cx, time));
-        match self.markers.next(host, cx, now, (time, &self.checkpoints), requested) {
+        match self.markers.next(host, cx, now, (time, timestamp, &self.checkpoints), requested) {
             Some((ticket, DueEntry::Marker(marker))) => {
                 self.replication.propose_marker(host, cx, now, ticket, marker);
                 true
@@ -275,7 +296,7 @@ impl Log {
         }
         match message {
             StateMessage::Running { us } if cx.raft.leader().is_some_and(|leader| leader.get() == node) => {
-                cx.lease_clock.advance_to(us);
+                cx.lease_clock.follow(us, cx.state.lease_clock_us());
             }
             StateMessage::Saved { index, hash } => {
                 self.snapshots.reported(host, cx, now, node, index, Report { hash, is_confirmed: true });

@@ -16,7 +16,7 @@ use crate::node::io::{Class, FetchFor, Level, Offence, Output};
 use crate::node::level::LEVEL_CHECKPOINT_MARKERS;
 use crate::node::message::{PeerMessage, RaftMessage};
 use crate::node::options::configuration_of;
-use crate::node::replica::context::{Clocks, Context, Signal};
+use crate::node::replica::context::{Context, Signal};
 use bytes::Bytes;
 use quorate_raft::wal::{Batch, CHAIN_GENESIS, Entry, EntryFields, EntryHeader, EntryKind};
 use quorate_raft::{
@@ -228,7 +228,7 @@ impl Replication {
 
     /// Returns the timestamp that a new entry would get.
     pub(crate) fn time(&self, host: &Host, cx: &Context, now: Now) -> Wall {
-        Clocks::log_time(now.wall, cx.median_clock(host, now), self.tail.last().map(|last| last.time))
+        cx.timestamp(host, now, self.tail.last().map(|last| last.time))
     }
 
     /// Processes the pending outputs of the Raft core.
@@ -362,11 +362,10 @@ impl Replication {
         (kind, payload, count): (EntryKind, &[u8], u32),
     ) -> Entry {
         let previous = self.tail.last();
-        let median = cx.median_clock(host, now);
         // When several agents bootstrap a log together, all must write an identical first entry, so it cannot contain a
         // local timestamp.
         let is_shared = self.bootstrap_entry.is_some();
-        let time = Clocks::log_time(now.wall, median, previous.map(|p| p.time)).min(Wall(TIME_MAX));
+        let time = cx.timestamp(host, now, previous.map(|p| p.time)).min(Wall(TIME_MAX));
         let fields = EntryFields {
             seed: cx.log_seed().unwrap_or_else(|| seed(&host.options.fresh_log_id)),
             index: position.index,

@@ -21,7 +21,7 @@ use crate::topics::TopicResponse;
 const TIMEOUT_US: u64 = 10 * SECOND;
 const MOVE_TIMEOUT_US: u64 = 40 * SECOND;
 
-fn topic_plan(agents: usize) -> Plan {
+pub(super) fn topic_plan(agents: usize) -> Plan {
     let mut plan = plan(agents);
     (plan.knobs.replicas_max, plan.knobs.stabilization_us, plan.knobs.flap_window_us) = (3, SECOND, 10 * SECOND);
     plan
@@ -62,7 +62,7 @@ fn move_plan(agents: usize) -> Plan {
 }
 
 /// Returns a cluster of the first `agents` of the plan with topic 0, and the topic's shards.
-fn growing_cluster(plan: Plan, agents: usize, (shards, replicas): (u32, u32)) -> (World, Vec<ShardKey>) {
+pub(super) fn growing_cluster(plan: Plan, agents: usize, (shards, replicas): (u32, u32)) -> (World, Vec<ShardKey>) {
     let mut w = cluster_of_first(plan, agents);
     w.ask_main_leader(OperationKind::CreateTopic { topic: 0, shards, replicas, nonce: 1 }).unwrap();
     w.check_shards();
