@@ -132,9 +132,10 @@ impl<'a> RestoredLogWriter<'a> {
         // End the log with a checkpoint marker (an entry at which the state is saved). Agents that join later receive
         // the state as of this marker. The marker also sets the first readable offset, because the backup's first entry
         // may begin with records that were already trimmed.
-        self.append_marker(self.first, contents.state.keep.running_us())?;
+        self.append_marker(self.first, contents.state.lease_clock_us())?;
         self.log.finish(self.last.term)?;
-        let mut state = State { registry: self.registry, keep: self.retention, ..contents.state.clone() };
+        let keep = self.retention.restored(&contents.state.keep, self.last.time);
+        let mut state = State { registry: self.registry, keep, ..contents.state.clone() };
         state.once.producers.invalidate_tokens();
         state.consumers.invalidate_tokens();
         state.keys.clear_sessions();
