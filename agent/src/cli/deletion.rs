@@ -4,6 +4,7 @@
 //! They never cause a write to the log, so they work even if the agents' disks are full.
 
 use super::output::{now, records, time};
+use crate::api::ages::{AgeProtocol, AgeQuery};
 use crate::api::{Code, Holder, ReadLevel, RetentionRequest, RetentionStatus, Start, TailFrom};
 use crate::client::{Client, ClientError};
 use crate::json::pins::{self, Pin};
@@ -30,6 +31,20 @@ pub(super) async fn inspect(client: &Client) -> Result<(Client, RetentionStatus)
 /// records look older than they are.
 pub(super) async fn earlier_clock(client: &Client) -> Result<i64, ClientError> {
     Ok(client.facts(false).await?.own.clock.wall_us.min(now()))
+}
+
+/// Returns the first timestamp of the records that may be younger than `age_us` at the time `now_us`. The leader decides,
+/// because timestamps can be inaccurate. Older releases do not, and teams may not ask, so then the timestamps count.
+pub(super) async fn young_since(client: &Client, age_us: u64, now_us: i64) -> Result<i64, ClientError> {
+    let by_timestamps = now_us.saturating_sub_unsigned(age_us);
+    if client.team().is_some() {
+        return Ok(by_timestamps);
+    }
+    match client.query_machine::<AgeProtocol>(&AgeQuery { age_us, now_us }).await {
+        Ok(old_until) => Ok(old_until.saturating_add(1)),
+        Err(ClientError::Failed(failure)) if failure.code == Code::Refused => Ok(by_timestamps),
+        Err(error) => Err(error),
+    }
 }
 
 /// Returns the offset of the first record written at or after `at`, or `log.next` if there is none.

@@ -281,7 +281,7 @@ impl Plan {
 async fn first_by_age(client: &Client, log: &RetentionStatus, policy: Policy) -> Result<u64, ClientError> {
     let Some(age_us) = policy.age_us.filter(|_| log.first < log.next) else { return Ok(log.first) };
     let now = deletion::earlier_clock(client).await?;
-    deletion::offset_at(client, log, now.saturating_sub_unsigned(age_us)).await
+    deletion::offset_at(client, log, deletion::young_since(client, age_us, now).await?).await
 }
 
 /// The records that currently exceed a retention policy.

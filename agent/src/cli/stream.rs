@@ -7,7 +7,7 @@ use super::output::{self, CliError, Exit, Ui, bytes, thousands};
 use super::shards::Shards;
 use super::table::{cell, table};
 use super::target::{Logs, Target};
-use super::{Global, confirm, switch};
+use super::{Global, confirm, deletion, switch};
 use crate::api::{Policy, RetentionRequest, Start};
 use crate::client::{Client, ClientError};
 use crate::json::stream::{self as streams, RetentionObject, StreamObject, StreamsObject};
@@ -106,7 +106,7 @@ impl HiddenRecords {
         let next = client.stream_info(stream).await?.map_or(0, |info| info.records) + 1;
         let mut first = policy.records.map_or(0, |records| next.saturating_sub(records));
         if let Some(age_us) = policy.age_us {
-            let since = Start::Time(output::now().saturating_sub_unsigned(age_us));
+            let since = Start::Time(deletion::young_since(client, age_us, output::now()).await?);
             first = first.max(client.first_from(since, Some(stream)).await?.map_or(next, |item| item.stored.seq));
         }
         let records = first.saturating_sub(oldest.stored.seq);

@@ -179,8 +179,18 @@ fn single_skewed_clock_does_not_expire_recent_records() {
         .ok();
     assert_eq!(first_offset(&cluster), 0, "only the command's clock is ahead");
 
-    // If the agent's and the command's clocks agree, a new age limit applies immediately.
+    // The agent has seen its clock jump, so it knows that the records are young, whatever their timestamps are.
     std::fs::write(&ahead, (8 * 86_400).to_string()).unwrap();
     CommandOutput::run(&mut shifted(command(&cluster, &["log", "keep", "--age", "7d"]))).ok();
-    assert_eq!(first_offset(&cluster), 7);
+    assert_eq!(first_offset(&cluster), 0);
+    let preview = ["stream", "keep", "sessions", "--age", "6d", "--dry-run"];
+    assert!(CommandOutput::run(&mut shifted(command(&cluster, &preview))).ok().contains("would hide 0 records"));
+    cluster.run_via("n1", &["log", "keep", "--off"]).ok();
+
+    // A jump during a restart is downtime. If the command's clock agrees, a new age limit applies immediately.
+    cluster.kill("n1");
+    std::fs::write(&ahead, (32 * 86_400).to_string()).unwrap();
+    cluster.spawn("n1", agent(&cluster)).unwrap();
+    CommandOutput::run(&mut shifted(command(&cluster, &["log", "keep", "--age", "7d"]))).ok();
+    assert_eq!(first_offset(&cluster), 9);
 }
