@@ -4,7 +4,6 @@
 //! described in the request, so that log must survive a crash.
 
 use alloc::collections::BTreeSet;
-use core::time::Duration;
 
 use crate::message::{Body, Fence};
 use crate::outbox::WriteDependency;
@@ -12,38 +11,13 @@ use crate::role::{Candidate, PreCandidate, RoleState, Tally};
 use crate::{EntryKind, HardState, NodeId, PersistTicket, Position, Raft, mutant};
 
 impl Raft {
-    pub(crate) fn reset_election_timer(&mut self) {
-        let wait = self.prng.between(self.options.election_timeout_min, self.options.election_timeout_max);
-        self.election_due = Some(self.now.after(wait + self.election_delay()));
-    }
-
-    /// Returns the extra election delay of a node that is marked as unfit to lead. The delay is long enough for every
-    /// other voter to campaign first, and to retry once after a split vote.
-    pub(crate) fn election_delay(&self) -> Duration {
-        if self.reluctant { self.options.election_timeout_max * 2 } else { Duration::ZERO }
-    }
-
-    /// Marks this node as unfit (`true`) or fit to lead. An unfit node delays its elections.
-    pub(crate) fn set_reluctant(&mut self, reluctant: bool) {
-        let changed = core::mem::replace(&mut self.reluctant, reluctant) != reluctant;
-        if changed && self.election_due.is_some() && matches!(self.role, RoleState::Follower(_)) {
-            self.reset_election_timer();
-        }
-    }
-
-    /// Makes the election timer of a follower expire now, unless it knows a leader or has voted in its term. A node
-    /// that is unfit to lead still delays its election.
-    #[doc(hidden)]
-    pub fn expire_election_timer(&mut self, now: crate::Now) {
-        if matches!(self.role, RoleState::Follower(_)) && self.leader().is_none() && self.hard_state.vote.is_none() {
-            let soon = now.mono.after(self.election_delay());
-            self.election_due = self.election_due.map(|due| due.min(soon));
-        }
-    }
-
     pub(crate) fn on_election_timeout(&mut self) {
-        // Leave the current role first, so that a candidate that starts over sends no vote requests for the abandoned
-        // term.
+        let is_syncing = self.is_syncing_hard_state();
+        let candidacy = self.role.candidacy().filter(|_| !mutant!(ElectionIgnoresSyncs)).cloned();
+        if is_syncing && candidacy.is_some() {
+            // The vote requests have not been sent yet.
+            return self.reset_election_timer();
+        }
         self.become_follower(None);
         if !self.configurations.may_campaign(self.node, self.committed) {
             // A non-voter cannot campaign. It forgets the unresponsive leader and waits for the next one.
@@ -51,9 +25,9 @@ impl Raft {
             return;
         }
         let has_unsynced_entries = self.frontier.last() < self.log.last().index;
-        if !self.is_eligible_to_lead() || has_unsynced_entries {
-            // A node with lost or corrupt entries may vote, but must not campaign. A node with unsynced entries must
-            // not campaign either. It cannot request votes until its log is durable, so its campaign would only raise
+        if !self.is_eligible_to_lead() || has_unsynced_entries || is_syncing {
+            // A node with lost or corrupt entries may vote, but must not campaign. A node with pending writes must
+            // not campaign either. It cannot request votes until they are durable, so its campaign would only raise
             // the terms of other nodes.
             return self.reset_election_timer();
         }
@@ -63,14 +37,14 @@ impl Raft {
         self.pre_vote_round += 1;
         let round = self.pre_vote_round;
         let tally = Tally { granted: BTreeSet::from([self.node]) };
-        self.role = RoleState::PreCandidate(PreCandidate { round, tally });
+        self.role = RoleState::PreCandidate(PreCandidate { round, tally, has_backed_off: false, candidacy });
         self.reset_election_timer();
         self.request_pre_votes();
     }
 
     /// Sends the current pre-vote request to the voters that have not granted it.
     pub(crate) fn request_pre_votes(&mut self) {
-        let RoleState::PreCandidate(PreCandidate { round, tally }) = &self.role else { return };
+        let RoleState::PreCandidate(PreCandidate { round, tally, .. }) = &self.role else { return };
         let (round, last) = (*round, self.log.last());
         for to in &self.other_voters() - &tally.granted {
             let message = self.new_request(to, Body::PreVote { round, last });
@@ -86,6 +60,10 @@ impl Raft {
             self.count_vote(from);
         }
         let RoleState::PreCandidate(candidate) = &mut self.role else { return };
+        if round < candidate.round && !core::mem::replace(&mut candidate.has_backed_off, true) {
+            // The round trip takes longer than the timeout, so the current round would be in vain too.
+            return self.back_off();
+        }
         if candidate.round != round || !granted {
             return;
         }
@@ -101,7 +79,7 @@ impl Raft {
         self.become_follower(None);
         let vote = HardState { term: self.hard_state.term.next(), vote: Some(self.node) };
         let ticket = self.set_hard_state(vote);
-        self.role = RoleState::Candidate(Candidate { ticket, tally: Tally::default() });
+        self.role = RoleState::Candidate(Candidate { ticket, requested_at: None, tally: Tally::default() });
         self.reset_election_timer();
         // Writes become durable in order, and the newest write stores this node's own vote. Once that write completes,
         // the entire log is therefore durable.
@@ -120,6 +98,7 @@ impl Raft {
         if let RoleState::Candidate(candidate) = &mut self.role
             && durable >= candidate.ticket
         {
+            candidate.requested_at.get_or_insert(self.now);
             self.count_vote(self.node);
         }
     }
@@ -131,11 +110,11 @@ impl Raft {
     }
 
     fn count_vote(&mut self, voter: NodeId) {
-        let RoleState::Candidate(candidate) = &mut self.role else { return };
+        let Some(candidate) = self.role.candidacy() else { return };
         candidate.tally.granted.insert(voter);
-        let granted = candidate.tally.granted.clone();
+        let (granted, requested_at) = (candidate.tally.granted.clone(), candidate.requested_at);
         if self.is_elected_by(&granted) {
-            self.become_leader(EntryKind::Noop);
+            self.become_leader(EntryKind::Noop, self.now.since(requested_at.unwrap_or(self.now)));
         }
     }
 

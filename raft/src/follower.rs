@@ -4,6 +4,7 @@
 
 use alloc::vec::Vec;
 
+use crate::election_timer::ElectionHistory;
 use crate::message::{Body, Fence};
 use crate::role::{Follower, Following, PendingAck, RoleState};
 use crate::{EntryKind, EntryShape, Halt, LogIndex, NodeId, Position, Raft, mutant};
@@ -51,6 +52,7 @@ impl Raft {
         }
         self.leader_contact = Some(self.now);
         self.last_leader_activity = self.now;
+        self.elections = ElectionHistory::default();
         self.reset_election_timer();
         true
     }

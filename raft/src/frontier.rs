@@ -63,6 +63,13 @@ impl DurableFrontier {
         }
     }
 
+    /// Replaces the hard state of the newest write, which the core's caller must not have received yet.
+    pub(crate) fn replace_hard_state(&mut self, hard_state: HardState) {
+        if let Some(write) = self.writes.back_mut() {
+            write.hard_state = Some(hard_state);
+        }
+    }
+
     /// Records a log truncation: entries at index `from` and later no longer count as durable, not even when a pending
     /// write that contains them completes.
     pub(crate) fn truncate(&mut self, from: LogIndex) {

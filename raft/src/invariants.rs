@@ -39,7 +39,10 @@ fn check(raft: &Raft, before: StateSummary) {
                 assert_ne!(following.leader, raft.node, "follows itself");
             }
         }
-        RoleState::PreCandidate(_) => {}
+        RoleState::PreCandidate(pre_candidate) => {
+            let has_own_vote = raft.hard_state.vote == Some(raft.node);
+            assert!(pre_candidate.candidacy.is_none() || has_own_vote, "the candidate did not vote for itself");
+        }
     }
     if cfg!(debug_assertions) {
         check_expensive(raft);

@@ -6,6 +6,7 @@
 use alloc::collections::BTreeMap;
 use core::time::Duration;
 
+use crate::election_timer::ElectionHistory;
 use crate::message::Fence;
 use crate::outbox::internal_entry;
 use crate::progress::{HeartbeatSchedule, Progress, ProgressState};
@@ -15,12 +16,14 @@ use crate::{EntryKind, EntryShape, LogIndex, Mono, NodeId, Position, Raft, Rejec
 
 impl Raft {
     /// Becomes the leader and appends the first entry of the term (§6.4): a no-op, or the initial configuration at
-    /// bootstrap.
-    pub(crate) fn become_leader(&mut self, first: EntryKind) {
+    /// bootstrap. `vote_delay` is how long the votes took to arrive.
+    pub(crate) fn become_leader(&mut self, first: EntryKind, vote_delay: Duration) {
+        self.elections = ElectionHistory::default();
         self.role = RoleState::Leader(alloc::boxed::Box::new(Leader {
             peers: BTreeMap::new(),
             first_index_of_term: self.log.last().index.next(),
             since: self.now,
+            vote_delay,
             read_rounds: ReadRounds::default(),
         }));
         self.reconcile_peers();
@@ -114,8 +117,14 @@ impl Raft {
         }
     }
 
+    /// Returns whether no quorum has responded for `bound`, in addition to the round trips of its members.
     pub(crate) fn quorum_is_silent(&self, leader: &Leader, bound: Duration) -> bool {
-        self.now.since(self.quorum_contact(leader)) >= bound
+        let silent_from = |voter| match leader.peers.get(&voter) {
+            _ if voter == self.node => self.now,
+            Some(progress) => progress.silent_from(leader.since),
+            None => leader.since,
+        };
+        self.now.since(self.configuration().quorum_value(silent_from).unwrap_or(leader.since)) >= bound
     }
 
     pub(crate) fn on_leader_timeout(&mut self) {
@@ -174,6 +183,9 @@ impl Raft {
         {
             progress.last_stall = Some(self.now);
         }
+        if self.now.since(progress.silent_from(leader.since)) >= self.options.election_timeout_max {
+            progress.delays.discard_sample();
+        }
         progress.last_response = Some(self.now);
         progress.read_round = progress.read_round.max(round);
         Some(progress)
@@ -191,10 +203,11 @@ impl Raft {
         if matched > verified || verified > self.log.last().index {
             return self.alarm(from, "acknowledged entries that this leader never sent");
         }
-        let now = self.now;
+        let (now, heartbeat) = (self.now, self.options.heartbeat);
         if let Some(progress) = self.record_response(from, fence, round) {
             let (before, was_probed) = (progress.matched, matches!(progress.mode, ProgressState::Probe { .. }));
             progress.on_ack(matched, verified);
+            progress.delays.on_ack(now, matched, verified, heartbeat);
             if let Some(window) = &mut progress.window {
                 window.received(now, verified);
             }

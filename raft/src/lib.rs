@@ -82,6 +82,11 @@
 //! the entries of earlier writes ([`Input::HardStatePersisted`]). After a crash, the disk then looks like that of a
 //! node that voted and never received those entries, which is consistent with every message that the node sent.
 //!
+//! # Slow disks and links
+//! The timeouts in [`Options`] say how soon a silent leader counts as failed. They need not cover a sync or a round
+//! trip: elections wait for the syncs of their votes and back off on slow links, and a leader allows for the delays that
+//! it measures.
+//!
 //! # Limits
 //! All limits are fields of [`Options`]. A peer that needs entries before the log start receives only heartbeats and is
 //! listed by [`Raft::behind`]. There is no `InstallSnapshot` message, so the caller must transfer the snapshot and the
@@ -100,6 +105,7 @@ mod compaction;
 mod configuration;
 mod data_loss;
 mod disk_full;
+mod election_timer;
 mod follower;
 mod frontier;
 #[cfg(test)]
@@ -113,6 +119,7 @@ mod message;
 pub mod mutants;
 mod options;
 mod outbox;
+mod peer_delays;
 mod prng;
 mod progress;
 mod proposals;

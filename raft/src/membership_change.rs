@@ -5,6 +5,7 @@
 
 use alloc::collections::BTreeSet;
 
+use crate::peer_delays::PeerDelays;
 use crate::progress::Progress;
 use crate::role::RoleState;
 use crate::window::Window;
@@ -72,7 +73,8 @@ impl Raft {
                 // Start with fresh replication progress. If the peer was a member before, it may have lost its disk
                 // since then.
                 let window = self.has_adaptive_windows.then(Window::new);
-                leader.peers.insert(member, Progress { window, ..Progress::new(admitted, next) });
+                let delays = PeerDelays::assuming(leader.vote_delay.saturating_sub(self.options.heartbeat));
+                leader.peers.insert(member, Progress { window, delays, ..Progress::new(admitted, next) });
             }
         }
         for (member, progress) in &mut leader.peers {

@@ -58,6 +58,14 @@ mutants! {
     VoteRequestBeforeFsync,
     /// A node votes for a second candidate in the same term.
     VoteTwice,
+    /// An election times out while its votes are being synced.
+    ElectionIgnoresSyncs,
+    /// The election timeout does not grow when pre-votes are answered late.
+    NoElectionBackoff,
+    /// A leader steps down before the responses of a distant quorum can arrive.
+    LeaderIgnoresRoundTrip,
+    /// A leader with a slow disk is replaced, although the other disks are as slow.
+    SlowLeaderReplaced,
     /// A node forgets its vote on restart.
     VoteForgottenByStart,
     /// The up-to-date check compares only log lengths and ignores the last term.

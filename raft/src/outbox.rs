@@ -6,7 +6,7 @@
 use alloc::collections::VecDeque;
 
 use crate::message::Body;
-use crate::{EntryShape, LogIndex, Message, NodeId, Output, Persist, PersistTicket, Term};
+use crate::{EntryShape, HardState, LogIndex, Message, NodeId, Output, Persist, PersistTicket, Term};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outbox {
@@ -68,15 +68,27 @@ impl Outbox {
     /// they still line up with the caller's payloads.
     #[must_use]
     pub(crate) fn try_extend_newest_write(&mut self, entry: &EntryShape) -> bool {
-        let Some(number) = self.newest_write else { return false };
-        let Some(at) = number.checked_sub(self.polled) else { return false };
-        let at = usize::try_from(at).unwrap_or(usize::MAX);
-        let Some(Output::Persist(Persist { append, .. })) = self.queue.get_mut(at) else { return false };
+        let Some(Persist { append, .. }) = self.newest_queued_write() else { return false };
         if append.last().is_none_or(|last| last.position.index.next() != entry.position.index) {
             return false;
         }
         append.push(entry.clone());
         true
+    }
+
+    /// Adds the vote of `voted` to the newest queued write, and returns the ticket of that write. This is possible only
+    /// if the caller has not polled the write yet, and the write stores the same term.
+    #[must_use]
+    pub(crate) fn try_add_vote_to_newest_write(&mut self, voted: HardState) -> Option<PersistTicket> {
+        let write = self.newest_queued_write()?;
+        *write.hard_state.as_mut().filter(|queued| queued.term == voted.term)? = voted;
+        Some(write.ticket)
+    }
+
+    fn newest_queued_write(&mut self) -> Option<&mut Persist> {
+        let at = usize::try_from(self.newest_write?.checked_sub(self.polled)?).ok()?;
+        let Output::Persist(write) = self.queue.get_mut(at)? else { return None };
+        Some(write)
     }
 
     /// Holds a message back until the required part of the write `until` is durable.

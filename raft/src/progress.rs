@@ -5,8 +5,9 @@
 use alloc::collections::VecDeque;
 use core::time::Duration;
 
+use crate::peer_delays::PeerDelays;
 use crate::window::{SendLimits, Window};
-use crate::{LogIndex, Mono};
+use crate::{LogIndex, Mono, mutant};
 
 /// With this many appends in flight, the leader sends another only if enough unsent bytes have accumulated for a large
 /// append. A limit of two allows one append to be in transit while the peer fsyncs the previous one.
@@ -63,6 +64,7 @@ pub(crate) struct Progress {
     pub(crate) inflight_since: Mono,
     /// The adaptive send window, or `None` if the window is fixed.
     pub(crate) window: Option<Window>,
+    pub(crate) delays: PeerDelays,
     /// Whether the peer's disk is full, so that it accepts only no-op and configuration entries.
     pub(crate) disk_full: bool,
     /// For a removed peer: the index of its removal and a deadline. Replication continues until the peer knows that the
@@ -136,9 +138,16 @@ impl Progress {
             inflight: VecDeque::new(),
             inflight_since: Mono::default(),
             window: None,
+            delays: PeerDelays::default(),
             disk_full: false,
             departing: None,
         }
+    }
+
+    /// Returns the time from which the peer counts as silent, if this node has led since `leader_since`.
+    pub(crate) fn silent_from(&self, leader_since: Mono) -> Mono {
+        let round_trip = if mutant!(LeaderIgnoresRoundTrip) { Duration::ZERO } else { self.delays.round_trip() };
+        self.last_response.unwrap_or(leader_since).after(round_trip)
     }
 
     pub(crate) fn limits(&self) -> SendLimits {
@@ -192,6 +201,7 @@ impl Progress {
         self.next = point.max(self.matched).next();
         self.mode = ProgressState::Probe { sent: false };
         self.inflight.clear();
+        self.delays.discard_sample();
     }
 
     /// Resets the match index after the peer restarted. A disk that was rolled back or ignored fsync may have lost
@@ -220,6 +230,7 @@ impl Progress {
     /// nothing about the speed of the network.
     pub(crate) fn clear_inflight(&mut self) {
         self.inflight.clear();
+        self.delays.discard_sample();
         if let Some(window) = &mut self.window {
             window.discard_sample();
         }

@@ -6,6 +6,7 @@
 use alloc::collections::BTreeMap;
 
 use crate::configuration::ConfigurationHistory;
+use crate::election_timer::ElectionHistory;
 use crate::frontier::DurableFrontier;
 use crate::message::{Body, Fence};
 use crate::outbox::{Outbox, WriteDependency};
@@ -40,6 +41,7 @@ pub struct Raft {
     pub(crate) role: RoleState,
     /// The election deadline. When it expires, a voter campaigns and a non-voter forgets its leader.
     pub(crate) election_due: Option<Mono>,
+    pub(crate) elections: ElectionHistory,
     /// Whether this node is unfit to lead, and delays its elections so that other voters win.
     pub(crate) reluctant: bool,
     /// Whether the disk has free space for new entries.
@@ -103,7 +105,7 @@ impl Raft {
             return self.reject_while_halted(&input);
         }
         self.needs_send_planning = true;
-        let before = self.summary();
+        let (before, durable_before) = (self.summary(), self.frontier.hard_state());
         match input {
             Input::Timeout => self.on_timeout(),
             Input::Message { from, message, entries } => self.on_message(from, &message, entries),
@@ -131,6 +133,9 @@ impl Raft {
             Input::Begin { after } => self.compact(after),
             Input::PeerUp { peer, boot } => self.on_peer_up(peer, boot),
             Input::PeerDown { peer } => self.on_peer_down(peer),
+        }
+        if self.frontier.hard_state() != durable_before && self.is_vote_durable() {
+            self.on_vote_durable();
         }
         self.advance_leader();
         self.clear_vote_floor_if_reached();
@@ -283,6 +288,9 @@ impl Raft {
                 self.respond(from, message.fence, Body::VoteReply { granted: false });
                 return false;
             }
+            // A candidate deposes the leader only once it can request votes. Otherwise the other voters would time out
+            // while the target of a leadership transfer syncs its vote.
+            _ if older && matches!(self.role, RoleState::Candidate(_)) && self.is_syncing_hard_state() => return false,
             Body::Append { .. } | Body::ReadIndex { .. } | Body::TimeoutNow { .. } | Body::Missing { .. } if older => {
                 self.respond(from, message.fence, Body::StaleTerm);
                 return false;
@@ -331,6 +339,11 @@ impl Raft {
     fn adopt_term(&mut self, term: Term) {
         self.become_follower(None);
         self.set_hard_state(HardState { term, vote: None });
+        self.extend_transfer_for_election();
+    }
+
+    fn is_vote_durable(&self) -> bool {
+        self.hard_state.vote.is_some() && self.frontier.hard_state() == self.hard_state
     }
 
     /// Becomes a follower. A former leader rejects its pending reads. Proposals stay pending until a commit resolves
@@ -405,7 +418,7 @@ impl Raft {
             return self.alarm(self.node, what);
         }
         self.set_hard_state(HardState { term: Term(1), vote: Some(self.node) });
-        self.become_leader(EntryKind::Configuration(Configuration::sole(self.node)));
+        self.become_leader(EntryKind::Configuration(Configuration::sole(self.node)), core::time::Duration::ZERO);
     }
 
     /// Bootstraps a new log with several voters. Each writes the same first entry in term 1, which has no leader. That
@@ -429,6 +442,11 @@ impl Raft {
     pub(crate) fn set_hard_state(&mut self, hard_state: HardState) -> PersistTicket {
         assert!(hard_state.term >= self.hard_state.term, "terms never decrease");
         self.hard_state = hard_state;
+        // A vote usually follows its term at once. One write for both halves the syncs that the candidate waits for.
+        if let Some(ticket) = self.outbox.try_add_vote_to_newest_write(hard_state) {
+            self.frontier.replace_hard_state(hard_state);
+            return ticket;
+        }
         self.persist(Some(hard_state), alloc::vec![])
     }
 

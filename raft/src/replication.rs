@@ -150,8 +150,11 @@ impl SendPlanner<'_> {
                 send(self.append(progress, to_boot, progress.next.prev(), to, false));
                 // Time this probe. A new leader's first entry is tiny, so the measurement gives the delay of the
                 // network path without queueing.
-                if let Some(window) = progress.window.as_mut().filter(|_| to >= progress.next) {
-                    window.sent(self.now, to, || self.log.bytes(progress.next.prev(), to));
+                if to >= progress.next {
+                    progress.delays.on_sent(self.now, to);
+                    if let Some(window) = &mut progress.window {
+                        window.sent(self.now, to, || self.log.bytes(progress.next.prev(), to));
+                    }
                 }
                 progress.mode = ProgressState::Probe { sent: true };
                 sent = true;
@@ -165,6 +168,7 @@ impl SendPlanner<'_> {
                         progress.inflight_since = self.now;
                     }
                     progress.inflight.push_back(to);
+                    progress.delays.on_sent(self.now, to);
                     last_sent = to;
                     sent = true;
                 }

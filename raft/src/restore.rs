@@ -49,6 +49,7 @@ impl Raft {
             outbox: Outbox::default(),
             role: RoleState::Follower(Follower::default()),
             election_due: None,
+            elections: Default::default(),
             reluctant: false,
             has_disk_space: true,
             leader_contact: None,

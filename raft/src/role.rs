@@ -5,6 +5,7 @@
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
+use core::time::Duration;
 
 use crate::progress::Progress;
 use crate::reads::ReadRounds;
@@ -57,6 +58,10 @@ pub(crate) struct PreCandidate {
     /// Identifies this pre-vote attempt. Grants for other attempts are ignored.
     pub(crate) round: u64,
     pub(crate) tally: Tally,
+    /// Whether a late response to an earlier attempt has already extended this one.
+    pub(crate) has_backed_off: bool,
+    /// This node's election in the current term, which has timed out. Votes from slow disks can still win it.
+    pub(crate) candidacy: Option<Candidate>,
 }
 
 #[derive(Clone, Debug)]
@@ -66,6 +71,8 @@ pub(crate) struct Leader {
     pub(crate) first_index_of_term: LogIndex,
     /// Time at which this node became leader. It counts as the last contact for peers that have not responded yet.
     pub(crate) since: Mono,
+    /// How long the votes took to arrive, which is at least a round trip.
+    pub(crate) vote_delay: Duration,
     pub(crate) read_rounds: ReadRounds,
 }
 
@@ -75,6 +82,8 @@ pub(crate) struct Transfer {
     pub(crate) ticket: Ticket,
     pub(crate) successor: NodeId,
     pub(crate) deadline: Mono,
+    /// The time by which each step of the transfer extends the deadline. It is zero unless disks or links are slow.
+    pub(crate) step_time: Duration,
     /// The term in which the transfer started.
     pub(crate) term: Term,
     /// Whether `TimeoutNow` was sent to the successor.
@@ -86,6 +95,8 @@ pub(crate) struct Candidate {
     /// The write that stores the candidate's own vote. Only once that write is durable does the candidate count its own
     /// vote and request the votes of others.
     pub(crate) ticket: PersistTicket,
+    /// When that write completed, and the vote requests were sent.
+    pub(crate) requested_at: Option<Mono>,
     pub(crate) tally: Tally,
 }
 
@@ -96,6 +107,15 @@ pub(crate) struct Tally {
 }
 
 impl RoleState {
+    /// Returns this node's own election in the current term, while it can still be won.
+    pub(crate) fn candidacy(&mut self) -> Option<&mut Candidate> {
+        match self {
+            Self::Candidate(candidate) => Some(candidate),
+            Self::PreCandidate(pre_candidate) => pre_candidate.candidacy.as_mut(),
+            Self::Follower(_) | Self::Leader(_) => None,
+        }
+    }
+
     pub(crate) fn name(&self) -> Role {
         match self {
             Self::Follower(_) => Role::Follower,

@@ -1,6 +1,8 @@
 //! Leadership transfer (§3.10).
 //!
-//! A transfer is aborted after one election timeout, and the leader then accepts proposals again.
+//! A transfer is aborted after one election timeout, and the leader then accepts proposals again. On slow disks and
+//! links, each of its three steps gets extra time: the successor catches up, it syncs its own vote, and the others sync
+//! theirs.
 
 use crate::message::Body;
 use crate::role::{RoleState, Transfer};
@@ -21,9 +23,9 @@ impl Raft {
         let Some(successor) = to.or_else(|| self.best_successor()).filter(is_voter) else {
             return self.reject(ticket, Reject::BadHeir);
         };
-        let deadline = self.now.after(self.options.election_timeout_max);
-        self.transfer =
-            Some(Transfer { ticket, successor, deadline, term: self.hard_state.term, timeout_now_sent: false });
+        let (step_time, term) = (self.transfer_step_time(successor), self.hard_state.term);
+        let deadline = self.now.after(self.options.election_timeout_max + step_time);
+        self.transfer = Some(Transfer { ticket, successor, deadline, step_time, term, timeout_now_sent: false });
     }
 
     /// Selects the transfer target among the voters. It prefers free disk space, then the highest match index, then the
@@ -46,7 +48,8 @@ impl Raft {
         if let Some(transfer) =
             self.transfer.filter(|transfer| !transfer.timeout_now_sent && is_ready(transfer.successor))
         {
-            self.transfer = Some(Transfer { timeout_now_sent: true, ..transfer });
+            let deadline = transfer.deadline.after(transfer.step_time);
+            self.transfer = Some(Transfer { timeout_now_sent: true, deadline, ..transfer });
             self.send_timeout_now(transfer.successor);
         }
     }
@@ -54,6 +57,13 @@ impl Raft {
     pub(crate) fn send_timeout_now(&mut self, successor: NodeId) {
         let message = self.new_request(successor, Body::TimeoutNow { last: self.log.last() });
         self.outbox.push(Output::Send { to: successor, message });
+    }
+
+    /// Allows time for the votes, when this node enters the term of the successor's election.
+    pub(crate) fn extend_transfer_for_election(&mut self) {
+        if let Some(transfer) = self.transfer.as_mut().filter(|transfer| transfer.term.next() == self.hard_state.term) {
+            transfer.deadline = transfer.deadline.after(transfer.step_time);
+        }
     }
 
     /// Completes the transfer once the leader of a later term is known. It succeeded if that leader is the successor.
@@ -71,8 +81,7 @@ impl Raft {
         }
     }
 
-    /// Aborts a transfer whose successor did not catch up or win within one election timeout, so that this node accepts
-    /// proposals again.
+    /// Aborts a transfer whose successor did not catch up or win in time, so that this node accepts proposals again.
     pub(crate) fn expire_transfer(&mut self) {
         if let Some(transfer) = self.transfer.take_if(|transfer| transfer.deadline <= self.now) {
             self.reject(transfer.ticket, Reject::HeirLate { asked: transfer.timeout_now_sent });

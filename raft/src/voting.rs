@@ -24,7 +24,8 @@ impl Raft {
     /// the election timer. Otherwise repeated pre-votes from one node could keep all others from campaigning.
     pub(crate) fn on_pre_vote(&mut self, from: NodeId, message: &Message, round: u64, last: Position) {
         let is_up_to_date = last.is_at_least_as_up_to_date_as(self.min_candidate_position());
-        let granted = message.term >= self.hard_state.term && is_up_to_date && !self.is_sticky_against(from);
+        let is_taken = self.is_sticky_against(from) || self.awaits_election_result(from);
+        let granted = message.term >= self.hard_state.term && is_up_to_date && !is_taken;
         self.respond(from, message.fence, Body::PreVoteReply { round, granted });
         match &mut self.role {
             // The leader may have crashed. Its host reports that in response to any message, and the caller then reports
@@ -35,8 +36,8 @@ impl Raft {
             // Both nodes could win their pre-votes and then split the vote, so the higher id gives way. It does not give
             // way to a longer log: that node repeats its request in response to this one's, and if it cannot reach a
             // quorum itself, it would stop this node every time.
-            RoleState::PreCandidate(_) if granted && last == self.log.last() && from < self.node => {
-                self.become_follower(None);
+            RoleState::PreCandidate(own) if granted && last == self.log.last() && from < self.node => {
+                self.role = own.candidacy.take().map_or(RoleState::Follower(Follower::default()), RoleState::Candidate);
             }
             // `from` cannot win, and may have rejected this node while it still heard the leader.
             RoleState::PreCandidate(_) if !last.is_at_least_as_up_to_date_as(self.log.last()) => {

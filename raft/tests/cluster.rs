@@ -373,7 +373,7 @@ impl Cluster {
         {
             return;
         }
-        let delay = 100 + self.random.below(self.network_faults.delay_max);
+        let delay = 100 + self.network_faults.latency + self.random.below(self.network_faults.delay_max);
         if self.random.chance(self.network_faults.duplicate) {
             let again = delay + self.random.below(20 * MS);
             self.schedule(self.now + again, Event::Deliver(Box::new(packet.clone())));

@@ -537,8 +537,8 @@ fn vote_granted_before_candidate_restart_is_ignored() {
     assert_eq!((c.raft(one).role(), c.sent("vote")), (Role::Candidate, 0));
 }
 
-/// A candidate with a stalled disk times out and starts a new pre-vote, while another node wins the election for the
-/// same term. When the disk resumes, the former candidate does not send its obsolete vote requests.
+/// A candidate with a stalled disk waits for it, while another node wins the election for the same term.
+/// When the disk resumes, the former candidate does not send its obsolete vote requests.
 #[test]
 fn abandoned_candidacy_sends_no_vote_requests() {
     let mut c = Cluster::of(3);
@@ -548,7 +548,7 @@ fn abandoned_candidacy_sends_no_vote_requests() {
     c.until("it campaigns", |c| c.raft(late).role() == Role::Candidate);
     c.isolate(late);
     c.time_out(late);
-    assert_eq!(c.raft(late).role(), Role::PreCandidate);
+    assert_eq!(c.raft(late).role(), Role::Candidate);
     c.time_out(other);
     c.until("another one leads", |c| c.stable_leader() == Some(other));
     assert_eq!(c.term(late), c.term(other));

@@ -135,6 +135,8 @@ pub(crate) struct NetworkFaults {
     pub(crate) duplicate: u64,
     /// Probability that a message is delivered a second time, much later.
     pub(crate) replay: u64,
+    /// The delay of every message. Each gets a further random delay of up to `delay_max`.
+    pub(crate) latency: Micros,
     pub(crate) delay_max: Micros,
 }
 

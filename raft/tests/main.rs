@@ -22,6 +22,7 @@ mod replication;
 mod restart;
 mod scenarios;
 mod schedules;
+mod slow;
 mod smoke;
 mod status;
 mod transfer;

@@ -85,7 +85,7 @@ fn new_leader_has_all_committed_entries() {
 #[test]
 fn all_nodes_commit_same_entries_on_lossy_network() {
     let mut c = Cluster::of(5).seed(2);
-    c.network_faults = NetworkFaults { drop: 200, duplicate: 100, replay: 50, delay_max: 30 * MS };
+    c.network_faults = NetworkFaults { drop: 200, duplicate: 100, replay: 50, latency: 0, delay_max: 30 * MS };
     for _ in 0..200 {
         if let Some(leader) = c.leader() {
             c.propose(leader);

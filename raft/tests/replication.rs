@@ -206,7 +206,6 @@ fn node_halts_when_second_leader_conflicts_with_committed_entry() {
     // The invariant checker was reset above because it would flag the two nodes with the replaced disks. This test
     // checks only `victim`.
     let impostors = c.others(victim);
-    c.time_out(impostors[0]);
     let deadline = c.now + 5_000 * MS;
     while c.machines[&victim].alarms.is_empty() && c.step(deadline) {}
     assert_eq!(c.machines[&victim].alarms.len(), 1, "one alarm a term");

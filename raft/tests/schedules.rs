@@ -118,6 +118,7 @@ fn random_cluster(seed: u64) -> Cluster {
     }
     let mut random_rate = |chance: u64, up_to: u64| if c.random.chance(chance) { c.random.below(up_to) } else { 0 };
     let faults = NetworkFaults {
+        latency: 0,
         drop: random_rate(500, 300),
         duplicate: random_rate(500, 200),
         replay: random_rate(500, 60),
@@ -365,7 +366,7 @@ fn busy_cluster_loses_no_entries_on_lossy_reordering_network() {
     c.options.append_bytes_max = 1000;
     c.options.window_bytes = 4000;
     c = c.seed(6);
-    c.network_faults = NetworkFaults { drop: 100, duplicate: 100, replay: 10, delay_max: 20 * MS };
+    c.network_faults = NetworkFaults { drop: 100, duplicate: 100, replay: 10, latency: 0, delay_max: 20 * MS };
     let mut tickets = Vec::new();
     for _ in 0..2_000 {
         if let Some(leader) = c.leader() {

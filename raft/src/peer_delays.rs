@@ -1,0 +1,108 @@
+//! The leader's measurements of each peer's link and disk, and the timeouts that grow with them.
+//!
+//! The configured timeouts allow for a delay of one heartbeat interval. Only the excess counts here, so a fast cluster
+//! uses exactly the configured values.
+
+use core::cmp::Reverse;
+use core::time::Duration;
+
+use crate::role::RoleState;
+use crate::{LogIndex, Mono, NodeId, Raft};
+
+/// The longest round trip that is allowed for. It bounds how long an isolated leader takes to step down.
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(750);
+/// The longest write that is allowed for: a sync of 2 s that waits for another one, and a round trip.
+const WRITE_MAX: Duration = Duration::from_secs(5);
+/// With each faster write, the peak falls by one part in this many.
+const PEAK_DECAY: u32 = 8;
+
+/// The delays of one peer, measured with one append at a time.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PeerDelays {
+    sample: Option<Sample>,
+    /// The time until the peer confirmed that it had received the last sample.
+    round_trip: Duration,
+    /// The time until the peer confirmed that the last sample was durable.
+    write: Duration,
+    /// The longest of the recent values of `write`.
+    write_peak: Duration,
+}
+
+/// An append whose acknowledgements are timed.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    last: LogIndex,
+    sent_at: Mono,
+    is_received: bool,
+}
+
+impl PeerDelays {
+    /// Assumes the given round trip until one is measured.
+    pub(crate) fn assuming(round_trip: Duration) -> Self {
+        Self { round_trip: round_trip.min(ROUND_TRIP_MAX), ..Self::default() }
+    }
+
+    /// Starts to time the append that ends at `last`, unless another one is being timed.
+    pub(crate) fn on_sent(&mut self, now: Mono, last: LogIndex) {
+        self.sample.get_or_insert(Sample { last, sent_at: now, is_received: false });
+    }
+
+    /// Handles a response: the peer has received the log up to `verified`, and it is durable up to `matched`.
+    pub(crate) fn on_ack(&mut self, now: Mono, matched: LogIndex, verified: LogIndex, allowed: Duration) {
+        let Some(sample) = self.sample.as_mut().filter(|sample| sample.last <= verified) else { return };
+        let excess = now.since(sample.sent_at).saturating_sub(allowed);
+        if !core::mem::replace(&mut sample.is_received, true) {
+            self.round_trip = excess.min(ROUND_TRIP_MAX);
+        }
+        if sample.last <= matched {
+            self.sample = None;
+            self.write = excess.min(WRITE_MAX);
+            self.write_peak = self.write.max(self.write_peak - self.write_peak / PEAK_DECAY);
+        }
+    }
+
+    /// Stops timing an append that was lost, or was delayed by an outage.
+    pub(crate) fn discard_sample(&mut self) {
+        self.sample = None;
+    }
+
+    /// Returns how much longer than usual the peer may be silent. Its first response takes a round trip, and so does the
+    /// retransmission of a lost packet.
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.round_trip
+    }
+}
+
+impl Raft {
+    /// Returns how long the disk of `voter` may take for a write before it is much slower than the disks of a quorum
+    /// without it. Leadership should then move away from that voter. If all disks are slow, the limit grows with them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn disk_stall_limit(&self, voter: NodeId) -> Duration {
+        self.options.election_timeout_max + self.quorum_write_time(Some(voter)) * 2
+    }
+
+    /// Returns whether the last write of `peer` exceeded its [`disk_stall_limit`](Self::disk_stall_limit).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_slow_disk(&self, peer: NodeId) -> bool {
+        self.delays_of(peer).write > self.disk_stall_limit(peer)
+    }
+
+    /// Returns the extra time that each step of a leadership transfer to `successor` needs. The longest step stores a
+    /// vote, which takes two syncs.
+    pub(crate) fn transfer_step_time(&self, successor: NodeId) -> Duration {
+        self.delays_of(successor).write_peak.max(self.quorum_write_time(None)) * 2
+    }
+
+    /// Returns how long the fastest quorum without `excluded` takes for a write. This node's own disk counts as fast.
+    fn quorum_write_time(&self, excluded: Option<NodeId>) -> Duration {
+        let time = |voter| Reverse(if Some(voter) == excluded { WRITE_MAX } else { self.delays_of(voter).write_peak });
+        self.configuration().quorum_value(time).map_or(Duration::ZERO, |Reverse(time)| time)
+    }
+
+    fn delays_of(&self, peer: NodeId) -> PeerDelays {
+        let RoleState::Leader(leader) = &self.role else { return PeerDelays::default() };
+        leader.peers.get(&peer).map(|progress| progress.delays).unwrap_or_default()
+    }
+}
