@@ -123,5 +123,7 @@ fn preferred_successor(group: &Group<'_>, is_planned: bool) -> Option<NodeId> {
     let stabilization = group.settings(group.host).stabilization(flaps);
     let is_stable = flaps == 0 || !group.is_flapping(node) && group.host.liveness.stable_for(node) >= stabilization;
     let can_lead = || group.leadership_blocker(preferred).is_none() && !group.is_full(preferred);
-    (is_stable && can_lead() && group.is_caught_up(preferred)).then_some(preferred)
+    // An agent with a slow disk would hand leadership back at once.
+    (is_stable && can_lead() && group.is_caught_up(preferred) && !group.raft.has_slow_disk(preferred))
+        .then_some(preferred)
 }

@@ -6,7 +6,8 @@
 //!
 //! - **Clock.** A leader's clock differs from the voters' median, or a follower's from the leader's.
 //! - **Disk.** The other voters have committed entries that this disk has yet to write, and the disk has made no
-//!   progress for an election timeout. If all disks are equally slow, none is ahead and the leader stays.
+//!   progress for an election timeout plus twice the time that their writes take. If the other disks are slow too, the
+//!   leader therefore stays.
 //! - The agent's state machines have halted, its log is corrupt, its disk is full, it is drained, or it keeps failing
 //!   and recovering.
 
@@ -52,7 +53,10 @@ impl Fitness {
         let has_lasted = |since: Option<Mono>, timeout| since.is_some_and(|since| now.mono.since(since) >= timeout);
         self.is_clock_off = has_lasted(self.clock_off, CLOCK_GRACE);
         self.is_disk_hanging = has_lasted(self.write_stall.map(|(_, since)| since), timeout);
-        self.is_disk_behind = has_lasted(self.commit_stall.map(|(_, since)| since), timeout);
+        self.is_disk_behind = self.commit_stall.is_some_and(|(_, since)| {
+            let limit = if mutant!(SlowLeaderReplaced) { timeout } else { cx.raft.disk_stall_limit(host.me) };
+            now.mono.since(since) >= limit
+        });
         let is_reluctant = cx.applied.lacks_state
             || self.is_clock_off
             || self.is_disk_hanging

@@ -1,7 +1,7 @@
 //! Leadership transfer (Raft dissertation §3.10): another voter deliberately takes over, while appends wait for a few
 //! round trips.
 //!
-//! A transfer never takes longer than an election timeout.
+//! A transfer takes at most an election timeout, plus the time for a few writes if disks or links are slow.
 
 use crate::api::{Code, Effect, Failure};
 use crate::node::failures::{not_applied, not_leading};
@@ -229,7 +229,6 @@ fn result(
     let ms = u64::try_from(now.mono.since(current.since).as_millis()).unwrap_or(u64::MAX);
     let from = host.options.name.clone();
     let winner = cx.raft.leader().filter(|leader| *leader != host.me).map(|leader| cx.name_of(host, leader.get()));
-    let window = host.options.raft.election_timeout_max.as_millis();
     match (outcome, winner) {
         (Outcome::Committed { .. }, _) => Ok(LeaderResponse::Transferred { from, to: successor, ms }),
         (_, Some(to)) if current.why != (Transfer::Requested { named: true }) => {
@@ -242,7 +241,7 @@ fn result(
         (Outcome::Rejected(Reject::HeirLate { asked: true }), None) => Err(Failure {
             code: Code::Refused,
             effect: Effect::Unknown,
-            what: format!("{successor} was asked to lead, but did not within {window} ms; {from} still leads"),
+            what: format!("{successor} was asked to lead, but did not within {ms} ms; {from} still leads"),
             hint: "it may still become leader: check `quorate status`, then choose another voter".into(),
         }),
         (Outcome::Rejected(Reject::HeirLate { asked: false }), None)
@@ -252,7 +251,7 @@ fn result(
             Err(not_applied(Code::Refused, what, "free space there, or choose another voter"))
         }
         (Outcome::Rejected(Reject::HeirLate { asked: false }), None) => {
-            let what = format!("{successor} did not catch up within {window} ms; {from} still leads");
+            let what = format!("{successor} did not catch up within {ms} ms; {from} still leads");
             Err(not_applied(Code::Refused, what, "try again when it has caught up, or choose another voter"))
         }
         (Outcome::Rejected(Reject::Transferring), None) => {
