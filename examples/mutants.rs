@@ -127,9 +127,12 @@ fn run_and_print_table(args: &Args) -> ExitCode {
             scope.spawn(|| {
                 while let Some(&mutant) = args.mutants.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let row = match harness(mutant) {
-                        Harness::Worlds | Harness::Churn | Harness::Topics | Harness::Moves | Harness::Access => {
-                            check_in_simulation(mutant, args)
-                        }
+                        Harness::Worlds
+                        | Harness::Churn
+                        | Harness::Topics
+                        | Harness::Moves
+                        | Harness::Access
+                        | Harness::Slow => check_in_simulation(mutant, args),
                         Harness::Stories(filter) => check_in_tests(mutant, &["--lib", "--test", "main"], filter),
                         Harness::Processes(filter) => check_in_tests(mutant, &["--test", "process"], filter),
                         Harness::Ledger(filter) => check_in_tests(mutant, &["--test", "ledger"], filter),

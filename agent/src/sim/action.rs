@@ -75,6 +75,8 @@ pub enum Action {
     // ---- disks ----
     /// Makes each fsync of the agent take `sync_us`, for the next `for_us`.
     SlowDisk { agent: usize, sync_us: u64, for_us: u64 },
+    /// Sets the range of the agent's fsync times for the rest of the run. Storing a term or a vote then takes two fsyncs.
+    DiskSpeed { agent: usize, sync_us_min: u64, sync_us_max: u64 },
     /// Makes the agent's next fsync take `for_us`.
     HangDisk { agent: usize, for_us: u64 },
     /// Fails the agent's next fsync. The operating system marks the unwritten pages as clean, so they are never
@@ -234,6 +236,7 @@ impl Action {
             Self::Clock { .. } => "clock",
             Self::Pace { .. } => "pace",
             Self::SlowDisk { .. } => "slow-disk",
+            Self::DiskSpeed { .. } => "disk-speed",
             Self::HangDisk { .. } => "hang-disk",
             Self::FailSync { .. } => "fail-sync",
             Self::FailRead { .. } => "fail-read",
@@ -322,6 +325,7 @@ impl Action {
             | Self::Clock { agent, .. }
             | Self::Pace { agent, .. }
             | Self::SlowDisk { agent, .. }
+            | Self::DiskSpeed { agent, .. }
             | Self::HangDisk { agent, .. }
             | Self::FailSync { agent }
             | Self::FailRead { agent }

@@ -29,6 +29,7 @@ impl Plan {
             Faults::Membership => churn(seed),
             Faults::Topics => super::topic_plan::draw(seed),
             Faults::Access => super::access_plan::draw(seed),
+            Faults::Slow => super::slow_plan::draw(seed),
             Faults::Moves => super::move_plan::draw(seed),
         }
     }

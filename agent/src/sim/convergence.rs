@@ -59,6 +59,9 @@ impl World {
             return;
         }
         self.heal_all_faults();
+        if self.stays_slow() {
+            return self.check_slow_progress();
+        }
         if self.plan.knobs.ends_once_settled {
             self.check_shards_after_faults();
             self.check_placement_settles();

@@ -60,6 +60,10 @@ impl World {
                 self.machines[agent].slow_disk = Some((sync_us, self.at + for_us));
                 true
             }
+            Action::DiskSpeed { agent, sync_us_min, sync_us_max } => {
+                self.machines[agent].sync_us = Some((sync_us_min, sync_us_max));
+                true
+            }
             Action::HangDisk { agent, for_us } => self.machines[agent].hangs_us.replace(for_us).is_none(),
             Action::FailSync { agent } => self.fail_sync(agent),
             Action::FailRead { agent } => self.fail_read(agent),

@@ -104,6 +104,8 @@ invariants! {
     NoCrash = "no-crash",
     /// After all faults are healed, a leader is elected within ten election timeouts.
     LeaderSoon = "leader-soon",
+    /// Without faults, a leader is not replaced again and again, however slow the disks and links are.
+    LeaderStays = "leader-stays",
     /// After all faults are healed, all agents agree on one leader and one Raft group.
     Converges = "converges",
     /// After all faults are healed, every agent serves requests.

@@ -148,7 +148,11 @@ impl World {
             Ok(group) => {
                 if group.newest().is_some() {
                     let knobs = &self.plan.knobs;
-                    let usual = self.streams.timing[machine].between(knobs.sync_us_min, knobs.sync_us_max);
+                    let (syncs, (min, max)) = match self.machines[machine].sync_us {
+                        Some(range) => (syncs_of(&group), range),
+                        None => (1, (knobs.sync_us_min, knobs.sync_us_max)),
+                    };
+                    let usual = (0..syncs).map(|_| self.streams.timing[machine].between(min, max)).sum();
                     let duration_us = self.machines[machine].hangs_us.take().or(slow).unwrap_or(usual);
                     self.push_to_log(self.at + duration_us, machine, log, LogEvent::Synced);
                 }
@@ -274,4 +278,11 @@ impl World {
         self.report_damage(machine, log);
         self.feed_log(machine, log, Input::Repaired { id, result: Err(why) });
     }
+}
+
+/// Returns the number of fsyncs that the log needs for `group`: two for each term or vote, and one for all entries.
+fn syncs_of(group: &quorate_raft::wal::Group) -> usize {
+    let batches = || group.written.iter().map(|(_, batch)| batch);
+    let for_entries = usize::from(batches().any(|batch| !batch.append.is_empty()));
+    (2 * batches().filter(|batch| batch.hard_state.is_some()).count() + for_entries).max(1)
 }

@@ -65,6 +65,8 @@ pub(super) struct Machine {
     pub(super) crash_at_folder_step: Option<(u64, u64)>,
     /// While the disk is slow: the duration of each fsync and the time at which the fault ends.
     pub(super) slow_disk: Option<(u64, u64)>,
+    /// The minimum and maximum duration of an fsync, if this disk differs from the plan's for the whole run.
+    pub(super) sync_us: Option<(u64, u64)>,
     /// The duration of the next fsync, if it is set to hang.
     pub(super) hangs_us: Option<u64>,
     /// Whether a fault destroyed durable data that is not yet known to be repaired.
@@ -201,6 +203,7 @@ impl Machine {
             promises: TablePromises::default(),
             crash_at_folder_step: None,
             slow_disk: None,
+            sync_us: None,
             hangs_us: None,
             corrupted: false,
             was_corrupted: false,

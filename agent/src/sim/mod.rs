@@ -8,6 +8,7 @@
 //! | `bootstrap_plan` | converts some generated plans to an `--expect` bootstrap, with faults during the bootstrap |
 //! | `topic_plan`, `move_plan` | generate plans with topics; small ones with many moves of replicas |
 //! | `access_plan` | generates plans with an own authority |
+//! | `slow_plan`, `slow_progress` | generates plans whose disks or links stay slow; their progress checks |
 //! | `plan_file` | the file format of a plan |
 //! | `world`, `event` | the event queue and the ticks of the agents' event loops |
 //! | `lifecycle`, `requests` | process start and exit; client requests and the handling of their responses |
@@ -131,6 +132,8 @@ mod script;
 mod shard_files;
 mod shard_storage;
 mod shrink;
+mod slow_plan;
+mod slow_progress;
 mod snapshots;
 mod store_progress;
 mod store_request;

@@ -20,6 +20,8 @@ pub enum Harness {
     Moves,
     /// Generated runs with an own authority.
     Access,
+    /// Generated runs whose disks or links stay slow.
+    Slow,
     /// The bug is caught by the tests of the Raft crate whose names contain this string. Used for bugs that show only
     /// with a lying peer or a corrupt disk, which generated simulation runs do not contain.
     Stories(&'static str),
@@ -214,6 +216,10 @@ pub fn harness(mutant: Mutant) -> Harness {
         | Mutant::KeyRenewedTwice
         | Mutant::RotatedWithoutMajority
         | Mutant::RevokedHolderNotRotated => Harness::Access,
+        Mutant::ElectionIgnoresSyncs
+        | Mutant::NoElectionBackoff
+        | Mutant::LeaderIgnoresRoundTrip
+        | Mutant::SlowLeaderReplaced => Harness::Slow,
         _ => Harness::Worlds,
     }
 }
@@ -244,6 +250,7 @@ pub fn run_mutant(mutant: Option<Mutant>, seed: u64) -> MutantOutcome {
         Some(Harness::Churn) => Faults::Membership,
         Some(Harness::Topics) => Faults::Topics,
         Some(Harness::Access) => Faults::Access,
+        Some(Harness::Slow) => Faults::Slow,
         Some(Harness::Moves) => Faults::Moves,
         _ => Faults::All,
     };

@@ -29,6 +29,8 @@ pub enum Faults {
     Moves,
     /// An own authority, with tokens, renewals, revocations and rotations, and all faults except corrupted or copied disks.
     Access,
+    /// Disks or links that are slow from start to end, with crashes, pauses and partitions.
+    Slow,
 }
 
 /// The description of one simulation run.

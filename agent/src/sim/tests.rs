@@ -12,6 +12,8 @@ const TOPIC_SEEDS: Range<u64> = 0..3;
 const MOVE_SEEDS: Range<u64> = 0..4;
 /// The seeds of the runs with an own authority.
 const ACCESS_SEEDS: Range<u64> = 0..2;
+/// The seeds of the runs whose disks or links stay slow.
+const SLOW_SEEDS: Range<u64> = 0..4;
 /// The number of trace lines printed for a failed run.
 const TAIL_LINES: usize = 80;
 
@@ -111,6 +113,18 @@ fn simulations_with_an_own_authority_violate_no_invariant() {
     }
     assert_eq!(totals.failures, [], "run `simulate --faults access --seed N`");
     for kind in ["agents joined", "agents renewed", "clients logged in", "rotations", "enrolments refused"] {
+        assert!(totals.counters.get(kind) > 0, "never happened: {kind}");
+    }
+}
+
+#[test]
+fn simulations_with_slow_disks_or_links_violate_no_invariant() {
+    let seeds = selected_seeds(SLOW_SEEDS);
+    let all = Campaign { seeds, faults: Faults::Slow, jobs: 2, within: None, check_determinism_every: 0 };
+    let totals = campaign(&all, |seed, violation| println!("seed {seed}: {violation}"));
+    println!("{}", totals.counters);
+    assert_eq!(totals.failures, [], "run `simulate --faults slow --seed N`");
+    for kind in ["slow topics", "slow failovers"] {
         assert!(totals.counters.get(kind) > 0, "never happened: {kind}");
     }
 }

@@ -145,7 +145,12 @@ impl World {
     }
 
     /// Runs until `problem` finds none, and otherwise reports what it finds after `within_us`.
-    fn expect_within(&mut self, within_us: u64, invariant: Invariant, problem: impl Fn(&mut Self) -> Option<String>) {
+    pub(super) fn expect_within(
+        &mut self,
+        within_us: u64,
+        invariant: Invariant,
+        problem: impl Fn(&mut Self) -> Option<String>,
+    ) {
         let deadline = self.at + within_us;
         while self.checker.violation().is_none()
             && let Some(what) = problem(self)

@@ -36,6 +36,7 @@ mod record_expiry;
 mod rejoin;
 mod retention;
 mod services;
+mod slow_disks;
 mod slow_links;
 mod topics;
 mod trim;

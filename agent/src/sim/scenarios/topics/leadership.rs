@@ -4,7 +4,7 @@ use super::{TIMEOUT_US, cluster_with_topic};
 use crate::api::Code;
 use crate::node::ShardKey;
 use crate::sim::client::OperationKind;
-use crate::sim::plan::{Action, SECOND};
+use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::world::World;
 
 impl World {
@@ -56,4 +56,23 @@ fn graceful_stop_moves_all_leaderships_before_the_process_exits() {
     w.act(&Action::Stop { agent, down_us: 5 * SECOND });
     w.wait_for("the process exits", TIMEOUT_US, |w| !w.machines[agent].is_up());
     assert!(!w.leaders_of(&shards).contains(&agent));
+}
+
+#[test]
+fn preferred_leader_with_a_slow_disk_takes_over_only_once_it_is_fast_again() {
+    let (mut w, shards) = cluster_with_topic(3, 1);
+    let (preferred, term) = w.shard_leader(shards[0]).unwrap();
+    let load = |w: &mut World| {
+        for _ in 0..30 {
+            w.begin_shard_append((preferred + 1) % 3, shards[0], "", 0);
+            w.run_to(w.at + SECOND);
+        }
+        w.assert_no_violation();
+    };
+    w.set_sync_time([preferred], 2 * SECOND, 2 * SECOND);
+    load(&mut w);
+    assert_eq!(w.shard_leader(shards[0]).map(|(leader, term)| (leader == preferred, term)), Some((false, term + 1)));
+    w.set_sync_time([preferred], MS, MS);
+    load(&mut w);
+    assert_eq!(w.shard_leader(shards[0]), Some((preferred, term + 2)));
 }

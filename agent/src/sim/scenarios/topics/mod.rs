@@ -148,12 +148,7 @@ impl World {
 
     /// Returns the running holder that leads the shard in the highest term, and that term.
     fn shard_leader(&mut self, shard: ShardKey) -> Option<(usize, u64)> {
-        let holders = self.holders_of(shard);
-        let claim = |holder: usize| {
-            let status = self.status_of(holder, LogName::Shard(shard))?;
-            (status.leader == Some(status.name)).then_some((holder, status.term))
-        };
-        holders.into_iter().filter_map(claim).max_by_key(|(_, term)| *term)
+        self.leader_among(self.holders_of(shard), LogName::Shard(shard))
     }
 
     fn begin_shard_append(&mut self, agent: usize, shard: ShardKey, key: &str, bytes: usize) -> Option<usize> {
