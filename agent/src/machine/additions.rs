@@ -1,6 +1,7 @@
 //! The checkpoint section with the state that feature level 10 adds to older machines, whose own sections cannot grow.
 
 use super::State;
+use super::registry::Command;
 use super::retention::Span;
 use super::traits::Sections;
 use crate::codec;
@@ -14,13 +15,16 @@ pub(super) const SECTION: u16 = 0x800E;
 enum Item {
     ReplaceUrgentAfterMs(u64),
     Span(Span),
+    /// The feature level of the log, in a state whose registry lists a lower one.
+    Level(u32),
 }
 
 /// Writes the section, unless it is empty.
 pub(super) fn save<S: Sections>(state: &State, to: &mut S) -> Result<(), S::Error> {
     let setting = state.registry.replace_urgent_after_ms.map(Item::ReplaceUrgentAfterMs);
     let spans = state.keep.timeline.spans().iter().copied().map(Item::Span);
-    let items: Vec<Item> = setting.into_iter().chain(spans).collect();
+    let level = state.registry.unlisted_level.map(Item::Level);
+    let items: Vec<Item> = setting.into_iter().chain(spans).chain(level).collect();
     if !items.is_empty() {
         to.section(SECTION, items.len())?;
     }
@@ -32,6 +36,7 @@ pub(super) fn load(state: &mut State, item: &[u8]) -> Option<()> {
     match codec::decode(item, "item of feature level 10").ok()? {
         Item::ReplaceUrgentAfterMs(ms) => state.registry.replace_urgent_after_ms = Some(ms),
         Item::Span(span) => state.keep.timeline.load(span)?,
+        Item::Level(level) => state.registry.command(Command::RaiseLevel { level }),
     }
     Some(())
 }

@@ -48,9 +48,6 @@ fn keys_locks_topics_and_access_work_throughout_upgrade_from_level_9() {
     round(&cluster, 0, "n1", &old, &new);
     let [backup, restored] = ["backup", "restored"].map(|name| cluster.path(name).to_str().unwrap().to_owned());
     for (n, name) in names.into_iter().enumerate() {
-        if name == "n3" {
-            old.run(&cluster, "n1", &["backup", &backup, "--all", "--timeout", "60s"]).ok();
-        }
         replace(&mut cluster, name, &new, &[]);
         let (writer, reader) = if n.is_multiple_of(2) { (&new, &old) } else { (&old, &new) };
         round(&cluster, n + 1, name, writer, reader);
@@ -58,7 +55,9 @@ fn keys_locks_topics_and_access_work_throughout_upgrade_from_level_9() {
     wait_until("the level is raised", || (level(&cluster) == u64::from(FEATURE_LEVEL)).then_some(()));
     round(&cluster, 4, "n2", &old, &old);
 
+    old.run(&cluster, "n1", &["backup", &backup, "--all", "--timeout", "60s"]).ok();
     let restored = cluster.run(&["restore", &backup, "--data", &restored, "--format", "json"]).json();
     assert_eq!((restored["keys"].as_u64(), restored["shards"].as_array().map(Vec::len)), (Some(1), Some(3)));
+    assert_eq!(restored["level"], FEATURE_LEVEL);
     println!("figure: keys, locks, topics and access work with both programs throughout an upgrade from level 9");
 }
