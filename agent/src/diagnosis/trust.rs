@@ -65,12 +65,18 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
             let cause = cause_of(&trouble.detail).unwrap_or(Cause::CertificateUnusable);
             let dir = local.certificate.as_ref().map(|certificate| certificate.dir.as_str()).unwrap_or_default();
             let finding = Finding::new(cause, name.clone(), format!("{}: {name}", cause.title()));
-            let finding = add_remedies(view, finding.evidence(trouble.text.clone()).isolates(), cause, &name, dir);
-            out.push(add_new_identity(
-                view,
-                finding,
-                &Directory { agent: &local_agent(view), data: &local.data, node: None },
-            ));
+            let (owner, agent) = (local.name.as_deref().unwrap_or("this agent"), local_agent(view));
+            let finding = add_remedies(view, finding.evidence(trouble.text.clone()).isolates(), cause, owner, dir);
+            let finding = add_new_identity(view, finding, &Directory { agent: &agent, data: &local.data, node: None });
+            // Without a certificate, the doctor cannot ask the other voters, so the operator must.
+            let is_undecided = view.has_own_authority && view.known_leader().is_none();
+            out.push(if is_undecided && cause == Cause::CertificateUnusable {
+                finding
+                    .next("if the files cannot be repaired and `quorate status` on another voter shows a leader: start the agent on this machine with a new data directory, --join and a token from `quorate token create agent`")
+                    .next(format!("if they cannot be repaired and this is the only voter: on this machine, move its directory `identity` away and run `quorate recover --data {}`", path(&local.data)))
+            } else {
+                finding
+            });
         }
     }
     for diagnostics in view.all() {
@@ -303,7 +309,7 @@ fn add_remedies(view: &CaseView<'_>, finding: Finding, cause: Cause, name: &str,
     let (is_managed, dir) = (view.has_own_authority, path(dir));
     // The owner of a rejected certificate may be known only by its address.
     let is_address = name.contains(':') || name.parse::<std::net::IpAddr>().is_ok();
-    let owner = if is_address { "NAME" } else { name };
+    let owner = if is_address || name.contains(' ') { "NAME" } else { name };
     let renew = format!("on the machine that keeps the authority: `quorate certs renew {owner} --out PKI`");
     let replace = format!(
         "copy the files in PKI/{owner} over those in {dir} on the machine of {name}, then run `kill -HUP PID` there (no restart is needed)"
