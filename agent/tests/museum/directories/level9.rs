@@ -94,9 +94,15 @@ fn released_data_dirs_keep_keys_locks_machines_topics_views_and_access() {
     wait_until("the feature level is raised", || {
         (run(&cluster, &["autopilot", "state"], b"").json()["feature_level"] == FEATURE_LEVEL).then_some(())
     });
-    for command in [&["locks"][..], &["kv", "limit"], &["access", "list"], &["ca", "show"]] {
+    for command in [&["locks"][..], &["kv", "limit"], &["ca", "show"]] {
         assert_same_output(&cluster, &fixture, command);
     }
+    // The join tokens expired an hour after the fixture was made.
+    let mut lists = [fixture.json("access-list.json"), run(&cluster, &["access", "list"], b"").json()];
+    for list in &mut lists {
+        list["credentials"].as_array_mut().unwrap().retain(|credential| credential["kind"] != "join_token");
+    }
+    assert_eq!(missing(&lists[0], &lists[1]), [""; 0]);
     assert_same_records(&fixture, "expected.ndjson", records(&cluster, &[]));
     let token = fs::read_to_string(cluster.data("api-token")).unwrap();
     let url = format!("{}/v1/kv?key=app/colour", crate::http::url(&cluster, "a", "API"));
