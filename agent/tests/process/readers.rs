@@ -4,6 +4,7 @@
 use crate::cluster::{Cluster, WAIT_TIMEOUT, wait_until};
 use quorate::client::{Client, ClientError, Code, Expect, RecordFilter, RetentionRequest, Start, Tail, TailFrom};
 use quorate::record::Record;
+use quorate_certs::{Identity, Role};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -148,7 +149,9 @@ fn readers_fail_over_from_agent_with_full_disk() {
     let Some((cluster, disk)) = three_voters() else { return println!("{NO_DISK}") };
     let (writer, pinned) = (cluster.client("n1"), cluster.pinned("n3"));
     let mut tail = cluster.client("n3").tail(following("a", Start::First));
-    let (lagging, fresh) = (cluster.client("n3"), [(); 2].map(|()| cluster.client("n3").read_your_writes()));
+    // With further addresses, this client would connect to another agent if the handshake with n3 were slow.
+    let lagging = cluster.client_as("n3", Identity::load(&cluster.client_certs("lagging", Role::Admin)).unwrap());
+    let fresh = [(); 2].map(|()| cluster.client("n3").read_your_writes());
     let mut stuck = pinned.tail(following("a", Start::First));
     cluster.block_on(async {
         append(&writer, "a", 1).await;
