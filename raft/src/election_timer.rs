@@ -12,24 +12,13 @@
 use core::time::Duration;
 
 use crate::role::RoleState;
-use crate::{Mono, NodeId, Raft, mutant};
+use crate::{NodeId, Raft, mutant};
 
 /// The limit of the back-off, which covers a round trip of a second. Syncs need no back-off, since the timer waits for
 /// them.
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// The number of elections that use the configured timeouts. One split vote is normal on any network.
 const ELECTIONS_WITHOUT_BACKOFF: u32 = 2;
-
-/// What a node has observed since it last knew a leader.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ElectionHistory {
-    /// The time that is added to the election timeouts.
-    backoff: Duration,
-    /// The number of votes that this node has made durable.
-    votes: u32,
-    /// When the last of those votes became durable.
-    voted_at: Option<Mono>,
-}
 
 impl Raft {
     pub(crate) fn reset_election_timer(&mut self) {

@@ -4,9 +4,8 @@
 
 use alloc::vec::Vec;
 
-use crate::election_timer::ElectionHistory;
 use crate::message::{Body, Fence};
-use crate::role::{Follower, Following, PendingAck, RoleState};
+use crate::role::{ElectionHistory, Follower, Following, PendingAck, RoleState};
 use crate::{EntryKind, EntryShape, Halt, LogIndex, NodeId, Position, Raft, mutant};
 
 impl Raft {

@@ -6,12 +6,11 @@
 use alloc::collections::BTreeMap;
 use core::time::Duration;
 
-use crate::election_timer::ElectionHistory;
 use crate::message::Fence;
 use crate::outbox::internal_entry;
 use crate::progress::{HeartbeatSchedule, Progress, ProgressState};
 use crate::reads::ReadRounds;
-use crate::role::{Leader, RoleState};
+use crate::role::{ElectionHistory, Leader, RoleState};
 use crate::{EntryKind, EntryShape, LogIndex, Mono, NodeId, Position, Raft, Reject, Run, Term, Ticket, mutant};
 
 impl Raft {

@@ -137,6 +137,7 @@ mod validate;
 mod vote_floor;
 mod voting;
 mod window;
+mod write_times;
 
 pub use configuration::Configuration;
 pub use io::*;

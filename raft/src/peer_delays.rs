@@ -1,18 +1,16 @@
-//! The leader's measurements of each peer's link and disk, and the timeouts that grow with them.
+//! The leader's measurements of each peer's link and disk.
 //!
 //! The configured timeouts allow for a delay of one heartbeat interval. Only the excess counts here, so a fast cluster
 //! uses exactly the configured values.
 
-use core::cmp::Reverse;
 use core::time::Duration;
 
-use crate::role::RoleState;
-use crate::{LogIndex, Mono, NodeId, Raft};
+use crate::{LogIndex, Mono};
 
 /// The longest round trip that is allowed for. It bounds how long an isolated leader takes to step down.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(750);
 /// The longest write that is allowed for: a sync of 2 s that waits for another one, and a round trip.
-const WRITE_MAX: Duration = Duration::from_secs(5);
+pub(crate) const WRITE_MAX: Duration = Duration::from_secs(5);
 /// With each faster write, the peak falls by one part in this many.
 const PEAK_DECAY: u32 = 8;
 
@@ -23,9 +21,9 @@ pub(crate) struct PeerDelays {
     /// The time until the peer confirmed that it had received the last sample.
     round_trip: Duration,
     /// The time until the peer confirmed that the last sample was durable.
-    write: Duration,
+    pub(crate) write: Duration,
     /// The longest of the recent values of `write`.
-    write_peak: Duration,
+    pub(crate) write_peak: Duration,
 }
 
 /// An append whose acknowledgements are timed.
@@ -70,39 +68,5 @@ impl PeerDelays {
     /// retransmission of a lost packet.
     pub(crate) fn round_trip(&self) -> Duration {
         self.round_trip
-    }
-}
-
-impl Raft {
-    /// Returns how long the disk of `voter` may take for a write before it is much slower than the disks of a quorum
-    /// without it. Leadership should then move away from that voter. If all disks are slow, the limit grows with them.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn disk_stall_limit(&self, voter: NodeId) -> Duration {
-        self.options.election_timeout_max + self.quorum_write_time(Some(voter)) * 2
-    }
-
-    /// Returns whether the last write of `peer` exceeded its [`disk_stall_limit`](Self::disk_stall_limit).
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_slow_disk(&self, peer: NodeId) -> bool {
-        self.delays_of(peer).write > self.disk_stall_limit(peer)
-    }
-
-    /// Returns the extra time that each step of a leadership transfer to `successor` needs. The longest step stores a
-    /// vote, which takes two syncs.
-    pub(crate) fn transfer_step_time(&self, successor: NodeId) -> Duration {
-        self.delays_of(successor).write_peak.max(self.quorum_write_time(None)) * 2
-    }
-
-    /// Returns how long the fastest quorum without `excluded` takes for a write. This node's own disk counts as fast.
-    fn quorum_write_time(&self, excluded: Option<NodeId>) -> Duration {
-        let time = |voter| Reverse(if Some(voter) == excluded { WRITE_MAX } else { self.delays_of(voter).write_peak });
-        self.configuration().quorum_value(time).map_or(Duration::ZERO, |Reverse(time)| time)
-    }
-
-    fn delays_of(&self, peer: NodeId) -> PeerDelays {
-        let RoleState::Leader(leader) = &self.role else { return PeerDelays::default() };
-        leader.peers.get(&peer).map(|progress| progress.delays).unwrap_or_default()
     }
 }

@@ -6,13 +6,12 @@
 use alloc::collections::BTreeMap;
 
 use crate::configuration::ConfigurationHistory;
-use crate::election_timer::ElectionHistory;
 use crate::frontier::DurableFrontier;
 use crate::message::{Body, Fence};
 use crate::outbox::{Outbox, WriteDependency};
 use crate::proposals::Proposals;
 use crate::reads::ForwardedReads;
-use crate::role::{Follower, RoleState, Transfer};
+use crate::role::{ElectionHistory, Follower, RoleState, Transfer};
 use crate::vote_floor::VoteFloor;
 use crate::{
     BootId, Configuration, EntryKind, EntryShape, Halt, HardState, Input, Log, LogIndex, Message, Mono, NodeId, Now,

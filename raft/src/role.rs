@@ -100,6 +100,17 @@ pub(crate) struct Candidate {
     pub(crate) tally: Tally,
 }
 
+/// What a node has observed since it last knew a leader.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ElectionHistory {
+    /// The time that is added to the election timeouts.
+    pub(crate) backoff: Duration,
+    /// The number of votes that this node has made durable.
+    pub(crate) votes: u32,
+    /// When the last of those votes became durable.
+    pub(crate) voted_at: Option<Mono>,
+}
+
 /// The voters that granted their vote or pre-vote.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tally {

@@ -108,6 +108,7 @@ mod machine;
 mod nonce;
 mod pins;
 mod pool;
+mod reads;
 mod renewing;
 mod replicas;
 mod retention;
@@ -179,7 +180,6 @@ use error::error_from_failure;
 use quorate_certs::{Date, Identity};
 use quorate_transport::rpc::RpcClient;
 use quorate_transport::{BindError, Limits};
-use retries::Retries;
 use session::{CallError, Session};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -514,24 +514,6 @@ impl Client {
     /// Returns the request timeout.
     pub(crate) fn timeout(&self) -> Duration {
         self.timeout
-    }
-
-    /// Asks the connected agent about its own state.
-    async fn ask_agent(&self, ask: RequestKind) -> Result<ResponseKind, ClientError> {
-        let (request, retries) = (Request::Ask(ask), Retries::read(Instant::now() + self.timeout).local());
-        match self.request(retries, |id, _| request.encode(id)).await? {
-            Response::Answer(answer) => Ok(answer),
-            _ => Err(unexpected("question")),
-        }
-    }
-
-    /// Sends a request that waits until the agent can serve certain records: a read barrier, or a wait for an offset.
-    async fn readable(&self, ask: RequestKind, deadline: Instant) -> Result<u64, ClientError> {
-        let request = Request::Ask(ask);
-        match self.request(Retries::read(deadline), |id, _| request.encode(id)).await? {
-            Response::Answer(ResponseKind::Readable { next }) => Ok(next),
-            _ => Err(unexpected("barrier")),
-        }
     }
 }
 

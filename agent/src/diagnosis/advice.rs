@@ -65,11 +65,3 @@ pub(super) fn local_agent(view: &CaseView<'_>) -> String {
 pub(super) fn start_command(view: &CaseView<'_>) -> &'static str {
     if view.has_own_authority { "quorate agent --data DIR" } else { "quorate agent --data DIR --certs DIR" }
 }
-
-/// Removes the advice to wipe a directory from the end of a rejection or a problem.
-///
-/// A rejection addresses the rejected agent, and its text is part of the protocol. On any other agent, the reader would
-/// apply the advice to the wrong machine.
-pub(crate) fn without_wipe_advice(text: &str) -> &str {
-    text.split_once("; wipe ").map_or(text, |(reason, _)| reason)
-}

@@ -2,7 +2,7 @@
 //!
 //! A finding never contains a key or a token, because the diagnostics contain none.
 
-use super::{Cause, Severity, without_wipe_advice};
+use super::{Cause, Severity};
 use std::collections::BTreeSet;
 
 /// A single diagnosed problem.
@@ -102,4 +102,12 @@ impl Diagnosis {
     pub fn has(&self, cause: Cause) -> bool {
         self.findings.iter().any(|finding| finding.cause == cause)
     }
+}
+
+/// Removes the advice to wipe a directory from the end of a rejection or a problem.
+///
+/// A rejection addresses the rejected agent, and its text is part of the protocol. On any other agent, the reader would
+/// apply the advice to the wrong machine.
+pub(crate) fn without_wipe_advice(text: &str) -> &str {
+    text.split_once("; wipe ").map_or(text, |(reason, _)| reason)
 }

@@ -32,11 +32,11 @@ mod tests;
 mod trust;
 mod unfinished;
 
-pub(crate) use advice::without_wipe_advice;
 pub(crate) use case::AuthorityKind;
 pub use case::{Case, LocalFacts, LocalTrouble};
 pub use cause::{Cause, Severity};
 pub use explain::{nearest, page};
+pub(crate) use finding::without_wipe_advice;
 pub use finding::{Diagnosis, Finding};
 
 use case::CaseView;

@@ -9,7 +9,7 @@ use crate::machine::internal_command::ClockReport;
 use crate::node::host::Host;
 use crate::node::level::LEVEL_CLOCK_REPORTS;
 use quorate_raft::wal::EntryHeader;
-use quorate_raft::{Mono, Now, Position, Wall, mutant};
+use quorate_raft::{Mono, Now, Wall, mutant};
 use std::time::Duration;
 
 /// The difference up to which two times agree, in microseconds. It allows for network delays, and for timestamps that
@@ -19,24 +19,6 @@ const TOLERANCE_US: u64 = 2_000_000;
 const REPORT_INTERVAL_US: u64 = 1_000_000;
 /// How long a follower waits before it relies on its leader's clock. A leader with a wrong clock has resigned by then.
 const FOLLOW_AFTER: Duration = Duration::from_secs(3);
-
-/// What this process has observed of the clocks.
-#[derive(Debug, Default)]
-pub(crate) struct ClockWatch {
-    /// The cluster's time, less the monotonic clock and all reported steps. `None` until that time is known.
-    base_us: Option<i64>,
-    /// The lease clock of the last report from before `base_us` was known.
-    unwatched_report_us: Option<u64>,
-    /// The first timestamp that this process saw, less the monotonic clock at that moment.
-    resumed_us: Option<i64>,
-    following_since: Option<Mono>,
-    /// The timestamp of the first record that is inaccurate and not reported yet.
-    unreported: Option<i64>,
-    /// The report that is not applied yet, and its entry.
-    in_flight: Option<(ClockReport, Position)>,
-    /// The log's next offset at this leader's last report.
-    reported_offset: u64,
-}
 
 fn agree(a: Wall, b: Wall) -> bool {
     a.0.abs_diff(b.0) <= TOLERANCE_US

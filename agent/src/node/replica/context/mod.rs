@@ -3,6 +3,7 @@
 //! This module makes no decisions. Each component keeps its private state to itself. State that other components need
 //! is stored here, and is written only by the component that owns it.
 
+mod clock_observations;
 mod clock_watch;
 mod clocks;
 mod counts;
@@ -20,7 +21,7 @@ mod shard;
 mod time;
 mod timers;
 
-pub(crate) use clock_watch::ClockWatch;
+pub(crate) use clock_observations::ClockWatch;
 pub(crate) use clocks::{Clocks, format_skew, is_skewed, log_ahead_warning};
 pub(crate) use counts::Counters;
 pub(crate) use disk_usage::{DiskUsage, REPLICA_SLOT_BYTES, SnapshotSpace};
