@@ -216,10 +216,9 @@ pub fn harness(mutant: Mutant) -> Harness {
         | Mutant::KeyRenewedTwice
         | Mutant::RotatedWithoutMajority
         | Mutant::RevokedHolderNotRotated => Harness::Access,
-        Mutant::ElectionIgnoresSyncs
-        | Mutant::NoElectionBackoff
-        | Mutant::LeaderIgnoresRoundTrip
-        | Mutant::SlowLeaderReplaced => Harness::Slow,
+        Mutant::ElectionIgnoresSyncs | Mutant::NoElectionBackoff | Mutant::LeaderIgnoresRoundTrip => Harness::Slow,
+        // This bug moves leadership only once, to a faster disk, unless the disks take turns at being the slowest.
+        Mutant::SlowLeaderReplaced => Harness::Tales("slow_disks::leader_stays_if_the_other_disks_are_slow_too"),
         _ => Harness::Worlds,
     }
 }

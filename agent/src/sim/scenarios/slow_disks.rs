@@ -27,13 +27,14 @@ impl World {
 
 /// The followers often commit an entry more than an election timeout before the leader has synced it.
 #[test]
-fn leader_stays_if_all_disks_are_equally_slow() {
+fn leader_stays_if_the_other_disks_are_slow_too() {
     let mut w = World::formed(3);
     let (leader, term) = (w.leader().unwrap(), w.checker.term());
-    w.set_sync_time(0..3, 2 * SECOND, 2 * SECOND);
-    w.load_for(leader, 5 * SECOND);
+    w.set_sync_time(0..3, SECOND, SECOND);
+    w.set_sync_time([leader], 2 * SECOND, 2 * SECOND);
+    w.load_for(leader, 15 * SECOND);
     w.set_sync_time(0..3, 500 * MS, 2 * SECOND);
-    w.load_for(leader, 60 * SECOND);
+    w.load_for(leader, 30 * SECOND);
     assert_eq!((w.leader(), w.checker.term()), (Some(leader), term));
 }
 
