@@ -210,6 +210,8 @@ fn status_and_doctor_report_a_cluster_without_a_leader() {
     wait_for("degraded");
     cluster.kill("n2");
     wait_for("no-leader");
+    // An open connection would add its round trips to the timeout.
+    cluster.wait_member("n1", "the others as silent", |all| all.iter().all(|m| m.name == "n1" || m.state != "alive"));
 
     // The agent asks its peers for only four callers at a time. The others must not get a report without them.
     let diagnose = || {

@@ -77,6 +77,8 @@ fn start_cluster() -> OwnCluster {
     ["n6", "n7"].into_iter().for_each(|name| cluster.kill(name));
     let client = cluster.pinned_with_timeout("n1", WAIT_TIMEOUT);
     cluster.block_on(async {
+        // The faults must not make the voters unfit for topics.
+        client.autopilot_config(vec![("flaps_max".into(), "16".into())]).await.unwrap();
         client.append_once("first", &vec![Record::of("1"); 20]).await.unwrap();
         client.pin("kept", 5).await.unwrap();
         client.pin("removed", 6).await.unwrap();
@@ -146,7 +148,10 @@ fn prepare(cluster: &OwnCluster, rows: &[Row]) -> Vec<(Row, String)> {
         let (mut fence, mut granted) = (Value::Null, String::new());
         for call in row.setup {
             let Some((_, path)) = route(call) else {
-                CommandOutput::run(&mut command(cluster, own_agent(cluster, call).unwrap_or(addr), call)).ok();
+                // The leader refuses a new topic while gossip still suspects a voter.
+                let addr = own_agent(cluster, call).unwrap_or(addr);
+                let run = || Some(CommandOutput::run(&mut command(cluster, addr, call))).filter(|it| it.code != 10);
+                wait_until("the setup is not refused", run).ok();
                 continue;
             };
             let reply = api.post(&format!("{}&timeout=60s", path.replace("{granted}", &granted)), "").ok();

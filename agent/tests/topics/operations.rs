@@ -113,6 +113,10 @@ fn status_and_doctor_follow_the_shards_as_agents_fail() {
         error["message"].as_str().unwrap().contains("shard 1 of t").then_some(())
     });
     cluster.kill("n2");
+    // The counts alone also match while a shard of n2 elects, before the leader of shard 1 has stepped down.
+    wait_topic(&cluster, "n1", "only shard 1 has no leader", |topic| {
+        !leads(topic, "n2") && topic.shards.iter().all(|shard| shard.leader.is_none() == (shard.shard == 1))
+    });
     wait_until("only the shard that has lost two replicas is unavailable", || {
         let status = output(&run(&cluster, "n1", "status"));
         (status["shards"]["unavailable"] == 1 && status["shards"]["degraded"] == 2).then_some(())
