@@ -31,9 +31,9 @@ pub use autopilot::{
     AutopilotDecision, AutopilotExplained, AutopilotMember, AutopilotRequest, AutopilotResponse, AutopilotState,
 };
 pub use conflict::Conflict;
-#[cfg(any(feature = "client", feature = "node"))]
-pub(crate) use failure::WriteEffect;
 pub use failure::{Code, Effect, Failure};
+#[cfg(any(feature = "client", feature = "node"))]
+pub(crate) use failure::{PARTIAL_TRIM, WriteEffect};
 pub(crate) use machine::{MACHINE_BODY_BYTES_MAX, MachineRequest, Protocol};
 pub use measures::{AppendStages, DamagedEntries, DiskHealth, DiskSpace, Histogram, Latency, QueueLoad, ScrubState};
 pub use members::{Member, Operated, TagsChange, TagsOf, Transferred, Verb};

@@ -4,7 +4,7 @@ use super::error::ClientError;
 use super::level::RequiredLevel;
 use super::retries::Retries;
 use super::{Client, unexpected};
-use crate::api::{RequestKind, RetentionRequest, RetentionStatus};
+use crate::api::{Effect, Failure, PARTIAL_TRIM, RequestKind, RetentionRequest, RetentionStatus};
 use crate::wire::rpc::{Request, Response};
 use tokio::time::Instant;
 
@@ -25,9 +25,13 @@ impl Client {
         let frame =
             |id: u64, timeout_ms: u32| Request::Ask(RequestKind::Keep { ask: request.clone(), timeout_ms }).encode(id);
         let retries = Retries::repeatable(request == RetentionRequest::Show, deadline).at_level(needed);
-        match self.request(retries, frame).await? {
-            Response::Kept(status) => Ok(status),
-            _ => Err(unexpected("keep")),
+        match self.request(retries, frame).await {
+            Ok(Response::Kept(status)) => Ok(status),
+            Ok(_) => Err(unexpected("keep")),
+            Err(ClientError::Failed(failure)) if (failure.code, failure.effect) == PARTIAL_TRIM => {
+                Err(ClientError::Failed(Failure { effect: Effect::Unknown, ..failure }))
+            }
+            Err(error) => Err(error),
         }
     }
 

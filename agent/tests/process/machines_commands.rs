@@ -112,6 +112,10 @@ fn retention_commands_and_status_name_the_pins() {
     assert!(run(&["log", "keep", "--records", "1", "--dry-run"]).ok().contains("pinned by the pin view/orders"));
     assert!(run(&["log", "trim", "--before", "end"]).one_error(5).contains("view/orders"));
     assert_eq!(run(&["log", "keep", "--format", "json"]).json()["first"], 1);
+    cluster.block_on(client.pin("view/orders", 2)).unwrap();
+    let trim =
+        || cluster.block_on(client.keep(quorate::api::RetentionRequest::Trim { before: 3 })).unwrap_err().effect();
+    assert_eq!([trim(), trim()], [quorate::api::Effect::Unknown, quorate::api::Effect::NotApplied]);
 
     assert!(run(&["log", "unpin", "view/order"]).one_error(8).ends_with("did you mean view/orders?"));
     assert!(run(&["log", "unpin", "ledger"]).one_error(8).contains("that is a machine"));

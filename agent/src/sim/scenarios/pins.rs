@@ -137,7 +137,7 @@ fn trim_stops_at_each_pin_and_names_the_way_out() {
         (4, "the state machine m", "`quorate machine drop m`", PinCommand::Drop { name: "m".into(), id: M.1 }),
     ] {
         let Failure { code, effect, what, hint } = w.request(1, OperationKind::Trim { before: 8 }).unwrap_err();
-        assert_eq!((code, effect, w.checker.first_offset()), (Code::Conflict, Effect::Unknown, first));
+        assert_eq!((code, effect, w.checker.first_offset()), (Code::Conflict, Effect::None, first));
         assert_eq!(w.request(1, OperationKind::Trim { before: 8 }).unwrap_err().effect, Effect::NotApplied);
         assert!(what.contains(&format!("at offset {first}")) && what.contains(owner), "{what}");
         assert!(hint.contains(way_out), "{hint}");

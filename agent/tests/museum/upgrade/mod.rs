@@ -13,6 +13,7 @@ use crate::shape::{lines, shape_changes};
 use features::Script;
 use load::{AgentAddrs, Load};
 use quorate::node::level::FEATURE_LEVEL;
+use quorate::record::Record;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -200,6 +201,23 @@ fn events_and_queries_work_in_mixed_version_cluster() {
             !log.contains("was closed") && !log.contains("malformed") && !log.contains("has failed"),
             "{name}: {log}"
         );
+    }
+}
+
+#[test]
+fn trim_that_stops_at_a_pin_exits_with_5_in_both_command_lines() {
+    let cluster = Cluster::of(1);
+    let Some(old) = released(&cluster) else { return };
+    let client = cluster.client("n1");
+    cluster.block_on(client.append(&["a", "b", "c"].map(Record::of))).unwrap();
+    let trim = ["log", "trim", "--before", "end", "--yes", "--format", "json", "--timeout", "30s"];
+    if old.run(&cluster, "n1", &["log", "trim", "--help"]).code != 0 {
+        return println!("not tried: this release cannot trim");
+    }
+    for (pin, program, outcome) in [(1, old, "not_applied"), (2, current_build(&cluster), "unknown")] {
+        cluster.block_on(client.pin("p", pin)).unwrap();
+        assert_eq!(program.run(&cluster, "n1", &trim).json_error(5)["outcome"], outcome);
+        cluster.wait_status("n1", "the trim", |status| status.first == pin);
     }
 }
 

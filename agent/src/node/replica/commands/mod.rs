@@ -30,7 +30,7 @@ use super::context::{Context, Requester, Timer};
 use super::log::RetentionChange;
 use super::shares::{Scope, Share};
 use super::verdict::Verdict;
-use crate::api::{Code, Failure, WorkerRequest, WriteEffect};
+use crate::api::{Code, Failure, PARTIAL_TRIM, RetentionRequest, WorkerRequest, WriteEffect};
 use crate::machine::teams::TeamCounts;
 use crate::node::failures::{not_applied, not_leading};
 use crate::node::host::Host;
@@ -341,7 +341,14 @@ impl Pending {
             Some(index) if index > cx.applied.index => WriteEffect::Unknown,
             Some(_) => WriteEffect::Applied,
         };
-        cx.respond(self.requester, result.map_err(|failure| effect.report(failure)));
+        let is_trim = matches!(self.request, Request::Retention(RetentionRequest::Trim { .. }));
+        let report = |failure: Failure| match PARTIAL_TRIM {
+            (code, partial) if is_trim && effect.is_possible() && failure.code == code => {
+                Failure { effect: partial, ..failure }
+            }
+            _ => effect.report(failure),
+        };
+        cx.respond(self.requester, result.map_err(report));
     }
 
     fn timed_out(&self, host: &Host, cx: &Context) -> Failure {
