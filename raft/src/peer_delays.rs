@@ -20,9 +20,7 @@ pub(crate) struct PeerDelays {
     sample: Option<Sample>,
     /// The time until the peer confirmed that it had received the last sample.
     round_trip: Duration,
-    /// The time until the peer confirmed that the last sample was durable.
-    pub(crate) write: Duration,
-    /// The longest of the recent values of `write`.
+    /// The longest recent time until the peer confirmed that a sample was durable.
     pub(crate) write_peak: Duration,
 }
 
@@ -54,9 +52,13 @@ impl PeerDelays {
         }
         if sample.last <= matched {
             self.sample = None;
-            self.write = excess.min(WRITE_MAX);
-            self.write_peak = self.write.max(self.write_peak - self.write_peak / PEAK_DECAY);
+            self.write_peak = excess.min(WRITE_MAX).max(self.write_peak - self.write_peak / PEAK_DECAY);
         }
+    }
+
+    /// Returns how long the append that is being timed has waited to become durable.
+    pub(crate) fn pending_write(&self, now: Mono) -> Duration {
+        self.sample.map_or(Duration::ZERO, |sample| now.since(sample.sent_at))
     }
 
     /// Stops timing an append that was lost, or was delayed by an outage.

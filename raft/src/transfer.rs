@@ -5,8 +5,12 @@
 //! theirs.
 
 use crate::message::Body;
+use crate::peer_delays::WRITE_MAX;
 use crate::role::{RoleState, Transfer};
 use crate::{LogIndex, NodeId, Outcome, Output, Position, Raft, Reject, Ticket, mutant};
+
+/// How many times longer than measured an erratic disk may take for the successor's own vote.
+const VOTE_MARGIN: u32 = 4;
 
 impl Raft {
     pub(crate) fn transfer_to(&mut self, ticket: Ticket, to: Option<NodeId>) {
@@ -48,8 +52,11 @@ impl Raft {
         if let Some(transfer) =
             self.transfer.filter(|transfer| !transfer.timeout_now_sent && is_ready(transfer.successor))
         {
-            let deadline = transfer.deadline.after(transfer.step_time);
-            self.transfer = Some(Transfer { timeout_now_sent: true, deadline, ..transfer });
+            // The successor has just caught up, which may be the first measurement of its disk.
+            let step_time = transfer.step_time.max(self.transfer_step_time(transfer.successor));
+            // If this leader gives up too early, the successor deposes it and then loses, because its log is outdated.
+            let deadline = transfer.deadline.after((step_time * VOTE_MARGIN).min(WRITE_MAX).max(step_time));
+            self.transfer = Some(Transfer { timeout_now_sent: true, deadline, step_time, ..transfer });
             self.send_timeout_now(transfer.successor);
         }
     }

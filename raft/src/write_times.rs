@@ -16,11 +16,14 @@ impl Raft {
         self.options.election_timeout_max + self.quorum_write_time(Some(voter)) * 2
     }
 
-    /// Returns whether the last write of `peer` exceeded its [`disk_stall_limit`](Self::disk_stall_limit).
+    /// Returns whether a recent or pending write of `peer` took over half of its
+    /// [`disk_stall_limit`](Self::disk_stall_limit). The margin keeps an erratic disk from taking leadership and losing
+    /// it again.
     #[doc(hidden)]
     #[must_use]
     pub fn has_slow_disk(&self, peer: NodeId) -> bool {
-        self.delays_of(peer).write > self.disk_stall_limit(peer)
+        let delays = self.delays_of(peer);
+        delays.write_peak.max(delays.pending_write(self.now)) > self.disk_stall_limit(peer) / 2
     }
 
     /// Returns the extra time that each step of a leadership transfer to `successor` needs. The longest step stores a

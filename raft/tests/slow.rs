@@ -104,6 +104,22 @@ fn leadership_transfer_succeeds_in_one_term_on_slow_disks_and_links() {
     });
 }
 
+/// The transfer starts before the leader has timed a slow write, and the vote then takes much longer than that write.
+#[test]
+fn leadership_transfer_waits_for_an_erratic_disk() {
+    let mut c = Cluster::of(3);
+    let leader = c.elect();
+    let (successor, term) = (c.others(leader)[0], c.term(leader));
+    c.settle().machine(successor).fsync = Some(400 * MS);
+    c.propose(leader);
+    let transfer = c.transfer(leader, Some(successor));
+    c.run(300 * MS);
+    c.machine(successor).fsync = Some(2_000 * MS);
+    c.run(3_000 * MS);
+    assert!(matches!(c.outcome(transfer), Some(Outcome::Committed { .. })), "{:?}", c.outcome(transfer));
+    assert_eq!((c.leader(), c.term(successor)), (Some(successor), term + 1));
+}
+
 #[test]
 fn isolated_leader_steps_down_on_slow_disks_and_links() {
     for_all_delays(|c, within, case| {
@@ -145,6 +161,8 @@ fn disk_counts_as_slow_only_if_a_quorum_without_it_is_much_faster() {
     write_with(&mut c, &[one]);
     assert!(c.raft(leader).has_slow_disk(one) && !c.raft(leader).has_slow_disk(other));
     write_with(&mut c, &[]);
+    assert!(c.raft(leader).has_slow_disk(one), "one fast write proves nothing");
+    (0..16).for_each(|_| write_with(&mut c, &[]));
     assert!(!c.raft(leader).has_slow_disk(one));
     write_with(&mut c, &[one, other]);
     assert!(!c.raft(leader).has_slow_disk(one));
