@@ -26,7 +26,7 @@ pub(super) use observations::Claim;
 pub(super) use topic_observations::KnownShard;
 
 use super::invariant::{Invariant, Violation};
-use super::logs::{Durable, LogName};
+use super::logs::LogName;
 use super::machine::Machine;
 use super::replay::configuration;
 use crate::codec;
@@ -35,7 +35,7 @@ use crate::machine::settings::{LEVEL_URGENT, Settings};
 use crate::node::{Bootstrap, RaftMessage};
 use crate::record;
 use quorate_raft::wal::{Entry, EntryKind};
-use quorate_raft::{Configuration, NodeId, Term, Wall};
+use quorate_raft::{Configuration, HardState, NodeId, Term, Wall};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -219,12 +219,19 @@ impl InvariantChecker {
         self.dead.insert(node.get());
     }
 
-    /// Checks an outgoing Raft message against the sender's synced disk.
+    /// Checks an outgoing Raft message against the hard state and the number of entries that the sender has synced.
     ///
     /// `counts` is whether a vote in the message counts toward the limit of one vote per term. If two processes run on
     /// copies of one disk, both may vote, but the peers reject one of them. The votes of the rejected process do not
     /// count, because they reach no other node.
-    pub(super) fn on_raft_send(&mut self, from: NodeId, to: u64, raft: &RaftMessage, durable: &Durable, counts: bool) {
+    pub(super) fn on_raft_send(
+        &mut self,
+        from: NodeId,
+        to: u64,
+        raft: &RaftMessage,
+        (hard_state, entries): (HardState, u64),
+        counts: bool,
+    ) {
         let (message, term) = (&raft.message, raft.message.term());
         self.check(!self.dead.contains(&from.get()), Invariant::DeadDisk, || {
             format!("{from} sends a message although its disk is gone")
@@ -236,7 +243,7 @@ impl InvariantChecker {
             });
         }
         if message.kind() == "vote" || message.kind() == "append" {
-            let held = durable.hard_state.term;
+            let held = hard_state.term;
             self.check(held >= term, Invariant::TermDurable, || {
                 format!("{from} acts in term {term}, but its disk has only term {held}")
             });
@@ -245,7 +252,7 @@ impl InvariantChecker {
             if counts {
                 self.vote(from.get(), term, from.get());
             }
-            let is_persisted = durable.hard_state.term > term || durable.hard_state.vote == Some(from);
+            let is_persisted = hard_state.term > term || hard_state.vote == Some(from);
             self.check(is_persisted, Invariant::VoteDurable, || {
                 format!("{from} requests votes in term {term} before its own vote is on disk")
             });
@@ -254,15 +261,14 @@ impl InvariantChecker {
             if counts {
                 self.vote(from.get(), term, to);
             }
-            let given = durable.hard_state.term > term || durable.hard_state.vote.map(NodeId::get) == Some(to);
+            let given = hard_state.term > term || hard_state.vote.map(NodeId::get) == Some(to);
             self.check(given, Invariant::VoteDurable, || {
                 format!("{from} gave {to:016x} a vote in term {term} that is not on its disk")
             });
         }
         if let Some(index) = message.acknowledges() {
-            let held = durable.log.len() as u64;
-            self.check(index.0 <= held, Invariant::AckDurable, || {
-                format!("{from} acknowledged entry {index}, but only {held} entries are on its disk")
+            self.check(index.0 <= entries, Invariant::AckDurable, || {
+                format!("{from} acknowledged entry {index}, but only {entries} entries are on its disk")
             });
         }
     }

@@ -17,6 +17,7 @@ impl Machine {
         let group = open.queue.write_group(&mut open.writer);
         for (_, batch) in &group.written {
             if let Some(hard_state) = batch.hard_state {
+                open.earlier_hard_state.get_or_insert(stored.durable.hard_state);
                 stored.durable.hard_state = hard_state;
             }
             if let Some(remaining) = len_after_truncation(batch) {
@@ -29,6 +30,7 @@ impl Machine {
             open.on_disk.extend_from_slice(&batch.append);
         }
         if let Some((_, hard_state)) = group.ahead {
+            open.earlier_hard_state = None;
             stored.durable.hard_state = hard_state;
         }
         open.waits_for_space = matches!(group.held, Some(WriteBlocked::Room(_)));
@@ -61,6 +63,7 @@ impl Machine {
         let Some((stored, open)) = self.replica_mut(log) else { return Ok(None) };
         let Some(ticket) = open.syncing.take() else { return Ok(None) };
         open.writer.sync().map_err(ExitReason::Log)?;
+        open.earlier_hard_state = None;
         for (index, term, chain) in open.written.drain(..) {
             let at = index.saturating_sub(1) as usize;
             if at != stored.durable.log.len() {

@@ -137,6 +137,8 @@ pub(super) struct OpenLog {
     pub(super) reported_space: Option<(Space, bool)>,
     /// While an fsync is pending, the ticket of the last write that it covers.
     pub(super) syncing: Option<PersistTicket>,
+    /// While a write of the term or vote is pending, their previous values. Messages may rely only on these.
+    pub(super) earlier_hard_state: Option<HardState>,
     /// The index, term and chain hash of the entries that become durable with the pending fsync.
     pub(super) written: Vec<(u64, Term, u64)>,
     /// The log as the node sees it, including writes that are still queued.

@@ -185,7 +185,9 @@ impl World {
             let from = &machines[machine];
             let Some(stored) = from.stored(log) else { return };
             let is_copied = machines.iter().any(|m| m.retired && m.is_up() && m.node == from.node);
-            checker.on_raft_send(from.node, node, raft, &stored.durable, is_connected || !is_copied);
+            let earlier = from.replica(log).and_then(|(_, open)| open.earlier_hard_state);
+            let synced = (earlier.unwrap_or(stored.durable.hard_state), stored.durable.log.len() as u64);
+            checker.on_raft_send(from.node, node, raft, synced, is_connected || !is_copied);
             checker.check_leader_rules(machine, machines, (node, is_connected), raft, at);
         });
     }

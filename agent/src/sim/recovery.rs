@@ -38,6 +38,7 @@ impl CheckedLog {
             retry_scheduled: false,
             reported_space: None,
             syncing: None,
+            earlier_hard_state: None,
             written: Vec::new(),
             on_disk: entries.clone(),
             entries,
