@@ -192,7 +192,13 @@ impl World {
             let Err(why) = self.admits(at, who) else { continue };
             self.counters.count("refused at the gate");
             self.machines[who].copy_reported |= matches!(why, Denied::Stale { .. } | Denied::Copy { .. });
-            return self.dial_failed(machine, run_id, dial, &why.to_string());
+            let why = why.to_string();
+            return match dial {
+                Dial::Seed(seed) if at == to => {
+                    self.feed(machine, Input::SeedFailed { seed, why: why.clone(), refusal: Some(why) });
+                }
+                dial => self.dial_failed(machine, run_id, dial, &why),
+            };
         }
         self.check_admitted_boot(to, machine);
         self.check_admitted_boot(machine, to);

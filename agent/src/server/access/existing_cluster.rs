@@ -15,7 +15,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, interval, timeout_at};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
 
 /// How long the join addresses must be silent. It outlasts the restart of an agent, and lost packets.
 const SEARCH_TIME: Duration = Duration::from_secs(10);
@@ -74,6 +74,7 @@ fn ip_and_port(addr: SocketAddr) -> (IpAddr, u16) {
 /// Dials `host` until an agent answers, and returns that agent's address. Returns `None` if `host` names only this agent.
 async fn search(host: String, own: Arc<BTreeSet<(IpAddr, u16)>>, joiner: Joiner) -> Option<SocketAddr> {
     let (mut attempts, mut has_warned) = (interval(RETRY_INTERVAL), false);
+    attempts.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         attempts.tick().await;
         let name = host.clone();

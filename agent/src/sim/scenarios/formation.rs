@@ -183,6 +183,20 @@ fn bootstrap_agent_that_has_seen_cluster_creates_no_second_log() {
     w.assert_no_violation();
 }
 
+/// The others refuse the agent for longer than its search lasts, because they still hold its name.
+#[test]
+fn wiped_bootstrap_agent_waits_for_its_name_instead_of_creating_a_second_log() {
+    let mut w = World::formed(3);
+    w.append_ok(0);
+    w.wait_converged(10 * SECOND);
+    w.act(&Action::Wipe { agent: 0, down_us: 100 * MS });
+    w.machines[0].bootstrap = true;
+    let log_id = |w: &World, agent: usize| w.machines[agent].process.as_ref()?.log_id;
+    w.wait_for("it has a log", 60 * SECOND, |w| log_id(w, 0).is_some());
+    assert_eq!(log_id(&w, 0), log_id(&w, 1));
+    w.assert_no_violation();
+}
+
 /// Two agents with `--bootstrap` that join each other form one cluster with one log.
 #[test]
 fn two_bootstrap_agents_joining_each_other_create_one_log() {
