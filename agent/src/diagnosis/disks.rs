@@ -120,10 +120,7 @@ fn check_latency(diagnostics: &AgentDiagnostics, subject: &str, out: &mut Vec<Fi
     }
     if is_slow {
         let (p50, p90, max) = (millis(fsync.p50_us), millis(fsync.p90_us), millis(fsync.max_us));
-        finding = finding.evidence(format!(
-            "fsync of {subject}: p50 {p50}, p90 {p90}, max {max}; an election begins after {} without a leader",
-            format_duration(diagnostics.raft.election_timeout_min_ms)
-        ));
+        finding = finding.evidence(format!("fsync of {subject}: p50 {p50}, p90 {p90}, max {max}"));
     }
     if hangs.is_none() && !is_slow {
         return;
@@ -135,7 +132,7 @@ fn check_latency(diagnostics: &AgentDiagnostics, subject: &str, out: &mut Vec<Fi
             .severity(severity)
             .next("see which programs use the disk, and read the messages of the kernel: `iostat -x 1`, `dmesg | tail`")
             .next(format!("if the other voters have a quorum, stop {}, and measure the disk on its machine: `quorate doctor --data {} --measure`", diagnostics.name, path(&diagnostics.data)))
-            .next("move the data directory to a faster disk, or raise `election_timeout_ms_min` and `election_timeout_ms_max` on all agents"),
+            .next("move the data directory to a faster disk"),
     );
 }
 
@@ -146,11 +143,7 @@ fn check_measured_latency(view: &CaseView<'_>, name: &str, out: &mut Vec<Finding
     if p50 > ELECTION_US {
         let finding = Finding::new(Cause::DiskSlow, name, format!("the disk of {name} is too slow"));
         let evidence = format!("time for a synced write of 4 KiB: median {}, longest {}", millis(p50), millis(max));
-        out.push(
-            finding
-                .evidence(evidence)
-                .next("move the data directory to a faster disk, or raise `election_timeout_ms_min` and `election_timeout_ms_max`"),
-        );
+        out.push(finding.evidence(evidence).next("move the data directory to a faster disk"));
     }
 }
 

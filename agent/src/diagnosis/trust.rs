@@ -17,8 +17,8 @@ const CLOCK_SUSPECT_S: i64 = 3_600;
 /// in every build.
 const EXPIRY_WARNING_S: i64 = 30 * 24 * 3_600;
 
-/// How long a foreign agent at a join address is reported after the last attempt to connect, in milliseconds.
-const FOREIGN_SEED_REPORT_MS: u64 = 30_000;
+/// How long a certificate error at a join address is reported after the last attempt to connect, in milliseconds.
+const SEED_REPORT_MS: u64 = 30_000;
 
 /// Maps the keyword of a certificate rejection to its cause.
 pub(super) fn cause_of(detail: &str) -> Option<Cause> {
@@ -157,8 +157,8 @@ fn check_connections(view: &CaseView<'_>, diagnostics: &AgentDiagnostics, out: &
         check_rejection(view, diagnostics, (&member.addr, Some(member)), trouble, out);
     }
     for dial in &diagnostics.dials {
-        let is_past = dial.ago_ms > FOREIGN_SEED_REPORT_MS && cause_of(&dial.trouble.detail).is_some_and(is_foreign);
-        if !(is_past && diagnostics.raft.leader.is_some()) {
+        // A complete cluster stops dialing its join addresses, so no success would clear the failure.
+        if dial.ago_ms <= SEED_REPORT_MS || diagnostics.raft.leader.is_none() {
             let member = diagnostics.members.iter().find(|m| !m.connected && m.addr == dial.seed);
             check_rejection(view, diagnostics, (&dial.seed, member), &dial.trouble, out);
         }

@@ -68,12 +68,12 @@ pub(in crate::diagnosis) const DiskReadOnly: Page = Page {
 };
 
 pub(in crate::diagnosis) const DiskSlow: Page = Page {
-    meaning: "A record is acknowledged when the disks of a quorum hold it. So a disk that needs longer for a sync than an election timeout delays appends, and may cause elections.",
+    meaning: "A record is acknowledged when the disks of a quorum hold it. So a disk that needs longer for a sync than an election timeout delays appends and failovers. Elections allow for syncs of up to 2 s by themselves.",
     detection: "A write has waited for longer than an election timeout, or one sync in ten takes longer than the shortest election timeout.",
     steps: &[
         "See which programs use the disk: `iostat -x 1`.",
         "Measure the disk: `quorate doctor --data DIR --measure` while the agent is stopped, or `quorate bench` while it runs.",
-        "Move the data directory to a faster disk, or raise `election_timeout_ms_min` and `election_timeout_ms_max` on all agents.",
+        "Move the data directory to a faster disk.",
     ],
     avoid: "Do not put the data directories of several voters on one disk.",
 };

@@ -214,12 +214,15 @@ fn calls_from_another_cluster_are_only_a_warning() {
         assert_eq!((calls.severity, down.cause), (Severity::Warning, Cause::VoterDown));
         assert!(!calls.next.iter().any(|step| deletes(step)), "{calls:?}");
     }
-    let at_join_address = |ago_ms| {
-        let trouble = trouble("not_trusted", "other_authority");
+    let at_join_address = |detail, ago_ms| {
+        let trouble = trouble("not_trusted", detail);
         let dial = FailedJoin { seed: "10.0.0.9:7373".into(), trouble, ago_ms, count: 1 };
         diagnose(&changed(|f| f.dials = vec![dial])).findings.iter().map(|f| f.severity).collect::<Vec<_>>()
     };
-    assert_eq!((at_join_address(1_000), at_join_address(31_000)), (vec![Severity::Warning], vec![]));
+    assert_eq!(at_join_address("other_authority", 1_000), [Severity::Warning]);
+    for detail in ["other_authority", "not_yet_valid"] {
+        assert_eq!((at_join_address(detail, 1_000).len(), at_join_address(detail, 31_000).len()), (1, 0), "{detail}");
+    }
 }
 
 #[test]

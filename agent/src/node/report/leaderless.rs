@@ -25,8 +25,9 @@ pub(super) fn leaderless(host: &Host, cx: &Context, links: &Links, now: Now) -> 
     let total = voters.len();
     if reachable.len() >= needed {
         let reachable = reachable.len();
-        let text =
-            format!("no leader, although {reachable} of {total} voters are connected: an election may be in progress");
+        let text = format!(
+            "no leader, although {reachable} of {total} voters are connected: an election may be in progress, or this agent cannot reach the leader"
+        );
         return (Cause::NoLeader, text);
     }
     let rejected = stale_voters(host, links, now, &voters);
