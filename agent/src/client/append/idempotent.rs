@@ -167,7 +167,8 @@ impl Client {
             let window_expired = until < deadline && Instant::now() + DEADLINE_SLACK >= until;
             if !result.as_ref().is_err_and(|error| window_expired && error.is_temporary() && error.is_safe_to_repeat())
             {
-                return result;
+                // Only an earlier attempt of this call can have used the key.
+                return result.map(|appended| Appended { deduped: false, ..appended });
             }
         }
     }

@@ -87,3 +87,13 @@ async fn request_leaves_an_agent_that_has_no_leader() {
     results.retain(|(_, _, error)| !matches!(error, Some(ClientError::Failed(Failure { code: Code::Corrupt, .. }))));
     assert!(results.is_empty(), "{results:#?}");
 }
+
+#[tokio::test]
+async fn append_with_a_generated_key_is_never_reported_as_a_duplicate() {
+    let cluster = cluster();
+    let duplicate = Appended { first: 5, last: 5, term: 1, time: 1, lamport: 1, deduped: true };
+    let agent = cluster.mock_agent("a", move |_| Reaction::Respond(Response::Appended(duplicate)));
+    let (client, records) = (cluster.client([&agent]), [Record::of("x")]);
+    assert!(!client.append_deduplicated(&records, TEST_TIMEOUT).await.unwrap().deduped);
+    assert!(client.append_once("id", &records).await.unwrap().deduped);
+}
