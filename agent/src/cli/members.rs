@@ -197,11 +197,15 @@ async fn wait(global: &Global, conditions: &[Condition], deadline: Instant) -> R
     let mut client: Option<Client> = None;
     let mut last = "no agent has answered".to_owned();
     loop {
+        let is_repeated = client.is_some();
         let poll = async {
             let current = match &client {
                 Some(client) => client,
                 None => client.insert(find::client(global, AgentTarget::Any)?),
             };
+            if is_repeated {
+                current.prefer_majority().await.map_err(|e| find::error(e, false))?;
+            }
             current.members().await.map_err(|e| find::error(e, false))
         };
         match timeout_at(deadline, poll).await {

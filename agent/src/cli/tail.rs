@@ -22,6 +22,7 @@ use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use printer::Printer;
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -139,6 +140,11 @@ impl TailArgs {
         RecordFilter::new(self.r#type.clone(), self.correlation.clone(), self.header.clone())
     }
 
+    /// Returns whether the output ends with the last record that the agent knows, which may not be the last one.
+    fn ends_where_the_agent_does(&self) -> bool {
+        self.read == ReadLevel::Committed && self.offset.until.is_none()
+    }
+
     fn printer<'a>(&'a self, ui: &'a Ui) -> Printer<'a> {
         Printer::new(self.print.as_ref(), self.target.topic.is_some(), ui)
     }
@@ -158,9 +164,10 @@ async fn print_shards(shards: &Shards, from: &TailFrom, args: &TailArgs, ui: &Ui
     let (begun, only) = (Instant::now(), args.filter());
     note_future_start(from, ui);
     let newest = last_count(from.start).map(Newest::new);
-    let ends = shards.each(async |shard| match &newest {
-        Some(newest) => newest.read(shard, (from, &only), None).await.map_err(|error| find::error(error, false)),
-        None => Ok(0),
+    let ends = shards.each(async |shard| {
+        shard.prefer_majority().await.map_err(|error| find::error(error, false))?;
+        let Some(newest) = &newest else { return Ok(0) };
+        newest.read(shard, (from, &only), None).await.map_err(|error| find::error(error, false))
     });
     let (ends, mut failures) = ends.await.into_parts();
     if from.follow && !failures.is_empty() {
@@ -206,7 +213,7 @@ async fn print_shards(shards: &Shards, from: &TailFrom, args: &TailArgs, ui: &Ui
         }
     }
     ui.flush()?;
-    if !from.follow && begun.elapsed() > SLOW_READ {
+    if !from.follow && (begun.elapsed() > SLOW_READ || remaining > 0 && args.ends_where_the_agent_does()) {
         let check = async |shard: &Client| {
             if !failures.contains(shard.shard_number()) {
                 warn_if_leaderless(shard, ui).await;
@@ -281,6 +288,7 @@ async fn print(client: &Client, from: &mut TailFrom, args: &TailArgs, ui: &Ui) -
     let begun = Instant::now();
     let only = args.filter();
     note_future_start(from, ui);
+    client.prefer_majority().await?;
     if let Some(n) = last_count(from.start) {
         let last = last::offset_range(client, (from, &only), n).await?;
         from.start = Start::Offset(last.from);
@@ -313,7 +321,7 @@ async fn print(client: &Client, from: &mut TailFrom, args: &TailArgs, ui: &Ui) -
         remaining -= 1;
     }
     ui.flush()?;
-    if remaining > 0 && waited > Some(SLOW_READ) {
+    if remaining > 0 && (waited > Some(SLOW_READ) || args.ends_where_the_agent_does()) {
         warn_if_leaderless(client, ui).await;
     }
     Ok(())
@@ -324,10 +332,12 @@ async fn print(client: &Client, from: &mut TailFrom, args: &TailArgs, ui: &Ui) -
 async fn next_or_warn(tail: &mut Tail, ui: &Ui) -> Option<Result<Item, ClientError>> {
     let stall = tail.stall_reporter();
     let mut was_stalled = false;
+    // A new future would start to connect again, with a new deadline.
+    let mut next = pin!(tail.next());
     loop {
         tokio::select! {
             biased;
-            item = tail.next() => return item,
+            item = &mut next => return item,
             () = sleep(SLOW_READ) => {}
         }
         let stall = stall();

@@ -49,6 +49,17 @@ impl Client {
         health
     }
 
+    /// Leaves an agent that has no leader, if the client was given several addresses. It precedes requests that such an
+    /// agent would answer at once from its own, outdated state.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn prefer_majority(&self) -> Result<(), ClientError> {
+        if self.shared.main().configured_addrs.len() > 1 {
+            let session = self.session(Instant::now() + self.timeout).await?;
+            replace_if_leaderless(&self.shared, &session, &mut 0).await;
+        }
+        Ok(())
+    }
+
     /// Awaits `call`, a request in `session`. If it takes longer than `slow_after`, the agent is probed, and the call is
     /// abandoned once another agent has replaced it.
     pub(super) async fn unless_replaced(
@@ -86,11 +97,8 @@ async fn supervise(shared: Weak<Shared>, session: Weak<Session>) {
     sleep(LEADER_CHECK_AFTER).await;
     if let (Some(shared), Some(session)) = (shared.upgrade(), session.upgrade())
         && let Some(health) = session.health.get().filter(|health| health.receiver_count() > 0)
-        && shared.has_alternatives()
-        && session.status(Instant::now() + PROBE_TIMEOUT).await.is_ok_and(|status| status.leader.is_none())
-        && let Some((addr, other)) = find_up_to_date_agent(&shared, &session, &mut tried).await
+        && replace_if_leaderless(&shared, &session, &mut tried).await
     {
-        shared.adopt(&addr, other).await;
         health.send_replace(Health::Replaced);
         return;
     }
@@ -117,6 +125,18 @@ async fn supervise(shared: Weak<Shared>, session: Weak<Session>) {
         }
         update(health, Health::Stalled(why));
     }
+}
+
+/// Moves the client to an up-to-date agent if that of `session` has no leader. Returns whether it has moved.
+async fn replace_if_leaderless(shared: &Arc<Shared>, session: &Session, tried: &mut usize) -> bool {
+    if shared.has_alternatives()
+        && session.status(Instant::now() + PROBE_TIMEOUT).await.is_ok_and(|status| status.leader.is_none())
+        && let Some((addr, other)) = find_up_to_date_agent(shared, session, tried).await
+    {
+        shared.adopt(&addr, other).await;
+        return true;
+    }
+    false
 }
 
 /// Publishes the result of a probe, unless the session was replaced in the meantime.

@@ -83,6 +83,43 @@ fn idle_tail_in_follow_mode_exits_when_stdout_is_closed() {
     }
 }
 
+#[test]
+fn tail_in_follow_mode_fails_if_no_agent_answers() {
+    let cluster = one_agent();
+    cluster.pause("n1");
+    let certs = cluster.client_certs("reader", Role::Read);
+    let tail = Program::start(&mut cluster.command_via("n1", &certs, &["tail", "-f", "--timeout", "3s"]));
+    assert_eq!(tail.wait().code(), Some(3));
+}
+
+#[test]
+fn tail_warns_at_an_agent_that_has_lost_its_leader() {
+    let mut cluster = Cluster::of(3);
+    cluster.run_via("n1", &["append", "first"]).ok();
+    cluster.wait_status("n1", "the record", |status| status.next == 1);
+    ["n2", "n3"].into_iter().for_each(|name| cluster.kill(name));
+    cluster.wait_status("n1", "no leader", |status| status.leader.is_none());
+    for (offset, is_incomplete) in [("-1", true), ("0", true), ("0:1", false)] {
+        wait_until("the warning depends on the range", || {
+            let output = cluster.run_via("n1", &["tail", "-o", offset, "--print", "%value", "--timeout", "60s"]);
+            assert_eq!(output.ok(), "first");
+            assert!(!is_incomplete || output.err.contains("there may be more"), "{offset}: {}", output.err);
+            (is_incomplete || output.err.is_empty()).then_some(())
+        });
+    }
+}
+
+#[test]
+fn wait_for_a_leader_leaves_an_agent_that_has_none() {
+    let mut cluster = one_agent();
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    cluster.start("alone", &["--join", &silent.local_addr().unwrap().to_string()]);
+    let certs = cluster.client_certs("reader", Role::Read);
+    let addrs = format!("{},{}", cluster.addr("alone"), cluster.addr("n1"));
+    let connect = ["--addr", &addrs, "--certs", certs.to_str().unwrap(), "--timeout", "60s"];
+    assert!(cluster.run(&[&["members", "--wait", "leader"], &connect[..]].concat()).ok().contains("n1"));
+}
+
 /// After a power failure, only one of three agents restarts. That agent serves reads of the records up to its
 /// checkpoint, because the checkpoint proves that they are committed. Without a checkpoint, a read fails with the
 /// reason and the remedy.

@@ -29,6 +29,7 @@ fn shard_cells(shard: &ShardObject<'_>) -> [String; 9] {
 }
 
 pub(super) async fn list(client: &Client, ui: &Ui) -> Result<(), CliError> {
+    client.prefer_majority().await.map_err(|error| find::error(error, false))?;
     let all = client.topics().await.map_err(|error| find::error(error, false))?;
     let object = TopicsObject::of(&all);
     if ui.is_json() {
@@ -61,6 +62,7 @@ pub(super) async fn list(client: &Client, ui: &Ui) -> Result<(), CliError> {
 }
 
 pub(super) async fn show(client: &Client, name: &str, ui: &Ui) -> Result<(), CliError> {
+    client.prefer_majority().await.map_err(|error| find::error(error, false))?;
     let topic = read(client, name, false).await?;
     let object = TopicObject::of(&topic);
     if ui.is_json() {
