@@ -7,8 +7,8 @@ use serde_json::Value;
 use std::process::{Child, Command, Output, Stdio};
 use tempfile::TempDir;
 
-/// Flags for the shortest usable benchmark run.
-const SHORT: [&str; 6] = ["--duration", "300ms", "--warm-up", "100ms", "--floor", "50ms"];
+/// Flags for a short benchmark run, without its duration.
+const SHORT: [&str; 4] = ["--warm-up", "100ms", "--floor", "50ms"];
 
 /// An isolated test environment whose commands cannot discover other agents on this machine.
 struct User {
@@ -36,9 +36,16 @@ impl User {
         self.command(&[&["bench"], args].concat()).output().unwrap()
     }
 
+    /// Runs the shortest benchmark in which this machine acknowledges a record.
+    fn short_bench(&self, args: &[&str]) -> Output {
+        let run = |duration| self.bench(&[args, &SHORT, &["--duration", duration]].concat());
+        let mut runs = ["300ms", "1s", "3s"].into_iter().map(run);
+        runs.find(|output| output.status.code() != Some(6)).unwrap_or_else(|| run("10s"))
+    }
+
     #[track_caller]
     fn report(&self, args: &[&str]) -> Value {
-        let output = self.bench(&[args, &SHORT, &["--verify", "--format", "json"]].concat());
+        let output = self.short_bench(&[args, &["--verify", "--format", "json"]].concat());
         assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
         let report: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!(report["v"], 1);
@@ -105,7 +112,7 @@ fn bench_measures_running_cluster_and_verifies_every_record() {
     assert_eq!((&report["cluster"]["own"], &report["cluster"]["voters"]), (&false.into(), &1.into()));
 
     // The text format prints a table whose rows match the header, and nothing on stderr.
-    let text = test_env.bench(&[&["--in-flight", "4"], &SHORT[..]].concat());
+    let text = test_env.short_bench(&["--in-flight", "4"]);
     assert!(text.status.success());
     assert_eq!(String::from_utf8(text.stderr).unwrap(), "");
     let text = String::from_utf8(text.stdout).unwrap();

@@ -96,6 +96,29 @@ fn assert_linearizable(lines: &str) {
     assert_eq!(search(&history, 0), CheckResult::Illegal);
 }
 
+/// The counts in the report that show that a run has exercised everything.
+const COUNTS: [&str; 17] = [
+    "/operations",
+    "/records",
+    "/kills",
+    "/elections",
+    "/longest_unavailable_ms",
+    "/appends/acked",
+    "/reads/records_seen",
+    "/links/datagrams",
+    "/keys/gets",
+    "/keys/puts",
+    "/keys/swaps",
+    "/keys/conflicts",
+    "/keys/deletes",
+    "/keys/changes_watched",
+    "/locks/grants",
+    "/locks/writes_applied",
+    "/locks/writes_fenced_off",
+];
+/// Only the schedule of the fixed seed is known to contain these faults.
+const COUNTS_OF_FIXED_SEED: [&str; 3] = ["/damages", "/trimmed/records", "/trimmed/states_lost"];
+
 /// Runs 15 seconds of kills, pauses, partitions, network degradation, disk corruption, trims and lost checkpoints. No
 /// guarantee is violated, and no files remain. `QUORATE_TORTURE_MINUTES` selects a longer run with a random seed.
 #[test]
@@ -103,36 +126,27 @@ fn short_torture_run_finds_no_anomalies_and_cleans_up() {
     let dir = tempfile::tempdir().unwrap();
     let dir_arg = dir.path().to_str().unwrap();
     let key_history = tempfile::NamedTempFile::new().unwrap();
-    let (seed, minutes) = match std::env::var("QUORATE_TORTURE_MINUTES") {
-        Ok(minutes) => (getrandom::u32().unwrap(), minutes),
-        Err(_) => (4, "0.25".into()),
+    let (seed, mut minutes) = match std::env::var("QUORATE_TORTURE_MINUTES") {
+        Ok(minutes) => (getrandom::u32().unwrap(), minutes.parse().unwrap()),
+        Err(_) => (4, 0.25_f64),
     };
-    let args = ["--seed", &seed.to_string(), "--minutes", &minutes, "--dir", dir_arg, "--format", "json"];
-    let output = torture(&args).arg("--key-history").arg(key_history.path()).output().unwrap();
-    let (out, err) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
-    assert!(output.status.success(), "{out}{err}");
-    let report: serde_json::Value = serde_json::from_str(out.lines().last().unwrap()).unwrap();
-    assert_eq!((&report["v"], &report["good"], &report["seed"]), (&1.into(), &true.into(), &seed.into()));
-    assert_eq!((&report["anomalies"], &report["findings"]), (&serde_json::json!({}), &serde_json::json!([])));
-    let assert_positive = |metric: &serde_json::Value| assert!(metric.as_u64().unwrap() > 0, "{report}");
-    for metric in ["operations", "records", "kills", "elections", "longest_unavailable_ms"] {
-        assert_positive(&report[metric]);
-    }
-    // Only the schedule of the fixed seed is known to contain these faults.
-    if seed == 4 {
-        assert_positive(&report["damages"]);
-        assert_positive(&report["trimmed"]["records"]);
-        assert_positive(&report["trimmed"]["states_lost"]);
-    }
-    assert_positive(&report["appends"]["acked"]);
-    assert_positive(&report["reads"]["records_seen"]);
-    assert_positive(&report["links"]["datagrams"]);
-    for metric in ["gets", "puts", "swaps", "conflicts", "deletes", "changes_watched"] {
-        assert_positive(&report["keys"][metric]);
-    }
-    for metric in ["grants", "writes_applied", "writes_fenced_off"] {
-        assert_positive(&report["locks"][metric]);
-    }
+    // On a loaded machine, a short run ends before it has reached every fault. An anomaly fails the test in any run.
+    let report = loop {
+        let args = ["--seed", &seed.to_string(), "--minutes", &minutes.to_string(), "--dir", dir_arg];
+        let output =
+            torture(&args).args(["--format", "json", "--key-history"]).arg(key_history.path()).output().unwrap();
+        let (out, err) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
+        assert!(output.status.success(), "{out}{err}");
+        let report: serde_json::Value = serde_json::from_str(out.lines().last().unwrap()).unwrap();
+        assert_eq!((&report["v"], &report["good"], &report["seed"]), (&1.into(), &true.into(), &seed.into()));
+        assert_eq!((&report["anomalies"], &report["findings"]), (&serde_json::json!({}), &serde_json::json!([])));
+        let mut counts = COUNTS.iter().chain(COUNTS_OF_FIXED_SEED.iter().filter(|_| seed == 4));
+        let Some(zero) = counts.find(|count| report.pointer(count).unwrap().as_u64().unwrap() == 0) else {
+            break report;
+        };
+        assert!(minutes < 1.0, "{zero} is 0 in {report}");
+        minutes *= 2.0;
+    };
     println!("{report}");
     if report["keys"]["unverified"] == 0 {
         assert_linearizable(&std::fs::read_to_string(key_history.path()).unwrap());

@@ -135,7 +135,7 @@ fn protocol_violation_closes_connection_and_is_logged_once() {
         // that must not reach a terminal.
         let escape = record(7, 7, 7, attacker.addr(), "n7", &[("k", "\u{1b}]0;pwn\u{7}")]);
         let by_datagram = async |e: &mut MaliciousPeer, to: u64| {
-            let packet = e.packet(&e.own_identity(), to, &[], &[escape]);
+            let packet = e.packet(&e.own_identity(), to, &[], std::slice::from_ref(&escape));
             e.endpoint.datagram(to, packet).unwrap();
         };
         assert_eq!(attacker.expect_disconnect(addr, by_datagram).await, Code::Malformed);

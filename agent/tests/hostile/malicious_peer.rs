@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 pub(crate) const NAME: &str = "evil";
 const EPOCH: u64 = 1;
+const RESEND_AFTER: Duration = Duration::from_secs(10);
 pub(crate) const GOSSIP_VERSION: u8 = 2;
 
 pub(crate) struct MaliciousPeer {
@@ -151,19 +152,23 @@ impl MaliciousPeer {
         }
     }
 
-    /// Connects to `addr`, runs `misbehave` once, and returns the code with which the agent closes the connection.
+    /// Connects to `addr`, runs `misbehave`, and returns the code with which the agent closes the connection.
     pub(crate) async fn expect_disconnect(
         &mut self,
         addr: SocketAddr,
-        misbehave: impl AsyncFnOnce(&mut Self, u64),
+        misbehave: impl AsyncFn(&mut Self, u64),
     ) -> Code {
         let node = self.connect(addr).await;
         let before = self.closed.len();
-        misbehave(self, node).await;
-        self.run_until("the connection is closed", |attacker| {
-            attacker.closed[before..].iter().any(|(n, _)| *n == node)
-        })
-        .await;
+        let is_closed = |attacker: &Self| attacker.closed[before..].iter().any(|(n, _)| *n == node);
+        // If the agent dials at the same moment, one of the two connections is dropped with what was sent on it.
+        let started = Instant::now();
+        while !is_closed(self) {
+            assert!(started.elapsed() < WAIT_TIMEOUT, "the connection stays open; ended {:?}", self.closed);
+            misbehave(self, node).await;
+            let sent = Instant::now();
+            self.run_until("a reaction", |attacker| is_closed(attacker) || sent.elapsed() > RESEND_AFTER).await;
+        }
         match self.closed[before..].iter().find(|(n, _)| *n == node) {
             Some((_, Reason::Remote(why))) => why.code,
             other => panic!("ended by {other:?}"),
