@@ -54,7 +54,7 @@ impl Raft {
         {
             // The successor has just caught up, which may be the first measurement of its disk.
             let step_time = transfer.step_time.max(self.transfer_step_time(transfer.successor));
-            // If this leader gives up too early, the successor deposes it and then loses, because its log is outdated.
+            // After an early timeout this leader appends again. The successor then deposes it, but cannot win.
             let deadline = transfer.deadline.after((step_time * VOTE_MARGIN).min(WRITE_MAX).max(step_time));
             self.transfer = Some(Transfer { timeout_now_sent: true, deadline, step_time, ..transfer });
             self.send_timeout_now(transfer.successor);
