@@ -134,8 +134,9 @@ fn run_and_print_table(args: &Args) -> ExitCode {
                         | Harness::Access
                         | Harness::Slow => check_in_simulation(mutant, args),
                         Harness::Stories(filter) => check_in_tests(mutant, &["--lib", "--test", "main"], filter),
-                        Harness::Processes(filter) => check_in_tests(mutant, &["--test", "process"], filter),
-                        Harness::Ledger(filter) => check_in_tests(mutant, &["--test", "ledger"], filter),
+                        Harness::Processes(filter) | Harness::Ledger(filter) => {
+                            check_in_tests(mutant, &["--test", "system"], filter)
+                        }
                         Harness::Tales(filter) => check_in_tests(mutant, &["--lib"], filter),
                         Harness::Beside(filter) => check_in_comparison_test(mutant, filter),
                         Harness::Explored => check_in_state_search(mutant),

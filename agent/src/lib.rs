@@ -115,7 +115,7 @@
 //!
 //! Dependencies point one way: `cli` → `server` → `client` → `wire` → `node` → `bootstrap`, `checkpoint` → `machine`.
 //! These modules may also use [`api`], [`diagnostics`], [`diagnosis`], [`codec`], [`record`] and [`limits`].
-//! `tests/imports.rs` lists and enforces the layers.
+//! `tests/source/imports.rs` lists and enforces the layers.
 //!
 //! | module | responsibility | does not |
 //! |---|---|---|
@@ -209,6 +209,9 @@ pub mod streams;
 pub mod topics;
 
 use api::{log_id, progress};
+// The tests and benchmarks include some files of `cli`, which therefore name this crate.
+#[cfg(feature = "cli")]
+extern crate self as quorate;
 
 #[cfg(feature = "client")]
 pub use quorate_certs as certs;

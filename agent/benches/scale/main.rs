@@ -39,8 +39,6 @@ mod spread;
 mod throughput;
 mod workers;
 
-// The included files import these from the root of their crate.
-use quorate::{client, record, topics};
 use std::process::ExitCode;
 use std::time::Duration;
 

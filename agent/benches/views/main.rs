@@ -4,20 +4,14 @@
 //! `QUORATE_RECORDS` sets the number of records. An unoptimised build uses few, and only shows that the benchmark works.
 #![allow(clippy::unwrap_used)]
 
-#[allow(dead_code)]
-#[path = "../../tests/process/cluster.rs"]
-mod cluster;
-#[path = "../../tests/views/postgres_server.rs"]
-mod postgres_server;
-#[allow(dead_code)]
-#[path = "../../tests/process/program.rs"]
-mod program;
-#[allow(dead_code)]
-#[path = "../../tests/process/said.rs"]
-mod said;
+#[allow(dead_code, reason = "the system tests use the rest")]
+#[path = "../../tests/harness/mod.rs"]
+mod harness;
 
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
+use harness::cluster::Cluster;
+use harness::postgres_server::PostgresServer;
 use quorate::client::Client;
 use quorate::record::Record;
 use quorate::view::rusqlite::types::Value;
@@ -41,7 +35,7 @@ const MAPPING: &str = "
 fn main() {
     let default = if IS_SMALL { 2000 } else { 300_000 };
     let records: u64 = std::env::var("QUORATE_RECORDS").map_or(default, |count| count.parse().unwrap());
-    let (server, cluster) = (postgres_server::PostgresServer::start(), cluster::Cluster::of(3));
+    let (server, cluster) = (PostgresServer::start(), Cluster::of(3));
     let (client, path) = (cluster.client(&cluster.leader()), cluster.path("views.db"));
     let url = server.as_ref().map(|server| server.url("postgres"));
     let mapping: Mapping = MAPPING.parse().unwrap();

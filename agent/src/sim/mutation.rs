@@ -31,7 +31,7 @@ pub enum Harness {
     /// The bug is caught by the tests whose names contain this string. These tests start real processes. Used for bugs
     /// in the client or in a command, which the simulator does not run.
     Processes(&'static str),
-    /// The bug is caught by the trial of the ledger example, in the tests of `tests/ledger.rs` whose names contain this
+    /// The bug is caught by the trial of the ledger example, in the tests of `tests/system/ledger` whose names contain this
     /// string.
     Ledger(&'static str),
     /// The bug is caught by the gossip crate's test whose name contains this string. That test runs both the correct

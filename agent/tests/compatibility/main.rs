@@ -1,0 +1,9 @@
+//! Checks that the data, messages, commands and Rust programs of every release still work.
+#![allow(clippy::unwrap_used)]
+
+#[allow(dead_code, reason = "the system tests use the rest")]
+#[path = "../harness/mod.rs"]
+mod harness;
+
+mod museum;
+mod released_api;

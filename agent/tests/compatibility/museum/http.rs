@@ -1,0 +1,106 @@
+//! Checks that the HTTP API and the metrics still have everything that the release at commit `9d7fa16c` had.
+
+use crate::harness::cluster::{Cluster, wait_until};
+use crate::harness::output::CommandOutput;
+use crate::museum::commands::{fixture_path, release_being_recorded};
+use crate::museum::programs::{Program, current_build, released};
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::fs;
+
+const RELEASE: &str = "9d7fa16c";
+
+/// Returns the URL that the agent has logged in a line with `words`.
+pub(crate) fn url(cluster: &Cluster, name: &str, words: &str) -> String {
+    let line = cluster.wait_log(name, &[words, "http://127.0.0.1:"]);
+    let port = line.split_once("http://127.0.0.1:").unwrap().1.split(|c: char| !c.is_ascii_digit()).next().unwrap();
+    format!("http://127.0.0.1:{port}")
+}
+
+/// Asserts that `surface` returns all lines of the fixture `file`, or records that fixture.
+#[track_caller]
+fn assert_nothing_removed(file: &str, surface: fn(&mut Cluster, &Program) -> BTreeSet<String>) {
+    let (mut cluster, path) = (Cluster::new(), fixture_path(RELEASE, file));
+    match release_being_recorded() {
+        Some(release) if release == RELEASE => {
+            let program = released(&cluster).unwrap();
+            let text: String = surface(&mut cluster, &program).into_iter().map(|line| line + "\n").collect();
+            fs::write(path, text).unwrap();
+        }
+        Some(_) => {}
+        None => {
+            let (program, released) = (current_build(&cluster), fs::read_to_string(path).unwrap());
+            let current = surface(&mut cluster, &program);
+            assert_eq!(released.lines().filter(|line| !current.contains(*line)).collect::<Vec<_>>(), [""; 0]);
+            assert!(released.lines().count() > 50, "{released}");
+        }
+    }
+}
+
+/// Returns a line for each parameter and status of each route, and for each field and value of each schema.
+fn routes(_: &mut Cluster, program: &Program) -> BTreeSet<String> {
+    let output = CommandOutput::run(&mut program.bare_command(&["generate", "openapi"]));
+    let document: Value = serde_json::from_str(output.ok()).unwrap();
+    let mut all = BTreeSet::new();
+    for (path, methods) in document["paths"].as_object().unwrap() {
+        for (method, route) in methods.as_object().unwrap() {
+            let parameters = route["parameters"].as_array().into_iter().flatten();
+            all.extend(parameters.map(|it| format!("{method} {path} {} {}", it["in"], it["name"]).replace('"', "")));
+            let statuses = route["responses"].as_object().unwrap().keys();
+            all.extend(statuses.map(|status| format!("{method} {path} {status}")));
+        }
+    }
+    for (name, schema) in document["components"]["schemas"].as_object().unwrap() {
+        collect_fields(name, schema, &mut all);
+    }
+    all
+}
+
+fn collect_fields(at: &str, schema: &Value, all: &mut BTreeSet<String>) {
+    let list = |key: &str| schema[key].as_array().into_iter().flatten();
+    all.extend(list("enum").map(|value| format!("{at} ={value}")));
+    for (name, field) in schema["properties"].as_object().into_iter().flatten() {
+        all.insert(format!("{at}.{name} {}", field["type"]));
+        collect_fields(&format!("{at}.{name}"), field, all);
+    }
+    for part in list("allOf").chain(list("oneOf")).chain(schema.get("items")) {
+        collect_fields(at, part, all);
+    }
+}
+
+/// Returns the type and the label names of each metric of a leader that has a peer, keys, a service and a topic.
+fn metrics(cluster: &mut Cluster, program: &Program) -> BTreeSet<String> {
+    program.start(cluster, "n1", "127.0.0.1:0", &["--bootstrap", "--http", "127.0.0.1:0"]).unwrap();
+    program.start(cluster, "n2", "127.0.0.1:0", &["--join", &cluster.addr("n1").to_string()]).unwrap();
+    cluster.wait_group(1, 1);
+    for command in ["kv put a b", "service add web :9001 --ttl 1h", "topic create t --shards 1", "append x --topic t"] {
+        program.run(cluster, "n1", &command.split(' ').chain(["--timeout", "60s"]).collect::<Vec<_>>()).ok();
+    }
+    let url = url(cluster, "n1", "metrics") + "/metrics";
+    let text = wait_until("the periodic metrics are reported", || {
+        let text = ureq::get(&url).call().unwrap().body_mut().read_to_string().unwrap();
+        let late = ["shard_bytes{", "kv_keys ", "services{", "peer_rtt_seconds{", "peer_lag_entries{"];
+        late.iter().all(|name| text.contains(&format!("\nquorate_{name}"))).then_some(text)
+    });
+    let mut all = BTreeSet::new();
+    for line in text.lines() {
+        all.extend(line.strip_prefix("# TYPE ").map(str::to_owned));
+        if let Some((name, labels)) = line.split_once('{').filter(|_| !line.starts_with('#')) {
+            let labels = labels.split(',').filter_map(|label| label.split_once('='));
+            all.extend(labels.map(|(label, _)| format!("{name}{{{label}}}")));
+        }
+    }
+    // Only the leader of the shard reports the first, and only an agent with a problem the second.
+    all.retain(|line| !line.starts_with("quorate_shard_tolerates") && !line.starts_with("quorate_problems"));
+    all
+}
+
+#[test]
+fn no_released_http_route_parameter_or_field_was_removed() {
+    assert_nothing_removed("routes.txt", routes);
+}
+
+#[test]
+fn no_released_metric_or_label_was_removed() {
+    assert_nothing_removed("metrics.txt", metrics);
+}

@@ -1,0 +1,17 @@
+//! Starts agents, commands, disks and databases for the tests and benchmarks that need real processes.
+
+pub(crate) mod api;
+pub(crate) mod cluster;
+#[cfg(unix)]
+pub(crate) mod database;
+pub(crate) mod environment;
+pub(crate) mod machines;
+pub(crate) mod output;
+pub(crate) mod own;
+#[cfg(unix)]
+pub(crate) mod postgres_server;
+pub(crate) mod program;
+pub(crate) mod relay;
+pub(crate) mod small_disk;
+pub(crate) mod team_member;
+pub(crate) mod terminal;

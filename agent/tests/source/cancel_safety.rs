@@ -1,0 +1,85 @@
+//! Every public async method documents what happens when its future is dropped. `process/cancelling.rs` tests the behaviour.
+
+use std::path::{Path, PathBuf};
+use syn::visit::Visit;
+
+const HEADING: &str = "# Cancel safety";
+/// The sources that have async functions in their public API.
+const SOURCES: [&str; 5] = ["src/client", "src/server", "src/state", "src/view", "../transport/src"];
+
+/// The name of each public async function in a file, and whether its docs have a non-empty "Cancel safety" section.
+#[derive(Default)]
+struct Functions(Vec<(String, bool)>);
+
+impl Functions {
+    fn of(source: &str) -> Vec<(String, bool)> {
+        let mut functions = Self::default();
+        functions.visit_file(&syn::parse_file(source).unwrap());
+        functions.0
+    }
+
+    fn add(&mut self, visibility: &syn::Visibility, signature: &syn::Signature, attributes: &[syn::Attribute]) {
+        if matches!(visibility, syn::Visibility::Public(_)) && signature.asyncness.is_some() {
+            let mut lines = attributes.iter().filter_map(doc_line).skip_while(|line| line != HEADING).skip(1);
+            let has_text = lines.find(|line| !line.is_empty()).is_some_and(|line| !line.starts_with('#'));
+            self.0.push((signature.ident.to_string(), has_text));
+        }
+    }
+}
+
+impl Visit<'_> for Functions {
+    fn visit_impl_item_fn(&mut self, function: &syn::ImplItemFn) {
+        self.add(&function.vis, &function.sig, &function.attrs);
+    }
+
+    fn visit_item_fn(&mut self, function: &syn::ItemFn) {
+        self.add(&function.vis, &function.sig, &function.attrs);
+    }
+}
+
+fn doc_line(attribute: &syn::Attribute) -> Option<String> {
+    let doc = attribute.meta.require_name_value().ok().filter(|meta| meta.path.is_ident("doc"))?;
+    let syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Str(text), .. }) = &doc.value else { return None };
+    Some(text.value().trim().to_owned())
+}
+
+fn rust_files(path: &Path) -> Vec<PathBuf> {
+    if path.is_dir() {
+        return path.read_dir().unwrap().flat_map(|entry| rust_files(&entry.unwrap().path())).collect();
+    }
+    path.extension().filter(|extension| *extension == "rs").map(|_| path.to_owned()).into_iter().collect()
+}
+
+#[test]
+fn public_async_methods_document_cancel_safety() {
+    let mut missing = Vec::new();
+    for source in SOURCES {
+        let mut count = 0;
+        for file in rust_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join(source)) {
+            for (name, is_documented) in Functions::of(&std::fs::read_to_string(&file).unwrap()) {
+                count += 1;
+                missing.extend((!is_documented).then(|| format!("{}: {name}", file.display())));
+            }
+        }
+        assert!(count > 0, "{source} has no public async function");
+    }
+    assert!(missing.is_empty(), "these lack a section `{HEADING}`:\n{}", missing.join("\n"));
+}
+
+#[test]
+fn missing_or_empty_cancel_safety_section_is_detected() {
+    let source = "impl A {
+        /// # Cancel safety
+        /// Cancel safe.
+        pub async fn documented() {}
+        /// # Cancel safety
+        ///
+        /// # Errors
+        pub async fn empty() {}
+        /// Cancel safe.
+        pub async fn missing() {}
+        pub(crate) async fn private() {}
+    }";
+    let expected = [("documented", true), ("empty", false), ("missing", false)];
+    assert_eq!(Functions::of(source), expected.map(|(name, is_documented)| (name.to_owned(), is_documented)));
+}

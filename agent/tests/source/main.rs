@@ -1,0 +1,5 @@
+//! Checks rules about the source code itself.
+#![allow(clippy::unwrap_used)]
+
+mod cancel_safety;
+mod imports;

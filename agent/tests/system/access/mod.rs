@@ -1,0 +1,18 @@
+//! Tests of joining, renewal, revocation and teams, with real agent processes.
+
+mod authority;
+mod certificates;
+mod commands;
+mod departures;
+mod init_safeguards;
+mod joining;
+mod mistakes;
+mod operations;
+mod released;
+mod renewal;
+mod restoring;
+mod revocation;
+mod second_cluster;
+mod shares;
+mod table;
+mod teams;

@@ -1,0 +1,12 @@
+//! Tests a cluster of real processes against a malicious member, which has a valid cluster certificate and its own key,
+//! completes the handshake, and then sends arbitrary messages. `teams` does the same for a team's member.
+//!
+//! There is one test for each class of misbehaviour. `raft/tests/hostile.rs`, `membership/tests/hostile.rs` and
+//! `tests/decoders` cover the rest.
+
+mod malicious_peer;
+
+mod forged_messages;
+mod names;
+mod secrets;
+mod teams;

@@ -1,0 +1,16 @@
+//! Tests with real processes. They are one program, so that the tests of all areas run side by side.
+#![allow(clippy::unwrap_used)]
+
+#[path = "../harness/mod.rs"]
+mod harness;
+
+mod access;
+mod cli;
+mod hostile;
+mod http;
+mod ledger;
+mod outcomes;
+mod process;
+mod state;
+mod topics;
+mod views;

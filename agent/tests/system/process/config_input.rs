@@ -1,0 +1,149 @@
+//! Tests configuration as users actually write it: unexpanded paths, log level names from other programs, commas in
+//! tags, and files from Windows editors. Each is either interpreted as intended or rejected with the reason.
+
+use crate::harness::cluster::Cluster;
+use crate::harness::output::CommandOutput;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+fn dev_agent(cluster: &Cluster, name: &str, args: &[&str]) -> Command {
+    cluster.command(&[&["agent", "--dev", "--name", name, "--bind", "127.0.0.1:0"][..], args].concat())
+}
+
+/// No shell expands the tilde in `--data=~/q`, or the quotes and variables in a file for `docker run --env-file`. The
+/// agent must not take them literally and create a directory named `~` or `"` in its working directory.
+#[test]
+fn path_settings_expand_tilde_strip_quotes_and_reject_shell_variables() {
+    let mut cluster = Cluster::new();
+    let (home, working_dir) = (cluster.path("home"), cluster.path("stand"));
+    fs::create_dir(&home).unwrap();
+    fs::create_dir(&working_dir).unwrap();
+    let mut tilde = dev_agent(&cluster, "a", &["--data=~/q"]);
+    tilde.env("HOME", &home).current_dir(&working_dir);
+    cluster.spawn("a", tilde).unwrap();
+    assert!(home.join("q/log").is_dir());
+    // Offline tools such as `verify` expand `~` just as the agent does.
+    cluster.stop("a");
+    let mut verify = cluster.command(&["verify", "--data", "~/q"]);
+    CommandOutput::run(verify.env("HOME", &home).current_dir(&working_dir)).ok();
+
+    let quoted = cluster.path("volume");
+    let mut docker = dev_agent(&cluster, "b", &[]);
+    docker.env("QUORATE_DATA", format!("\"{}\"", quoted.display())).current_dir(&working_dir);
+    cluster.spawn("b", docker).unwrap();
+    assert!(quoted.join("log").is_dir());
+
+    let file = cluster.path("q.toml");
+    fs::write(&file, "data = \"$HOME/q\"\n").unwrap();
+    let refused =
+        CommandOutput::run(dev_agent(&cluster, "c", &["--config", file.to_str().unwrap()]).current_dir(&working_dir));
+    assert!(refused.one_error(78).contains("variable"), "{}", refused.err);
+    assert_eq!(fs::read_dir(&working_dir).unwrap().count(), 0);
+}
+
+/// Log level names from syslog, Serf, Consul and Python are accepted. An unknown name is rejected, because it would
+/// silence the log.
+#[test]
+fn log_level_aliases_are_accepted_and_typos_rejected() {
+    let mut cluster = Cluster::new();
+    let data = cluster.path("open");
+    fs::create_dir(&data).unwrap();
+    fs::set_permissions(&data, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+    let data = data.to_str().unwrap();
+    for (i, level) in ["warning", "notice"].into_iter().enumerate() {
+        let agent = dev_agent(&cluster, "a", &["--data", data, "--log", level]);
+        cluster.spawn("a", agent).unwrap();
+        // The warning about the directory's permissions shows that warnings are logged.
+        let warned = cluster.log("a").lines().filter(|line| line.contains(" WARN ") && line.contains("0755")).count();
+        assert_eq!(warned, i + 1, "--log {level}: {}", cluster.log("a"));
+        cluster.stop("a");
+    }
+    // An empty level, as from `--log "$LEVEL"` with the variable unset, must not hide warnings.
+    let agent = dev_agent(&cluster, "a", &["--data", data, "--log", ""]);
+    cluster.spawn("a", agent).unwrap();
+    cluster.wait_log("a", &[" INFO ", "listens on"]);
+    cluster.stop("a");
+    let refused = CommandOutput::run(&mut dev_agent(&cluster, "a", &["--data", data, "--log", "inof"]));
+    assert!(refused.one_error(78).contains("did you mean info?"), "{}", refused.err);
+}
+
+/// A comma in a tag value is escaped as `\,`, both when tagging an agent and in the `--tag` filter of `members`. A
+/// command that inherits the agent's own `QUORATE_TAG` variable does not apply it as a filter.
+#[test]
+fn commas_in_tags_can_be_escaped_and_inherited_tag_variable_does_not_filter_members() {
+    let mut cluster = Cluster::new();
+    let tags = r"zone=a,note=one\, two";
+    let mut first = dev_agent(&cluster, "a", &[]);
+    first.env("QUORATE_TAG", tags);
+    cluster.spawn("a", first).unwrap();
+    let second = dev_agent(&cluster, "b", &["--join", &cluster.addr("a").to_string(), "--tag", "zone=b"]);
+    cluster.spawn("b", second).unwrap();
+    cluster.run(&["members", "--wait", "alive=2", "--timeout", "50s"]).ok();
+
+    let member_names = |output: &CommandOutput| {
+        let all = output.json()["members"].as_array().unwrap().clone();
+        all.iter().map(|member| member["name"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
+    };
+    let run_members = |args: &[&str], variable: Option<&str>| {
+        let mut command = cluster.command(&[&["members", "--format", "json"][..], args].concat());
+        CommandOutput::run(command.envs(variable.map(|value| ("QUORATE_TAG", value))))
+    };
+    assert_eq!(member_names(&run_members(&["--tag", r"note=one\, two"], None)), ["a"]);
+    assert_eq!(member_names(&run_members(&["--tag", tags], None)), ["a"]);
+    assert_eq!(member_names(&run_members(&[], Some(tags))), ["a", "b"], "as `docker exec` runs it");
+    assert_eq!(member_names(&run_members(&["--tag", tags], Some(tags))), ["a"], "what is typed chooses");
+    assert_eq!(member_names(&run_members(&[], Some("zone=b"))), ["b"], "another value is no agent's");
+}
+
+/// `docker run --env-file` leaves the quotes in variable values, and commands run with `docker exec` inherit these
+/// variables. Both the agent and such commands must accept the quoted values.
+#[test]
+fn quoted_docker_env_file_variables_are_accepted() {
+    let mut cluster = Cluster::new();
+    let data = cluster.path("volume");
+    let (certs, volume) = (format!("\"{}\"", cluster.certs("n1").display()), format!("'{}'", data.display()));
+    let variables = [
+        ("QUORATE_BIND", "\"127.0.0.1:0\""),
+        ("QUORATE_NAME", "\"n1\""),
+        ("QUORATE_CERTS", &*certs),
+        ("QUORATE_DATA", &*volume),
+        ("QUORATE_JOIN", "\"127.0.0.1:9, 127.0.0.1:10,\""),
+        ("QUORATE_BOOTSTRAP", " 'true'"),
+        ("QUORATE_EXPECT", "\"\""),
+        ("QUORATE_LOG", "\"notice\""),
+        ("QUORATE_LOG_FORMAT", "\"TEXT\""),
+        ("QUORATE_PROFILE", "LAN "),
+        ("QUORATE_TAG", "\"zone=a\""),
+        ("QUORATE_FORMAT", "\"json\""),
+        ("QUORATE_TIMEOUT", "\"50s\""),
+    ];
+    let mut agent = cluster.command(&["agent"]);
+    agent.envs(variables);
+    cluster.spawn("n1", agent).unwrap();
+    assert!(data.join("log").is_dir());
+    let run = |args: &[&str]| CommandOutput::run(cluster.command(args).envs(variables));
+    assert_eq!(run(&["append", "x"]).json()["first"], 0);
+    assert_eq!(run(&["members"]).json()["members"][0]["tags"]["zone"], "a");
+    assert_eq!(run(&["doctor"]).json()["agent"], "n1");
+}
+
+/// A UTF-8 byte order mark in the configuration file is ignored. Another encoding is rejected with an error that names
+/// it.
+#[test]
+fn config_file_accepts_utf8_bom_and_rejects_other_encodings() {
+    let mut cluster = Cluster::new();
+    let text = "# für alle\r\nname = \"a\"\r\ndev = true\r\nbind = \"127.0.0.1:0\"\r\n";
+    let file = cluster.path("q.toml");
+    let agent = |cluster: &Cluster, file: &Path| cluster.command(&["agent", "--config", file.to_str().unwrap()]);
+    let latin: Vec<u8> = text.chars().map(|c| u8::try_from(u32::from(c)).unwrap()).collect();
+    let utf16: Vec<u8> = "\u{feff}".encode_utf16().chain(text.encode_utf16()).flat_map(u16::to_le_bytes).collect();
+    for (bytes, name) in [(latin, "Latin-1"), (utf16, "UTF-16")] {
+        fs::write(&file, bytes).unwrap();
+        let refused = CommandOutput::run(&mut agent(&cluster, &file));
+        assert!(refused.one_error(78).contains(name) && refused.err.contains("iconv"), "{}", refused.err);
+    }
+    fs::write(&file, format!("\u{feff}{text}")).unwrap();
+    let command = agent(&cluster, &file);
+    cluster.spawn("a", command).unwrap();
+}

@@ -1,0 +1,171 @@
+//! Tests the library API as applications use it: embedding, builders, errors, defaults and extreme arguments.
+
+use crate::harness::cluster::{Cluster, wait_until};
+use quorate::api::{AppendOptions, StreamsRequest};
+use quorate::client::{Client, ClientError, Conflict, ConnectOptions, Expect, Start, TailFrom};
+use quorate::config::{AgentOptions, CheckedService, Config};
+use quorate::events::Event;
+use quorate::record::Record;
+use quorate::server::Agent;
+use quorate_certs::{Identity, Role};
+use std::io::Write;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+fn record(stream: &str) -> [Record; 1] {
+    [Record { stream: stream.into(), key: "k".into(), ..Record::of("v") }]
+}
+
+fn config(cluster: &Cluster) -> Config {
+    let (data, certs) = (Some(cluster.data("n1")), Some(cluster.certs("n1")));
+    Config { data, certs, bind: "127.0.0.1:0".parse().unwrap(), bootstrap: true, ..Config::default() }
+}
+
+async fn connect(cluster: &Cluster, agent: &Agent, timeout: Duration) -> Client {
+    let identity = Identity::load(&cluster.client_certs("admin", Role::Admin)).unwrap();
+    Client::connect(ConnectOptions::new([agent.addr().to_string()], identity).timeout(timeout)).await.unwrap()
+}
+
+/// Returns a `Config` that sets the five fields that `AgentOptions` lacks: `http`, `dns`, `service`, `handler` and
+/// `feature_level_max`. The configured event handler creates the file `handled`.
+fn full_config(cluster: &Cluster) -> Config {
+    let mut service: CheckedService = "web=127.0.0.1:1".parse().unwrap();
+    service.check = quorate::config::Check::Command("true".into());
+    (service.every, service.timeout) = (Duration::MAX, Duration::MAX);
+    let handler = format!("user:deploy=touch {}", cluster.path("handled").display());
+    let port = "127.0.0.1:0".parse().ok();
+    let (handler, service) = (vec![handler.parse().unwrap()], vec![service]);
+    Config { http: port, dns: port, feature_level_max: Some(3), handler, service, ..config(cluster) }
+}
+
+#[cfg(unix)]
+#[test]
+fn embedded_agent_applies_every_config_field() {
+    let cluster = Cluster::new();
+    let agent = Agent::from_config(&full_config(&cluster)).unwrap();
+    assert!(agent.http().is_some() && agent.dns().is_some());
+    let client = cluster.block_on(connect(&cluster, &agent, Duration::MAX));
+    assert_eq!(cluster.block_on(client.autopilot_state()).unwrap().supports, 3);
+    cluster.block_on(client.event("deploy", b"", false)).unwrap();
+    wait_until("the handler has run", || cluster.path("handled").exists().then_some(()));
+    wait_until("the service is healthy", || {
+        let services = cluster.block_on(client.services(Some("web"))).unwrap();
+        services.iter().any(|service| service.state == quorate::services::ServiceState::Healthy).then_some(())
+    });
+}
+
+#[derive(Clone, Default)]
+struct Captured(Arc<Mutex<Vec<u8>>>);
+
+impl Write for Captured {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.0.lock().unwrap().write(bytes)
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn resolving_agent_options_warns_about_ignored_config_fields() {
+    let cluster = Cluster::new();
+    let logged = |config: &Config| {
+        let captured = Captured::default();
+        let writer = captured.clone();
+        let subscriber = tracing_subscriber::fmt().with_writer(move || writer.clone()).finish();
+        tracing::subscriber::with_default(subscriber, || AgentOptions::resolve(config)).unwrap();
+        String::from_utf8(captured.0.lock().unwrap().clone()).unwrap()
+    };
+    assert_eq!(logged(&config(&cluster)), "");
+    let warning = logged(&full_config(&cluster));
+    for word in ["WARN", "`http`", "`dns`", "`service`", "`handler`", "`feature_level_max`", "from_config"] {
+        assert!(warning.contains(word), "{warning}");
+    }
+}
+
+#[test]
+fn client_handles_maximum_timeouts_and_default_constructed_requests() {
+    let cluster = Cluster::new();
+    let options = AgentOptions::resolve(&config(&cluster)).unwrap();
+    let refused = Agent::start(AgentOptions { heartbeat: Duration::MAX, ..options.clone() }).unwrap_err();
+    assert!(refused.to_string().contains("heartbeat"), "{refused}");
+    let agent = Agent::start(options).unwrap();
+    cluster.block_on(async {
+        let client = connect(&cluster, &agent, Duration::MAX).await;
+        client.append_builder(&record("a")).id("first").timeout(Duration::MAX).send().await.unwrap();
+        client.append_within(&record("b"), Duration::MAX).await.unwrap();
+        client.append_on_within(AppendOptions::default(), &record("c"), Duration::MAX).await.unwrap();
+        client.producer("p").await.unwrap().append(&record("d")).await.unwrap();
+        assert_eq!(client.barrier().await, Ok(4));
+        assert_eq!(client.tail(TailFrom::default()).next().await.unwrap().unwrap().offset, 0);
+        assert_eq!(client.streams(&StreamsRequest::default()).await.unwrap().len(), 4);
+        assert!(matches!(client.append(&[Record::default()]).await, Err(ClientError::Invalid { .. })));
+    });
+}
+
+#[test]
+fn append_conflict_reports_current_value_and_error_messages_include_hint() {
+    let cluster = Cluster::of(1);
+    let client = cluster.client("n1");
+    let records = record("a");
+    let append = |id: &str, condition| client.append_builder(&records).id(id).expect(condition).send();
+    let is_new = || Expect::NextIn { stream: "a".into(), number: 1 };
+    let untouched = |since| Expect::Untouched { stream: "a".into(), key: "k".into(), since };
+    cluster.block_on(async {
+        assert!(!append("one", is_new()).await.unwrap().deduped);
+        assert!(append("one", is_new()).await.unwrap().deduped, "the id is checked before the condition");
+        for (condition, current) in [(is_new(), 2), (Expect::Next(7), 1), (untouched(0), 1), (untouched(9), 1)] {
+            let error = append("two", condition).await.unwrap_err();
+            assert_eq!(error.conflict().and_then(|conflict| conflict.current()), Some(current), "{error}");
+            assert!(error.to_string().ends_with("decide again"), "{error}");
+        }
+        let error = client.of_log("00").append(&records).await.unwrap_err();
+        assert!(matches!(error.conflict(), Some(Conflict::OtherLog { expected, .. }) if expected == "00"));
+
+        let beyond = TailFrom { start: Start::Offset(9), ..TailFrom::default() };
+        let error = client.tail(beyond).next().await.unwrap().unwrap_err();
+        let ClientError::Failed(failure) = error.clone() else { panic!("{error}") };
+        assert!(!failure.hint.is_empty());
+        for boxed in [Box::<dyn std::error::Error>::from(error), failure.clone().into()] {
+            assert_eq!(boxed.to_string(), format!("{}; {}", failure.what, failure.hint));
+        }
+    });
+}
+
+#[test]
+fn watch_accepts_cli_event_filters_and_rejects_invalid_ones() {
+    let cluster = Cluster::of(1);
+    let client = cluster.client("n1");
+    cluster.block_on(async {
+        for word in ["deploy", "user:", "member-joined", "member-join:n1", "record:", ""] {
+            assert!(matches!(client.watch(&[word]).await, Err(ClientError::Invalid { .. })), "{word}");
+        }
+        let mut named = client.watch(&["member", "user:deploy,record:orders"]).await.unwrap();
+        let mut all = client.watch(&["*"]).await.unwrap();
+        for name in ["other", "deploy"] {
+            client.event(name, b"", false).await.unwrap();
+        }
+        assert_eq!(named.next().await.unwrap().unwrap().name(), Some("deploy"));
+        while all.next().await.unwrap().unwrap().name() != Some("other") {}
+        for stream in ["other", "orders"] {
+            client.append(&record(stream)).await.unwrap();
+        }
+        assert!(matches!(named.next().await, Some(Ok(Event::Record(record))) if record.offset == 1));
+    });
+}
+
+#[test]
+fn persistent_tail_ends_when_client_is_closed() {
+    let cluster = Cluster::new();
+    let agent = Agent::from_config(&config(&cluster)).unwrap();
+    cluster.block_on(async {
+        let client = connect(&cluster, &agent, Duration::from_secs(30)).await;
+        client.append_once("first", &record("s")).await.unwrap();
+        let mut tail = client.tail(TailFrom { follow: true, ..TailFrom::default() }).persistent();
+        tail.next().await.unwrap().unwrap();
+        client.close().await;
+        let drained = async { while tail.next().await.is_some() {} };
+        tokio::time::timeout(Duration::from_secs(60), drained).await.expect("the tail ends");
+    });
+}

@@ -1,0 +1,22 @@
+//! Tests of topics and shards, with real agent processes.
+
+#[path = "../../../src/cli/tools/keyed_load.rs"]
+mod keyed_load;
+#[allow(dead_code)]
+#[path = "../../../src/cli/tools/spread.rs"]
+mod spread;
+
+mod bound_stream;
+mod fixture;
+
+mod binding;
+mod commands;
+mod groups;
+mod library;
+mod moves;
+mod operations;
+mod producers;
+mod recovery;
+mod storage;
+#[cfg(unix)]
+mod views;
