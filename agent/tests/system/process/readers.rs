@@ -145,20 +145,25 @@ fn running_tail_fails_with_conflict_after_log_is_restored() {
 #[cfg(target_os = "linux")]
 #[test]
 fn readers_fail_over_from_agent_with_full_disk() {
-    use crate::harness::small_disk::{NO_DISK, three_voters};
-    let Some((cluster, disk)) = three_voters() else { return println!("{NO_DISK}") };
-    let (writer, pinned) = (cluster.client("n1"), cluster.pinned("n3"));
-    let mut tail = cluster.client("n3").tail(following("a", Start::First));
-    // With further addresses, this client would connect to another agent if the handshake with n3 were slow.
-    let lagging = cluster.client_as("n3", Identity::load(&cluster.client_certs("lagging", Role::Admin)).unwrap());
-    let fresh = [(); 2].map(|()| cluster.client("n3").read_your_writes());
+    use crate::harness::small_disk::{self, NO_DISK, SmallDisk};
+    // The full agent is a learner. A voter would accept entries into its reserve whenever a commit takes over a second.
+    let mut cluster = Cluster::of(1);
+    let Some(disk) = SmallDisk::on(cluster.data("n2")) else { return println!("{NO_DISK}") };
+    let seed = cluster.addr("n1").to_string();
+    small_disk::start(&mut cluster, &disk, "n2", "127.0.0.1:0", &["--join", &seed]);
+    cluster.wait_group(1, 1);
+    let (writer, pinned) = (cluster.client("n1"), cluster.pinned("n2"));
+    let mut tail = cluster.client("n2").tail(following("a", Start::First));
+    // With further addresses, this client would connect to another agent if the handshake with n2 were slow.
+    let lagging = cluster.client_as("n2", Identity::load(&cluster.client_certs("lagging", Role::Admin)).unwrap());
+    let fresh = [(); 2].map(|()| cluster.client("n2").read_your_writes());
     let mut stuck = pinned.tail(following("a", Start::First));
     cluster.block_on(async {
         append(&writer, "a", 1).await;
         assert_eq!((next_offset(&mut tail).await, next_offset(&mut stuck).await), (Ok(0), Ok(0)));
     });
     disk.leave_free(2 << 20);
-    cluster.wait_status("n3", "its disk is full", |status| status.space.full);
+    cluster.wait_status("n2", "its disk is full", |status| status.space.full);
     cluster.block_on(async {
         append(&writer, "a", 1).await;
         assert_eq!(next_offset(&mut tail).await, Ok(1));
