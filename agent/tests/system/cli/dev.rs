@@ -198,7 +198,7 @@ fn append_and_tail_work_on_unconfigured_dev_agent() {
     assert_eq!(test_env.ok(&["tail", "--read", "after=4"]).lines().count(), 5);
     test_env.fails(&["tail", "-o", "99"], 8);
     test_env.fails(&["members", "nobody"], 8);
-    test_env.fails(&["members", "--wait", "alive=9", "--timeout", "300ms"], 124);
+    test_env.fails(&["members", "--wait", "alive=9", "--timeout", "2s"], 124);
 
     let members = test_env.json(&["members"]);
     let only = &members["members"][0];

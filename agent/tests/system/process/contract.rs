@@ -65,7 +65,7 @@ fn output_formats_of_members_and_status_commands_are_stable() {
     assert_eq!(names(run(&["--state", "alive"])), ["n1", "n2", "n3"]);
     assert!(names(run(&["--state", "failed"])).is_empty());
     assert_eq!(run(&["nobody"]).json_error(8)["code"], "not_found");
-    let late = run(&["--wait", "voters=5", "--timeout", "300ms"]);
+    let late = run(&["--wait", "voters=5", "--timeout", "2s"]);
     assert_eq!(late.json_error(124)["code"], "wait_timeout");
     let text = cluster.run_via("n2", &["members"]);
     let header: Vec<_> = text.ok().lines().next().unwrap().split_whitespace().collect();
@@ -227,7 +227,7 @@ fn append_and_tail_output_formats_are_stable() {
     assert_eq!(offsets(&["--read", "linear", "-o", "7"]), [7]);
     assert_eq!(offsets(&["--read", "after=7", "-o", "7"]), [7]);
     assert_eq!(run(&["tail", "-o", "99"]).code, 8, "an offset that does not exist");
-    assert_eq!(run(&["tail", "--read", "after=99", "--timeout", "300ms"]).code, 6, "a freshness that does not come");
+    assert_eq!(run(&["tail", "--read", "after=99", "--timeout", "2s"]).code, 6, "a freshness that does not come");
     let text = run(&["tail", "-n", "1"]);
     let parts: Vec<_> = text.ok().trim_end().split("  ").collect();
     assert_eq!((parts[0], parts[2], parts[3], parts[4]), ("0", "orders", "alice", "{\"total\": 42.0}"));

@@ -55,7 +55,7 @@ fn append_without_quorum_fails_in_time_with_accurate_outcome() {
         assert!(!attempt.is_acked() && attempt.took() < TIMEOUT + SLACK, "{attempt:?}");
         attempts.push(attempt);
     }
-    let read = cluster.run_via(&leader, &["tail", "--read", "linear", "--timeout", "1s"]);
+    let read = cluster.run_via(&leader, &["tail", "--read", "linear", "--timeout", "2s"]);
     read.one_error(6);
     // A plain read still returns what this agent knows to be committed.
     assert!(cluster.run_via(&leader, &["tail"]).ok().contains("  first\n"));

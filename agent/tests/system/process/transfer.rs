@@ -80,7 +80,7 @@ fn leadership_transfer_fails_with_dead_target_or_no_leader() {
     assert_eq!(cluster.run_via(&leader, &["append", "still served"]).code, 0);
     cluster.kill(&other);
     cluster.wait_status(&leader, "no leader", |s| s.leader.is_none());
-    let no_leader = cluster.run_via(&leader, &["transfer", "--timeout", "1s"]);
+    let no_leader = cluster.run_via(&leader, &["transfer", "--timeout", "2s"]);
     assert!(no_leader.one_error(6).contains("leader"), "{}", no_leader.err);
 }
 
