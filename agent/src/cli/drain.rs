@@ -32,6 +32,8 @@ pub(crate) struct DrainArgs {
 
 /// Retry interval of `--when-safe`.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest timeout for a retry. With only the rest of `--timeout`, the last one could end with an unknown outcome.
+const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 #[derive(Serialize)]
 struct DrainObject<'a> {
@@ -127,7 +129,7 @@ async fn when_safe(global: &Global, ui: &Ui, name: &str) -> Result<Operated, Cli
     let mut last_message = String::new();
     loop {
         let remaining = deadline.saturating_duration_since(Instant::now());
-        let options = Global { timeout: remaining, ..global.clone() };
+        let options = Global { timeout: remaining.max(ATTEMPT_TIMEOUT_MIN.min(global.timeout)), ..global.clone() };
         let error = match operate(&options, ui, name, Verb::Drain, &[]).await {
             Ok(done) => return Ok(done),
             Err(error) if !is_retryable(error.exit) => return Err(error),
