@@ -2,7 +2,7 @@
 FROM rust:1-slim-trixie AS build
 WORKDIR /source
 COPY . .
-RUN cargo install --path agent --locked --root /built
+RUN cargo install --path agent --locked --profile dist --root /built
 
 FROM debian:trixie-slim
 COPY --from=build /built/bin/quorate /usr/local/bin/

@@ -113,9 +113,7 @@
 //!
 //! # Module overview
 //!
-//! Dependencies point one way: `cli` → `server` → `client` → `wire` → `node` → `bootstrap`, `checkpoint` → `machine`.
-//! These modules may also use [`api`], [`diagnostics`], [`diagnosis`], [`codec`], [`record`] and [`limits`].
-//! `tests/source/imports.rs` lists and enforces the layers.
+//! Except for [`cli`], the modules re-export the stable items of internal crates. Do not depend on those directly.
 //!
 //! | module | responsibility | does not |
 //! |---|---|---|
@@ -135,12 +133,9 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-#[cfg(feature = "agent")]
-mod accept;
 pub mod access;
 pub mod api;
-#[cfg(feature = "cli")]
-pub(crate) mod backup;
+pub mod append_options;
 #[cfg(feature = "node")]
 pub mod bootstrap;
 #[cfg(feature = "node")]
@@ -152,66 +147,36 @@ pub mod client;
 pub mod codec;
 #[cfg(feature = "agent")]
 pub mod config;
+pub mod consumers;
 #[cfg(feature = "agent")]
 pub mod descriptor;
 pub mod diagnosis;
+pub mod diagnostics;
 pub mod duration;
-#[cfg(feature = "gateway")]
-mod gateway;
+pub mod events;
 pub mod history;
-#[cfg(feature = "client")]
-mod id_map;
-#[cfg(feature = "gateway")]
-mod json;
+pub mod kv;
 pub mod limits;
 #[cfg(feature = "node")]
 pub mod machine;
 #[cfg(feature = "node")]
 pub mod node;
+pub mod offsets;
 pub mod record;
+pub mod retention;
 #[cfg(feature = "agent")]
 pub mod server;
-#[cfg(all(feature = "node", any(test, feature = "sim")))]
+pub mod services;
+pub mod shared_facts;
+#[cfg(feature = "sim")]
 pub mod sim;
-mod spelling;
-#[cfg(any(feature = "agent", all(feature = "node", any(test, feature = "sim"))))]
-mod start;
 #[cfg(feature = "client")]
 pub mod state;
-#[cfg(any(feature = "agent", feature = "postgres"))]
-mod trust;
+pub mod streams;
+pub mod topics;
 #[cfg(any(feature = "postgres", feature = "sqlite"))]
 pub mod view;
 pub mod wire;
-
-// These parts of `api/` are public at the crate root. Declaring them here gives each module exactly one public path.
-#[path = "api/append_options.rs"]
-pub mod append_options;
-#[path = "api/consumers.rs"]
-pub mod consumers;
-#[path = "api/diagnostics.rs"]
-pub mod diagnostics;
-#[path = "api/events/mod.rs"]
-pub mod events;
-#[path = "api/kv/mod.rs"]
-pub mod kv;
-#[path = "api/offsets/mod.rs"]
-pub mod offsets;
-#[path = "api/retention.rs"]
-pub mod retention;
-#[path = "api/services/mod.rs"]
-pub mod services;
-#[path = "api/shared_facts.rs"]
-pub mod shared_facts;
-#[path = "api/streams.rs"]
-pub mod streams;
-#[path = "api/topics.rs"]
-pub mod topics;
-
-use api::{log_id, progress};
-// The tests and benchmarks include some files of `cli`, which therefore name this crate.
-#[cfg(feature = "cli")]
-extern crate self as quorate;
 
 #[cfg(feature = "client")]
 pub use quorate_certs as certs;

@@ -434,7 +434,7 @@ mutants! {
     /// A shard's leader reports a move as finished as soon as the placement is in its log.
     DroppedBeforeSettled,
 
-    // Deliberate bugs in access control (`agent/src/machine/access`, `agent/src/node/access`).
+    // Deliberate bugs in access control (`agent/node/src/machine/access`, `agent/node/src/node/access`).
     /// An agent confirms a version of the access table before its file is durable.
     AccessConfirmedUnsaved,
     /// An agent replaces its access table with an older version, such as that of a log which it is replaying.
@@ -450,7 +450,7 @@ mutants! {
     /// Revoking an agent that holds the signing key causes no rotation.
     RevokedHolderNotRotated,
 
-    // Deliberate bugs in the bootstrap protocol (`agent/src/bootstrap`).
+    // Deliberate bugs in the bootstrap protocol (`agent/node/src/bootstrap`).
     /// A node sends its vote for a proposal to bootstrap the cluster before that vote is durable.
     PledgeUnsynced,
     /// A node votes for two different proposals to bootstrap the cluster.

@@ -34,7 +34,7 @@ fn file_of(test: &str) -> (PathBuf, &str) {
         ["golden", text] => format!("tests/golden/{text}.txt"),
         ["core", file, _] => format!("src/{file}.rs"),
         ["wal", file, _] => format!("src/wal/tests/{file}.rs"),
-        ["sim", file, _] => format!("../agent/src/sim/scenarios/{file}.rs"),
+        ["sim", file, _] => format!("../agent/node/src/sim/scenarios/{file}.rs"),
         ["process", file, _] => format!("../agent/tests/system/process/{file}.rs"),
         [file, _] => format!("tests/{file}.rs"),
         _ => panic!("`{test}` names no test"),

@@ -5,14 +5,14 @@
 use super::output::{CliError, Exit, Format, Ui};
 use super::unquoted::unquoted;
 use super::{Global, address, dev, logging, next_machine, switch};
-use crate::config::addresses::{self, Addresses};
-use crate::config::token::{TOKEN_VARIABLE, TokenSource};
-use crate::config::{
-    AgentHooks, AgentOptions, CheckedService, Config, ConfigError, GossipProfile, Handler, LogFormat, api, paths, tags,
-};
-use crate::server::{self, Error, Extras};
 use clap::builder::{EnumValueParser, StringValueParser};
 use clap::{Args, ValueEnum, value_parser};
+use quorate_server::config::addresses::{self, Addresses};
+use quorate_server::config::token::{TOKEN_VARIABLE, TokenSource};
+use quorate_server::config::{
+    AgentHooks, AgentOptions, CheckedService, Config, ConfigError, GossipProfile, Handler, LogFormat, api, paths, tags,
+};
+use quorate_server::server::{self, Error, Extras};
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

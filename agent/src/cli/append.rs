@@ -15,13 +15,13 @@ use super::output::{CliError, Exit, Outcome, Ui};
 use super::shards::Shards;
 use super::target::{Logs, Target};
 use super::{Global, kv, pair};
-use crate::client::{AppendOptions, Appended, Client, Expect, Idempotency};
-use crate::kv::STORE_DEFAULT;
-use crate::limits::{BATCH_RECORDS_MAX, STREAM_DEFAULT, check_id, shown};
-use crate::record::Record;
 use batches::LineFormat;
 use clap::Args;
 use printed::{Origin, print_offsets};
+use quorate_client::client::{AppendOptions, Appended, Client, Expect, Idempotency};
+use quorate_protocol::kv::STORE_DEFAULT;
+use quorate_protocol::limits::{BATCH_RECORDS_MAX, STREAM_DEFAULT, check_id, shown};
+use quorate_protocol::record::Record;
 use std::ffi::OsString;
 
 /// Arguments of `quorate append`.

@@ -9,7 +9,7 @@
 
 use super::Global;
 use super::output::{CliError, Exit};
-use crate::descriptor;
+use quorate_server::descriptor;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 

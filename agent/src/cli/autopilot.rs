@@ -5,11 +5,11 @@
 use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui, time};
-use crate::api::{AutopilotDecision, AutopilotMember, AutopilotState};
-use crate::limits::{check_name, printable};
-use crate::machine::settings::{AllSettings, Settings, URGENT_KEY};
 use clap::{Args, Subcommand};
 use comfy_table::Table;
+use quorate_node::machine::settings::{AllSettings, Settings, URGENT_KEY};
+use quorate_protocol::api::{AutopilotDecision, AutopilotMember, AutopilotState};
+use quorate_protocol::limits::{check_name, printable};
 use serde::Serialize;
 use std::collections::BTreeMap;
 

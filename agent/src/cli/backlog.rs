@@ -4,8 +4,8 @@
 //! or if the input was replaced, so it spills to a temporary file.
 
 use super::output::{CliError, Outcome};
-use crate::progress::Progress;
-use crate::record::{Record, decode_batch, encode_batch};
+use quorate_protocol::api::progress::Progress;
+use quorate_protocol::record::{Record, decode_batch, encode_batch};
 use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
 use tempfile::SpooledTempFile;
 

@@ -4,13 +4,13 @@
 
 use super::output::{CliError, Exit, Ui};
 use super::{Global, confirm, find};
-use crate::access::check_team;
-use crate::limits::printable;
 use clap::Subcommand;
 use quorate_certs::{
     AgentName, ApiHost, ApiSubject, Authority, CertsError, ClusterId, Date, Finding, Identity, Inspection, Kind,
     NameError, Principal, PrincipalError, Role, Scope, Severity, Subject, Validity,
 };
+use quorate_protocol::access::check_team;
+use quorate_protocol::limits::printable;
 use serde::Serialize;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};

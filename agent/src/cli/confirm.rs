@@ -3,7 +3,7 @@
 //! Scripts are never prompted: if stdin is not a terminal, the command proceeds.
 
 use super::output::{CliError, Exit, Ui};
-use crate::limits::printable;
+use quorate_protocol::limits::printable;
 use std::io::{self, BufRead, IsTerminal, Read, Write};
 
 /// Maximum length of the operator's answer, in bytes.

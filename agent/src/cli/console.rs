@@ -3,14 +3,14 @@
 use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
-use crate::client::Client;
-use crate::diagnosis::AuthorityKind;
-use crate::gateway::backend::{Backend, Readiness, Refusal};
-use crate::gateway::caller::Caller;
-use crate::gateway::listener::{self, Listener};
-use crate::gateway::quota::Quotas;
 use clap::Args;
 use quorate_certs::{ApiToken, KeyHash};
+use quorate_client::client::Client;
+use quorate_protocol::diagnosis::AuthorityKind;
+use quorate_server::gateway::backend::{Backend, Readiness, Refusal};
+use quorate_server::gateway::caller::Caller;
+use quorate_server::gateway::listener::{self, Listener};
+use quorate_server::gateway::quota::Quotas;
 use quorate_transport::Limits;
 use quorate_transport::rpc::RpcClient;
 use serde::Serialize;
@@ -86,8 +86,11 @@ pub(crate) async fn run(global: &Global, args: &ConsoleArgs, ui: &Ui) -> Result<
     ui.flush()?;
     ui.note("open this URL in a browser on this machine; end with Ctrl-C");
     let (_running, stop) = watch::channel(false);
-    let router =
-        crate::gateway::router(Arc::new(SingleCaller { token: token.hash(), caller, client }), &[], stop.clone());
+    let router = quorate_server::gateway::router(
+        Arc::new(SingleCaller { token: token.hash(), caller, client }),
+        &[],
+        stop.clone(),
+    );
     listener::serve(listener, None, router, stop).await;
     Ok(())
 }

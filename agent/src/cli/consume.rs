@@ -18,13 +18,13 @@ use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Ui};
 use super::target::Logs;
-use crate::api::WriteEffect;
-use crate::client::Client;
-use crate::limits::{check_id, check_readable_stream, check_stream};
-use crate::server::lifecycle::children::GRACE;
 use arguments::check_dead_letter;
 use batch::Processor;
 use errors::interrupted;
+use quorate_client::client::Client;
+use quorate_protocol::api::WriteEffect;
+use quorate_protocol::limits::{check_id, check_readable_stream, check_stream};
+use quorate_server::server::lifecycle::children::GRACE;
 use std::time::Duration;
 
 /// Consumes records until interrupted, or until the limit set by `--number` or `--until-end`.

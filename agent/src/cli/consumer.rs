@@ -7,12 +7,14 @@ use super::shards::{PerShard, Shards, number_list, of_shard};
 use super::table::{cell, table};
 use super::target::{Logs, Target};
 use super::{Global, confirm};
-use crate::api::WriteEffect;
-use crate::client::{Client, ClientError, Code, ConsumerInfo};
-use crate::json::consumer::{ConsumerObject, ConsumersObject, ShardConsumerObject, describe, describe_in_shard};
-use crate::limits::{check_id, printable};
-use crate::offsets::LogPosition;
 use clap::{Args, Subcommand};
+use quorate_client::client::{Client, ClientError, Code, ConsumerInfo};
+use quorate_protocol::api::WriteEffect;
+use quorate_protocol::limits::{check_id, printable};
+use quorate_protocol::offsets::LogPosition;
+use quorate_server::json::consumer::{
+    ConsumerObject, ConsumersObject, ShardConsumerObject, describe, describe_in_shard,
+};
 use std::time::Duration;
 
 const HEADER: [&str; 7] = ["NAME", "STREAM", "POSITION", "LAG", "AGE", "OWNER", "HOLDS"];
@@ -250,7 +252,7 @@ fn cells(consumer: &ConsumerObject) -> [String; 7] {
         cell(consumer.stream.as_deref().map(printable)),
         consumer.position.to_string(),
         cell(consumer.lag),
-        cell(consumer.age_s.map(|age| crate::duration::written(Duration::from_secs(age)))),
+        cell(consumer.age_s.map(|age| quorate_protocol::duration::written(Duration::from_secs(age)))),
         cell(consumer.owner.as_deref().map(printable)),
         cell(consumer.holds_back.then(|| bytes(consumer.holds_bytes))),
     ]

@@ -4,11 +4,11 @@
 //! They never cause a write to the log, so they work even if the agents' disks are full.
 
 use super::output::{now, records, time};
-use crate::api::ages::{AgeProtocol, AgeQuery};
-use crate::api::{Code, Holder, ReadLevel, RetentionRequest, RetentionStatus, Start, TailFrom};
-use crate::client::{Client, ClientError};
-use crate::json::pins::{self, Pin};
+use quorate_client::client::{Client, ClientError};
+use quorate_protocol::api::ages::{AgeProtocol, AgeQuery};
+use quorate_protocol::api::{Code, Holder, ReadLevel, RetentionRequest, RetentionStatus, Start, TailFrom};
 use quorate_raft::wal::EntryHeader;
+use quorate_server::json::pins::{self, Pin};
 use serde::Serialize;
 use std::fmt;
 use tokio::time::timeout;

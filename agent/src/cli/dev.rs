@@ -7,12 +7,14 @@ mod authority;
 mod renewal;
 
 use super::output::{CliError, Exit, Ui};
-use crate::config::{Config, ConfigError, GossipProfile, PORT_DEFAULT, SEEDS_MAX, addresses, host_name, is_loopback};
-use crate::descriptor::{self, Descriptor};
-use crate::server;
-use crate::server::dev::{IDENTITY_DIR, has_identity, temporary_dir};
 use authority::{authority, certs_error};
 use quorate_certs::{AgentName, ClusterId, Identity, Subject, Validity};
+use quorate_server::config::{
+    Config, ConfigError, GossipProfile, PORT_DEFAULT, SEEDS_MAX, addresses, host_name, is_loopback,
+};
+use quorate_server::descriptor::{self, Descriptor};
+use quorate_server::server;
+use quorate_server::server::dev::{IDENTITY_DIR, has_identity, temporary_dir};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

@@ -1,26 +1,26 @@
 //! `quorate doctor`: diagnoses a missing leader, an agent that cannot join, and other problems.
 //!
-//! It collects diagnostics and prints the findings of [`crate::diagnosis`]. It changes nothing, locally or in the
+//! It collects diagnostics and prints the findings of [`quorate_protocol::diagnosis`]. It changes nothing, locally or in the
 //! cluster.
 
 use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{self, CliError, Exit, Ui};
-use crate::client::ClientError;
-use crate::config::addresses::Addresses;
-use crate::config::issued::is_issued_by_cluster;
-use crate::descriptor::{self, Descriptor};
-use crate::diagnosis::shards::ShardCase;
-use crate::diagnosis::{AuthorityKind, Case, Cause, Diagnosis, LocalFacts};
-use crate::diagnostics::{ClusterDiagnostics, ConnectFailure, PeerDiagnostics};
-use crate::json::doctor::{DoctorObject, Examination, diagnose};
-use crate::json::shard_health::ShardCounts;
-use crate::limits::printable;
-use crate::server::offline::inspect::{InspectOptions, inspect, inspect_shards};
-use crate::server::offline::shards::StoredShards;
-use crate::server::rpc::diagnostics::facts as asking;
 use clap::Args;
 use quorate_certs::Identity;
+use quorate_client::client::ClientError;
+use quorate_protocol::diagnosis::shards::ShardCase;
+use quorate_protocol::diagnosis::{AuthorityKind, Case, Cause, Diagnosis, LocalFacts};
+use quorate_protocol::diagnostics::{ClusterDiagnostics, ConnectFailure, PeerDiagnostics};
+use quorate_protocol::limits::printable;
+use quorate_server::config::addresses::Addresses;
+use quorate_server::config::issued::is_issued_by_cluster;
+use quorate_server::descriptor::{self, Descriptor};
+use quorate_server::json::doctor::{DoctorObject, Examination, diagnose};
+use quorate_server::json::shard_health::ShardCounts;
+use quorate_server::server::offline::inspect::{InspectOptions, inspect, inspect_shards};
+use quorate_server::server::offline::shards::StoredShards;
+use quorate_server::server::rpc::diagnostics::facts as asking;
 use quorate_transport::Limits;
 use quorate_transport::rpc::RpcClient;
 use serde::Serialize;
@@ -144,7 +144,8 @@ async fn collect_diagnostics(global: &Global, args: &DoctorArgs, ui: &Ui) -> Res
             ui.note("measuring the time of 32 synced writes of 4 KiB in that directory");
         }
         // A --dev agent, and one with the cluster's own authority, stores its identity in its data directory.
-        let own = Some(data.join(crate::server::dev::IDENTITY_DIR)).filter(|dir| dir.join("cert.pem").exists());
+        let own =
+            Some(data.join(quorate_server::server::dev::IDENTITY_DIR)).filter(|dir| dir.join("cert.pem").exists());
         let (diagnostics, holder) = inspect(data, global.certs.clone().or(own).as_deref(), checks);
         case.local = Some(diagnostics);
         if let Some(agent) = holder {
@@ -197,7 +198,7 @@ fn is_client_at_fault(global: &Global) -> bool {
 fn authority_kind(case: &Case) -> AuthorityKind {
     let is_own = |local: &LocalFacts| match &local.certificate {
         Some(certificate) => is_issued_by_cluster(Path::new(&certificate.dir)),
-        None => is_issued_by_cluster(&Path::new(&local.data).join(crate::server::dev::IDENTITY_DIR)),
+        None => is_issued_by_cluster(&Path::new(&local.data).join(quorate_server::server::dev::IDENTITY_DIR)),
     };
     if super::renewal::is_active() || case.local.as_ref().is_some_and(is_own) {
         AuthorityKind::Own

@@ -3,9 +3,9 @@
 use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
-use crate::events;
-use crate::json::event::{DurableObject, SentObject};
 use clap::Args;
+use quorate_protocol::events;
+use quorate_server::json::event::{DurableObject, SentObject};
 use std::ffi::OsString;
 use std::io::Read;
 

@@ -3,9 +3,9 @@
 //! It works offline, without contacting an agent.
 
 use super::output::{CliError, Exit, Ui};
-use crate::diagnosis::{self, Cause};
-use crate::limits::printable;
 use clap::Args;
+use quorate_protocol::diagnosis::{self, Cause};
+use quorate_protocol::limits::printable;
 use serde::Serialize;
 
 /// Arguments of `quorate explain`.

@@ -8,13 +8,13 @@ use super::record::RecordObject;
 use super::shards::{Shards, in_shard, of_shard};
 use super::target::{Logs, Target};
 use super::{Global, find, hints};
-use crate::client::last::{self, Newest};
-use crate::client::{Client, ClientError, Item, ReadLevel, RecordFilter, Start, TailFrom};
-use crate::limits::{Illegal, is_reserved_stream};
-use crate::offsets::{self, LogPosition};
-use crate::streams::StreamsRequest;
 use clap::Args;
 use find::AgentTarget;
+use quorate_client::client::last::{self, Newest};
+use quorate_client::client::{Client, ClientError, Item, ReadLevel, RecordFilter, Start, TailFrom};
+use quorate_protocol::limits::{Illegal, is_reserved_stream};
+use quorate_protocol::offsets::{self, LogPosition};
+use quorate_protocol::streams::StreamsRequest;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
@@ -45,11 +45,11 @@ fn parse_position(text: &str) -> Result<LogPosition, offsets::OffsetError> {
 }
 
 fn stream(text: &str) -> Result<String, Illegal> {
-    crate::limits::check_readable_stream(text).map(|()| text.to_owned())
+    quorate_protocol::limits::check_readable_stream(text).map(|()| text.to_owned())
 }
 
 fn key(text: &str) -> Result<String, Illegal> {
-    crate::limits::check_key(text).map(|()| text.to_owned())
+    quorate_protocol::limits::check_key(text).map(|()| text.to_owned())
 }
 
 #[derive(Serialize)]

@@ -3,9 +3,9 @@
 use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
-use crate::limits::{printable, shown};
-use crate::shared_facts::{Fact, check_key};
 use clap::{Args, Subcommand};
+use quorate_protocol::limits::{printable, shown};
+use quorate_protocol::shared_facts::{Fact, check_key};
 use serde::Serialize;
 use std::io::IsTerminal;
 
@@ -41,7 +41,7 @@ enum FactsCommand {
     },
 }
 
-fn key(text: &str) -> Result<String, crate::limits::Illegal> {
+fn key(text: &str) -> Result<String, quorate_protocol::limits::Illegal> {
     check_key(text).map(|()| text.to_owned())
 }
 

@@ -6,16 +6,17 @@
 
 use super::output::{CliError, Exit, Outcome, Ui};
 use super::{Global, renewal, starting};
-use crate::api::Conflict;
-use crate::api::{Code, Effect, Failure};
-use crate::client::{Client, ClientError, ConnectOptions};
-use crate::config::addresses;
-use crate::config::issued;
-use crate::config::{is_loopback, reject_wrong_certs_path};
-use crate::descriptor::{self, Descriptor};
-use crate::limits::printable;
-use crate::machine::teams::team_of;
 use quorate_certs::{CertsError, Identity};
+use quorate_client::client::{Client, ClientError, ConnectOptions};
+use quorate_node::machine::teams::team_of;
+use quorate_protocol::api::Conflict;
+use quorate_protocol::api::{Code, Effect, Failure};
+use quorate_protocol::limits::printable;
+use quorate_protocol::unlisted_variant;
+use quorate_server::config::addresses;
+use quorate_server::config::issued;
+use quorate_server::config::{is_loopback, reject_wrong_certs_path};
+use quorate_server::descriptor::{self, Descriptor};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -259,7 +260,7 @@ pub(crate) fn identity_error(error: &CertsError) -> CliError {
 pub(super) fn is_agent_dir(dir: &Path) -> bool {
     match quorate_certs::inspect(&dir.join("cert.pem")) {
         Ok(found) => found.kind == quorate_certs::Kind::Agent,
-        Err(_) => dir.ends_with(crate::server::dev::IDENTITY_DIR),
+        Err(_) => dir.ends_with(quorate_server::server::dev::IDENTITY_DIR),
     }
 }
 
@@ -267,6 +268,7 @@ pub(super) fn is_agent_dir(dir: &Path) -> bool {
 /// state.
 pub(crate) fn error(error: ClientError, writes: bool) -> CliError {
     let plain = |exit, hint: &str| CliError::new(exit, error.what(), hint);
+    #[deny(clippy::wildcard_enum_match_arm)]
     let cli_error = match &error {
         ClientError::Unreachable { .. } => plain(Exit::Unreachable, "check the address, and that the agent runs"),
         ClientError::NotAuthorised { .. } if renewal::is_active() => {
@@ -307,6 +309,7 @@ pub(crate) fn error(error: ClientError, writes: bool) -> CliError {
         ClientError::Protocol { .. } => {
             plain(Exit::Error, "compare versions and feature levels with `quorate autopilot state`")
         }
+        _ => unlisted_variant(),
     };
     let outcome = match error.effect() {
         _ if !writes => Outcome::None,

@@ -7,8 +7,8 @@ use super::departure::depart;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
 use super::remove::note_removal;
-use crate::limits::{check_name, printable};
 use clap::Args;
+use quorate_protocol::limits::{check_name, printable};
 use serde::Serialize;
 
 /// Arguments of `quorate forget`.

@@ -2,9 +2,9 @@
 
 use super::output::{CliError, Format};
 use super::unquoted::unquoted;
-use crate::config::addresses::Addresses;
 use clap::Args;
 use clap::builder::BoolishValueParser;
+use quorate_server::config::addresses::Addresses;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -74,14 +74,14 @@ pub(super) fn build_runtime(mut builder: tokio::runtime::Builder) -> Result<toki
 }
 
 pub(crate) fn address(text: &str) -> Result<String, String> {
-    crate::config::host_and_port(text).map(|()| text.to_owned())
+    quorate_server::config::host_and_port(text).map(|()| text.to_owned())
 }
 
 /// Parses an address list and normalizes it to comma-separated `HOST:PORT`. A network interface name in an IPv6 address
 /// (as in `%eth0`) is replaced by the interface's index, because every resolver accepts an index.
 pub(crate) fn addresses(text: &str) -> Result<String, String> {
     let plain = |address: String| match address.contains('%') {
-        true => crate::config::addresses::socket(&address).map(|addr| addr.to_string()),
+        true => quorate_server::config::addresses::socket(&address).map(|addr| addr.to_string()),
         false => Ok(address),
     };
     let all: Result<Vec<String>, String> = text.parse::<Addresses>()?.into_iter().map(plain).collect();
@@ -89,12 +89,12 @@ pub(crate) fn addresses(text: &str) -> Result<String, String> {
 }
 
 /// Parses an agent name, with the same validation as every other interface.
-pub(crate) fn name(text: &str) -> Result<String, crate::limits::Illegal> {
-    crate::limits::check_name(text).map(|()| text.to_owned())
+pub(crate) fn name(text: &str) -> Result<String, quorate_protocol::limits::Illegal> {
+    quorate_protocol::limits::check_name(text).map(|()| text.to_owned())
 }
 
-pub(crate) fn span(text: &str) -> Result<Duration, crate::duration::DurationError> {
-    crate::duration::parse(text)
+pub(crate) fn span(text: &str) -> Result<Duration, quorate_protocol::duration::DurationError> {
+    quorate_protocol::duration::parse(text)
 }
 
 /// Parses `key=value`, the syntax of tags and headers.

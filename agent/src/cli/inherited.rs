@@ -3,7 +3,7 @@
 //! `docker exec` and `kubectl exec` give every command the container's environment, and a variable may mean different
 //! things to an agent and to a command.
 
-use crate::descriptor;
+use quorate_server::descriptor;
 use std::ffi::OsStr;
 use std::path::Path;
 

@@ -8,11 +8,11 @@ use super::shards::{Shards, of_shard};
 use super::table::cell;
 use super::target::{Logs, Target};
 use super::{Global, confirm, hints};
-use crate::api::{Policy, RetentionRequest, RetentionStatus};
-use crate::client::{Client, ClientError};
-use crate::json::pins::{self, Pin};
 use bytesize::ByteSize;
 use clap::Args;
+use quorate_client::client::{Client, ClientError};
+use quorate_protocol::api::{Policy, RetentionRequest, RetentionStatus};
+use quorate_server::json::pins::{self, Pin};
 use serde::Serialize;
 use std::time::Duration;
 
@@ -81,7 +81,7 @@ impl Size {
 }
 
 pub(super) fn age(text: &str) -> Result<Duration, String> {
-    match crate::duration::parse(text) {
+    match quorate_protocol::duration::parse(text) {
         Ok(Duration::ZERO) => Err(KEEPS_NOTHING.into()),
         other => other.map_err(|error| error.to_string()),
     }
@@ -126,7 +126,7 @@ struct Retention {
 
 impl Retention {
     async fn read(client: &Client, policy: Policy, log: &RetentionStatus, excess: Option<Excess>) -> Self {
-        let (Policy { age_us, bytes, records }, RetentionStatus { first, next, .. }) = (policy, log);
+        let (Policy { age_us, bytes, records, .. }, RetentionStatus { first, next, .. }) = (policy, log);
         let describe = |excess: &Excess| hints::for_shard(&excess.to_string(), client.shard_number());
         Self {
             policy,
@@ -316,7 +316,8 @@ pub(super) fn limits(policy: Policy) -> String {
 
 /// Returns a description of each limit of `policy`.
 pub(super) fn describe_limits(policy: Policy) -> Vec<String> {
-    let age = policy.age_us.map(|us| format!("an age of {}", crate::duration::written(Duration::from_micros(us))));
+    let age =
+        policy.age_us.map(|us| format!("an age of {}", quorate_protocol::duration::written(Duration::from_micros(us))));
     let size = policy.bytes.map(bytes);
     let records = policy.records.map(|n| format!("{} records", thousands(n)));
     age.into_iter().chain(size).chain(records).collect()

@@ -7,10 +7,10 @@ use super::output::{CliError, Ui};
 use super::record::printable_value;
 use super::table::table;
 use super::target::OneLog;
-use crate::json::locks::LocksObject;
-use crate::json::record::Values;
-use crate::limits::printable;
 use clap::Args;
+use quorate_protocol::limits::printable;
+use quorate_server::json::locks::LocksObject;
+use quorate_server::json::record::Values;
 
 /// Arguments of `quorate locks`.
 #[derive(Debug, Args)]

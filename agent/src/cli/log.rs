@@ -5,8 +5,8 @@
 
 use super::output::{self, CliError, Exit, Ui, thousands, time};
 use super::{Global, keep, online, pins, trim};
-use crate::limits::printable;
 use clap::{Args, Subcommand};
+use quorate_protocol::limits::printable;
 use quorate_raft::wal::{self, Damage, EntryHeader, EntryKind, Meta, Verified, VerifyEvent};
 use serde::Serialize;
 use std::path::PathBuf;

@@ -8,10 +8,10 @@ mod lines;
 mod monitored;
 
 use super::output::{CliError, Ui, json_for_terminals};
-use crate::config::{LogFormat, paths};
-use crate::limits::printable;
 use filter::parse;
 use monitored::{MonitorFilter, MonitorLayer};
+use quorate_protocol::limits::printable;
+use quorate_server::config::{LogFormat, paths};
 use serde_json::{Map, Value};
 use std::io::{self, Write};
 use tracing::level_filters::LevelFilter;
@@ -38,7 +38,7 @@ impl LogLevel {
 pub(crate) fn start_agent(filter: &str, format: LogFormat) -> Result<LogLevel, CliError> {
     let filter = parse_for_agent(filter)?;
     lines::start(format);
-    crate::server::set_flush_hook(lines::flush);
+    quorate_server::server::set_flush_hook(lines::flush);
     std::panic::set_hook(Box::new(move |panic| {
         log_error(format, &panic.to_string(), Map::new());
         let backtrace = std::backtrace::Backtrace::capture();
@@ -47,7 +47,7 @@ pub(crate) fn start_agent(filter: &str, format: LogFormat) -> Result<LogLevel, C
         }
         lines::flush();
     }));
-    crate::server::rpc::monitor::LINES.enable();
+    quorate_server::server::rpc::monitor::LINES.enable();
     start(filter, format, move || EscapingWriter(lines::Lines, format))
 }
 

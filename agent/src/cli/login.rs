@@ -3,13 +3,13 @@
 use super::Global;
 use super::find;
 use super::output::{self, CliError, Exit, Outcome, Ui};
-use crate::client::ClientError;
-use crate::client::enrol::{EnrolError, Enrolment};
-use crate::config::token::{TOKEN_VARIABLE, TokenSource};
-use crate::config::{issued, reject_wrong_certs_path};
-use crate::limits::printable;
 use clap::Args;
 use quorate_certs::{Identity, IdentityDir, JoinToken, Joiner};
+use quorate_client::client::ClientError;
+use quorate_client::client::enrol::{EnrolError, Enrolment};
+use quorate_protocol::limits::printable;
+use quorate_server::config::token::{TOKEN_VARIABLE, TokenSource};
+use quorate_server::config::{issued, reject_wrong_certs_path};
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

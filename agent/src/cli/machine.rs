@@ -5,11 +5,11 @@ use super::output::{CliError, Exit, Outcome, Ui, bytes, thousands, time};
 use super::table::{cell, table};
 use super::target::OneLog;
 use super::{Global, confirm, pins};
-use crate::api::pins::{COMMANDS, Divergence, EVENTS, SnapshotInfo, check_machine_name};
-use crate::client::{Client, MachineInfo};
-use crate::duration::written;
-use crate::limits::{Illegal, printable};
 use clap::{Args, Subcommand};
+use quorate_client::client::{Client, MachineInfo};
+use quorate_protocol::api::pins::{COMMANDS, Divergence, EVENTS, SnapshotInfo, check_machine_name};
+use quorate_protocol::duration::written;
+use quorate_protocol::limits::{Illegal, printable};
 use serde::Serialize;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -235,7 +235,7 @@ fn describe(machine: &MachineInfo) -> Vec<String> {
         row("snapshot", snapshot),
         row("pin", format!("offset {pin}{blocks}")),
     ];
-    if let Some(Divergence { offset, client, detail }) = &machine.divergence {
+    if let Some(Divergence { offset, client, detail, .. }) = &machine.divergence {
         lines.extend([
             String::new(),
             format!("The replica {client} has stopped, because it disagrees with the record at offset {offset}:"),
@@ -307,7 +307,7 @@ impl<'a> From<&'a MachineInfo> for MachineObject<'a> {
                 SnapshotObject { offset, time: time(at, 6), commands, version, bytes }
             }),
             snapshot_requested: machine.is_snapshot_requested,
-            divergence: machine.divergence.as_ref().map(|Divergence { offset, client, detail }| DivergenceObject {
+            divergence: machine.divergence.as_ref().map(|Divergence { offset, client, detail, .. }| DivergenceObject {
                 offset: *offset,
                 client,
                 detail,

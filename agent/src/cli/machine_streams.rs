@@ -1,7 +1,7 @@
 //! Recognises the streams of state machines, which `export` and `import` do not copy.
 
-use crate::api::pins::{COMMANDS, EVENTS, SNAPSHOTS};
-use crate::client::{Client, ClientError, Code};
+use quorate_client::client::{Client, ClientError, Code};
+use quorate_protocol::api::pins::{COMMANDS, EVENTS, SNAPSHOTS};
 use std::collections::BTreeSet;
 
 /// The streams of all state machines of a log.

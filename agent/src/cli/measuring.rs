@@ -3,9 +3,9 @@
 
 use super::find;
 use super::output::CliError;
-use crate::client::{Client, Query};
-use crate::codec::{decode, encode};
-use crate::events::{PATHS_QUERY, PathsSeen};
+use quorate_client::client::{Client, Query};
+use quorate_protocol::codec::{decode, encode};
+use quorate_protocol::events::{PATHS_QUERY, PathsSeen};
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 

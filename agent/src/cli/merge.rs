@@ -6,9 +6,9 @@
 
 use super::output::{CliError, Exit};
 use super::shards::Shards;
-use crate::client::{Client, ClientError, Item, ReadLevel, RecordFilter, Start, Tail, TailFrom};
-use crate::offsets::LogPosition;
 use futures_core::Stream;
+use quorate_client::client::{Client, ClientError, Item, ReadLevel, RecordFilter, Start, Tail, TailFrom};
+use quorate_protocol::offsets::LogPosition;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::pin::Pin;

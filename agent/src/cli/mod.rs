@@ -90,14 +90,14 @@ mod verify;
 mod view;
 mod watch;
 
-use crate::config::paths;
-use crate::config::token::{resembles_token, without_tokens};
-use crate::limits::printable;
 use clap::error::ContextValue;
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 pub(crate) use global::{Global, address, name, pair, runtime, switch};
 use output::{CliError, Exit, Format, Ui};
+use quorate_protocol::limits::printable;
+use quorate_server::config::paths;
+use quorate_server::config::token::{resembles_token, without_tokens};
 use std::ffi::OsString;
 use std::process::ExitCode;
 #[cfg(unix)]
@@ -305,7 +305,7 @@ fn command() -> clap::Command {
             // Ignore an empty variable. clap cannot unbind a flag from its variable, so rebind the flag to a name that
             // no shell can set.
             .mut_args(|arg| if empty(&arg) { arg.env("QUORATE-EMPTY") } else { arg })
-            .mut_args(|arg| if paths::is_path(&arg) { arg.value_parser(paths::parser()) } else { arg })
+            .mut_args(expand_if_path)
             .mut_subcommands(bind_environment)
     }
     bind_environment(Cli::command())
@@ -412,7 +412,7 @@ fn usage(args: &[OsString], error: clap::Error) -> ExitCode {
         let line = lines.join(" ").trim_start_matches("error: ").to_owned();
         let ui = Ui::new(if json { Format::Json } else { Format::Text });
         let error = CliError::new(Exit::Usage, line, "see `quorate --help`");
-        logging::finish(&ui, crate::config::LogFormat::Json, Err(error))
+        logging::finish(&ui, quorate_server::config::LogFormat::Json, Err(error))
             .map_or_else(|error| ui.fail(&error), |()| ExitCode::SUCCESS)
     } else if resembles_token(&error.to_string()) {
         // The message of a value parser is not part of the context that `printable_usage` rewrites.
@@ -454,6 +454,15 @@ mod as_owner {
     pub(crate) fn owner_description() -> String {
         "yours".into()
     }
+}
+
+/// Makes an argument that takes a path expand it as the configuration file does.
+fn expand_if_path(arg: clap::Arg) -> clap::Arg {
+    use clap::builder::{OsStringValueParser, TypedValueParser};
+    if arg.get_value_parser().type_id() != std::any::TypeId::of::<std::path::PathBuf>() {
+        return arg;
+    }
+    arg.value_parser(OsStringValueParser::new().try_map(|raw| paths::expand_path(&raw)))
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{self, CliError, Ui};
-use crate::limits::printable;
 use clap::Args;
+use quorate_protocol::limits::printable;
 use serde::Serialize;
 
 /// Arguments of `quorate monitor`.

@@ -6,7 +6,7 @@
 
 use super::interrupt::{self, Cleanup};
 use super::output::{CliError, Exit};
-use crate::limits::printable;
+use quorate_protocol::limits::printable;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};

@@ -3,9 +3,9 @@
 //! A token is printed only to a terminal, because any other output may end up in a log.
 
 use super::access::token::addresses;
-use crate::client::{Client, ClientError, JoinTokenOptions};
-use crate::limits::printable;
-use crate::server::Agent;
+use quorate_client::client::{Client, ClientError, JoinTokenOptions};
+use quorate_protocol::limits::printable;
+use quorate_server::server::Agent;
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;

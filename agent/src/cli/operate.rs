@@ -6,8 +6,8 @@
 use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Ui};
-use crate::client::{Client, Member, Operated, Verb};
-use crate::limits::printable;
+use quorate_client::client::{Client, Member, Operated, Verb};
+use quorate_protocol::limits::printable;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::sleep;

@@ -4,12 +4,12 @@
 //! Text from remote machines never reaches a terminal unescaped.
 
 use super::hints;
-use crate::api::WriteEffect;
-use crate::config::token::without_tokens;
-pub(crate) use crate::json::counts::{records, thousands};
-pub(crate) use crate::json::time::{now, time};
-use crate::limits::{is_printable, printable};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use quorate_protocol::api::WriteEffect;
+use quorate_protocol::limits::{is_printable, printable};
+use quorate_server::config::token::without_tokens;
+pub(crate) use quorate_server::json::counts::{records, thousands};
+pub(crate) use quorate_server::json::time::{now, time};
 use serde::{Deserialize, Serialize};
 use std::cell::{Cell, RefCell};
 use std::io::{self, BufWriter, IsTerminal, Write};
@@ -219,8 +219,8 @@ impl From<io::Error> for CliError {
     }
 }
 
-impl From<crate::config::ConfigError> for CliError {
-    fn from(error: crate::config::ConfigError) -> Self {
+impl From<quorate_server::config::ConfigError> for CliError {
+    fn from(error: quorate_server::config::ConfigError) -> Self {
         Self::new(Exit::Config, error.message, error.next)
     }
 }

@@ -6,12 +6,12 @@ use super::shards::{ShardRow, Shards};
 use super::table::table;
 use super::target::{Logs, Target};
 use super::{Global, confirm};
-use crate::api::pins::check_pin_name;
-use crate::client::Client;
-use crate::json::pins::{Pin, PinKind, read, summary};
-use crate::limits::{Illegal, printable};
-use crate::spelling;
 use clap::Args;
+use quorate_client::client::Client;
+use quorate_protocol::api::pins::check_pin_name;
+use quorate_protocol::limits::{Illegal, printable};
+use quorate_protocol::spelling;
+use quorate_server::json::pins::{Pin, PinKind, read, summary};
 use serde::Serialize;
 
 /// Arguments of `quorate log unpin`.

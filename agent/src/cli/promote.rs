@@ -5,9 +5,9 @@
 use super::Global;
 use super::operate::{operate, tolerance};
 use super::output::{CliError, Ui};
-use crate::client::Verb;
-use crate::limits::printable;
 use clap::Args;
+use quorate_client::client::Verb;
+use quorate_protocol::limits::printable;
 use serde::Serialize;
 
 /// Arguments of `quorate promote` and `quorate demote`.

@@ -4,11 +4,11 @@ use super::Global;
 use super::event::payload;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
-use crate::client::{Client, Query};
-use crate::events::{PAYLOAD_BYTES_MAX, PayloadObject, QueryEnd, QueryFailure, QueryReply};
-use crate::json::matching::{self, Pattern};
-use crate::limits::{printable, push_printable};
 use clap::Args;
+use quorate_client::client::{Client, Query};
+use quorate_protocol::events::{PAYLOAD_BYTES_MAX, PayloadObject, QueryEnd, QueryFailure, QueryReply};
+use quorate_protocol::limits::{printable, push_printable};
+use quorate_server::json::matching::{self, Pattern};
 use serde::Serialize;
 use std::ffi::OsString;
 
@@ -116,13 +116,13 @@ fn lines(reply: &QueryReply) -> Vec<String> {
 
 /// Reports the members that did not respond or whose handler failed.
 fn summarize(end: &QueryEnd, failures: &[QueryFailure], ui: &Ui) -> Result<(), CliError> {
-    let QueryEnd { answered, silent, unhandled } = end;
+    let QueryEnd { answered, silent, unhandled, .. } = end;
     if ui.is_json() {
         let failed = failures.iter().map(|it| ReplyObject { error: Some(&it.error), ..(&it.reply).into() }).collect();
         ui.json(&EndObject { v: 1, answered: *answered, silent, unhandled, failed })?;
         return ui.flush();
     }
-    for QueryFailure { reply, error } in failures {
+    for QueryFailure { reply, error, .. } in failures {
         ui.note(&format!("the handler of {} failed ({})", printable(&reply.from), printable(error)));
         lines(reply).iter().filter(|_| !reply.payload.is_empty()).for_each(|line| ui.note(line));
     }

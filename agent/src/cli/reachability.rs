@@ -4,10 +4,10 @@ use super::Global;
 use super::find::{self, AgentTarget};
 use super::measuring::measure;
 use super::output::{CliError, Exit, Ui};
-use crate::events::PathsSeen;
-use crate::limits::printable;
 use clap::Args;
 use comfy_table::Table;
+use quorate_protocol::events::PathsSeen;
+use quorate_protocol::limits::printable;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -125,7 +125,7 @@ fn table(names: &BTreeSet<&str>, paths: &[PathObject<'_>]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::events::{SeenFrom, SeenTo};
+    use quorate_protocol::events::{SeenFrom, SeenTo};
 
     #[test]
     fn reachability_matrix_shows_one_way_datagram_loss() {

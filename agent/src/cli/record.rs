@@ -1,9 +1,9 @@
 //! Formats a record as a line of text.
 
 use super::output;
-use crate::client::Item;
-pub(crate) use crate::json::record::RecordObject;
-use crate::limits::{printable, push_printable};
+use quorate_client::client::Item;
+use quorate_protocol::limits::{printable, push_printable};
+pub(crate) use quorate_server::json::record::RecordObject;
 
 /// Formats a record as one human-readable line: offset, time, stream, key and value.
 pub(crate) fn line(item: &Item) -> String {
@@ -33,8 +33,8 @@ pub(super) fn printable_value(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::{Record, Stored};
     use bytes::Bytes;
+    use quorate_protocol::record::{Record, Stored};
 
     fn item(value: &'static [u8]) -> Item {
         let record = Record {

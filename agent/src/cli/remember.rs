@@ -4,9 +4,10 @@ use super::find;
 use super::output::{CliError, Ui};
 use super::target::OneLog;
 use super::{Global, confirm};
-use crate::api::{DedupRetention, RetentionRequest};
-use crate::duration;
 use clap::Args;
+use quorate_protocol::api::RetentionRequest;
+use quorate_protocol::duration;
+use quorate_protocol::fields;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -56,7 +57,7 @@ pub(super) async fn run(global: &Global, args: &DedupWindowArgs, ui: &Ui) -> Res
         );
         confirm::proceed(&what, args.yes, ui)?;
     }
-    let memory = DedupRetention { id_s, producer_s, ..current };
+    let memory = fields::DedupRetention { id_s, producer_s, ..current.into() }.build();
     if memory != current {
         ui.record_write(client.keep(RetentionRequest::Remember(memory)).await.map_err(find::idempotent_error))?;
     }

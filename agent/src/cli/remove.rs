@@ -6,9 +6,9 @@ use super::Global;
 use super::departure::{depart, join_flags};
 use super::operate::{operate, tolerance};
 use super::output::{CliError, Ui};
-use crate::client::Verb;
-use crate::limits::printable;
 use clap::Args;
+use quorate_client::client::Verb;
+use quorate_protocol::limits::printable;
 use serde::Serialize;
 
 /// Arguments of `quorate remove`.

@@ -3,7 +3,7 @@
 //! The renewal runs in the background. A command that ends sooner waits for it, or short commands would never renew.
 
 use super::output::Ui;
-use crate::client::{Client, IdentityFiles};
+use quorate_client::client::{Client, IdentityFiles};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

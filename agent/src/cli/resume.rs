@@ -3,8 +3,8 @@
 
 use super::output::Ui;
 use super::shards::join_all;
-use crate::client::{Client, ClientError, Code, Failure, InputRoute, ReadLevel, Resumed, Start, TailFrom};
-use crate::progress::{ProducerState, Progress};
+use quorate_client::client::{Client, ClientError, Code, Failure, InputRoute, ReadLevel, Resumed, Start, TailFrom};
+use quorate_protocol::api::progress::{ProducerState, Progress};
 
 /// The part of an input that earlier runs appended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -4,9 +4,9 @@ use super::Global;
 use super::find::{self, AgentTarget};
 use super::measuring::measure;
 use super::output::{CliError, Exit, Ui};
-use crate::client::Client;
-use crate::limits::printable;
 use clap::Args;
+use quorate_client::client::Client;
+use quorate_protocol::limits::printable;
 use serde::Serialize;
 
 /// Arguments of `quorate rtt`.

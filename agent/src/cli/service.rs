@@ -6,10 +6,11 @@
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
 use super::{Global, pair, services};
-use crate::config::{CheckedService, split_service};
-use crate::duration;
-use crate::services::{Instances, ServiceDefinition};
 use clap::{Args, Subcommand};
+use quorate_protocol::duration;
+use quorate_protocol::fields;
+use quorate_protocol::services::{Instances, ServiceDefinition};
+use quorate_server::config::{CheckedService, split_service};
 use std::io::Read;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -113,7 +114,7 @@ pub(crate) async fn run(global: &Global, command: ServiceCommand, ui: &Ui) -> Re
         ServiceCommand::Remove { which } => client.remove_service(which).await.map(|()| Vec::new()),
         ServiceCommand::Maintenance { name, address, reason, undo, .. } => {
             let reason = (!undo).then(|| reason.unwrap_or_default());
-            client.set_maintenance(Instances { name, address }, reason.as_deref()).await
+            client.set_maintenance(fields::Instances { name, address }.build(), reason.as_deref()).await
         }
         ServiceCommand::Renew { which, fail: Some(reason) } => client.fail_service(which, &reason).await,
         ServiceCommand::Renew { which, fail: None } => client.renew_service(which).await,
@@ -125,7 +126,7 @@ pub(crate) async fn run(global: &Global, command: ServiceCommand, ui: &Ui) -> Re
 
 impl From<ServiceSelector> for Instances {
     fn from(which: ServiceSelector) -> Self {
-        Self { name: Some(which.name), address: which.address }
+        quorate_protocol::fields::Instances { name: Some(which.name), address: which.address }.build()
     }
 }
 
@@ -134,7 +135,7 @@ fn definition(args: &AddArgs) -> Result<ServiceDefinition, CliError> {
     let invalid = |why: String| CliError::new(Exit::Usage, why, "see `quorate service add --help`");
     let text = args.address.as_ref().map_or_else(|| args.name.clone(), |address| format!("{}={address}", args.name));
     let ca_file = args.ca_file.as_deref().map(std::path::absolute).transpose();
-    let mut definition = ServiceDefinition {
+    let mut definition = fields::ServiceDefinition {
         ttl: args.ttl.map(duration::written),
         every: args.every.map(duration::written),
         timeout: args.check_timeout.map(duration::written),
@@ -142,8 +143,9 @@ fn definition(args: &AddArgs) -> Result<ServiceDefinition, CliError> {
         ca_file: ca_file.map_err(|error| invalid(format!("--ca-file: {error}")))?,
         server_name: args.server_name.clone(),
         tags: args.tag.iter().cloned().collect(),
-        ..split_service(&text).map_err(invalid)?
-    };
+        ..split_service(&text).map_err(invalid)?.into()
+    }
+    .build();
     for header in &args.header {
         let lines = header.strip_prefix('@').map_or_else(|| Ok(header.clone()), read_headers)?;
         for line in lines.trim_start_matches('\u{feff}').lines().filter(|line| !line.trim().is_empty()) {
@@ -160,6 +162,6 @@ fn definition(args: &AddArgs) -> Result<ServiceDefinition, CliError> {
 fn read_headers(path: &str) -> Result<String, CliError> {
     let mut text = String::new();
     let read = std::fs::File::open(path).and_then(|file| file.take(HEADER_FILE_BYTES_MAX).read_to_string(&mut text));
-    let what = format!("cannot read the headers in {}", crate::limits::shown(path));
+    let what = format!("cannot read the headers in {}", quorate_protocol::limits::shown(path));
     read.map(|_| text).map_err(|error| CliError::system(&what, &error, "name a text file in UTF-8"))
 }

@@ -3,10 +3,10 @@
 use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{self, CliError, Exit, Ui};
-use crate::json::service::ServicesObject;
-use crate::limits::{printable, shown};
-use crate::services::{Service, ServiceState, check_name};
 use clap::Args;
+use quorate_protocol::limits::{printable, shown};
+use quorate_protocol::services::{Service, ServiceState, check_name};
+use quorate_server::json::service::ServicesObject;
 
 /// Arguments of `quorate services`.
 #[derive(Debug, Args)]
@@ -19,7 +19,7 @@ pub(crate) struct ServicesArgs {
     all: bool,
 }
 
-pub(super) fn name(text: &str) -> Result<String, crate::limits::Illegal> {
+pub(super) fn name(text: &str) -> Result<String, quorate_protocol::limits::Illegal> {
     check_name(text).map(|()| text.to_owned())
 }
 
@@ -70,12 +70,22 @@ fn table(services: &[&Service]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_protocol::fields;
 
     #[test]
     fn services_table_matches_documented_format() {
         let service = |state, reason: &str| {
             let (name, address, agent) = ("web".into(), "10.0.0.1:80".into(), "a\u{1b}".into());
-            Service { name, address, agent, state, since: 1_000_000, reason: reason.into(), ..Service::default() }
+            fields::Service {
+                name,
+                address,
+                agent,
+                state,
+                since: 1_000_000,
+                reason: reason.into(),
+                ..Default::default()
+            }
+            .build()
         };
         let services = [service(ServiceState::Healthy, ""), service(ServiceState::Failing, "GET / answers 503")];
         let shown = table(&services.iter().collect::<Vec<_>>());

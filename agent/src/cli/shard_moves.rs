@@ -1,8 +1,8 @@
 //! Describes the moves of shards, for `quorate status`, `top` and `topic show`.
 
-use crate::diagnosis::shards::ShardCase;
-use crate::limits::printable;
-use crate::topics::MoveInfo;
+use quorate_protocol::diagnosis::shards::ShardCase;
+use quorate_protocol::limits::printable;
+use quorate_protocol::topics::MoveInfo;
 
 /// A move is described as stalled after this many seconds without progress.
 const STALLED_SECS_MIN: u32 = 10;

@@ -4,8 +4,8 @@
 use super::hints;
 use super::output::{CliError, Exit, Outcome, Ui};
 use super::table::table;
-use crate::client::{Client, Start, Topic};
-use crate::offsets::LogPosition;
+use quorate_client::client::{Client, Start, Topic};
+use quorate_protocol::offsets::LogPosition;
 use serde::Serialize;
 use serde::ser::{SerializeMap, Serializer};
 use std::future::poll_fn;

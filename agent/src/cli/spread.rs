@@ -1,8 +1,8 @@
 //! `--spread`: the flag of the commands that follow a log.
 
 use super::switch;
-use crate::client::Client;
 use clap::Args;
+use quorate_client::client::Client;
 
 /// The flag that moves a command's reads off the leader.
 #[derive(Debug, Args)]

@@ -4,7 +4,7 @@
 //! the lifetime of the process, but matters only until the descriptor file is written. The marker's contents are never
 //! read.
 
-use crate::descriptor::{self, DESCRIPTORS_MAX, Descriptor};
+use quorate_server::descriptor::{self, DESCRIPTORS_MAX, Descriptor};
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};

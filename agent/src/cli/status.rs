@@ -9,8 +9,8 @@ use super::find;
 use super::output::{CliError, Exit, Ui};
 use super::target::OneLog;
 use super::{pins, shard_moves, switch};
-use crate::json::status::Gathered;
 use clap::Args;
+use quorate_server::json::status::Gathered;
 use screen::{Scope, screen};
 
 /// Arguments of `quorate status`.
@@ -73,9 +73,9 @@ pub(crate) async fn run(global: &Global, args: &StatusArgs, ui: &Ui) -> Result<(
 mod tests {
     use super::screen::describe_records;
     use super::*;
-    use crate::api::{AppendStages, DiskHealth, DiskSpace, Latency, QueueLoad};
-    use crate::client::Status;
-    use crate::json::status::{ClusterState, object};
+    use quorate_client::client::Status;
+    use quorate_protocol::api::{AppendStages, DiskHealth, DiskSpace, Latency, QueueLoad};
+    use quorate_server::json::status::{ClusterState, object};
 
     fn screen(status: &Status) -> Vec<String> {
         super::screen(status, Some(4), None, Scope::Cluster(None))

@@ -2,9 +2,9 @@
 
 use super::output::{CliError, Exit};
 use super::shards::number_list;
-use crate::limits::printable;
-use crate::server::offline::shards::{ShardFolder, StoredShards};
-use crate::server::{Error, OfflineDataDir};
+use quorate_protocol::limits::printable;
+use quorate_server::server::offline::shards::{ShardFolder, StoredShards};
+use quorate_server::server::{Error, OfflineDataDir};
 use std::path::Path;
 
 /// Opens the replica of `shard`, or the main log for `None` and 0. Returns `None` if its folder has no log.

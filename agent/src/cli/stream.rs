@@ -8,11 +8,11 @@ use super::shards::Shards;
 use super::table::{cell, table};
 use super::target::{Logs, Target};
 use super::{Global, confirm, deletion, switch};
-use crate::api::{Policy, RetentionRequest, Start};
-use crate::client::{Client, ClientError};
-use crate::json::stream::{self as streams, RetentionObject, StreamObject, StreamsObject};
-use crate::limits::{Illegal, check_stream, printable};
 use clap::{Args, Subcommand};
+use quorate_client::client::{Client, ClientError};
+use quorate_protocol::api::{Policy, RetentionRequest, Start};
+use quorate_protocol::limits::{Illegal, check_stream, printable};
+use quorate_server::json::stream::{self as streams, RetentionObject, StreamObject, StreamsObject};
 use serde::Serialize;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -155,7 +155,7 @@ async fn all(client: &Client, prefix: &str) -> Result<Vec<StreamObject>, ClientE
 }
 
 fn describe_limits(policy: Policy) -> Vec<String> {
-    let age = policy.age_us.map(|us| crate::duration::written(Duration::from_micros(us)));
+    let age = policy.age_us.map(|us| quorate_protocol::duration::written(Duration::from_micros(us)));
     let age = age.map(|age| format!("those of the last {age}"));
     age.into_iter().chain(policy.records.map(|n| format!("the last {}", thousands(n)))).collect()
 }

@@ -6,9 +6,9 @@ use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
 use super::pair;
-use crate::client::TagsChange;
-use crate::limits::{check_tags, printable};
 use clap::Args;
+use quorate_client::client::TagsChange;
+use quorate_protocol::limits::{check_tags, printable};
 use serde::Serialize;
 use std::collections::BTreeMap;
 

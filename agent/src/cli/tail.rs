@@ -12,15 +12,15 @@ use super::shards::{Shards, of_shard};
 use super::spread::SpreadArg;
 use super::target::{Logs, Target};
 use super::{Global, pair, switch};
-use crate::client::last::{self, Newest};
-use crate::client::{Client, ClientError, Item, ReadLevel, RecordFilter, Start, Tail, TailFrom};
-use crate::diagnosis::Cause;
-use crate::limits::{check_key, check_readable_stream};
-pub(super) use crate::offsets::parse_read_level as read_level;
-use crate::offsets::{self, LogPosition};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use printer::Printer;
+use quorate_client::client::last::{self, Newest};
+use quorate_client::client::{Client, ClientError, Item, ReadLevel, RecordFilter, Start, Tail, TailFrom};
+use quorate_protocol::diagnosis::Cause;
+use quorate_protocol::limits::{check_key, check_readable_stream};
+pub(super) use quorate_protocol::offsets::parse_read_level as read_level;
+use quorate_protocol::offsets::{self, LogPosition};
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
@@ -101,7 +101,7 @@ fn parse_position(text: &str) -> Result<LogPosition, offsets::OffsetError> {
 
 /// Prints records until the end is reached, `--number` records are printed, or stdout is closed.
 pub(crate) async fn run(global: &Global, args: &TailArgs, ui: &Ui) -> Result<(), CliError> {
-    let illegal = |e: crate::limits::Illegal| CliError::new(Exit::Usage, e.to_string(), "correct it");
+    let illegal = |e: quorate_protocol::limits::Illegal| CliError::new(Exit::Usage, e.to_string(), "correct it");
     args.stream.as_deref().map_or(Ok(()), check_readable_stream).map_err(illegal)?;
     args.key.as_deref().map_or(Ok(()), check_key).map_err(illegal)?;
     let LogPosition { start, until } = args.offset;
@@ -363,7 +363,7 @@ async fn warn_if_leaderless(client: &Client, ui: &Ui) {
         let of_shard = of_shard(client);
         ui.warn("incomplete", &format!(
             "{} has no leader{of_shard}: only records that it knows to be committed are shown, up to offset {}; there may be more",
-            crate::limits::printable(&status.name),
+            quorate_protocol::limits::printable(&status.name),
             status.next
         ));
     }

@@ -7,10 +7,10 @@ use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
 use super::shards::{Shards, number_range};
-use crate::client::{Client, ClientError};
-use crate::spelling;
-use crate::topics::{TopicState, check_topic_name};
 use clap::Args;
+use quorate_client::client::{Client, ClientError};
+use quorate_protocol::spelling;
+use quorate_protocol::topics::{TopicState, check_topic_name};
 
 /// The flags of a command that works on one log or on all shards of a topic.
 #[derive(Clone, Debug, Default, Args)]

@@ -6,9 +6,9 @@ use super::Global;
 use super::find;
 use super::output::{CliError, Exit, Ui};
 use super::target::OneLog;
-use crate::client::ClientError;
-use crate::limits::{check_name, printable};
 use clap::Args;
+use quorate_client::client::ClientError;
+use quorate_protocol::limits::{check_name, printable};
 use serde::Serialize;
 
 /// Arguments of `quorate transfer`.

@@ -6,10 +6,10 @@ use super::output::{CliError, Exit, Outcome, Ui, now, records, time};
 use super::shards::{Shards, of_shard};
 use super::target::{Logs, Target};
 use super::{Global, confirm, hints};
-use crate::api::{Code, Effect, Failure, RetentionRequest, RetentionStatus, Start};
-use crate::client::{Client, ClientError};
-use crate::offsets::{self, LogPosition};
 use clap::Args;
+use quorate_client::client::{Client, ClientError};
+use quorate_protocol::api::{Code, Effect, Failure, RetentionRequest, RetentionStatus, Start};
+use quorate_protocol::offsets::{self, LogPosition};
 use serde::Serialize;
 
 /// The furthest that a `--before` time may be in the future, in microseconds. The limit is large enough to allow for

@@ -1,8 +1,8 @@
 //! Strips quotes and surrounding whitespace from option values, because `docker run --env-file` passes both on
 //! literally.
 
-use crate::config::paths;
 use clap::builder::{PossibleValue, TypedValueParser};
+use quorate_server::config::paths;
 use std::ffi::OsStr;
 
 /// A value parser that strips quotes and surrounding whitespace, then delegates to `P`.

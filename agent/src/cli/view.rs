@@ -7,10 +7,11 @@ use super::shards::in_shard;
 use super::spread::SpreadArg;
 use super::target::{Logs, Target, lookup_error};
 use super::{Global, confirm, switch};
-use crate::client::Client;
-use crate::limits::{check_readable_stream, printable};
-use crate::view::{Database, Mapping, Position, Postgres, Sqlite, TableComparison, View, ViewError};
 use clap::{Args, Subcommand};
+use quorate_client::client::Client;
+use quorate_protocol::limits::{check_readable_stream, printable};
+use quorate_protocol::unlisted_variant;
+use quorate_view::view::{Database, Mapping, Position, Postgres, Sqlite, TableComparison, View, ViewError};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -247,7 +248,7 @@ fn print_comparison(name: &str, reached: &Reached, tables: &[TableComparison], u
     };
     if ui.is_json() {
         let table = |table: &TableComparison| {
-            let TableComparison { name, has_same_columns, rows, missing, unexpected } = table;
+            let TableComparison { name, has_same_columns, rows, missing, unexpected, .. } = table;
             json!({ "name": name, "same_columns": has_same_columns, "rows": rows, "missing": missing, "unexpected": unexpected })
         };
         let mut object = reached.object(name);
@@ -255,7 +256,7 @@ fn print_comparison(name: &str, reached: &Reached, tables: &[TableComparison], u
         object["tables"] = tables.iter().map(table).collect();
         ui.json(&object)?;
     } else {
-        for table @ TableComparison { name, has_same_columns, rows, missing, unexpected } in tables {
+        for table @ TableComparison { name, has_same_columns, rows, missing, unexpected, .. } in tables {
             let verdict = match has_same_columns {
                 false => "the table is missing or has other columns".to_owned(),
                 true if table.is_equal() => "equal".to_owned(),
@@ -304,6 +305,7 @@ async fn run_error(client: &Client, topic: Option<&str>, error: ViewError) -> Cl
 }
 
 fn view_error(error: ViewError) -> CliError {
+    #[deny(clippy::wildcard_enum_match_arm)]
     let (exit, code) = match error {
         ViewError::Client(error) => return find::reader_error(error),
         ViewError::Shard { shard, cause } => return in_shard(shard, view_error(*cause)),
@@ -318,6 +320,7 @@ fn view_error(error: ViewError) -> CliError {
         | ViewError::OtherStream { .. }
         | ViewError::AheadOfLog { .. } => (Exit::Refused, None),
         ViewError::Fenced | ViewError::Rebuilt => (Exit::Conflict, None),
+        _ => unlisted_variant(),
     };
     CliError { specific_code: code, ..CliError::from_parts(exit, error.what_and_next()) }
 }

@@ -3,9 +3,10 @@
 use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{self, CliError, Exit, Ui};
-use crate::events::{Event, EventObject, Filter};
-use crate::limits::printable;
 use clap::Args;
+use quorate_protocol::events::{Event, EventObject, Filter};
+use quorate_protocol::limits::printable;
+use quorate_protocol::unlisted_variant;
 
 /// Arguments of `quorate watch`.
 #[derive(Debug, Args)]
@@ -66,6 +67,7 @@ fn line(time: i64, event: &Event) -> String {
 
 /// Formats an event as its type, name and details.
 pub(super) fn describe_event(event: &Event) -> String {
+    #[deny(clippy::wildcard_enum_match_arm)]
     let (name, detail) = match event {
         Event::Member { member, .. } => {
             let tags: Vec<String> = member.tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
@@ -79,6 +81,7 @@ pub(super) fn describe_event(event: &Event) -> String {
         Event::Service { service, .. } => (service.name.as_str(), format!("{} {}", service.address, service.reason)),
         Event::Fact(fact) => (fact.key.as_str(), fact.value.clone().unwrap_or_else(|| "(deleted)".into())),
         Event::QuorumLost | Event::Missed { .. } => ("-", String::new()),
+        _ => unlisted_variant(),
     };
     let text = format!("{}  {}  {}", event.kind(), printable(name), printable(&detail));
     text.trim_end().to_owned()
@@ -87,7 +90,7 @@ pub(super) fn describe_event(event: &Event) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::events::UserEvent;
+    use quorate_protocol::fields;
 
     #[test]
     fn event_type_group_expands_to_its_types() {
@@ -101,7 +104,8 @@ mod tests {
 
     #[test]
     fn event_line_escapes_terminal_control_characters() {
-        let user = UserEvent { name: "a\u{1b}".into(), payload: b"x\ny".to_vec(), ..UserEvent::default() };
+        let user =
+            fields::UserEvent { name: "a\u{1b}".into(), payload: b"x\ny".to_vec(), ..Default::default() }.build();
         assert_eq!(line(0, &Event::User(user)), "1970-01-01T00:00:00.000Z  user  a\\u{1b}  x\\ny");
     }
 }

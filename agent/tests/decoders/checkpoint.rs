@@ -5,7 +5,7 @@ use quorate::checkpoint::{decode, encode, verify};
 use std::io;
 
 /// A valid checkpoint file in format version 1.
-const GOLDEN: &[u8] = include_bytes!("../data/checkpoint-v1.ckpt");
+const GOLDEN: &[u8] = include_bytes!("../../node/src/checkpoint/checkpoint-v1.ckpt");
 
 fn reader(bytes: &[u8]) -> impl FnMut(u64, &mut [u8]) -> io::Result<()> + '_ {
     |at, buf| {

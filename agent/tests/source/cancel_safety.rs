@@ -1,11 +1,12 @@
-//! Every public async method documents what happens when its future is dropped. `process/cancelling.rs` tests the behaviour.
+//! Every public async method documents what happens when its future is dropped. `system/process/cancelling.rs` tests the behaviour.
 
 use std::path::{Path, PathBuf};
 use syn::visit::Visit;
 
 const HEADING: &str = "# Cancel safety";
 /// The sources that have async functions in their public API.
-const SOURCES: [&str; 5] = ["src/client", "src/server", "src/state", "src/view", "../transport/src"];
+const SOURCES: [&str; 5] =
+    ["client/src/client", "client/src/state", "server/src/server", "view/src", "../transport/src"];
 
 /// The name of each public async function in a file, and whether its docs have a non-empty "Cancel safety" section.
 #[derive(Default)]
@@ -19,7 +20,9 @@ impl Functions {
     }
 
     fn add(&mut self, visibility: &syn::Visibility, signature: &syn::Signature, attributes: &[syn::Attribute]) {
-        if matches!(visibility, syn::Visibility::Public(_)) && signature.asyncness.is_some() {
+        // A hidden function is public only for the other internal crates.
+        let is_hidden = attributes.iter().any(is_doc_hidden);
+        if matches!(visibility, syn::Visibility::Public(_)) && signature.asyncness.is_some() && !is_hidden {
             let mut lines = attributes.iter().filter_map(doc_line).skip_while(|line| line != HEADING).skip(1);
             let has_text = lines.find(|line| !line.is_empty()).is_some_and(|line| !line.starts_with('#'));
             self.0.push((signature.ident.to_string(), has_text));
@@ -35,6 +38,10 @@ impl Visit<'_> for Functions {
     fn visit_item_fn(&mut self, function: &syn::ItemFn) {
         self.add(&function.vis, &function.sig, &function.attrs);
     }
+}
+
+fn is_doc_hidden(attribute: &syn::Attribute) -> bool {
+    attribute.meta.require_list().is_ok_and(|list| list.path.is_ident("doc") && list.tokens.to_string() == "hidden")
 }
 
 fn doc_line(attribute: &syn::Attribute) -> Option<String> {
@@ -79,6 +86,8 @@ fn missing_or_empty_cancel_safety_section_is_detected() {
         /// Cancel safe.
         pub async fn missing() {}
         pub(crate) async fn private() {}
+        #[doc(hidden)]
+        pub async fn internal() {}
     }";
     let expected = [("documented", true), ("empty", false), ("missing", false)];
     assert_eq!(Functions::of(source), expected.map(|(name, is_documented)| (name.to_owned(), is_documented)));

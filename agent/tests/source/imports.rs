@@ -1,4 +1,4 @@
-//! Checks the dependency rules: no crate has an import cycle between files, each top-level module of the agent depends
+//! Checks the dependency rules: no crate has an import cycle between files, each top-level module depends
 //! only on lower layers, and only the methods of `Node` take the whole `Node` mutably.
 //!
 //! Importing a re-exported name counts as an import of the file that defines it.
@@ -8,57 +8,37 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use syn::visit::{self, Visit};
 
-const CRATES: [&str; 6] = ["agent", "certs", "compare", "membership", "raft", "transport"];
+const CRATES: [&str; 11] = [
+    "agent",
+    "agent/client",
+    "agent/node",
+    "agent/protocol",
+    "agent/server",
+    "agent/view",
+    "certs",
+    "examples/compare",
+    "membership",
+    "raft",
+    "transport",
+];
 
-/// The agent's top-level modules by layer, lowest first. A module may depend only on modules in lower layers.
-const LAYERS: [&[&str]; 15] = [
-    &[
-        "accept",
-        "codec",
-        "duration",
-        "limits",
-        "spelling",
-        "history",
-        "id_map",
-        "api/measures",
-        "api/log_id",
-        "api/consumers",
-        "api/progress",
-        "api/failure",
-        "api/tail",
-    ],
-    &[
-        "api/shared_facts",
-        "api/services",
-        "api/append_options",
-        "api/retention",
-        "api/machine",
-        "backup/format",
-        "trust",
-    ],
-    &[
-        "record",
-        "bootstrap",
-        "api/events",
-        "api/diagnostics",
-        "api/streams",
-        "api/kv",
-        "api/pins",
-        "api/topics",
-        "api/ages",
-    ],
-    &["access"],
-    &["api", "config", "machine"],
-    &["checkpoint", "descriptor", "diagnosis", "api/offsets"],
-    &["node"],
-    &["start"],
-    &["wire"],
-    &["client"],
-    &["json"],
-    &["gateway"],
-    &["server"],
-    &["backup", "sim", "state", "view"],
-    &["cli"],
+/// The top-level modules of a crate by layer, lowest first. A module may depend only on modules in lower layers. The
+/// compiler enforces the layers between crates.
+const LAYERS: [(&str, &[&str]); 4] = [
+    (
+        "agent/protocol",
+        &[
+            "codec duration history limits log spelling consumers api/failure api/log_id api/measures api/progress api/tail",
+            "append_options retention services shared_facts api/machine",
+            "diagnostics events kv record streams topics api/ages api/pins",
+            "access",
+            "api",
+            "diagnosis fields offsets wire",
+        ],
+    ),
+    ("agent/node", &["bootstrap", "machine", "checkpoint", "node", "start wire", "sim"]),
+    ("agent/client", &["id_map trust", "client", "state"]),
+    ("agent/server", &["accept config", "descriptor", "json", "gateway", "server", "backup"]),
 ];
 
 /// A module's path from the crate root.
@@ -310,16 +290,16 @@ fn source(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name).join("src")
 }
 
-/// The parsed modules and imports of the `agent` crate, shared by all tests.
-static AGENT: LazyLock<CrateIndex> = LazyLock::new(|| CrateIndex::read(&source("agent")));
+/// The parsed modules and imports of each crate, shared by all tests.
+static INDEXES: LazyLock<BTreeMap<&str, CrateIndex>> =
+    LazyLock::new(|| CRATES.into_iter().map(|name| (name, CrateIndex::read(&source(name)))).collect());
 
 #[test]
 fn source_files_have_no_import_cycles() {
     let mut violations = Vec::new();
     for name in CRATES {
         let src = source(name);
-        let read = (name != "agent").then(|| CrateIndex::read(&src));
-        let dependencies = read.as_ref().unwrap_or(&AGENT).dependencies();
+        let dependencies = INDEXES[name].dependencies();
         assert!(dependencies.len() > 3, "the imports of {name} are read");
         let short = |path: &Path| path.strip_prefix(&src).unwrap().display().to_string();
         for cycle in cycles(&dependencies) {
@@ -335,17 +315,24 @@ fn source_files_have_no_import_cycles() {
 }
 
 #[test]
-fn agent_modules_depend_only_on_lower_layers() {
-    let src = source("agent");
+fn modules_depend_only_on_lower_layers() {
+    LAYERS.into_iter().for_each(|(name, layers)| check_layers(name, layers));
+}
+
+fn check_layers(name: &str, layers: &[&str]) {
+    let src = source(name);
     let layer = |path: &Path| {
         // A file's layer is that of its longest path prefix listed in `LAYERS`. A part of a folder, such as
-        // `api/append_options`, can therefore have its own layer.
+        // `append_options`, can therefore have its own layer.
         path.strip_prefix(&src).unwrap().with_extension("").ancestors().find_map(|prefix| {
             let top_module = prefix.to_string_lossy().into_owned();
-            LAYERS.iter().position(|modules| modules.contains(&&*top_module)).map(|layer| (layer, top_module))
+            layers
+                .iter()
+                .position(|modules| modules.split(' ').any(|module| module == top_module))
+                .map(|layer| (layer, top_module))
         })
     };
-    for (from, all) in AGENT.dependencies() {
+    for (from, all) in INDEXES[name].dependencies() {
         for to in all.into_keys() {
             if let (Some((above, top_module)), Some((below, other))) = (layer(from), layer(to)) {
                 let is_down = below < above || top_module == other;
@@ -361,9 +348,10 @@ fn agent_modules_depend_only_on_lower_layers() {
 fn dispatcher_does_not_import_the_transport() {
     // Modules that may import the transport: the two adapters, and those that call other agents.
     const EXEMPT: [&str; 6] = ["quic", "local", "peers", "diagnostics", "relay", "relay_pool"];
-    let imported = AGENT.imports.iter().flat_map(|(module, names)| names.values().map(move |path| (module, path)));
-    let globbed = AGENT.globs.iter().flat_map(|(module, paths)| paths.iter().map(move |path| (module, path)));
-    let written = AGENT.paths.iter().map(|(module, path)| (module, path));
+    let server = &INDEXES["agent/server"];
+    let imported = server.imports.iter().flat_map(|(module, names)| names.values().map(move |path| (module, path)));
+    let globbed = server.globs.iter().flat_map(|(module, paths)| paths.iter().map(move |path| (module, path)));
+    let written = server.paths.iter().map(|(module, path)| (module, path));
     let importers: BTreeSet<&str> = imported
         .chain(globbed)
         .chain(written)
@@ -382,8 +370,10 @@ fn dispatcher_does_not_import_the_transport() {
 #[test]
 fn node_components_do_not_take_whole_node_mutably() {
     let mut owners = BTreeSet::new();
-    for (_, path) in
-        AGENT.files.iter().filter(|(module, _)| module.first().is_some_and(|top_module| top_module == "node"))
+    for (_, path) in INDEXES["agent/node"]
+        .files
+        .iter()
+        .filter(|(module, _)| module.first().is_some_and(|top_module| top_module == "node"))
     {
         let text = std::fs::read_to_string(path).unwrap();
         if text.contains("impl Node {") {
@@ -393,4 +383,18 @@ fn node_components_do_not_take_whole_node_mutably() {
         }
     }
     assert!((1..=3).contains(&owners.len()), "{owners:?} contain `impl Node`");
+}
+
+/// Operators filter logs by targets such as `quorate::server`, which only the macros of `quorate_protocol::log` set.
+#[test]
+fn internal_crates_do_not_call_the_macros_of_tracing() {
+    for name in ["agent/client", "agent/server", "agent/view"] {
+        let index = &INDEXES[name];
+        let imported = index.imports.iter().flat_map(|(module, names)| names.values().map(move |path| (module, path)));
+        for (module, path) in imported.chain(index.paths.iter().map(|(module, path)| (module, path))) {
+            let is_macro = |item: &str| ["error", "warn", "info", "debug", "trace", "event"].contains(&item);
+            let is_direct = matches!(path.as_slice(), [first, item] if first == "tracing" && is_macro(item));
+            assert!(!is_direct, "{} uses {}", index.files[module].display(), path.join("::"));
+        }
+    }
 }

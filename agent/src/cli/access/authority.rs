@@ -1,12 +1,12 @@
 //! `quorate ca`: shows or rotates the cluster's own certificate authority.
 
-use crate::access::AuthorityInfo;
 use crate::cli::find::{self, AgentTarget};
 use crate::cli::output::{CliError, Exit, Outcome, Ui};
 use crate::cli::{Global, confirm};
-use crate::client::Client;
-use crate::limits::printable;
 use clap::Subcommand;
+use quorate_client::client::Client;
+use quorate_protocol::access::AuthorityInfo;
+use quorate_protocol::limits::printable;
 use serde::Serialize;
 
 /// Subcommands of `quorate ca`.
@@ -37,7 +37,7 @@ pub(crate) async fn run(global: &Global, command: &CaCommand, ui: &Ui) -> Result
         CaCommand::Rotate { yes } => rotate(&client, *yes, ui).await,
     };
     client.close().await;
-    let AuthorityInfo { generation, certificate, holders, departed_holders, is_linked } = authority?;
+    let AuthorityInfo { generation, certificate, holders, departed_holders, is_linked, .. } = authority?;
     let is_rotation = matches!(command, CaCommand::Rotate { .. });
     if is_rotation && !is_linked {
         let text =

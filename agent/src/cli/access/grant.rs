@@ -1,12 +1,12 @@
 //! `quorate grant`: gives a team access to names outside its own prefix, or removes that access.
 
 use super::rows::{GrantObject, grants_table};
-use crate::access::{Grant, Resource, Right};
 use crate::cli::Global;
 use crate::cli::find::{self, AgentTarget};
 use crate::cli::output::{CliError, Exit, Ui};
-use crate::client::Client;
 use clap::{ArgGroup, Args, ValueEnum};
+use quorate_client::client::Client;
+use quorate_protocol::access::{Grant, Resource, Right};
 use serde::Serialize;
 
 /// Arguments of `quorate grant`.

@@ -1,18 +1,20 @@
 //! `quorate revoke`: permanently revokes a name, a key or a token, and reports which agents have confirmed that.
 
 use super::rows::{CredentialObject, credentials_table};
-use crate::access::{
-    CredentialId, CredentialInfo, CredentialKind, CredentialState, Owner, OwnerRole, RevokeTarget, Revoked,
-};
-use crate::api::{Code, Effect, Failure};
 use crate::cli::find::{self, AgentTarget};
 use crate::cli::output::{CliError, Exit, Outcome, Ui};
 use crate::cli::{Global, confirm};
-use crate::client::{Client, ClientError};
-use crate::limits::printable;
-use crate::spelling;
 use clap::{ArgGroup, Args};
 use quorate_certs::{Identity, KeyHash, Principal};
+use quorate_client::client::{Client, ClientError};
+use quorate_protocol::access::{
+    CredentialId, CredentialInfo, CredentialKind, CredentialState, Owner, OwnerRole, RevokeTarget, Revoked,
+};
+use quorate_protocol::api::{Code, Effect, Failure};
+use quorate_protocol::fields;
+use quorate_protocol::limits::printable;
+use quorate_protocol::spelling;
+use quorate_protocol::unlisted_variant;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 
@@ -129,7 +131,8 @@ async fn revoke(
             ui.warn("unconfirmed", &format!("{what}; to see them, repeat it with another certificate"));
             listed.iter_mut().for_each(|info| info.state = CredentialState::Revoked);
             let (confirmed, silent, made) = Default::default();
-            Ok(Revoked { revoked: listed, confirmed, silent, rotated: false, is_rotation_due: false, made })
+            Ok(fields::Revoked { revoked: listed, confirmed, silent, rotated: false, is_rotation_due: false, made }
+                .build())
         }
         Err(error) => Err(explain(client, target, find::idempotent_error(error)).await),
     }
@@ -142,19 +145,23 @@ fn is_name(target: &RevokeTarget) -> bool {
 /// Returns whether `target` includes the key of `identity`.
 fn is_identity(target: &RevokeTarget, identity: &Identity) -> bool {
     let own = CredentialId(identity.key_hash().to_bytes());
+    #[deny(clippy::wildcard_enum_match_arm)]
     match target {
         RevokeTarget::Name(name) => *name == identity.principal().name(),
         RevokeTarget::Id(short) => *short == own.short(),
         RevokeTarget::Key { id, .. } => *id == own,
+        _ => unlisted_variant(),
     }
 }
 
 fn is_affected(target: &RevokeTarget, info: &CredentialInfo) -> bool {
     let is_unused_token = info.kind == CredentialKind::JoinToken && info.state != CredentialState::Used;
+    #[deny(clippy::wildcard_enum_match_arm)]
     match target {
         RevokeTarget::Name(name) => info.name == *name || is_unused_token && info.by == *name,
         RevokeTarget::Id(short) => info.id.is_some_and(|id| id.short() == *short),
         RevokeTarget::Key { id, .. } => info.id == Some(*id),
+        _ => unlisted_variant(),
     }
 }
 
@@ -165,6 +172,7 @@ async fn describe(
     listed: &[CredentialInfo],
     (is_own, is_outside): (bool, bool),
 ) -> String {
+    #[deny(clippy::wildcard_enum_match_arm)]
     let (mut what, agent) = match target {
         RevokeTarget::Name(name) if is_outside => (format!("every certificate and token of {name}"), Some(name)),
         RevokeTarget::Name(name) => (name.clone(), Some(name)),
@@ -176,6 +184,7 @@ async fn describe(
             let current = listed.iter().filter(is_agent).find(|info| info.state != CredentialState::Renewed);
             (hex::encode(short), current.map(|info| &info.name))
         }
+        _ => unlisted_variant(),
     };
     let members = client.members().await.unwrap_or_default();
     if let Some(member) = members.iter().find(|member| Some(&member.name) == agent) {

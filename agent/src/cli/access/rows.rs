@@ -1,9 +1,10 @@
 //! Formats credentials and grants as table rows and as JSON.
 
-use crate::access::{CredentialInfo, CredentialKind, CredentialState, Grant, OwnerRole};
 use crate::cli::output::time;
 use crate::cli::table::{cell, table};
-use crate::limits::printable;
+use quorate_protocol::access::{CredentialInfo, CredentialKind, CredentialState, Grant, OwnerRole};
+use quorate_protocol::limits::printable;
+use quorate_protocol::unlisted_variant;
 use serde::Serialize;
 
 #[derive(Serialize)]
@@ -21,6 +22,7 @@ pub(super) struct CredentialObject<'a> {
 }
 
 impl<'a> CredentialObject<'a> {
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn of(info: &'a CredentialInfo) -> Self {
         Self {
             id: info.id.map(|id| id.to_string()),
@@ -29,6 +31,7 @@ impl<'a> CredentialObject<'a> {
                 CredentialKind::JoinToken => "join_token",
                 CredentialKind::ApiToken => "api_token",
                 CredentialKind::Name => "name",
+                _ => unlisted_variant(),
             },
             name: Some(info.name.as_str()).filter(|name| !name.is_empty()),
             role: info.role.map(OwnerRole::as_str),
@@ -38,6 +41,7 @@ impl<'a> CredentialObject<'a> {
                 CredentialState::Used => "used",
                 CredentialState::Expired => "expired",
                 CredentialState::Revoked => "revoked",
+                _ => unlisted_variant(),
             },
             expires: info.expires.map(date),
             by: &info.by,

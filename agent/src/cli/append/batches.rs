@@ -4,10 +4,10 @@
 //! line never leaves a partial batch in the log.
 
 use crate::cli::output::CliError;
-use crate::limits::{BATCH_BYTES_MAX, check_key, shown};
-use crate::progress::Progress;
-use crate::record::{BATCH_HEADER_BYTES, Record};
 use bytes::Bytes;
+use quorate_protocol::api::progress::Progress;
+use quorate_protocol::limits::{BATCH_BYTES_MAX, check_key, shown};
+use quorate_protocol::record::{BATCH_HEADER_BYTES, Record};
 use std::borrow::Cow;
 use std::io::{self, BufRead, BufReader, BufWriter, Seek, Write};
 use tempfile::SpooledTempFile;

@@ -6,8 +6,8 @@
 use super::batches::{Batcher, Input, InputError, LineFormat, Sink};
 use super::encoding::{self, Encoding};
 use crate::cli::resume::Prefix;
-use crate::limits::RECORD_BYTES_MAX_CEILING;
-use crate::progress::Progress;
+use quorate_protocol::api::progress::Progress;
+use quorate_protocol::limits::RECORD_BYTES_MAX_CEILING;
 use std::io::{self, BufRead, BufReader, Read};
 
 /// Size of the stdin read buffer.
@@ -127,7 +127,7 @@ fn read_line(from: &mut impl BufRead) -> io::Result<Line> {
 mod tests {
     use super::*;
     use crate::cli::output::CliError;
-    use crate::record::Record;
+    use quorate_protocol::record::Record;
 
     fn format(key_separator: Option<&str>) -> LineFormat {
         LineFormat { template: Record::of(""), key_separator: key_separator.map(str::to_owned) }

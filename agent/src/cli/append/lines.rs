@@ -9,7 +9,7 @@ use super::printed::{Origin, print_offsets};
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Outcome, Ui};
 use crate::cli::resume::{Prefix, Prefixes, warn_skipped};
-use crate::client::{Client, InputWriter, Pending, Stopped};
+use quorate_client::client::{Client, InputWriter, Pending, Stopped};
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::io::{self, IsTerminal};
@@ -87,10 +87,9 @@ pub(super) async fn append(
     let halt = matches!(stop_reason, Err(StopReason::Interrupted | StopReason::OutputFailed(_)));
     let written = if halt { writer.stop().await } else { writer.finish().await };
     let ack_result = acks.drain().await;
-    let written = written.map(|lines| before + lines).map_err(|stopped| Stopped {
-        appended: before + stopped.appended,
-        refused: stopped.refused.map(|line| before + line),
-        ..stopped
+    let written = written.map(|lines| before + lines).map_err(|stopped| {
+        let (appended, refused) = (before + stopped.appended, stopped.refused.map(|line| before + line));
+        stopped.renumbered(appended, refused)
     });
     final_result(stop_reason.and(ack_result), written, name.is_some())
 }

@@ -1,7 +1,7 @@
 //! Prints the offsets of appended records for `quorate append`.
 
 use crate::cli::output::{self, CliError, Ui};
-use crate::client::Appended;
+use quorate_client::client::Appended;
 use serde::Serialize;
 
 /// The log that an offset belongs to.

@@ -8,13 +8,13 @@ use super::batches::{Batch, Input, InputError, LineFormat};
 use super::lines::{self, RETRY_HINT, StopReason};
 use super::printed::{Origin, print_offsets};
 use super::rerun::{Lines, Rerun};
-use crate::api::WriteEffect;
 use crate::cli::backlog::InputRecord;
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Outcome, Ui, thousands};
 use crate::cli::resume::{Prefix, Prefixes, warn_skipped};
 use crate::cli::shards::{in_shard, number_list};
-use crate::client::{Appended, Client, InputWriter, Pending, Stopped, Topic};
+use quorate_client::client::{Appended, Client, InputWriter, Pending, Stopped, Topic};
+use quorate_protocol::api::WriteEffect;
 use std::collections::VecDeque;
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::future::poll_fn;
@@ -269,7 +269,7 @@ impl Tally {
         let error = match (first, stop_reason) {
             (None, Ok(())) => return Ok(()),
             (Some((shard, FailedShard { first_line, stopped, .. })), _) => {
-                let error = lines::failed(Stopped { appended: first_line - 1, refused: None, ..stopped });
+                let error = lines::failed(stopped.renumbered(first_line - 1, None));
                 in_shard(shard, if is_unknown { CliError { hint: String::new(), ..error } } else { error })
             }
             (None, Err(StopReason::InvalidInput(InputError::Short(found)))) => {
@@ -303,7 +303,7 @@ impl Tally {
         };
         let name_shards = |error: CliError| in_shard(shard, CliError { message: error.message + &others, ..error });
         if self.later == 0 && unknown.is_empty() {
-            let stopped = Stopped { appended: self.prefix, refused: None, ..stopped };
+            let stopped = stopped.renumbered(self.prefix, None);
             return lines::final_result(Err(StopReason::WriterStopped), Err(stopped), false).map_err(name_shards);
         }
         // Exit with 7 whatever the cause: a script that resumes at `line` after exit code 6 would append duplicates.
@@ -329,10 +329,10 @@ impl Tally {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::ClientError;
+    use quorate_client::client::ClientError;
 
     fn stopped(unknown: u64) -> Stopped {
-        Stopped { appended: 0, unknown, refused: None, cause: ClientError::TimedOut { why: "no leader".into() } }
+        Stopped::new(unknown, ClientError::TimedOut { why: "no leader".into() })
     }
 
     #[test]

@@ -5,12 +5,12 @@
 
 use super::file::{self, Contents};
 use super::input;
-use crate::backup::{LogBackup, ShardOrigin};
 use crate::cli::new_file::NewFile;
 use crate::cli::output::{self, CliError, Exit, Ui, bytes};
 use crate::cli::{find, shards::Failures};
-use crate::client::Client;
-use crate::topics::{TopicFilter, TopicInfo, TopicState};
+use quorate_client::client::Client;
+use quorate_protocol::topics::{TopicFilter, TopicInfo, TopicState};
+use quorate_server::backup::{LogBackup, ShardOrigin};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

@@ -1,14 +1,14 @@
 //! Writes the backup of one log to one file. The file gets its final name only after it has been read back and verified.
 
 use super::input;
-use crate::backup::{
-    self, Backup, CreateError, CreateEvent, Created, ReadBackError, ShardOrigin, Summary, VerifiedBackup,
-};
 use crate::cli::new_file::{self, NewFile};
 use crate::cli::output::{self, CliError, Exit, Ui, bytes};
 use crate::cli::{find, interrupt};
-use crate::client::Client;
 use indicatif::ProgressBar;
+use quorate_client::client::Client;
+use quorate_server::backup::{
+    self, Backup, CreateError, CreateEvent, Created, ReadBackError, ShardOrigin, Summary, VerifiedBackup,
+};
 use serde::{Deserialize, Serialize};
 use std::cell::LazyCell;
 use std::io;

@@ -1,11 +1,11 @@
 //! Reading backup files in commands: standard input, progress bars, and error messages.
 
-use crate::backup::{self, BackupError, UnusableBackup, VerifiedBackup};
 use crate::cli::output::{self, CliError, Exit};
 use crate::cli::recover::server_error;
-use crate::limits::printable;
-use crate::server::Error;
 use indicatif::ProgressBar;
+use quorate_protocol::limits::printable;
+use quorate_server::backup::{self, BackupError, UnusableBackup, VerifiedBackup};
+use quorate_server::server::Error;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 

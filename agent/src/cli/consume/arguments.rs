@@ -4,9 +4,9 @@ use crate::cli::global::switch;
 use crate::cli::output::{CliError, Exit, now};
 use crate::cli::spread::SpreadArg;
 use crate::cli::target::Target;
-use crate::offsets::{self, LogPosition};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use quorate_protocol::offsets::{self, LogPosition};
 
 /// Arguments of `quorate consume`.
 #[derive(Debug, Args)]

@@ -1,9 +1,9 @@
 //! `consume --dead-letter`: copies a record that cannot be processed to another stream, and moves the consumer's
 //! position past that record.
 
-use crate::client::{Client, ClientError, Consumer, Item};
-use crate::limits::{HEADERS_MAX, RECORD_BYTES_MAX_CEILING};
-use crate::record::Record;
+use quorate_client::client::{Client, ClientError, Consumer, Item};
+use quorate_protocol::limits::{HEADERS_MAX, RECORD_BYTES_MAX_CEILING};
+use quorate_protocol::record::Record;
 use std::process::ExitStatus;
 use std::time::Duration;
 use tokio::time::sleep;

@@ -2,8 +2,8 @@
 
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit};
-use crate::client::{ClientError, Code};
-use crate::limits::Illegal;
+use quorate_client::client::{ClientError, Code};
+use quorate_protocol::limits::Illegal;
 
 pub(in crate::cli) fn usage_error(error: Illegal) -> CliError {
     CliError::new(Exit::Usage, error.to_string(), "correct it")

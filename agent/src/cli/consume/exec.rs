@@ -3,8 +3,8 @@
 use super::dead_letter::DeadLetters;
 use crate::cli::output::{CliError, Exit, Ui};
 use crate::cli::record::RecordObject;
-use crate::client::{ClientError, Consumer, Item};
-use crate::server::lifecycle::children::{self, Child, Group};
+use quorate_client::client::{ClientError, Consumer, Item};
+use quorate_server::server::lifecycle::children::{self, Child, Group};
 use std::io;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -101,7 +101,7 @@ impl Exec<'_> {
                 break;
             }
             let Some(pause) = pauses.next().filter(|_| !status.success()) else { return Ok(Some(status)) };
-            let (what, when) = (describe(records, status), crate::duration::written(pause));
+            let (what, when) = (describe(records, status), quorate_protocol::duration::written(pause));
             self.ui.note(&format!("{what}; repeating it in {when}"));
             tokio::select! {
                 lost = consumer.ended() => return Err(BatchError::Client(lost)),

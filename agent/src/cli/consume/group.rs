@@ -7,10 +7,10 @@ use super::exec::BatchError;
 use crate::cli::output::{CliError, Exit, Ui};
 use crate::cli::shards::{Failures, Shards, in_shard};
 use crate::cli::{hints, interrupt};
-use crate::client::{ClientError, SHARD_PAUSE, ShardError, Worker};
-use crate::duration::written;
-use crate::limits::printable;
-use crate::server::lifecycle::children::{Child, GRACE};
+use quorate_client::client::{ClientError, SHARD_PAUSE, ShardError, Worker};
+use quorate_protocol::duration::written;
+use quorate_protocol::limits::printable;
+use quorate_server::server::lifecycle::children::{Child, GRACE};
 use std::pin::{Pin, pin};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -88,7 +88,7 @@ async fn work(
         let mut consumer = match next {
             Ok(Some(consumer)) => consumer,
             Ok(None) => break,
-            Err(ShardError { shard, cause: cause @ ClientError::Trimmed { .. } }) => {
+            Err(ShardError { shard, cause: cause @ ClientError::Trimmed { .. }, .. }) => {
                 blocked.add(worker, shard, consumer_error(cause, false));
                 continue;
             }
@@ -132,7 +132,7 @@ async fn work(
             Err(BatchError::Client(cause @ ClientError::Trimmed { .. })) => {
                 blocked.add(worker, shard, consumer_error(cause, false));
             }
-            Err(BatchError::Client(cause)) => return Err(shard_error(ShardError { shard, cause }, false)),
+            Err(BatchError::Client(cause)) => return Err(shard_error(ShardError::new(shard, cause), false)),
             Err(BatchError::Fatal(error)) => return Err(error),
         }
     }

@@ -1,8 +1,8 @@
 //! The certificate authority (CA) for this user's development agents.
 
 use crate::cli::output::{CliError, Exit};
-use crate::descriptor;
 use quorate_certs::{Authority, CertsError, Scope};
+use quorate_server::descriptor;
 use std::path::PathBuf;
 
 /// Name of the CA directory.

@@ -2,9 +2,9 @@
 //! OpenAPI document.
 
 use super::output::{CliError, Ui};
-use crate::limits::printable;
 use clap::Subcommand;
 use clap_complete::Shell;
+use quorate_protocol::limits::printable;
 use std::path::PathBuf;
 
 /// The kinds of file that can be generated.
@@ -50,6 +50,6 @@ pub(crate) fn run(command: &GenerateCommand, mut tree: clap::Command, ui: &Ui) -
         }
         GenerateCommand::Grafana => ui.data(include_bytes!("grafana.json")),
         GenerateCommand::Alerts => ui.data(include_bytes!("alerts.yaml")),
-        GenerateCommand::Openapi => ui.data(crate::gateway::openapi::document().as_bytes()),
+        GenerateCommand::Openapi => ui.data(quorate_server::gateway::openapi::document().as_bytes()),
     }
 }

@@ -4,7 +4,7 @@ use crate::cli::find::idempotent_error;
 use crate::cli::output::CliError;
 use crate::cli::shards::{in_shard, join_all};
 use crate::cli::target::Logs;
-use crate::client::{Client, ClientError, InputWriter, Resumed, Topic};
+use quorate_client::client::{Client, ClientError, InputWriter, Resumed, Topic};
 
 /// The limit for the bytes that are buffered for all logs together, and for each of them.
 const BUFFER_BYTES: usize = 64 << 20;

@@ -2,7 +2,7 @@
 
 use super::source::{Selection, Source};
 use crate::cli::output::{CliError, Exit, Outcome};
-use crate::progress::Progress;
+use quorate_protocol::api::progress::Progress;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read, Seek, Take};

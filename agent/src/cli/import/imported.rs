@@ -4,8 +4,8 @@
 use super::source::Selection;
 use crate::cli::output::{CliError, Exit, Outcome, records};
 use crate::cli::resume::Prefixes;
-use crate::progress::Progress;
-use crate::record::Record;
+use quorate_protocol::api::progress::Progress;
+use quorate_protocol::record::Record;
 use std::collections::BTreeMap;
 
 /// The previously imported parts of one input, and how much of each has been read in this run.

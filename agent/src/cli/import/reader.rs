@@ -4,10 +4,10 @@ use super::imported::Imported;
 use super::source::{Selection, Source};
 use crate::cli::backlog::{Backlog, InputRecord};
 use crate::cli::output::{CliError, Exit, Outcome};
-use crate::client::InputRoute;
-use crate::limits::{is_reserved_stream, shown};
-use crate::progress::Progress;
-use crate::record::Record;
+use quorate_client::client::InputRoute;
+use quorate_protocol::api::progress::Progress;
+use quorate_protocol::limits::{is_reserved_stream, shown};
+use quorate_protocol::record::Record;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 

@@ -1,9 +1,9 @@
 //! Reads the input of an import line by line, and selects the records to import.
 
 use crate::cli::output::{CliError, Exit, Outcome};
-use crate::events::EVENTS_STREAM;
-use crate::json::record_input::{self, Decoded};
-use crate::limits::{RECORD_BYTES_MAX_CEILING, is_reserved_stream};
+use quorate_protocol::events::EVENTS_STREAM;
+use quorate_protocol::limits::{RECORD_BYTES_MAX_CEILING, is_reserved_stream};
+use quorate_server::json::record_input::{self, Decoded};
 use std::io::{BufRead, BufReader, Read};
 
 const BUFFER_BYTES: usize = 1 << 20;
@@ -12,7 +12,7 @@ const LINE_BYTES_MAX: usize = 6 * RECORD_BYTES_MAX_CEILING + (1 << 20);
 pub(in crate::cli) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// File types that are commonly passed by mistake, as (magic bytes, description, hint).
 pub(in crate::cli) const WRONG_FILE_TYPES: [(&[u8], &str, &str); 12] = [
-    (crate::backup::MAGIC, "the file is a backup", "use `quorate restore`"),
+    (quorate_server::backup::MAGIC, "the file is a backup", "use `quorate restore`"),
     (b"\x1f\x8b", "the file is compressed", "unpack it with `gunzip`"),
     (b"\x28\xb5\x2f\xfd", "the file is compressed", "unpack it with `unzstd`"),
     (b"\xfd7zXZ\0", "the file is compressed", "unpack it with `unxz`"),

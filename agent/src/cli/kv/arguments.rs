@@ -4,10 +4,10 @@ use crate::cli::Global;
 use crate::cli::find::{self, AgentTarget};
 use crate::cli::output::CliError;
 use crate::cli::target::OneLog;
-use crate::client::Client;
-use crate::kv::{STORE_DEFAULT, check_key, check_prefix, check_store};
-use crate::limits::Illegal;
 use clap::Args;
+use quorate_client::client::Client;
+use quorate_protocol::kv::{STORE_DEFAULT, check_key, check_prefix, check_store};
+use quorate_protocol::limits::Illegal;
 
 /// The flag that selects a store.
 #[derive(Debug, Args)]

@@ -8,13 +8,13 @@ use super::export::CountObject;
 use super::input;
 use super::read::Pages;
 use super::report::{input_error, keys, report_committed};
-use crate::api::WriteEffect;
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Outcome, Ui, bytes, thousands};
-use crate::client::{Client, ClientError, Kv};
-use crate::kv::{TXN_BYTES_MAX, TXN_OPERATIONS_MAX};
-use crate::limits::{printable, shown};
 use clap::Args;
+use quorate_client::client::{Client, ClientError, Kv};
+use quorate_protocol::api::WriteEffect;
+use quorate_protocol::kv::{TXN_BYTES_MAX, TXN_OPERATIONS_MAX};
+use quorate_protocol::limits::{printable, shown};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -178,7 +178,7 @@ fn with_progress(error: CliError, written: u64, total: u64) -> CliError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::VALUE_BYTES_MAX;
+    use quorate_protocol::kv::VALUE_BYTES_MAX;
 
     #[test]
     fn batches_fill_but_never_exceed_the_limits_of_a_transaction() {

@@ -4,9 +4,9 @@ use super::arguments::Target;
 use super::report::read_error;
 use crate::cli::find;
 use crate::cli::output::{CliError, Ui, bytes, thousands};
-use crate::kv::{TOTAL_BYTES_MAX, Usage};
 use bytesize::ByteSize;
 use clap::Args;
+use quorate_protocol::kv::{TOTAL_BYTES_MAX, Usage};
 use serde::Serialize;
 
 /// The smallest limit that needs no unit. A smaller number is probably a size whose unit was forgotten.

@@ -5,12 +5,12 @@ use super::report::read_error;
 use crate::cli::output::{CliError, Exit, Ui, json_line};
 use crate::cli::record::printable_value;
 use crate::cli::tail::read_level;
-use crate::client::{ClientError, Kv, ListBuilder, ReadLevel};
-use crate::json::keys::KeyObject;
-use crate::json::record::{ValueField, Values};
-use crate::kv::{KeyValue, PAGE_KEYS_MAX, Page};
-use crate::limits::{printable, shown};
 use clap::Args;
+use quorate_client::client::{ClientError, Kv, ListBuilder, ReadLevel};
+use quorate_protocol::kv::{KeyValue, PAGE_KEYS_MAX, Page};
+use quorate_protocol::limits::{printable, shown};
+use quorate_server::json::keys::KeyObject;
+use quorate_server::json::record::{ValueField, Values};
 use std::io::{self, IsTerminal};
 
 /// The width beyond which a long key does not widen the column for all others.

@@ -2,7 +2,7 @@
 
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Outcome, Ui, thousands};
-use crate::client::ClientError;
+use quorate_client::client::ClientError;
 
 pub(super) fn read_error(error: ClientError) -> CliError {
     find::error(error, false)

@@ -6,11 +6,12 @@ use super::report::{input_error, report_committed, write_error};
 use crate::cli::output::{CliError, Exit, Outcome, Ui};
 use crate::cli::record::printable_value;
 use crate::cli::table::{cell, table};
-use crate::json::record::Values;
-use crate::json::txn::{TxnObject, subject, why_failed};
-use crate::json::txn_input::{Transaction, parse};
-use crate::kv::{Compare, Compared, KeyValue, OperationResult, TXN_BYTES_MAX};
-use crate::limits::printable;
+use quorate_protocol::kv::{Compare, Compared, KeyValue, OperationResult, TXN_BYTES_MAX};
+use quorate_protocol::limits::printable;
+use quorate_protocol::unlisted_variant;
+use quorate_server::json::record::Values;
+use quorate_server::json::txn::{TxnObject, subject, why_failed};
+use quorate_server::json::txn_input::{Transaction, parse};
 
 /// The maximum size of the input. JSON escaping can expand one byte to six.
 const INPUT_BYTES_MAX: usize = 8 * TXN_BYTES_MAX;
@@ -62,10 +63,12 @@ fn with_values<const N: usize>(header: [&str; N], rows: impl Iterator<Item = ([S
 
 fn results_table(txn: &Transaction, results: &[OperationResult]) -> String {
     let rows = txn.operations.iter().zip(results).map(|((key, _), result)| {
+        #[deny(clippy::wildcard_enum_match_arm)]
         let (operation, (revision, value)) = match result {
             OperationResult::Put(revision) => ("put", (Some(*revision), String::new())),
             OperationResult::Delete(revision) => ("delete", (*revision, String::new())),
             OperationResult::Get(entry) => ("get", revision_and_value(entry.as_ref())),
+            _ => unlisted_variant(),
         };
         ([operation.into(), printable(key), cell(revision)], value)
     });
@@ -73,7 +76,7 @@ fn results_table(txn: &Transaction, results: &[OperationResult]) -> String {
 }
 
 fn compared_table(compares: &[Compare], compared: &[Compared]) -> String {
-    let rows = compares.iter().zip(compared).map(|(compare, Compared { holds, current })| {
+    let rows = compares.iter().zip(compared).map(|(compare, Compared { holds, current, .. })| {
         let (revision, value) = revision_and_value(current.as_ref());
         ([holds.to_string(), printable(subject(compare)), cell(revision)], value)
     });
@@ -83,7 +86,7 @@ fn compared_table(compares: &[Compare], compared: &[Compared]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::json::txn_input::Action;
+    use quorate_server::json::txn_input::Action;
     use std::time::Duration;
 
     #[test]

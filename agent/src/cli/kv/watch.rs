@@ -5,15 +5,16 @@ use super::report::read_error;
 use crate::cli::consume::parse_start;
 use crate::cli::output::{CliError, Ui};
 use crate::cli::record::printable_value;
-use crate::client::last;
-use crate::client::{Client, ClientError, KeyWatch, ReadLevel, RecordFilter, Start, TailFrom};
-use crate::json::keys::ChangeObject;
-use crate::json::record::Values;
-use crate::kv::{Change, ChangeKind};
-use crate::limits::printable;
-use crate::offsets::LogPosition;
-use crate::record::kv::STORE_STREAM;
 use clap::Args;
+use quorate_client::client::last;
+use quorate_client::client::{Client, ClientError, KeyWatch, ReadLevel, Start, TailFrom};
+use quorate_protocol::fields;
+use quorate_protocol::kv::{Change, ChangeKind};
+use quorate_protocol::limits::printable;
+use quorate_protocol::offsets::LogPosition;
+use quorate_protocol::record::kv::STORE_STREAM;
+use quorate_server::json::keys::ChangeObject;
+use quorate_server::json::record::Values;
 use std::time::Duration;
 
 /// The interval at which a waiting watch checks whether it can receive changes.
@@ -90,7 +91,7 @@ async fn open(client: &Client, store: &str, args: &WatchArgs) -> Result<KeyWatch
             let stream = Some(format!("{STORE_STREAM}{store}"));
             let from = TailFrom { stream, read: ReadLevel::Linear, ..TailFrom::default() };
             let key_prefix = Some(args.prefix.clone()).filter(|prefix| !prefix.is_empty());
-            let only = RecordFilter { key_prefix, ..RecordFilter::default() };
+            let only = fields::RecordFilter { key_prefix, ..Default::default() }.build();
             Start::Offset(last::offset_range(client, (&from, &only), n).await?.from)
         }
         start => start,

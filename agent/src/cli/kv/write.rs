@@ -5,12 +5,12 @@ use super::input;
 use super::report::{keys, report_committed, write_error};
 use crate::cli::output::{CliError, Exit, Outcome, Ui};
 use crate::cli::{confirm, find};
-use crate::client::{Kv, PutBuilder};
-use crate::json::key_input::parse_ttl;
-use crate::json::keys::{DeletedObject, WrittenObject};
-use crate::kv::{Deleted, VALUE_BYTES_MAX};
-use crate::limits::{Illegal, check_id, shown};
 use clap::Args;
+use quorate_client::client::{Kv, PutBuilder};
+use quorate_protocol::kv::{Deleted, VALUE_BYTES_MAX};
+use quorate_protocol::limits::{Illegal, check_id, shown};
+use quorate_server::json::key_input::parse_ttl;
+use quorate_server::json::keys::{DeletedObject, WrittenObject};
 use std::ffi::OsString;
 use std::time::Duration;
 

@@ -2,9 +2,9 @@
 
 use crate::cli::kv::StoreArg;
 use crate::cli::target::OneLog;
-use crate::kv::{LOCK_TTL_MAX, LOCK_TTL_MIN, LOCK_VALUE_BYTES_MAX};
-use crate::limits::{Illegal, check_id};
 use clap::Args;
+use quorate_protocol::kv::{LOCK_TTL_MAX, LOCK_TTL_MIN, LOCK_VALUE_BYTES_MAX};
+use quorate_protocol::limits::{Illegal, check_id};
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub(crate) struct LockArgs {
     #[arg(long)]
     pub(super) no_wait: bool,
     /// Exit with 5 if the lock has not been granted after this time
-    #[arg(long, value_name = "SPAN", conflicts_with = "no_wait", value_parser = crate::duration::parse)]
+    #[arg(long, value_name = "SPAN", conflicts_with = "no_wait", value_parser = quorate_protocol::duration::parse)]
     pub(super) wait_max: Option<Duration>,
     #[command(flatten)]
     pub(super) store: StoreArg,
@@ -41,7 +41,7 @@ fn parse_name(text: &str) -> Result<String, Illegal> {
 }
 
 fn parse_ttl(text: &str) -> Result<Duration, String> {
-    let ttl = crate::duration::parse(text).map_err(|error| error.to_string())?;
+    let ttl = quorate_protocol::duration::parse(text).map_err(|error| error.to_string())?;
     if (LOCK_TTL_MIN..=LOCK_TTL_MAX).contains(&ttl) { Ok(ttl) } else { Err("use 1s to 24h".into()) }
 }
 

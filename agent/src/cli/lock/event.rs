@@ -1,6 +1,6 @@
 //! The events that other threads send to the main thread of `quorate lock`.
 
-use crate::client::{ClientError, Lock};
+use quorate_client::client::{ClientError, Lock};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -16,7 +16,7 @@
 
 use super::own_group;
 use super::terminal::Terminal;
-use crate::server::lifecycle::children::processes::Processes;
+use quorate_server::server::lifecycle::children::processes::Processes;
 use rustix::process::Pid;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use std::io::{self, Read, Write};

@@ -3,12 +3,12 @@
 use super::arguments::LockArgs;
 use super::event::Event;
 use super::signals::Relay;
-use crate::api::WriteEffect;
 use crate::cli::find::{self, AgentTarget};
 use crate::cli::output::{CliError, Exit, Outcome};
 use crate::cli::{Global, online};
-use crate::client::{ClientError, Kv, Lock};
-use crate::limits::shown;
+use quorate_client::client::{ClientError, Kv, Lock};
+use quorate_protocol::api::WriteEffect;
+use quorate_protocol::limits::shown;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use tokio::sync::oneshot;

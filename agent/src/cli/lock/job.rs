@@ -11,11 +11,11 @@ use super::signals::Relay;
 use super::terminal::Terminal;
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Outcome, Ui};
-use crate::client::{ClientError, Lock};
-use crate::config::token::TOKEN_VARIABLE;
-use crate::limits::shown;
-use crate::server::lifecycle::children::GRACE;
-use crate::server::lifecycle::children::processes::Processes;
+use quorate_client::client::{ClientError, Lock};
+use quorate_protocol::limits::shown;
+use quorate_server::config::token::TOKEN_VARIABLE;
+use quorate_server::server::lifecycle::children::GRACE;
+use quorate_server::server::lifecycle::children::processes::Processes;
 use rustix::io::Errno;
 use rustix::process::{
     Pid, Signal, WaitOptions, WaitStatus, getpid, kill_current_process_group, kill_process, kill_process_group,

@@ -19,12 +19,12 @@ mod terminal;
 
 use super::Global;
 use super::output::{CliError, Exit, Outcome, Ui};
-use crate::client::Lock;
-use crate::limits::shown;
 pub(super) use arguments::LockArgs;
 use event::{Event, NOTE_AFTER};
 use guard::Guard;
 use job::{Ended, Job};
+use quorate_client::client::Lock;
+use quorate_protocol::limits::shown;
 use signals::Relay;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
@@ -54,7 +54,7 @@ pub(crate) fn run(global: &Global, args: &LockArgs, ui: &Ui) -> Result<(), CliEr
     });
     let (Some(ended), unreleased) = (ended?, held?) else { return Ok(()) };
     if let Some(error) = unreleased {
-        let ttl = crate::duration::written(args.ttl);
+        let ttl = quorate_protocol::duration::written(args.ttl);
         ui.warn("not_released", &format!("the lock could not be released, and expires within {ttl}: {}", error.what()));
     }
     exit_like(&ended)

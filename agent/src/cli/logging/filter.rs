@@ -4,8 +4,8 @@
 //! An unknown word is rejected, because `tracing` would treat it as a module name and silently log nothing.
 
 use crate::cli::output::{CliError, Exit};
-use crate::config::paths::unquoted;
-use crate::limits::shown;
+use quorate_protocol::limits::shown;
+use quorate_server::config::paths::unquoted;
 use tracing_subscriber::EnvFilter;
 
 /// Log levels and their aliases. An alias that lies between two levels maps to the more verbose one.
@@ -92,7 +92,7 @@ fn nearest(word: &str) -> Option<&'static str> {
         letters.sort_unstable();
         letters
     };
-    crate::spelling::nearest(word, names()).or_else(|| names().find(|name| letters(name) == letters(word)))
+    quorate_protocol::spelling::nearest(word, names()).or_else(|| names().find(|name| letters(name) == letters(word)))
 }
 
 fn invalid_filter(text: &str, why: &str, suggestion: Option<&str>) -> CliError {

@@ -4,7 +4,7 @@
 //! Lines that do not fit in the queue are dropped and counted, and the count is logged before the next line that fits.
 //! A dedicated thread writes the lines; at exit, the process waits briefly for it.
 
-use crate::config::LogFormat;
+use quorate_server::config::LogFormat;
 use serde_json::{Map, Value};
 use std::io::{self, Write};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};

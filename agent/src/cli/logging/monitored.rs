@@ -3,8 +3,8 @@
 
 use super::fields::TextFields;
 use crate::cli::output;
-use crate::events::LogLine;
-use crate::server::rpc::monitor::LINES;
+use quorate_protocol::fields;
+use quorate_server::server::rpc::monitor::LINES;
 use tracing::level_filters::LevelFilter;
 use tracing::subscriber::Interest;
 use tracing::{Event, Metadata, Subscriber};
@@ -24,7 +24,9 @@ impl<S: Subscriber> Layer<S> for MonitorLayer {
         // Writing to memory cannot fail.
         let _ = TextFields.format_fields(Writer::new(&mut text), event);
         let time = output::now();
-        LINES.publish(LogLine { time, level: meta.level().to_string(), target: meta.target().to_owned(), text });
+        LINES.publish(
+            fields::LogLine { time, level: meta.level().to_string(), target: meta.target().to_owned(), text }.build(),
+        );
     }
 }
 

@@ -1,8 +1,8 @@
 //! The arguments of `quorate recover`, and the operator's confirmation.
 
 use crate::cli::output::{CliError, Exit, Ui};
-use crate::limits::printable;
 use clap::Args;
+use quorate_protocol::limits::printable;
 use std::io::{self, BufRead, IsTerminal};
 use std::path::PathBuf;
 

@@ -14,13 +14,13 @@ pub(super) use steps::{entropy, server_error, with_progress};
 
 use super::Global;
 use super::output::{CliError, Ui};
-use crate::limits::printable;
-use crate::server::OfflineDataDir;
-use crate::server::offline::access::AuthorityOutcome;
-use crate::server::offline::newer_catalog::CatalogSource;
-use crate::server::offline::recovery;
-use crate::server::offline::shards::StoredShards;
 use arguments::confirm;
+use quorate_protocol::limits::printable;
+use quorate_server::server::OfflineDataDir;
+use quorate_server::server::offline::access::AuthorityOutcome;
+use quorate_server::server::offline::newer_catalog::CatalogSource;
+use quorate_server::server::offline::recovery;
+use quorate_server::server::offline::shards::StoredShards;
 use steps::{archive_time, no_log_error, plan, refuse_if_unnecessary};
 
 /// Opens the data directory, and runs the selected kind of recovery.

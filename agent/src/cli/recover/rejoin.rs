@@ -2,10 +2,10 @@
 
 use super::steps::{archive_time, server_error};
 use crate::cli::output::{CliError, Exit, Ui};
-use crate::limits::printable;
-use crate::server::OfflineDataDir;
-use crate::server::offline::rejoin;
-use crate::server::offline::shards::StoredShards;
+use quorate_protocol::limits::printable;
+use quorate_server::server::OfflineDataDir;
+use quorate_server::server::offline::rejoin;
+use quorate_server::server::offline::shards::StoredShards;
 use serde::Serialize;
 
 #[derive(Serialize)]

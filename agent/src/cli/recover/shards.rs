@@ -5,11 +5,11 @@ use super::steps::{plan, refuse_if_unnecessary, server_error, with_progress};
 use super::summary::{self, RecoverObject};
 use crate::cli::output::{CliError, Exit, Ui};
 use crate::cli::stopped_log;
-use crate::limits::printable;
-use crate::server::OfflineDataDir;
-use crate::server::offline::recovery::{self, RecoveryPlan};
-use crate::server::offline::shard_target::ShardTarget;
-use crate::server::offline::shards::{FolderState, ShardFolder, StoredShards};
+use quorate_protocol::limits::printable;
+use quorate_server::server::OfflineDataDir;
+use quorate_server::server::offline::recovery::{self, RecoveryPlan};
+use quorate_server::server::offline::shard_target::ShardTarget;
+use quorate_server::server::offline::shards::{FolderState, ShardFolder, StoredShards};
 use serde::Serialize;
 
 type Replica = (OfflineDataDir, RecoveryPlan);

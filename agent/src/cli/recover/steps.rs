@@ -1,10 +1,10 @@
 //! The steps that all kinds of recovery share, with their progress bars and errors.
 
 use crate::cli::output::{self, CliError, Exit};
-use crate::limits::printable;
-use crate::server::offline::recovery::{self, RecoveryPlan};
-use crate::server::{Error, OfflineDataDir};
 use ::time::macros::format_description;
+use quorate_protocol::limits::printable;
+use quorate_server::server::offline::recovery::{self, RecoveryPlan};
+use quorate_server::server::{Error, OfflineDataDir};
 use std::path::Path;
 
 pub(super) fn plan(dir: &OfflineDataDir) -> Result<RecoveryPlan, CliError> {

@@ -1,9 +1,9 @@
 //! Describes what the recovery of one log keeps and may lose, as text and as JSON.
 
 use crate::cli::output::{self, thousands, time};
-use crate::limits::printable;
-use crate::server::offline::access::AuthorityOutcome;
-use crate::server::offline::recovery::{self, RecoveryPlan};
+use quorate_protocol::limits::printable;
+use quorate_server::server::offline::access::AuthorityOutcome;
+use quorate_server::server::offline::recovery::{self, RecoveryPlan};
 use serde::Serialize;
 
 #[derive(Serialize)]

@@ -7,17 +7,17 @@ use super::backup::{all, input};
 use super::output::{CliError, Exit, Ui};
 use super::recover::{self, server_error};
 use super::{Global, interrupt};
-use crate::backup::{
+use clap::Args;
+use quorate_certs::Identity;
+use quorate_protocol::limits::printable;
+use quorate_server::backup::{
     self, AccessOptions, LogBackup, RestoreError, RestoreEvent, RestoreSources, RestoreTarget, Restored, Survivor,
     UnusableBackup,
 };
-use crate::limits::printable;
-use crate::server::offline::newer_catalog::CatalogSource;
-use crate::server::offline::shard_target::ShardTarget;
-use crate::server::offline::shards::StoredShards;
-use crate::server::{Error, OfflineDataDir};
-use clap::Args;
-use quorate_certs::Identity;
+use quorate_server::server::offline::newer_catalog::CatalogSource;
+use quorate_server::server::offline::shard_target::ShardTarget;
+use quorate_server::server::offline::shards::StoredShards;
+use quorate_server::server::{Error, OfflineDataDir};
 use selection::ShardSelection;
 use std::io::Write;
 use std::path::PathBuf;
@@ -142,7 +142,7 @@ fn restore_new(
     let read = |path| recover::with_progress(|progress| Survivor::read(path, progress));
     sources.access = AccessOptions {
         survivor: args.access_from.as_deref().map(read).transpose()?,
-        name: args.name.clone().or_else(crate::config::host_name),
+        name: args.name.clone().or_else(quorate_server::config::host_name),
         is_outside: cluster.is_some(),
     };
     let (data, entropy) = (args.data_name(), recover::entropy()?);

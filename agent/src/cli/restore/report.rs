@@ -1,11 +1,11 @@
 //! Prints the result of a restore, and warns about what it does not include.
 
-use crate::access::LEVEL_ACCESS;
-use crate::backup::{Restored, RestoredAccess, RestoredLog};
 use crate::cli::output::{self, CliError, Ui, thousands};
-use crate::limits::printable;
-use crate::retention::Policy;
-use crate::server::offline::access::AuthorityOutcome;
+use quorate_protocol::access::LEVEL_ACCESS;
+use quorate_protocol::limits::printable;
+use quorate_protocol::retention::Policy;
+use quorate_server::backup::{Restored, RestoredAccess, RestoredLog};
+use quorate_server::server::offline::access::AuthorityOutcome;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -221,7 +221,7 @@ fn stream_command(stream: &str, policy: Policy, shard: Option<u32>) -> String {
 }
 
 fn flags(policy: Policy, shard: Option<u32>) -> String {
-    let age = policy.age_us.map(|us| crate::duration::written(Duration::from_millis(us.div_ceil(1000))));
+    let age = policy.age_us.map(|us| quorate_protocol::duration::written(Duration::from_millis(us.div_ceil(1000))));
     let flags = [
         age.map(|age| format!("--age {age}")),
         policy.bytes.map(|bytes| format!("--bytes {}", exact_size(bytes))),

@@ -1,8 +1,8 @@
 //! Selects the logs of a `backup --all` that one agent restores.
 
-use crate::backup::{LogBackup, RestoreSources};
 use crate::cli::output::{CliError, Exit, Ui};
-use crate::topics::{SHARD_REPLICAS_MAX_CEILING, SHARD_REPLICAS_MAX_DEFAULT};
+use quorate_protocol::topics::{SHARD_REPLICAS_MAX_CEILING, SHARD_REPLICAS_MAX_DEFAULT};
+use quorate_server::backup::{LogBackup, RestoreSources};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::str::FromStr;

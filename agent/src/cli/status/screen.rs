@@ -2,13 +2,13 @@
 //!
 //! All text from the agent is escaped before it is printed.
 
-use crate::api::{AppendStages, DiskHealth, DiskSpace, QueueLoad};
 use crate::cli::output::{self, thousands};
-use crate::client::Status;
-use crate::json::shard_health::ShardCounts;
-use crate::json::status::{ClusterState, codes, unconfirmed};
-use crate::kv::Usage;
-use crate::limits::printable;
+use quorate_client::client::Status;
+use quorate_protocol::api::{AppendStages, DiskHealth, DiskSpace, QueueLoad};
+use quorate_protocol::kv::Usage;
+use quorate_protocol::limits::printable;
+use quorate_server::json::shard_health::ShardCounts;
+use quorate_server::json::status::{ClusterState, codes, unconfirmed};
 
 /// What a status describes.
 #[derive(Clone, Copy)]

@@ -5,9 +5,9 @@
 
 use crate::cli::output;
 use crate::cli::record::printable_value;
-use crate::client::Item;
-use crate::codec::base64;
-use crate::limits::is_printable;
+use quorate_client::client::Item;
+use quorate_protocol::codec::base64;
+use quorate_protocol::limits::is_printable;
 use std::fmt::Write as _;
 
 /// The field names that a format can contain.
@@ -94,7 +94,7 @@ fn field(text: &str) -> Result<(Part, &str), String> {
         Some((name, "escaped")) => (name, FieldEncoding::Escaped),
         Some((name, "base64")) => (name, FieldEncoding::Base64),
         Some((_, form)) if !name.starts_with("headers.") => {
-            return Err(format!("{} is neither escaped nor base64", crate::limits::shown(form)));
+            return Err(format!("{} is neither escaped nor base64", quorate_protocol::limits::shown(form)));
         }
         _ => (name, FieldEncoding::Raw),
     };
@@ -125,10 +125,15 @@ fn unknown_field_error(name: &str) -> String {
     let is_field = |end: &usize| FIELDS.split(", ").any(|field| name.get(..*end) == Some(field));
     let what = match (1..name.len()).rev().find(is_field) {
         Some(end) => {
-            format!("{} is not a field; write %{{{}}}{}", crate::limits::shown(name), &name[..end], &name[end..])
+            format!(
+                "{} is not a field; write %{{{}}}{}",
+                quorate_protocol::limits::shown(name),
+                &name[..end],
+                &name[end..]
+            )
         }
         None if name.is_empty() => "a % has no field after it".to_owned(),
-        None => format!("{} is not a field", crate::limits::shown(name)),
+        None => format!("{} is not a field", quorate_protocol::limits::shown(name)),
     };
     format!("{what}; the fields are {FIELDS}; write %% for a percent sign")
 }
@@ -233,7 +238,7 @@ fn push_octal(out: &mut String, bytes: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::{Record, Stored};
+    use quorate_protocol::record::{Record, Stored};
 
     fn item() -> Item {
         let record = Record {

@@ -3,7 +3,7 @@
 use super::print::Template;
 use crate::cli::output::{CliError, Ui};
 use crate::cli::record::{RecordObject, line};
-use crate::client::Item;
+use quorate_client::client::Item;
 use std::io::{self, IsTerminal};
 
 pub(super) struct Printer<'a> {

@@ -2,8 +2,8 @@
 //!
 //! The integration tests and the benchmarks include this file with `#[path]`, so it uses only the public API.
 
-use quorate::client::{ReadLevel, ShardError, TailFrom, Topic, TopicStopped};
-use quorate::record::Record;
+use quorate_client::client::{ReadLevel, ShardError, TailFrom, Topic, TopicStopped};
+use quorate_protocol::record::Record;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -4,10 +4,10 @@
 
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit};
-use crate::client::{Client, ReadLevel, Start, TailFrom};
-use crate::history::Replica;
-use crate::limits::printable;
-use crate::record::{Record, decode_batch};
+use quorate_client::client::{Client, ReadLevel, Start, TailFrom};
+use quorate_protocol::history::Replica;
+use quorate_protocol::limits::printable;
+use quorate_protocol::record::{Record, decode_batch};
 use xxhash_rust::xxh3::Xxh3;
 
 /// The log contents that one agent returned.

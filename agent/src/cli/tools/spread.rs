@@ -2,7 +2,7 @@
 //!
 //! The integration tests and the benchmarks include this file with `#[path]`, so it uses only the public API.
 
-use quorate::topics::{ShardInfo, TopicInfo, TopicState};
+use quorate_protocol::topics::{ShardInfo, TopicInfo, TopicState};
 
 /// Returns the number of replicas that vote on the agent `name`, and the number of shards that it leads.
 pub(crate) fn share_of(topic: &TopicInfo, name: &str) -> (usize, usize) {

@@ -8,11 +8,11 @@ use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
 use super::renewal;
-use crate::api::Overview;
-use crate::client::{Client, ConnectOptions, Watch};
-use crate::duration;
-use crate::json::shard_health;
 use clap::Args;
+use quorate_client::client::{Client, ConnectOptions, Watch};
+use quorate_protocol::api::Overview;
+use quorate_protocol::duration;
+use quorate_server::json::shard_health;
 use ratatui::crossterm::event::{Event, KeyCode, KeyModifiers};
 use ratatui::crossterm::style::force_color_output;
 use std::collections::BTreeMap;
@@ -111,7 +111,7 @@ async fn show(
     }
 }
 
-async fn next(events: &mut Option<Watch>) -> Option<crate::events::Event> {
+async fn next(events: &mut Option<Watch>) -> Option<quorate_protocol::events::Event> {
     match events {
         Some(watch) => watch.next().await?.ok(),
         None => std::future::pending().await,

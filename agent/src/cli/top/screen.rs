@@ -2,10 +2,10 @@
 //! word.
 
 use super::view::View;
-use crate::api::{Latency, Member};
 use crate::cli::output::{bytes, thousands, time};
-use crate::limits::printable;
-use crate::services::{Service, ServiceState};
+use quorate_protocol::api::{Latency, Member};
+use quorate_protocol::limits::printable;
+use quorate_protocol::services::{Service, ServiceState};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};

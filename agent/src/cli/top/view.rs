@@ -1,10 +1,10 @@
 //! The data shown by `quorate top`: the latest agent overviews, rates computed between refreshes, and recent events.
 
-use crate::api::{Member, Overview};
 use crate::cli::shard_moves;
-use crate::diagnosis::shards::ShardCase;
-use crate::events::Event;
-use crate::json::shard_health::{self, ShardCounts};
+use quorate_protocol::api::{Member, Overview};
+use quorate_protocol::diagnosis::shards::ShardCase;
+use quorate_protocol::events::Event;
+use quorate_server::json::shard_health::{self, ShardCounts};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 

@@ -4,9 +4,9 @@ use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Ui};
 use crate::cli::shards::number_range;
 use crate::cli::target::parse_topic;
-use crate::client::Client;
-use crate::topics::TopicOptions;
 use clap::Args;
+use quorate_client::client::Client;
+use quorate_protocol::topics::TopicOptions;
 use serde::Serialize;
 
 /// Arguments of `quorate topic create`.

@@ -5,10 +5,10 @@ use crate::cli::output::{CliError, Ui, bytes};
 use crate::cli::shard_moves::describe_move;
 use crate::cli::table::{cell, table};
 use crate::cli::target::lookup_error;
-use crate::client::{Client, ClientError};
-use crate::json::topic::{ShardObject, TopicObject, TopicRow, TopicsObject, with_current_figures};
-use crate::limits::printable;
-use crate::topics::{TopicFilter, TopicInfo, TopicState};
+use quorate_client::client::{Client, ClientError};
+use quorate_protocol::limits::printable;
+use quorate_protocol::topics::{TopicFilter, TopicInfo, TopicState};
+use quorate_server::json::topic::{ShardObject, TopicObject, TopicRow, TopicsObject, with_current_figures};
 
 fn shard_cells(shard: &ShardObject<'_>) -> [String; 9] {
     // Without a leader's report, the catalog still knows where the replicas are.

@@ -353,7 +353,10 @@ fn commands_work(cluster: &Cluster, red: &Member<'_>) {
         assert!(output.code == 0 && out.contains(expected), "{command}: {}\n{out}{err}", output.code);
         assert!(!out.contains(FOREIGN) && !err.contains(FOREIGN), "{command}:\n{out}{err}");
     }
-    let rows = rusqlite::Connection::open(database).unwrap().query_row("SELECT count(*) FROM v", [], |row| row.get(0));
+    let rows =
+        quorate::view::rusqlite::Connection::open(database)
+            .unwrap()
+            .query_row("SELECT count(*) FROM v", [], |row| row.get(0));
     assert_eq!(rows, Ok(4));
     let refusal = red.run("n1", &["append", "--stream", "blue/a", "v"]);
     assert!(refusal.one_error(4).contains("quorate grant red write --stream"), "{}", refusal.err);

@@ -83,9 +83,7 @@ fn start_cluster() -> OwnCluster {
         client.pin("kept", 5).await.unwrap();
         client.pin("removed", 6).await.unwrap();
     });
-    ["snapshot", "accepted", "dropped"]
-        .into_iter()
-        .for_each(|name| drop(machines::open(&cluster, &client, name)));
+    ["snapshot", "accepted", "dropped"].into_iter().for_each(|name| drop(machines::open(&cluster, &client, name)));
     cluster.wait_member(&leader(&cluster), "n6 as failed", |all| {
         all.iter().any(|it| it.name == "n6" && it.state == "failed")
     });

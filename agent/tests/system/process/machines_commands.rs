@@ -184,3 +184,23 @@ fn machines_are_refused_until_the_last_agent_is_upgraded() {
     cluster.wait_status("n1", "no leader", |status| status.leader.is_none());
     assert_eq!(cluster.run_via("n1", &["status", "--format", "json"]).json()["pins"], Value::Null);
 }
+
+/// Pins are commands of a replicated state machine, so this covers the whole path from a typed command to its result.
+#[test]
+fn pin_commands_return_typed_results_and_survive_a_restart() {
+    use quorate::api::Code;
+    use quorate::client::ClientError;
+    let mut cluster = Cluster::of(1);
+    cluster.run_via("n1", &["append", "first"]).ok();
+    for before in [None, Some(1)] {
+        let client = cluster.client("n1");
+        cluster.block_on(async {
+            assert_eq!(client.pins().await.unwrap().first().map(|pin| pin.offset), before);
+            client.pin("audit", 1).await.unwrap();
+            let beyond = client.pin("audit", 99).await;
+            assert!(matches!(&beyond, Err(ClientError::Failed(it)) if it.code == Code::NotFound), "{beyond:?}");
+        });
+        cluster.stop("n1");
+        cluster.restart("n1", &[]);
+    }
+}

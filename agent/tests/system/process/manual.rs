@@ -19,7 +19,8 @@ pub(crate) fn root() -> PathBuf {
 pub(crate) fn pages() -> Vec<(String, String)> {
     let mut pages = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"].map(str::to_owned).to_vec();
     pages.extend(
-        ["agent", "certs", "compare", "membership", "raft", "transport"].map(|part| format!("{part}/README.md")),
+        ["agent", "certs", "examples/compare", "membership", "raft", "transport"]
+            .map(|part| format!("{part}/README.md")),
     );
     for folder in ["docs", "docs/internals"] {
         let file_names = fs::read_dir(root().join(folder)).unwrap().map(|entry| entry.unwrap().file_name());

@@ -41,7 +41,7 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("README.md", "# on 10.73.0.1\nquorate token", THREE_MACHINES),
     ("CONTRIBUTING.md", "cargo test", BUILDS),
     ("agent/README.md", "quorate agent --dev", NO_SETUP),
-    ("compare/README.md", "cargo build", BUILDS),
+    ("examples/compare/README.md", "cargo build", BUILDS),
     ("docs/access.md", "token=$(quorate token create client reports", Pasted { before: OWN_AUTHORITY, after: "" }),
     ("docs/access.md", "quorate certs issue api", Pasted { before: "quorate certs init --out pki", after: "" }),
     ("docs/access.md", "quorate access list", Pasted { before: REVOCATION_SETUP, after: "" }),

@@ -6,7 +6,7 @@ use quorate::record::Record;
 use serde_json::{Value, json};
 
 #[allow(dead_code)]
-#[path = "../../../src/view/json.rs"]
+#[path = "../../../view/src/view/json.rs"]
 mod validator;
 
 proptest! {

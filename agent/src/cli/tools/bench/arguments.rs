@@ -9,10 +9,10 @@ use crate::cli::global::span;
 use crate::cli::output::{CliError, Exit};
 use crate::cli::switch;
 use crate::cli::target::{parse_shard, parse_topic};
-use crate::kv::VALUE_BYTES_MAX;
-use crate::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
-use crate::topics::TopicFilter;
 use clap::Args;
+use quorate_protocol::kv::VALUE_BYTES_MAX;
+use quorate_protocol::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
+use quorate_protocol::topics::TopicFilter;
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit};
-use crate::client::{Client, ConnectOptions};
+use quorate_client::client::{Client, ConnectOptions};
 
 pub(super) fn connect_with(options: ConnectOptions) -> Result<Client, CliError> {
     Client::new(options).map_err(|e| CliError::from_parts(Exit::Error, e.what_and_next()))

@@ -6,8 +6,8 @@ use super::load::Sink;
 use super::payload::Payload;
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit, bytes};
-use crate::client::{Client, ClientError, Kv};
-use crate::kv::{KEY_OVERHEAD_BYTES, TXN_OPERATIONS_MAX, Usage};
+use quorate_client::client::{Client, ClientError, Kv};
+use quorate_protocol::kv::{KEY_OVERHEAD_BYTES, TXN_OPERATIONS_MAX, Usage};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -143,10 +143,11 @@ impl Sink for Getter {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_protocol::fields;
 
     #[test]
     fn keys_take_at_most_half_of_the_free_space() {
-        let usage = Usage { bytes: 400_000, bytes_max: 1_000_000, ..Usage::default() };
+        let usage = fields::Usage { bytes: 400_000, bytes_max: 1_000_000, ..Default::default() }.build();
         let space = KeySpace::within(&usage, 7, u64::MAX, 215, 4).unwrap();
         assert_eq!(space.per_process, 250);
         let range = space.of_process(3);

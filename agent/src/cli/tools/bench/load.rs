@@ -5,8 +5,8 @@
 use super::latency::Latencies;
 use super::pacer::Pacer;
 use super::payload::Payload;
-use crate::api::{Code, Effect};
-use crate::client::{Client, ClientError, Producer};
+use quorate_client::client::{Client, ClientError, Producer};
+use quorate_protocol::api::{Code, Effect};
 use serde::{Deserialize, Serialize};
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};

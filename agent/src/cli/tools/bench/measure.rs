@@ -19,7 +19,7 @@ use super::usage;
 use super::verify::{self, Checker, VerifyResult};
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Ui, thousands};
-use crate::limits::printable;
+use quorate_protocol::limits::printable;
 
 /// Maximum number of append outcomes recorded per run, across all processes and logs. Each takes 32 bytes during verification.
 const OUTCOMES_MAX: usize = 32 << 20;

@@ -2,9 +2,9 @@
 //!
 //! Every record is unique, so that a lost, duplicated or altered record can be detected.
 
-use crate::limits::RECORD_BYTES_MAX_CEILING;
-use crate::record::{BATCH_HEADER_BYTES, RECORD_HEADER_BYTES, Record};
 use bytes::{BufMut, Bytes, BytesMut};
+use quorate_protocol::limits::RECORD_BYTES_MAX_CEILING;
+use quorate_protocol::record::{BATCH_HEADER_BYTES, RECORD_HEADER_BYTES, Record};
 
 /// The stream that the benchmark appends to.
 pub(super) const STREAM: &str = "bench";
@@ -106,7 +106,7 @@ mod tests {
         for (size, batch) in [(32, 1), (256, 3), (4096, 7)] {
             let payload = Payload::new(7, size as usize);
             let records: Vec<_> = (0..u64::from(batch)).map(|n| payload.record(n)).collect();
-            let encoded = crate::record::encode_batch(records.iter()).unwrap();
+            let encoded = quorate_protocol::record::encode_batch(records.iter()).unwrap();
             assert_eq!(encoded.len() as u64, batch_bytes(size, batch));
         }
     }

@@ -8,7 +8,7 @@ use super::latency::Percentiles;
 use super::load::Measurements;
 use super::usage::{CpuUsage, Process};
 use super::verify::VerifyResult;
-use crate::api::AppendStages;
+use quorate_protocol::api::AppendStages;
 use serde::Serialize;
 use std::time::Duration;
 

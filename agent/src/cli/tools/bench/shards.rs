@@ -1,10 +1,10 @@
 //! The shards that `--topic` or `--shard` selects, and keys that belong to each of them.
 
-use crate::api::Status;
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit};
-use crate::client::Client;
-use crate::topics::{TopicFilter, TopicInfo, shard_index};
+use quorate_client::client::Client;
+use quorate_protocol::api::Status;
+use quorate_protocol::topics::{TopicFilter, TopicInfo, shard_index};
 use serde::{Deserialize, Serialize};
 
 /// The number of distinct keys in the records of one shard.

@@ -6,9 +6,9 @@ use super::floor::Floor;
 use super::latency::Percentiles;
 use super::report::{AgentObject, Row, ShardRow, Spread, Summary};
 use super::verify::VerifyResult;
-use crate::api::{AppendStages, Latency};
 use crate::cli::output::{bytes, thousands};
-use crate::limits::printable;
+use quorate_protocol::api::{AppendStages, Latency};
+use quorate_protocol::limits::printable;
 
 /// The table columns that follow the load level and the run number.
 struct Columns {

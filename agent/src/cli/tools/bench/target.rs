@@ -6,13 +6,13 @@
 use super::arguments::{BenchArgs, Via};
 use super::connect::connect_with;
 use super::shards::Selection;
-use crate::api::{Member, Status};
 use crate::cli::find::{self, Route};
 use crate::cli::output::{CliError, Exit};
-use crate::client::{Client, ConnectOptions};
-use crate::descriptor::Descriptor;
-use crate::limits::printable;
 use quorate_certs::Identity;
+use quorate_client::client::{Client, ConnectOptions};
+use quorate_protocol::api::{Member, Status};
+use quorate_protocol::limits::printable;
+use quorate_server::descriptor::Descriptor;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;

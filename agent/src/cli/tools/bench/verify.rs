@@ -5,13 +5,13 @@
 use super::keys::{KeyRange, STORE};
 use super::load::Outcome;
 use super::payload::{Payload, STREAM};
-use crate::api::{ReadLevel, Start, TailFrom};
 use crate::cli::find;
 use crate::cli::output::CliError;
-use crate::client::Client;
-use crate::kv::KeyValue;
-use crate::record::Record;
-use crate::record::kv::STORE_STREAM;
+use quorate_client::client::Client;
+use quorate_protocol::api::{ReadLevel, Start, TailFrom};
+use quorate_protocol::kv::KeyValue;
+use quorate_protocol::record::Record;
+use quorate_protocol::record::kv::STORE_STREAM;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
@@ -226,6 +226,7 @@ impl Checker {
 mod tests {
     use super::*;
     use Outcome::{Acked, NotApplied, Unknown};
+    use quorate_protocol::fields;
 
     const SIZE: usize = 64;
 
@@ -308,7 +309,9 @@ mod tests {
                 let stream = format!("{STORE_STREAM}{STORE}");
                 checker.observe(100 + n, &Record { stream, key: range.key(n), ..payload().record(n) });
             }
-            let key = |&(n, revision)| KeyValue { key: range.key(n), value: payload().value(n), revision, ttl: None };
+            let key = |&(n, revision)| {
+                fields::KeyValue { key: range.key(n), value: payload().value(n), revision, ttl: None }.build()
+            };
             checker.compare_keys(stored.iter().map(key).collect());
             let result = checker.finish();
             (result.lost, result.altered, result.uncalled)

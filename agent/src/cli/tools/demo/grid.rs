@@ -1,7 +1,7 @@
 //! Draws the replicas of a topic as a grid, with a row for each agent and a column for each shard.
 
 use crate::cli::tools::spread::share_of;
-use crate::topics::{ShardInfo, TopicInfo};
+use quorate_protocol::topics::{ShardInfo, TopicInfo};
 
 /// Aligns the grid with the text of the timeline.
 const INDENT: &str = "               ";

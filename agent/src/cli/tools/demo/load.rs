@@ -3,13 +3,13 @@
 //! Half of the clients use idempotent producers, and the others use idempotency keys. Both make retries safe, so the
 //! client library retries each append until its outcome is known.
 
-use crate::api::{Code, Effect};
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit};
 use crate::cli::tools::cluster::Cluster;
-use crate::client::{Appended, Client, ClientError, Producer};
-use crate::history::Outcome;
-use crate::record::Record;
+use quorate_client::client::{Appended, Client, ClientError, Producer};
+use quorate_protocol::api::{Code, Effect};
+use quorate_protocol::history::Outcome;
+use quorate_protocol::record::Record;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};

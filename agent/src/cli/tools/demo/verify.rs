@@ -6,7 +6,7 @@ use super::load::{Attempt, PROBE, number};
 use crate::cli::output::CliError;
 use crate::cli::tools::cluster::Cluster;
 use crate::cli::tools::replica;
-use crate::history::{self, Append, History, Kind, Outcome, Span};
+use quorate_protocol::history::{self, Append, History, Kind, Outcome, Span};
 use std::time::{Duration, Instant};
 
 /// The result of verifying the log.

@@ -2,7 +2,7 @@
 //!
 //! Operations are listed in the order in which they were invoked.
 
-use crate::history::{History, Level, Outcome};
+use quorate_protocol::history::{History, Level, Outcome};
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ pub(super) fn lines(history: &History<u64>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Append, ObservedRead, Read, Span, Tail};
+    use quorate_protocol::history::{Append, ObservedRead, Read, Span, Tail};
 
     #[test]
     fn history_lines_are_sorted_by_invocation_time() {

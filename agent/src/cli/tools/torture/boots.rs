@@ -21,7 +21,24 @@ pub(super) fn fingerprint(runtime: &Path, name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::descriptor::tests::publish_sample;
+    use quorate_server::descriptor::{Descriptor, Published};
+
+    fn publish_sample(dir: &Path, name: &str) -> Published {
+        let descriptor = Descriptor {
+            v: 1,
+            name: name.into(),
+            node: "00000000000000aa".into(),
+            cluster: "c".into(),
+            log_id: None,
+            addr: "127.0.0.1:1".into(),
+            advertise: None,
+            data: "d".into(),
+            certs: "i".into(),
+            pid: 7,
+            dev: false,
+        };
+        Published::within(dir.into(), descriptor).unwrap()
+    }
 
     #[test]
     fn restart_within_the_same_process_changes_the_fingerprint() {

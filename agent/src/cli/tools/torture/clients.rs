@@ -3,7 +3,7 @@
 use super::notes::Shared;
 use super::rng::SplitMix64;
 use crate::cli::output::{CliError, Exit};
-use crate::client::Client;
+use quorate_client::client::Client;
 use std::time::Duration;
 
 /// Range of request timeouts in milliseconds. They are short, so that a client soon moves on to its next append and
@@ -39,7 +39,7 @@ impl Clients {
     /// Returns the corresponding clients of the shard `number`.
     pub(super) async fn of_shard(&self, number: u32) -> Result<Self, CliError> {
         let mut clients = Self { failover: None, pinned: Vec::new() };
-        let failed = |e: crate::client::ClientError| CliError::from_parts(Exit::Error, e.what_and_next());
+        let failed = |e: quorate_client::client::ClientError| CliError::from_parts(Exit::Error, e.what_and_next());
         if let Some(client) = &self.failover {
             clients.failover = Some(client.shard(number).await.map_err(failed)?);
         }

@@ -4,9 +4,9 @@
 //! records are trimmed before it reads them.
 
 use super::notes::Shared;
-use crate::api::Code;
-use crate::client::{ClientError, ReadLevel, Start, TailFrom};
-use crate::history::{Level, Tail};
+use quorate_client::client::{ClientError, ReadLevel, Start, TailFrom};
+use quorate_protocol::api::Code;
+use quorate_protocol::history::{Level, Tail};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};

@@ -37,8 +37,6 @@ use super::timeline::Timeline;
 use crate::cli::Global;
 use crate::cli::interrupt;
 use crate::cli::output::{CliError, Exit, Ui, thousands};
-use crate::history::keys::KeyVerdict;
-use crate::history::{self, Verdict};
 use fleet::Fleet;
 use keys::{KeyCounts, LockCounts};
 use link::LinkCounters;
@@ -46,6 +44,8 @@ use load::{Load, Recording};
 use nemesis::Nemesis;
 use plan::Plan;
 use proxy::Proxy;
+use quorate_protocol::history::keys::KeyVerdict;
+use quorate_protocol::history::{self, Verdict};
 use report::{Appends, Reads, Report, Trimmed};
 use rng::SplitMix64;
 use small_disk::SmallDisk;
@@ -399,5 +399,5 @@ fn report(
 /// Returns the last lines of every agent's log.
 fn log_tails(home: &Path, nodes: usize) -> Vec<String> {
     let paths = (1..=nodes).map(|n| layout::log_path(home, &format!("n{n}")));
-    paths.flat_map(|path| logs::excerpt(&path, LOG_LINES, crate::limits::printable)).collect()
+    paths.flat_map(|path| logs::excerpt(&path, LOG_LINES, quorate_protocol::limits::printable)).collect()
 }

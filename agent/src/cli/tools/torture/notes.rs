@@ -3,10 +3,10 @@
 use super::fleet::AgentDirectory;
 use super::keys::KeyRecording;
 use super::payload::{key, number};
-use crate::api::Code;
-use crate::client::{ClientError, Item};
-use crate::history::{History, ObservedRead, Tail};
-use crate::topics::shard_index;
+use quorate_client::client::{ClientError, Item};
+use quorate_protocol::api::Code;
+use quorate_protocol::history::{History, ObservedRead, Tail};
+use quorate_protocol::topics::shard_index;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};

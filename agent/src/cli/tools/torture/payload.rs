@@ -3,7 +3,7 @@
 //! No two records are equal.
 
 use super::keys::is_store_record;
-use crate::record::Record;
+use quorate_protocol::record::Record;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The stream that the test appends to.
@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn every_shard_has_a_key() {
         for shards in 1..=crate::cli::tools::torture::topic::SHARDS_MAX {
-            let indexes = (0..KEYS).map(|number| crate::topics::shard_index(key(number).as_bytes(), shards));
+            let indexes = (0..KEYS).map(|number| quorate_protocol::topics::shard_index(key(number).as_bytes(), shards));
             assert_eq!(indexes.collect::<std::collections::BTreeSet<_>>().len(), shards as usize);
         }
     }

@@ -8,9 +8,9 @@ use super::plan::NAMES;
 use super::tally::Tally;
 use super::topic::TopicCounts;
 use crate::cli::output::{bytes, thousands};
-use crate::history::Verdict;
-use crate::history::keys::KeyVerdict;
-use crate::limits::printable;
+use quorate_protocol::history::Verdict;
+use quorate_protocol::history::keys::KeyVerdict;
+use quorate_protocol::limits::printable;
 use serde::Serialize;
 use std::collections::BTreeMap;
 

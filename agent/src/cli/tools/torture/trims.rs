@@ -4,9 +4,9 @@
 //! A missing record does not count as trimmed just because an agent says so.
 
 use super::fleet::AgentDirectory;
-use crate::api::{Policy, RetentionRequest, RetentionStatus};
 use crate::cli::output::CliError;
-use crate::client::Client;
+use quorate_client::client::Client;
+use quorate_protocol::api::{Policy, RetentionRequest, RetentionStatus};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The retention policy and the trims that the test has requested.

@@ -11,11 +11,11 @@ use super::watch::StatusMonitor;
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit};
 use crate::cli::tools::replica;
-use crate::history::Replica;
-use crate::record::Record;
-use crate::server::OfflineDataDir;
-use crate::server::offline::shards::StoredShards;
+use quorate_protocol::history::Replica;
+use quorate_protocol::record::Record;
 use quorate_raft::wal;
+use quorate_server::server::OfflineDataDir;
+use quorate_server::server::offline::shards::StoredShards;
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
@@ -85,7 +85,7 @@ pub(super) async fn read(
 pub(super) fn damaged(fleet: &Fleet) -> Result<Vec<String>, CliError> {
     let mut all = Vec::new();
     for agent in &fleet.agents {
-        let failed = |error: crate::server::Error| CliError::from_parts(Exit::Error, error.what_and_next());
+        let failed = |error: quorate_server::server::Error| CliError::from_parts(Exit::Error, error.what_and_next());
         let shards = StoredShards::read(&agent.data).map_err(failed)?.folders;
         let shards =
             shards.into_iter().map(|folder| (format!("{}, shard {}", agent.name, folder.key.number), folder.path));

@@ -2,8 +2,8 @@
 //! The history checker does not use these statuses; it trusts only what clients observed.
 
 use super::fleet::AgentDirectory;
-use crate::api::Status;
-use crate::diagnosis::Cause;
+use quorate_protocol::api::Status;
+use quorate_protocol::diagnosis::Cause;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};

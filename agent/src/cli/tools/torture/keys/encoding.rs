@@ -1,9 +1,9 @@
 //! The names of the test's store, keys and lock, and the conversion between their text and the checker's numbers.
 
-use crate::history::keys::{Change, Version};
-use crate::kv::KeyValue;
-use crate::record::Record;
-use crate::record::kv::{Kind, STORE_STREAM};
+use quorate_protocol::history::keys::{Change, Version};
+use quorate_protocol::kv::KeyValue;
+use quorate_protocol::record::Record;
+use quorate_protocol::record::kv::{Kind, STORE_STREAM};
 
 pub(super) const STORE: &str = "torture";
 pub(super) const LOCK: &str = "torture";

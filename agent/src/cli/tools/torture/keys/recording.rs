@@ -3,11 +3,11 @@
 use super::encoding::{self, STORE};
 use crate::cli::find;
 use crate::cli::output::CliError;
-use crate::client::Client;
-use crate::history::keys::{self, KeyHistory, KeyVerdict, Request, Response};
-use crate::history::locks::{self, FencedWrite, Grant};
-use crate::history::{History, Outcome};
-use crate::record::Record;
+use quorate_client::client::Client;
+use quorate_protocol::history::keys::{self, KeyHistory, KeyVerdict, Request, Response};
+use quorate_protocol::history::locks::{self, FencedWrite, Grant};
+use quorate_protocol::history::{History, Outcome};
+use quorate_protocol::record::Record;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;

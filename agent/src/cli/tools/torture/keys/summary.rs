@@ -2,8 +2,8 @@
 
 use super::recording::KeyRecording;
 use crate::cli::output::thousands as n;
-use crate::history::History;
-use crate::history::keys::{KeyVerdict, Request, Response};
+use quorate_protocol::history::History;
+use quorate_protocol::history::keys::{KeyVerdict, Request, Response};
 use serde::Serialize;
 
 /// Operations on keys, by result.

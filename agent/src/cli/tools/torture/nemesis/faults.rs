@@ -3,14 +3,14 @@
 //! The caller chooses the target agent.
 
 use super::{ActiveFault, Nemesis, REQUEST_TIMEOUT};
-use crate::api::RetentionRequest;
 use crate::cli::output::{CliError, Exit};
 use crate::cli::tools::torture::damage::{self, LogPart};
 use crate::cli::tools::torture::fleet::copy_dir;
 use crate::cli::tools::torture::lost_checkpoints;
 use crate::cli::tools::torture::partition::Overlay;
 use crate::cli::tools::torture::plan::{CheckpointLoss, Corruption};
-use crate::server::offline::shards::StoredShards;
+use quorate_protocol::api::RetentionRequest;
+use quorate_server::server::offline::shards::StoredShards;
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -20,7 +20,7 @@ use super::watch::StatusMonitor;
 use crate::cli::output::CliError;
 use crate::cli::tools::process::Process;
 use crate::cli::tools::timeline::Timeline;
-use crate::client::ClientError;
+use quorate_client::client::ClientError;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::path::PathBuf;

@@ -6,7 +6,7 @@ use super::Nemesis;
 use crate::cli::output::{CliError, Exit};
 use crate::cli::tools::launcher::logs;
 use crate::cli::tools::torture::fleet::AgentExit;
-use crate::limits::printable;
+use quorate_protocol::limits::printable;
 
 /// Maximum number of consecutive unexpected exits of one agent. Exceeding it aborts the run.
 const CONSECUTIVE_EXITS_MAX: u32 = 5;

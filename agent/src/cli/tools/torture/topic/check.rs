@@ -7,7 +7,7 @@ use crate::cli::tools::replica;
 use crate::cli::tools::torture::fleet::Fleet;
 use crate::cli::tools::torture::load::Recording;
 use crate::cli::tools::torture::payload::number;
-use crate::history::{self, Replica};
+use quorate_protocol::history::{self, Replica};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -13,7 +13,7 @@ pub(super) use writer::write;
 use super::fleet::AgentDirectory;
 use super::trims::Trims;
 use crate::cli::output::CliError;
-use crate::topics::TopicOptions;
+use quorate_protocol::topics::TopicOptions;
 
 pub(super) const NAME: &str = "torture";
 /// The maximum number of shards. Each must have some of the load's keys.

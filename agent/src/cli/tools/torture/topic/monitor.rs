@@ -2,7 +2,7 @@
 
 use crate::cli::tools::torture::fleet::AgentDirectory;
 use crate::cli::tools::torture::notes::lock;
-use crate::topics::{ShardInfo, TopicInfo, TopicState};
+use quorate_protocol::topics::{ShardInfo, TopicInfo, TopicState};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};

@@ -1,0 +1,187 @@
+//! Reads a consumer's records and detects gaps, which are records that became unavailable before the consumer read
+//! them.
+//!
+//! A consumer of one stream detects gaps by that stream's sequence numbers. A trim that deleted only records of other
+//! streams is therefore not a gap. If the stream's own retention policy hides unread records, that is a gap, and the
+//! consumer stops.
+
+use crate::client::Client;
+use crate::client::error::ClientError;
+use crate::client::item::Item;
+use crate::client::tail::Tail;
+use quorate_protocol::api::{Code, Commit, ConsumerInfo, Effect, Failure, Start, TailFrom};
+use quorate_raft::mutant;
+use std::time::Duration;
+
+/// The delay between attempts to find out whether a trim deleted unread records. The check is repeated while the
+/// cluster is unavailable.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// A position in the log, with the sequence number that lets a consumer of one stream detect a gap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Cursor {
+    /// The next offset to read.
+    pub(super) position: u64,
+    /// The sequence number of the next record, if the consumer reads one stream and it is known.
+    pub(super) next_seq: Option<u64>,
+}
+
+impl Cursor {
+    pub(super) fn of(info: &ConsumerInfo) -> Self {
+        Self { position: info.position, next_seq: info.number }
+    }
+
+    pub(super) fn after(item: &Item, reads_one_stream: bool) -> Self {
+        Self { position: item.offset + 1, next_seq: reads_one_stream.then_some(item.stored.seq + 1) }
+    }
+
+    pub(super) fn commit(self, consumer: &str, token: u64) -> Commit {
+        Commit { consumer: consumer.into(), token, position: self.position, number: self.next_seq.unwrap_or(0) }
+    }
+}
+
+/// Reads the records of a consumer from a [`Cursor`] on.
+#[derive(Debug)]
+pub(super) struct ConsumerReader {
+    client: Client,
+    stream: Option<String>,
+    /// The offset after the last returned record. `next_seq` is the stream sequence number of the next record, if
+    /// known.
+    position: u64,
+    next_seq: Option<u64>,
+    until: Option<u64>,
+    state: ReaderState,
+}
+
+#[derive(Debug)]
+enum ReaderState {
+    /// No tail is open yet.
+    Closed,
+    Open(Tail),
+    /// The log was trimmed past the reader's position, and it is not known yet whether any of this consumer's records
+    /// were deleted.
+    Trimmed,
+    /// The tail has reached the offset at which reading ends. The reader must still check whether the stream's
+    /// retention policy hid unread records just before that offset.
+    Ended,
+    /// Records are missing before this offset.
+    Gap(u64),
+}
+
+impl ConsumerReader {
+    pub(super) fn new(client: Client, stream: Option<String>, from: Cursor, until: Option<u64>) -> Self {
+        Self { client, stream, position: from.position, next_seq: from.next_seq, until, state: ReaderState::Closed }
+    }
+
+    fn stream(&self) -> Option<&str> {
+        self.stream.as_deref()
+    }
+
+    /// Waits for the next record, and returns it together with the other records that arrived in the same network
+    /// frame. Returns an empty list at the end.
+    pub(super) async fn next_chunk(&mut self) -> Result<Vec<Item>, ClientError> {
+        let mut chunk = Vec::from_iter(self.next().await?);
+        // Ignoring an error here is safe: while a record is buffered, the only possible error is a gap, which the next
+        // call reports again.
+        while matches!(&self.state, ReaderState::Open(tail) if tail.is_ready())
+            && let Ok(Some(item)) = self.next().await
+        {
+            chunk.push(item);
+        }
+        Ok(chunk)
+    }
+
+    async fn next(&mut self) -> Result<Option<Item>, ClientError> {
+        loop {
+            self.state = match &mut self.state {
+                ReaderState::Closed => {
+                    let (start, stream) = (Start::Offset(self.position), self.stream.clone());
+                    let from = TailFrom { start, stream, until: self.until, follow: true, ..TailFrom::default() };
+                    ReaderState::Open(self.client.tail(from).persistent())
+                }
+                ReaderState::Open(tail) => match tail.next().await {
+                    Some(Ok(item)) if self.next_seq.is_some_and(|next_seq| item.stored.seq > next_seq) => {
+                        ReaderState::Gap(item.offset)
+                    }
+                    Some(Ok(item)) => {
+                        self.position = item.offset + 1;
+                        self.next_seq = self.stream.as_ref().map(|_| item.stored.seq + 1);
+                        return Ok(Some(item));
+                    }
+                    Some(Err(error)) if self.client.is_trim(&error) => ReaderState::Trimmed,
+                    Some(Err(error)) => return Err(error),
+                    None => ReaderState::Ended,
+                },
+                ReaderState::Ended => {
+                    let (Some(stream), Some(until)) = (self.stream(), self.until) else { return Ok(None) };
+                    let last = self.client.stream_info(stream).await?.and_then(|info| info.last_offset);
+                    if last.is_none_or(|last| !(self.position..until).contains(&last)) {
+                        return Ok(None);
+                    }
+                    ReaderState::Gap(until)
+                }
+                ReaderState::Trimmed => match self.client.check_trim(self.stream.as_deref(), self.next_seq).await {
+                    Ok((first, true)) => {
+                        self.position = self.position.max(first);
+                        ReaderState::Closed
+                    }
+                    Ok((first, false)) => ReaderState::Gap(first),
+                    Err(error) if error.is_temporary() || self.client.is_trim(&error) => {
+                        tokio::time::sleep(RETRY_PAUSE).await;
+                        ReaderState::Trimmed
+                    }
+                    Err(error) => return Err(error),
+                },
+                ReaderState::Gap(first) if mutant!(ConsumerSkipsGap) => {
+                    (self.position, self.next_seq) = (*first, None);
+                    ReaderState::Closed
+                }
+                ReaderState::Gap(first) => return Err(ClientError::Trimmed { position: self.position, first: *first }),
+            };
+        }
+    }
+}
+
+impl Client {
+    /// Returns the log's first available offset, and whether the records of `stream` from the sequence number `next_seq`
+    /// on have survived a trim.
+    #[doc(hidden)]
+    pub async fn check_trim(&self, stream: Option<&str>, next_seq: Option<u64>) -> Result<(u64, bool), ClientError> {
+        let end = self.barrier().await?;
+        let first = self.first_from(Start::First, None).await?.map_or(end, |item| item.offset);
+        let (Some(stream), Some(next_seq)) = (stream, next_seq) else { return Ok((first, false)) };
+        let records = self.stream_info(stream).await?.map_or(0, |info| info.records);
+        if records < next_seq {
+            return Ok((first, true));
+        }
+        let next = self.first_from(Start::Offset(first), Some(stream)).await?;
+        Ok((first, next.is_some_and(|item| item.stored.seq <= next_seq)))
+    }
+}
+
+/// Resolves `start` to a cursor in the current log. With a stream, [`Start::BeforeEnd`] counts only that stream's
+/// records.
+pub(super) async fn resolve_cursor(client: &Client, start: Start, stream: Option<&str>) -> Result<Cursor, ClientError> {
+    let end = client.barrier().await?;
+    let found = match (start, stream) {
+        (Start::End, _) => None,
+        (Start::Offset(offset), _) if offset > end => {
+            let what = format!("offset {offset} does not exist yet: the next record gets {end}");
+            let hint = format!("begin at {end} or before");
+            return Err(ClientError::Failed(Failure { code: Code::NotFound, effect: Effect::NotApplied, what, hint }));
+        }
+        (Start::BeforeEnd(back), Some(stream)) => {
+            let before = client.stream_info(stream).await?.map_or(0, |info| info.records.saturating_sub(back));
+            let mut tail = client.tail(TailFrom { stream: Some(stream.into()), ..TailFrom::default() });
+            loop {
+                match tail.next().await.transpose()? {
+                    Some(item) if item.stored.seq <= before => {}
+                    found => break found,
+                }
+            }
+        }
+        _ => client.first_from(start, stream).await?,
+    };
+    let position = found.as_ref().map_or(end, |item| item.offset);
+    Ok(Cursor { position, next_seq: stream.and(found).map(|item| item.stored.seq) })
+}

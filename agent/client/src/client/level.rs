@@ -1,0 +1,45 @@
+//! Checks that an agent is new enough for a request, by comparing feature levels (cluster-wide format versions).
+
+use super::connection::Connection;
+use super::error::ClientError;
+use quorate_protocol::api::{Code, Effect, Failure};
+
+/// The position of the agent's highest supported feature level (cluster-wide format version) within the feature bits of
+/// the handshake, as a bit shift.
+pub(super) const LEVEL_SHIFT: u32 = 8;
+const LEVEL_MASK: u64 = 0xff;
+
+/// Returns the highest feature level (cluster-wide format version) that the connected agent supports.
+pub(super) fn level_of(connection: &Connection) -> u64 {
+    (connection.welcome().features >> LEVEL_SHIFT) & LEVEL_MASK
+}
+
+/// The feature level (cluster-wide format version) that an agent must support to handle a request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RequiredLevel {
+    /// The minimum feature level (cluster-wide format version).
+    pub(super) level: u64,
+    /// The operation, phrased to follow "cannot" in the error message.
+    pub(super) what: &'static str,
+}
+
+impl RequiredLevel {
+    /// No requirement. Used for requests that every agent supports.
+    pub(super) const NONE: Self = Self { level: 0, what: "" };
+
+    /// Fails if an agent that supports `level` cannot handle the request.
+    pub(super) fn check(self, level: u64) -> Result<(), ClientError> {
+        let Self { level: needed, what } = self;
+        if level >= needed {
+            return Ok(());
+        }
+        Err(ClientError::Failed(Failure {
+            code: Code::Refused,
+            effect: Effect::NotApplied,
+            what: format!(
+                "the connected agent is too old and cannot {what}: it supports feature level {level}, not {needed}"
+            ),
+            hint: "upgrade all agents, and start them without `feature_level_max`".into(),
+        }))
+    }
+}

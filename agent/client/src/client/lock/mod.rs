@@ -1,0 +1,12 @@
+//! The client of locks.
+
+mod clock;
+mod handle;
+mod lease;
+mod manual;
+mod queries;
+
+pub use handle::{Lock, LockBuilder};
+pub(super) use manual::ManualLock;
+pub use manual::{Acquire, LockFailure};
+pub(super) use queries::{holder, holder_changed, list};

@@ -1,0 +1,68 @@
+//! Queries about the holders of locks.
+
+use super::lease::{ATTEMPT_TIMEOUT_MAX, RETRY_PAUSE, is_transient};
+use crate::client::error::ClientError;
+use crate::client::{Client, unexpected};
+use quorate_protocol::kv::locks::{LockName, LockProtocol, LockQuery, LockResponse};
+use quorate_protocol::kv::{LockInfo, check_prefix, check_store};
+use quorate_protocol::limits::Illegal;
+use tokio::time::sleep;
+
+fn invalid(illegal: Illegal) -> ClientError {
+    ClientError::Invalid { why: illegal.to_string() }
+}
+
+/// Returns at most `limit` locks whose names follow `start_after`, and whether more follow them.
+pub(in crate::client) async fn list(
+    client: &Client,
+    store: &str,
+    prefix: &str,
+    start_after: Option<String>,
+    limit: usize,
+) -> Result<(Vec<LockInfo>, bool), ClientError> {
+    check_store(store)
+        .and(check_prefix(prefix))
+        .and(start_after.as_deref().map_or(Ok(()), check_prefix))
+        .map_err(invalid)?;
+    let mut all: Vec<LockInfo> = Vec::new();
+    loop {
+        let after = all.last().map(|last| last.name.clone()).or_else(|| start_after.clone());
+        let query = LockQuery::List { store: store.into(), prefix: prefix.into(), after };
+        let LockResponse::Page { locks, more } = client.query_machine::<LockProtocol>(&query).await? else {
+            return Err(unexpected("locks"));
+        };
+        all.extend(locks);
+        if !more || all.len() >= limit {
+            let more = more || all.len() > limit;
+            all.truncate(limit);
+            return Ok((all, more));
+        }
+    }
+}
+
+pub(in crate::client) async fn holder(client: &Client, lock: LockName) -> Result<Option<LockInfo>, ClientError> {
+    lock.check().map_err(invalid)?;
+    match client.query_machine::<LockProtocol>(&LockQuery::Holder(lock)).await? {
+        LockResponse::Holder(holder) => Ok(holder),
+        _ => Err(unexpected("lock")),
+    }
+}
+
+pub(in crate::client) async fn holder_changed(
+    client: &Client,
+    lock: LockName,
+    token: Option<u64>,
+) -> Result<Option<LockInfo>, ClientError> {
+    lock.check().map_err(invalid)?;
+    let query = LockQuery::AwaitChange { lock, token };
+    loop {
+        client.shared.closing.error().map_or(Ok(()), Err)?;
+        match client.await_machine::<LockProtocol>(&query, ATTEMPT_TIMEOUT_MAX).await {
+            Ok(Some(LockResponse::Holder(holder))) => return Ok(holder),
+            Ok(Some(_)) => return Err(unexpected("lock")),
+            Ok(None) => {}
+            Err(error) if is_transient(&error) => sleep(RETRY_PAUSE).await,
+            Err(error) => return Err(error),
+        }
+    }
+}

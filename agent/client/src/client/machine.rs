@@ -1,0 +1,61 @@
+//! Sends commands and queries to a replicated state machine.
+
+use super::error::ClientError;
+use super::level::RequiredLevel;
+use super::retries::Retries;
+use super::session::Expectation;
+use super::{Client, unexpected};
+use quorate_protocol::api::{MachineRequest, Protocol, RequestKind};
+use quorate_protocol::codec;
+use quorate_protocol::wire::rpc::{Request, Response};
+use serde::de::DeserializeOwned;
+use std::time::Duration;
+use tokio::time::Instant;
+
+impl Client {
+    /// Sends `command`, and returns the state machine's result. `retries` must not resend a command that could take
+    /// effect twice. Afterwards it has the effect of the failed attempts, which the error does not include.
+    pub(super) async fn submit<P: Protocol>(
+        &self,
+        command: &P::Command,
+        retries: &mut Retries,
+    ) -> Result<Result<P::Output, P::Error>, ClientError> {
+        self.call_machine(MachineRequest::command::<P>(command), P::LEVEL, retries).await
+    }
+
+    /// Runs a linearizable query.
+    #[doc(hidden)]
+    pub async fn query_machine<P: Protocol>(&self, query: &P::Query) -> Result<P::Response, ClientError> {
+        let mut retries = Retries::read(Instant::now() + self.timeout).with_short_attempts();
+        self.call_machine(MachineRequest::query::<P>(query), P::LEVEL, &mut retries).await
+    }
+
+    /// Runs a query that waits for a change. Returns `None` if there was none within about `timeout`.
+    pub(crate) async fn await_machine<P: Protocol>(
+        &self,
+        query: &P::Query,
+        timeout: Duration,
+    ) -> Result<Option<P::Response>, ClientError> {
+        let mut retries =
+            Retries::read(Instant::now() + timeout).with_attempt_timeout(timeout).expecting(Expectation::Delayed);
+        match self.call_machine(MachineRequest::query::<P>(query), P::LEVEL, &mut retries).await {
+            Err(error) if error.is_late() => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    async fn call_machine<T: DeserializeOwned>(
+        &self,
+        request: MachineRequest,
+        level: u32,
+        retries: &mut Retries,
+    ) -> Result<T, ClientError> {
+        *retries = retries.at_level(RequiredLevel { level: level.into(), what: "serve this request" });
+        let frame =
+            |id, timeout_ms, _| Request::Ask(RequestKind::Machine { request: request.clone(), timeout_ms }).encode(id);
+        match self.retry(retries, frame).await? {
+            Response::Machine(body) => codec::decode(&body, "response").map_err(|_| unexpected("command")),
+            _ => Err(unexpected("command")),
+        }
+    }
+}

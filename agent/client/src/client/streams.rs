@@ -1,0 +1,85 @@
+//! Client methods for listing and inspecting streams.
+
+use super::error::ClientError;
+use super::item::Item;
+use super::level::RequiredLevel;
+use super::retries::Retries;
+use super::session::Session;
+use super::{Client, unexpected};
+use quorate_protocol::api::{ReadLevel, RequestKind, Start, StreamInfo, StreamsRequest, TailFrom};
+use quorate_protocol::wire::rpc::{Request, Response};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The feature level (cluster-wide format version) that agents need to list streams.
+const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: 4, what: "report on streams" };
+/// The timeout for fetching the number of records in the stream that a tail reads. It is short because the tail can
+/// continue without that number.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Client {
+    /// Returns the statistics of the stream `name`, or `None` if it has never had a record.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn stream_info(&self, name: &str) -> Result<Option<StreamInfo>, ClientError> {
+        Ok(self.streams(&StreamsRequest::named(name)).await?.into_iter().find(|info| info.name == name))
+    }
+
+    /// Returns the first record at or after `start`, optionally restricted to one stream.
+    #[doc(hidden)]
+    pub async fn first_from(&self, start: Start, stream: Option<&str>) -> Result<Option<Item>, ClientError> {
+        let from =
+            TailFrom { start, stream: stream.map(str::to_owned), read: ReadLevel::Linear, ..TailFrom::default() };
+        self.tail(from).next().await.transpose()
+    }
+
+    /// Returns the oldest readable record of a stream. The future is boxed because of recursion: this method opens a
+    /// tail, and a tail may call this method.
+    pub(super) fn oldest_in(
+        &self,
+        stream: &str,
+    ) -> Pin<Box<dyn Future<Output = Result<Option<Item>, ClientError>> + Send>> {
+        let mut tail = self.tail(TailFrom { stream: Some(stream.into()), ..TailFrom::default() });
+        Box::pin(async move { tail.next().await.transpose() })
+    }
+
+    /// Returns the number of records in `stream`, or `None` unless all of them are before `offset`. The caller must
+    /// ensure that the session's agent already has the log up to `offset`.
+    pub(super) async fn records_before(&self, session: &Session, stream: &str, offset: u64) -> Option<u64> {
+        let request = Request::Ask(RequestKind::Streams(StreamsRequest::named(stream)));
+        let deadline = Instant::now() + self.timeout.min(COUNT_TIMEOUT);
+        let Ok(Response::Streams(page)) = session.call(|id| request.encode(id), deadline).await else { return None };
+        let info = page.into_iter().find(|info| info.name == stream)?;
+        info.ends_before(offset).then_some(info.records)
+    }
+
+    /// Returns one page of streams, ordered by name. To get the next page, set `after` to the last name returned.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn streams(&self, ask: &StreamsRequest) -> Result<Vec<StreamInfo>, ClientError> {
+        let deadline = Instant::now() + self.timeout;
+        // Send an explicit page size, because agents before version 0.1.1 treat a limit of zero as a limit of one.
+        let request = Request::Ask(RequestKind::Streams(StreamsRequest { limit: ask.page_size(), ..ask.clone() }));
+        loop {
+            let mut current = None;
+            if self.reads_own_writes {
+                current = Some(self.session(deadline).await?);
+                self.readable(RequestKind::Barrier, deadline).await?;
+            }
+            let retries = Retries::read(deadline).at_level(REQUIRED_LEVEL).local();
+            let Response::Streams(streams) = self.request(retries, |id, _| request.encode(id)).await? else {
+                return Err(unexpected("streams"));
+            };
+            let Some(before) = current else { return Ok(streams) };
+            // A read barrier proves only that the agent that answered it is up to date. If the client has switched
+            // agents since the barrier, the list may be stale, so retry.
+            if self.shared.session.lock().await.as_ref().is_some_and(|now| Arc::ptr_eq(now, &before)) {
+                return Ok(streams);
+            }
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! The encodings of a machine's records, outputs and state.
+
+use quorate_protocol::api::pins::{COMMANDS, EVENTS, SNAPSHOTS};
+use quorate_protocol::record::Record;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// The header of a command that names the version which introduced it.
+pub(super) const VERSION_HEADER: &str = "quorate-version";
+/// The header of a command that has an idempotency key.
+pub(super) const ID_HEADER: &str = "quorate-id";
+/// The header of the first command of a batch, by which the submitting replica recognizes the batch.
+pub(super) const BATCH_HEADER: &str = "quorate-batch";
+/// The type of the record that activates the version in its value.
+pub(super) const ACTIVATION: &str = "quorate-activate";
+
+/// The type of the record that replaces an event which cannot be appended. Its key gives the reason: `too-large`,
+/// `too-many`, `not-json`, or `invalid-type-or-key`.
+pub const DROPPED_EVENT: &str = quorate_protocol::api::pins::DROPPED_EVENT;
+
+/// The names of a machine's streams.
+#[derive(Clone, Debug)]
+pub(super) struct Streams {
+    pub(super) commands: String,
+    pub(super) events: String,
+    pub(super) snapshots: String,
+}
+
+impl Streams {
+    pub(super) fn of(machine: &str) -> Self {
+        let [commands, events, snapshots] = [COMMANDS, EVENTS, SNAPSHOTS].map(|suffix| format!("{machine}{suffix}"));
+        Self { commands, events, snapshots }
+    }
+}
+
+/// Returns the value of the first header `name`.
+pub(super) fn header<'a>(record: &'a Record, name: &str) -> Option<&'a str> {
+    record.headers.iter().find(|(own, _)| own == name).map(|(_, value)| value.as_str())
+}
+
+/// Returns the record for a command, without a stream.
+pub(super) fn command_record(json: Vec<u8>, version: u32, id: Option<&str>) -> Record {
+    let mut headers = vec![(VERSION_HEADER.to_owned(), version.to_string())];
+    headers.extend(id.map(|id| (ID_HEADER.to_owned(), id.to_owned())));
+    Record { headers, value: json.into(), ..Record::default() }
+}
+
+/// Returns the record that activates `version`, without a stream.
+pub(super) fn activation_record(version: u32) -> Record {
+    Record { kind: ACTIVATION.into(), value: version.to_string().into(), ..Record::default() }
+}
+
+/// Appends a user's type to `bytes`, as MessagePack with field names.
+///
+/// Types such as `IpAddr` and `Uuid` are written as text. Inside a tagged or flattened type, serde cannot read their
+/// binary form.
+pub(super) fn encode<T: Serialize>(bytes: &mut Vec<u8>, value: &T) -> Result<(), rmp_serde::encode::Error> {
+    value.serialize(&mut rmp_serde::Serializer::new(bytes).with_struct_map().with_human_readable())
+}
+
+/// Decodes the result of [`encode`], which may be nested more deeply than the agents' messages.
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, rmp_serde::decode::Error> {
+    #[expect(clippy::disallowed_methods, reason = "the decoder limits the depth to 1,024")]
+    let decoder = rmp_serde::Deserializer::from_read_ref(bytes);
+    T::deserialize(&mut decoder.with_human_readable())
+}

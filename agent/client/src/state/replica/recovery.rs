@@ -1,0 +1,78 @@
+//! Decides whether a replica continues after a gap or a difference, and reports a divergence to the agents.
+
+use super::{Cursor, Replica};
+use crate::state::error::{StopReason, stop_reason};
+use crate::state::interpreter::Interpreter;
+use crate::state::machine::StateMachine;
+use crate::state::snapshots;
+use quorate_protocol::api::Divergence;
+use quorate_protocol::api::pins::PinCommand;
+use quorate_protocol::log;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The delay before a request is repeated after a temporary failure.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+impl<M: StateMachine> Replica<M> {
+    /// Continues from the newest snapshot. Fails with `otherwise` if the state was loaded from that snapshot already.
+    pub(super) async fn reload(&mut self, otherwise: StopReason) -> Result<(), StopReason> {
+        let loaded: Interpreter<M> = loop {
+            self.refresh().await?;
+            if self.info.snapshot.map(|snapshot| snapshot.id) == self.cursor.loaded {
+                return Err(otherwise);
+            }
+            match snapshots::load(&self.shared.client, &mut self.info).await {
+                Err(error) if error.is_temporary() => sleep(RETRY_DELAY).await,
+                loaded => break loaded.map_err(stop_reason)?,
+            }
+        };
+        let mut guarded = self.shared.write();
+        if matches!(otherwise, StopReason::Gap { .. }) && guarded.core.counters.commands >= loaded.counters.commands {
+            // Only events were trimmed. Keep the state, so that no read goes back in time.
+            guarded.core.outbox.skip_to(loaded.outbox.first());
+        } else {
+            log::info!(machine = self.info.name, "the replica continues from a snapshot at offset {}", self.info.pin);
+            guarded.readable_from = guarded.readable_from.max(guarded.core.counters.commands);
+            guarded.core = loaded;
+            self.snapshots_loaded += 1;
+            self.callers.abandon(self.cursor.command_position);
+        }
+        drop(guarded);
+        self.cursor = Cursor::at_pin(&self.shared, &self.info);
+        self.report_status();
+        Ok(())
+    }
+
+    /// Decides whether a difference stops the replica. An operator may have accepted it.
+    pub(super) async fn resolve(&mut self, offset: u64, detail: String, is_event: bool) -> Result<(), StopReason> {
+        self.refresh().await?;
+        let (is_accepted, diverged) = (offset < self.info.accepted_before, StopReason::Diverged { offset, detail });
+        match is_event {
+            true if is_accepted => Ok(()),
+            false if is_accepted || self.cursor.has_adopted => self.reload(diverged).await,
+            _ => Err(diverged),
+        }
+    }
+
+    /// Fetches the machine's information, however long the cluster is unavailable.
+    async fn refresh(&mut self) -> Result<(), StopReason> {
+        self.poll = None;
+        loop {
+            self.expire_callers();
+            match snapshots::refresh(&self.shared.client, &self.info).await {
+                Err(error) if error.is_temporary() => sleep(RETRY_DELAY).await,
+                result => return result.map(|info| self.info = info).map_err(stop_reason),
+            }
+        }
+    }
+
+    /// Makes the agents hold the pin if `reason` is a divergence. Returns `false` if the report must be repeated.
+    pub(super) async fn report_divergence(&mut self, reason: &StopReason) -> bool {
+        let StopReason::Diverged { offset, detail } = reason else { return true };
+        let mut ends = (0..=detail.len().min(Divergence::DETAIL_BYTES_MAX)).rev();
+        let detail = ends.find_map(|end| detail.get(..end)).unwrap_or_default().into();
+        let report = PinCommand::Report { name: self.info.name.clone(), id: self.info.id, offset: *offset, detail };
+        self.publisher.is_unable() || !self.shared.client.pin_command(&report).await.is_err_and(|e| e.is_temporary())
+    }
+}

@@ -1,0 +1,15 @@
+//! The decisions of a Quorate agent as one sans-I/O core, its replicated state, and the simulator that tests them.
+//!
+//! This crate is internal, and any version may change its API. Use the crate `quorate`, which re-exports the stable
+//! part.
+
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
+pub mod bootstrap;
+pub mod checkpoint;
+pub mod machine;
+pub mod node;
+#[cfg(any(test, feature = "sim"))]
+pub mod sim;
+pub mod start;
+pub mod wire;

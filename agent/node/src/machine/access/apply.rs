@@ -1,0 +1,407 @@
+//! Validates and applies the commands of the access table.
+
+use super::delta::Delta;
+use super::rows::{Credential, Detail, IssuedKey, Revocation, Row};
+use super::table::AccessTable;
+use crate::machine::access_command::{AccessChange, AccessCommand, Authority, Issue, Rejection};
+use crate::machine::registry::Command;
+use quorate_protocol::access::{
+    CredentialId, CredentialKind, NewToken, Owner, OwnerRole, REVOCATIONS_MAX, ROWS_MAX, RevokeTarget, RowKey,
+    TEAM_SHARE_PERCENT_DEFAULT,
+};
+use quorate_protocol::codec;
+use quorate_protocol::unlisted_variant;
+use quorate_raft::{Wall, mutant};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+/// The open authority and the four before it, to which its links lead.
+const AUTHORITIES_MAX: usize = 5;
+const TEN_YEARS_SECS: u64 = 3_650 * 86_400;
+const TOKEN_TTL_SECS: RangeInclusive<u64> = 1..=TEN_YEARS_SECS;
+const CERT_TTL_SECS: RangeInclusive<u64> = 10..=TEN_YEARS_SECS;
+
+impl AccessTable {
+    /// Returns whether `change` would change the table, or why it cannot be applied.
+    pub(crate) fn check(&self, change: &AccessChange) -> Result<bool, Rejection> {
+        self.after(change).map(|next| next.is_some())
+    }
+
+    /// Applies the command of a registry entry. `time` is that of the entry.
+    pub fn apply_registry_command(&mut self, time: Wall, command: &Command) {
+        match command {
+            Command::Access(change) => self.apply_change(time, change),
+            Command::Register(registration) => self.apply_registration(time, &registration.name, registration.node),
+            Command::Depart { node } | Command::Forget { node, .. } | Command::Remove { node, .. } => {
+                self.apply_departure(time, *node);
+            }
+            _ => {}
+        }
+    }
+
+    /// Applies a committed change, unless it is rejected.
+    pub(super) fn apply_change(&mut self, time: Wall, change: &AccessChange) {
+        if let Ok(Some(next)) = self.after(change) {
+            *self = next;
+            self.raise_version(time);
+        }
+    }
+
+    /// Binds the keys of the agent `name` to the node that has registered under that name. The leader has checked that
+    /// a new node proves one of them.
+    fn apply_registration(&mut self, time: Wall, name: &str, node: u64) {
+        let is_unbound = |key: &IssuedKey| key.node.is_none_or(|it| it != node && !self.head().departed.contains(&it));
+        let ids = self.ids(|it| it.owner.is_agent() && it.owner.name == name && it.key().is_some_and(is_unbound));
+        for id in &ids {
+            self.update_key(id, |key| key.node = Some(node));
+        }
+        if !ids.is_empty() {
+            self.raise_version(time);
+        }
+    }
+
+    /// Records that `node` has left or was removed. Its keys stay valid until the leader retires it, because its votes
+    /// may be needed to commit the configuration without it.
+    pub(super) fn apply_departure(&mut self, time: Wall, node: u64) {
+        let has_keys = self.credentials().any(|it| it.key().is_some_and(|key| key.node == Some(node)));
+        if has_keys && self.head_mut().departed.insert(node) {
+            self.raise_version(time);
+        }
+    }
+
+    pub fn raise_version(&mut self, time: Wall) {
+        self.head_mut().version = u64::try_from(time.0).unwrap_or(0).max(self.version().saturating_add(1));
+    }
+
+    /// Returns the table after `change`, or `None` if that has no effect.
+    fn after(&self, change: &AccessChange) -> Result<Option<Self>, Rejection> {
+        let mut next = self.clone();
+        next.execute(change)?;
+        if next == *self {
+            return Ok(None);
+        }
+        // The whole of an imported table is within the limits, although the sum of some of its parts may not be.
+        if matches!(change.command, AccessCommand::Import { .. }) {
+            return Ok(Some(next));
+        }
+        next.remove_expired(change.now);
+        if next.row_count() > ROWS_MAX.max(self.row_count()) {
+            return Err(Rejection::Full);
+        }
+        next.limit_revocations(change.now)?;
+        Ok(Some(next))
+    }
+
+    fn execute(&mut self, AccessChange { by, now, command }: &AccessChange) -> Result<(), Rejection> {
+        match command {
+            AccessCommand::Init { authority, cert_ttl_secs, node, key, expires } => {
+                if self.authority().is_some() {
+                    return Err(Rejection::OtherAuthority);
+                }
+                check_cert_ttl(*cert_ttl_secs)?;
+                let head = self.head_mut();
+                head.authorities.push(authority.clone());
+                head.holders.insert(*node, by.clone());
+                head.cert_ttl_secs = *cert_ttl_secs;
+                let issued = IssuedKey { node: Some(*node), ..new_key(authority.generation, *cert_ttl_secs, None) };
+                let (owner, detail) = (Owner::new(by, OwnerRole::Agent), Detail::Key(issued));
+                self.add(Credential { id: *key, owner, by: by.clone(), created: *now, expires: *expires, detail });
+            }
+            AccessCommand::AddToken(token) => self.add_token(token, by, *now)?,
+            AccessCommand::Issue(issue) => self.issue(issue, *now)?,
+            AccessCommand::Reused(id) => {
+                // The mark must outlive the copied key, so it is set on the successors too.
+                let mut next = Some(*id);
+                while let Some(id) = next.filter(|id| self.credential(id).is_some()) {
+                    self.update_key(&id, |key| key.is_reused = true);
+                    next = self.credential(&id).and_then(Credential::successor);
+                }
+            }
+            AccessCommand::Revoke { target, .. } => self.revoke(target, by)?,
+            AccessCommand::Retire { node } => {
+                self.head_mut().departed.remove(node);
+                self.revoke_all(by, |it| it.key().is_some_and(|key| key.node == Some(*node)));
+            }
+            AccessCommand::Grant(grant) => {
+                grant.check().map_err(Rejection::Invalid)?;
+                if !self.has_grant(grant) {
+                    self.insert(Row::Grant { grant: grant.clone(), by: by.clone() });
+                }
+            }
+            AccessCommand::RemoveGrant(grant) => {
+                grant.check().map_err(Rejection::Invalid)?;
+                self.remove(&RowKey::Grant(grant.clone()));
+            }
+            &AccessCommand::SetShare(percent) => {
+                if !(1..=100).contains(&percent) {
+                    return Err(invalid("a team's share is 1 to 100 percent"));
+                }
+                self.head_mut().team_share_percent = (percent != TEAM_SHARE_PERCENT_DEFAULT).then_some(percent);
+            }
+            AccessCommand::AddHolder { node, name } => {
+                if !self.has_agent_key(name) {
+                    return Err(Rejection::Unknown);
+                }
+                self.head_mut().holders.insert(*node, name.clone());
+            }
+            AccessCommand::Import { delta } => {
+                let delta: Delta = codec::decode(delta, "access table").map_err(|why| invalid(&why.to_string()))?;
+                let version = self.version();
+                delta.overlay(self);
+                self.head_mut().version = version.max(self.version());
+            }
+            AccessCommand::Rotate { authority, holders } => self.rotate(authority, holders)?,
+        }
+        Ok(())
+    }
+
+    fn add_token(&mut self, token: &NewToken, by: &str, now: i64) -> Result<(), Rejection> {
+        let NewToken { id, owner, ttl_secs, join } = token;
+        match join {
+            Some(_) if owner.is_agent() && owner.name.is_empty() => {}
+            _ if owner.is_agent() => return Err(invalid("only a join token without a name has the role agent")),
+            _ => owner.check().map_err(Rejection::Invalid)?,
+        }
+        if !TOKEN_TTL_SECS.contains(ttl_secs) {
+            return Err(invalid("a token is valid for at least a second, and at most ten years"));
+        }
+        let detail = match join {
+            None => Detail::ApiToken,
+            Some(terms) => {
+                if self.authority().ok_or(Rejection::OutsideAuthority)?.generation != terms.generation {
+                    return Err(Rejection::OtherAuthority);
+                }
+                if terms.uses == 0 {
+                    return Err(invalid("a token needs at least one use"));
+                }
+                let cert_ttl_secs = terms.cert_ttl_secs.unwrap_or(self.head().cert_ttl_secs);
+                check_cert_ttl(cert_ttl_secs)?;
+                Detail::JoinToken { uses_left: terms.uses, cert_ttl_secs }
+            }
+        };
+        let expires = later(now, *ttl_secs);
+        let new = Credential { id: *id, owner: owner.clone(), by: by.into(), created: now, expires, detail };
+        match self.credential(id) {
+            None if self.revocation(id).is_some() => return Err(Rejection::Revoked),
+            None => self.add(new),
+            Some(known) if known.owner == new.owner && known.kind() == new.kind() => {}
+            Some(_) => return Err(Rejection::Duplicate),
+        }
+        Ok(())
+    }
+
+    fn issue(&mut self, Issue { proof, key, name }: &Issue, now: i64) -> Result<(), Rejection> {
+        let generation = self.authority().ok_or(Rejection::OutsideAuthority)?.generation;
+        if self.revocation(proof).is_some() || self.revocation(key).is_some() {
+            return Err(Rejection::Revoked);
+        }
+        let origin = self.credential(proof).ok_or(Rejection::Unknown)?.clone();
+        if origin.expires < now && !origin.is_agent_key() {
+            return Err(Rejection::Expired);
+        }
+        if origin.key().and_then(|it| it.node).is_some_and(|node| self.head().departed.contains(&node)) {
+            return Err(Rejection::Revoked);
+        }
+        if self.credential(key).is_some() {
+            return self.reissue(proof, key, generation, now);
+        }
+        let (owner, issued) = match &origin.detail {
+            Detail::ApiToken => return Err(Rejection::Unknown),
+            Detail::JoinToken { uses_left: 0, .. } => return Err(Rejection::Used),
+            &Detail::JoinToken { uses_left, cert_ttl_secs } => {
+                let owner =
+                    if origin.owner.is_agent() { Owner::new(name, OwnerRole::Agent) } else { origin.owner.clone() };
+                owner.check().map_err(Rejection::Invalid)?;
+                if owner.is_agent() {
+                    self.revoke_all(&origin.by, |it| it.is_agent_key() && it.owner == owner);
+                }
+                let detail =
+                    Detail::JoinToken { uses_left: uses_left - u32::from(!mutant!(TokenUseNotCounted)), cert_ttl_secs };
+                self.add(Credential { detail, ..origin.clone() });
+                (owner, new_key(generation, cert_ttl_secs, Some(*proof)))
+            }
+            Detail::Key(IssuedKey { successor: Some(_), .. }) if !mutant!(KeyRenewedTwice) => {
+                return Err(Rejection::AlreadyRenewed);
+            }
+            Detail::Key(present) => {
+                // A renewed key stays listed until it expires. Without this rule, any client could fill the table.
+                let is_young = (origin.created..later(origin.created, present.cert_ttl_secs / 4)).contains(&now);
+                if is_young && present.generation == generation && !origin.owner.is_agent() {
+                    return Err(Rejection::TooEarly);
+                }
+                self.update_key(proof, |it| it.successor = Some(*key));
+                (origin.owner.clone(), IssuedKey { generation, origin: Some(*proof), ..present.clone() })
+            }
+        };
+        let expires = later(now, issued.cert_ttl_secs);
+        self.add(Credential { id: *key, owner, by: origin.by, created: now, expires, detail: Detail::Key(issued) });
+        Ok(())
+    }
+
+    /// Repeats the issue of a listed key, whose owner has not received a usable certificate.
+    fn reissue(&mut self, proof: &CredentialId, id: &CredentialId, generation: u32, now: i64) -> Result<(), Rejection> {
+        let listed = self.credential_mut(id).ok_or(Rejection::Unknown)?;
+        let key = listed.key_mut().filter(|key| key.origin == Some(*proof)).ok_or(Rejection::Duplicate)?;
+        if key.successor.is_some() {
+            return Err(Rejection::AlreadyRenewed);
+        }
+        key.generation = generation;
+        // The row must outlive every certificate for its key, so that revoking the name covers them.
+        let expires = later(now, key.cert_ttl_secs);
+        (listed.created, listed.expires) = (listed.created.min(now), listed.expires.max(expires));
+        Ok(())
+    }
+
+    fn revoke(&mut self, target: &RevokeTarget, by: &str) -> Result<(), Rejection> {
+        target.check().map_err(Rejection::Invalid)?;
+        #[deny(clippy::wildcard_enum_match_arm)]
+        match target {
+            RevokeTarget::Name(name) => {
+                self.revoke_all(by, |it| it.owner.name == *name);
+                for id in self.ids(|it| it.by == *name && matches!(it.detail, Detail::JoinToken { uses_left: 1.., .. }))
+                {
+                    self.revoke_one(&id, by, Some(name.clone()));
+                }
+                if self.authority().is_none() && self.ban(name).is_none() {
+                    self.insert(Row::Ban { name: name.clone(), by: by.into() });
+                }
+            }
+            RevokeTarget::Id(short) => self.revoke_all(by, |it| it.id.short() == *short),
+            RevokeTarget::Key { id, owner, expires } => {
+                self.revoke_one(id, by, None);
+                if self.revocation(id).is_none() {
+                    let (id, kind, owner, by) = (*id, CredentialKind::Key, owner.clone(), by.into());
+                    let revocation = Revocation { id, kind, owner, expires: *expires, by, creator: None, closes: None };
+                    self.insert(Row::Revocation(revocation));
+                }
+            }
+            _ => unlisted_variant(),
+        }
+        let revoked: Vec<Revocation> = self.revocations_of(target).cloned().collect();
+        let is_banned = matches!(target, RevokeTarget::Name(name) if self.ban(name).is_some());
+        if revoked.is_empty() && !is_banned {
+            return Err(Rejection::Unknown);
+        }
+        let closes = self.authority().map(|authority| authority.generation);
+        for revocation in revoked.into_iter().filter(|it| it.owner.is_agent() && it.closes.is_none()) {
+            if self.head().holders.values().any(|holder| *holder == revocation.owner.name) {
+                self.head_mut().is_rotation_due = !mutant!(RevokedHolderNotRotated);
+                self.insert(Row::Revocation(Revocation { closes, ..revocation }));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the revocations that `target` refers to.
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(crate) fn revocations_of<'a>(&'a self, target: &'a RevokeTarget) -> impl Iterator<Item = &'a Revocation> {
+        self.revocations().filter(move |it| match target {
+            RevokeTarget::Name(name) => it.owner.name == *name || it.creator.as_ref() == Some(name),
+            RevokeTarget::Id(short) => it.id.short() == *short,
+            RevokeTarget::Key { id, .. } => it.id == *id,
+            _ => unlisted_variant(),
+        })
+    }
+
+    pub(super) fn revoke_all(&mut self, by: &str, selects: impl Fn(&Credential) -> bool) {
+        for id in self.ids(selects) {
+            self.revoke_one(&id, by, None);
+        }
+    }
+
+    fn revoke_one(&mut self, id: &CredentialId, by: &str, creator: Option<String>) {
+        let Some(it) = self.credential(id) else { return };
+        let (kind, owner, expires) = (it.kind(), it.owner.clone(), it.expires);
+        self.remove(&RowKey::Credential(*id));
+        let revocation = Revocation { id: *id, kind, owner, expires, by: by.into(), creator, closes: None };
+        self.insert(Row::Revocation(revocation));
+    }
+
+    fn rotate(&mut self, authority: &Authority, holders: &BTreeMap<u64, String>) -> Result<(), Rejection> {
+        let open = self.authority().ok_or(Rejection::OutsideAuthority)?;
+        if open == authority {
+            return Ok(());
+        }
+        if open.generation.checked_add(1) != Some(authority.generation) {
+            return Err(Rejection::OtherAuthority);
+        }
+        // A holder may have been revoked after it was sent the new key.
+        if !holders.values().all(|name| self.has_agent_key(name)) {
+            return Err(Rejection::Revoked);
+        }
+        for id in self.ids(|it| it.kind() == CredentialKind::JoinToken) {
+            self.remove(&RowKey::Credential(id));
+        }
+        let head = self.head_mut();
+        head.authorities.push(authority.clone());
+        head.authorities.drain(..head.authorities.len().saturating_sub(AUTHORITIES_MAX));
+        (head.holders, head.is_rotation_due) = (holders.clone(), false);
+        Ok(())
+    }
+
+    /// Removes the expired credentials, except an agent's two newest keys. It needs the older one if it never received
+    /// the certificate for the newer.
+    fn remove_expired(&mut self, now: i64) {
+        let is_needed = |it: &Credential| {
+            let is_newest = |id| self.credential(&id).is_some_and(|next| next.successor().is_none());
+            it.is_agent_key() && it.successor().is_none_or(is_newest)
+        };
+        for id in self.ids(|it| it.expires < now && !is_needed(it)) {
+            self.remove(&RowKey::Credential(id));
+        }
+    }
+
+    /// Removes as many revocations of expired credentials as the limit requires, oldest first.
+    fn limit_revocations(&mut self, now: i64) -> Result<(), Rejection> {
+        let excess = (self.revocations().count() + self.ban_count()).saturating_sub(REVOCATIONS_MAX);
+        if excess == 0 {
+            return Ok(());
+        }
+        let mut expired: Vec<_> =
+            self.revocations().filter(|it| it.expires < now).map(|it| (it.expires, it.id)).collect();
+        expired.sort_unstable();
+        for (_, id) in expired.get(..excess).ok_or(Rejection::TooManyRevocations)? {
+            self.remove(&RowKey::Revocation(*id));
+        }
+        Ok(())
+    }
+
+    /// Returns the number of rows that count against [`ROWS_MAX`]. A renewal does not raise it.
+    fn row_count(&self) -> usize {
+        self.grant_count() + self.credentials().filter(|it| it.successor().is_none()).count()
+    }
+
+    pub(super) fn ids(&self, selects: impl Fn(&Credential) -> bool) -> Vec<CredentialId> {
+        self.credentials().filter(|it| selects(it)).map(|it| it.id).collect()
+    }
+
+    pub(super) fn add(&mut self, credential: Credential) {
+        self.insert(Row::Credential(credential));
+    }
+
+    fn update_key(&mut self, id: &CredentialId, change: impl FnOnce(&mut IssuedKey)) {
+        if let Some(key) = self.credential_mut(id).and_then(Credential::key_mut) {
+            change(key);
+        }
+    }
+}
+
+pub(super) fn new_key(generation: u32, cert_ttl_secs: u64, origin: Option<CredentialId>) -> IssuedKey {
+    IssuedKey { generation, cert_ttl_secs, origin, successor: None, is_reused: false, node: None }
+}
+
+fn later(time: i64, secs: u64) -> i64 {
+    time.saturating_add_unsigned(secs)
+}
+
+fn invalid(why: &str) -> Rejection {
+    Rejection::Invalid(why.into())
+}
+
+fn check_cert_ttl(secs: u64) -> Result<(), Rejection> {
+    if CERT_TTL_SECS.contains(&secs) {
+        Ok(())
+    } else {
+        Err(invalid("a certificate is valid for at least ten seconds, and at most ten years"))
+    }
+}

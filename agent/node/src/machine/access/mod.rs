@@ -1,0 +1,18 @@
+//! The access table, a state machine of the main log: authorities, issued keys, tokens, revocations and grants.
+//!
+//! It holds no secret, only public keys and hashes. Every agent needs it, also one without the log, so the leader sends
+//! its changes as a [`Delta`]. Its commands are registry entries, which full disks accept.
+
+mod apply;
+mod delta;
+mod handover;
+mod rows;
+mod table;
+
+pub use super::access_command::{AccessChange, AccessCommand, Authority, Issue, Rejection};
+pub use delta::Delta;
+pub use rows::{Credential, Detail, Revocation, Row};
+pub use table::AccessTable;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,259 @@
+//! The storage of the access table, and its queries.
+
+use super::rows::{Credential, Head, Revocation, Row};
+use crate::machine::access_command::Authority;
+use quorate_protocol::access::{CredentialId, Grant, Owner, Resource, Right, RowKey, TEAM_SHARE_PERCENT_DEFAULT};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The grants of one team in ascending order, each with the name that made it.
+type TeamGrants = Vec<Arc<(Grant, String)>>;
+
+/// Who may connect, and what teams may do. Clones share the content.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AccessTable {
+    head: Arc<Head>,
+    /// No list is empty.
+    grants: Arc<BTreeMap<String, Arc<TeamGrants>>>,
+    credentials: Arc<BTreeMap<CredentialId, Arc<Credential>>>,
+    revocations: Arc<BTreeMap<CredentialId, Arc<Revocation>>>,
+    /// The banned names, each with the name that banned it.
+    bans: Arc<BTreeMap<String, String>>,
+}
+
+impl AccessTable {
+    pub fn head(&self) -> &Head {
+        &self.head
+    }
+
+    /// Returns a number that rises with each change. It is zero for a table that was never used.
+    pub fn version(&self) -> u64 {
+        self.head.version
+    }
+
+    /// Returns the open authority, or `None` if the cluster has an outside authority.
+    pub fn authority(&self) -> Option<&Authority> {
+        self.head.authorities.last()
+    }
+
+    /// Returns a key or token that is not revoked. It may have expired.
+    pub fn credential(&self, id: &CredentialId) -> Option<&Credential> {
+        self.credentials.get(id).map(AsRef::as_ref)
+    }
+
+    pub fn credentials(&self) -> impl Iterator<Item = &Credential> {
+        self.credentials.values().map(AsRef::as_ref)
+    }
+
+    /// Returns the credentials whose ids start with `short`.
+    pub fn credentials_with(&self, short: [u8; 8]) -> impl Iterator<Item = &Credential> {
+        let first = CredentialId(std::array::from_fn(|at| short.get(at).copied().unwrap_or(0)));
+        self.credentials.range(first..).map(|(_, it)| it.as_ref()).take_while(move |it| it.id.short() == short)
+    }
+
+    pub fn revocation(&self, id: &CredentialId) -> Option<&Revocation> {
+        self.revocations.get(id).map(AsRef::as_ref)
+    }
+
+    pub(crate) fn revocations(&self) -> impl Iterator<Item = &Revocation> {
+        self.revocations.values().map(AsRef::as_ref)
+    }
+
+    /// Returns the row that bans `name`, if there is one.
+    pub(crate) fn ban(&self, name: &str) -> Option<Row> {
+        self.bans.get_key_value(name).map(|(name, by)| Row::Ban { name: name.clone(), by: by.clone() })
+    }
+
+    pub(super) fn ban_count(&self) -> usize {
+        self.bans.len()
+    }
+
+    /// Returns whether a certificate with this key and name (`NAME` or `TEAM/NAME`) must be refused.
+    pub fn is_revoked(&self, key: &CredentialId, name: &str) -> bool {
+        self.revocations.contains_key(key) || self.bans.contains_key(name)
+    }
+
+    /// Returns whether the cluster issued `key` to `owner`. Under a closed authority, only such certificates count.
+    pub fn is_listed(&self, key: &CredentialId, owner: &Owner, now: i64) -> bool {
+        self.credential(key).is_some_and(|it| {
+            // A holder can sign a new certificate for its newest key without changing the table.
+            let is_current = it.expires >= now || it.owner.is_agent() && it.successor().is_none();
+            it.key().is_some() && it.owner == *owner && is_current
+        })
+    }
+
+    /// Returns whether `proof` may open a connection to join or renew. The leader decides about the request itself.
+    pub fn may_enrol(&self, proof: &CredentialId) -> bool {
+        self.credential(proof).is_some_and(|it| it.detail != super::rows::Detail::ApiToken)
+    }
+
+    /// Returns whether `proof` is the key of an agent, or a join token for agents.
+    pub fn is_for_agent(&self, proof: &CredentialId) -> bool {
+        self.credential(proof).is_some_and(|it| it.owner.is_agent())
+    }
+
+    /// Returns whether an agent with this name has a listed key.
+    pub(crate) fn has_agent_key(&self, name: &str) -> bool {
+        self.credentials().any(|it| it.is_agent_key() && it.owner.name == name)
+    }
+
+    /// Returns the percentage of each shared table that one team can fill.
+    pub(crate) fn team_share_percent(&self) -> u8 {
+        self.head.team_share_percent.unwrap_or(TEAM_SHARE_PERCENT_DEFAULT)
+    }
+
+    /// Iterates over the grants that `team` has received.
+    pub(crate) fn grants_to(&self, team: &str) -> impl Iterator<Item = &Grant> + use<'_> {
+        self.grants.get(team).into_iter().flat_map(|all| all.iter()).map(|it| &it.0)
+    }
+
+    /// Returns whether the agent `name` has a listed key, has registered as `node`, and has not departed.
+    pub(crate) fn is_listed_agent(&self, node: u64, name: &str) -> bool {
+        let is_its_key = |it: &Credential| it.owner.name == name && it.key().is_some_and(|key| key.node == Some(node));
+        !self.head.departed.contains(&node) && self.credentials().any(is_its_key)
+    }
+
+    /// Returns the links that accompany a certificate of the open authority, newest first.
+    pub fn links(&self) -> impl Iterator<Item = &[u8]> {
+        // The link of the oldest authority leads to one that the table has dropped.
+        let links = self.head.authorities.iter().skip(1).rev().map(|authority| authority.link.as_slice());
+        links.take_while(|link| !link.is_empty())
+    }
+
+    pub(crate) fn has_grant(&self, grant: &Grant) -> bool {
+        self.grants.get(&grant.team).is_some_and(|all| search(all, grant).is_ok())
+    }
+
+    pub(super) fn grant_count(&self) -> usize {
+        self.grants.values().map(|all| all.len()).sum()
+    }
+
+    /// Returns whether `team` has `right` to `name`, as its owner or by a grant. `store` is empty except for keys.
+    ///
+    /// The team then has that right to every name that starts with `name`, too.
+    pub fn allows(&self, team: &str, right: Right, (resource, store): (Resource, &str), name: &[u8]) -> bool {
+        if name.strip_prefix(team.as_bytes()).is_some_and(|rest| rest.starts_with(b"/")) {
+            return true;
+        }
+        let Some(grants) = self.grants.get(team) else { return false };
+        covers(grants, (resource, store, Right::Write), name)
+            || right == Right::Read && covers(grants, (resource, store, Right::Read), name)
+    }
+
+    /// Iterates over the grants of `team` in ascending order.
+    pub fn grants_of(&self, team: &str) -> impl Iterator<Item = &Grant> {
+        self.grants.get(team).into_iter().flat_map(|all| all.iter()).map(|it| &it.0)
+    }
+
+    /// Iterates over the prefixes that are granted to `team` with either right, and that start with `prefix`.
+    pub fn granted_within<'a>(
+        &'a self,
+        team: &str,
+        (resource, store): (Resource, &'a str),
+        prefix: &'a str,
+    ) -> impl Iterator<Item = &'a str> + use<'a> {
+        let grants = self.grants.get(team).map_or(&[][..], |all| all.as_slice());
+        [Right::Read, Right::Write].into_iter().flat_map(move |right| {
+            let scope = (resource, store, right);
+            let first = grants.partition_point(|it| order(&it.0) < (scope, prefix.as_bytes()));
+            let following = grants[first..].iter().map(|it| &it.0);
+            following
+                .take_while(move |grant| order(grant).0 == scope && grant.prefix.starts_with(prefix))
+                .map(|grant| grant.prefix.as_str())
+        })
+    }
+
+    /// Iterates over all rows in the order of their keys.
+    pub(crate) fn rows(&self) -> impl Iterator<Item = Row> {
+        self.rows_after(None)
+    }
+
+    /// Iterates over the rows whose keys are greater than `after`, in that order.
+    pub(crate) fn rows_after(&self, after: Option<&RowKey>) -> impl Iterator<Item = Row> {
+        let grants = self.grants.values().flat_map(|all| all.iter()).skip_while(move |it| match after {
+            Some(RowKey::Grant(last)) => it.0 <= *last,
+            other => other.is_some(),
+        });
+        let credentials = self.credentials().skip_while(move |it| after >= Some(&RowKey::Credential(it.id)));
+        let revocations = self.revocations().skip_while(move |it| after >= Some(&RowKey::Revocation(it.id)));
+        let bans = self.bans.iter().skip_while(move |it| matches!(after, Some(RowKey::Ban(last)) if it.0 <= last));
+        grants
+            .map(|it| Row::Grant { grant: it.0.clone(), by: it.1.clone() })
+            .chain(credentials.cloned().map(Row::Credential))
+            .chain(revocations.cloned().map(Row::Revocation))
+            .chain(bans.map(|(name, by)| Row::Ban { name: name.clone(), by: by.clone() }))
+    }
+
+    pub fn head_mut(&mut self) -> &mut Head {
+        Arc::make_mut(&mut self.head)
+    }
+
+    /// Inserts a row, or replaces the one with its key.
+    pub fn insert(&mut self, row: Row) {
+        match row {
+            Row::Grant { grant, by } => {
+                let all = Arc::make_mut(Arc::make_mut(&mut self.grants).entry(grant.team.clone()).or_default());
+                match search(all, &grant) {
+                    Ok(at) => all[at] = Arc::new((grant, by)),
+                    Err(at) => all.insert(at, Arc::new((grant, by))),
+                }
+            }
+            Row::Credential(it) => drop(Arc::make_mut(&mut self.credentials).insert(it.id, Arc::new(it))),
+            Row::Revocation(it) => drop(Arc::make_mut(&mut self.revocations).insert(it.id, Arc::new(it))),
+            Row::Ban { name, by } => drop(Arc::make_mut(&mut self.bans).insert(name, by)),
+        }
+    }
+
+    pub fn remove(&mut self, key: &RowKey) {
+        match key {
+            RowKey::Grant(grant) => {
+                let teams = Arc::make_mut(&mut self.grants);
+                let Some(all) = teams.get_mut(&grant.team) else { return };
+                if let Ok(at) = search(all, grant) {
+                    Arc::make_mut(all).remove(at);
+                }
+                if all.is_empty() {
+                    teams.remove(&grant.team);
+                }
+            }
+            RowKey::Credential(id) => drop(Arc::make_mut(&mut self.credentials).remove(id)),
+            RowKey::Revocation(id) => drop(Arc::make_mut(&mut self.revocations).remove(id)),
+            RowKey::Ban(name) => drop(Arc::make_mut(&mut self.bans).remove(name.as_str())),
+        }
+    }
+
+    pub(super) fn credential_mut(&mut self, id: &CredentialId) -> Option<&mut Credential> {
+        Arc::make_mut(&mut self.credentials).get_mut(id).map(Arc::make_mut)
+    }
+}
+
+fn search(grants: &TeamGrants, grant: &Grant) -> Result<usize, usize> {
+    grants.binary_search_by(|it| it.0.cmp(grant))
+}
+
+/// Returns the scope and the prefix of `grant`, by which the grants of a team are sorted.
+fn order(grant: &Grant) -> ((Resource, &str, Right), &[u8]) {
+    ((grant.resource, grant.store.as_str(), grant.right), grant.prefix.as_bytes())
+}
+
+/// Returns whether a grant in `scope` has a prefix of `name`.
+///
+/// Each step finds the greatest prefix that is not greater than `name`. If that does not match, any match is also a
+/// prefix of the bytes that the two have in common.
+fn covers(grants: &TeamGrants, scope: (Resource, &str, Right), mut name: &[u8]) -> bool {
+    let mut candidates = grants.as_slice();
+    loop {
+        let end = candidates.partition_point(|it| order(&it.0) <= (scope, name));
+        let Some((last, before)) = candidates[..end].split_last() else { return false };
+        let (found, prefix) = order(&last.0);
+        if found != scope {
+            return false;
+        }
+        if name.starts_with(prefix) {
+            return true;
+        }
+        let common = name.iter().zip(prefix).take_while(|(a, b)| a == b).count();
+        (candidates, name) = (before, &name[..common]);
+    }
+}

@@ -1,0 +1,404 @@
+//! The state machine that tracks the offset and the owner of each consumer.
+
+use super::cow_map::CowMap;
+use super::dedup::hash_of;
+use super::entry_content::{self, EntryContent};
+use super::internal_command::{Committed, InternalCommand};
+use super::log::LogMachine;
+use super::teams::TeamCounts;
+use super::traits::{ApplyContext, Machine};
+use quorate_protocol::codec;
+use quorate_protocol::consumers::{Commit, ConsumerRequest};
+use quorate_protocol::record::{self, dedup_header::ConsumerCommit};
+use quorate_protocol::unlisted_variant;
+use quorate_raft::mutant;
+use quorate_raft::wal::Entry;
+use serde::{Deserialize, Serialize};
+
+/// The maximum number of consumers.
+pub const CONSUMERS_MAX: usize = 16_384;
+/// The duration of a consumer lease, in microseconds. The lease runs only while the log has a leader. A client that
+/// does not renew its lease in time loses ownership of the consumer.
+pub(crate) const LEASE_US: u64 = 10_000_000;
+
+/// The replicated state of one consumer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Consumer {
+    /// The hash of the consumer's name.
+    id: u128,
+    /// The consumer's name. A backup may contain only records, without the state of the state machines. After a restore
+    /// from such a backup, the name is empty until a client opens the consumer.
+    pub(crate) name: Box<str>,
+    pub(crate) stream: Option<Box<str>>,
+    /// The next offset to read. `number` is that record's sequence number in the stream, if known.
+    pub(crate) position: u64,
+    pub(crate) number: u64,
+    /// The owner's fencing token. Zero in a restored log until a client opens the consumer.
+    pub(crate) token: u64,
+    /// The random id of the request with which the owner acquired the consumer. A retry of that request is recognized
+    /// by this id.
+    pub(crate) claim: u64,
+    /// When the owner's lease expires, in microseconds on a clock that advances only while the log has a leader.
+    pub(crate) until_us: u64,
+    /// Whether retention waits for this consumer before it deletes records.
+    #[serde(default)]
+    pub(crate) holds_back: bool,
+    /// The certificate name of the most recent owner.
+    #[serde(default)]
+    pub(crate) owner: Box<str>,
+}
+
+impl Consumer {
+    /// Returns whether the consumer has processed all records available to it.
+    pub(crate) fn is_idle(&self, log: &LogMachine) -> bool {
+        self.stream.as_ref().map_or(self.position >= log.next_offset(), |stream| log.ends_before(stream, self.position))
+    }
+}
+
+/// The state machine that tracks the offset and the owner of each consumer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Consumers {
+    all: CowMap<u128, Consumer>,
+    /// The most recently issued fencing token.
+    newest_token: u64,
+    /// The number of consumers whose most recent owner is in each team.
+    teams: TeamCounts,
+}
+
+/// Returns the key for a consumer name. All clients share one namespace.
+pub(crate) fn id_of(name: &str) -> u128 {
+    hash_of("", name)
+}
+
+/// One item of the consumers' checkpoint section.
+#[derive(Serialize, Deserialize)]
+enum Item {
+    Newest(u64),
+    Consumer(Box<Consumer>),
+}
+
+impl Consumers {
+    pub(crate) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    pub(crate) fn teams(&self) -> &TeamCounts {
+        &self.teams
+    }
+
+    fn put(&mut self, consumer: Consumer) {
+        self.remove(consumer.id);
+        self.teams.add(&consumer.owner);
+        self.all.set::<u128>(consumer.id, consumer);
+    }
+
+    fn remove(&mut self, id: u128) {
+        if let Some(removed) = self.all.remove(&id) {
+            self.teams.remove(&removed.owner);
+        }
+    }
+
+    pub(crate) fn named(&self, name: &str) -> Option<&Consumer> {
+        self.get(id_of(name)).filter(|consumer| !consumer.name.is_empty())
+    }
+
+    /// Returns whether an offset is stored for this consumer. An offset that was recovered from record headers counts
+    /// too, although those headers do not contain the consumer's name.
+    pub(crate) fn has_offset(&self, name: &str) -> bool {
+        self.get(id_of(name)).is_some()
+    }
+
+    pub(crate) fn get(&self, id: u128) -> Option<&Consumer> {
+        self.all.get(&id)
+    }
+
+    /// Returns the consumers whose names are known.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Consumer> {
+        self.all.iter().map(|(_, consumer)| consumer).filter(|consumer| !consumer.name.is_empty())
+    }
+
+    /// Returns the consumers that retention waits for. A consumer whose stream has no new records is excluded, however
+    /// old its offset is.
+    pub(crate) fn blocking_retention<'a>(&'a self, log: &'a LogMachine) -> impl Iterator<Item = &'a Consumer> {
+        self.iter().filter(|consumer| consumer.holds_back && !consumer.is_idle(log))
+    }
+
+    /// Returns the lowest offset that retention must preserve for consumers.
+    pub(crate) fn lowest_held_offset(&self, log: &LogMachine) -> Option<u64> {
+        self.blocking_retention(log).map(|consumer| consumer.position).min()
+    }
+
+    /// Invalidates all fencing tokens but keeps the consumers' offsets. Used after a restore from a backup. The
+    /// restored log may hold a different record at an offset than the consumer's owner read there.
+    #[doc(hidden)]
+    pub fn invalidate_tokens(&mut self) {
+        for (id, consumer) in self.all.clone().iter() {
+            self.all.set::<u128>(*id, Consumer { token: 0, claim: 0, until_us: 0, ..consumer.clone() });
+        }
+    }
+
+    /// Issues a fencing token derived from the log entry's timestamp `time`. Timestamps increase from entry to entry,
+    /// even across a restore from a backup. Tokens therefore always increase too.
+    fn new_token(&mut self, time: i64) -> u64 {
+        self.newest_token = u64::try_from(time).unwrap_or(0).max(self.newest_token + 1);
+        self.newest_token
+    }
+
+    /// Applies a consumer request. The leader validated the request only against the state before this log entry. An
+    /// earlier request in the same entry may since have made this request invalid. In that case this request has no
+    /// effect.
+    fn command(&mut self, command: ConsumerRequest, time: i64, lease_clock_us: u64) {
+        #[deny(clippy::wildcard_enum_match_arm)]
+        match command {
+            ConsumerRequest::Open { name, stream, begin, claim, holds_back, number, who, .. } => {
+                let id = id_of(&name);
+                let before = self.get(id).cloned();
+                // The leader may propose a request again before it has applied the first copy.
+                let is_duplicate = before.as_ref().is_some_and(|before| before.claim == claim);
+                if is_duplicate || before.is_none() && self.len() >= CONSUMERS_MAX {
+                    return;
+                }
+                let (token, until_us) = (self.new_token(time), lease_clock_us + LEASE_US);
+                let (name, stream, owner) = (name.into(), stream.map(Into::into), who.into());
+                let owned = match before {
+                    Some(before) if !before.name.is_empty() => {
+                        let holds_back = holds_back || before.holds_back;
+                        Consumer { token, claim, until_us, holds_back, owner, ..before }
+                    }
+                    before => {
+                        let (position, number) = before
+                            .map_or((begin.unwrap_or(0), number), |recorded| (recorded.position, recorded.number));
+                        Consumer { id, name, stream, position, number, token, claim, until_us, holds_back, owner }
+                    }
+                };
+                self.put(owned);
+            }
+            ConsumerRequest::Commit { commit: Commit { consumer, token, position, number }, releases } => {
+                let consumer_commit = ConsumerCommit { id: id_of(&consumer), token, position, number };
+                self.renew(Committed { consumer_commit, releases }, lease_clock_us);
+            }
+            ConsumerRequest::Seek { name, position, number } => {
+                let token = self.new_token(time);
+                if let Some(consumer) = self.all.get_mut(&id_of(&name)) {
+                    // Replace the fencing token. A previous owner may still be running after its lease expired, and
+                    // must not be able to undo the seek.
+                    (consumer.token, consumer.claim) = (token, 0);
+                    (consumer.position, consumer.number) = (position, number);
+                }
+            }
+            ConsumerRequest::Move { name, token, claim, position, number } => {
+                let id = id_of(&name);
+                if self.get(id).is_some_and(|consumer| consumer.token == token) {
+                    let token = self.new_token(time);
+                    if let Some(consumer) = self.all.get_mut(&id) {
+                        (consumer.token, consumer.claim, consumer.until_us) = (token, claim, lease_clock_us + LEASE_US);
+                        (consumer.position, consumer.number) = (position, number);
+                    }
+                }
+            }
+            ConsumerRequest::Drop { name } => self.remove(id_of(&name)),
+            ConsumerRequest::List { .. } => {}
+            _ => unlisted_variant(),
+        }
+    }
+
+    /// Applies an offset commit. A commit from the owner also renews or releases the lease.
+    fn renew(&mut self, Committed { consumer_commit, releases }: Committed, lease_clock_us: u64) {
+        if self.commit(consumer_commit)
+            && let Some(consumer) = self.all.get_mut(&consumer_commit.id)
+        {
+            consumer.until_us = if releases { 0 } else { lease_clock_us + LEASE_US };
+        }
+    }
+
+    /// Advances the consumer's offset if `token` is the owner's. The offset never moves backwards. Returns whether the
+    /// token is the owner's.
+    fn commit(&mut self, ConsumerCommit { id, token, position, number }: ConsumerCommit) -> bool {
+        let Some(consumer) = self.all.get_mut(&id) else { return false };
+        let is_owner = consumer.token == token || mutant!(OldTokenAccepted);
+        if is_owner && (position > consumer.position || position == consumer.position && number > 0) {
+            (consumer.position, consumer.number) = (position, number);
+        }
+        is_owner
+    }
+
+    /// Applies a consumer's offset commit that is stored in the deduplication header of a record. The log may have been
+    /// restored from a backup that contains only records. The header may then be the only information about the
+    /// consumer's owner.
+    fn recorded(&mut self, consumer_commit: ConsumerCommit) {
+        let ConsumerCommit { id, token, position, number } = consumer_commit;
+        if self.get(id).is_some_and(|known| known.token >= token) {
+            self.commit(consumer_commit);
+            return;
+        }
+        let recorded = Consumer { id, position, number, token, ..Consumer::default() };
+        let recorded = match self.get(id) {
+            Some(known) => Consumer {
+                name: known.name.clone(),
+                stream: known.stream.clone(),
+                holds_back: known.holds_back,
+                ..recorded
+            },
+            None if self.len() >= CONSUMERS_MAX => return,
+            None => recorded,
+        };
+        self.newest_token = self.newest_token.max(token);
+        self.put(recorded);
+    }
+}
+
+impl Machine for Consumers {
+    const SECTION: u16 = 9;
+
+    fn apply(&mut self, at: &ApplyContext, entry: &Entry) -> Result<(), String> {
+        match entry_content::of(at, entry, record::has_consumer_commits)? {
+            EntryContent::Commands(lease_clock_us, requests) => {
+                for request in requests {
+                    match request {
+                        InternalCommand::Consume(command) => {
+                            self.command(command, entry.header().time.0, lease_clock_us)
+                        }
+                        InternalCommand::Commits(all) => {
+                            all.into_iter().for_each(|one| self.renew(one, lease_clock_us))
+                        }
+                        _ => {}
+                    }
+                }
+            }
+            EntryContent::DedupHeaders(marks) => marks
+                .into_iter()
+                .filter_map(|(_, mark)| mark.commit)
+                .for_each(|consumer_commit| self.recorded(consumer_commit)),
+        }
+        Ok(())
+    }
+
+    fn items(&self) -> usize {
+        self.len() + usize::from(self.newest_token > 0)
+    }
+
+    fn save<E>(&self, sink: &mut dyn FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        if self.newest_token > 0 {
+            sink(&codec::encode(&Item::Newest(self.newest_token)))?;
+        }
+        self.all.iter().try_for_each(|(_, one)| sink(&codec::encode(&Item::Consumer(Box::new(one.clone())))))
+    }
+
+    fn load(&mut self, item: &[u8]) -> Option<()> {
+        match codec::decode(item, "consumer").ok()? {
+            Item::Newest(token) => self.newest_token = token,
+            Item::Consumer(consumer) => {
+                let id = consumer.id;
+                if self.get(id).is_some() || consumer.token > self.newest_token || self.len() >= CONSUMERS_MAX {
+                    return None;
+                }
+                self.put(*consumer);
+            }
+        }
+        Some(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn open(name: &str, claim: u64) -> ConsumerRequest {
+        let (begin, takes_over, holds_back) = (Some(5), false, name == "slow");
+        ConsumerRequest::Open {
+            name: name.into(),
+            stream: None,
+            begin,
+            claim,
+            takes_over,
+            holds_back,
+            number: 0,
+            who: "app".into(),
+        }
+    }
+
+    fn commit(token: u64, position: u64, releases: bool) -> ConsumerRequest {
+        ConsumerRequest::Commit { commit: Commit { consumer: "a".into(), token, position, number: 0 }, releases }
+    }
+
+    /// Commits from a previous owner have no effect, and only a seek moves the offset backwards.
+    #[test]
+    fn only_owner_can_commit_and_offset_only_advances() {
+        let mut all = Consumers::default();
+        all.command(open("a", 1), 100, 0);
+        let at = |all: &Consumers| all.named("a").map(|c| (c.position, c.token, c.until_us));
+        assert_eq!(at(&all), Some((5, 100, LEASE_US)));
+        all.command(commit(100, 9, false), 101, 7);
+        all.command(commit(100, 8, false), 102, 9);
+        assert_eq!(at(&all), Some((9, 100, LEASE_US + 9)), "a stale commit still renews the lease");
+        all.command(open("a", 2), 50, 0);
+        all.command(commit(100, 20, false), 104, 0);
+        assert_eq!(at(&all), Some((9, 101, LEASE_US)), "it goes on where the one before was");
+        all.command(commit(101, 20, true), 104, 0);
+        assert_eq!(at(&all), Some((20, 101, 0)));
+        all.command(ConsumerRequest::Seek { name: "a".into(), position: 3, number: 0 }, 105, 0);
+        assert_eq!(at(&all), Some((3, 105, 0)));
+        all.command(commit(101, 30, false), 106, 0);
+        assert_eq!(at(&all), Some((3, 105, 0)), "a stale commit does not undo a seek");
+        all.command(open("a", 3), 107, 0);
+        all.command(open("a", 3), 108, 0);
+        assert_eq!(at(&all), Some((3, 107, LEASE_US)), "the same question again");
+
+        let mut loaded = Consumers::default();
+        all.save(&mut |item| loaded.load(item).ok_or("an item that it wrote itself")).unwrap();
+        assert_eq!(loaded, all);
+        all.command(ConsumerRequest::Drop { name: "a".into() }, 106, 0);
+        assert_eq!((all.len(), at(&all)), (0, None));
+    }
+
+    #[test]
+    fn commit_with_old_token_does_not_undo_rewind_by_owner() {
+        let mut all = Consumers::default();
+        all.command(open("a", 1), 100, 0);
+        all.command(commit(100, 9, false), 101, 0);
+        let back = |token, claim| ConsumerRequest::Move { name: "a".into(), token, claim, position: 2, number: 0 };
+        all.command(back(99, 7), 102, 0);
+        let at = |all: &Consumers| all.named("a").map(|c| (c.position, c.token, c.until_us));
+        assert_eq!(at(&all), Some((9, 100, LEASE_US)), "a former owner moves nothing");
+        all.command(back(100, 7), 103, 5);
+        all.command(commit(100, 10, false), 104, 9);
+        assert_eq!(at(&all), Some((2, 103, LEASE_US + 5)));
+    }
+
+    #[test]
+    fn retention_waits_only_for_consumers_that_request_it() {
+        let mut all = Consumers::default();
+        all.command(open("a", 1), 100, 0);
+        assert_eq!(all.lowest_held_offset(&LogMachine::at(9)), None);
+        all.command(open("slow", 1), 101, 0);
+        assert_eq!(all.lowest_held_offset(&LogMachine::at(9)), Some(5));
+        all.command(open("slow", 2), 102, 0);
+        let mut loaded = Consumers::default();
+        all.save(&mut |item| loaded.load(item).ok_or("an item that it wrote itself")).unwrap();
+        assert_eq!(loaded.lowest_held_offset(&LogMachine::at(9)), Some(5), "also after it was opened again");
+    }
+
+    #[test]
+    fn consumer_offset_is_recovered_from_records_alone() {
+        let mut all = Consumers::default();
+        let consumer_commit = |token, position| ConsumerCommit { id: id_of("a"), token, position, number: 0 };
+        all.recorded(consumer_commit(100, 9));
+        all.recorded(consumer_commit(100, 8));
+        assert_eq!((all.len(), all.iter().count()), (1, 0), "its name is not known");
+        // A seek moved the offset backwards. A seek writes no record. Its only trace is therefore a later commit with a
+        // newer fencing token and a lower offset.
+        all.recorded(consumer_commit(200, 3));
+        all.recorded(consumer_commit(100, 9));
+        all.command(open("a", 1), 50, 0);
+        assert_eq!(all.named("a").map(|c| (c.position, c.token)), Some((3, 201)));
+    }
+
+    #[test]
+    fn consumer_count_is_bounded() {
+        let mut all = Consumers::default();
+        for n in 0..=CONSUMERS_MAX {
+            all.command(open(&n.to_string(), 1), n as i64, 0);
+        }
+        assert_eq!(all.len(), CONSUMERS_MAX);
+    }
+}

@@ -1,0 +1,272 @@
+//! The state of producers, which are named writers whose records are appended exactly once. For each name, the state
+//! holds the current owner and the number of records appended.
+//!
+//! A producer has at most one append in flight, so only the position of its last append is needed to answer a retry.
+//!
+//! The deduplication headers in a producer's records contain the producer's whole state except its name. Producers
+//! therefore keep working after a restore from a backup that contains only records.
+
+use super::super::cow_map::CowMap;
+use super::append_position::AppendPosition;
+use super::ids::client_range;
+use quorate_protocol::api::progress::{ProducerState, Progress, StoredProgress};
+use quorate_protocol::append_options::OpenProducerResponse;
+use quorate_protocol::retention::DedupRetention;
+use serde::{Deserialize, Serialize};
+
+/// The maximum number of tracked producers. The least recently used one is evicted first.
+const PRODUCERS_MAX: usize = DedupRetention::PRODUCERS_MAX as usize;
+
+/// The replicated state of one producer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Producer {
+    /// The hash of the client name and the producer name.
+    id: u128,
+    token: u64,
+    /// The random id of the request with which the owner opened the producer. A retry of that request is recognized by
+    /// this id.
+    claim: u64,
+    /// The number of records appended under this name, including those of previous owners.
+    appended: u64,
+    /// The producer's record count before the current owner's last append, and the position of that append.
+    last: Option<(u64, AppendPosition)>,
+    /// When the producer was last active, in seconds on a clock that advances only while the log has a leader.
+    used_s: u32,
+    /// How far the producer has read its input. This field is saved as a separate checkpoint item. The serialized form
+    /// of this struct cannot change, because earlier releases read it.
+    #[serde(skip)]
+    stored: Option<StoredProgress>,
+}
+
+impl Producer {
+    pub(crate) fn claim(&self) -> u64 {
+        self.claim
+    }
+
+    pub(crate) fn opened(&self) -> OpenProducerResponse {
+        OpenProducerResponse::new(self.token, self.appended)
+    }
+
+    /// Returns whether the producer has been idle long enough to be evicted.
+    pub(crate) fn is_expired(&self, memory: DedupRetention, now_s: u32) -> bool {
+        now_s.saturating_sub(self.used_s) >= memory.producer_s
+    }
+
+    pub(crate) fn state(&self) -> ProducerState {
+        ProducerState { appended: self.appended, stored: self.stored }
+    }
+
+    /// Returns the position of the producer's last append, if the producer had appended exactly `at` records before
+    /// that append.
+    pub(crate) fn position_of(&self, at: u64) -> Option<&AppendPosition> {
+        self.last.as_ref().filter(|(before, _)| *before == at).map(|(_, position)| position)
+    }
+}
+
+/// The bounded table of producers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Producers {
+    all: CowMap<u128, Producer>,
+    /// The most recently issued fencing token.
+    newest_token: u64,
+}
+
+impl Producers {
+    pub(crate) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Producer> {
+        self.all.iter().map(|(_, producer)| producer)
+    }
+
+    /// Returns the id and input progress of each producer that has stored progress.
+    pub(super) fn progress(&self) -> impl Iterator<Item = (u128, StoredProgress)> {
+        self.iter().filter_map(|producer| Some((producer.id, producer.stored?)))
+    }
+
+    pub(crate) fn newest_token(&self) -> u64 {
+        self.newest_token
+    }
+
+    pub(super) fn set_newest_token(&mut self, token: u64) {
+        self.newest_token = token;
+    }
+
+    pub(crate) fn get(&self, id: u128) -> Option<&Producer> {
+        self.all.get(&id)
+    }
+
+    /// Iterates over the producers of the client or team that `id` belongs to.
+    pub(crate) fn of_client(&self, id: u128) -> impl Iterator<Item = &Producer> {
+        self.all.range(client_range(id))
+    }
+
+    /// Returns whether another producer can be opened without evicting one too early. `now_s` is the current time, on a
+    /// clock that advances only while the log has a leader.
+    pub(crate) fn has_capacity(&self, memory: DedupRetention, now_s: u32) -> bool {
+        self.len() < memory.producers as usize || self.expired(memory, now_s).is_some()
+    }
+
+    /// Returns the least recently used producer, if it has been idle long enough to be evicted.
+    fn expired(&self, memory: DedupRetention, now_s: u32) -> Option<u128> {
+        self.least_recently_used().filter(|oldest| oldest.is_expired(memory, now_s)).map(|oldest| oldest.id)
+    }
+
+    /// Evicts an expired producer if `id` is new and the table is full.
+    pub(super) fn evict_if_full(&mut self, id: u128, memory: DedupRetention, now_s: u32) {
+        if self.get(id).is_none()
+            && self.len() >= memory.producers as usize
+            && let Some(expired) = self.expired(memory, now_s)
+        {
+            self.all.remove(&expired);
+        }
+    }
+
+    /// Invalidates all fencing tokens but keeps the record counts. Used after a restore from a backup, because the
+    /// restored log may lack appends that were acknowledged to the producers' owners.
+    pub fn invalidate_tokens(&mut self) {
+        for producer in self.clone().iter() {
+            self.put(Producer { token: 0, claim: 0, last: None, ..*producer });
+        }
+    }
+
+    fn least_recently_used(&self) -> Option<&Producer> {
+        self.iter().min_by_key(|producer| (producer.used_s, producer.id))
+    }
+
+    /// Opens a producer with a new fencing token, which locks out the previous owner.
+    pub(super) fn open(&mut self, id: u128, claim: u64, time: i64, now_s: u32) {
+        // The leader may propose a request again before it has applied the first copy.
+        if self.get(id).is_some_and(|before| before.claim == claim) {
+            return;
+        }
+        let ProducerState { appended, stored } = self.get(id).map(Producer::state).unwrap_or_default();
+        // Fencing tokens derive from the log entry's timestamp, which increases from entry to entry even across a
+        // restore from a backup.
+        self.newest_token = u64::try_from(time).unwrap_or(0).max(self.newest_token + 1);
+        self.put(Producer { id, token: self.newest_token, claim, appended, last: None, used_s: now_s, stored });
+    }
+
+    fn put(&mut self, producer: Producer) {
+        if self.get(producer.id).is_none()
+            && self.len() >= PRODUCERS_MAX
+            && let Some(id) = self.least_recently_used().map(|oldest| oldest.id)
+        {
+            self.all.remove(&id);
+        }
+        self.all.set::<u128>(producer.id, producer);
+    }
+
+    /// Records a committed append of a producer.
+    pub(super) fn appended(
+        &mut self,
+        (id, token, at): (u128, u64, u64),
+        position: AppendPosition,
+        progress: Option<Progress>,
+        now_s: u32,
+    ) -> Result<(), String> {
+        if let Some(Producer { token: its, appended, .. }) = self.get(id)
+            && (*its > token || *its == token && *appended != at)
+        {
+            return Err(format!(
+                "an append of a producer has token {token} and follows {at} records, not {its} and {appended}"
+            ));
+        }
+        // This log may have been restored from a backup that contains only records. The request that opened the
+        // producer may then be missing.
+        let claim = self.get(id).filter(|known| known.token == token).map_or(0, |known| known.claim);
+        self.newest_token = self.newest_token.max(token);
+        let appended = at + u64::from(position.count);
+        // The stored progress includes a hash of the producer's input so far. If an append reports no progress, clear
+        // the stored progress, because that hash does not cover the new records.
+        let before = self.get(id).filter(|_| at > 0).and_then(|known| known.stored);
+        let first_offset = before.map_or(position.first, |before| before.first_offset);
+        let stored = progress.map(|progress| StoredProgress { progress, first_offset });
+        self.put(Producer { id, token, claim, appended, last: Some((at, position)), used_s: now_s, stored });
+        Ok(())
+    }
+
+    pub(super) fn load(&mut self, producer: Producer) -> Option<()> {
+        if self.get(producer.id).is_some() || producer.token > self.newest_token || self.len() >= PRODUCERS_MAX {
+            return None;
+        }
+        self.put(producer);
+        Some(())
+    }
+
+    /// Restores the input progress of an already loaded producer from a checkpoint.
+    pub(super) fn load_progress(&mut self, id: u128, stored: StoredProgress) -> Option<()> {
+        let producer = *self.get(id).filter(|producer| producer.stored.is_none())?;
+        self.put(Producer { stored: Some(stored), ..producer });
+        Some(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const POSITION: AppendPosition = AppendPosition { first: 7, count: 2, term: 1, time: 0, lamport: 0 };
+
+    #[test]
+    fn new_producer_owner_resumes_count_and_fences_old_owner() {
+        let mut all = Producers::default();
+        all.open(5, 1, 1_000, 0);
+        assert_eq!(all.get(5).unwrap().opened(), OpenProducerResponse::new(1_000, 0));
+        all.appended((5, 1_000, 0), POSITION, None, 5).unwrap();
+        assert!(all.appended((5, 1_000, 0), POSITION, None, 5).is_err(), "the same one again");
+        assert_eq!(all.get(5).unwrap().position_of(0), Some(&POSITION));
+        // Reopen the producer with an earlier entry timestamp. The fencing token must still increase.
+        all.open(5, 2, 900, 0);
+        let second = all.get(5).unwrap();
+        assert_eq!((second.opened(), second.claim()), (OpenProducerResponse::new(1_001, 2), 2));
+        assert!(all.appended((5, 1_000, 2), POSITION, None, 5).is_err() && all.get(6).is_none());
+    }
+
+    #[test]
+    fn input_progress_survives_owner_change_and_is_cleared_by_append_without_progress() {
+        let mut all = Producers::default();
+        let stored = |all: &Producers| all.get(5).unwrap().state().stored;
+        let [early, late] = [2, 4].map(|lines| Progress { lines, hash: lines.into() });
+        all.appended((5, 1_000, 0), POSITION, Some(early), 5).unwrap();
+        all.open(5, 1, 2_000, 5);
+        assert_eq!(stored(&all), Some(StoredProgress { progress: early, first_offset: 7 }));
+        all.appended((5, 2_000, 2), AppendPosition { first: 30, ..POSITION }, Some(late), 5).unwrap();
+        assert_eq!(stored(&all), Some(StoredProgress { progress: late, first_offset: 7 }));
+        all.appended((5, 2_000, 4), POSITION, None, 5).unwrap();
+        assert_eq!(stored(&all), None);
+    }
+
+    #[test]
+    fn producer_state_is_recovered_from_records_alone() {
+        let mut all = Producers::default();
+        all.appended((5, 1_000, 10), POSITION, None, 5).unwrap();
+        assert_eq!(all.get(5).unwrap().opened(), OpenProducerResponse::new(1_000, 12));
+        // The first append comes from a new owner that has taken over the name. The second comes after the producer was
+        // evicted, so its record count restarts from zero.
+        all.appended((5, 2_000, 12), POSITION, None, 5).unwrap();
+        all.appended((5, 3_000, 0), POSITION, None, 5).unwrap();
+        all.open(6, 1, 0, 0);
+        assert_eq!(all.get(6).unwrap().opened(), OpenProducerResponse::new(3_001, 0));
+        let mut loaded = Producers::default();
+        loaded.set_newest_token(all.newest_token());
+        assert!(all.iter().all(|producer| loaded.load(*producer).is_some()));
+    }
+
+    #[test]
+    fn full_table_evicts_lru_producer_only_after_one_day() {
+        let mut all = Producers::default();
+        for id in 0..PRODUCERS_MAX as u32 {
+            assert!(all.has_capacity(DedupRetention::default(), 0));
+            all.open(id.into(), 1, 1, id);
+        }
+        assert!(
+            !all.has_capacity(DedupRetention::default(), 86_399) && all.has_capacity(DedupRetention::default(), 86_400)
+        );
+        all.appended((0, 1, 0), POSITION, None, u32::MAX).unwrap();
+        all.open(PRODUCERS_MAX as u128, 1, 1, 0);
+        assert_eq!(all.len(), PRODUCERS_MAX);
+        assert!(all.get(0).is_some() && all.get(1).is_none());
+    }
+}

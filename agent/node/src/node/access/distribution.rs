@@ -1,0 +1,157 @@
+//! The leader sends each committed change of the access table to every agent, and tracks which have stored it.
+//!
+//! The log cannot do this: most agents have none, and a member may be far behind. An agent gets the difference from the
+//! version that it reports, or the whole table if the leader no longer has that version. Large deltas are sent in
+//! chunks, one at a time.
+
+use crate::machine::access::{AccessTable, Delta};
+use crate::node::access_io::AccessMessage;
+use crate::node::host::Host;
+use crate::node::io::Class;
+use crate::node::message::PeerMessage;
+use crate::node::replica::context::Context;
+use bytes::Bytes;
+use quorate_protocol::access::LEVEL_ACCESS;
+use quorate_protocol::codec;
+use quorate_raft::Mono;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// The number of recent versions from which the leader can send a difference.
+const HISTORY_MAX: usize = 8;
+const CHUNK_BYTES_MAX: usize = 64 << 10;
+/// A larger chunk goes over the bulk connection, so that it does not delay heartbeats.
+const PEER_CHUNK_BYTES_MAX: usize = 8 << 10;
+/// How long the leader waits for the response to a probe. An agent ignores probes until it knows the leader.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
+/// The longest wait for any response. It is long enough for a chunk on a slow link.
+const TIMEOUT_MAX: Duration = Duration::from_secs(2);
+
+/// What the leader knows about the copy of one agent.
+#[derive(Debug)]
+struct Recipient {
+    phase: Phase,
+    /// The highest version that the agent has stored.
+    saved: Option<u64>,
+    /// When to send the next probe, unless the agent is up to date by then.
+    probe_at: Mono,
+    /// The wait after that probe. It doubles while there is no response.
+    timeout: Duration,
+}
+
+#[derive(Debug)]
+enum Phase {
+    Unknown,
+    /// The agent enforces this version. `None` means that it has no valid copy of this log's table.
+    Has(Option<u64>),
+    /// The first `sent` bytes of `delta` have been sent. It leads to `version`.
+    Receiving {
+        version: u64,
+        delta: Bytes,
+        sent: usize,
+    },
+}
+
+/// The leader's state. It is empty on all other agents.
+#[derive(Debug, Default)]
+pub(super) struct Distribution {
+    /// Recent versions of the table, oldest first. The last is the current one.
+    history: VecDeque<AccessTable>,
+    /// The encoded deltas to the current version, by the version that they apply to.
+    deltas: BTreeMap<u64, Bytes>,
+    recipients: BTreeMap<u64, Recipient>,
+    /// Whether the log had the feature level of teams at the last tick.
+    has_teams: bool,
+}
+
+impl Distribution {
+    pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Mono) {
+        if !cx.raft.is_leader() {
+            *self = Self::default();
+        }
+        let Some(log_id) = cx.log_id.filter(|_| cx.is_ready_leader() && host.options.feature_level >= LEVEL_ACCESS)
+        else {
+            return;
+        };
+        if !self.has_teams && cx.state.registry.level() >= LEVEL_ACCESS {
+            // This probes all agents again.
+            (self.has_teams, self.recipients) = (true, BTreeMap::new());
+        }
+        let current = cx.state.access.version();
+        if self.history.back().is_none_or(|last| last.version() != current) {
+            self.history.push_back(cx.state.access.clone());
+            self.history.drain(..self.history.len().saturating_sub(HISTORY_MAX));
+            self.deltas.clear();
+        }
+        for peer in host.peers.up().filter(|peer| peer.supports >= LEVEL_ACCESS) {
+            if !cx.is_of_another_log(host, peer.node) {
+                self.advance(cx, now, log_id, peer.node);
+            }
+        }
+    }
+
+    /// Sends `node` the changes that it lacks, or a probe if its response is overdue.
+    fn advance(&mut self, cx: &mut Context, now: Mono, log_id: [u8; 16], node: u64) {
+        let Some(table) = self.history.back() else { return };
+        let new = || Recipient { phase: Phase::Unknown, saved: None, probe_at: now, timeout: PROBE_TIMEOUT };
+        let (recipient, current) = (self.recipients.entry(node).or_insert_with(new), table.version());
+        match recipient.phase {
+            Phase::Has(Some(version)) if version >= current && (current == 0 || recipient.saved >= Some(current)) => {}
+            Phase::Has(version) if version < Some(current) && current > 0 => {
+                let base = self.history.iter().find(|old| Some(old.version()) == version).cloned().unwrap_or_default();
+                let encode = || codec::encode_named(&Delta::between(&base, table)).into();
+                let delta = self.deltas.entry(base.version()).or_insert_with(encode).clone();
+                recipient.phase = Phase::Receiving { version: current, delta, sent: 0 };
+                recipient.send_chunk(cx, now, log_id, node);
+            }
+            _ if recipient.probe_at <= now => {
+                (recipient.phase, recipient.probe_at) = (Phase::Unknown, now.after(recipient.timeout));
+                recipient.timeout = (2 * recipient.timeout).min(TIMEOUT_MAX);
+                let probe = AccessMessage::Probe { log_id, is_empty: current == 0, has_teams: self.has_teams };
+                cx.send(node, Class::Peer, PeerMessage::Access(Box::new(probe)));
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn on_report(&mut self, cx: &mut Context, now: Mono, node: u64, report: &AccessMessage) {
+        let &AccessMessage::Report { log_id, version, saved, received } = report else { return };
+        let Some((recipient, own_log)) = self.recipients.get_mut(&node).zip(cx.log_id) else { return };
+        let (version, saved) = if log_id == own_log { (version, saved) } else { (None, None) };
+        recipient.saved = saved;
+        match &recipient.phase {
+            Phase::Receiving { delta, sent, .. } if *sent < delta.len() && received as usize == *sent => {
+                return recipient.send_chunk(cx, now, own_log, node);
+            }
+            // This report was sent before the chunk arrived. If the chunk was rejected, a later probe starts over.
+            Phase::Receiving { version: target, .. } if version < Some(*target) => return,
+            _ => (recipient.phase, recipient.probe_at) = (Phase::Has(version), now.after(TIMEOUT_MAX)),
+        }
+        if cx.is_ready_leader() {
+            self.advance(cx, now, own_log, node);
+        }
+    }
+
+    /// Forgets what was sent to `node`, because messages may have been lost or it may have restarted.
+    pub(super) fn reset(&mut self, node: u64) {
+        self.recipients.remove(&node);
+    }
+
+    /// Returns whether `node` enforces `version` or a later one, and has stored it.
+    pub(super) fn has_confirmed(&self, node: u64, version: u64) -> bool {
+        self.recipients.get(&node).is_some_and(|recipient| recipient.saved >= Some(version))
+    }
+}
+
+impl Recipient {
+    fn send_chunk(&mut self, cx: &mut Context, now: Mono, log_id: [u8; 16], node: u64) {
+        let Phase::Receiving { delta, sent, .. } = &mut self.phase else { return };
+        let (offset, total) = (*sent, delta.len());
+        *sent = total.min(offset + CHUNK_BYTES_MAX);
+        self.probe_at = now.after(TIMEOUT_MAX);
+        let class = if total > PEER_CHUNK_BYTES_MAX { Class::Bulk } else { Class::Peer };
+        let bytes = delta[offset..*sent].to_vec();
+        let chunk = AccessMessage::Chunk { log_id, offset: offset as u32, total: total as u32, bytes };
+        cx.send(node, class, PeerMessage::Access(Box::new(chunk)));
+    }
+}

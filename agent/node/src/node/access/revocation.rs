@@ -1,0 +1,169 @@
+//! Validates revocations, which also remove a revoked agent, and revokes the keys of agents that have departed.
+
+use super::verdict::{Pending, Verdict, change, rejected, unix_time};
+use crate::machine::access::{AccessChange, AccessCommand, AccessTable, Credential, Rejection, Revocation};
+use crate::node::failures::not_applied;
+use crate::node::group::Group;
+use quorate_protocol::access::{AccessResponse, RevokeTarget};
+use quorate_protocol::api::Code;
+use quorate_protocol::fields;
+use quorate_protocol::limits::printable;
+use quorate_protocol::unlisted_variant;
+use quorate_raft::{Mono, NodeId};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The maximum length of each list of credentials in a response.
+const LISTED_MAX: usize = 1_000;
+/// How long a departed agent that is still connected may take to learn of its removal, and to announce it by gossip.
+const DEPARTURE_GRACE: Duration = Duration::from_secs(3);
+
+pub(super) fn revoke(group: &Group<'_>, pending: &Pending, target: &RevokeTarget) -> Verdict {
+    let table = &group.state.access;
+    // After the revocation is applied, the name may be given to a new key, which this request must not revoke.
+    if pending.applied.is_some() {
+        return applied(group, target);
+    }
+    let agent = agent_of(group, target);
+    let command = AccessCommand::Revoke { target: target.clone(), agent: agent.clone() };
+    let change = change(group, &pending.caller, command);
+    match table.check(&change) {
+        Err(Rejection::Unknown) => {
+            let what = format!("the cluster knows no key or token of {}", describe(target));
+            Verdict::Refused(not_applied(Code::NotFound, what, "`quorate access list` shows the names and ids"))
+        }
+        Err(rejection) => Verdict::Refused(rejected(&rejection)),
+        Ok(false) if agent.is_none() => applied(group, target),
+        Ok(_) => {
+            let cut_off = agent.or_else(|| leaving_voter_of(group, target));
+            cut_off.and_then(|(node, name)| obstacle(group, pending, node, &name)).unwrap_or_else(|| {
+                Verdict::Write(change, format!("revoking {}, as {} asked", describe(target), pending.caller))
+            })
+        }
+    }
+}
+
+fn describe(target: &RevokeTarget) -> String {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    match target {
+        RevokeTarget::Name(name) => printable(name),
+        RevokeTarget::Id(short) => format!("the id {}", hex::encode(short)),
+        RevokeTarget::Key { id, owner, .. } => format!("the key {id} of {}", printable(&owner.name)),
+        _ => unlisted_variant(),
+    }
+}
+
+/// Returns the name of the agent that cannot connect or renew once `target` is revoked.
+///
+/// With an outside authority, the cluster does not know which key an agent uses. Revoking one key then removes no member.
+fn agent_name(group: &Group<'_>, target: &RevokeTarget) -> Option<String> {
+    let table = &group.state.access;
+    let newest_of_agent =
+        |it: &Credential| (it.is_agent_key() && it.successor().is_none()).then(|| it.owner.name.clone());
+    #[deny(clippy::wildcard_enum_match_arm)]
+    match target {
+        RevokeTarget::Name(name) => Some(name.clone()),
+        RevokeTarget::Id(short) => table.credentials_with(*short).find_map(newest_of_agent),
+        RevokeTarget::Key { id, .. } => table.credential(id).and_then(newest_of_agent),
+        _ => unlisted_variant(),
+    }
+}
+
+/// Returns the registered member that `target` belongs to, with its name.
+fn agent_of(group: &Group<'_>, target: &RevokeTarget) -> Option<(u64, String)> {
+    let name = agent_name(group, target)?;
+    Some((group.state.registry.holder(&name)?.node, name))
+}
+
+/// Returns the voter that `target` belongs to, if that voter is leaving and so no longer registered.
+fn leaving_voter_of(group: &Group<'_>, target: &RevokeTarget) -> Option<(u64, String)> {
+    let name = printable(&agent_name(group, target)?);
+    let mut voters = group.status().configuration.voters.iter().map(|voter| voter.get());
+    let node = voters.find(|node| group.state.registry.has_departed(*node) && group.name_of(*node) == name)?;
+    Some((node, name))
+}
+
+/// Returns why the agent cannot be revoked now. It is cut off at once, so the other voters must be able to remove it.
+fn obstacle(group: &Group<'_>, pending: &Pending, node: u64, name: &str) -> Option<Verdict> {
+    // Outgoing voters need no check, because the leader proposes no revocation during a joint configuration.
+    let voters = &group.status().configuration.voters;
+    let id = NodeId::new(node).filter(|id| voters.contains(id))?;
+    if !group.is_health_known_since(pending.since) {
+        return Some(Verdict::Wait("the voters to respond".into()));
+    }
+    let is_usable =
+        |voter: &&NodeId| **voter != id && group.is_healthy(**voter) && !group.state.registry.has_departed(voter.get());
+    let (others, needed) = (voters.iter().filter(is_usable).count(), voters.len() / 2 + 1);
+    if others < needed {
+        let total = voters.len();
+        let what = format!("without {name}, {others} of the {total} voters would respond, but {needed} are needed");
+        let hint = format!("start the other voters or add agents first; or stop {name}, and see `quorate recover`");
+        return Some(Verdict::Refused(not_applied(Code::Refused, what, hint)));
+    }
+    match id == group.host.me {
+        true if !pending.has_transferred && group.successor().is_some() => Some(Verdict::TransferFirst),
+        true => Some(Verdict::Wait("another voter to take over as the leader".into())),
+        false => None,
+    }
+}
+
+/// Returns the verdict for a revocation that is in the table. The queue adds the confirmations.
+fn applied(group: &Group<'_>, target: &RevokeTarget) -> Verdict {
+    let (table, now) = (&group.state.access, unix_time(group));
+    let open = table.authority().map(|authority| authority.generation);
+    let closes = table.revocations_of(target).filter_map(|it| it.closes).max();
+    let ban = if let RevokeTarget::Name(name) = target { table.ban(name).and_then(|row| row.info(now)) } else { None };
+    let revoked = ban.into_iter().chain(table.revocations_of(target).map(Revocation::info));
+    Verdict::Applied(AccessResponse::Revoked(
+        fields::Revoked {
+            revoked: revoked.take(LISTED_MAX).collect(),
+            confirmed: Vec::new(),
+            silent: Vec::new(),
+            rotated: closes.is_some() && closes < open,
+            is_rotation_due: closes.is_some() && closes == open,
+            made: made_by(table, target)
+                .filter(|it| it.expires >= now)
+                .map(|it| it.info(now))
+                .take(LISTED_MAX)
+                .collect(),
+        }
+        .build(),
+    ))
+}
+
+fn made_by<'a>(table: &'a AccessTable, target: &'a RevokeTarget) -> impl Iterator<Item = &'a Credential> {
+    table.credentials().filter(move |it| {
+        let origin = it.key().and_then(|key| key.origin);
+        #[deny(clippy::wildcard_enum_match_arm)]
+        match target {
+            RevokeTarget::Name(name) => it.by == *name && it.successor().is_none() && !it.is_used_up(),
+            RevokeTarget::Id(short) => origin.is_some_and(|origin| origin.short() == *short),
+            RevokeTarget::Key { id, .. } => origin == Some(*id),
+            _ => unlisted_variant(),
+        }
+    })
+}
+
+/// Revokes the keys of the agents that have left or were removed, once the Raft group no longer needs them.
+#[derive(Debug, Default)]
+pub(super) struct Departures {
+    /// When this leader first found each departed node outside the group.
+    outside_since: BTreeMap<u64, Mono>,
+}
+
+impl Departures {
+    pub(super) fn next_change(&mut self, group: &Group<'_>) -> Option<(AccessChange, String)> {
+        let (table, now) = (&group.state.access, group.now.mono);
+        self.outside_since.retain(|node, _| table.head().departed.contains(node));
+        let mut outside = table.head().departed.iter().copied().filter(|node| !group.is_in_configuration(*node));
+        outside.find_map(|node| {
+            let since = *self.outside_since.entry(node).or_insert(now);
+            if group.host.peers.is_up(node) && now.since(since) < DEPARTURE_GRACE {
+                return None;
+            }
+            let change = change(group, &group.host.options.name, AccessCommand::Retire { node });
+            let why = format!("revoking the keys of {}, which is no longer a member", group.name_of(node));
+            (table.check(&change) == Ok(true)).then_some((change, why))
+        })
+    }
+}

@@ -1,0 +1,265 @@
+//! The leader's queue of requests to join or to renew. It signs a certificate only for a key that the applied table
+//! lists under the open authority, so every certificate can be revoked by its owner's name.
+
+use super::keyring::Keyring;
+use crate::machine::access::{AccessChange, AccessCommand, AccessTable, Credential, Detail, Issue, Rejection};
+use crate::node::access::verdict::{rejected, unix_time};
+use crate::node::failures::{not_applied, not_leading, unknown_outcome};
+use crate::node::group::Group;
+use crate::node::host::Host;
+use crate::node::message::LeaderResponse;
+use crate::node::replica::context::{Context, Requester, Timer};
+use crate::node::signing_io::{Certified, EnrolCall, Secret, Signer};
+use quorate_protocol::access::{CredentialId, Owner, OwnerRole};
+use quorate_protocol::api::{Code, Failure};
+use quorate_protocol::codec;
+use quorate_protocol::limits::printable;
+use quorate_raft::{Mono, NodeId, Now};
+use serde_bytes::ByteBuf;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+const PENDING_MAX: usize = 1_024;
+/// A client's request is refused if this many are pending. The remainder is reserved for agents.
+const PENDING_FOR_CLIENTS_MAX: usize = 768;
+/// The maximum number of pending requests with one proof, so that one token or client cannot delay all renewals.
+const PENDING_PER_PROOF_MAX: usize = 32;
+/// The maximum number of validations in one tick. Each takes time in proportion to the table.
+const VALIDATIONS_MAX: usize = 8;
+/// Longer than any valid name.
+const NAME_BYTES_MAX: usize = 255;
+const NEW_TOKEN_HINT: &str = "ask an admin for a new token: `quorate token create`";
+
+/// The pending requests, oldest first. Only the first is validated and proposed.
+#[derive(Debug, Default)]
+pub(super) struct Enrolments {
+    queue: VecDeque<Enrolment>,
+    /// The change that the first request needs according to the last tick, with a description for operators.
+    next: Option<(AccessChange, String)>,
+}
+
+#[derive(Debug)]
+struct Enrolment {
+    requester: Requester,
+    deadline: Mono,
+    call: EnrolCall,
+    /// The key in the CSR.
+    key: CredentialId,
+    /// The time of its first validation, in Unix seconds. With a later one, the applied command would again change the
+    /// table.
+    time: Option<i64>,
+    /// Whether its command may have been written to the log.
+    is_proposed: bool,
+}
+
+enum Verdict {
+    Done(Result<Certified, Failure>),
+    Write(AccessChange, String),
+}
+
+impl Enrolments {
+    pub(super) fn add(
+        &mut self,
+        cx: &mut Context,
+        now: Now,
+        signer: &dyn Signer,
+        (requester, deadline): (Requester, Mono),
+        call: EnrolCall,
+    ) {
+        match self.admit(cx, signer, &call) {
+            Ok(key) => {
+                self.queue.push_back(Enrolment { requester, deadline, call, key, time: None, is_proposed: false });
+                cx.request_tick(now);
+            }
+            Err(failure) => cx.respond(requester, Err(failure)),
+        }
+    }
+
+    fn admit(&self, cx: &Context, signer: &dyn Signer, call: &EnrolCall) -> Result<CredentialId, Failure> {
+        if !cx.is_ready_leader() {
+            return Err(not_leading());
+        }
+        if cx.state.access.authority().is_none() {
+            return Err(rejected(&Rejection::OutsideAuthority));
+        }
+        let with_proof = self.queue.iter().filter(|other| other.call.proof == call.proof).count();
+        let max = if cx.state.access.is_for_agent(&call.proof) { PENDING_MAX } else { PENDING_FOR_CLIENTS_MAX };
+        if self.queue.len() >= max || with_proof >= PENDING_PER_PROOF_MAX {
+            return Err(not_applied(Code::Busy, "too many requests to join or renew are pending", "retry later"));
+        }
+        if call.agent_name.as_ref().is_some_and(|name| name.len() > NAME_BYTES_MAX) {
+            return Err(not_applied(Code::Invalid, "the name of the agent is too long", "choose another with --name"));
+        }
+        signer.requested_key(&call.csr).map_err(|why| not_applied(Code::Invalid, why, ""))
+    }
+
+    /// Answers the requests that are complete, refused or late, up to the first that needs an entry.
+    pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now, (keyring, signer): (&Keyring, &dyn Signer)) {
+        self.next = None;
+        if self.queue.is_empty() {
+            return;
+        }
+        let secret = cx.state.access.authority().and_then(|open| keyring.secret_of(open));
+        if let Some(secret) = secret.filter(|_| cx.is_ready_leader() && cx.is_applied()) {
+            self.validate_first(host, cx, now, (secret, signer));
+        }
+        let is_leader = cx.raft.is_leader();
+        for (at, enrolment) in std::mem::take(&mut self.queue).into_iter().enumerate() {
+            if is_leader && enrolment.deadline > now.mono {
+                self.queue.push_back(enrolment);
+                continue;
+            }
+            self.next.take_if(|_| at == 0);
+            let failure = match is_leader {
+                _ if enrolment.is_proposed => unknown_outcome("the new key was not committed in time", "retry"),
+                false => not_leading(),
+                true if secret.is_some() => not_applied(Code::Busy, "earlier changes took too long", "retry later"),
+                true => {
+                    not_applied(Code::Unavailable, "the leader does not have the signing key", "see the leader's log")
+                }
+            };
+            cx.respond(enrolment.requester, Err(failure));
+        }
+        cx.timers.rearm(Timer::Access, self.queue.iter().map(|enrolment| enrolment.deadline).min());
+    }
+
+    fn validate_first(&mut self, host: &Host, cx: &mut Context, now: Now, keys: (&Secret, &dyn Signer)) {
+        for _ in 0..VALIDATIONS_MAX {
+            let Some(first) = self.queue.front_mut() else { return };
+            let verdict = first.validate(&Group::new(host, cx, now), keys);
+            match verdict {
+                Verdict::Write(change, why) => return self.next = Some((change, why)),
+                Verdict::Done(result) => {
+                    cx.respond(first.requester, result.map(|it| LeaderResponse::Machine(codec::encode_named(&it))));
+                    self.queue.pop_front();
+                }
+            }
+        }
+        cx.timers.rearm(Timer::Access, Some(now.mono));
+    }
+
+    pub(super) fn next_change(&mut self) -> Option<(AccessChange, String)> {
+        let next = self.next.take()?;
+        self.queue.front_mut()?.is_proposed = true;
+        Some(next)
+    }
+}
+
+impl Enrolment {
+    fn validate(&mut self, group: &Group<'_>, keys: (&Secret, &dyn Signer)) -> Verdict {
+        let (table, time) = (&group.state.access, *self.time.get_or_insert_with(|| unix_time(group)));
+        let change = |command| AccessChange { by: group.host.options.name.clone(), now: time, command };
+        let (proof, name) = (self.call.proof, self.call.agent_name.clone().unwrap_or_default());
+        let origin = table.credential(&proof);
+        if let Some(Err(failure)) = origin.map(|origin| self.check_kind(table, origin)) {
+            return Verdict::Done(Err(failure));
+        }
+        let issue = change(AccessCommand::Issue(Issue { proof, key: self.key, name }));
+        match (table.check(&issue), origin) {
+            (Ok(false), _) => Verdict::Done(self.sign(table, keys, time)),
+            (Ok(true), Some(origin)) => match self.describe(group, origin, time) {
+                Ok(why) => Verdict::Write(issue, why),
+                Err(failure) => Verdict::Done(Err(failure)),
+            },
+            // A late duplicate of the renewal itself is no sign of a copied key.
+            (Err(Rejection::AlreadyRenewed), Some(origin)) if origin.successor().is_some_and(|it| it != self.key) => {
+                let (reused, name) = (change(AccessCommand::Reused(proof)), &origin.owner.name);
+                match table.check(&reused) {
+                    Ok(true) => {
+                        Verdict::Write(reused, format!("recording a second renewal of the key {proof} of {name}"))
+                    }
+                    _ => Verdict::Done(Err(self.refusal(table, &Rejection::AlreadyRenewed))),
+                }
+            }
+            (Ok(true), None) => Verdict::Done(Err(self.refusal(table, &Rejection::Unknown))),
+            (Err(rejection), _) => Verdict::Done(Err(self.refusal(table, &rejection))),
+        }
+    }
+
+    /// Refuses a token whose certificate the requester could not use, before that costs a use.
+    fn check_kind(&self, table: &AccessTable, origin: &Credential) -> Result<(), Failure> {
+        let invalid = |what: String, hint: &str| Err(not_applied(Code::Invalid, what, hint));
+        let listed_name = table.credential(&self.key).filter(|it| it.is_agent_key()).map(|it| &it.owner.name);
+        match (&self.call.agent_name, listed_name) {
+            _ if !matches!(origin.detail, Detail::JoinToken { .. }) => Ok(()),
+            (None, _) if origin.owner.is_agent() => {
+                invalid("this token is for an agent".into(), "make one for a client: `quorate token create client`")
+            }
+            (Some(_), _) if !origin.owner.is_agent() => {
+                invalid("this token is for a client".into(), "make one for an agent: `quorate token create agent`")
+            }
+            (Some(name), Some(listed)) if name != listed => invalid(
+                format!("this key has already joined as {listed}"),
+                "use that name, or start with an empty data directory and a new token",
+            ),
+            _ => Ok(()),
+        }
+    }
+
+    /// Describes the change for operators. Fails if it would take the name of an agent that may still be alive.
+    fn describe(&self, group: &Group<'_>, origin: &Credential, time: i64) -> Result<String, Failure> {
+        let (key, proof) = (self.key, origin.id);
+        Ok(match (group.state.access.credential(&key), origin.key(), &self.call.agent_name) {
+            (Some(listed), ..) => format!("repeating the certificate for the key {key} of {}", listed.owner.name),
+            (None, Some(_), _) => format!("renewing the certificate of {} with the key {key}", origin.owner.name),
+            (None, None, None) => format!("{} logs in with the token {proof} and the key {key}", origin.owner.name),
+            (None, None, Some(name)) => {
+                check_name_is_free(group, name, time)?;
+                format!("{name} joins with the token {proof} and the key {key}")
+            }
+        })
+    }
+
+    fn sign(
+        &self,
+        table: &AccessTable,
+        (secret, signer): (&Secret, &dyn Signer),
+        time: i64,
+    ) -> Result<Certified, Failure> {
+        let listed = table.credential(&self.key).and_then(|it| Some((it, it.key()?)));
+        let (open, (Credential { owner, expires, .. }, issued)) =
+            table.authority().zip(listed).ok_or_else(|| self.refusal(table, &Rejection::Unknown))?;
+        // The row is valid for longer if a clock that was ahead has written it.
+        let validity = time..=time.saturating_add_unsigned(issued.cert_ttl_secs).min(*expires);
+        let certificate = signer.sign((open, secret), &self.call.csr, owner, validity);
+        let certificate = certificate.map_err(|why| not_applied(Code::Unavailable, why, "retry"))?;
+        let chain = [certificate.as_slice()].into_iter().chain(table.links()).map(ByteBuf::from).collect();
+        Ok(Certified { chain, authority: open.certificate.clone() })
+    }
+
+    fn refusal(&self, table: &AccessTable, rejection: &Rejection) -> Failure {
+        let is_new_key_revoked = table.credential(&self.call.proof).is_some() && table.revocation(&self.key).is_some();
+        let new_key_hint = "retry with another key";
+        match rejection {
+            Rejection::Unknown => not_applied(Code::NotAuthorised, rejection.to_string(), NEW_TOKEN_HINT),
+            Rejection::Duplicate => not_applied(Code::Invalid, "the new key is already in use", new_key_hint),
+            Rejection::Revoked if is_new_key_revoked => {
+                not_applied(Code::Invalid, "the new key was revoked", new_key_hint)
+            }
+            _ => rejected(rejection),
+        }
+    }
+}
+
+/// Fails if another agent has `name`, unless it has been silent for as long as a name is reserved.
+fn check_name_is_free(group: &Group<'_>, name: &str, time: i64) -> Result<(), Failure> {
+    let (host, table, hold) = (group.host, &group.state.access, group.host.options.name_hold);
+    let is_connected = name == host.options.name || host.peers.up().any(|peer| peer.name == name);
+    let owner = Owner::new(name, OwnerRole::Agent);
+    let keys = table.credentials().filter(|it| it.owner == owner).filter_map(|it| Some((it.created, it.key()?.node)));
+    let silences = keys.filter_map(|(created, node)| match node.and_then(NodeId::new) {
+        Some(node) if table.head().departed.contains(&node.get()) => None,
+        Some(node) if group.is_alive(node.get()) => Some(Duration::ZERO),
+        Some(node) => Some(group.silent_for(node)),
+        // The agent has its certificate, and has not connected yet.
+        None => Some(Duration::from_secs(time.abs_diff(created))),
+    });
+    let Some(silent) = if is_connected { Some(Duration::ZERO) } else { silences.min() }.filter(|it| *it < hold) else {
+        return Ok(());
+    };
+    let (name, hold) = (printable(name), hold.as_secs());
+    let state =
+        if silent.is_zero() { "is alive".to_owned() } else { format!("has been silent for less than {hold} s") };
+    let hint = format!("choose another name with --name, or wait until that agent has been stopped for {hold} s");
+    Err(not_applied(Code::Conflict, format!("the name {name} belongs to an agent that {state}"), hint))
+}

@@ -1,0 +1,114 @@
+//! Validates the requests about tokens and grants, and answers queries.
+
+use super::revocation;
+use super::verdict::{Pending, Verdict, change, rejected, unix_time};
+use crate::machine::access::{AccessCommand, Rejection, Row};
+use crate::node::failures::not_leading;
+use crate::node::group::Group;
+use quorate_protocol::access::{AccessRequest, AccessResponse, AuthorityInfo, Grant, ListPage, NewToken, RowKey};
+use quorate_protocol::fields;
+use quorate_protocol::limits::printable;
+use std::collections::BTreeSet;
+
+/// The approximate size of one page of the list.
+const PAGE_BYTES: usize = 128 << 10;
+/// An upper bound for the encoded size of a listed row, without the prefix of a grant.
+const ROW_BYTES: usize = 512;
+
+pub(super) fn validate(group: &Group<'_>, pending: &Pending) -> Verdict {
+    match &pending.request {
+        AccessRequest::List { after } => Verdict::Done(AccessResponse::List(list(group, after.as_ref()))),
+        AccessRequest::Authority => Verdict::Done(AccessResponse::Authority(authority(group))),
+        AccessRequest::Share => Verdict::Done(AccessResponse::Share(group.state.access.team_share_percent())),
+        &AccessRequest::SetShare(percent) => set_share(group, pending, percent),
+        AccessRequest::CreateToken(token) => create_token(group, pending, token),
+        AccessRequest::Revoke(target) => revocation::revoke(group, pending, target),
+        AccessRequest::Rotate { generation } => rotate(group, *generation),
+        AccessRequest::ApiCertificate(_) => Verdict::Refused(not_leading()),
+        AccessRequest::Grant(it) => grant(group, pending, AccessCommand::Grant(it.clone()), describe("granting", it)),
+        AccessRequest::RemoveGrant(it) => {
+            grant(group, pending, AccessCommand::RemoveGrant(it.clone()), describe("withdrawing from", it))
+        }
+    }
+}
+
+fn list(group: &Group<'_>, after: Option<&RowKey>) -> ListPage {
+    let (mut page, mut bytes, now) = (ListPage::default(), 0, unix_time(group));
+    for row in group.state.access.rows_after(after) {
+        bytes += ROW_BYTES;
+        page.credentials.extend(row.info(now));
+        if let Row::Grant { grant, .. } = &row {
+            bytes += grant.prefix.len();
+            page.grants.push(grant.clone());
+        }
+        if bytes >= PAGE_BYTES {
+            page.next = Some(row.key());
+            break;
+        }
+    }
+    page
+}
+
+pub(super) fn authority(group: &Group<'_>) -> Option<AuthorityInfo> {
+    let (table, registry) = (&group.state.access, &group.state.registry);
+    let names = |selects: &dyn Fn(u64) -> bool| {
+        let holders = table.head().holders.iter().filter(|(node, _)| selects(**node));
+        holders.map(|(_, name)| name.clone()).collect::<BTreeSet<_>>().into_iter().collect()
+    };
+    table.authority().map(|open| {
+        fields::AuthorityInfo {
+            generation: open.generation,
+            certificate: open.certificate.clone(),
+            holders: names(&|_| true),
+            departed_holders: names(&|node| registry.node(node).is_none()),
+            is_linked: !open.link.is_empty(),
+        }
+        .build()
+    })
+}
+
+fn rotate(group: &Group<'_>, generation: u32) -> Verdict {
+    match authority(group) {
+        None => Verdict::Refused(rejected(&Rejection::OutsideAuthority)),
+        Some(open) if open.generation < generation => Verdict::Refused(rejected(&Rejection::OtherAuthority)),
+        Some(open) if open.generation == generation => Verdict::Rotate,
+        open => Verdict::Applied(AccessResponse::Authority(open)),
+    }
+}
+
+fn create_token(group: &Group<'_>, pending: &Pending, token: &NewToken) -> Verdict {
+    let (table, change) = (&group.state.access, change(group, &pending.caller, AccessCommand::AddToken(token.clone())));
+    match (table.check(&change), table.credential(&token.id)) {
+        (Err(rejection), _) => Verdict::Refused(rejected(&rejection)),
+        (Ok(_), Some(listed)) => Verdict::Applied(AccessResponse::Token { expires: listed.expires }),
+        // It has expired while the response waited for confirmations. Adding it again would restore its uses.
+        (Ok(_), None) if pending.applied.is_some() => Verdict::Refused(rejected(&Rejection::Expired)),
+        (Ok(_), None) => Verdict::Write(change, format!("adding the token {}, as {} asked", token.id, pending.caller)),
+    }
+}
+
+fn grant(group: &Group<'_>, pending: &Pending, command: AccessCommand, what: String) -> Verdict {
+    let change = change(group, &pending.caller, command);
+    match group.state.access.check(&change) {
+        Err(rejection) => Verdict::Refused(rejected(&rejection)),
+        Ok(true) if pending.applied.is_none() => Verdict::Write(change, format!("{what}, as {} asked", pending.caller)),
+        Ok(_) => Verdict::Applied(AccessResponse::Granted { has_changed: pending.is_proposed }),
+    }
+}
+
+fn set_share(group: &Group<'_>, pending: &Pending, percent: u8) -> Verdict {
+    let change = change(group, &pending.caller, AccessCommand::SetShare(percent));
+    match group.state.access.check(&change) {
+        Err(rejection) => Verdict::Refused(rejected(&rejection)),
+        Ok(true) if pending.applied.is_none() => {
+            Verdict::Write(change, format!("setting the share of each team to {percent}%, as {} asked", pending.caller))
+        }
+        Ok(_) => Verdict::Applied(AccessResponse::Share(percent)),
+    }
+}
+
+fn describe(verb: &str, grant: &Grant) -> String {
+    let (team, prefix) = (printable(&grant.team), printable(&grant.prefix));
+    let (right, resource) = (grant.right.as_str(), grant.resource.as_str());
+    format!("{verb} the team {team} the right to {right} each {resource} that starts with \"{prefix}\"")
+}

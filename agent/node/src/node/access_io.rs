@@ -1,0 +1,84 @@
+//! The messages, inputs and outputs of the node that concern the access table.
+
+use crate::machine::access::AccessTable;
+use serde::{Deserialize, Serialize};
+
+/// A copy of the access table, with the id of the log that it comes from.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AccessCopy {
+    pub log_id: [u8; 16],
+    pub table: AccessTable,
+}
+
+/// What an agent finds in the file of the access table when it starts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum AccessFile {
+    #[default]
+    Missing,
+    /// The file is corrupt or unreadable.
+    Invalid,
+    Valid(AccessCopy),
+}
+
+/// An action for the I/O layer.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AccessOutput {
+    /// Enforces this table from now on, also on open connections.
+    Publish(AccessTable),
+    /// Serves the members of teams from now on, because the log has their feature level.
+    EnableTeams,
+    /// Replaces the file durably. The result is [`AccessInput::Saved`]. At most one is in flight.
+    Save(AccessCopy),
+}
+
+/// The result of an [`AccessOutput`].
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AccessInput {
+    /// The file was replaced, or the reason why not.
+    Saved(Result<(), String>),
+}
+
+/// A message between the leader and another agent. It is sent only to agents that support feature level 9.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccessMessage {
+    /// The leader asks for a [`Report`](Self::Report).
+    Probe {
+        /// The id of the leader's log.
+        #[serde(with = "serde_bytes")]
+        log_id: [u8; 16],
+        /// Whether its table was never used, so that there is nothing to send.
+        is_empty: bool,
+        /// Whether the log has the feature level of teams. An agent without the log cannot infer that from an empty table.
+        has_teams: bool,
+    },
+    /// A part of an encoded delta, from the leader. The response is a [`Report`](Self::Report).
+    Chunk {
+        /// The id of the leader's log.
+        #[serde(with = "serde_bytes")]
+        log_id: [u8; 16],
+        /// The position of `bytes` in the delta.
+        offset: u32,
+        /// The length of the delta.
+        total: u32,
+        /// The part.
+        #[serde(with = "serde_bytes")]
+        bytes: Vec<u8>,
+    },
+    /// An agent describes its copy.
+    Report {
+        /// The log that the copy comes from.
+        #[serde(with = "serde_bytes")]
+        log_id: [u8; 16],
+        /// The version that it enforces, or `None` if it has no valid copy.
+        version: Option<u64>,
+        /// The version that survives its restart.
+        saved: Option<u64>,
+        /// The number of bytes that it has of an incomplete delta.
+        received: u32,
+    },
+}

@@ -1,0 +1,226 @@
+//! Broadcast messages between agents: events, queries, facts (gossiped key-value pairs) and services. They share the
+//! connections that carry Raft.
+//!
+//! They are sent only to agents whose Hello sets [`HEARS_NEWS`](crate::node::level::HEARS_NEWS), because released
+//! versions disconnect a peer that sends an unknown frame kind.
+
+use quorate_protocol::codec::Malformed;
+use quorate_protocol::events;
+use quorate_protocol::services::Offer;
+use quorate_protocol::shared_facts::{self, Fact};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// A message of the broadcast protocol for events, queries, facts and services.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BroadcastMessage {
+    /// Delivers events and queries, in the sender's order.
+    Carry {
+        /// The events and queries, each with its origin.
+        items: Vec<BroadcastItem>,
+        /// Whether a recipient must relay the items that it has not seen before. Relaying is needed if the agent that
+        /// first sent the items is not connected to all members.
+        pass_on: bool,
+    },
+    /// Reports which events and queries the sender has received, so that each side can resend what the other has
+    /// missed.
+    Compare(Progress),
+    /// The sender's reply to a query from the recipient.
+    Reply {
+        /// The recipient's boot id at the time of the query.
+        boot: u64,
+        /// The sequence number of the query within that boot.
+        seq: u64,
+        /// The handler's output, or `None` if no handler matches the query.
+        #[serde(with = "serde_bytes")]
+        answer: Option<Vec<u8>>,
+    },
+    /// Reports a hash of all key-value facts that the sender has. The recipient compares it with the hash of its own
+    /// facts to detect differences.
+    FactsHash {
+        /// The hash of all facts.
+        hash: u64,
+    },
+    /// Lists a hash for each of the sender's key-value facts. Sent when a `FactsHash` has shown that the two agents'
+    /// facts differ.
+    FactsHeld {
+        /// The hash of each key-value fact, by key.
+        keys: BTreeMap<String, u64>,
+    },
+    /// Requests the gossiped key-value facts with the given keys.
+    FactsWanted {
+        /// The keys of the requested facts.
+        keys: Vec<String>,
+    },
+    /// Delivers gossiped key-value facts to the recipient.
+    Facts {
+        /// Each key with its complete fact.
+        facts: Vec<(String, Fact)>,
+        /// Whether a recipient must relay facts that are new to it.
+        pass_on: bool,
+    },
+    /// Reports a single hash that covers, for every agent, the version of that agent's service list that the sender
+    /// has. The recipient uses the hash to detect differences.
+    ServicesHash {
+        /// The hash of all service list versions.
+        hash: u64,
+    },
+    /// Lists the version of each agent's service list, as known to the sender. Sent when a `ServicesHash` has shown a
+    /// difference.
+    ServicesHeld {
+        /// Whether the sender requests any newer changes that the recipient has.
+        asks: bool,
+        /// For each agent: its node id, the boot epoch and boot id of its process, and the number of its last known
+        /// service change.
+        next: Vec<(u64, ProcessRun, u64)>,
+    },
+    /// Delivers changes to the services of one agent.
+    Services {
+        /// The changed services.
+        changes: Changes,
+        /// Whether a recipient must relay changes that are new to it.
+        pass_on: bool,
+    },
+    /// A [`Reply`](Self::Reply) from a handler that failed or exceeded the output limit. Sent only to agents that
+    /// support feature level 5 (a cluster-wide format version).
+    PartialReply {
+        /// The recipient's boot id at the time of the query.
+        boot: u64,
+        /// The sequence number of the query.
+        seq: u64,
+        /// The start of the handler's output.
+        #[serde(with = "serde_bytes")]
+        output: Vec<u8>,
+        /// Why the handler failed.
+        error: Option<String>,
+        /// Whether the output was truncated.
+        is_truncated: bool,
+    },
+}
+
+/// Identifies one run of an agent's process, from start to exit, as `(boot epoch, boot id)`. The epoch counts the
+/// agent's starts, and the id is random. The epoch alone is not enough, because it can repeat if the data directory was
+/// rolled back.
+pub type ProcessRun = (u64, u64);
+
+/// A range of changes to the services of one agent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Changes {
+    /// The agent's node id.
+    pub node: u64,
+    /// Identifies the agent process that made the changes, by its boot epoch (start count) and random boot id.
+    pub life: ProcessRun,
+    /// The number of the last change before this range.
+    pub after: u64,
+    /// The number of the last change in this range.
+    pub version: u64,
+    /// Each service that changed in the range, with the number of its latest change.
+    pub offers: Vec<(u64, Offer)>,
+}
+
+/// An event or query that is delivered once to every member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BroadcastItem {
+    /// The node id of the agent that first sent the event or query (its origin).
+    pub node: u64,
+    /// The random boot id of the process that first sent the item. The boot epoch (start count) is not used, because it
+    /// can repeat after a data directory is rolled back.
+    pub boot: u64,
+    /// The sequence number, starting at zero in each process.
+    pub seq: u64,
+    /// The oldest sequence number that the originating agent could still resend when this item was sent. Recipients do
+    /// not wait for items with lower numbers.
+    pub oldest: u64,
+    /// The item's Lamport timestamp.
+    pub ltime: u64,
+    /// The name of the event or query.
+    pub name: String,
+    /// The user-supplied payload.
+    #[serde(with = "serde_bytes")]
+    pub payload: Vec<u8>,
+    /// Whether the item is an event or a query.
+    pub kind: BroadcastKind,
+}
+
+/// The kind of a broadcast item.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BroadcastKind {
+    /// A user event.
+    Event {
+        /// See [`events::UserEvent::coalesce`].
+        coalesce: bool,
+    },
+    /// A query.
+    Query {
+        /// How long the requester waits for replies, in milliseconds.
+        timeout_ms: u32,
+        /// The ids of the nodes that should reply, or empty for all members.
+        only: Vec<u64>,
+    },
+}
+
+/// A summary of the broadcasts that an agent has received.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// The highest Lamport timestamp of any known event or fact.
+    pub ltime: u64,
+    /// The highest Lamport timestamp of any known query.
+    pub query_ltime: u64,
+    /// Whether the sender knows which broadcasts were sent before it started. If so, the sender wants any later items
+    /// that it has missed.
+    pub is_settled: bool,
+    /// Whether the sender requests the recipient's progress in return.
+    pub asks: bool,
+    /// The first sequence number not yet received from each originating process, as
+    /// `(node id, boot id, sequence number)`.
+    pub next: Vec<(u64, u64, u64)>,
+}
+
+impl BroadcastMessage {
+    /// Validates a received message, rejecting content that a correct agent never sends.
+    ///
+    /// # Errors
+    /// Fails if a field is out of range or inconsistent.
+    pub fn check(self) -> Result<Self, Malformed> {
+        let is_legal = |item: &BroadcastItem| {
+            item.node != 0
+                && item.oldest <= item.seq
+                && item.seq < u64::MAX
+                && events::check(&item.name, &item.payload).is_ok()
+        };
+        let fits = |answer: &Option<Vec<u8>>| answer.as_ref().is_none_or(|a| a.len() <= events::PAYLOAD_BYTES_MAX);
+        let is_valid = match &self {
+            Self::Carry { items, .. } => items.iter().all(is_legal),
+            Self::Compare(progress) => progress.next.iter().all(|(node, ..)| *node != 0),
+            Self::Reply { answer, .. } => fits(answer),
+            Self::PartialReply { output, error, .. } => {
+                output.len().max(error.as_ref().map_or(0, String::len)) <= events::PAYLOAD_BYTES_MAX
+            }
+            Self::Facts { facts, .. } => facts.iter().all(|(key, fact)| shared_facts::is_legal(key, fact)),
+            Self::Services { changes, .. } => {
+                let is_new = |at: u64| at > changes.after && at <= changes.version;
+                changes.node != 0
+                    && changes.after <= changes.version
+                    && changes.offers.iter().all(|(at, offer)| is_new(*at) && offer.is_legal())
+            }
+            Self::ServicesHeld { next, .. } => next.iter().all(|(node, ..)| *node != 0),
+            Self::FactsHash { .. } | Self::FactsHeld { .. } | Self::FactsWanted { .. } | Self::ServicesHash { .. } => {
+                true
+            }
+        };
+        if is_valid { Ok(self) } else { Err(Malformed("news")) }
+    }
+}
+
+impl BroadcastItem {
+    /// Returns the approximate size of the item, both in memory and in a frame.
+    pub(crate) fn bytes(&self) -> usize {
+        let only = if let BroadcastKind::Query { only, .. } = &self.kind { only.len() * 8 } else { 0 };
+        64 + self.name.len() + self.payload.len() + only
+    }
+
+    /// Returns the node id and boot id of the origin.
+    pub(crate) fn origin(&self) -> (u64, u64) {
+        (self.node, self.boot)
+    }
+}

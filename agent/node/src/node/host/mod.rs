@@ -1,0 +1,158 @@
+//! The state of the agent that does not belong to any one log.
+
+mod gossip;
+mod last_known;
+mod liveness;
+mod peers;
+mod shard_directory;
+
+pub(crate) use liveness::LivenessTracker;
+
+use super::failures::not_applied;
+use super::options::{Boot, Options};
+use crate::checkpoint;
+use crate::machine::access::AccessTable;
+use last_known::LastKnown;
+use peers::Peers;
+use quorate_membership::{Error, Input, Membership};
+use quorate_protocol::api::{Code, Failure};
+use quorate_raft::{NodeId, Now};
+use shard_directory::ShardDirectory;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+/// The agent's identity, options, gossip members and connections. The log replicas have read-only access to this state.
+#[derive(Debug)]
+pub(crate) struct Host {
+    pub(crate) options: Options,
+    pub(crate) me: NodeId,
+    pub(crate) cluster: [u8; 16],
+    /// The boot epoch: the number of times that an agent has been started on this data directory.
+    pub(crate) epoch: u64,
+    /// The gossip core.
+    pub(crate) members: Membership,
+    pub(crate) peers: Peers,
+    pub(crate) last_known: LastKnown,
+    pub(crate) liveness: LivenessTracker,
+    /// Whether this agent has ever met an agent that belongs to a log. Written by the bootstrap code.
+    pub(crate) has_seen_log: bool,
+    /// This machine's own IP address. It is used until a peer reports the address from which this agent connects.
+    pub(crate) local_address: Option<IpAddr>,
+    /// Whether this agent is leaving, stopping, drained or removed. Written by `operations`.
+    pub(crate) lifecycle: Lifecycle,
+    pub(crate) shards: ShardDirectory,
+    /// The access table that this agent enforces, for the leaders of all its logs. Copied from `access`.
+    pub(crate) access: Option<AccessTable>,
+}
+
+/// The lifecycle flags that determine whether this agent serves clients.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Lifecycle {
+    /// Whether this agent is leaving the cluster or was removed from it.
+    pub(crate) is_leaving: bool,
+    /// Whether the process is shutting down.
+    pub(crate) is_stopping: bool,
+    /// Whether this agent is drained and sends its clients to other agents.
+    pub(crate) is_drained: bool,
+    /// Whether this agent was removed from the cluster and its peers have been notified. If so, this agent makes no
+    /// more connections.
+    pub(crate) is_shut_out: bool,
+}
+
+impl Host {
+    /// Creates the `Host` state for an agent that has no connections yet.
+    pub(super) fn new(options: Options, boot: &Boot, now: Now) -> Result<Self, Error> {
+        let (me, epoch) = (boot.meta.node, boot.meta.boot_epoch);
+        let local = options.local_member(me.get(), epoch)?;
+        Ok(Self {
+            me,
+            cluster: boot.meta.cluster,
+            epoch,
+            members: gossip::gossip_core(&options, local, options.seed ^ 0x676f_7373_6970, now)?,
+            peers: Peers::default(),
+            last_known: LastKnown::of(boot),
+            liveness: LivenessTracker::default(),
+            has_seen_log: boot.has_seen_log(),
+            local_address: None,
+            lifecycle: Lifecycle::default(),
+            shards: ShardDirectory::default(),
+            access: None,
+            options,
+        })
+    }
+
+    /// Passes an input to the gossip core. `links` handles the resulting outputs.
+    pub(super) fn gossip(&mut self, now: Now, input: Input) {
+        self.members.handle(gossip::time(now), input);
+    }
+
+    /// Returns the boot id, which is chosen randomly for each process.
+    pub(crate) fn boot(&self) -> u64 {
+        self.options.boot.0
+    }
+
+    /// Returns how long a leader may be silent before it counts as missing: several heartbeats, but less than any
+    /// election timeout.
+    pub(crate) fn leader_silence_timeout(&self) -> Duration {
+        self.options.raft.election_timeout_min / 2
+    }
+
+    /// Returns the software version that an agent reports.
+    pub(crate) fn version_of(&self, node: u64) -> String {
+        if node == self.me.get() {
+            return self.options.version.clone();
+        }
+        self.members.member(node).map(|m| m.version.into()).unwrap_or_default()
+    }
+
+    /// Returns the highest feature level (cluster-wide format version) that an agent supports, if that agent is
+    /// connected.
+    pub(crate) fn supports(&self, node: u64) -> Option<u32> {
+        if node == self.me.get() {
+            return Some(self.options.feature_level);
+        }
+        self.peers.get(node).map(|peer| peer.supports)
+    }
+
+    /// If this agent is drained, returns the failure that sends a client to another agent.
+    pub(crate) fn drained_failure(&self) -> Option<Failure> {
+        let failure = || not_applied(Code::Unavailable, "this agent is drained", "ask another agent");
+        self.lifecycle.is_drained.then(failure)
+    }
+
+    /// Returns whether any connected agent belongs to the log identified by `seed`, the first eight bytes of its log
+    /// id.
+    pub(crate) fn sees_log(&self, seed: u64) -> bool {
+        self.peers.up().any(|p| p.log_id.is_some_and(|id| checkpoint::seed(&id) == seed))
+    }
+
+    /// Returns a node's address from gossip, or else from its Hello.
+    pub(crate) fn addr_of(&self, node: u64) -> Option<SocketAddr> {
+        let gossip = self.members.member(node).map(|m| m.addr);
+        gossip.or_else(|| self.peers.get(node).map(|p| p.addr))
+    }
+
+    /// Returns a member's address. A live connection takes precedence over gossip, which may be out of date.
+    pub(crate) fn member_addr(&self, member: &quorate_membership::Member) -> SocketAddr {
+        if let Some(peer) = self.peers.get(member.node) {
+            return peer.addr;
+        }
+        let addr = member.addr;
+        if member.node != self.me.get() || !addr.ip().is_unspecified() {
+            return addr;
+        }
+        // This agent listens on a wildcard address, so use an address that its peers observe.
+        let seen = self.peers.up().filter_map(|peer| peer.observed).map(|addr| addr.ip().to_canonical());
+        // Avoid a loopback address. A peer on the same machine sees this agent at such an address, but other machines
+        // cannot use it.
+        let best = seen.min_by_key(std::net::IpAddr::is_loopback).or(self.local_address);
+        SocketAddr::new(best.unwrap_or(addr.ip()), addr.port())
+    }
+
+    /// Returns a node's current address. If that is unknown, returns the address that the node had before this agent
+    /// started.
+    pub(crate) fn last_addr_of(&self, node: u64) -> Option<SocketAddr> {
+        let addr = self.addr_of(node).filter(|addr| !addr.ip().is_unspecified());
+        addr.or_else(|| self.last_known.addr(node))
+    }
+}

@@ -1,0 +1,98 @@
+//! The connected agents with their authenticated identities. For each disconnected agent, the time at which it was last
+//! connected.
+
+use crate::node::io::Peer;
+use quorate_protocol::access::CredentialId;
+use quorate_raft::Mono;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How long the time of a peer's disconnect is retained.
+const REMEMBER_FOR: Duration = Duration::from_secs(86_400);
+
+/// The table of connected and recently disconnected peers.
+#[derive(Debug, Default)]
+pub(crate) struct Peers {
+    up: BTreeMap<u64, Peer>,
+    /// The keys of the certificates that the connected agents have proved.
+    keys: BTreeMap<u64, CredentialId>,
+    last_up: BTreeMap<u64, Mono>,
+    /// Whether the cluster is too large for a full mesh, so that some pairs of agents are not connected.
+    is_sparse: bool,
+    /// The connected agents that have voted to bootstrap a different log.
+    bootstrapping: BTreeSet<u64>,
+}
+
+impl Peers {
+    pub(crate) fn get(&self, node: u64) -> Option<&Peer> {
+        self.up.get(&node)
+    }
+
+    pub(crate) fn key(&self, node: u64) -> Option<CredentialId> {
+        self.keys.get(&node).copied()
+    }
+
+    pub(crate) fn set_key(&mut self, node: u64, key: CredentialId) {
+        self.keys.insert(node, key);
+    }
+
+    pub(crate) fn is_up(&self, node: u64) -> bool {
+        self.up.contains_key(&node)
+    }
+
+    pub(crate) fn up(&self) -> impl Iterator<Item = &Peer> {
+        self.up.values()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.up.is_empty()
+    }
+
+    /// Returns when `node` was last connected, or `now` if it is connected.
+    pub(crate) fn last_up(&self, node: u64, now: Mono) -> Option<Mono> {
+        if self.is_up(node) { Some(now) } else { self.last_up.get(&node).copied() }
+    }
+
+    pub(crate) fn insert(&mut self, peer: Peer) {
+        self.up.insert(peer.node, peer);
+    }
+
+    /// Records that the last connection to `node` has closed. Returns whether it was connected.
+    pub(crate) fn remove(&mut self, node: u64, now: Mono) -> bool {
+        self.bootstrapping.remove(&node);
+        self.keys.remove(&node);
+        let was_up = self.up.remove(&node).is_some();
+        if was_up {
+            self.last_up.insert(node, now);
+            self.last_up.retain(|_, at| now.since(*at) < REMEMBER_FOR);
+        }
+        was_up
+    }
+
+    /// Records that a connected agent has joined a log. Returns the updated peer if it had no log before.
+    pub(crate) fn joined(&mut self, node: u64, log_id: [u8; 16]) -> Option<Peer> {
+        let peer = self.up.get_mut(&node).filter(|peer| peer.log_id.is_none())?;
+        peer.log_id = Some(log_id);
+        Some(peer.clone())
+    }
+
+    pub(crate) fn is_sparse(&self) -> bool {
+        self.is_sparse
+    }
+
+    pub(crate) fn set_sparse(&mut self, is_sparse: bool) {
+        self.is_sparse = is_sparse;
+    }
+
+    pub(crate) fn is_bootstrapping(&self, node: u64) -> bool {
+        self.bootstrapping.contains(&node)
+    }
+
+    pub(crate) fn set_bootstrapping(&mut self, node: u64, is_bootstrapping: bool) {
+        if is_bootstrapping {
+            self.bootstrapping.insert(node);
+        } else {
+            self.bootstrapping.remove(&node);
+        }
+    }
+}

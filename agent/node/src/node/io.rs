@@ -1,0 +1,763 @@
+//! The inputs and outputs of the node: the interface that both the server and the simulator drive.
+
+use super::access_io::{AccessInput, AccessOutput};
+use super::admission::Gate;
+use super::known::KnownPeer;
+use super::message::{LeaderResponse, PeerMessage};
+use super::shard_io::{ShardInput, ShardOutput};
+use super::signing_io::{SigningInput, SigningKey};
+use crate::bootstrap::Record;
+use crate::checkpoint::{Checkpoint, RejectedCheckpoint, Written};
+use crate::machine::hidden::Hidden;
+use crate::machine::streams::StreamsQuery;
+use quorate_protocol::access::CredentialId;
+use quorate_protocol::api::progress::ProducerState;
+use quorate_protocol::api::{
+    Append, AppendOptions, Appended, ConsumerInfo, Failure, OpenProducerResponse, Overview, RequestKind, ResponseKind,
+    Transferred,
+};
+use quorate_protocol::events::{Event, Notification, QueryEvent};
+use quorate_protocol::retention::RetentionStatus;
+use quorate_protocol::services::{Offer, Service};
+use quorate_protocol::shared_facts::Facts;
+use quorate_protocol::topics::TopicResponse;
+use quorate_raft::wal::{Batch, DamagedRange, Entry, Repaired, Start};
+use quorate_raft::{LogIndex, Mono, PersistTicket};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// An external event that the I/O layer passes to the node.
+#[derive(Debug)]
+pub enum Input {
+    /// Time has passed, and a timer may be due.
+    Timeout,
+    /// The first connection to a peer is established, and its Hello was accepted.
+    PeerUp(Peer),
+    /// The last connection to a peer has closed.
+    PeerDown {
+        /// The peer's node id.
+        node: u64,
+    },
+    /// One of several connections to a peer has closed. Messages in flight on it may be lost.
+    FramesLost {
+        /// The peer's node id.
+        node: u64,
+    },
+    /// A message arrived from a peer.
+    Peer {
+        /// The sender's node id, authenticated by the connection.
+        node: u64,
+        /// The received message.
+        message: PeerMessage,
+    },
+    /// A peer sent a frame that cannot be decoded.
+    Malformed {
+        /// The sender's node id, authenticated by the connection.
+        node: u64,
+        /// A local description of the malformed part. Contains no text from the peer.
+        what: &'static str,
+    },
+    /// A gossip packet arrived.
+    Datagram {
+        /// The sender's node id, authenticated by the connection.
+        node: u64,
+        /// The encoded packet.
+        bytes: Vec<u8>,
+    },
+    /// A gossip push-pull request arrived. The node emits exactly one `ExchangeReply` with this token.
+    Exchange {
+        /// The requester's node id.
+        node: u64,
+        /// The token that identifies the request.
+        token: u64,
+        /// The requester's encoded gossip state.
+        bytes: Vec<u8>,
+    },
+    /// The response to a gossip push-pull exchange that this node started.
+    ExchangeReply {
+        /// The responder's node id.
+        node: u64,
+        /// The responder's encoded gossip state.
+        bytes: Vec<u8>,
+    },
+    /// The result of resolving a host name in the join addresses.
+    Resolved {
+        /// The join address as configured: `HOST:PORT`.
+        name: String,
+        /// The resolved addresses without duplicates, or the resolution error.
+        found: Result<Vec<SocketAddr>, String>,
+    },
+    /// A connection to a join address succeeded.
+    SeedAnswered {
+        /// The join address as configured.
+        seed: String,
+        /// The id of the node at that address.
+        node: u64,
+    },
+    /// A connection to a join address failed.
+    SeedFailed {
+        /// The join address as configured.
+        seed: String,
+        /// A one-sentence description of the failure.
+        why: String,
+        /// The remote agent's message, if it explicitly rejected this agent.
+        refusal: Option<String>,
+    },
+    /// This agent rejected a peer that had authenticated with a cluster certificate and a node key.
+    TurnedAway {
+        /// The rejected peer's node id.
+        node: u64,
+        /// The member name from the peer's certificate.
+        name: String,
+        /// The peer's address.
+        addr: SocketAddr,
+        /// The reason for the rejection, as generated locally.
+        why: String,
+    },
+    /// The record of this node's bootstrap vote is now durable. An `Output::Pledge` requested the save.
+    PledgeKept {
+        /// The id of the record update that was saved.
+        change: u64,
+    },
+    /// All log writes up to and including the one identified by `ticket` are durable.
+    Written {
+        /// The ticket of the newest durable write.
+        ticket: PersistTicket,
+    },
+    /// The Raft term and vote of all writes up to `ticket` are durable, although some log entries of those writes still
+    /// wait for disk space.
+    HardStateWritten {
+        /// The ticket of the newest write whose term and vote are durable.
+        ticket: PersistTicket,
+    },
+    /// The usage of the file system that holds the log. Reported at startup and on every change.
+    Space {
+        /// The number of bytes available to this agent.
+        free: u64,
+        /// The size of the file system in bytes.
+        total: u64,
+        /// Whether a write is currently blocked by lack of space.
+        waits: bool,
+    },
+    /// The write-ahead log rejected a write because it was inconsistent with the stored log. No later write was
+    /// performed either.
+    WriteRefused {
+        /// A description of the inconsistency.
+        why: String,
+    },
+    /// The log entries that an `Output::Fetch` read. There are fewer than requested if the size limit was reached, and
+    /// none if they are no longer available.
+    Fetched {
+        /// The token of the `Fetch`.
+        token: u64,
+        /// The entries that were read.
+        entries: Vec<Entry>,
+    },
+    /// The log contains unreadable entries. Reported again whenever the set of damaged ranges changes.
+    Damaged {
+        /// All known damaged ranges, in ascending order.
+        ranges: Vec<DamagedRange>,
+    },
+    /// The result of an `Output::Repair`. If the repair changed the damaged ranges, the `Damaged` input that reports
+    /// the change arrives before this result.
+    Repaired {
+        /// The id of the `Repair`.
+        id: u64,
+        /// The progress of the repair, or the reason why it failed.
+        result: Result<Repaired, RepairFailed>,
+    },
+    /// The result of an `Output::Checkpoint`.
+    Checkpointed {
+        /// The index of the checkpoint's last entry.
+        index: LogIndex,
+        /// The size and hash of the durable checkpoint, or the error. The node retries a failed save later.
+        result: Result<Written, String>,
+    },
+    /// The part of a checkpoint file that an `Output::ReadState` requested.
+    StateRead {
+        /// The token of the `ReadState`.
+        token: u64,
+        /// The length of the checkpoint file and the requested bytes, or `None` if the checkpoint is not available.
+        found: Option<(u64, Vec<u8>)>,
+    },
+    /// The result of decoding a received snapshot, as requested by `Output::CheckState`.
+    StateChecked {
+        /// The id of the `CheckState`.
+        id: u64,
+        /// The decoded snapshot and its state hash, or the decoding error.
+        result: Result<(Box<Checkpoint>, u128), String>,
+    },
+    /// Some checkpoint files were found to be corrupt and will no longer be used.
+    StatesDamaged {
+        /// The last entry index of each remaining checkpoint, in ascending order.
+        kept: Vec<LogIndex>,
+        /// The corrupt checkpoints, each with the reason.
+        damaged: Vec<RejectedCheckpoint>,
+    },
+    /// A connection attempt that was requested by `Output::Dial` failed.
+    DialFailed {
+        /// The id of the node that was dialed.
+        node: u64,
+    },
+    /// The result of a `SaveTags`.
+    TagsSaved {
+        /// The id of the `SaveTags`.
+        id: u64,
+        /// `Ok` if the tags are durable, or the error.
+        result: Result<(), String>,
+    },
+    /// The response of this agent's handlers to a query. Completes an `Output::Asked`.
+    QueryAnswered {
+        /// The id of the query.
+        id: QueryId,
+        /// The handler's output, or `None` if no handler matches the query.
+        answer: Option<Vec<u8>>,
+    },
+    /// Completes an `Output::Asked` whose handler failed or exceeded the output limit.
+    QueryAnsweredInPart {
+        /// The id of the query.
+        id: QueryId,
+        /// The start of the handler's output.
+        output: Vec<u8>,
+        /// Why the handler failed.
+        error: Option<String>,
+        /// Whether the output was truncated.
+        is_truncated: bool,
+    },
+    /// The local IP address of this machine, for an agent that listens on all addresses. The node uses this address
+    /// until a peer reports the address from which this agent connects.
+    LocalAddress(std::net::IpAddr),
+    /// The current definition and health of a service that this agent offers.
+    Offered(Offer),
+    /// The result of saving the gossiped key-value facts, as requested by `Output::SaveFacts`.
+    FactsSaved {
+        /// The id of the `SaveFacts`.
+        id: u64,
+        /// `Ok` if the facts are durable, or the error.
+        result: Result<(), String>,
+    },
+    /// A request from a client.
+    Request(Request),
+    /// Starts a graceful shutdown. The node transfers leadership, finishes pending requests and then emits `Stopped`.
+    Stop,
+    /// A storage result or a client's request that concerns a shard instead of the main log, or `FramesLost` if the
+    /// shard's entries did not fit into the queue of the bulk connection.
+    #[doc(hidden)]
+    Shard {
+        /// The first eight bytes of the shard's log id.
+        seed: u64,
+        /// The input, as it would be for the main log.
+        input: Box<Input>,
+    },
+    /// The result of an `Output::Shards`.
+    #[doc(hidden)]
+    Shards(ShardInput),
+    /// The result of an `Output::Access`.
+    #[doc(hidden)]
+    Access(AccessInput),
+    /// An event that concerns the cluster's own authority.
+    #[doc(hidden)]
+    Signing(SigningInput),
+}
+
+impl Input {
+    /// Returns the input that reports that `message` could not be queued, if it carries entries of a shard on the bulk
+    /// connection. All shards share that queue, and each may have one large entry in it.
+    #[doc(hidden)]
+    pub fn for_dropped_entries(node: u64, class: Class, message: &PeerMessage) -> Option<Self> {
+        match (class, message) {
+            (Class::Bulk, PeerMessage::Shard { seed, message }) if matches!(**message, PeerMessage::Raft(_)) => {
+                Some(Self::Shard { seed: *seed, input: Box::new(Self::FramesLost { node }) })
+            }
+            _ => None,
+        }
+    }
+}
+
+/// A value that the node no longer needs, and that may take long to free.
+#[doc(hidden)]
+#[derive(Debug)]
+pub enum Garbage {
+    /// A state that was replaced, or a snapshot that was not installed.
+    State(Box<crate::machine::State>),
+    /// A partial snapshot.
+    Bytes(Vec<u8>),
+}
+
+/// The purpose of a log read. Reads for other members are rate-limited, so that they do not slow down commits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FetchFor {
+    /// A read for this agent's own state machines.
+    Itself,
+    /// A read for a member that is far behind.
+    CatchUp,
+    /// A read for a member that is repairing its log.
+    Repair,
+}
+
+/// The reason why a repair failed. The log is unchanged.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RepairFailed {
+    /// The supplied entries do not match the damaged range.
+    Unfit(String),
+    /// There is not enough disk space for a copy of the segment.
+    NoRoom(String),
+}
+
+/// A connected agent, as identified by its authenticated Hello.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Peer {
+    /// The peer's node id.
+    pub node: u64,
+    /// The member name from the peer's certificate.
+    pub name: String,
+    /// The peer's boot epoch: how often it was started on its data directory.
+    pub epoch: u64,
+    /// The peer's boot id.
+    pub boot: u64,
+    /// The id of the log that the peer belongs to.
+    pub log_id: Option<[u8; 16]>,
+    /// The address at which the peer can be reached.
+    pub addr: SocketAddr,
+    /// The address of this agent as the peer observes it.
+    pub observed: Option<SocketAddr>,
+    /// The peer's software version.
+    pub version: String,
+    /// Whether the peer is configured to bootstrap a log unless it finds an existing one.
+    pub founder: bool,
+    /// The highest feature level (cluster-wide format version) that the peer supports.
+    pub supports: u32,
+    /// Whether the peer was ever started with `--expect`. Such a peer understands the protocol by which several agents
+    /// bootstrap a log together.
+    pub expects: bool,
+    /// Whether the peer understands broadcast messages (events and queries).
+    pub hears_news: bool,
+}
+
+/// The cluster-wide unique id of a query.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct QueryId {
+    /// The id of the node that sent the query.
+    pub node: u64,
+    /// The boot id of the sending process.
+    pub boot: u64,
+    /// The sequence number of the query within that process.
+    pub seq: u64,
+}
+
+/// A request from a client.
+#[derive(Clone, Debug)]
+pub struct Request {
+    /// The id that the matching `Output::Answer` carries.
+    pub id: u64,
+    /// A human-readable description of the client, such as `client ci (append)`.
+    pub who: Arc<str>,
+    /// The time at which the client stops waiting.
+    pub deadline: Mono,
+    /// The requested operation.
+    pub what: RequestBody,
+}
+
+/// The operation in a client request. The client's role has already been authorized.
+#[derive(Clone, Debug)]
+pub enum RequestBody {
+    /// Appends a batch of records.
+    Append(Append),
+    /// Appends a batch with options: an idempotency key or preconditions.
+    AppendOnTerms(Append, Box<AppendOptions>),
+    /// Any request other than an append.
+    Ask(RequestKind),
+}
+
+/// The successful response to a client request.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Reply {
+    /// The response to an append.
+    Appended(Appended),
+    /// The response to any kind of request that has no dedicated `Reply` variant.
+    Answer(ResponseKind),
+    /// The response to an event or a query.
+    Told(Notification),
+    /// The response to [`RequestKind::Overview`].
+    Overview(Box<Overview>),
+    /// The retention status, in response to [`RequestKind::Keep`].
+    Kept(RetentionStatus),
+    /// The opened producer, in response to [`RequestKind::Open`].
+    Opened(OpenProducerResponse),
+    /// The response to a producer lookup.
+    #[doc(hidden)]
+    Producers(Vec<Option<ProducerState>>),
+    /// The response to [`RequestKind::Consume`].
+    Consumers(Vec<ConsumerInfo>),
+    /// The response to [`RequestKind::Streams`].
+    Streams(Box<StreamsQuery>),
+    /// A snapshot of the replicated state, in response to [`RequestKind::SavedState`].
+    State(Box<Checkpoint>),
+    /// The encoded response of a state machine.
+    #[doc(hidden)]
+    Machine(Vec<u8>),
+    /// The response to a request about topics.
+    #[doc(hidden)]
+    Topics(TopicResponse),
+}
+
+impl From<LeaderResponse> for Reply {
+    fn from(answer: LeaderResponse) -> Self {
+        Self::Answer(match answer {
+            LeaderResponse::Kept(kept) => return Self::Kept(kept),
+            LeaderResponse::Opened(opened) => return Self::Opened(opened),
+            LeaderResponse::Producers(states) => return Self::Producers(states),
+            LeaderResponse::Consumers(consumers) => return Self::Consumers(consumers),
+            LeaderResponse::Machine(body) => return Self::Machine(body),
+            LeaderResponse::Topics(body) => {
+                return Self::Topics(quorate_protocol::codec::decode(&body, "topics").unwrap_or_default());
+            }
+            LeaderResponse::Removed => ResponseKind::Removed,
+            LeaderResponse::Readable { next } => ResponseKind::Readable { next },
+            LeaderResponse::Transferred { from, to, ms } => ResponseKind::Transferred(Transferred { from, to, ms }),
+            LeaderResponse::Forgotten { name, nodes } => ResponseKind::Forgotten { name, nodes },
+            LeaderResponse::Operated(operated) => ResponseKind::Operated(operated),
+            LeaderResponse::Autopilot(answer) => ResponseKind::Autopilot(answer),
+            LeaderResponse::Tags(tags) => ResponseKind::Tags(tags),
+        })
+    }
+}
+
+/// The kind of protocol violation that a peer committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Offence {
+    /// The peer claimed a node id other than the one that its connection authenticates.
+    Identity,
+    /// The peer sent bytes or a message that a correct peer never produces.
+    Malformed,
+}
+
+/// The traffic class of a message, which selects the connection that carries it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Class {
+    /// Latency-sensitive traffic: heartbeats and new entries.
+    Peer,
+    /// Large messages that can tolerate delay: catch-up from disk and forwarded batches.
+    Bulk,
+}
+
+/// An action that the node asks the I/O layer to perform.
+#[derive(Debug)]
+pub enum Output {
+    /// Write the batch to the log in order, make it durable, and respond with `Written`.
+    Write {
+        /// The ticket that identifies the write.
+        ticket: PersistTicket,
+        /// The changes to write.
+        batch: Batch,
+    },
+    /// Durably replace the record of this node's bootstrap vote, and respond with `PledgeKept`. Successive updates must
+    /// be saved in the order in which they were emitted.
+    Pledge {
+        /// The id of this record update.
+        change: u64,
+        /// The complete new record.
+        record: Box<Record>,
+    },
+    /// Send a message to a peer. Delivery is not guaranteed.
+    Send {
+        /// The recipient's node id.
+        node: u64,
+        /// The traffic class, which selects the connection.
+        class: Class,
+        /// The message to send.
+        message: PeerMessage,
+    },
+    /// Send a gossip packet. Delivery is not guaranteed.
+    Datagram {
+        /// The recipient's node id.
+        node: u64,
+        /// The recipient's address according to gossip.
+        addr: SocketAddr,
+        /// The encoded packet.
+        bytes: Vec<u8>,
+    },
+    /// Start a gossip push-pull exchange over a stream. Respond with `ExchangeReply` if the peer answers.
+    Exchange {
+        /// The peer's node id.
+        node: u64,
+        /// The peer's address according to gossip.
+        addr: SocketAddr,
+        /// This node's encoded gossip state.
+        bytes: Vec<u8>,
+    },
+    /// Respond to a peer's gossip push-pull request.
+    ExchangeReply {
+        /// The token of the request.
+        token: u64,
+        /// This node's encoded gossip state.
+        bytes: Vec<u8>,
+    },
+    /// Try once to connect to a join address. A host name is only resolved, and [`Input::Resolved`] reports its
+    /// addresses.
+    DialSeed {
+        /// The join address as configured.
+        seed: String,
+    },
+    /// Maintain a connection to a node, and reconnect when it drops.
+    Keep {
+        /// The peer's node id.
+        node: u64,
+        /// The address to dial.
+        addr: SocketAddr,
+    },
+    /// Stop maintaining the connection to a node.
+    Unkeep {
+        /// The peer's node id.
+        node: u64,
+    },
+    /// Dial a node once, and respond with `PeerUp` or `DialFailed`.
+    Dial {
+        /// The peer's node id.
+        node: u64,
+        /// The address to dial.
+        addr: SocketAddr,
+    },
+    /// Close all connections to a node because they are unused.
+    Release {
+        /// The peer's node id.
+        node: u64,
+    },
+    /// Close all connections to a node that has provably violated the protocol, and send it the reason.
+    CutOff {
+        /// The peer's node id.
+        node: u64,
+        /// The kind of violation.
+        offence: Offence,
+    },
+    /// Read entries from the log, and respond with `Fetched`.
+    Fetch {
+        /// The token that identifies the read.
+        token: u64,
+        /// The first index to read.
+        from: LogIndex,
+        /// The last index to read (inclusive).
+        to: LogIndex,
+        /// Stop after this many bytes, but read at least one entry.
+        bytes_max: usize,
+        /// The purpose of the read, which decides whether it is rate-limited.
+        whom: FetchFor,
+    },
+    /// Write entries back into a damaged range of the log, and respond with `Repaired`.
+    Repair {
+        /// The id of the repair.
+        id: u64,
+        /// Contiguous entries, starting at the first missing one.
+        entries: Vec<Entry>,
+    },
+    /// Save a checkpoint, and respond with `Checkpointed`. All entries that the checkpoint covers are already durable
+    /// in the log. At most one save is in progress at a time.
+    Checkpoint(Box<Checkpoint>),
+    /// Drop this value on another thread. Freeing a million keys on the event loop would delay heartbeats.
+    #[doc(hidden)]
+    Free(Garbage),
+    /// Trim the log so that it starts after the given entry, and delete the files that are no longer needed.
+    Begin(Start),
+    /// Mark the log on disk so that older releases refuse to open it. Those releases support only feature level 2 (a
+    /// cluster-wide format version). The mark must be set before any further write.
+    ForbidOlder,
+    /// Read part of a checkpoint for a snapshot transfer to another member, and respond with `StateRead`.
+    ReadState {
+        /// The token that identifies the read.
+        token: u64,
+        /// The index of the checkpoint's last entry.
+        index: LogIndex,
+        /// The byte offset at which to start.
+        at: u64,
+        /// The maximum number of bytes to read.
+        bytes_max: usize,
+    },
+    /// Decode a snapshot received from another member, and respond with `StateChecked`.
+    CheckState {
+        /// The id of the snapshot transfer.
+        id: u64,
+        /// The complete encoded snapshot.
+        bytes: Vec<u8>,
+    },
+    /// Invalidate all checkpoints, because their state is wrong. No later startup may load them.
+    ForgetStates,
+    /// Record on disk whether a majority has confirmed the hash of this agent's replicated state. This must be done
+    /// before any later checkpoint is saved.
+    MarkState {
+        /// `false` for a snapshot copied from one member, whose hash no majority has confirmed.
+        is_confirmed: bool,
+    },
+    /// Stop immediately, delete the log, and restart with an empty log at the given start position.
+    BeginAnew(LogReset),
+    /// The final response to a client request. Emitted exactly once per request.
+    Answer {
+        /// The id of the request.
+        request: u64,
+        /// The outcome of the request.
+        result: Result<Reply, Failure>,
+    },
+    /// An intermediate response to a streaming request. More responses follow.
+    Told {
+        /// The id of the request.
+        request: u64,
+        /// The notification for the client.
+        told: Notification,
+    },
+    /// An event for this agent's handlers and watching clients.
+    Happened(Event),
+    /// Run this agent's handlers for a member's query, and respond with `QueryAnswered`.
+    Asked {
+        /// The id of the query.
+        id: QueryId,
+        /// The content of the query.
+        query: QueryEvent,
+    },
+    /// The complete current list of the cluster's services, sorted by name.
+    Services(Arc<[Service]>),
+    /// The new IP address at which this agent publishes its services. It applies to the services that are configured
+    /// with only a port (`:PORT`).
+    ServiceAddress(std::net::IpAddr),
+    /// The names of the services that are not listed because their agents have stopped.
+    StoppedServices(Arc<[String]>),
+    /// The node state that other tasks in this process read has changed. Carries the new state.
+    Published(Arc<Published>),
+    /// This node has joined a log. Include the log id in every later Hello.
+    JoinedLog {
+        /// The id of the log.
+        log_id: [u8; 16],
+    },
+    /// The peer addresses to persist across restarts have changed.
+    Remember(Vec<KnownPeer>),
+    /// Persist the tags that were set at run time, replacing those saved earlier, and respond with `TagsSaved`.
+    SaveTags {
+        /// The id of this save.
+        id: u64,
+        /// All tags that were set at run time.
+        tags: std::collections::BTreeMap<String, String>,
+    },
+    /// Persist the cluster's gossiped key-value facts, replacing those saved earlier, and respond with `FactsSaved`. At
+    /// most one save is in progress at a time.
+    SaveFacts {
+        /// The id of this save.
+        id: u64,
+        /// All gossiped key-value facts that this node knows.
+        facts: Box<Facts>,
+    },
+    /// Graceful shutdown has finished or timed out. The process can exit.
+    Stopped,
+    /// This node has left the cluster permanently. Archive the data directory and exit.
+    Departed,
+    /// A log message for the operator.
+    Note {
+        /// The severity.
+        level: Level,
+        /// A one-sentence message. Any text from a peer is escaped.
+        text: String,
+        /// Structured fields that identify the subject of the message.
+        topic: Topic,
+    },
+    /// An action on the storage of an open shard: `Write`, `Fetch`, `Repair`, `Checkpoint`, `Begin`, `ForbidOlder`,
+    /// `ReadState`, `CheckState`, `ForgetStates` or `MarkState`; or its `Published` state. Respond with `Input::Shard`.
+    /// The other outputs of a shard, such as `Send` and `Answer`, are not wrapped.
+    #[doc(hidden)]
+    Shard {
+        /// The first eight bytes of the shard's log id.
+        seed: u64,
+        /// The action, as it would be for the main log.
+        output: Box<Output>,
+    },
+    /// An operation on the folder of a shard or on the catalog file.
+    #[doc(hidden)]
+    Shards(ShardOutput),
+    /// An action that concerns the access table.
+    #[doc(hidden)]
+    Access(AccessOutput),
+    /// Durably replace the stored signing keys, and respond with `SigningInput::Saved`. At most one is in flight.
+    #[doc(hidden)]
+    SaveSigningKeys(Vec<SigningKey>),
+    /// Send a message over a connection on which the peer has proved `key`. Drop it if there is none.
+    #[doc(hidden)]
+    SendSecret {
+        /// The recipient's node id.
+        node: u64,
+        /// The key of the recipient's certificate.
+        key: CredentialId,
+        /// The message, which contains a signing key.
+        message: PeerMessage,
+    },
+}
+
+/// The position at which a log restarts after it is reset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogReset {
+    /// The id of the log.
+    pub log_id: [u8; 16],
+    /// The entry after which the new log starts.
+    pub start: Start,
+}
+
+/// The structured fields of a log message, for programs that parse the agent's output.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Topic {
+    /// The name of the member that the message is about.
+    pub member: Option<String>,
+    /// The name of the leader.
+    pub leader: Option<String>,
+    /// The Raft term.
+    pub term: Option<u64>,
+}
+
+/// The severity of a log message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Level {
+    /// A normal but infrequent event.
+    Info,
+    /// A problem that is not urgent.
+    Warn,
+    /// A problem that needs immediate attention.
+    Error,
+}
+
+/// The node state that is shared with log readers and with the transport's admission check.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Published {
+    /// The first readable offset.
+    pub first: u64,
+    /// The end of the locally readable records (exclusive).
+    pub readable: u64,
+    /// The index of the entry that holds the last readable record.
+    pub readable_index: LogIndex,
+    /// The id of the log that this node belongs to. A node outside the Raft group uses the log id of the leader that it
+    /// follows.
+    pub log_id: Option<[u8; 16]>,
+    /// Whether this node serves reads from its own copy of the log.
+    pub has_log: bool,
+    /// Whether this node has caught up with a leader's commit index since it started. Until then, the locally readable
+    /// range is not known.
+    pub current: bool,
+    /// The addresses of the agents that replicate the log, leader first. Used by agents that have no local copy of the
+    /// log.
+    pub replicas: Arc<[SocketAddr]>,
+    /// The first and last index of each range of log entries that no member can read. Limited to the ranges that
+    /// `status` lists.
+    pub lost: Vec<(LogIndex, LogIndex)>,
+    /// The admission state for incoming connections.
+    pub gate: Gate,
+    /// Whether this node is shutting down and rejects new requests.
+    pub stopping: bool,
+    /// Whether this node is drained, so that its readers must move to another agent.
+    pub drained: bool,
+    /// The maximum size of a record value, in bytes.
+    pub record_bytes_max: usize,
+    /// The time in seconds at which the filter was computed, and the filter itself. The filter selects the records that
+    /// per-stream retention policies hide from readers.
+    pub hidden: Arc<(i64, Hidden)>,
+    /// Whether this agent is low on disk space: its free space has fallen to the minimum that it keeps in reserve.
+    pub is_short: bool,
+}
+
+impl From<Peer> for Input {
+    fn from(peer: Peer) -> Self {
+        Self::PeerUp(peer)
+    }
+}

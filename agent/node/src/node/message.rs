@@ -1,0 +1,348 @@
+//! The messages between agents, other than gossip: Raft, forwarded requests, and the leader's description of the Raft
+//! group for agents outside it.
+//!
+//! This module defines only the types. `wire::peer` defines their encoding.
+
+use super::access_io::AccessMessage;
+use super::broadcast_message::BroadcastMessage;
+use super::shard_message::ShardsMessage;
+use super::signing_io::{EnrolCall, KeyMessage};
+use super::state_message::StateMessage;
+use crate::bootstrap::Report;
+use quorate_protocol::access::AccessCall;
+use quorate_protocol::api::progress::{ProducerLookup, ProducerState};
+use quorate_protocol::api::{
+    Append, AppendOptions, Appended, AutopilotRequest, AutopilotResponse, Code, ConsumerInfo, ConsumerRequest, Effect,
+    Failure, MachineRequest, OpenProducerRequest, OpenProducerResponse, Operated, TagsChange, TagsOf, Verb,
+    WorkerRequest,
+};
+use quorate_protocol::kv::request::KeysRequest;
+use quorate_protocol::retention::{RetentionRequest, RetentionStatus};
+use quorate_protocol::topics::{TopicRequest, TopicResponse};
+use quorate_raft::wal::Entry;
+use quorate_raft::{LogIndex, Message, Term, Wall};
+use serde::{Deserialize, Serialize};
+
+/// The maximum number of unreachable members in one report. This exceeds the size of any Raft group.
+pub const MISSED_MAX: usize = 64;
+
+/// A message between two agents that have completed the handshake.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PeerMessage {
+    /// A Raft message. A node that belongs to another log rejects it.
+    Raft(Box<RaftMessage>),
+    /// A client's append, forwarded to the leader. It is never forwarded a second time.
+    Forward {
+        /// The request id, chosen by the sender.
+        id: u64,
+        /// The client's append.
+        append: Append,
+    },
+    /// A forwarded append with an idempotency key or preconditions. Sent only to agents that support feature level 4 (a
+    /// cluster-wide format version).
+    ForwardOnTerms {
+        /// The request id, chosen by the sender.
+        id: u64,
+        /// The client's append.
+        append: Append,
+        /// The append options.
+        terms: Box<AppendOptions>,
+    },
+    /// A request to the leader.
+    Ask {
+        /// The request id, chosen by the sender.
+        id: u64,
+        /// How long the requester waits for the response, in milliseconds.
+        timeout_ms: u32,
+        /// The request.
+        ask: LeaderRequest,
+    },
+    /// The response to a `Forward`.
+    Forwarded {
+        /// The id from the request.
+        id: u64,
+        /// The outcome of the append.
+        result: Result<Appended, Failure>,
+    },
+    /// The response to an `Ask`.
+    Answered {
+        /// The id from the request.
+        id: u64,
+        /// The outcome of the request.
+        result: Result<LeaderResponse, Failure>,
+    },
+    /// The leader's description of the Raft group (term, members and commit index), sent to agents outside the group.
+    View(View),
+    /// Announces that the sender has joined a log since it sent its Hello.
+    Joined {
+        /// The id of the log.
+        log_id: [u8; 16],
+    },
+    /// Requests copies of entries that the sender can no longer read from its own log.
+    RepairRequest {
+        /// The request id, chosen by the sender.
+        id: u64,
+        /// The first eight bytes of the log id.
+        seed: u64,
+        /// The index of the first requested entry.
+        first: LogIndex,
+        /// The index of the last requested entry.
+        last: LogIndex,
+    },
+    /// Reports the members that the sender considers down: failed in gossip and not connected. Members of the Raft
+    /// group send this to the leader periodically.
+    Missed {
+        /// The first eight bytes of the log id.
+        seed: u64,
+        /// The node ids of the unreachable members, at most [`MISSED_MAX`].
+        nodes: Vec<u64>,
+    },
+    /// Reports the chain hash of the sender's log at an applied entry. A chain hash is a running hash of that entry and
+    /// all earlier ones. The recipient uses it to detect diverging logs.
+    Chain {
+        /// The first eight bytes of the log id.
+        seed: u64,
+        /// The entry's position and chain hash.
+        mark: ChainPoint,
+    },
+    /// A message of the protocol by which several agents bootstrap a log together. Sent only to agents that were
+    /// started with `--expect`.
+    Founding(Box<Report>),
+    /// A broadcast message, such as an event or a query. Sent only to agents whose Hello advertises support.
+    News(Box<BroadcastMessage>),
+    /// A message about state hashes, snapshots or the points at which the log can be trimmed. Sent only to agents that
+    /// support feature level 3 (a cluster-wide format version).
+    State {
+        /// The first eight bytes of the log id.
+        seed: u64,
+        /// The message body.
+        message: Box<StateMessage>,
+    },
+    /// The response to a `RepairRequest`.
+    RepairReply {
+        /// The id from the request.
+        id: u64,
+        /// The requested entries, or the reason why they are unavailable.
+        has: RepairResponse,
+    },
+    /// A message about the log of a shard. An agent without that replica drops it.
+    #[doc(hidden)]
+    Shard {
+        /// The first eight bytes of the shard's log id.
+        seed: u64,
+        /// The message, as it would be sent for the main log.
+        message: Box<PeerMessage>,
+    },
+    /// A message about the catalog or about an agent's replicas.
+    #[doc(hidden)]
+    Shards(Box<ShardsMessage>),
+    /// A message about the access table. Sent only to agents that support feature level 9.
+    #[doc(hidden)]
+    Access(Box<AccessMessage>),
+    /// A message about the signing key of the cluster's own authority. Requires feature level 9.
+    #[doc(hidden)]
+    SigningKey(Box<KeyMessage>),
+}
+
+/// The chain hash of the log at one entry: a running hash of that entry and all earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ChainPoint {
+    /// The entry's index.
+    pub index: LogIndex,
+    /// The entry's term.
+    pub term: Term,
+    /// The chain hash, which covers this entry and all earlier ones.
+    pub chain: u64,
+}
+
+/// An agent's response to a request for entries that another agent has lost.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RepairResponse {
+    /// At least one entry, starting at the first requested index.
+    Entries(Vec<Entry>),
+    /// The responder's copy of the entries is also damaged.
+    Damaged,
+    /// The entries are outside the range of the responder's log.
+    Absent,
+    /// The responder is overloaded. The requester should retry later.
+    Busy,
+    /// The responder has trimmed the entries, and all other members will eventually do so too. Sent only to agents that
+    /// support feature level 3 (a cluster-wide format version).
+    Trimmed,
+}
+
+/// A message between Raft cores, together with the entries that it refers to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RaftMessage {
+    /// The first eight bytes of the log id. This prevents two different logs from exchanging Raft messages.
+    pub seed: u64,
+    /// The sender's wall clock.
+    pub wall: Wall,
+    /// The message from the Raft core.
+    pub message: Message,
+    /// The entries that the message refers to, in order.
+    pub entries: Vec<Entry>,
+}
+
+/// A request from another agent to the leader.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LeaderRequest {
+    /// Permanently removes the requester, which is leaving the cluster.
+    Remove {
+        /// The node to remove. Must be the requester.
+        node: u64,
+    },
+    /// A linearizable read barrier.
+    Barrier,
+    /// Transfers leadership.
+    Transfer {
+        /// The name of the transfer target, or `None` to let the leader choose.
+        to: Option<String>,
+    },
+    /// Permanently removes a failed agent.
+    Forget {
+        /// The agent's name.
+        name: String,
+    },
+    /// Changes an agent's role in the Raft group, for example by draining, promoting or removing it.
+    Operate {
+        /// The target agent's name.
+        name: String,
+        /// The target's node id, if the requester knows it. The id identifies the target's data directory. A retry
+        /// therefore cannot affect another node that has taken over the name since.
+        node: Option<u64>,
+        /// The operation to perform.
+        verb: Verb,
+    },
+    /// Changes the recipient's own tags and returns them. The recipient need not be the leader.
+    Tags(TagsChange),
+    /// Announces that the sender is transferring leadership or was just deposed. The sender will answer forwarded
+    /// appends once it knows the new leader. This message has no response.
+    HandingOver,
+    /// Announces that the sender is drained and has finished all client requests. This message has no response.
+    Drained,
+    /// A request to the autopilot.
+    Autopilot(AutopilotRequest),
+    /// A retention request. Sent only to a leader that supports feature level 3 (a cluster-wide format version).
+    Keep(RetentionRequest),
+    /// Opens a producer. Sent only to a leader that supports feature level 4 (a cluster-wide format version).
+    Open(OpenProducerRequest),
+    /// A consumer request. Sent only to a leader that supports feature level 4 (a cluster-wide format version).
+    Consume(ConsumerRequest),
+    /// Looks up producers. Sent only to a leader that supports feature level 5 (a cluster-wide format version).
+    #[doc(hidden)]
+    Producers(ProducerLookup),
+    /// A command or query for a state machine. Sent only to a leader that supports the feature level (cluster-wide
+    /// format version) that the machine requires.
+    #[doc(hidden)]
+    Machine(MachineRequest),
+    /// Reads or writes keys. Sent only to a leader that supports feature level 6.
+    #[doc(hidden)]
+    Keys(Box<KeysRequest>),
+    /// Lists, creates or deletes topics. Sent only to a leader that supports feature level 8.
+    #[doc(hidden)]
+    Topics(TopicRequest),
+    /// A request about the worker groups of a shard. Sent only to a leader that supports feature level 8.
+    #[doc(hidden)]
+    Workers(WorkerRequest),
+    /// A request about the access table. Sent only to a leader that supports feature level 9.
+    #[doc(hidden)]
+    Access(AccessCall),
+    /// A request to join or to renew. Sent only to a leader that supports feature level 9.
+    #[doc(hidden)]
+    Enrol(Box<EnrolCall>),
+}
+
+/// The leader's response to a request from another agent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LeaderResponse {
+    /// The removal is committed.
+    Removed,
+    /// The response to a read barrier: all records before this offset are readable.
+    Readable {
+        /// The first offset that is not readable yet.
+        next: u64,
+    },
+    /// Leadership was transferred, or the target was already the leader.
+    Transferred {
+        /// The name of the previous leader.
+        from: String,
+        /// The name of the current leader.
+        to: String,
+        /// The duration of the transfer, in milliseconds.
+        ms: u64,
+    },
+    /// The failed agent was permanently removed.
+    Forgotten {
+        /// The agent's former name.
+        name: String,
+        /// The ids of all removed nodes (data directories) that had this name.
+        nodes: Vec<u64>,
+    },
+    /// The requested role change is complete.
+    Operated(Operated),
+    /// The autopilot's response.
+    Autopilot(Box<AutopilotResponse>),
+    /// The responder's own tags.
+    Tags(TagsOf),
+    /// The retention status, in response to a retention request.
+    Kept(RetentionStatus),
+    /// The producer was opened.
+    Opened(OpenProducerResponse),
+    /// The state of the requested consumers.
+    Consumers(Vec<ConsumerInfo>),
+    /// The state of each producer that was looked up, if the log knows it.
+    #[doc(hidden)]
+    Producers(Vec<Option<ProducerState>>),
+    /// The encoded response of a state machine.
+    #[doc(hidden)]
+    Machine(#[serde(with = "serde_bytes")] Vec<u8>),
+    /// A `TopicResponse` as MessagePack with field names, so that later versions can add fields.
+    #[doc(hidden)]
+    Topics(#[serde(with = "serde_bytes")] Vec<u8>),
+}
+
+impl From<TopicResponse> for LeaderResponse {
+    fn from(response: TopicResponse) -> Self {
+        Self::Topics(quorate_protocol::codec::encode_named(&response))
+    }
+}
+
+/// Returns the failure for a forwarded append that is known never to have left this agent.
+#[must_use]
+pub fn never_sent() -> Failure {
+    let (code, effect) = (Code::NoQuorum, Effect::NotApplied);
+    Failure { code, effect, what: "the leader could not be reached".into(), hint: "retry".into() }
+}
+
+/// The leader's description of the Raft group and the log's progress, sent to agents outside the group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct View {
+    /// The id of the log.
+    pub log_id: [u8; 16],
+    /// The current Raft term.
+    pub term: u64,
+    /// The leader's node id.
+    pub leader: u64,
+    /// The node ids of the voters.
+    pub voters: Vec<u64>,
+    /// The node ids of the learners.
+    pub learners: Vec<u64>,
+    /// The commit index.
+    pub committed: u64,
+    /// The offset of the next record.
+    pub next: u64,
+    /// The reason why the recipient has not been added to the Raft group, if there is one.
+    pub waiting: Option<String>,
+    /// Whether the log records the recipient as having left permanently, which the recipient itself may not know yet.
+    pub departed: bool,
+    /// The nodes that an operator has permanently removed.
+    #[serde(default)]
+    pub forgotten: Vec<u64>,
+    /// The nodes that are draining or drained.
+    #[serde(default)]
+    pub draining: Vec<u64>,
+    /// Whether the recipient was removed by an operator instead of leaving voluntarily.
+    #[serde(default)]
+    pub removed: bool,
+}

@@ -1,0 +1,396 @@
+//! The logic of the whole agent as one sans-I/O core: it uses no socket, file, clock, logger or source of randomness.
+//!
+//! `Node` owns the `Host`, the `Replica` of the main log, and the components that concern the whole agent. Components never call each
+//! other: a component queues a signal, and `Node` routes it.
+//!
+//! | component | responsibility |
+//! |---|---|
+//! | `host` | the state that every component reads: identity, options, gossip members, connected peers |
+//! | `replica` | one log: Raft, entries, state machines, appends, commands, reads, leadership |
+//! | `group` | rules about the Raft group: which members are healthy, may vote or lead, or can be spared |
+//! | `links` | connections, gossip, rejected agents, and reports on the Raft group for agents outside it |
+//! | `broadcast` | broadcast of events, queries, key-value facts and services |
+//! | `formation` | bootstrapping a log, or finding the one to join |
+//! | `operations` | drain, promote, remove, leave, and the other operations on members |
+//! | `autopilot` | membership changes by the leader, one step at a time |
+//! | `access` | the access table: this agent's copy, requests to change it, and its distribution; the signing key |
+//! | `shards` | the catalog of topics, and this agent's replicas of shards |
+//! | `placement` | choosing the agents that hold a shard, at first and when agents come and go |
+//! | `report` | status, members and diagnostics |
+
+mod access;
+mod access_io;
+mod admission;
+mod autopilot;
+mod boots;
+mod broadcast;
+mod broadcast_message;
+mod denied;
+mod failures;
+mod formation;
+mod group;
+mod host;
+mod io;
+mod known;
+pub mod level;
+mod links;
+mod message;
+mod operations;
+mod options;
+mod placement;
+mod replica;
+mod report;
+mod route;
+mod shard_io;
+mod shard_message;
+mod shards;
+mod signing_io;
+mod state_message;
+mod stored_catalog;
+
+pub use crate::checkpoint::seed as log_seed;
+pub use crate::machine::bootstrap::Bootstrap;
+pub use access_io::AccessFile;
+#[doc(hidden)]
+pub use access_io::{AccessCopy, AccessInput, AccessMessage, AccessOutput};
+pub use admission::{Caller, Gate};
+pub use broadcast_message::{BroadcastItem, BroadcastKind, BroadcastMessage, Changes, ProcessRun, Progress};
+pub use denied::Denied;
+pub use io::*;
+pub use known::KnownPeer;
+pub use message::*;
+pub use options::{
+    Boot, CHECKPOINT_BYTES_DEFAULT, CHECKPOINT_ENTRIES_DEFAULT, Formation, GROWTH_DELAY_DEFAULT, LOOK_FOR_DEFAULT,
+    NAME_HOLD_DEFAULT, Options, REPLICAS_MAX_DEFAULT, others_in,
+};
+pub use shard_io::CatalogFile;
+pub use shard_io::ShardBoot;
+#[doc(hidden)]
+pub use shard_io::{OpenedShard, Routes, ShardInput, ShardKey, ShardOutput};
+pub use shard_io::{Route, SUPERSEDED_SUFFIX};
+#[doc(hidden)]
+pub use shard_message::{CatalogDigest, ReplicaReport, ShardsMessage};
+pub use signing_io::Signer;
+#[doc(hidden)]
+pub use signing_io::{
+    Certified, EnrolCall, InitialAuthority, KeyMessage, Secret, SigningBoot, SigningInput, SigningKey,
+};
+pub use state_message::{LogStart, StateHash, StateMessage};
+#[doc(hidden)]
+pub use stored_catalog::StoredCatalog;
+
+use crate::bootstrap::Proposal;
+use crate::checkpoint::Written;
+use access::Access;
+use autopilot::{Autopilot, Step};
+use broadcast::Broadcaster;
+use host::Host;
+use links::Links;
+use operations::{Operations, OwnTags};
+use placement::Planner;
+use quorate_raft::{Mono, Now};
+use replica::Replica;
+use report::{Publisher, ReportSources};
+use shards::Shards;
+
+/// The sans-I/O core of an agent.
+#[derive(Debug)]
+pub struct Node {
+    host: Host,
+    replica: Replica,
+    links: Links,
+    formation: formation::Formation,
+    operations: Operations,
+    autopilot: Autopilot,
+    planner: Planner,
+    broadcast: Broadcaster,
+    shards: Shards,
+    access: Access,
+    publisher: Publisher,
+    /// The time of the latest input, if the components have not run since it arrived.
+    pending_input_at: Option<Now>,
+}
+
+impl Node {
+    /// Restores the agent from its persisted state. Its first outputs can be polled immediately.
+    ///
+    /// # Errors
+    /// Fails if an option is invalid.
+    pub fn restore(options: Options, boot: Boot, now: Now) -> Result<Self, quorate_membership::Error> {
+        Self::restore_with(options, boot, None, (ShardBoot::default(), AccessFile::Missing), now)
+    }
+
+    /// Like [`restore`](Self::restore), with shards and the access table. `measured` is the size and the state hash of the checkpoint in `boot`, which
+    /// otherwise take as long to compute as saving it.
+    pub(crate) fn restore_with(
+        options: Options,
+        mut boot: Boot,
+        measured: Option<Written>,
+        (shards, access): (ShardBoot, AccessFile),
+        now: Now,
+    ) -> Result<Self, quorate_membership::Error> {
+        let (own_tags, tags, tags_check) = OwnTags::begin(&options.tags, boot.tags.clone());
+        let mut host = Host::new(Options { tags, ..options }, &boot, now)?;
+        let shards = Shards::new(&mut host, shards);
+        let formation = formation::Formation::restore(&host, &boot, now.mono);
+        let broadcast = Broadcaster::new(host.options.seed, std::mem::take(&mut boot.facts), now.mono);
+        let mut replica = Replica::restore(&host, boot, measured, None, now);
+        if let Err(why) = tags_check {
+            replica.cx.note(Level::Warn, format!("the tags that were set with `quorate tags` are ignored: {why}"));
+        }
+        let mut node = Self {
+            links: Links::new(formation.is_local()),
+            operations: Operations::new(own_tags),
+            autopilot: Autopilot::default(),
+            planner: Planner::default(),
+            publisher: Publisher::new(replica.cx.raft.committed()),
+            access: Access::restore(&host, &replica.cx, access),
+            pending_input_at: None,
+            host,
+            replica,
+            formation,
+            broadcast,
+            shards,
+        };
+        node.pump(now);
+        Ok(node)
+    }
+
+    /// Marks the state restored from disk as unconfirmed: no majority has confirmed its hash yet. An earlier
+    /// [`Output::MarkState`] saved this condition. Must be called before the first input.
+    pub(crate) fn resume_unconfirmed_state(&mut self) {
+        self.replica.resume_unconfirmed_state();
+    }
+
+    /// Handles one input. Follow-up work is deferred until the outputs are polled. Inputs that arrive together
+    /// therefore drive the Raft and gossip cores only once, and their appends share one log entry.
+    pub fn handle(&mut self, now: Now, input: Input) {
+        self.pending_input_at = Some(now);
+        let (host, cx) = (&mut self.host, &mut self.replica.cx);
+        match input {
+            Input::Timeout => {}
+            Input::PeerUp(peer) => self.peer_up(now, peer),
+            Input::PeerDown { node } => self.peer_down(now, node),
+            Input::FramesLost { node } => self.frames_lost(now, node),
+            Input::Peer { node, message } => self.peer_message(now, node, message),
+            Input::Malformed { node, what } => {
+                let what = format!("rejected a frame: malformed {what}");
+                cx.cut_off(host, now, node, Offence::Malformed, &what);
+            }
+            Input::Datagram { node, bytes } => self.links.datagram(host, now, node, bytes),
+            Input::Exchange { node, token, bytes } => self.links.exchange(host, cx, now, node, token, bytes),
+            Input::ExchangeReply { node, bytes } => {
+                host.gossip(now, quorate_membership::Input::ExchangeReply { from: node, bytes });
+            }
+            Input::SeedAnswered { seed, node } => self.formation.seed_answered(&seed, node),
+            Input::SeedFailed { seed, why, refusal } => self.formation.seed_failed(cx, now, &seed, &why, refusal),
+            Input::Resolved { name, found } => self.formation.resolved(host, cx, now, &name, found),
+            Input::PledgeKept { change } => self.formation.on_bootstrap_vote_saved(now, change),
+            Input::TurnedAway { node, name, addr, why } => {
+                self.links.rejected_peers.record_rejection(host, cx, now, (node, name), addr, why);
+            }
+            Input::Written { .. }
+            | Input::HardStateWritten { .. }
+            | Input::Space { .. }
+            | Input::WriteRefused { .. }
+            | Input::Fetched { .. }
+            | Input::Damaged { .. }
+            | Input::Repaired { .. }
+            | Input::Checkpointed { .. }
+            | Input::StateRead { .. }
+            | Input::StateChecked { .. }
+            | Input::StatesDamaged { .. } => self.replica.handle_storage(host, now, input),
+            Input::FactsSaved { id, result } => self.broadcast.on_facts_saved(cx, id, result),
+            Input::QueryAnswered { id, answer } => self.broadcast.respond_to_query(host, cx, id, answer.into()),
+            Input::QueryAnsweredInPart { id, output, error, is_truncated } => {
+                self.broadcast.respond_to_query(
+                    host,
+                    cx,
+                    id,
+                    broadcast::Response::Partial { output, error, is_truncated },
+                );
+            }
+            Input::LocalAddress(ip) => host.local_address = Some(ip),
+            Input::Offered(offer) => self.broadcast.update_local_service(host, offer),
+            Input::Request(request) => self.request(now, request),
+            Input::DialFailed { node } => self.links.dial_failed(now, node),
+            Input::TagsSaved { id, result } => self.operations.tags_saved(cx, id, result),
+            Input::Stop => {
+                self.broadcast.withdraw_services(host, now);
+                self.operations.stop(host, cx, now);
+                self.shards.request_ticks(now);
+            }
+            Input::Shard { seed, input } => self.shard_input(now, seed, *input),
+            Input::Signing(input) => self.signing_input(now, input),
+            Input::Access(input) => self.access.handle_input(host, cx, now, input),
+            Input::Shards(input) => self.shards.handle_input(host, cx, now, input),
+        }
+    }
+
+    /// Returns the next action for the I/O layer to perform. Actions must be performed in order.
+    pub fn poll_output(&mut self) -> Option<Output> {
+        if let Some(now) = self.pending_input_at.take() {
+            self.pump(now);
+        }
+        self.replica.cx.effects.next_output()
+    }
+
+    /// Returns when to call [`handle`](Self::handle) with [`Input::Timeout`] if no other input arrives.
+    #[must_use]
+    pub fn poll_timeout(&self) -> Option<Mono> {
+        if self.pending_input_at.is_some() {
+            return Some(Mono(0));
+        }
+        let gossip = self.host.members.poll_timeout().map(|m| Mono(m.0));
+        let all = [gossip, self.replica.poll_timeout(), self.formation.poll_timeout(), self.shards.poll_timeout()];
+        all.into_iter().flatten().min()
+    }
+
+    /// Returns the status of this agent, as shown to operators.
+    #[must_use]
+    pub fn status(&self, now: Now) -> quorate_protocol::api::Status {
+        report::status(self.parts(now), self.replica.tolerance())
+    }
+
+    /// Returns whether this node is the Raft leader.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.replica.cx.raft.is_leader()
+    }
+
+    /// Returns the lease clock, in microseconds: the total time during which the log had a leader.
+    #[cfg(test)]
+    pub(crate) fn lease_clock_us(&self) -> u64 {
+        self.replica.cx.lease_clock.us()
+    }
+
+    /// Returns whether this node has the replicated state that its log entries build on, and so does not need a
+    /// snapshot.
+    #[must_use]
+    pub fn has_state(&self) -> bool {
+        !self.replica.cx.applied.lacks_state
+    }
+
+    /// Returns whether this node has connected to its peers, so that it receives every event from now on.
+    #[must_use]
+    pub fn hears_all(&self) -> bool {
+        self.broadcast.is_settled()
+    }
+
+    /// Returns the cluster's facts (gossiped key-value pairs), as known to this node.
+    #[must_use]
+    pub fn facts(&self) -> &quorate_protocol::shared_facts::Facts {
+        self.broadcast.facts()
+    }
+
+    /// Returns the cluster's services, as known to this node.
+    #[must_use]
+    pub fn services(&self) -> &[quorate_protocol::services::Service] {
+        self.broadcast.services()
+    }
+
+    /// Returns whether this node has published its first list of services.
+    #[cfg(test)]
+    pub(crate) fn lists_services(&self) -> bool {
+        self.broadcast.lists_services()
+    }
+
+    /// Returns the access table that this node enforces, or `None` if it has no valid copy.
+    #[doc(hidden)]
+    pub fn access_table(&self) -> Option<&crate::machine::access::AccessTable> {
+        self.access.table()
+    }
+
+    /// Returns the bootstrap proposal that this node has voted for, if any.
+    #[must_use]
+    pub fn pledged(&self) -> Option<&Proposal> {
+        self.formation.voted_proposal()
+    }
+
+    /// Drives the Raft and gossip cores, applies committed entries, and runs the periodic tick if it is due.
+    fn pump(&mut self, now: Now) {
+        self.replica.handle_timeout(now);
+        if self.host.members.poll_timeout().is_some_and(|t| t.0 <= now.mono.0) {
+            self.host.gossip(now, quorate_membership::Input::Timeout);
+        }
+        self.formation.timeout(&mut self.replica.cx, now);
+        self.process_pending(now);
+        self.replica.apply(&self.host, now);
+        self.process_pending(now);
+        let is_tick_due = self.replica.cx.timers.is_due(now.mono);
+        if is_tick_due {
+            self.replica.cx.timers.begin_tick(now.mono);
+            self.tick(now);
+        }
+        // Propose the pending appends last. A commit earlier in this call may have freed capacity for the next entry.
+        self.replica.serve_keys(&self.host, now);
+        self.replica.propose_appends(&self.host, now);
+        self.process_pending(now);
+        self.broadcast.flush(&self.host, &mut self.replica.cx);
+        self.replica.checkpoint(&self.host, now);
+        if let Some(published) = self.publisher.next(&self.host, &self.replica, now, is_tick_due) {
+            self.replica.cx.emit(self.publisher.publish(published));
+        }
+        self.shards.pump(&self.host, &mut self.replica.cx, now);
+    }
+
+    /// Runs the periodic tick of every component. Each component decides what to do from the current state, not from
+    /// past events.
+    fn tick(&mut self, now: Now) {
+        self.replica.tick_clocks(&self.host, now);
+        self.formation.tick(&mut self.host, &mut self.replica.cx, now);
+        self.process_pending(now);
+        self.links.tick(&mut self.host, &mut self.replica.cx, now);
+        self.replica.tick_log(&self.host, now);
+        self.autopilot.tick(&mut self.host, &mut self.replica.cx, now);
+        self.replica.tick_leadership(&self.host, now);
+        self.process_pending(now);
+        self.shards.tick(&mut self.host, &mut self.replica, now);
+        let is_idle = self.replica.is_idle() && self.shards.is_idle(&self.host, now);
+        self.access.tick(&self.host, &mut self.replica.cx, now);
+        self.host.access = self.access.table().cloned();
+        self.operations.tick(&mut self.host, &mut self.replica.cx, now, is_idle);
+        self.replica.tick_commands(&self.host, now);
+        self.process_pending(now);
+        self.change_group(now);
+        self.process_pending(now);
+        self.replica.tick_requests(&self.host, now);
+        self.broadcast.tick(&self.host, &mut self.replica.cx, now);
+        self.process_pending(now);
+    }
+
+    /// On the leader, proposes at most one step towards the desired Raft membership.
+    fn change_group(&mut self, now: Now) {
+        if !self.autopilot.can_change_group(&self.replica.cx, now) {
+            return;
+        }
+        let requested = self.operations.next_command(&self.host, &self.replica.cx, now);
+        let requested = requested.or_else(|| self.access.next_command(&self.host, &mut self.replica.cx, now));
+        let requested = requested.or_else(|| self.planner.next_command(&self.host, &self.replica.cx, now));
+        let Some((ticket, step)) = self.autopilot.next(&self.host, &mut self.replica.cx, now, requested) else {
+            return self.replica.propose_marker(&self.host, now);
+        };
+        match step {
+            Step::Registry(command, _) => self.replica.propose_registry(&self.host, now, ticket, &command),
+            Step::Change { voters, learners, .. } => self.replica.propose_configuration(now, ticket, voters, learners),
+        }
+    }
+
+    fn parts(&self, now: Now) -> ReportSources<'_> {
+        self.parts_of(&self.replica, now)
+    }
+
+    /// Returns the sources of a report on `replica`, which is that of the main log or of a shard.
+    fn parts_of<'a>(&'a self, replica: &'a Replica, now: Now) -> ReportSources<'a> {
+        ReportSources {
+            now,
+            host: &self.host,
+            cx: &replica.cx,
+            log: replica.log(),
+            appends: replica.appends(),
+            links: &self.links,
+            formation: &self.formation,
+            leadership: replica.leadership(),
+        }
+    }
+}

@@ -1,0 +1,409 @@
+//! The leader's queue of operations that operators, clients and leaving agents have requested.
+//!
+//! Each operation is validated once per tick. The operation's command is written to the log. The autopilot, which
+//! manages the Raft group's membership, then executes that command even if the leader changes. The requester gets a
+//! response once the operation is complete.
+
+use super::operation::{OperationKind, OperationVerdict, PendingOperation};
+use super::validators::{drain, forget, leave, remove, roles, settings, topics};
+use crate::machine::catalog::Phase;
+use crate::machine::catalog_command::CatalogCommand;
+use crate::machine::registry::Command;
+use crate::node::failures::{
+    REJOIN_HINT, departure_cancelled, not_applied, not_committed, not_leading, still_pending, unknown_outcome,
+};
+use crate::node::group::Group;
+use crate::node::host::Host;
+use crate::node::level;
+use crate::node::message::LeaderResponse;
+use crate::node::replica::context::{Context, Requester, Signal, Timer, Transfer};
+use crate::node::report;
+use quorate_protocol::api::{Code, Effect, Failure, Operated, Verb};
+use quorate_protocol::limits::printable;
+use quorate_protocol::topics::{LEVEL_TOPICS, TopicRequest};
+use quorate_raft::{Mono, NodeId, Now};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The maximum number of pending operations on the leader. Leave requests are exempt.
+const PENDING_MAX: usize = 64;
+/// The maximum time for which the leader keeps an operation pending.
+const TIMEOUT_MAX: Duration = Duration::from_secs(600);
+/// The maximum number of settings that one request may change.
+const SET_MAX: usize = 64;
+
+/// The operations that are pending on this leader.
+#[derive(Debug, Default)]
+pub(crate) struct PendingOperations {
+    all: Vec<PendingOperation>,
+    /// The drained agents that have finished all their client requests.
+    idle_nodes: BTreeSet<u64>,
+}
+
+impl PendingOperations {
+    fn add(&mut self, cx: &mut Context, now: Now, requester: Requester, deadline: Mono, kind: OperationKind) {
+        if self.all.len() >= PENDING_MAX && !matches!(kind, OperationKind::Leave { .. }) {
+            return cx.respond(
+                requester,
+                Err(not_applied(Code::Busy, "too many operator commands are pending at the leader", "retry later")),
+            );
+        }
+        self.all.push(PendingOperation {
+            requester,
+            since: now.mono,
+            deadline: deadline.min(now.mono.after(TIMEOUT_MAX)),
+            kind,
+            voters_before: cx.raft.configuration().voters.clone(),
+            is_proposed: false,
+            has_transferred: false,
+            command: None,
+            waiting_for: String::new(),
+        });
+        cx.request_tick(now);
+    }
+
+    /// Queues an operator's command that changes an agent's role. `node` is the node id to which the forwarding agent
+    /// resolved `name`.
+    pub(super) fn operate(
+        &mut self,
+        host: &Host,
+        cx: &mut Context,
+        now: Now,
+        (requester, deadline): (Requester, Mono),
+        (name, node): (String, Option<u64>),
+        verb: Verb,
+    ) {
+        let checked =
+            cx.needs_level(host, level::LEVEL_OPERATE).and_then(|()| resolve_target(host, cx, &name, node, &verb));
+        match checked {
+            Ok(node) => {
+                if matches!(verb, Verb::Undrain) && cx.state.catalog.content().retiring.contains_key(&node) {
+                    self.cancel_departure(cx, node);
+                }
+                self.add(cx, now, requester, deadline, OperationKind::Operate { name, node, verb });
+            }
+            Err(failure) => cx.respond(requester, Err(failure)),
+        }
+    }
+
+    /// Fails the pending `remove` and `leave` of `node`, which would otherwise start again.
+    fn cancel_departure(&mut self, cx: &mut Context, node: u64) {
+        let is_departure = |operation: &mut PendingOperation| match operation.kind {
+            OperationKind::Leave { node: it } | OperationKind::Operate { node: it, verb: Verb::Remove { .. }, .. } => {
+                it == node
+            }
+            _ => false,
+        };
+        for operation in self.all.extract_if(.., is_departure) {
+            cx.respond(operation.requester, Err(departure_cancelled()));
+        }
+    }
+
+    /// Queues an agent's request to leave. A leaving agent retries repeatedly, so the new request replaces any earlier
+    /// one from the same agent.
+    pub(super) fn leave(&mut self, cx: &mut Context, now: Now, (requester, deadline): (Requester, Mono), node: u64) {
+        self.all.retain(|operation| !matches!(operation.kind, OperationKind::Leave { node: other } if other == node));
+        self.add(cx, now, requester, deadline, OperationKind::Leave { node });
+    }
+
+    /// Queues an operator's request to permanently remove all failed nodes with this name.
+    pub(super) fn forget(
+        &mut self,
+        host: &Host,
+        cx: &mut Context,
+        now: Now,
+        (requester, deadline): (Requester, Mono),
+        name: String,
+    ) {
+        let group = Group::new(host, cx, now);
+        let nodes = forget::nodes_named(&group, &name);
+        if nodes.is_empty() {
+            let answer = forget::forgotten(&group, &name);
+            return cx.respond(requester, answer);
+        }
+        self.add(cx, now, requester, deadline, OperationKind::Forget { name, nodes });
+    }
+
+    /// Queues a change of autopilot settings, or returns the current settings if `set` is empty.
+    pub(super) fn configure(
+        &mut self,
+        host: &Host,
+        cx: &mut Context,
+        now: Now,
+        (requester, deadline): (Requester, Mono),
+        set: Vec<(String, String)>,
+    ) {
+        if set.is_empty() {
+            let answer = settings::answer(host, cx);
+            return cx.respond(requester, Ok(answer));
+        }
+        let checked = match cx.needs_level(host, level::LEVEL_SETTINGS) {
+            Ok(()) if set.len() > SET_MAX => {
+                Err(not_applied(Code::Busy, "too many settings are being changed", "retry later"))
+            }
+            Ok(()) => settings::with_changes(host, cx, &set).map(drop),
+            Err(failure) => Err(failure),
+        };
+        match checked {
+            Ok(()) => self.add(cx, now, requester, deadline, OperationKind::Configure { set }),
+            Err(failure) => cx.respond(requester, Err(failure)),
+        }
+    }
+
+    /// Queues the creation or deletion of a topic, or lists topics at once.
+    pub(super) fn topics(
+        &mut self,
+        host: &Host,
+        cx: &mut Context,
+        now: Now,
+        (requester, deadline): (Requester, Mono),
+        request: TopicRequest,
+    ) {
+        let kind = match request {
+            TopicRequest::List { filter, .. } => {
+                let listed = report::topics(host, cx.state.catalog.content(), &filter);
+                return cx.respond(requester, listed.map(LeaderResponse::from));
+            }
+            TopicRequest::Create { name, options, nonce } => {
+                let checked = options.check(&name).and_then(|()| cx.needs_level(host, LEVEL_TOPICS));
+                checked.map(|()| OperationKind::CreateTopic { name, options, nonce })
+            }
+            TopicRequest::Delete { name, first_shard } => Ok(OperationKind::DeleteTopic { name, first_shard }),
+        };
+        match kind {
+            Ok(kind) => self.add(cx, now, requester, deadline, kind),
+            Err(failure) => cx.respond(requester, Err(failure)),
+        }
+    }
+
+    /// Records that a drained agent has finished all its client requests.
+    pub(super) fn drained(&mut self, cx: &mut Context, now: Now, node: u64) {
+        if cx.raft.is_leader() && cx.state.registry.is_draining(node) && self.idle_nodes.insert(node) {
+            cx.request_tick(now);
+        }
+    }
+
+    /// Validates all pending operations, and answers those that are complete, rejected or timed out.
+    pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) {
+        self.idle_nodes.retain(|node| cx.state.registry.is_draining(*node));
+        if self.all.is_empty() {
+            return;
+        }
+        if !cx.raft.is_leader() {
+            return self.leadership_lost(host, cx);
+        }
+        let is_ready = cx.is_ready_leader() && cx.is_applied();
+        let verdict: Vec<Option<OperationVerdict>> = {
+            let group = Group::new(host, cx, now);
+            (0..self.all.len()).map(|at| is_ready.then(|| self.validate(&group, at))).collect()
+        };
+        for (mut operation, verdict) in std::mem::take(&mut self.all).into_iter().zip(verdict) {
+            operation.command = None;
+            let end = match verdict {
+                Some(OperationVerdict::Done(answer)) => Some(Ok(answer)),
+                // Fail the operation only if its command has not been proposed. A command in the log cannot be
+                // withdrawn, and is executed once that is safe.
+                Some(OperationVerdict::Refused(failure)) if !operation.is_proposed => Some(Err(failure)),
+                Some(OperationVerdict::Refused(failure)) => {
+                    operation.waiting_for = failure.what;
+                    None
+                }
+                Some(OperationVerdict::TransferFirst) => {
+                    operation.has_transferred = true;
+                    cx.signal(Signal::Transfer(Transfer::Operator));
+                    None
+                }
+                Some(OperationVerdict::Wait(what)) => {
+                    operation.waiting_for = what;
+                    None
+                }
+                Some(OperationVerdict::Write(command, why)) => {
+                    operation.command = Some((command, why));
+                    None
+                }
+                None => None,
+            };
+            match end.or_else(|| (operation.deadline <= now.mono).then(|| Err(timeout_failure(cx, &operation)))) {
+                Some(result) => cx.respond(operation.requester, result),
+                None => self.all.push(operation),
+            }
+        }
+        cx.timers.rearm(Timer::Operations, self.all.iter().map(|operation| operation.deadline).min());
+    }
+
+    /// Returns the next member registry command to propose, with a description for operators.
+    pub(super) fn next_command(&mut self) -> Option<(Command, String)> {
+        let operation = self.all.iter_mut().find(|operation| operation.command.is_some())?;
+        // Enabling topics only prepares a creation, which can still be refused afterwards.
+        operation.is_proposed |= !matches!(operation.command, Some((Command::Catalog(CatalogCommand::Enable), _)));
+        operation.waiting_for = "most voters to write it to their disks".into();
+        operation.command.take()
+    }
+
+    fn validate(&self, group: &Group<'_>, at: usize) -> OperationVerdict {
+        let operation = &self.all[at];
+        let (name, node, verb) = match &operation.kind {
+            OperationKind::Leave { node } => return leave::leave(group, *node, &leaving(&self.all[..at])),
+            OperationKind::Forget { name, nodes } => return forget::forget(group, name, nodes),
+            OperationKind::Configure { set } => return settings::configure(group, set),
+            OperationKind::CreateTopic { name, options, nonce } => {
+                return topics::create(group, (name, *options, *nonce), operation.since);
+            }
+            OperationKind::DeleteTopic { name, first_shard } => return topics::delete(group, name, *first_shard),
+            OperationKind::Operate { name, node, verb } => (name.as_str(), *node, verb),
+        };
+        // An operation that may remove a voter needs up-to-date health information: each voter must have responded
+        // since the request arrived, or be known to be unreachable.
+        let removes_vote = matches!(verb, Verb::Drain | Verb::Remove { .. } | Verb::Demote { .. });
+        if removes_vote && !operation.is_proposed && !group.is_health_known_since(operation.since) {
+            return OperationVerdict::wait("the voters to respond");
+        }
+        let done = || LeaderResponse::Operated(operated(group, operation, name, node));
+        let (target, has_transferred) = ((name, node), operation.has_transferred);
+        match verb {
+            Verb::Drain => drain::drain(group, target, self.idle_nodes.contains(&node), done),
+            Verb::Undrain => drain::undrain(group, target, done),
+            Verb::Remove { replace_with } => {
+                remove::remove(group, target, replace_with.as_deref(), has_transferred, done)
+            }
+            Verb::Promote { allow_even } => roles::promote(group, target, *allow_even, done),
+            Verb::Demote { allow_even } => roles::demote(group, target, *allow_even, has_transferred, done),
+            Verb::Unpin => roles::unpin(group, target, done),
+        }
+    }
+
+    /// Returns the nodes that have requested to leave through this leader.
+    pub(super) fn leaving(&self) -> BTreeSet<NodeId> {
+        leaving(&self.all)
+    }
+
+    /// Answers all pending operations after this node has lost leadership. The next leader executes the commands that
+    /// are in the log. The other operations are dropped.
+    pub(super) fn leadership_lost(&mut self, host: &Host, cx: &mut Context) {
+        self.idle_nodes.clear();
+        let has_left = cx.is_out_of_group(host) && cx.state.registry.has_departed(host.me.get());
+        for operation in std::mem::take(&mut self.all) {
+            let failure = match operation.kind {
+                OperationKind::Leave { .. } if operation.requester == Requester::Leave && has_left => {
+                    cx.respond(operation.requester, Ok(LeaderResponse::Removed));
+                    continue;
+                }
+                OperationKind::Operate { .. } if operation.is_proposed => {
+                    Failure { effect: Effect::Unknown, ..not_leading() }
+                }
+                OperationKind::CreateTopic { .. } | OperationKind::DeleteTopic { .. } if operation.is_proposed => {
+                    let what = "the main log lost its leader before the command was finished".into();
+                    let hint = "repeat the command: that is safe, even if the first one was carried out".into();
+                    Failure { effect: Effect::Unknown, what, hint, ..not_leading() }
+                }
+                OperationKind::Leave { .. }
+                | OperationKind::Operate { .. }
+                | OperationKind::CreateTopic { .. }
+                | OperationKind::DeleteTopic { .. } => not_leading(),
+                OperationKind::Forget { .. } => unknown_outcome(
+                    "the leader changed before the command was finished",
+                    "repeat the command: that is safe, even if the first one was carried out",
+                ),
+                OperationKind::Configure { .. } => unknown_outcome(
+                    "the leader changed before the settings were committed",
+                    "check them with `quorate autopilot config`, and set them again if needed",
+                ),
+            };
+            cx.respond(operation.requester, Err(failure));
+        }
+    }
+}
+
+fn leaving(operations: &[PendingOperation]) -> BTreeSet<NodeId> {
+    let node = |operation: &PendingOperation| match operation.kind {
+        OperationKind::Leave { node } => NodeId::new(node),
+        _ => None,
+    };
+    operations.iter().filter_map(node).collect()
+}
+
+/// Resolves the name in an operator's command to a node id. `expected` is the id that the forwarding agent found for
+/// the name. Fails if the name now belongs to another node, that is, to another data directory.
+fn resolve_target(host: &Host, cx: &Context, name: &str, expected: Option<u64>, verb: &Verb) -> Result<u64, Failure> {
+    let (shown, registry) = (printable(name), &cx.state.registry);
+    let removes = matches!(verb, Verb::Remove { .. });
+    if let Some(gone) = expected.filter(|node| registry.is_removed(*node)) {
+        let what = format!("{shown} was removed from the cluster");
+        return if removes { Ok(gone) } else { Err(not_applied(Code::NotFound, what, REJOIN_HINT)) };
+    }
+    match (cx.node_named(host, name).filter(|node| !registry.has_departed(*node)), expected) {
+        (Some(node), Some(expected)) if node != expected => {
+            let what = format!("{shown} is node {node:016x} now, but was node {expected:016x} when the command began");
+            Err(not_applied(Code::Conflict, what, "check `quorate members`, then repeat the command"))
+        }
+        (Some(node), _) => Ok(node),
+        (None, _) => {
+            let removed = registry.forgotten().find(|(node, n)| *n == name && registry.is_removed(*node));
+            removed.filter(|_| removes).map(|(gone, _)| gone).ok_or_else(|| cx.unknown_name(host, name))
+        }
+    }
+}
+
+/// Builds the operator's response for a completed operation: the target agent's new role, and the resulting voters.
+fn operated(group: &Group<'_>, operation: &PendingOperation, name: &str, node: u64) -> Operated {
+    let voters = &group.status().configuration.voters;
+    let has_lost_vote = NodeId::new(node).is_some_and(|n| operation.voters_before.contains(&n) && !voters.contains(&n));
+    let successor = voters.iter().find(|v| !operation.voters_before.contains(v)).filter(|_| has_lost_vote);
+    Operated {
+        name: name.to_owned(),
+        node,
+        raft: group.role_name(group.host, node).into(),
+        changed: operation.is_proposed,
+        present: group.is_present(node),
+        heir: successor.map(|n| group.name_of(n.get())),
+        voters: group.names_of(voters),
+        tolerates: group.failures_tolerated(),
+        ms: 0,
+    }
+}
+
+fn timeout_failure(cx: &Context, operation: &PendingOperation) -> Failure {
+    let name = match &operation.kind {
+        OperationKind::Operate { name, .. } => name,
+        OperationKind::CreateTopic { name, .. } | OperationKind::DeleteTopic { name, .. } => {
+            return topic_timeout(cx, operation, name);
+        }
+        OperationKind::Leave { .. } | OperationKind::Forget { .. } => return still_pending(),
+        OperationKind::Configure { .. } => {
+            return not_committed(cx.leading.no_space.as_ref(), "the change of the settings");
+        }
+    };
+    let what = match operation.waiting_for.as_str() {
+        "" => "the leader did not start it in time".to_owned(),
+        waits => format!("still waiting for {waits}"),
+    };
+    // An earlier request may have begun a removal, which continues once the agent's replicas have moved.
+    let is_retiring = matches!(&operation.kind, OperationKind::Operate { node, verb: Verb::Remove { .. }, .. }
+        if cx.state.catalog.content().retiring.contains_key(node));
+    if operation.is_proposed || is_retiring {
+        unfinished(name, &what)
+    } else {
+        not_applied(Code::Late, what, "wait longer with --timeout")
+    }
+}
+
+fn topic_timeout(cx: &Context, operation: &PendingOperation, name: &str) -> Failure {
+    let waits =
+        Some(operation.waiting_for.as_str()).filter(|waits| !waits.is_empty()).unwrap_or("the leader to start it");
+    // An earlier attempt may have begun the work.
+    let has_begun = cx.state.catalog.content().topics.get(name).is_some_and(|topic| topic.phase != Phase::Ready);
+    if !operation.is_proposed && !has_begun {
+        return not_applied(Code::Late, format!("still waiting for {waits}"), "wait longer with --timeout");
+    }
+    let hint = "it continues by itself; start those agents or remove them, and repeat the command to wait for it";
+    Failure { code: Code::Unknown, ..unknown_outcome(&format!("it has begun, but is still waiting for {waits}"), hint) }
+}
+
+/// Builds the timeout failure for an operation whose command may already be in the log.
+pub(super) fn unfinished(name: &str, what: &str) -> Failure {
+    let hint = format!(
+        "it continues by itself; repeat the command to wait for it, or check {} in `quorate members`",
+        printable(name)
+    );
+    unknown_outcome(&format!("it has begun, but did not finish in time: {what}"), &hint)
+}

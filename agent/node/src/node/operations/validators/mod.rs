@@ -1,0 +1,29 @@
+//! The validators for pending operations, one file per kind. Each decides whether an operation is allowed, whether it
+//! is complete, and what must be proposed for it.
+//!
+//! A command that would leave the Raft group unsafe is never proposed, and an operation is reported as complete only
+//! after it has taken effect.
+
+pub(super) mod drain;
+pub(super) mod forget;
+mod holders;
+pub(super) mod leave;
+pub(super) mod remove;
+pub(super) mod retirement;
+pub(super) mod roles;
+pub(super) mod settings;
+pub(super) mod topics;
+
+use super::operation::OperationVerdict;
+use crate::node::group::Group;
+use quorate_protocol::limits::printable;
+
+/// Rejects an operation on an agent that no leader has admitted yet.
+fn not_admitted(group: &Group<'_>, name: &str, node: u64) -> OperationVerdict {
+    let name = printable(name);
+    let what = match group.leading.not_admitted.get(&node) {
+        Some(why) => format!("{name} is not admitted: {why}"),
+        None => format!("{name} is not a member of the log yet"),
+    };
+    OperationVerdict::refused(what, "wait until `quorate members` shows it as voter or learner")
+}

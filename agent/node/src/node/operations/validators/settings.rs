@@ -1,0 +1,53 @@
+//! Validates an operator's change to the cluster-wide autopilot settings.
+
+use super::super::operation::OperationVerdict;
+use crate::machine::registry::Command;
+use crate::machine::settings::{AllSettings, LEVEL_URGENT, URGENT_KEY};
+use crate::node::failures::not_applied;
+use crate::node::group::Group;
+use crate::node::host::Host;
+use crate::node::message::LeaderResponse;
+use crate::node::replica::context::Context;
+use quorate_protocol::api::{AutopilotResponse, Code, Failure};
+
+/// Builds the response that lists all current settings.
+pub(in super::super) fn answer(host: &Host, cx: &Context) -> LeaderResponse {
+    let settings = cx.all_settings(host).pairs().into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
+    LeaderResponse::Autopilot(Box::new(AutopilotResponse::Config { settings }))
+}
+
+/// Returns the current settings with the changes in `set` applied.
+pub(in super::super) fn with_changes(
+    host: &Host,
+    cx: &Context,
+    set: &[(String, String)],
+) -> Result<AllSettings, Failure> {
+    let mut settings = cx.all_settings(host);
+    for (key, value) in set {
+        if key == URGENT_KEY {
+            cx.needs_level(host, LEVEL_URGENT)?;
+        }
+        settings.set(key, value).map_err(|bad| not_applied(Code::Invalid, bad.what, bad.next))?;
+    }
+    Ok(settings)
+}
+
+pub(in super::super) fn configure(group: &Group<'_>, set: &[(String, String)]) -> OperationVerdict {
+    let updated = match with_changes(group.host, group, set) {
+        Ok(updated) => updated,
+        Err(failure) => return OperationVerdict::Refused(failure),
+    };
+    let current = group.all_settings(group.host);
+    if updated == current {
+        return OperationVerdict::Done(answer(group.host, group));
+    }
+    let is_changed = |key: &str| set.iter().any(|(k, _)| k == key);
+    let changed = updated.pairs().into_iter().filter(|(key, _)| is_changed(key));
+    let changed: Vec<String> = changed.map(|(key, value)| format!("{key}={value}")).collect();
+    let why = format!("the autopilot uses {}, as an operator asked", changed.join(", "));
+    let command = match updated.replace_urgent_after_ms.filter(|ms| Some(*ms) != current.replace_urgent_after_ms) {
+        Some(replace_urgent_after_ms) => Command::ConfigureUrgent { settings: updated.base, replace_urgent_after_ms },
+        None => Command::Configure(updated.base),
+    };
+    OperationVerdict::Write(command, why)
+}

@@ -1,0 +1,199 @@
+//! Validates the creation and deletion of topics.
+
+use super::super::operation::OperationVerdict;
+use crate::machine::catalog::{Phase, Topic};
+use crate::machine::catalog_command::CatalogCommand;
+use crate::machine::registry::Command;
+use crate::node::failures::not_applied;
+use crate::node::group::Group;
+use crate::node::placement::{self, Candidate};
+use crate::node::report;
+use quorate_protocol::api::Code;
+use quorate_protocol::limits::printable;
+use quorate_protocol::topics::{CLUSTER_SHARDS_MAX, HOLDERS_MAX, TopicFilter, TopicOptions, TopicResponse, TopicState};
+use quorate_raft::{Mono, mutant};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How long a creation waits for connected agents to be registered and to report their capacity.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The maximum number of tombstones. They pile up only while a holder is down.
+const TOMBSTONES_MAX: usize = 1_024;
+/// The maximum number of agents that an error names.
+const NAMED_MAX: usize = 5;
+
+fn write(command: CatalogCommand, why: String) -> OperationVerdict {
+    OperationVerdict::Write(Command::Catalog(command), why)
+}
+
+fn conflict(what: String, hint: impl Into<String>) -> OperationVerdict {
+    OperationVerdict::Refused(not_applied(Code::Conflict, what, hint))
+}
+
+/// Validates the creation of a topic and tracks its progress. The request arrived at `since`.
+pub(in super::super) fn create(
+    group: &Group<'_>,
+    (name, options, nonce): (&str, TopicOptions, [u8; 16]),
+    since: Mono,
+) -> OperationVerdict {
+    let catalog = group.state.catalog.content();
+    if let Some(topic) = catalog.topics.get(name) {
+        return existing(group, name, topic, options, nonce);
+    }
+    if !group.state.catalog.is_enabled() {
+        return write(CatalogCommand::Enable, "enabling topics".into());
+    }
+    let live = catalog.live_shards().count();
+    if live + options.shards as usize > CLUSTER_SHARDS_MAX as usize {
+        let what = format!("the cluster has {live} shards, and can have at most {CLUSTER_SHARDS_MAX}");
+        return OperationVerdict::refused(what, "choose fewer shards, or delete a topic");
+    }
+    if catalog.shards.len() - live >= TOMBSTONES_MAX {
+        let holders = catalog.shards.values().filter(|shard| shard.is_deleted).flat_map(|shard| &shard.holders);
+        let what = format!("too many deleted shards still have replicas on {}", names(group, holders));
+        return OperationVerdict::refused(what, "start those agents, or remove them with `quorate remove`");
+    }
+    let has_not_reported = |node: &u64| {
+        let is_ours = !group.is_of_another_log(group.host, *node) && !group.state.registry.has_departed(*node);
+        let is_known = group.state.registry.node(*node).is_some() && group.host.shards.reports.contains_key(node);
+        is_ours && !is_known
+    };
+    let mut connected = group.host.peers.up().map(|peer| peer.node).chain([group.host.me.get()]);
+    if group.now.mono.since(since) < REPORT_TIMEOUT && connected.any(|node| has_not_reported(&node)) {
+        return OperationVerdict::wait("the agents to report their capacity");
+    }
+    let placement = match place(group, options) {
+        Ok(placement) => placement,
+        Err(verdict) => return verdict,
+    };
+    let (name, replicas, record_bytes_max) = (name.to_owned(), options.replicas, group.record_bytes_max as u64);
+    let why = format!("creating the topic {name} with {} shards", options.shards);
+    write(CatalogCommand::Create { name, replicas, nonce, record_bytes_max, placement }, why)
+}
+
+fn existing(group: &Group<'_>, name: &str, topic: &Topic, options: TopicOptions, nonce: [u8; 16]) -> OperationVerdict {
+    let catalog = group.state.catalog.content();
+    if topic.phase == Phase::Deleting {
+        let what = format!("the topic {name} is being deleted, which waits for {}", unconfirmed(group, topic));
+        return conflict(what, "start those agents, or remove them with `quorate remove`");
+    }
+    if topic.options != options {
+        let TopicOptions { shards, replicas, .. } = topic.options;
+        let what = format!(
+            "the topic {name} exists with {shards} shards of {replicas} replicas, and these numbers never change"
+        );
+        return conflict(what, "create a topic with another name, and copy the records");
+    }
+    if topic.phase == Phase::Creating {
+        let shards = catalog.shards.range(topic.shards()).map(|(_, shard)| shard);
+        let holders = shards.filter(|shard| group.host.shards.leader_of(shard).is_none()).flat_map(|it| &it.holders);
+        return OperationVerdict::Wait(format!("the shards on {} to elect their leaders", names(group, holders)));
+    }
+    match report::topics(group.host, catalog, &TopicFilter::Name(name.to_owned())) {
+        Ok(listed) if listed.topics.iter().any(|topic| topic.state == TopicState::Restoring) => conflict(
+            format!("the topic {name} exists, but has shards of which no agent has a replica"),
+            "see `quorate explain E0176`, or choose another name",
+        ),
+        Ok(listed) => OperationVerdict::Done(TopicResponse { is_created: topic.nonce == nonce, ..listed }.into()),
+        Err(failure) => OperationVerdict::Refused(failure),
+    }
+}
+
+/// Chooses the holders. A shard gets fewer replicas than requested only if the cluster has too few agents, not if some
+/// are unavailable at this moment.
+fn place(group: &Group<'_>, options: TopicOptions) -> Result<Vec<Vec<u64>>, OperationVerdict> {
+    let (mut candidates, mut obstacles) = (Vec::new(), Vec::new());
+    let holds_none = |node: &u64| group.host.shards.reports.get(node).is_some_and(|report| report.replicas_max == 0);
+    for node in group.state.registry.nodes().map(|registration| registration.node).filter(|node| !holds_none(node)) {
+        match candidate(group, node) {
+            Ok(candidate) => candidates.push(candidate),
+            Err(why) => obstacles.push(format!("{} {why}", group.name_of(node))),
+        }
+    }
+    let replicas = match (candidates.len() + obstacles.len()).min(options.replicas as usize) {
+        0 => {
+            let hint = "start an agent with a higher `shard_replicas_max`";
+            return Err(OperationVerdict::refused("no agent holds shards: all have `shard_replicas_max = 0`", hint));
+        }
+        // Four voters tolerate no more failures than three.
+        4 => 3,
+        replicas => replicas as u32,
+    };
+    limit_holders(&mut candidates);
+    placement::place(&candidates, options.shards, replicas).ok_or_else(|| {
+        let (needed, capacity) = (options.shards * replicas, placement::capacity(&candidates, options.shards));
+        let limited = candidates.iter().filter(|candidate| candidate.slots < options.shards);
+        obstacles.extend(limited.map(|it| format!("{} can take {}", group.name_of(it.node), it.slots)));
+        obstacles.truncate(NAMED_MAX);
+        let what = format!(
+            "the topic needs {needed} replicas, {replicas} of each shard on different agents, but the agents can take only {capacity}: {}",
+            obstacles.join(", ")
+        );
+        let hint = "start or add agents, choose fewer shards, raise `shard_replicas_max` and `ulimit -Hn`, or free disk space";
+        OperationVerdict::refused(what, hint)
+    })
+}
+
+/// Describes a registered agent for placement, or returns why it takes no replica. The reason follows the agent's name.
+fn candidate(group: &Group<'_>, node: u64) -> Result<Candidate, String> {
+    if !group.is_present(node) {
+        return Err(group.why_not_present(node));
+    }
+    if group.state.registry.is_draining(node) {
+        return Err("is drained".into());
+    }
+    if group.state.catalog.content().retiring.contains_key(&node) {
+        return Err("is leaving".into());
+    }
+    if group.is_flapping(node) {
+        return Err("fails too often".into());
+    }
+    let report = group.host.shards.reports.get(&node).ok_or("has not reported its capacity")?;
+    let shards = || group.state.catalog.content().held_by(node);
+    let held = shards().count() as u32;
+    let led = shards().filter(|(_, shard)| shard.target.first() == Some(&node)).count() as u32;
+    match (report.replicas_max.saturating_sub(held), report.disk_slots) {
+        (0, _) => Err(format!("has reached its limit of {} replicas", report.replicas_max)),
+        (_, 0) => Err("has too little disk space".into()),
+        (slots, disk_slots) => {
+            Ok(Candidate { node, zone: group.zone_of(node), slots: slots.min(disk_slots), held, led })
+        }
+    }
+}
+
+/// Keeps the agents that hold replicas, and as many others as the limit allows, from all zones in turn.
+fn limit_holders(candidates: &mut Vec<Candidate>) {
+    let mut per_zone = BTreeMap::new();
+    let mut rank = |zone| *per_zone.entry(zone).and_modify(|count| *count += 1).or_insert(0);
+    let mut ranked: Vec<_> = candidates.drain(..).map(|it| ((it.held == 0, rank(it.zone.clone())), it)).collect();
+    ranked.sort_by_key(|(rank, _)| *rank);
+    candidates.extend(ranked.into_iter().take(HOLDERS_MAX).map(|(_, candidate)| candidate));
+}
+
+/// Validates the deletion of a topic and tracks its progress.
+pub(in super::super) fn delete(group: &Group<'_>, name: &str, first_shard: u32) -> OperationVerdict {
+    let catalog = group.state.catalog.content();
+    let done = || OperationVerdict::Done(TopicResponse { version: catalog.version, ..Default::default() }.into());
+    match catalog.topics.get(name).filter(|topic| topic.first_shard == first_shard) {
+        None if (1..=catalog.last_shard).contains(&first_shard) && catalog.topic_of(first_shard).is_none() => done(),
+        None => OperationVerdict::Refused(report::unknown_topic(catalog, name)),
+        Some(topic) if topic.phase != Phase::Deleting => {
+            write(CatalogCommand::Delete { first_shard }, format!("deleting the topic {}", printable(name)))
+        }
+        Some(_) if mutant!(DeleteReportedEarly) => done(),
+        Some(topic) => OperationVerdict::Wait(format!("{} to delete their replicas", unconfirmed(group, topic))),
+    }
+}
+
+/// Names the holders of the tombstones that could still have a quorum.
+fn unconfirmed(group: &Group<'_>, topic: &Topic) -> String {
+    let shards = group.state.catalog.content().shards.range(topic.shards()).map(|(_, shard)| shard);
+    names(group, shards.filter(|shard| shard.may_have_quorum()).flat_map(|shard| &shard.holders))
+}
+
+/// Names those of `nodes` that are still members.
+fn names<'a>(group: &Group<'_>, nodes: impl Iterator<Item = &'a u64>) -> String {
+    let nodes: BTreeSet<&u64> = nodes.filter(|node| !group.state.catalog.content().is_gone(**node)).collect();
+    let names: BTreeSet<String> = nodes.into_iter().map(|node| group.name_of(*node)).collect();
+    names.into_iter().collect::<Vec<_>>().join(", ")
+}

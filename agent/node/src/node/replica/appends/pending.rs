@@ -1,0 +1,146 @@
+//! A pending append and its requester.
+
+use crate::machine::consumers::id_of;
+use crate::machine::dedup::hash_of;
+use crate::machine::pins::reserved_for;
+use crate::node::failures::not_applied;
+use quorate_protocol::api::progress::LEVEL_PROGRESS;
+use quorate_protocol::api::{Append, AppendOptions, Code, Commit, Expect, Failure, Idempotency};
+use quorate_protocol::limits;
+use quorate_protocol::record;
+use quorate_protocol::record::dedup_header::{ConsumerCommit, DedupHeader, DedupSource, can_add_header};
+use quorate_protocol::unlisted_variant;
+use quorate_raft::Mono;
+
+/// The maximum number of preconditions per append.
+const EXPECT_MAX: usize = 64;
+
+/// The requester that waits for the result of an append.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// A client of this agent, with its request id.
+    Client(u64),
+    /// An agent that forwarded the append for its client. That agent handles retries itself.
+    Agent { node: u64, id: u64 },
+}
+
+/// An append that has not been answered yet.
+#[derive(Debug)]
+pub(super) struct Pending {
+    pub(super) origin: Origin,
+    pub(super) append: Append,
+    /// The idempotency key and preconditions, if any.
+    pub(super) options: Option<Box<PendingOptions>>,
+    /// Whether an earlier attempt by this agent may be in the log.
+    pub(super) may_be_committed: bool,
+    /// The arrival time.
+    pub(super) since: Mono,
+    pub(super) deadline: Mono,
+}
+
+/// The options of a [`Pending`] append, with the dedup header derived from them.
+#[derive(Debug)]
+pub(super) struct PendingOptions {
+    pub(super) options: AppendOptions,
+    /// The dedup header to write into the log. Set once the append reaches the leader.
+    pub(super) dedup_header: Option<DedupHeader>,
+}
+
+impl Pending {
+    /// Returns whether the append is idempotent, so that a retry is deduplicated.
+    pub(super) fn is_idempotent(&self) -> bool {
+        self.options.as_ref().is_some_and(|on| on.options.once.is_some())
+    }
+
+    pub(super) fn has_producer(&self) -> bool {
+        self.options.as_ref().is_some_and(|on| matches!(on.options.once, Some(Idempotency::Producer { .. })))
+    }
+
+    /// Returns the dedup header to write into the log.
+    pub(super) fn dedup_header(&self) -> Option<&DedupHeader> {
+        self.options.as_ref().and_then(|on| on.dedup_header.as_ref())
+    }
+
+    /// Returns whether the append has preconditions.
+    pub(super) fn has_preconditions(&self) -> bool {
+        self.options.as_ref().is_some_and(|on| !on.options.expect.is_empty())
+    }
+
+    /// Returns whether the append has only events or snapshots of the user's state machine that it expects.
+    pub(super) fn is_from_replica(&self) -> bool {
+        let writes_only_to = |name: &str| {
+            let mut records = record::outlines(&self.append.batch).into_iter().flatten().flatten();
+            records.all(|record| reserved_for(record.stream) == Some(name))
+        };
+        let mut expected = self.options.iter().flat_map(|on| &on.options.expect);
+        expected.any(|expect| matches!(expect, Expect::Machine { name, .. } if writes_only_to(name)))
+    }
+
+    /// On the leader, builds the append's deduplication header. The header is timestamped with `lease_clock_us`, the
+    /// total time during which the log has had a leader.
+    pub(super) fn build_dedup_header(&mut self, count: u32, lease_clock_us: u64, level: u32) {
+        let Some(on) = &mut self.options else { return };
+        let Some(once) = &on.options.once else { return };
+        #[deny(clippy::wildcard_enum_match_arm)]
+        let by = match once {
+            Idempotency::Id { id, is_brief } => {
+                DedupSource::Id { id: hash_of(&self.append.on_behalf_of, id), is_brief: *is_brief }
+            }
+            Idempotency::Producer { name, token, at } => {
+                DedupSource::Producer { id: hash_of(&self.append.on_behalf_of, name), token: *token, at: *at }
+            }
+            _ => unlisted_variant(),
+        };
+        let consumer_commit = on.options.commit.as_ref().map(|Commit { consumer, token, position, number }| {
+            ConsumerCommit { id: id_of(consumer), token: *token, position: *position, number: *number }
+        });
+        // Include the producer's progress (how far it has read its input) only if the feature level, the cluster-wide
+        // format version, is at least `LEVEL_PROGRESS`. Older members would not recognize a header with progress, and
+        // would lose count of the producer's records.
+        let progress = on.options.progress.filter(|_| level >= LEVEL_PROGRESS);
+        on.dedup_header = Some(DedupHeader {
+            key: by,
+            commit: consumer_commit,
+            progress,
+            count,
+            lease_clock_s: (lease_clock_us / 1_000_000) as u32,
+        });
+    }
+}
+
+/// Validates the append options against their limits and against `batch`.
+pub(super) fn check_options(options: &AppendOptions, batch: &[u8]) -> Result<(), Failure> {
+    let invalid = |what: String, hint: &str| Err(not_applied(Code::Invalid, what, hint));
+    #[deny(clippy::wildcard_enum_match_arm)]
+    let checked = options.once.as_ref().map_or(Ok(()), |once| match once {
+        Idempotency::Id { id, .. } => limits::check_id("id", id),
+        Idempotency::Producer { name, .. } => limits::check_id("producer name", name),
+        _ => unlisted_variant(),
+    });
+    if let Err(illegal) = checked {
+        return invalid(illegal.to_string(), "");
+    }
+    if options.expect.len() > EXPECT_MAX {
+        return invalid(format!("an append has {} conditions", options.expect.len()), "use at most 64");
+    }
+    if options.commit.is_some() && !matches!(options.once, Some(Idempotency::Producer { .. })) {
+        return invalid(
+            "an append commits a consumer offset, but has no producer".into(),
+            "append it through a producer",
+        );
+    }
+    if options.once.is_some() && !can_add_header(batch) {
+        let what = format!("the first record of this append has {} headers", limits::HEADERS_MAX);
+        return invalid(what, "remove one header: with an id or a producer, the log needs one for deduplication");
+    }
+    Ok(())
+}
+
+/// One append within a batched entry.
+#[derive(Debug)]
+pub(super) struct Part {
+    pub(super) pending: Pending,
+    /// The number of records in the entry before this append's first record.
+    pub(super) first: u32,
+    pub(super) count: u32,
+}

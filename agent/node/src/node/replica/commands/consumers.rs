@@ -1,0 +1,212 @@
+//! Validates the commands of consumers: opening, committing, seeking and dropping.
+
+use super::batch::{Object, Write};
+use super::validator::Validator;
+use crate::machine::consumers::{CONSUMERS_MAX, Consumer, LEASE_US, id_of};
+use crate::machine::internal_command::{Committed, InternalCommand};
+use crate::node::failures::not_applied;
+use crate::node::replica::context::Context;
+use crate::node::replica::verdict::Verdict;
+use quorate_protocol::api::{CONSUMERS_PAGE_MAX, Code, Commit, ConsumerInfo, ConsumerRequest, Effect, Failure};
+use quorate_protocol::fields;
+use quorate_protocol::limits::{check_id, check_readable_stream, printable};
+use quorate_protocol::record::dedup_header::ConsumerCommit;
+use quorate_protocol::unlisted_variant;
+
+/// Checks that the consumer and stream names in `request` are valid. For a `List` request, which needs no log entry,
+/// returns the response instead.
+pub(super) fn precheck(
+    validator: &Validator<'_>,
+    request: &ConsumerRequest,
+) -> Result<Option<Vec<ConsumerInfo>>, Failure> {
+    if let ConsumerRequest::List { from } = request {
+        return Ok(Some(page(validator, from)));
+    }
+    let stream = if let ConsumerRequest::Open { stream, .. } = request { stream.as_deref() } else { None };
+    check_id("consumer name", request.name().unwrap_or_default())
+        .and_then(|()| stream.map_or(Ok(()), check_readable_stream))
+        .map_err(|error| not_applied(Code::Invalid, error.to_string(), "correct it"))?;
+    Ok(None)
+}
+
+/// Validates a consumer request against the applied state. `is_proposed` means that the request has already been
+/// written to the log once.
+pub(super) fn validate(
+    validator: &Validator<'_>,
+    request: &ConsumerRequest,
+    is_proposed: bool,
+) -> Verdict<Vec<ConsumerInfo>, Write> {
+    match check(validator, request) {
+        // Reject new consumer updates while disks are nearly full. Lease renewals would otherwise use up the reserved
+        // space that a trim needs.
+        Verdict::Write(()) if validator.cx.leading.no_space.is_some() && !is_proposed => {
+            let what = "the cluster rejects consumer updates while its disks are nearly full";
+            Verdict::Refused(not_applied(Code::NoSpace, what, "free space, or see `quorate log trim`"))
+        }
+        Verdict::Write(()) => Verdict::Write(to_write(validator.cx, request)),
+        Verdict::Done(consumers) => Verdict::Done(consumers),
+        Verdict::Wait => Verdict::Wait,
+        Verdict::Refused(failure) => Verdict::Refused(failure),
+        Verdict::IfLeading(result) => Verdict::IfLeading(result),
+    }
+}
+
+fn to_write(cx: &Context, request: &ConsumerRequest) -> Write {
+    let id = id_of(request.name().unwrap_or_default());
+    match *request {
+        ConsumerRequest::Commit { commit: Commit { token, position, number, .. }, releases } => {
+            Write::Commit(Committed { consumer_commit: ConsumerCommit { id, token, position, number }, releases })
+        }
+        _ => {
+            Write::Command(Object::Consumer(id), InternalCommand::Consume(with_stream_number(cx, id, request.clone())))
+        }
+    }
+}
+
+/// If `request` positions a consumer past the last record of the consumer's stream, fills in the stream's next sequence
+/// number. The client cannot supply that number, because no record carries it yet.
+fn with_stream_number(cx: &Context, id: u128, mut request: ConsumerRequest) -> ConsumerRequest {
+    let (stream, position, number) = match &mut request {
+        ConsumerRequest::Open { stream, begin: Some(position), number, .. } => (stream.as_deref(), *position, number),
+        ConsumerRequest::Seek { position, number, .. } | ConsumerRequest::Move { position, number, .. } => {
+            (cx.state.consumers.get(id).and_then(|consumer| consumer.stream.as_deref()), *position, number)
+        }
+        _ => return request,
+    };
+    if let Some(stream) = stream.filter(|stream| cx.state.log.ends_before(stream, position)) {
+        *number = cx.state.log.next_in(stream);
+    }
+    request
+}
+
+/// Returns one page of consumers, sorted by name and starting at `from`.
+fn page(validator: &Validator<'_>, from: &str) -> Vec<ConsumerInfo> {
+    let cx = validator.cx;
+    let mut matching: Vec<&Consumer> = cx.state.consumers.iter().filter(|consumer| *consumer.name >= *from).collect();
+    if matching.len() > CONSUMERS_PAGE_MAX {
+        matching.select_nth_unstable_by_key(CONSUMERS_PAGE_MAX, |consumer| &consumer.name);
+        matching.truncate(CONSUMERS_PAGE_MAX);
+    }
+    matching.sort_unstable_by_key(|consumer| &consumer.name);
+    let retention = &cx.state.keep;
+    let by_policy = retention.passed(validator.state_view().now, cx.lease_clock.us(), 10).unwrap_or(0);
+    let describe = |consumer: &Consumer| {
+        let holds = consumer.holds_back && !consumer.is_idle(&cx.state.log);
+        let holds_bytes = if holds { retention.bytes_between(consumer.position, by_policy) } else { 0 };
+        fields::ConsumerInfo { holds_bytes, ..info(validator, consumer).into() }.build()
+    };
+    matching.into_iter().map(describe).collect()
+}
+
+fn info(validator: &Validator<'_>, consumer: &Consumer) -> ConsumerInfo {
+    let (log, is_owned) = (&validator.cx.state.log, validator.is_owned(consumer));
+    let number = Some(consumer.number).filter(|number| *number > 0 && consumer.stream.is_some());
+    fields::ConsumerInfo {
+        name: consumer.name.to_string(),
+        stream: consumer.stream.as_deref().map(str::to_owned),
+        position: consumer.position,
+        lag: match &consumer.stream {
+            None => Some(log.next_offset().saturating_sub(consumer.position)),
+            Some(stream) => number.map(|number| log.next_in(stream).saturating_sub(number)),
+        },
+        token: consumer.token,
+        is_owned,
+        holds_back: consumer.holds_back,
+        holds_bytes: 0,
+        owner: is_owned.then(|| consumer.owner.to_string()),
+        number,
+    }
+    .build()
+}
+
+/// Checks `request` against the consumer's current owner and position.
+fn check(validator: &Validator<'_>, request: &ConsumerRequest) -> Verdict<Vec<ConsumerInfo>> {
+    let cx = validator.cx;
+    let all = &cx.state.consumers;
+    let unknown = |name: &str| {
+        let what = format!("there is no consumer {}", printable(name));
+        Verdict::Refused(not_applied(Code::NotFound, what, "open it with a start position"))
+    };
+    let owned = |name: &str| {
+        let what = format!("another client owns the consumer {}", printable(name));
+        Verdict::Refused(not_applied(Code::Conflict, what, "stop that program, and wait for ten seconds"))
+    };
+    let taken = |name: &str| {
+        let what = format!("another client has taken over the consumer {}", printable(name));
+        Verdict::Refused(not_applied(Code::Conflict, what, "only one program at a time may own it"))
+    };
+    let restored = |name: &str| {
+        let what = format!("the log was restored from a backup after the consumer {} was opened", printable(name));
+        Verdict::Refused(not_applied(Code::NotFound, what, "open it again"))
+    };
+    #[deny(clippy::wildcard_enum_match_arm)]
+    match request {
+        // Not reached: a `List` request is answered before it is queued.
+        ConsumerRequest::List { .. } => Verdict::Done(Vec::new()),
+        ConsumerRequest::Open { name, stream, begin, claim, takes_over, .. } => match all.named(name) {
+            Some(consumer) if consumer.claim == *claim => Verdict::Done(vec![info(validator, consumer)]),
+            Some(consumer) if stream.is_some() && stream.as_deref() != consumer.stream.as_deref() => {
+                let reads = consumer.stream.as_deref().map_or("all records".into(), |s| format!("the stream {s}"));
+                let what = format!("the consumer {} reads {reads}", printable(name));
+                Verdict::Refused(not_applied(Code::Conflict, what, "use another name for another stream"))
+            }
+            Some(consumer) if validator.is_owned(consumer) && !takes_over => Verdict::Wait,
+            None if all.has_offset(name) => Verdict::Write(()),
+            None if begin.is_none() => unknown(name),
+            None if all.len() >= CONSUMERS_MAX => {
+                let what = format!("the log already has the maximum of {CONSUMERS_MAX} consumers");
+                Verdict::Refused(not_applied(Code::Refused, what, "drop consumers that are no longer needed"))
+            }
+            _ => Verdict::Write(()),
+        },
+        ConsumerRequest::Commit { commit: Commit { consumer: name, token, position, .. }, releases } => {
+            match all.named(name) {
+                None => unknown(name),
+                Some(consumer) if consumer.token == 0 => restored(name),
+                Some(consumer) if consumer.token > *token => taken(name),
+                // The client's fencing token is newer than any that this node has applied. So a newer leader exists,
+                // and this node does not know yet that it was deposed.
+                Some(consumer) if consumer.token < *token => Verdict::Wait,
+                Some(consumer) => {
+                    // Skip the write if the consumer's lease was renewed so recently that at least 80% of it remains.
+                    // Clients assume after each response that this much of the lease is left.
+                    let is_renewed = consumer.until_us >= cx.lease_clock.us() + LEASE_US * 4 / 5;
+                    let is_done = consumer.position >= *position
+                        && if *releases { !validator.is_owned(consumer) } else { is_renewed };
+                    if is_done { Verdict::Done(Vec::new()) } else { Verdict::Write(()) }
+                }
+            }
+        }
+        ConsumerRequest::Seek { name, position, number } => match all.named(name) {
+            None => unknown(name),
+            Some(consumer) if consumer.position == *position && (*number == 0 || consumer.number == *number) => {
+                Verdict::Done(vec![info(validator, consumer)])
+            }
+            Some(consumer) if validator.is_owned(consumer) => owned(name),
+            Some(_) => Verdict::Write(()),
+        },
+        ConsumerRequest::Move { name, token, claim, .. } => match all.named(name) {
+            None => unknown(name),
+            Some(consumer) if consumer.claim == *claim => Verdict::Done(vec![info(validator, consumer)]),
+            Some(consumer) if consumer.token > *token => taken(name),
+            Some(consumer) if consumer.token == 0 => restored(name),
+            Some(consumer) if consumer.token < *token => Verdict::Wait,
+            Some(_) => Verdict::Write(()),
+        },
+        ConsumerRequest::Drop { name } => match all.named(name) {
+            None => Verdict::Done(Vec::new()),
+            Some(consumer) if validator.is_owned(consumer) => owned(name),
+            Some(_) => Verdict::Write(()),
+        },
+        _ => unlisted_variant(),
+    }
+}
+
+pub(super) fn timed_out(request: &ConsumerRequest) -> Failure {
+    let hint = "retry: the request is idempotent";
+    if let ConsumerRequest::Open { name, .. } = request {
+        return not_applied(Code::Late, format!("another client owns the consumer {}", printable(name)), hint);
+    }
+    let what = "a majority of voters did not write the request in time";
+    Failure { effect: Effect::Unknown, ..not_applied(Code::Late, what, hint) }
+}

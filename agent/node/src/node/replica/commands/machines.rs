@@ -1,0 +1,51 @@
+//! Passes commands and queries to the state machine that they name.
+
+use super::batch::Write;
+use super::validator::Validator;
+use crate::machine::State;
+use crate::machine::internal_command::MachineCommand;
+use crate::node::failures::not_applied;
+use crate::node::replica::verdict::Verdict;
+use quorate_protocol::api::{Code, Failure, MACHINE_BODY_BYTES_MAX, MachineRequest};
+
+/// Checks the request's size, and returns the feature level that its state machine needs.
+pub(super) fn precheck(request: &MachineRequest) -> Result<u32, Failure> {
+    if request.body.len() > MACHINE_BODY_BYTES_MAX {
+        let what = format!("the request has {} bytes", request.body.len());
+        return Err(not_applied(Code::Invalid, what, format!("send at most {MACHINE_BODY_BYTES_MAX}")));
+    }
+    State::machine_level(request.machine).ok_or_else(|| unknown_machine(request))
+}
+
+/// Returns the encoded response to a query or to a rejected command, or else the command to write.
+pub(super) fn validate(validator: &Validator<'_>, request: &MachineRequest) -> Verdict<Vec<u8>, Write> {
+    let Some(machine) = validator.cx.state.machine(request.machine) else {
+        return Verdict::Refused(unknown_machine(request));
+    };
+    let MachineRequest { machine: id, is_query, body, client, .. } = request;
+    let (cx, state) = (validator.cx, validator.state_view());
+    match if *is_query { machine.query(state, body) } else { machine.validate(state, body) } {
+        Ok(None) if *is_query => Verdict::Wait,
+        // Commands would use up the reserved space that a trim needs.
+        Ok(None) if cx.leading.no_space.is_some() && !machine.is_allowed_on_full_disks(body) => {
+            cx.leading.no_space_for_keys().map_or(Verdict::Wait, Verdict::Refused)
+        }
+        Ok(None) => {
+            Verdict::Write(Write::Machine(MachineCommand { machine: *id, client: client.clone(), body: body.clone() }))
+        }
+        Ok(Some(response)) if response.len() > request.response_bytes_max() => {
+            let what = format!("the response has {} bytes, more than {}", response.len(), request.response_bytes_max());
+            Verdict::Refused(not_applied(Code::Invalid, what, "request less at a time"))
+        }
+        Ok(Some(response)) => Verdict::IfLeading(Ok(response)),
+        Err(error) => Verdict::Refused(not_applied(Code::Invalid, error.to_string(), "upgrade all agents first")),
+    }
+}
+
+fn unknown_machine(request: &MachineRequest) -> Failure {
+    not_applied(
+        Code::Refused,
+        format!("the leader has no state machine {}", request.machine),
+        "upgrade all agents first",
+    )
+}

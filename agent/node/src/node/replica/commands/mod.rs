@@ -1,0 +1,393 @@
+//! The command path: how the leader serves requests that change or query the replicated state.
+//!
+//! | stage | where |
+//! |---|---|
+//! | forward | `Replica::forward` sends the request to the leader, once |
+//! | admit | [`Commands::admit`] checks the feature level, the request's own limits and the queue's bounds |
+//! | validate | [`Commands::tick`] checks every queued command against the applied state |
+//! | batch | [`Batch`] collects the valid commands, at most one for each object that they change |
+//! | propose | `Replica` writes the batch as one entry, or a trim as a checkpoint marker |
+//! | apply | every member applies the entry to its state machines |
+//! | reply | the leader sends the state machine's result, or finds in the next validation that the command is done |
+//!
+//! At most one batch is in flight, so validation always sees the effect of all earlier commands.
+
+mod batch;
+mod consumers;
+mod leases;
+mod machines;
+mod producers;
+mod request;
+mod retention;
+mod shares;
+mod validator;
+mod workers;
+
+pub(super) use batch::Batch;
+pub(crate) use request::Request;
+
+use super::context::{Context, Requester, Timer};
+use super::log::RetentionChange;
+use super::shares::{Scope, Share};
+use super::verdict::Verdict;
+use crate::machine::teams::TeamCounts;
+use crate::node::failures::{not_applied, not_leading};
+use crate::node::host::Host;
+use crate::node::message::LeaderResponse;
+use batch::{CommandId, Write};
+use quorate_protocol::api::{Code, Failure, PARTIAL_TRIM, RetentionRequest, WorkerRequest, WriteEffect};
+use quorate_raft::{Input, LogIndex, Mono, Now, Position, Ticket};
+use request::Queue;
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use validator::Validator;
+use workers::WorkerGroups;
+
+/// Minimum interval between two batches of consumer commands. Thousands of consumers then cost ten entries a second.
+const CONSUMER_INTERVAL: Duration = Duration::from_millis(100);
+/// Minimum gap between applying one batch of consumer commands and proposing the next. Such a batch may change
+/// ownership, and producers cannot append while an ownership change is in flight. Without this gap, producers would
+/// starve.
+const CONSUMER_GAP: Duration = Duration::from_millis(20);
+/// Upper bound on the time that a command stays queued.
+const TIMEOUT_MAX: Duration = Duration::from_secs(600);
+
+/// A command that has not been answered yet.
+#[derive(Debug)]
+struct Pending {
+    request: Request,
+    requester: Requester,
+    deadline: Mono,
+    confirmation: Confirmation,
+    /// The most recent entry that this command was written to.
+    entry: Option<LogIndex>,
+    /// For a query that waits, the generation of its state machine when it was last evaluated.
+    waits_at: Cell<Option<u128>>,
+}
+
+/// Whether a quorum has confirmed, since the command arrived, that this agent is still the leader (Raft dissertation
+/// §6.4).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Confirmation {
+    NotRequested,
+    Requested,
+    /// A quorum has confirmed the leadership with this read index. The state is current once the entry at that index is
+    /// applied.
+    At(LogIndex),
+}
+
+/// The next step for one command.
+enum Step {
+    Reply(Result<LeaderResponse, Failure>),
+    Confirm,
+    Write(Write),
+    Wait,
+}
+
+/// The batch that has been proposed and not yet applied.
+#[derive(Debug)]
+struct InFlight {
+    position: Position,
+    has_consumers: bool,
+    /// The commands that get their result from a state machine, in the order of the entry.
+    awaiting_results: Vec<CommandId>,
+}
+
+/// The leader's queue of commands. It is empty on other members.
+#[derive(Debug, Default)]
+pub(crate) struct Commands {
+    pending: BTreeMap<CommandId, Pending>,
+    /// The number of pending commands, indexed by [`Queue`].
+    lengths: [usize; Queue::COUNT],
+    /// How many of those come from each team.
+    team_lengths: [TeamCounts; Queue::COUNT],
+    next_id: CommandId,
+    /// The commands that wait for the Raft core to confirm this agent's leadership, by the ticket of the read-index
+    /// request.
+    confirmations: BTreeMap<u64, CommandId>,
+    in_flight: Option<InFlight>,
+    /// The trim or retention policy change that the last tick found ready to write. It goes into the next checkpoint
+    /// marker, an entry at which all members save a checkpoint.
+    marker: Option<(CommandId, RetentionChange)>,
+    consumers_not_before: Mono,
+    /// The lease clock in this term's last batch.
+    clock_written_us: Option<u64>,
+    workers: WorkerGroups,
+}
+
+impl Commands {
+    /// Queues a request, or answers it at once if it is invalid or needs neither an entry nor a quorum.
+    pub(super) fn admit(&mut self, host: &Host, cx: &mut Context, now: Now, who: (Requester, Mono), request: Request) {
+        let (requester, deadline) = who;
+        if !cx.is_ready_leader() {
+            return cx.respond(requester, Err(not_leading()));
+        }
+        if let Some(result) = request.admit(&Validator::new(host, cx, now)).transpose() {
+            return cx.respond(requester, result);
+        }
+        let queue = request.queue();
+        if self.lengths[queue as usize] >= queue.capacity() {
+            let what = format!("too many {} are queued at the leader", queue.subject());
+            return cx.respond(requester, Err(not_applied(Code::Busy, what, "retry later")));
+        }
+        let (teams, capacity) = (&mut self.team_lengths[queue as usize], queue.capacity() as u64);
+        if let Some(share) = Share::of(host, request.client())
+            && teams.get(share.team) >= share.limit(capacity)
+        {
+            let rows = format!("queued {}", queue.subject());
+            return cx.respond(requester, Err(share.used_up(Code::Busy, Scope::Own, (capacity, &rows), "retry later")));
+        }
+        teams.add(request.client());
+        self.lengths[queue as usize] += 1;
+        let id = self.new_id();
+        let deadline = deadline.min(now.mono.after(TIMEOUT_MAX));
+        let (confirmation, waits_at) = (Confirmation::NotRequested, Cell::new(None));
+        self.pending.insert(id, Pending { request, requester, deadline, confirmation, entry: None, waits_at });
+        match queue {
+            Queue::Queries => {
+                self.confirm(cx, now, id);
+                cx.timers.wake(Timer::Commands, deadline);
+            }
+            Queue::Consumers => cx.timers.wake(Timer::Commands, self.consumers_not_before.max(now.mono).min(deadline)),
+            Queue::Producers | Queue::Retention | Queue::Machines => cx.request_tick(now),
+        }
+    }
+
+    /// Answers a request of a worker group, which needs neither an entry nor a quorum.
+    pub(super) fn serve_worker(
+        &mut self,
+        host: &Host,
+        cx: &mut Context,
+        now: Now,
+        who: Requester,
+        request: &WorkerRequest,
+    ) {
+        if !cx.is_ready_leader() {
+            return cx.respond(who, Err(not_leading()));
+        }
+        let result = self.workers.serve(&Validator::new(host, cx, now), request);
+        cx.respond(who, result.map(LeaderResponse::Machine));
+    }
+
+    /// Validates all queued commands, answers those that have finished, and returns the next batch to propose.
+    pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) -> Option<Batch> {
+        self.marker = None;
+        self.workers.expire(cx.lease_clock.us());
+        let (mut batch, mut replies, mut unconfirmed) = (Batch::default(), Vec::new(), Vec::new());
+        let consumers_are_due = now.mono >= self.consumers_not_before;
+        let validator = Validator::new(host, cx, now);
+        // A hold is a request to protect records from deletion. This is the lowest offset that any unfinished hold
+        // earlier in the queue is about to protect.
+        let mut held_from = u64::MAX;
+        for (&id, pending) in &self.pending {
+            // Ignore a pending hold (a request to protect records from deletion) while disks are full. The disks may
+            // never accept its entry, and the hold must not block the trim that frees space.
+            if let (Some(from), None) = (pending.request.hold_from(), &cx.leading.no_space) {
+                held_from = held_from.min(from);
+            }
+            let is_consumer = pending.request.queue() == Queue::Consumers;
+            match pending.next_step(&validator) {
+                Step::Reply(result) => replies.push((id, result)),
+                _ if pending.deadline <= now.mono => replies.push((id, Err(pending.timed_out(host, cx)))),
+                Step::Confirm => unconfirmed.push(id),
+                Step::Write(Write::Marker(change)) if change.first > Some(held_from) => {}
+                // A trim or policy change that no pending hold blocks goes into a checkpoint marker entry. That entry
+                // does not wait for the batch in flight, because full disks may accept the batch only after a trim.
+                Step::Write(Write::Marker(change)) => self.marker = self.marker.or(Some((id, change))),
+                Step::Write(write) if self.in_flight.is_none() && (consumers_are_due || !is_consumer) => {
+                    if batch.add(id, write) && is_consumer {
+                        self.consumers_not_before = now.mono.after(CONSUMER_INTERVAL);
+                    }
+                }
+                Step::Write(_) | Step::Wait => {}
+            }
+        }
+        // Expiries come last, so that a renewal in the same batch still counts.
+        self.add_own_commands(cx, &mut batch);
+        replies.into_iter().for_each(|(id, result)| self.reply(cx, id, result));
+        unconfirmed.into_iter().for_each(|id| self.confirm(cx, now, id));
+        cx.timers.rearm(Timer::Commands, self.next_timeout(now.mono, batch.is_empty()));
+        (!batch.is_empty()).then_some(batch)
+    }
+
+    /// Adds the commands that no client requests.
+    fn add_own_commands(&mut self, cx: &Context, batch: &mut Batch) {
+        if self.in_flight.is_some() || !cx.can_write_expiries() {
+            return;
+        }
+        let clock = leases::is_clock_due(cx, self.clock_written_us).then_some(Write::Clock);
+        for write in leases::expiries(cx).chain(clock) {
+            if !batch.add(self.new_id(), write) {
+                break;
+            }
+        }
+    }
+
+    fn new_id(&mut self) -> CommandId {
+        self.next_id.0 += 1;
+        self.next_id
+    }
+
+    fn next_timeout(&self, now: Mono, is_batch_empty: bool) -> Option<Mono> {
+        let deadline = self.pending.values().map(|pending| pending.deadline).min()?;
+        if self.in_flight.is_some() || !is_batch_empty {
+            // Only the deadline needs a timer, because applying the batch triggers the next tick anyway.
+            return Some(deadline);
+        }
+        let not_before = self.consumers_not_before;
+        Some(deadline.min(if not_before > now { not_before } else { now.after(CONSUMER_INTERVAL) }))
+    }
+
+    /// Records that `batch` is in the leader's log at `position`.
+    pub(super) fn proposed(&mut self, cx: &mut Context, batch: Batch, position: Position) {
+        assert!(self.in_flight.is_none(), "two batches of commands are in flight");
+        self.clock_written_us = Some(cx.lease_clock.us());
+        let releasing = batch.machine_commands().iter().filter_map(|command| leases::released_by(cx, command));
+        cx.leases.releasing = Some((position, releasing.collect()));
+        // The only commands without a client are the leader's expiries.
+        let expiries = batch.machine_commands().iter().filter(|command| command.client.is_empty()).count();
+        cx.counts.keys.expired_leases += expiries as u64;
+        let has_consumers = batch.has_consumers();
+        let (ids, awaiting_results) = batch.into_ids();
+        ids.into_iter().for_each(|id| self.written(id, position.index));
+        self.in_flight = Some(InFlight { position, has_consumers, awaiting_results });
+    }
+
+    /// Returns the trim or retention policy change that is waiting to be written in the next checkpoint marker, an
+    /// entry at which all members save a checkpoint.
+    pub(super) fn marker_change(&self) -> Option<RetentionChange> {
+        self.marker.map(|(_, change)| change)
+    }
+
+    /// Records that the entry at `index` contains the pending trim or retention policy change,
+    /// [`marker_change`](Self::marker_change).
+    pub(super) fn marker_proposed(&mut self, index: LogIndex) {
+        if let Some((id, _)) = self.marker.take() {
+            self.written(id, index);
+        }
+    }
+
+    fn written(&mut self, id: CommandId, index: LogIndex) {
+        if let Some(pending) = self.pending.get_mut(&id) {
+            pending.entry = Some(index);
+        }
+    }
+
+    /// Handles newly applied entries: sends the results of the batch in flight, and allows the next batch.
+    pub(super) fn applied(&mut self, cx: &mut Context, now: Now) {
+        let Some(batch) = self.in_flight.take_if(|batch| batch.position.index <= cx.applied.index) else {
+            return cx.applied.results.clear();
+        };
+        // Match results by term as well as index, because a new leader may have replaced the entry at this index.
+        let results = std::mem::take(&mut cx.applied.results).into_iter().filter(|(at, _)| *at == batch.position);
+        for (id, (_, result)) in batch.awaiting_results.into_iter().zip(results) {
+            self.reply(cx, id, Ok(LeaderResponse::Machine(result)));
+        }
+        if batch.has_consumers {
+            self.consumers_not_before = self.consumers_not_before.max(now.mono.after(CONSUMER_GAP));
+        }
+        cx.timers.wake(Timer::Commands, now.mono);
+    }
+
+    fn confirm(&mut self, cx: &mut Context, now: Now, id: CommandId) {
+        let Some(pending) = self.pending.get_mut(&id) else { return };
+        pending.confirmation = Confirmation::Requested;
+        let ticket = cx.token();
+        self.confirmations.insert(ticket, id);
+        cx.raft.handle(now, Input::Read { ticket: Ticket(ticket) });
+    }
+
+    /// Handles the result of a read-index request, which checks that this agent is still the leader. `index` is the
+    /// read index if a quorum confirmed that, and `None` if Raft rejected the request. Returns whether `ticket` belongs
+    /// to a command.
+    pub(super) fn confirmed(&mut self, cx: &mut Context, now: Now, ticket: u64, index: Option<LogIndex>) -> bool {
+        let Some(id) = self.confirmations.remove(&ticket) else { return false };
+        match (self.pending.get_mut(&id), index) {
+            (Some(pending), Some(index)) => {
+                pending.confirmation = Confirmation::At(index);
+                cx.timers.wake(Timer::Commands, now.mono);
+            }
+            // The next tick tries again.
+            (Some(pending), None) => pending.confirmation = Confirmation::NotRequested,
+            (None, _) => {}
+        }
+        true
+    }
+
+    /// Fails all queued commands after this agent has lost leadership. The next leader may still commit those that were
+    /// already written to the log.
+    pub(super) fn leadership_lost(&mut self, cx: &mut Context) {
+        for pending in std::mem::take(self).pending.into_values() {
+            let failure = if pending.entry.is_some() { pending.request.interrupted() } else { not_leading() };
+            pending.respond(cx, Err(failure));
+        }
+    }
+
+    fn reply(&mut self, cx: &mut Context, id: CommandId, result: Result<LeaderResponse, Failure>) {
+        if let Some(pending) = self.pending.remove(&id) {
+            self.lengths[pending.request.queue() as usize] -= 1;
+            self.team_lengths[pending.request.queue() as usize].remove(pending.request.client());
+            pending.respond(cx, result);
+        }
+    }
+}
+
+impl Pending {
+    /// Sends the result. Once the command is in the log, no failure says that it was not applied.
+    fn respond(&self, cx: &mut Context, result: Result<LeaderResponse, Failure>) {
+        let effect = match self.entry {
+            None => WriteEffect::NotApplied,
+            Some(index) if index > cx.applied.index => WriteEffect::Unknown,
+            Some(_) => WriteEffect::Applied,
+        };
+        let is_trim = matches!(self.request, Request::Retention(RetentionRequest::Trim { .. }));
+        let report = |failure: Failure| match PARTIAL_TRIM {
+            (code, partial) if is_trim && effect.is_possible() && failure.code == code => {
+                Failure { effect: partial, ..failure }
+            }
+            _ => effect.report(failure),
+        };
+        cx.respond(self.requester, result.map_err(report));
+    }
+
+    fn timed_out(&self, host: &Host, cx: &Context) -> Failure {
+        if matches!((&self.request, self.confirmation), (Request::Machine(query), Confirmation::At(_)) if query.is_query)
+        {
+            return not_applied(Code::Late, "the awaited change did not happen in time", "retry");
+        }
+        self.request.timed_out(host, cx, self.entry.is_some())
+    }
+
+    fn next_step(&self, validator: &Validator<'_>) -> Step {
+        let cx = validator.cx;
+        if !cx.is_ready_leader() {
+            // During a leadership transfer, a command that was never written can safely go to the next leader.
+            return if self.entry.is_none() { Step::Reply(Err(not_leading())) } else { Step::Wait };
+        }
+        let is_confirmed = match self.confirmation {
+            Confirmation::NotRequested => false,
+            Confirmation::At(index) if index <= cx.applied.index => true,
+            Confirmation::Requested | Confirmation::At(_) => return Step::Wait,
+        };
+        let generation = self.request.query_generation(cx);
+        if generation.is_some() && generation == self.waits_at.get() {
+            return Step::Wait;
+        }
+        let is_in_flight = self.entry.is_some_and(|index| index > cx.applied.index);
+        match self.request.validate(validator, self.entry.is_some()) {
+            Verdict::Done(response) => Step::Reply(Ok(response)),
+            // While the command's entry is in the log but not applied, wait regardless of the verdict. Rejecting the
+            // command would not remove that entry from the log.
+            _ if is_in_flight => Step::Wait,
+            Verdict::Refused(failure) => Step::Reply(Err(failure)),
+            Verdict::IfLeading(result) if is_confirmed => Step::Reply(result),
+            Verdict::IfLeading(_) => Step::Confirm,
+            Verdict::Write(write) => Step::Write(write),
+            Verdict::Wait => {
+                self.waits_at.set(generation);
+                Step::Wait
+            }
+        }
+    }
+}

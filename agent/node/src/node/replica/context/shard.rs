@@ -1,0 +1,82 @@
+//! The identity of a replica that belongs to a shard instead of the main log.
+
+use crate::node::failures::not_applied;
+use quorate_protocol::api::{Code, Failure};
+use quorate_protocol::limits::shown;
+use quorate_protocol::record;
+use quorate_protocol::topics::shard_index;
+
+/// The commands that act on the main log unless they are given `--shard`.
+const COMMANDS_FOR_ONE_LOG: [&str; 6] = ["log", "status", "consumer", "stream", "machine", "transfer"];
+
+/// A shard's number, and its position in its topic.
+#[derive(Clone, Debug)]
+pub(crate) struct ShardIdentity {
+    pub(crate) number: u32,
+    pub(crate) topic: String,
+    pub(crate) first_shard: u32,
+    pub(crate) shards: u32,
+}
+
+impl ShardIdentity {
+    /// Checks that no record of a valid batch has a key of another shard. Such a record would break the order of its key.
+    pub(crate) fn check_keys(&self, batch: &[u8]) -> Result<(), Failure> {
+        for outline in record::outlines(batch).into_iter().flatten().flatten() {
+            let Some(key) = outline.key().ok().filter(|key| !key.is_empty()) else { continue };
+            let owner = self.first_shard + shard_index(key.as_bytes(), self.shards);
+            if owner != self.number {
+                let (key, topic, number) = (shown(key), &self.topic, self.number);
+                let what =
+                    format!("the key {key} belongs to shard {owner} of the topic {topic}, not to shard {number}");
+                return Err(not_applied(
+                    Code::Invalid,
+                    what,
+                    "append through the topic, which selects the shard by the key",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds `--shard N` to the commands that `text` suggests in backticks, so that they do not act on the main log.
+    pub(crate) fn aim_commands(&self, text: &str) -> String {
+        let aim = |(at, part): (usize, &str)| {
+            let command = part.strip_prefix("quorate ").and_then(|rest| rest.split(' ').next());
+            let is_for_one_log = at % 2 == 1 && command.is_some_and(|word| COMMANDS_FOR_ONE_LOG.contains(&word));
+            if is_for_one_log && !part.contains("--shard") {
+                format!("{part} --shard {}", self.number)
+            } else {
+                part.to_owned()
+            }
+        };
+        text.split('`').enumerate().map(aim).collect::<Vec<_>>().join("`")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_protocol::record::Record;
+
+    fn shard(number: u32) -> ShardIdentity {
+        ShardIdentity { number, topic: "orders".into(), first_shard: 5, shards: 4 }
+    }
+
+    #[test]
+    fn only_own_keys_and_records_without_key_are_accepted() {
+        let records = [Record::of("no key"), Record { key: "alice".into(), ..Record::of("keyed") }];
+        let batch = record::encode_batch(records.iter()).unwrap();
+        let accepting: Vec<u32> = (5..9).filter(|number| shard(*number).check_keys(&batch).is_ok()).collect();
+        assert_eq!(accepting, [5 + shard_index(b"alice", 4)]);
+        let keyless = record::encode_batch(records[..1].iter()).unwrap();
+        assert!((5..9).all(|number| shard(number).check_keys(&keyless).is_ok()));
+    }
+
+    #[test]
+    fn suggested_commands_name_the_shard() {
+        let hint = "see `quorate members`, then run `quorate log trim`";
+        let aimed = shard(6).aim_commands(hint);
+        assert_eq!(aimed, "see `quorate members`, then run `quorate log trim --shard 6`");
+        assert_eq!(shard(6).aim_commands(&aimed), aimed);
+    }
+}

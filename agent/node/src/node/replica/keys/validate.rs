@@ -1,0 +1,301 @@
+//! Validates a write against the applied state and the entries in flight, and computes its records and outcome.
+
+use super::draft::{Change, Effects, Plan, Speculation};
+use super::responses::{VALUE_OVERHEAD_BYTES, key_value, too_large};
+use crate::machine::dedup::hash_of;
+use crate::machine::keys::{Lookup, Version, WriteResult};
+use crate::node::failures::not_applied;
+use crate::node::replica::context::leases::LockStatus;
+use crate::node::replica::verdict;
+use quorate_protocol::api::{Code, Failure};
+use quorate_protocol::codec;
+use quorate_protocol::fields;
+use quorate_protocol::kv::request::{Body, IdempotencyKey, Mutation, Operation, Outcome, Txn, Write};
+use quorate_protocol::kv::{Compare, KeyValue, OperationResult, TXN_BYTES_MAX};
+use quorate_protocol::record::kv::Kind;
+use quorate_protocol::record::kv_codec::{Ttl, WriteId};
+use quorate_protocol::unlisted_variant;
+use quorate_raft::mutant;
+
+/// The leader's decision about a write. The outcome of a plan is valid once the plan's entry is committed.
+pub(super) type Verdict<'a> = verdict::Verdict<Body, (Plan<'a>, Outcome)>;
+
+/// Validates one write.
+pub(super) struct Validator<'s, I> {
+    pub(super) state: Speculation<'s, I>,
+    /// The offset that the write's first record would get.
+    pub(super) next_offset: u64,
+    /// The lease clock, including the time since the last tick.
+    pub(super) clock_us: u64,
+    /// The memory that the request has reserved for its response.
+    pub(super) response_bytes_max: u32,
+}
+
+impl<'s, I: Iterator<Item = &'s Effects> + Clone> Validator<'s, I> {
+    pub(super) fn validate<'w: 's>(&self, store: &'w str, write: &'w Write) -> Verdict<'w> {
+        let id = write.id.as_ref().map(IdHashes::of);
+        if let Some(verdict) = self.check_session(write).or_else(|| self.check_id(id?)) {
+            return verdict;
+        }
+        let write_id = WriteId { session: write.session, seq: write.seq, awaited: write.awaited };
+        let last_change = self.state.last_change(store);
+        let mut plan = Plan { store, last_change, write: Some(write_id), ..Plan::default() };
+        let mut reader = ValueReader::new(self.response_bytes_max, self.clock_us);
+        let Some(outcome) = self.evaluate(&write.mutation, &mut plan, &mut reader) else { return Verdict::Wait };
+        if let Some(body) = reader.too_large().filter(|_| !matches!(outcome, Outcome::Refused(_))) {
+            return Verdict::Done(body);
+        }
+        // The id of a delete that finds no key is stored too. Otherwise a repetition could delete a newer key.
+        let id = id.and_then(|id| id.for_outcome(&outcome));
+        if plan.changes.is_empty() && id.is_none() && (!write.is_retry || mutant!(KeyRefusalNotCommitted)) {
+            return Verdict::IfLeading(Ok(Body::Outcome(outcome)));
+        }
+        // Members advance their lease clocks to this value, so it must not be ahead of the leader's last tick.
+        plan.id = id.map(|id| (id, (self.state.cx.lease_clock.us() / 1_000_000) as u32));
+        if !matches!(outcome, Outcome::Written { .. }) {
+            // This also commits the refusal of a retry. Otherwise the first attempt, if it is only delayed, could still
+            // be applied after the client has seen the refusal.
+            plan.store_outcome(&outcome);
+        }
+        let cx = self.state.cx;
+        let only_deletes =
+            || plan.changes.iter().all(|change| matches!(change.kind, Kind::Delete | Kind::DeletePrefix));
+        let no_space = cx.leading.no_space_for_keys().filter(|_| !(only_deletes() && cx.disk.can_delete_keys()));
+        no_space.map_or(Verdict::Write((plan, outcome)), Verdict::Refused)
+    }
+
+    /// Returns a verdict if an earlier attempt of the write is, or may be, in the log.
+    fn check_session<'w>(&self, write: &Write) -> Option<Verdict<'w>> {
+        if mutant!(KeyRetryNotRecognised) {
+            return None;
+        }
+        let outcome = match self.state.cx.state.keys.look_up(write.session, write.seq, write.sent_after) {
+            Lookup::Applied(&WriteResult::Written { revision, deleted }) => Outcome::Written { revision, deleted },
+            Lookup::Applied(WriteResult::Encoded(outcome)) => {
+                let decoded = || codec::decode(outcome, "outcome").map_or(Body::Forgotten, Body::Outcome);
+                let body = too_large(outcome.len(), self.response_bytes_max, true).unwrap_or_else(decoded);
+                return Some(Verdict::Done(body));
+            }
+            _ if self.state.has_write(write.session, write.seq) => return Some(Verdict::Wait),
+            Lookup::Forgotten => return Some(Verdict::Done(Body::Forgotten)),
+            Lookup::New => return None,
+        };
+        Some(Verdict::Done(Body::Outcome(outcome)))
+    }
+
+    /// Returns a verdict if a write with this idempotency key is in the log, or if the key cannot be stored.
+    fn check_id<'w>(&self, id: IdHashes) -> Option<Verdict<'w>> {
+        let dedup = &self.state.cx.state.once;
+        if let Some(first) = dedup.ids.get(id.written) {
+            return Some(Verdict::Done(Body::Outcome(Outcome::Written { revision: first.first, deleted: 0 })));
+        }
+        if let Some(result) = dedup.ids.get(id.stored) {
+            return Some(Verdict::Done(Body::StoredAt(result.first)));
+        }
+        if self.state.has_id(id.written) || self.state.has_id(id.stored) {
+            return Some(Verdict::Wait);
+        }
+        let (now_s, window_s) = ((self.clock_us / 1_000_000) as u32, dedup.memory.id_s);
+        if dedup.ids.has_capacity(id.written, false, self.state.ids(), (now_s, window_s)) {
+            return None;
+        }
+        let what = format!("the log's table of ids is full: each id is retained for {} minutes", window_s / 60);
+        let hint = "write without an id, or shorten that time with `quorate log remember --ids`";
+        Some(Verdict::Refused(not_applied(Code::Refused, what, hint)))
+    }
+
+    /// Fills in the changes of `plan`, and returns the outcome. Returns `None` if it depends on a command in flight.
+    fn evaluate<'w: 's>(
+        &self,
+        mutation: &'w Mutation,
+        plan: &mut Plan<'w>,
+        reader: &mut ValueReader,
+    ) -> Option<Outcome> {
+        let keys = &self.state.cx.state.keys;
+        let (change, deleted) = match mutation {
+            Mutation::Txn(txn) => return self.evaluate_txn(txn, plan, reader),
+            Mutation::DeletePrefix(prefix) => match keys.count_prefix(plan.store, prefix) {
+                0 => return Some(Outcome::Results { revision: self.revision(), results: Vec::new() }),
+                count => (Change { kind: Kind::DeletePrefix, key: prefix, ..Change::default() }, count as u64),
+            },
+            Mutation::SetLimit { bytes_max, result_bytes_max } => {
+                let value = format!("{bytes_max}.{}", result_bytes_max.unwrap_or(keys.result_bytes_max())).into();
+                (Change { kind: Kind::Limit, value, ..Change::default() }, 0)
+            }
+        };
+        plan.changes.push(change);
+        Some(Outcome::Written { revision: self.next_offset, deleted })
+    }
+
+    fn evaluate_txn<'w: 's>(&self, txn: &'w Txn, plan: &mut Plan<'w>, reader: &mut ValueReader) -> Option<Outcome> {
+        let mut holds = Vec::new();
+        for compare in &txn.compares {
+            holds.push(self.compare(plan.store, compare)?);
+        }
+        let outcome = if holds.iter().all(|holds| *holds) {
+            self.operate(txn, plan, reader)
+        } else {
+            self.conflict(txn, plan.store, holds, reader)
+        };
+        Some(outcome.unwrap_or_else(|failure| {
+            (plan.changes, plan.growth) = (Vec::new(), 0);
+            Outcome::Refused(failure)
+        }))
+    }
+
+    /// Returns whether a comparison is true, or `None` if that depends on a command in flight.
+    #[deny(clippy::wildcard_enum_match_arm)]
+    fn compare(&self, store: &str, compare: &'s Compare) -> Option<bool> {
+        Some(match compare {
+            Compare::Revision { key, revision } => self.state.get(store, key).is_some_and(|v| v.revision == *revision),
+            Compare::Value { key, value } => self.state.get(store, key).is_some_and(|v| v.value == value),
+            Compare::Absent { key } => self.state.get(store, key).is_none(),
+            Compare::Held { lock, token } => match self.state.cx.lock_status(store, lock, *token) {
+                LockStatus::Held => true,
+                LockStatus::NotHeld => false,
+                LockStatus::Releasing => return None,
+            },
+            _ => unlisted_variant(),
+        })
+    }
+
+    fn conflict(
+        &self,
+        txn: &'s Txn,
+        store: &str,
+        holds: Vec<bool>,
+        reader: &mut ValueReader,
+    ) -> Result<Outcome, Failure> {
+        let mut compared = Vec::new();
+        for (compare, holds) in txn.compares.iter().zip(holds) {
+            #[deny(clippy::wildcard_enum_match_arm)]
+            let current = match compare {
+                Compare::Revision { key, .. } | Compare::Value { key, .. } | Compare::Absent { key } => {
+                    self.state.get(store, key)
+                }
+                Compare::Held { .. } => None,
+                _ => unlisted_variant(),
+            };
+            let current = current.map(|v| if txn.returns_values { v } else { Version { value: &[], ..v } });
+            compared.push(fields::Compared { holds, current: reader.read(current)? }.build());
+        }
+        Ok(Outcome::Conflict { revision: self.revision(), compared })
+    }
+
+    fn operate<'w: 's>(&self, txn: &'w Txn, plan: &mut Plan<'w>, reader: &mut ValueReader) -> Result<Outcome, Failure> {
+        let mut results = Vec::with_capacity(txn.operations.len());
+        reader.bytes_left = TXN_BYTES_MAX.saturating_sub(txn.bytes());
+        for operation in &txn.operations {
+            let (key, offset) = (operation.key(), self.next_offset + plan.changes.len() as u64);
+            let current = self.current(plan, key);
+            let weight = current.map_or(0, |version| version.weight() as i64);
+            results.push(match operation {
+                Operation::Get(_) => OperationResult::Get(reader.read(current)?),
+                Operation::Delete(_) if current.is_none() => OperationResult::Delete(None),
+                Operation::Delete(_) => {
+                    plan.growth -= weight;
+                    plan.changes.push(Change { kind: Kind::Delete, key, ..Change::default() });
+                    OperationResult::Delete(Some(offset))
+                }
+                Operation::Put { value, ttl_ms, .. } => {
+                    let clock_us = self.state.cx.lease_clock.us();
+                    let ttl = ttl_ms.map(|ms| Ttl { clock_us, deadline_us: self.clock_us.saturating_add(ms * 1000) });
+                    plan.growth += Version { key, value, revision: offset, deadline_us: None }.weight() as i64 - weight;
+                    plan.changes.push(Change { key, value: value.clone(), ttl, ..Change::default() });
+                    OperationResult::Put(offset)
+                }
+            });
+        }
+        self.check_capacity(plan)?;
+        let revision = (self.next_offset + plan.changes.len() as u64).saturating_sub(1);
+        let is_implied = !results.is_empty() && plan.changes.len() == results.len();
+        Ok(if is_implied { Outcome::Written { revision, deleted: 0 } } else { Outcome::Results { revision, results } })
+    }
+
+    /// Returns the version of a key after the changes that `plan` has so far.
+    fn current<'p>(&'p self, plan: &'p Plan<'_>, key: &'s str) -> Option<Version<'p>> {
+        let Some(at) = plan.changes.iter().rposition(|change| change.key == key) else {
+            return self.state.get(plan.store, key);
+        };
+        let Change { kind, value, ttl, .. } = &plan.changes[at];
+        let (revision, deadline_us) = (self.next_offset + at as u64, ttl.map(|ttl| ttl.deadline_us));
+        (*kind == Kind::Put).then_some(Version { key, value, revision, deadline_us })
+    }
+
+    fn check_capacity(&self, plan: &Plan<'_>) -> Result<(), Failure> {
+        let state = &self.state.cx.state;
+        if plan.growth <= 0 {
+            return Ok(());
+        }
+        let (bytes, bytes_max) = (self.state.bytes(), state.keys.bytes_max());
+        if bytes.saturating_add_signed(plan.growth) <= bytes_max {
+            return Ok(());
+        }
+        let what = format!("the keys take {bytes} of at most {bytes_max} bytes, and this write adds {}", plan.growth);
+        Err(not_applied(Code::Refused, what, "delete keys, or raise the limit with `quorate kv limit`"))
+    }
+
+    /// Returns the newest revision before this write.
+    fn revision(&self) -> u64 {
+        self.next_offset.saturating_sub(1)
+    }
+}
+
+/// The hashes of an idempotency key. The table of ids stores only the offset of a write's last record, so the hash says
+/// what that record is.
+#[derive(Clone, Copy)]
+struct IdHashes {
+    /// The last record is a change, and its offset is the whole outcome.
+    written: u128,
+    /// The last record stores the outcome.
+    stored: u128,
+}
+
+impl IdHashes {
+    /// No id of an append contains a control character, so these never collide with one.
+    fn of(key: &IdempotencyKey) -> Self {
+        let hash = |kind: char| hash_of(&key.client, &format!("{kind}{}", key.id));
+        Self { written: hash('\u{1}'), stored: hash('\u{2}') }
+    }
+
+    /// Returns the hash to store with `outcome`. A write that has failed does not use up its id.
+    fn for_outcome(self, outcome: &Outcome) -> Option<u128> {
+        match outcome {
+            Outcome::Written { .. } => Some(self.written),
+            Outcome::Results { .. } => Some(self.stored),
+            Outcome::Conflict { .. } | Outcome::Refused(_) => None,
+        }
+    }
+}
+
+/// Copies the values that a transaction returns, as far as the request has reserved memory for them.
+struct ValueReader {
+    /// The bytes of keys and values that the transaction may still return.
+    bytes_left: usize,
+    /// The size that the response would have, and the memory that is reserved for it.
+    response_bytes: usize,
+    response_bytes_max: u32,
+    clock_us: u64,
+}
+
+impl ValueReader {
+    fn new(response_bytes_max: u32, clock_us: u64) -> Self {
+        Self { bytes_left: TXN_BYTES_MAX, response_bytes: 0, response_bytes_max, clock_us }
+    }
+
+    /// Returns the response that makes the client reserve more memory, if some values were not copied.
+    fn too_large(&self) -> Option<Body> {
+        too_large(self.response_bytes, self.response_bytes_max, false)
+    }
+
+    fn read(&mut self, version: Option<Version<'_>>) -> Result<Option<KeyValue>, Failure> {
+        let Some(version) = version else { return Ok(None) };
+        let bytes = version.key.len() + version.value.len();
+        self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or_else(|| {
+            let what = format!("the transaction and its results have more than {TXN_BYTES_MAX} bytes");
+            not_applied(Code::Invalid, what, "read or compare fewer keys in one transaction")
+        })?;
+        self.response_bytes += bytes + VALUE_OVERHEAD_BYTES;
+        Ok(self.too_large().is_none().then(|| key_value(version, self.clock_us)))
+    }
+}

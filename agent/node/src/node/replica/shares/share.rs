@@ -1,0 +1,84 @@
+//! A team's share of the bounded tables: its size, the names that count towards it, and the error when it is used up.
+
+use crate::machine::access::AccessTable;
+use crate::machine::teams::{Prefixes, team_of};
+use crate::node::failures::not_applied;
+use crate::node::host::Host;
+use quorate_protocol::access::{LEVEL_ACCESS, Resource, Right, TEAM_SHARE_PERCENT_DEFAULT};
+use quorate_protocol::api::{Code, Failure};
+
+/// Raises the feature level that a request needs if `client` is a team's member. Lower levels hash its ids and
+/// producers differently, and cannot decode its name in a write of keys.
+pub(crate) fn level_for(client: &str, level: u32) -> u32 {
+    if team_of(client).is_some() { level.max(LEVEL_ACCESS) } else { level }
+}
+
+/// The names that one share covers. The log does not record who created a stream, a key or a pin, so these count by
+/// their names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Scope {
+    /// The names that start with `TEAM/`.
+    Own,
+    /// The names under all other prefixes that the team may write. They have a share of their own, so that another
+    /// writer of such a prefix cannot use up the team's own share.
+    Granted,
+}
+
+/// The share of the team that a request comes from.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Share<'a> {
+    pub(crate) team: &'a str,
+    percent: u8,
+    table: Option<&'a AccessTable>,
+}
+
+impl<'a> Share<'a> {
+    /// Returns the share of the team of `client`, or `None` if no share limits that client.
+    #[inline]
+    pub(crate) fn of(host: &'a Host, client: &'a str) -> Option<Self> {
+        let (team, table) = (team_of(client)?, host.access.as_ref());
+        let percent = table.map_or(TEAM_SHARE_PERCENT_DEFAULT, AccessTable::team_share_percent);
+        (percent < 100).then_some(Self { team, percent, table })
+    }
+
+    #[cfg(test)]
+    pub(crate) fn without_grants(team: &'a str, percent: u8) -> Self {
+        Self { team, percent, table: None }
+    }
+
+    /// Returns how much of a table of this capacity the team may fill. It can always have one row.
+    pub(crate) fn limit(&self, capacity: u64) -> u64 {
+        (capacity.saturating_mul(self.percent.into()) / 100).max(1)
+    }
+
+    /// Returns the scope of a name that the team may write.
+    pub(crate) fn scope_of(&self, name: &str) -> Scope {
+        if team_of(name) == Some(self.team) { Scope::Own } else { Scope::Granted }
+    }
+
+    /// Returns the prefixes of a scope. `store` is the store of keys, and empty for other kinds.
+    pub(crate) fn prefixes(&self, scope: Scope, kind: Resource, store: &str) -> Prefixes {
+        let Some(table) = self.table.filter(|_| scope == Scope::Granted) else {
+            return [format!("{}/", self.team)].into_iter().collect();
+        };
+        let grants = table
+            .grants_to(self.team)
+            .filter(|grant| grant.right == Right::Write && grant.resource == kind && grant.store == store);
+        grants.map(|grant| grant.prefix.clone()).filter(|prefix| self.scope_of(prefix) == Scope::Granted).collect()
+    }
+
+    /// Returns a value that changes whenever the grants do.
+    pub(crate) fn grants_version(&self) -> u64 {
+        self.table.map_or(0, AccessTable::version)
+    }
+
+    /// Returns the error for a request that needs more than the share of `capacity` `rows`, such as "streams".
+    pub(crate) fn used_up(&self, code: Code, scope: Scope, (capacity, rows): (u64, &str), remedy: &str) -> Failure {
+        let Self { team, percent, .. } = self;
+        let under = if scope == Scope::Granted { " under its granted prefixes" } else { "" };
+        let limit = self.limit(capacity);
+        let what =
+            format!("this exceeds the share of the team {team}: {limit} {rows}{under}, {percent}% of {capacity}");
+        not_applied(code, what, format!("{remedy}, or ask an admin to raise the share with `quorate access share`"))
+    }
+}

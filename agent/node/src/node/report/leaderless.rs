@@ -1,0 +1,99 @@
+//! Explains from one agent's point of view why there is no leader, and which agents the operator should start.
+//!
+//! A voter counts as reachable only if this agent is connected to it, regardless of gossip.
+
+use crate::node::denied::Denied;
+use crate::node::host::Host;
+use crate::node::links::Links;
+use crate::node::replica::context::Context;
+use quorate_membership::State;
+use quorate_protocol::diagnosis::Cause;
+use quorate_raft::Now;
+use std::collections::BTreeSet;
+
+/// Maximum number of voters listed by name.
+const NAMED_MAX: usize = 4;
+
+pub(super) fn leaderless(host: &Host, cx: &Context, links: &Links, now: Now) -> (Cause, String) {
+    let reached = |voters: &BTreeSet<u64>| voters.iter().filter(|node| is_reached(host, **node)).count();
+    // In a joint configuration, pick the voter set that lacks a quorum.
+    let lacking = cx.quorum_groups(host).into_iter().min_by_key(|voters| reached(voters) > voters.len() / 2);
+    let voters = lacking.unwrap_or_default();
+    let needed = voters.len() / 2 + 1;
+    let (reachable, unreachable): (BTreeSet<u64>, BTreeSet<u64>) =
+        voters.iter().partition(|node| is_reached(host, **node));
+    let total = voters.len();
+    if reachable.len() >= needed {
+        let reachable = reachable.len();
+        let text = format!(
+            "no leader, although {reachable} of {total} voters are connected: an election may be in progress, or this agent cannot reach the leader"
+        );
+        return (Cause::NoLeader, text);
+    }
+    let rejected = stale_voters(host, links, now, &voters);
+    if !rejected.is_empty() && total - rejected.len() < needed {
+        let names = join_names(rejected.iter().map(|node| cx.name_of(host, *node)).collect());
+        let text = format!(
+            "no leader: the data directories of {names} are older than this agent remembers, and without these agents there is no quorum; if all were restored from backups, `quorate doctor` says how to continue with one of them"
+        );
+        return (Cause::BackupsRestored, text);
+    }
+    let missing: BTreeSet<u64> = unreachable.difference(&rejected).copied().collect();
+    let how_many = needed - reachable.len();
+    let which = if how_many >= missing.len() { String::new() } else { format!("any {how_many} of ") };
+    let text = format!(
+        "no leader: {needed} of {total} voters are needed, but this agent reaches only {}; start {which}{} with the old data directory",
+        reachable.len(),
+        with_addresses(host, cx, &missing)
+    );
+    (Cause::QuorumDown, text)
+}
+
+/// Returns whether `node` is this agent, or is connected and not marked as failed. The second check is needed because a
+/// connection stays open for a few seconds after its peer dies.
+fn is_reached(host: &Host, node: u64) -> bool {
+    let is_dead = host.members.member(node).is_some_and(|member| member.state == State::Failed);
+    node == host.me.get() || host.peers.is_up(node) && !is_dead
+}
+
+/// Returns the voters that were recently rejected because their data directory is stale or a copy.
+fn stale_voters(host: &Host, links: &Links, now: Now, voters: &BTreeSet<u64>) -> BTreeSet<u64> {
+    let is_old = |why: &str| matches!(Denied::word_of(why), Some("stale" | "copy"));
+    let recent = links.rejected_peers.recent(host, now);
+    let old = recent.filter(|(node, _, _, why, _)| voters.contains(node) && is_old(why)).map(|(node, ..)| node);
+    old.filter(|node| !is_reached(host, *node)).collect()
+}
+
+/// Formats nodes with their last known addresses: `n2 (last at 10.0.0.2:7373) and n3 (last at 10.0.0.3:7373)`.
+fn with_addresses(host: &Host, cx: &Context, nodes: &BTreeSet<u64>) -> String {
+    let describe = |node: &u64| match host.last_addr_of(*node) {
+        Some(addr) => format!("{} (last at {addr})", cx.name_of(host, *node)),
+        None => cx.name_of(host, *node),
+    };
+    let mut names: Vec<String> = nodes.iter().map(describe).collect();
+    names.sort();
+    join_names(names)
+}
+
+fn join_names(mut names: Vec<String>) -> String {
+    if names.len() > NAMED_MAX {
+        let more = names.split_off(NAMED_MAX).len();
+        names.push(format!("{more} more"));
+    }
+    match names.split_last() {
+        Some((last, before)) if !before.is_empty() => format!("{} and {last}", before.join(", ")),
+        _ => names.concat(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_voter_list_is_truncated() {
+        let names = |n: usize| join_names((1..=n).map(|i| format!("n{i}")).collect());
+        assert_eq!([0, 1, 2, 3].map(names), ["", "n1", "n1 and n2", "n1, n2 and n3"]);
+        assert_eq!(names(6), "n1, n2, n3, n4 and 2 more");
+    }
+}

@@ -1,0 +1,121 @@
+//! Builds the member list that operators see.
+
+use super::parts::ReportSources;
+use super::problems::is_permanently_removed;
+use crate::node::host::Host;
+use crate::node::replica::context::Context;
+use quorate_protocol::api::Member;
+use quorate_raft::NodeId;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum total size of all members' tags in one list, in bytes, because the list must fit in a frame. Beyond that,
+/// only short values are included; `quorate tags NAME` shows all tags of one agent.
+const TAGS_LISTED_BYTES_MAX: usize = 3 << 20;
+/// The maximum number of tags per member, and the maximum value size, once the total limit is exceeded.
+const TAGS_SHORT_MAX: usize = 32;
+const TAG_SHORT_BYTES: usize = 255;
+
+fn tags_within_budget(tags: &BTreeMap<String, String>, budget: &mut usize) -> BTreeMap<String, String> {
+    let total: usize = tags.iter().map(|(k, v)| k.len() + v.len()).sum();
+    if total <= *budget {
+        *budget -= total;
+        return tags.clone();
+    }
+    *budget = 0;
+    let short = tags.iter().filter(|(_, v)| v.len() <= TAG_SHORT_BYTES).take(TAGS_SHORT_MAX);
+    short.map(|(k, v)| (k.clone(), v.clone())).collect()
+}
+
+pub(crate) fn members(parts: ReportSources<'_>) -> Vec<Member> {
+    let ReportSources { host, cx, .. } = parts;
+    let is_out = is_permanently_removed(parts);
+    let status = cx.raft.is_leader().then(|| cx.raft.status());
+    let mut tags_left = TAGS_LISTED_BYTES_MAX;
+    let present = host.members.members().filter(|m| m.state.is_present());
+    let present_names: BTreeSet<String> = present.map(|m| cx.name_of(host, m.node)).collect();
+    let listed = host.members.members().filter(|m| !is_replaced(host, cx, m, &present_names));
+    let mut members: Vec<Member> = listed
+        .map(|m| {
+            let lag = match status.as_ref().zip(NodeId::new(m.node)) {
+                Some((_, id)) if id == host.me => Some(0),
+                // A new leader does not know the log position of a member that has not responded yet.
+                Some((status, id)) => {
+                    let known = status.peers.get(&id).filter(|peer| peer.replicating || peer.matched.0 > 0);
+                    known.map(|peer| status.last.index.0.saturating_sub(peer.matched.0))
+                }
+                None => None,
+            };
+            Member {
+                addr: host.member_addr(&m).to_string(),
+                state: m.state.to_string(),
+                raft: role_of(host, cx, is_out, m.node).into(),
+                lag,
+                version: m.version.into(),
+                tags: tags_within_budget(m.tags.as_map(), &mut tags_left),
+                ..member(host, cx, m.node)
+            }
+        })
+        .collect();
+    // Add the Raft group members that gossip has not seen. Skip this if this agent was removed, because a removed
+    // agent's list of the group is outdated.
+    if !is_out {
+        members.extend(unseen(host, cx));
+    }
+    members.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
+    members
+}
+
+fn member(host: &Host, cx: &Context, node: u64) -> Member {
+    Member {
+        name: cx.name_of(host, node),
+        id: node,
+        addr: String::new(),
+        state: String::new(),
+        raft: String::new(),
+        lag: None,
+        // Only the transport knows the round-trip time, so the server fills it in.
+        rtt_ms: None,
+        version: String::new(),
+        tags: BTreeMap::new(),
+        draining: cx.is_draining(host, node),
+        pinned: cx.state.registry.pinned(node).map(|role| role.word().into()),
+    }
+}
+
+/// Returns a node's Raft role. `is_out` means that this agent was permanently removed. The agent's own role is then
+/// `none`, even if it was down during the removal and its log still lists it as a voter.
+pub(super) fn role_of(host: &Host, cx: &Context, is_out: bool, node: u64) -> &'static str {
+    if node == host.me.get() && is_out { "none" } else { cx.role_name(host, node) }
+}
+
+/// Returns the Raft group members that gossip has not seen since this agent started, with their last known addresses.
+/// After a power failure, these are the agents to start.
+fn unseen(host: &Host, cx: &Context) -> Vec<Member> {
+    let (voters, learners) = cx.group(host);
+    let unseen =
+        voters.union(&learners).filter(|node| **node != host.me.get() && host.members.member(**node).is_none());
+    let row = |node: &u64| Member {
+        addr: host.last_addr_of(*node).map_or_else(String::new, |addr| addr.to_string()),
+        state: "unseen".into(),
+        raft: cx.role_name(host, *node).into(),
+        ..member(host, cx, *node)
+    };
+    unseen.map(row).collect()
+}
+
+/// Returns whether `member` has been replaced: it is absent, another agent has taken its name, and the Raft group no
+/// longer needs it. `present_names` holds the names of all present members.
+fn is_replaced(
+    host: &Host,
+    cx: &Context,
+    member: &quorate_membership::Member,
+    present_names: &BTreeSet<String>,
+) -> bool {
+    let node = member.node;
+    if member.state.is_present() || node == host.me.get() {
+        return false;
+    }
+    let (voters, learners) = cx.group(host);
+    let is_needed = voters.contains(&node) || learners.contains(&node);
+    !is_needed && (cx.state.registry.superseded_by(node).is_some() || present_names.contains(&cx.name_of(host, node)))
+}

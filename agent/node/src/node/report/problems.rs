@@ -1,0 +1,304 @@
+//! Lists an agent's problems for operators: one sentence each, with the matching error code for `quorate explain`.
+
+use super::leaderless::leaderless;
+use super::parts::ReportSources;
+use crate::node::formation::WaitReason;
+use crate::node::group::Group;
+use crate::node::host::Host;
+use crate::node::operations::REMOVED;
+use crate::node::replica::context::Context;
+use crate::node::replica::tolerance::Tolerance;
+use quorate_membership::{HEALTH_MAX, State};
+use quorate_protocol::api::log_id;
+use quorate_protocol::diagnosis::Cause;
+use quorate_raft::NodeId;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The gossip local health score (higher is worse) at which a problem is reported. High load alone does not reach this
+/// score, but a network partition does.
+const UNHEALTHY_SCORE: u8 = HEALTH_MAX;
+/// Maximum number of names listed in one line. The rest are only counted.
+const NAMES_MAX: usize = 8;
+
+pub(crate) type Problem = (Option<Cause>, String);
+
+pub(super) fn problems(parts: ReportSources<'_>, tolerance: &Tolerance) -> Vec<Problem> {
+    let ReportSources { host, now, cx, log, links, formation, leadership, .. } = parts;
+    if cx.was_removed(host) {
+        return vec![(Some(Cause::NodeRemoved), REMOVED.to_owned())];
+    }
+    let (group, voters) = (Group::new(host, cx, now), cx.group(host).0);
+    let mut problems = raft_problems(host, cx);
+    problems.extend(log.repair.problems(host, cx).into_iter().map(coded));
+    problems.extend(log.divergence.problems(host, cx).into_iter().map(with_cause(Cause::HistoriesDiffer)));
+    let stopped = cx.why_too_old(host).map_or(Cause::MachineStopped, |_| Cause::ProgramTooOld);
+    let halted = cx.applied.halted.as_deref().or(log.apply.read_error());
+    problems.extend(halted.map(str::to_owned).map(with_cause(stopped)));
+    problems.extend(log.snapshots.problem(host, cx).map(with_cause(Cause::StateMissing)));
+    problems.extend(log.checkpoints.problems().map(with_cause(Cause::CheckpointTrouble)));
+    problems.extend(leadership.fitness.problems(host, cx, now).into_iter().map(coded));
+    problems.extend(disk_space_problems(host, cx).into_iter().map(with_cause(Cause::DiskFull)));
+    problems.extend(super::keys::frozen(cx).map(with_cause(Cause::KeysFrozen)));
+    if let Some(shard) = &cx.shard {
+        problems.extend(cx.leader(host).is_none().then(|| coded(leaderless(host, cx, links, now))));
+        problems.extend(voters.iter().filter_map(|voter| voter_problem(&group, tolerance, *voter)));
+        if cx.raft.is_leader() {
+            problems.extend(leader_problems(&group, tolerance));
+        }
+        return problems.into_iter().map(|(cause, text)| (cause, shard.aim_commands(&text))).collect();
+    }
+    problems.extend(gossip_problems(host, cx));
+    if let Some(waiting) = formation.waiting(host, cx).filter(|_| !is_outside_full_group(host, cx)) {
+        problems.push((cause_of_waiting(parts, &waiting), waiting.text));
+    }
+    problems.extend(replaced_problem(host, cx).map(|text| (None, text)));
+    // A rejected agent receives nothing from its peers, so it cannot draw conclusions about them.
+    if !formation.is_refused(host, cx) {
+        if cx.log_id.is_some() && cx.leader(host).is_none() {
+            problems.push(coded(leaderless(host, cx, links, now)));
+        }
+        problems.extend(voters.iter().filter_map(|voter| voter_problem(&group, tolerance, *voter)));
+    }
+    if cx.raft.is_leader() {
+        problems.extend(leader_problems(&group, tolerance));
+    }
+    problems.extend(zone_problem(&group, &voters).map(|text| (None, text)));
+    problems.extend(other_logs(host, cx, &voters).into_iter().map(with_cause(Cause::TwoHistories)));
+    let rejected = links.rejected_peers.problems(host, cx, now);
+    let rejected = rejected.into_iter().map(|(keyword, text)| (keyword.and_then(Cause::of_refusal), text));
+    // Only members of the Raft group report that a removed agent keeps trying to connect. If an agent outside the group
+    // reported that, an operator could conclude that the reporting agent itself had been removed.
+    problems.extend(rejected.filter(|(cause, _)| cx.in_raft(host) || *cause != Some(Cause::NodeRemoved)));
+    problems
+}
+
+fn with_cause(cause: Cause) -> impl Fn(String) -> Problem {
+    move |text| (Some(cause), text)
+}
+
+fn coded((cause, text): (Cause, String)) -> Problem {
+    (Some(cause), text)
+}
+
+fn raft_problems(host: &Host, cx: &Context) -> Vec<Problem> {
+    let status = cx.raft.status();
+    let halted = status.halted.map(|why| {
+        with_cause(Cause::RaftHalted)(format!("this agent has stopped taking part in Raft ({why:?}); restart it"))
+    });
+    let missing = status.missing.map(|until| {
+        with_cause(Cause::DiskForgot)(format!(
+            "the disk of this agent has lost acknowledged entries (up to entry {until}); until it has them again, it does not lead, and votes only for candidates that have them; check the disk"
+        ))
+    });
+    let contradicted = status.contradicted_by.map(|member| {
+        let name = cx.name_of(host, member.get());
+        with_cause(Cause::HistoriesDiffer)(format!(
+            "{name} as leader sent entries that contradict committed ones of this agent; one of the two logs is wrong"
+        ))
+    });
+    halted.into_iter().chain(missing).chain(contradicted).collect()
+}
+
+fn disk_space_problems(host: &Host, cx: &Context) -> Vec<String> {
+    let own = cx.disk.problem(&host.options);
+    let status = cx.raft.status();
+    let full = status.peers.iter().filter(|(_, peer)| cx.raft.is_leader() && peer.full);
+    let others = full.map(|(node, _)| {
+        let name = cx.name_of(host, node.get());
+        format!("the disk of {name} is nearly full or read-only, so it accepts no entries: free space on that disk")
+    });
+    own.into_iter().chain(others).collect()
+}
+
+fn gossip_problems(host: &Host, cx: &Context) -> Vec<Problem> {
+    let blocked = host.members.datagrams_blocked().map(|member| {
+        let (name, addr) = (cx.name_of(host, member.node), member.addr);
+        with_cause(Cause::DatagramsBlocked)(format!(
+            "{name} ({addr}) answers over streams, but not by datagrams: the network loses large packets (MTU, a firewall) or many packets, or that agent is overloaded; until this is repaired, failures are detected later"
+        ))
+    });
+    let health = host.members.health();
+    let unhealthy = (health >= UNHEALTHY_SCORE).then(|| {
+        let text = format!(
+            "this agent often fails to reach the others in time (health {health} of {HEALTH_MAX}, 0 is best): it is overloaded, or its network loses packets; check its load and its network"
+        );
+        (None, text)
+    });
+    blocked.chain(unhealthy).collect()
+}
+
+fn voter_problem(group: &Group<'_>, tolerance: &Tolerance, voter: u64) -> Option<Problem> {
+    let (host, name) = (group.host, group.name_of(voter));
+    let state = if voter == host.me.get() { Some(State::Alive) } else { host.members.member(voter).map(|m| m.state) };
+    let text = match state {
+        Some(State::Alive | State::Leaving) => {
+            // `leader_problems` describes a voter that is connected.
+            let is_described = group.raft.is_leader() && group.is_present(voter);
+            let leader =
+                group.leader(host).filter(|_| !is_described && tolerance.unreachable.contains(group, voter))?;
+            let text = format!(
+                "the leader, {}, cannot reach voter {name}, although gossip lists it as running: check the network between the two",
+                group.name_of(leader)
+            );
+            return Some(with_cause(Cause::LinkBroken)(text));
+        }
+        Some(state) => format!("voter {name} is {state}"),
+        None => format!("voter {name} has not been seen since this agent started"),
+    };
+    Some(with_cause(Cause::VoterDown)(text))
+}
+
+fn leader_problems(group: &Group<'_>, tolerance: &Tolerance) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let name = |node: &NodeId| group.name_of(node.get());
+    if !group.is_healthy_majority(&group.status().configuration.voters) {
+        problems
+            .push(with_cause(Cause::QuorumDown)("this leader gets no answers from a majority of the voters".into()));
+    }
+    for node in group.status().peers.keys().filter(|node| group.is_present(node.get())) {
+        if let Some(elapsed) = group.unresponsive_for(*node) {
+            let text = format!(
+                "{} is connected, but has not answered Raft messages for {} s: large packets may be lost",
+                name(node),
+                elapsed.as_secs()
+            );
+            problems.push(with_cause(Cause::LinkBroken)(text));
+        }
+    }
+    problems.extend(tolerance.behind(group).iter().map(|node| {
+        let lacks = group.lag(*node);
+        let text = format!(
+            "voter {} lacks {lacks} committed entries: until it has caught up, the cluster tolerates one failure less",
+            name(node)
+        );
+        with_cause(Cause::VoterBehind)(text)
+    }));
+    problems.extend(group.status().peers.iter().filter(|(_, peer)| peer.has_lost).map(|(node, _)| {
+        with_cause(Cause::DiskForgot)(format!("the disk of {} has lost acknowledged entries; check it", name(node)))
+    }));
+    let newcomers = group.host.peers.up().filter(|peer| !group.is_of_another_log(group.host, peer.node));
+    problems.extend(newcomers.filter_map(|peer| {
+        let why = group.leading.not_admitted.get(&peer.node)?;
+        Some(with_cause(Cause::NotAdmitted)(format!("{} is not admitted: {why}", group.name_of(peer.node))))
+    }));
+    problems
+}
+
+fn zone_problem(group: &Group<'_>, voters: &BTreeSet<u64>) -> Option<String> {
+    let voters: BTreeSet<NodeId> = voters.iter().filter_map(|v| NodeId::new(*v)).collect();
+    let zones = group.zones(&voters);
+    if voters.len() < 3 || zones.len() != 2 || zones.contains_key(&None) {
+        return None;
+    }
+    let largest = zones.iter().max_by_key(|(_, count)| **count).and_then(|(zone, _)| zone.as_deref());
+    let largest = quorate_protocol::limits::printable(largest.unwrap_or_default());
+    Some(format!(
+        "the voters are in only two zones: if zone {largest} fails, there is no quorum; add agents in a third zone"
+    ))
+}
+
+/// Returns a message if this agent holds the log but is no longer in the Raft group.
+fn replaced_problem(host: &Host, cx: &Context) -> Option<String> {
+    let view = cx.outside_view(host).filter(|view| cx.holds_entries() && !view.departed)?;
+    let members = view.voters.len() + view.learners.len();
+    Some(format!(
+        "this agent is no longer a member: another agent replaced it while it was gone; the cluster has {members} members, and adds it again when it is below the member limit"
+    ))
+}
+
+/// Returns one message for each foreign log, meaning a log other than this agent's that a connected agent belongs to.
+/// The message names both logs and the agents of each.
+fn other_logs(host: &Host, cx: &Context, voters: &BTreeSet<u64>) -> Vec<String> {
+    let Some(ours) = cx.followed_log_id(host) else { return Vec::new() };
+    let mut our_agents: BTreeSet<String> = voters.iter().map(|node| cx.name_of(host, *node)).collect();
+    let mut others: BTreeMap<[u8; 16], BTreeSet<String>> = BTreeMap::new();
+    for peer in host.peers.up() {
+        let name = cx.name_of(host, peer.node);
+        match peer.log_id {
+            Some(id) if id == ours => drop(our_agents.insert(name)),
+            Some(id) => drop(others.entry(id).or_default().insert(name)),
+            None => {}
+        }
+    }
+    let is_awaited = our_agents.is_empty() && cx.log_id.is_none();
+    let our_agents = if is_awaited { "only the id given to --rejoin".to_owned() } else { join_names(our_agents) };
+    // Only a leader that has applied its log knows that it is empty.
+    let is_empty = cx.is_ready_leader() && cx.is_applied() && cx.state.log.next_offset() == 0;
+    let advice = if is_empty && host.shards.content().topics.is_empty() {
+        format!(
+            "the first has no records: to join the second, stop {our_agents}, move the data directory away on each of these machines, and start them with --join"
+        )
+    } else {
+        "keep the data directories until you have compared the logs, as `quorate explain E0114` describes".to_owned()
+    };
+    let line = |(theirs, names): ([u8; 16], BTreeSet<String>)| {
+        let restored = match () {
+            () if log_id::is_restored(&ours, &theirs) => "; the first was restored from a backup of the second",
+            () if log_id::is_restored(&theirs, &ours) => "; the second was restored from a backup of the first",
+            () => "",
+        };
+        let (ours, theirs, names) = (hex::encode(ours), hex::encode(theirs), join_names(names));
+        format!(
+            "two logs were bootstrapped with certificates of one authority: log {ours} ({our_agents}) and log {theirs} ({names}){restored}; they share no entries; {advice}{}",
+            host.shards.rejoin_advice()
+        )
+    };
+    others.into_iter().map(line).collect()
+}
+
+fn join_names(names: BTreeSet<String>) -> String {
+    let more = names.len().saturating_sub(NAMES_MAX);
+    let names: Vec<String> = names.into_iter().take(NAMES_MAX).collect();
+    let names = names.join(", ");
+    if more > 0 { format!("{names} and {more} more") } else { names }
+}
+
+/// Returns the reason why this agent is waiting. Returns `None` if the agent is about to bootstrap its log, because
+/// that wait is not a problem.
+fn cause_of_waiting(parts: ReportSources<'_>, waiting: &WaitReason) -> Option<Cause> {
+    let ReportSources { host, cx, formation, .. } = parts;
+    if let Some(cause) = waiting.refused.and_then(Cause::of_refusal) {
+        return Some(cause);
+    }
+    let diagnostics = formation.diagnostics(host, cx);
+    if formation.will_bootstrap() {
+        None
+    } else if diagnostics.expect.is_some() && cx.view.is_none() {
+        Some(Cause::WaitingForExpected)
+    } else if cx.log_id.is_some() || cx.view.is_some() || host.peers.up().any(|peer| peer.log_id.is_some()) {
+        Some(Cause::NotAdmitted)
+    } else if diagnostics.seeds.is_empty() || !host.peers.is_empty() {
+        Some(Cause::NobodyFounded)
+    } else {
+        Some(Cause::NoJoinAddress)
+    }
+}
+
+/// Returns whether this agent was permanently removed. The agent learns that from its own state, or from peers that
+/// reject its connections.
+pub(super) fn is_permanently_removed(parts: ReportSources<'_>) -> bool {
+    let refused = parts.formation.waiting(parts.host, parts.cx).and_then(|waiting| waiting.refused);
+    parts.cx.was_removed(parts.host) || refused.and_then(Cause::of_refusal) == Some(Cause::NodeRemoved)
+}
+
+/// Returns whether this agent is outside the Raft group only because the group is full. Such an agent forwards its
+/// clients' requests, and is not waiting for anything.
+fn is_outside_full_group(host: &Host, cx: &Context) -> bool {
+    cx.outside_view(host).is_some_and(|view| {
+        let is_full = view.voters.len() + view.learners.len() >= host.options.replicas_max;
+        is_full && view.waiting.is_none() && host.peers.is_up(view.leader)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_name_list_is_truncated() {
+        let names = |n: usize| (0..n).map(|i| format!("n{i:02}")).collect::<BTreeSet<_>>();
+        assert_eq!(join_names(names(2)), "n00, n01");
+        assert!(join_names(names(NAMES_MAX)).ends_with("n07"));
+        assert!(join_names(names(NAMES_MAX + 3)).ends_with("n07 and 3 more"));
+    }
+}

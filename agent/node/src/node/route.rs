@@ -1,0 +1,364 @@
+//! Dispatches peer messages, client requests and internal signals to the components of the node.
+
+use super::broadcast::ClientQuery;
+use super::failures::{not_applied, not_leading};
+use super::io::{Input, Output, Peer, Reply, Request};
+use super::message::{LeaderRequest, LeaderResponse, PeerMessage};
+use super::replica::context::{Requester, Signal};
+use super::signing_io::SigningInput;
+use super::{Node, report};
+use quorate_protocol::api::{AutopilotRequest, Code, RequestKind, ResponseKind};
+use quorate_protocol::fields;
+use quorate_protocol::topics::{LEVEL_TOPICS, TopicFilter, TopicRequest, TopicState};
+use quorate_raft::{Mono, Now};
+
+impl Node {
+    /// Processes the outputs of the Raft and gossip cores and dispatches signals, until none are left.
+    #[inline]
+    pub(super) fn process_pending(&mut self, now: Now) {
+        // Fast path: this runs several times per append, and usually has nothing to do.
+        if self.replica.cx.raft.has_output() || self.host.members.has_output() || self.replica.cx.effects.has_signal() {
+            self.process_all_pending(now);
+        }
+    }
+
+    fn process_all_pending(&mut self, now: Now) {
+        loop {
+            self.replica.drain(&self.host, now);
+            if self.host.members.has_output() {
+                self.links.drain(&mut self.host, &mut self.replica.cx, now);
+            }
+            let Some(signal) = self.replica.cx.effects.next_signal() else { return };
+            self.dispatch_signal(now, signal);
+        }
+    }
+
+    fn dispatch_signal(&mut self, now: Now, signal: Signal) {
+        let (host, cx) = (&mut self.host, &mut self.replica.cx);
+        match signal {
+            Signal::Ended { ticket, outcome } => {
+                if !self.autopilot.on_outcome(cx, now, ticket, outcome) {
+                    self.replica.handle_outcome(host, now, ticket, outcome);
+                }
+            }
+            Signal::RoleChanged => {
+                if self.replica.handle_role_change(host, now).is_some_and(|change| !change.leads) {
+                    self.operations.leadership_lost(host, &mut self.replica.cx);
+                }
+            }
+            Signal::Applied { control } => {
+                host.gossip(now, quorate_membership::Input::Witness { lamport: cx.applied.lamport });
+                self.replica.handle_applied(host, now);
+                // Request an early tick only for control entries. The other entries are record batches, which change
+                // neither the member registry nor the Raft group.
+                if control {
+                    self.broadcast.names_changed();
+                    self.replica.cx.request_tick(now);
+                }
+            }
+            Signal::ReadReady { .. }
+            | Signal::LeaderChanged
+            | Signal::Bootstrap
+            | Signal::BootstrapJointly(_)
+            | Signal::Transfer(_)
+            | Signal::TransferToOneOf(..)
+            | Signal::Checkpoint { .. } => self.replica.handle_signal(host, now, signal),
+            Signal::JoinedLog => self.formation.joined_log(),
+            Signal::RequestLeader { requester, deadline, request } => {
+                self.route_to_leader(now, requester, deadline, request)
+            }
+            Signal::Answered { requester: Requester::KeyReads(id), result } => {
+                self.replica.handle_key_barrier(now, id, result)
+            }
+            Signal::Answered { requester, result } => self.operations.handle_response(host, cx, now, requester, result),
+            Signal::SendToMember { node, message } => self.links.send(host, cx, now, node, message),
+            Signal::Member(event) => self.broadcast.on_member_event(host, cx, *event),
+            Signal::SeedsWanted => self.formation.retry_seeds_soon(),
+            Signal::LeaveAnnounced => self.operations.leave_announced(cx),
+            Signal::Stopped => {
+                self.shards.checkpoint_all(host, cx, now);
+                cx.emit(Output::Stopped);
+            }
+        }
+    }
+
+    // Peer connections and messages.
+
+    pub(super) fn peer_up(&mut self, now: Now, peer: Peer) {
+        let (host, cx, node) = (&mut self.host, &mut self.replica.cx, peer.node);
+        if node == host.me.get() {
+            return;
+        }
+        self.links.peer_up(host, cx, now, peer);
+        self.broadcast.peer_up(host, cx, node);
+        self.operations.peer_up(cx, now, node);
+        self.access.connection_changed(node);
+        cx.request_tick(now);
+        self.replica.handle_peer_up(host, now, node);
+        self.shards.peer_up(host, now, node);
+    }
+
+    pub(super) fn peer_down(&mut self, now: Now, node: u64) {
+        if self.links.peer_down(&mut self.host, &mut self.replica.cx, now, node) {
+            self.replica.handle_peer_down(&self.host, now, node);
+            self.access.connection_changed(node);
+            self.shards.peer_down(&mut self.host, now, node);
+            self.operations.peer_lost(&mut self.replica.cx, node);
+        }
+    }
+
+    /// Handles the loss of one of several connections to `node`.
+    pub(super) fn frames_lost(&mut self, now: Now, node: u64) {
+        self.links.frames_lost(node);
+        self.access.connection_changed(node);
+        self.replica.handle_frames_lost(&self.host, now, node);
+        self.shards.frames_lost(&self.host, now, node);
+        self.operations.peer_lost(&mut self.replica.cx, node);
+    }
+
+    pub(super) fn peer_message(&mut self, now: Now, node: u64, message: PeerMessage) {
+        let (host, cx) = (&mut self.host, &mut self.replica.cx);
+        match message {
+            // An agent that has voted for a bootstrap proposal ignores Raft messages from any log until that proposal
+            // is decided.
+            PeerMessage::Raft(_) if self.formation.is_bound() && cx.log_id.is_none() => {}
+            PeerMessage::Answered { id, ref result } => {
+                if !self.operations.handle_tags_response(cx, node, id, result) {
+                    self.replica.handle_message(host, now, node, message);
+                }
+            }
+            PeerMessage::Raft(_)
+            | PeerMessage::Forward { .. }
+            | PeerMessage::ForwardOnTerms { .. }
+            | PeerMessage::Forwarded { .. }
+            | PeerMessage::RepairRequest { .. }
+            | PeerMessage::RepairReply { .. }
+            | PeerMessage::Chain { .. }
+            | PeerMessage::State { .. } => self.replica.handle_message(host, now, node, message),
+            PeerMessage::Ask { id, timeout_ms, ask: request } => {
+                self.handle_peer_request(now, node, id, timeout_ms, request)
+            }
+            PeerMessage::View(view) => self.links.view_received(host, cx, now, node, view),
+            PeerMessage::Joined { log_id } => self.links.peer_joined(host, cx, now, node, log_id),
+            PeerMessage::Missed { seed, nodes } => self.autopilot.on_unreachable_report(host, cx, node, seed, &nodes),
+            PeerMessage::Founding(report) => self.formation.on_bootstrap_report(host, cx, now, node, report),
+            PeerMessage::News(message) => self.broadcast.on_message(host, cx, now, node, *message),
+            PeerMessage::Shard { seed, message } => self.shards.handle_log_message(host, now, node, seed, *message),
+            PeerMessage::Access(message) => {
+                self.access.handle_message(host, cx, now, node, *message);
+                self.host.access = self.access.table().cloned();
+            }
+            PeerMessage::SigningKey(message) => self.access.handle_key_message(host, cx, now, node, *message),
+            PeerMessage::Shards(message) => self.shards.handle_message(host, cx, now, node, *message),
+        }
+    }
+
+    /// Handles a request from a peer, addressed either to the leader or to this agent specifically.
+    fn handle_peer_request(&mut self, now: Now, node: u64, id: u64, timeout_ms: u32, request: LeaderRequest) {
+        let Some((deadline, request)) =
+            self.replica.handle_peer_request(&self.host, now, (node, id, timeout_ms), request)
+        else {
+            return;
+        };
+        let (host, cx, requester) = (&mut self.host, &mut self.replica.cx, Requester::Agent { node, id });
+        match request {
+            LeaderRequest::Remove { node: which } if which != node => {
+                let body = "an agent may only ask for its own removal";
+                cx.respond(requester, Err(not_applied(Code::NotAuthorised, body, "")));
+            }
+            LeaderRequest::Drained => self.operations.drained(cx, now, node),
+            LeaderRequest::Tags(change) => self.operations.change_tags(host, cx, now, requester, &change),
+            request => self.handle_as_leader(now, requester, deadline, request),
+        }
+    }
+
+    // Client requests.
+
+    pub(super) fn request(&mut self, now: Now, request: Request) {
+        let Request { id, deadline, what: body, .. } = request;
+        if let Some(ask) = self.replica.request(&self.host, now, (id, deadline), body) {
+            self.agent_request(now, (id, deadline), ask);
+        }
+    }
+
+    pub(super) fn signing_input(&mut self, now: Now, input: SigningInput) {
+        match input {
+            SigningInput::Start(boot) => self.access.start_signing(*boot),
+            SigningInput::Saved(result) => {
+                self.access.signing_keys_saved(&self.host, &mut self.replica.cx, now, result)
+            }
+            SigningInput::PeerKey { node, key } => self.host.peers.set_key(node, key),
+            SigningInput::Enrol { id, deadline, call } => {
+                self.route_to_leader(now, Requester::Operator(id), deadline, LeaderRequest::Enrol(Box::new(call)));
+            }
+        }
+    }
+
+    /// Handles a storage result or a client's request for the shard `seed`.
+    pub(super) fn shard_input(&mut self, now: Now, seed: u64, input: Input) {
+        let request = match input {
+            Input::Request(request) => request,
+            // The I/O layer reports a forwarded append that it could not send as a response from the peer.
+            Input::Peer { node, message } => {
+                return self.shards.handle_log_message(&self.host, now, node, seed, message);
+            }
+            Input::FramesLost { node } => return self.shards.entries_dropped(now, seed, node),
+            input => return self.shards.handle_storage(&self.host, now, seed, input),
+        };
+        let (id, deadline) = (request.id, request.deadline);
+        let ask = self.shards.request(&self.host, &mut self.replica.cx, now, seed, request);
+        let Some((ask, replica)) = ask.zip(self.shards.replica(seed)) else { return };
+        let (parts, tolerance) = (self.parts_of(replica, now), replica.tolerance());
+        let reply = match ask {
+            RequestKind::Members => Reply::Answer(ResponseKind::Members(report::members(parts))),
+            RequestKind::Status => Reply::Answer(ResponseKind::Status(Box::new(report::status(parts, tolerance)))),
+            RequestKind::Overview => Reply::Overview(Box::new(report::overview(parts, tolerance, &[]))),
+            ask => return self.agent_request(now, (id, deadline), ask),
+        };
+        self.replica.cx.reply(id, Ok(reply));
+    }
+
+    /// Serves a request that concerns the whole agent or cluster.
+    fn agent_request(&mut self, now: Now, (id, deadline): (u64, Mono), ask: RequestKind) {
+        let operator = Requester::Operator(id);
+        match ask {
+            RequestKind::Members => {
+                let members = report::members(self.parts(now));
+                self.replica.cx.answer(id, Ok(ResponseKind::Members(members)));
+            }
+            RequestKind::Status => {
+                let status = self.status(now);
+                self.replica.cx.answer(id, Ok(ResponseKind::Status(Box::new(status))));
+            }
+            RequestKind::Facts { others } => {
+                let diagnostics =
+                    report::diagnostics(self.parts(now), self.replica.tolerance(), self.replica.recent(), others);
+                self.replica.cx.answer(id, Ok(ResponseKind::Facts(Box::new(diagnostics))));
+            }
+            RequestKind::Event { name, payload, coalesce } => {
+                let event = fields::UserEvent { name, payload, coalesce, ..Default::default() }.build();
+                self.broadcast.send_event(&self.host, &mut self.replica.cx, now, id, event);
+            }
+            RequestKind::SharedFacts { change } => {
+                self.broadcast.on_facts_request(&self.host, &mut self.replica.cx, now, id, change)
+            }
+            RequestKind::Overview => {
+                let mut overview =
+                    report::overview(self.parts(now), self.replica.tolerance(), self.broadcast.services());
+                overview.shards = self.shards.metrics(&self.host, now);
+                self.replica.cx.emit(Output::Answer { request: id, result: Ok(Reply::Overview(Box::new(overview))) });
+            }
+            // The server handles these requests on a dedicated stream, so they should never reach the node. Reject such
+            // a request if it arrives anyway.
+            RequestKind::Watch { .. }
+            | RequestKind::Monitor { .. }
+            | RequestKind::Services { .. }
+            | RequestKind::ChangeServices { .. } => {
+                let body = "watching needs a stream of its own";
+                self.replica.cx.answer(id, Err(not_applied(Code::Invalid, body, "")));
+            }
+            RequestKind::Query { name, payload, members, .. } => {
+                self.broadcast.send_query(
+                    &self.host,
+                    &mut self.replica.cx,
+                    now,
+                    (id, deadline),
+                    ClientQuery { name, payload, members, takes_failures: false },
+                );
+            }
+            RequestKind::QueryWithFailures { name, payload, members, .. } => {
+                self.broadcast.send_query(
+                    &self.host,
+                    &mut self.replica.cx,
+                    now,
+                    (id, deadline),
+                    ClientQuery { name, payload, members, takes_failures: true },
+                );
+            }
+            RequestKind::Leave { .. } => self.operations.leave(&mut self.host, &mut self.replica.cx, now, id, deadline),
+            RequestKind::Tags { name, change, .. } => {
+                self.operations.handle_tags_request(
+                    &mut self.host,
+                    &mut self.replica.cx,
+                    now,
+                    (id, deadline),
+                    name,
+                    change,
+                );
+            }
+            RequestKind::Operate { name, verb, .. } => {
+                self.operations.forward_command(&self.host, &mut self.replica.cx, now, (id, deadline), name, verb);
+            }
+            RequestKind::Topics { request, .. } => self.request_topics(now, (id, deadline), request),
+            RequestKind::Access { call, .. } => {
+                self.route_to_leader(now, operator, deadline, LeaderRequest::Access(call))
+            }
+            RequestKind::Forget { name, .. } => {
+                self.route_to_leader(now, operator, deadline, LeaderRequest::Forget { name })
+            }
+            RequestKind::Autopilot { ask, .. } => {
+                self.route_to_leader(now, operator, deadline, LeaderRequest::Autopilot(ask))
+            }
+            RequestKind::Barrier
+            | RequestKind::Await { .. }
+            | RequestKind::Streams(_)
+            | RequestKind::SavedState
+            | RequestKind::Keep { .. }
+            | RequestKind::Consume { .. }
+            | RequestKind::Open { .. }
+            | RequestKind::Producers { .. }
+            | RequestKind::Machine { .. }
+            | RequestKind::Keys { .. }
+            | RequestKind::Workers { .. }
+            | RequestKind::Transfer { .. } => unreachable!("a replica serves the requests about its log"),
+        }
+    }
+
+    /// Lists topics from this agent's own knowledge where that is good enough, and passes all else to the leader.
+    fn request_topics(&mut self, now: Now, (id, deadline): (u64, Mono), request: TopicRequest) {
+        if let TopicRequest::List { filter, from_leader: false } = &request {
+            let (host, cx) = (&self.host, &self.replica.cx);
+            let catalog = std::cmp::max_by_key(&host.shards.catalog, &cx.state.catalog, |catalog| catalog.version());
+            let listed = report::topics(host, catalog.content(), filter);
+            // The leader may know a topic that was just created. In a large cluster, only it and the holders get all
+            // reports.
+            let is_holder = catalog.content().holders.contains_key(&host.me.get());
+            let lacks_reports = catalog.is_enabled() && host.peers.is_sparse() && !is_holder;
+            let is_found = listed.as_ref().is_ok_and(|it| it.topics.iter().all(|it| it.state != TopicState::Deleting));
+            let is_in_doubt = lacks_reports || !is_found && *filter != TopicFilter::All;
+            let is_ignorant = !is_found && !catalog.is_enabled() && !cx.raft.is_leader();
+            let can_ask = cx.reachable_leader(host).is_some_and(|leader| host.supports(leader) >= Some(LEVEL_TOPICS));
+            if !(is_in_doubt && can_ask || is_ignorant) {
+                return self.replica.cx.reply(id, listed.map(Reply::Topics));
+            }
+        }
+        self.route_to_leader(now, Requester::Operator(id), deadline, LeaderRequest::Topics(request));
+    }
+
+    // Requests to the leader.
+
+    /// Serves a request here if this agent leads, and otherwise forwards it to the leader.
+    fn route_to_leader(&mut self, now: Now, requester: Requester, deadline: Mono, request: LeaderRequest) {
+        if let Some(request) = self.replica.route_to_leader(&self.host, now, (requester, deadline), request) {
+            self.handle_as_leader(now, requester, deadline, request);
+        }
+    }
+
+    /// Handles a request about the cluster that only the leader of the main log can serve.
+    fn handle_as_leader(&mut self, now: Now, requester: Requester, deadline: Mono, request: LeaderRequest) {
+        let (host, cx) = (&self.host, &mut self.replica.cx);
+        match request {
+            LeaderRequest::Autopilot(request @ (AutopilotRequest::State | AutopilotRequest::Explain { .. })) => {
+                let answer = if cx.is_ready_leader() {
+                    self.autopilot.answer(host, cx, now, &request)
+                } else {
+                    Err(not_leading())
+                };
+                cx.respond(requester, answer.map(|answer| LeaderResponse::Autopilot(Box::new(answer))));
+            }
+            LeaderRequest::Enrol(call) => self.access.enrol(cx, now, (requester, deadline), *call),
+            LeaderRequest::Access(call) => self.access.request(host, cx, now, (requester, deadline), call),
+            request => self.operations.handle_as_leader(host, cx, now, requester, deadline, request),
+        }
+    }
+}

@@ -1,0 +1,352 @@
+//! Runs the replica of one shard, as `Node` runs that of the main log.
+
+use super::duties::Duties;
+use super::moves;
+use crate::node::failures::not_leading;
+use crate::node::group::Group;
+use crate::node::host::Host;
+use crate::node::io::{Output, Request, RequestBody};
+use crate::node::message::PeerMessage;
+use crate::node::replica::Replica;
+use crate::node::replica::context::{Requester, ShardIdentity, Signal};
+use crate::node::report::Publisher;
+use crate::node::shard_io::{OpenedShard, ShardKey};
+use crate::node::shard_message::LedShard;
+use crate::node::stored_catalog::KeptVote;
+use quorate_protocol::api::{Code, Effect, Failure, RequestKind, ShardMetrics};
+use quorate_raft::{Mono, NodeId, Now};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The delay before entries are sent again that did not fit into the send queue.
+const RESEND_DELAY: Duration = Duration::from_millis(100);
+/// How long a replica that has moved away waits for the responses to requests that it has forwarded.
+const FORWARDED_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A shard's replica with everything that exists once for each log.
+#[derive(Debug)]
+pub(super) struct OpenShard {
+    pub(super) key: ShardKey,
+    pub(super) identity: ShardIdentity,
+    pub(super) replica: Replica,
+    /// Whether the replica has had an input since it last ran.
+    pub(super) has_input: bool,
+    /// The size on disk, in bytes.
+    pub(super) bytes: u64,
+    /// What the last tick found, if this agent leads.
+    pub(super) led: Option<LedShard>,
+    publisher: Publisher,
+    duties: Duties,
+    /// The unanswered requests of clients, with the effect that each has if the replica closes.
+    requests: BTreeMap<u64, Effect>,
+    /// When to restart the replication to each peer whose send queue was full.
+    resend_at: BTreeMap<u64, Mono>,
+    /// The version of the newest placement that the log had when it was opened, whether or not that is committed.
+    placed_at_open: u64,
+    /// The last time at which this replica was a member.
+    member_at: Mono,
+    /// The last leader that this replica has known.
+    leader: Option<NodeId>,
+}
+
+/// Why a replica is closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Closing {
+    /// It restarts from a snapshot.
+    Reset,
+    /// Another agent has taken over.
+    Moved,
+    /// A recovered log has replaced it.
+    Superseded,
+    /// Its topic was deleted.
+    Deleted,
+}
+
+/// When a replica must run next.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Deadlines {
+    /// Work that is ready, the deadline of a request, or an election timeout. Rounding would answer a client after it has
+    /// stopped waiting, and make the voters campaign together.
+    pub(super) exact: Mono,
+    /// A heartbeat or a periodic tick, which may wait for those of other shards.
+    pub(super) shared: Mono,
+}
+
+impl OpenShard {
+    /// Restores the replica. `seed` must differ for each opening, so that no late response matches a new request.
+    pub(super) fn new(
+        host: &Host,
+        key: ShardKey,
+        identity: ShardIdentity,
+        opened: OpenedShard,
+        seed: u64,
+        now: Now,
+    ) -> Self {
+        let OpenedShard { boot, measured, is_unconfirmed } = opened;
+        let placed_at_open = moves::newest_placement(&boot.control);
+        let mut replica = Replica::restore(host, boot, measured, Some((identity.clone(), seed)), now);
+        if is_unconfirmed {
+            replica.resume_unconfirmed_state();
+        }
+        host.peers.up().for_each(|peer| replica.handle_peer_up(host, now, peer.node));
+        let publisher = Publisher::new(replica.cx.raft.committed());
+        let mut shard = Self {
+            key,
+            identity,
+            replica,
+            has_input: true,
+            bytes: 0,
+            led: None,
+            publisher,
+            duties: Duties::default(),
+            requests: BTreeMap::new(),
+            resend_at: BTreeMap::new(),
+            placed_at_open,
+            member_at: now.mono,
+            leader: None,
+        };
+        shard.update_membership(host, now.mono);
+        shard
+    }
+
+    /// Returns the version of the newest placement that this replica's log is known to have.
+    fn placed(&self) -> u64 {
+        self.placed_at_open.max(self.replica.cx.state.registry.placement().version)
+    }
+
+    /// Determines whether this replica serves clients. One that was removed may never receive the entry that says so.
+    fn update_membership(&mut self, host: &Host, now: Mono) {
+        let (me, shard) = (host.me.get(), host.shards.content().shards.get(&self.key.number));
+        let has_moved = shard.is_some_and(|shard| shard.former.contains(&me) && shard.placed >= self.placed());
+        let cx = &mut self.replica.cx;
+        cx.is_outside_shard = has_moved || !cx.is_in_configuration(me);
+        if !cx.is_outside_shard {
+            self.member_at = now;
+        }
+    }
+
+    /// Returns whether this replica may be deleted by the order of a catalog whose placement has the version `placed`.
+    pub(super) fn may_release(&self, placed: u64, now: Mono) -> bool {
+        let has_answered = self.requests.values().all(|effect| *effect == Effect::None) && self.replica.is_idle();
+        placed >= self.placed() && (has_answered || now.since(self.member_at) >= FORWARDED_TIMEOUT)
+    }
+
+    /// Returns what must remain of this replica if it is deleted.
+    pub(super) fn vote(&self) -> KeptVote {
+        let (hard_state, last) = self.replica.cx.raft.voting_state();
+        KeptVote { term: hard_state.term.0, vote: hard_state.vote.map(NodeId::get), last: (last.index.0, last.term.0) }
+    }
+
+    /// Serves a client's request. Returns it if it does not concern the log, or asks for a report.
+    pub(super) fn request(&mut self, host: &Host, now: Now, request: Request) -> Option<RequestKind> {
+        let is_read = matches!(request.what, RequestBody::Ask(RequestKind::Barrier | RequestKind::Await { .. }));
+        let other = self.replica.request(host, now, (request.id, request.deadline), request.what);
+        if other.is_none() {
+            self.requests.insert(request.id, if is_read { Effect::None } else { Effect::Unknown });
+        }
+        other
+    }
+
+    /// Handles a message from the agent `node`. Messages that concern only the main log are ignored.
+    pub(super) fn message(&mut self, host: &Host, now: Now, node: u64, message: PeerMessage) {
+        match message {
+            PeerMessage::Ask { id, timeout_ms, ask } => {
+                if self.replica.handle_peer_request(host, now, (node, id, timeout_ms), ask).is_some() {
+                    self.replica.cx.respond(Requester::Agent { node, id }, Err(not_leading()));
+                }
+            }
+            PeerMessage::Raft(_)
+            | PeerMessage::Forward { .. }
+            | PeerMessage::ForwardOnTerms { .. }
+            | PeerMessage::Forwarded { .. }
+            | PeerMessage::Answered { .. }
+            | PeerMessage::RepairRequest { .. }
+            | PeerMessage::RepairReply { .. }
+            | PeerMessage::Chain { .. }
+            | PeerMessage::State { .. } => self.replica.handle_message(host, now, node, message),
+            PeerMessage::View(_)
+            | PeerMessage::Joined { .. }
+            | PeerMessage::Missed { .. }
+            | PeerMessage::Founding(_)
+            | PeerMessage::News(_)
+            | PeerMessage::Shard { .. }
+            | PeerMessage::Shards(_)
+            | PeerMessage::Access(_)
+            | PeerMessage::SigningKey(_) => {}
+        }
+    }
+
+    /// Records that entries for `node` were dropped. Raft would assume for up to a minute that they are in transit.
+    pub(super) fn entries_dropped(&mut self, now: Mono, node: u64) {
+        self.resend_at.entry(node).or_insert(now.after(RESEND_DELAY));
+    }
+
+    /// Drives the Raft core, applies committed entries, and runs the tick if it is due. Returns whether the replica has
+    /// gained or lost leadership, or has finished a move.
+    pub(super) fn run(&mut self, host: &Host, now: Now) -> bool {
+        self.has_input = false;
+        self.replica.handle_timeout(now);
+        self.process_pending(host, now);
+        self.replica.apply(host, now);
+        self.process_pending(host, now);
+        let phase = |led: &LedShard| (led.term, led.placement.version, led.progress.is_some());
+        let (is_tick_due, before) = (self.replica.cx.timers.is_due(now.mono), self.led.as_ref().map(phase));
+        if is_tick_due {
+            self.replica.cx.timers.begin_tick(now.mono);
+            self.tick(host, now);
+        }
+        self.replica.serve_keys(host, now);
+        self.replica.propose_appends(host, now);
+        self.process_pending(host, now);
+        self.replica.checkpoint(host, now);
+        if let Some(published) = self.publisher.next(host, &self.replica, now, is_tick_due) {
+            self.replica.cx.emit(self.publisher.publish(published));
+        }
+        before != self.led.as_ref().map(phase)
+    }
+
+    fn tick(&mut self, host: &Host, now: Now) {
+        self.resend_at.retain(|node, at| {
+            if *at <= now.mono && host.peers.is_up(*node) {
+                self.replica.restart_replication(host, now, *node);
+            }
+            *at > now.mono
+        });
+        self.update_membership(host, now.mono);
+        self.replica.tick_clocks(host, now);
+        self.replica.cx.track_leadership_start(host, now);
+        self.replica.tick_log(host, now);
+        self.replica.tick_leadership(host, now);
+        self.duties.transfer(host, &mut self.replica, now);
+        self.process_pending(host, now);
+        self.replica.tick_commands(host, now);
+        self.process_pending(host, now);
+        self.duties.propose(host, &mut self.replica, now);
+        self.process_pending(host, now);
+        self.replica.tick_requests(host, now);
+        self.process_pending(host, now);
+        self.led = self.describe(host, now);
+        if let Some(leader) = self.replica.cx.raft.leader()
+            && self.leader.replace(leader) != Some(leader)
+        {
+            self.replica.cx.counts.leader_changed();
+        }
+    }
+
+    pub(super) fn metrics(&self, host: &Host, now: Now) -> ShardMetrics {
+        let (cx, progress) = (&self.replica.cx, self.led.as_ref().and_then(|led| led.progress.as_ref()));
+        ShardMetrics {
+            topic: self.identity.topic.clone(),
+            shard: self.identity.number,
+            tolerates: cx.raft.is_leader().then(|| self.replica.tolerance().tolerates(&Group::new(host, cx, now))),
+            move_stalled_secs: progress.map(|progress| progress.stalled_secs),
+            next: cx.state.log.next_offset(),
+            bytes: self.bytes,
+            counts: cx.counts.all(now.mono),
+        }
+    }
+
+    fn process_pending(&mut self, host: &Host, now: Now) {
+        let replica = &mut self.replica;
+        loop {
+            replica.drain(host, now);
+            match replica.cx.effects.next_signal() {
+                None => return,
+                Some(Signal::Ended { ticket, .. }) if self.duties.on_outcome(ticket) => {}
+                Some(Signal::Ended { ticket, outcome }) => replica.handle_outcome(host, now, ticket, outcome),
+                Some(Signal::RoleChanged) => drop(replica.handle_role_change(host, now)),
+                Some(Signal::Applied { control }) => {
+                    replica.handle_applied(host, now);
+                    if control {
+                        replica.cx.request_tick(now);
+                    }
+                }
+                Some(Signal::Answered { requester: Requester::KeyReads(id), result }) => {
+                    replica.handle_key_barrier(now, id, result);
+                }
+                Some(signal) => replica.handle_signal(host, now, signal),
+            }
+        }
+    }
+
+    fn describe(&mut self, host: &Host, now: Now) -> Option<LedShard> {
+        let cx = Some(&self.replica.cx).filter(|cx| cx.raft.is_leader())?;
+        let (voters, learners) = cx.settled_group(host);
+        let group = Group::new(host, cx, now);
+        Some(LedShard {
+            seed: self.key.seed,
+            term: cx.raft.term().0,
+            impaired: self.replica.tolerance().impaired(&group),
+            voters: voters.into_iter().collect(),
+            learners: learners.into_iter().collect(),
+            first: self.replica.log().first_offset(cx),
+            next: cx.state.log.next_offset(),
+            bytes: self.bytes,
+            silent: moves::silent_members(&group),
+            placement: cx.state.registry.placement().clone(),
+            progress: self.duties.progress.measure(&group),
+        })
+    }
+
+    pub(super) fn deadlines(&self, now: Mono) -> Deadlines {
+        const NEVER: Mono = Mono(u64::MAX);
+        let cx = &self.replica.cx;
+        let next = self.replica.poll_timeout().unwrap_or(NEVER);
+        let election = cx.raft.poll_timeout().filter(|_| !cx.raft.is_leader()).unwrap_or(NEVER);
+        let deadline = cx.timers.next_deadline().unwrap_or(NEVER);
+        let is_ready =
+            self.has_input || self.replica.log().apply.has_more() || cx.timers.next().is_some_and(|at| at <= now);
+        Deadlines { exact: if is_ready { now } else { election.min(deadline) }, shared: next }
+    }
+
+    /// Returns whether no request is pending, and no leadership transfer is in progress or due.
+    pub(super) fn is_idle(&self, host: &Host, now: Mono) -> bool {
+        self.replica.is_idle() && self.duties.is_settled(host, &self.replica, now)
+    }
+
+    /// Returns the replica's next output. Errors and log messages are completed with the shard's number.
+    pub(super) fn next_output(&mut self) -> Option<Output> {
+        Some(match self.replica.cx.effects.next_output()? {
+            Output::Answer { request, result } => {
+                self.requests.remove(&request);
+                let aim = |failure: Failure| Failure { hint: self.identity.aim_commands(&failure.hint), ..failure };
+                Output::Answer { request, result: result.map_err(aim) }
+            }
+            Output::Note { level, text, topic } => {
+                let ShardIdentity { number, topic: name, .. } = &self.identity;
+                Output::Note {
+                    level,
+                    text: format!("shard {number} of {name}: {}", self.identity.aim_commands(&text)),
+                    topic,
+                }
+            }
+            other => other,
+        })
+    }
+
+    /// Closes the replica. Returns the responses to its pending requests, and its state, which may take long to free.
+    pub(super) fn close(self, why: Closing) -> impl Iterator<Item = Output> {
+        let Self { identity: ShardIdentity { number, topic, .. }, requests, replica, .. } = self;
+        let answer = move |(request, effect)| {
+            let action = match why {
+                Closing::Moved => "released",
+                Closing::Superseded => "set aside",
+                Closing::Reset | Closing::Deleted => "reset",
+            };
+            let closed = format!("this agent has {action} its replica of shard {number}");
+            let (code, what, hint) = match effect {
+                _ if why == Closing::Deleted => {
+                    (Code::NotFound, format!("the topic {topic} was deleted"), "see `quorate topic list`")
+                }
+                Effect::Unknown => {
+                    let what = format!("the outcome is unknown, because {closed}");
+                    (Code::Unknown, what, "check the result before you repeat the request")
+                }
+                _ => (Code::Unavailable, closed, "retry"),
+            };
+            Output::Answer { request, result: Err(Failure { code, effect, what, hint: hint.into() }) }
+        };
+        let garbage = crate::node::io::Garbage::State(Box::new(replica.cx.state));
+        requests.into_iter().map(answer).chain([Output::Free(garbage)])
+    }
+}

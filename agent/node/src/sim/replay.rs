@@ -1,0 +1,197 @@
+//! Replays the log from the start, to compute the state that checkpoints are expected to contain.
+//! The replay uses the same state machines as the agent, but none of the agent's code for applying, saving or
+//! restoring.
+
+use crate::checkpoint::Checkpoint;
+use crate::machine::access::AccessTable;
+use crate::machine::catalog::Catalog;
+use crate::machine::command::{CommandContext, CommandMachine, StateView};
+use crate::machine::consumers::Consumers;
+use crate::machine::dedup::{DedupState, LEVEL_DEDUP};
+use crate::machine::internal_command::{self, InternalCommand};
+use crate::machine::keys::Keys;
+use crate::machine::locks::Locks;
+use crate::machine::log::LogMachine;
+use crate::machine::pins::Pins;
+use crate::machine::registry::{Command, Registration, Registry};
+use crate::machine::retention::RetentionState;
+use crate::machine::{ApplyContext, Machine};
+use crate::node::Bootstrap;
+use quorate_protocol::api::Protocol;
+use quorate_protocol::api::pins::{PinCommand, PinProtocol};
+use quorate_protocol::codec;
+use quorate_protocol::kv::locks::{LockCommand, LockProtocol};
+use quorate_raft::wal::{Entry, EntryKind};
+use quorate_raft::{Configuration, LogIndex, Run, Wall};
+use std::collections::BTreeMap;
+
+/// The state machines after the entries replayed so far.
+#[derive(Debug, Default)]
+pub(super) struct ReplayState {
+    entries: usize,
+    log: LogMachine,
+    retention: RetentionState,
+    dedup: DedupState,
+    consumers: Consumers,
+    keys: Keys,
+    locks: Locks,
+    pins: Pins,
+    registry: Registry,
+    catalog: Catalog,
+    access: AccessTable,
+    lamport: u64,
+    record_bytes_max: u64,
+    configuration: Option<(LogIndex, Configuration)>,
+    runs: Vec<Run>,
+    epochs: BTreeMap<u64, u64>,
+    error: Option<String>,
+}
+
+impl ReplayState {
+    /// Applies the remaining entries of `log` up to index `to`.
+    pub(super) fn advance(&mut self, log: &[Entry], to: u64) {
+        for entry in log.iter().take(to as usize).skip(self.entries) {
+            self.apply(entry);
+        }
+        self.entries = self.entries.max(to as usize);
+    }
+
+    fn apply(&mut self, entry: &Entry) {
+        let header = entry.header();
+        if self.runs.last().is_none_or(|run| run.term != header.term) {
+            self.runs.push(Run { first: header.index, term: header.term });
+        }
+        if let Some(next) = configuration(entry) {
+            self.configuration = Some((header.index, next));
+        }
+        let at = ApplyContext { level: self.registry.level() };
+        let time = (at.level >= LEVEL_DEDUP).then_some(header.time);
+        let applied =
+            self.retention.apply_with(entry, self.pins.clamp(u64::MAX)).and_then(|()| self.dedup.apply(&at, entry));
+        let applied =
+            applied.and_then(|()| self.consumers.apply(&at, entry)).and_then(|()| self.keys.apply(&at, entry));
+        if let Err(why) = applied.and_then(|()| self.apply_to_command_machines(&at, entry)) {
+            self.error.get_or_insert(format!("entry {}: {why}", header.index));
+        }
+        if header.kind == EntryKind::Normal {
+            self.lamport = self.lamport.max(header.lamport);
+        }
+        match header.kind {
+            EntryKind::Normal if header.count > 0 => {
+                if let Err(why) = self.log.append(header.base_offset, header.count, &entry.payload(), time) {
+                    self.error.get_or_insert(format!("entry {}: {why}", header.index));
+                }
+            }
+            EntryKind::Founding => {
+                if let Ok(bootstrap_entry) = codec::decode::<Bootstrap>(&entry.payload(), "bootstrap entry") {
+                    self.record_bytes_max = bootstrap_entry.record_bytes_max;
+                    bootstrap_entry.founders().cloned().for_each(|member| self.register(member));
+                }
+            }
+            EntryKind::Registry => match codec::decode(&entry.payload(), "registry") {
+                Ok(command) => self.apply_registry_command(command, header.time),
+                Err(why) => drop(self.error.get_or_insert(format!("entry {}: {why}", header.index))),
+            },
+            EntryKind::Normal | EntryKind::Noop | EntryKind::Configuration => {}
+        }
+    }
+
+    fn apply_registry_command(&mut self, command: Command, time: Wall) {
+        self.access.apply_registry_command(time, &command);
+        let change = if let Command::Catalog(change) = &command { Some(change.clone()) } else { None };
+        match command {
+            Command::Register(registration) => self.register(registration),
+            command => self.registry.command(command),
+        }
+        self.catalog.apply_registry_entry(&self.registry, time, change);
+    }
+
+    fn apply_to_command_machines(&mut self, at: &ApplyContext, entry: &Entry) -> Result<(), String> {
+        self.locks.apply(at, entry)?;
+        self.pins.apply(at, entry)?;
+        let (term, time) = (entry.header().term, entry.header().time);
+        let Some((lease_clock_us, commands)) = lock_commands(entry)? else { return Ok(()) };
+        let state = StateView::new(&self.log, &self.retention, time, lease_clock_us);
+        // A refused command changes nothing.
+        for (client, command) in commands {
+            let _ =
+                self.locks.execute(&state, &CommandContext { client: &client, term, time, lease_clock_us }, command);
+        }
+        for (client, command) in pin_commands(entry)? {
+            let _ = self.pins.execute(&state, &CommandContext { client: &client, term, time, lease_clock_us }, command);
+        }
+        Ok(())
+    }
+
+    fn register(&mut self, registration: Registration) {
+        let epoch = self.epochs.entry(registration.node).or_default();
+        *epoch = registration.epoch.max(*epoch);
+        self.registry.command(Command::Register(registration));
+    }
+
+    /// Names the first part of the state in which the checkpoint `from` differs from the replay, if any. The replay
+    /// must have been advanced exactly to the checkpoint's index.
+    pub(super) fn differs(&self, from: &Checkpoint) -> Option<String> {
+        let boots: BTreeMap<u64, u64> = from.boots.iter().map(|(node, epoch, _)| (*node, *epoch)).collect();
+        let knows_boots = self.epochs.iter().all(|(node, epoch)| boots.get(node).is_some_and(|known| known >= epoch));
+        let parts = [
+            (self.entries as u64 == from.index().0, "the index"),
+            (self.log == from.state.log, "offsets or stream numbers"),
+            (self.registry == from.state.registry, "the registry"),
+            (self.catalog == from.state.catalog, "the catalog"),
+            (self.access == from.state.access, "the access table"),
+            (self.retention == from.state.keep, "what is kept"),
+            (self.dedup == from.state.once, "the deduplication state"),
+            (self.consumers == from.state.consumers, "the consumers"),
+            (self.keys == from.state.keys, "the keys or their sessions"),
+            (self.locks == from.state.locks, "the locks"),
+            (self.pins == from.state.pins, "the machines or pins"),
+            (self.lamport == from.lamport, "the Lamport time"),
+            (self.record_bytes_max == from.record_bytes_max as u64, "the maximum record size"),
+            (self.configuration.as_ref() == Some(&from.configuration), "the active configuration"),
+            (self.runs == from.runs, "the term boundaries"),
+            (knows_boots, "the boots recorded in the log"),
+        ];
+        let part = parts.into_iter().find(|(same, _)| !same).map(|(_, part)| part.to_owned());
+        self.error.clone().or(part)
+    }
+}
+
+/// Returns the Raft configuration in `entry`, if it contains one.
+pub(super) fn configuration(entry: &Entry) -> Option<Configuration> {
+    match entry.header().kind {
+        EntryKind::Configuration => codec::decode(&entry.payload(), "configuration").ok(),
+        EntryKind::Founding => {
+            codec::decode::<Bootstrap>(&entry.payload(), "bootstrap entry").ok().map(|f| f.configuration)
+        }
+        _ => None,
+    }
+}
+
+/// The lease clock of an entry, and its commands for one machine, each with the name of its client.
+type Commands<C> = (u64, Vec<(String, C)>);
+
+/// Decodes the commands for locks, if `entry` contains internal commands.
+pub(super) fn lock_commands(entry: &Entry) -> Result<Option<Commands<LockCommand>>, String> {
+    commands_of::<LockProtocol>(entry)
+}
+
+/// Decodes the commands for machines and pins in `entry`, each with the name of its client.
+pub(super) fn pin_commands(entry: &Entry) -> Result<Vec<(String, PinCommand)>, String> {
+    Ok(commands_of::<PinProtocol>(entry)?.map(|(_, commands)| commands).unwrap_or_default())
+}
+
+fn commands_of<P: Protocol>(entry: &Entry) -> Result<Option<Commands<P::Command>>, String> {
+    if entry.header().kind != EntryKind::Normal || entry.header().count > 0 {
+        return Ok(None);
+    }
+    let ((lease_clock_us, all), mut commands) = (internal_command::decode(&entry.payload())?, Vec::new());
+    for command in all {
+        if let InternalCommand::Machine(command) = command
+            && command.machine == P::ID
+        {
+            commands.push((command.client, codec::decode(&command.body, "command").map_err(|e| e.to_string())?));
+        }
+    }
+    Ok(Some((lease_clock_us, commands)))
+}

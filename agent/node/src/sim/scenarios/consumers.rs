@@ -1,0 +1,230 @@
+//! Tests of consumers: a consumer's owner pauses, the leader fails, disks fill up, or ten thousand consumers run at
+//! once.
+
+use crate::node::Reply;
+use crate::sim::client::OperationKind;
+use crate::sim::plan::{Action, MS, SECOND};
+use crate::sim::program::{Name, Owned, Step};
+use crate::sim::programs::ownership_from;
+use crate::sim::world::World;
+use quorate_protocol::api::{Code, HolderKind, Policy};
+
+const NAME: Name = Name::Consumer(1);
+
+fn commit(consumer: Owned) -> OperationKind {
+    OperationKind::Program(Step::Commit { consumer })
+}
+
+/// Builds a request to open `name` without taking it over. The request waits until the name has no owner.
+fn open(name: Name) -> OperationKind {
+    OperationKind::Program(Step::Open { name, claim: 1, takes_over: false })
+}
+
+impl World {
+    /// Returns the kind and name of everything that is delaying retention, such as consumers and backups, as reported
+    /// by the leader.
+    pub(super) fn holders(&mut self, agent: usize) -> Vec<(HolderKind, String)> {
+        let Ok(Reply::Kept(kept)) = self.request(agent, OperationKind::RetentionStatus) else { panic!("no answer") };
+        kept.held_by.into_iter().map(|holder| (holder.kind, holder.name)).collect()
+    }
+}
+
+/// A consumer's owner pauses for a minute. When it resumes, another program owns the consumer, and the old owner's
+/// commits are rejected.
+#[test]
+fn paused_consumer_owner_is_fenced_after_lease_expires() {
+    let mut w = World::formed(3);
+    let (sleeper, producer) = (w.acquire(0, NAME), w.acquire(0, Name::Producer(0)));
+    assert_eq!(w.request(w.leader().unwrap(), open(NAME)).unwrap_err().code, Code::Late);
+    w.run_to(w.at + 60 * SECOND);
+    let next = ownership_from(NAME, &w.request(1, open(NAME)).unwrap());
+    w.request(1, commit(Owned { at: 5, ..next })).unwrap();
+    let result =
+        OperationKind::Program(Step::Produce { value: 1_000, producer, consumer: Some(Owned { at: 6, ..sleeper }) });
+    for late in [commit(sleeper), commit(Owned { at: 9, ..sleeper })] {
+        assert_eq!(w.request(2, late).unwrap_err().code, Code::Conflict);
+    }
+    assert_eq!(w.request(2, result).unwrap_err().code, Code::Refused);
+    assert_eq!(w.acquire(0, NAME).at, 6);
+}
+
+/// An offset commit that is still waiting in the leader's batch is not acknowledged, and the next leader accepts a
+/// retry.
+#[test]
+fn batched_offset_commit_is_not_acknowledged_if_leader_dies() {
+    let mut w = World::formed(3);
+    let leader = w.leader().unwrap();
+    let agent = (leader + 1) % 3;
+    let consumer = w.acquire(agent, NAME);
+    let (committed, batched) = (w.checker.committed_len(), w.send_request(None, agent, commit(consumer), 5 * SECOND));
+    w.run_to(w.at + 20 * MS);
+    assert!(!w.is_finished(batched.unwrap()) && w.checker.committed_len() == committed);
+    w.act(&Action::Kill { agent: leader, down_us: SECOND });
+    assert!(w.wait_for_response(batched).is_err());
+    w.wait_converged(20 * SECOND);
+    w.request(agent, commit(consumer)).unwrap();
+    assert_eq!(w.acquire(agent, NAME).at, 1);
+}
+
+/// All members are partitioned from each other for a minute, so no consumer lease can be renewed. The leases must not
+/// expire, because time without a leader does not count toward them.
+#[test]
+fn consumer_leases_do_not_expire_without_leader() {
+    let mut w = World::formed(3);
+    let consumer = w.acquire(0, NAME);
+    for agent in 0..3 {
+        w.act(&Action::Isolate { agent });
+    }
+    w.run_to(w.at + 60 * SECOND);
+    w.act(&Action::Heal);
+    w.wait_for("a leader is elected", 30 * SECOND, |w| w.leader().is_some());
+    let leader = w.leader().unwrap();
+    w.append_ok(leader);
+    assert_eq!(w.request(leader, open(NAME)).unwrap_err().code, Code::Late);
+    w.request(leader, commit(consumer)).unwrap();
+}
+
+/// Consumer leases do not expire while the Raft leader is unable to apply entries.
+#[test]
+fn consumer_leases_do_not_expire_while_leader_cannot_apply_entries() {
+    let mut w = World::formed(1);
+    let consumer = w.acquire(0, NAME);
+    w.feed(0, crate::node::Input::WriteRefused { why: "a story".into() });
+    let lease_clock = |w: &World| w.machines[0].process.as_ref().unwrap().node.lease_clock_us();
+    let before = lease_clock(&w);
+    w.run_to(w.at + 60 * SECOND);
+    assert!(w.machines[0].process.as_ref().unwrap().node.is_leader());
+    assert_eq!(lease_clock(&w), before);
+    w.act(&Action::Kill { agent: 0, down_us: 100 * MS });
+    w.wait_converged(20 * SECOND);
+    assert_eq!(w.request(0, open(NAME)).unwrap_err().code, Code::Late);
+    w.request(0, commit(consumer)).unwrap();
+}
+
+impl World {
+    /// Runs until the leader's lease clock reads `us`. Consumer leases are measured on that clock.
+    fn run_to_lease_clock(&mut self, us: u64) {
+        self.wait_for("the lease clock advances", 20 * SECOND, |w| w.lease_clock() >= us);
+    }
+
+    fn lease_clock(&self) -> u64 {
+        self.leader().map_or(0, |leader| self.machines[leader].process.as_ref().unwrap().node.lease_clock_us())
+    }
+
+    fn change_leader(&mut self) {
+        self.request(self.leader().unwrap(), OperationKind::Transfer { to: None }).unwrap();
+        self.append_ok(self.leader().unwrap());
+    }
+
+    /// Whether a standby application can open the consumer without waiting. A standby application does not take the
+    /// consumer over from a current owner.
+    fn standby_opens(&mut self, name: Name) -> bool {
+        let operation = self.send_request(None, self.leader().unwrap(), open(name), 300 * MS);
+        self.wait_for_response(operation).is_ok()
+    }
+}
+
+#[test]
+fn new_leader_extends_expiring_leases_once() {
+    let mut w = World::formed(3);
+    let expired = w.acquire(0, Name::Consumer(0)).name;
+    w.run_to(w.at + 5 * SECOND);
+    let (alive, dead) = (w.acquire(0, Name::Consumer(1)), w.acquire(0, Name::Consumer(2)).name);
+    let expiry = w.lease_clock() + 10 * SECOND;
+    w.run_to_lease_clock(expiry - 200 * MS);
+    w.change_leader();
+    assert!(w.standby_opens(expired), "a lease that expired long ago stays expired");
+    w.run_to_lease_clock(expiry + SECOND);
+    assert!(!w.standby_opens(alive.name) && !w.standby_opens(dead));
+    w.request(0, commit(alive)).unwrap();
+
+    w.run_to_lease_clock(expiry + 2_500 * MS);
+    w.change_leader();
+    w.run_to_lease_clock(expiry + 3 * SECOND);
+    assert!(w.standby_opens(dead), "the next leader does not extend it again");
+    assert!(!w.standby_opens(alive.name));
+}
+
+#[test]
+fn established_leader_expires_leases_without_grace_period() {
+    let mut w = World::formed(1);
+    w.acquire(0, NAME);
+    w.run_to_lease_clock(w.lease_clock() + 10 * SECOND);
+    assert!(w.standby_opens(NAME));
+}
+
+/// Returns a cluster in which all disks are full, and the log holds 1.5 times as many records as the retention limit
+/// allows. A consumer, and optionally a backup, keep the old records from being deleted.
+fn held_back_on_full_disks(has_backup: bool) -> (World, Owned) {
+    let mut small = super::plan(3);
+    (small.knobs.segment_bytes, small.knobs.disk_reserve_bytes, small.knobs.uncommitted_bytes_max) =
+        (8 << 10, 160 << 10, 16 << 10);
+    let mut w = World::new(small);
+    w.wait_converged(20 * SECOND);
+    let consumer = w.acquire(0, NAME);
+    if has_backup {
+        w.request(0, OperationKind::Hold).unwrap();
+    }
+    w.request(0, OperationKind::SetRetention { policy: Policy::new(None, None, Some(200)) }).unwrap();
+    for first in 1_000..1_300 {
+        let append = w.send_sized_request(None, 0, OperationKind::Append { first, count: 1 }, 5 * SECOND, 4_000);
+        w.wait_for_response(append).unwrap();
+    }
+    w.run_to(w.at + 10 * SECOND);
+    assert_eq!(w.checker.first_offset(), 0);
+    for agent in 0..3 {
+        w.act(&Action::FullDisk { agent, free: 100 << 10, for_us: 3_600 * SECOND });
+    }
+    (w, consumer)
+}
+
+/// Agents with full disks reject offset commits, so the lagging consumer cannot advance. As long as retention waits for
+/// that consumer, no space can be freed. Retention therefore stops waiting for the consumer.
+#[test]
+fn lagging_consumer_stops_blocking_retention_when_disks_are_full() {
+    let (mut w, consumer) = held_back_on_full_disks(false);
+    w.wait_for("old records go", 5 * SECOND, |w| w.checker.first_offset() > 0);
+    assert!(w.checker.first_offset() <= 100, "retention trims no more than the policy allows");
+    w.wait_for("there is free space for the consumer's commit", 30 * SECOND, |w| {
+        w.request(0, commit(Owned { at: 150, ..consumer })).is_ok()
+    });
+    w.run_to(w.at + 5 * SECOND);
+    w.append_ok(0);
+}
+
+/// A consumer and a backup both delay retention, and the retention status lists both. When the disks are full,
+/// retention stops waiting for the consumer first, and for the backup only later.
+#[test]
+fn retention_on_full_disks_waits_longer_for_backup_than_for_consumer() {
+    let (mut w, consumer) = held_back_on_full_disks(true);
+    w.run_to(w.at + 10 * SECOND);
+    assert_eq!(w.holders(1), [(HolderKind::Consumer, "c1".into()), (HolderKind::Backup, "monday".into())]);
+    assert_eq!((w.request(0, commit(consumer)).unwrap_err().code, w.checker.first_offset()), (Code::NoSpace, 0));
+    w.wait_for("old records go", 10 * SECOND, |w| w.checker.first_offset() > 0);
+    w.run_to(w.at + 10 * SECOND);
+    w.append_ok(0);
+}
+
+#[test]
+fn commits_of_10000_consumers_are_batched_into_10_entries_per_second() {
+    let mut w = World::formed(1);
+    let names = (0..10_000).map(Name::Consumer);
+    let opening: Vec<_> = names.map(|name| (name, w.send_request(None, 0, open(name), 5 * SECOND))).collect();
+    let all: Vec<Owned> = opening
+        .into_iter()
+        .map(|(name, pending)| ownership_from(name, &w.wait_for_response(pending).unwrap()))
+        .collect();
+    w.run_to(w.at + 2 * SECOND);
+    let (before, mut pending) = (w.checker.committed_len(), Vec::new());
+    for at in 0..10 {
+        // Each commit must be acknowledged within two batch intervals.
+        pending.extend(all.iter().map(|consumer| w.send_request(None, 0, commit(Owned { at, ..*consumer }), 200 * MS)));
+        w.run_to(w.at + 100 * MS);
+    }
+    let commits = pending.into_iter().filter(|pending| w.wait_for_response(*pending).is_ok()).count();
+    let log = &w.machines[0].process.as_ref().unwrap().main.entries[before as usize..];
+    let entries = log.iter().filter(|entry| entry.header().kind == quorate_raft::wal::EntryKind::Normal).count();
+    println!("figure: {commits} commits of one second in {entries} entries");
+    // One second contains ten batch intervals. That allows 11 entries, if one is written at each end of the second.
+    assert!(commits == 100_000 && entries <= 11);
+}

@@ -1,0 +1,129 @@
+//! Propagation of each agent's services to the other agents.
+
+use super::plan;
+use crate::sim::plan::{Action, MS, SECOND};
+use crate::sim::world::World;
+use quorate_protocol::services::ServiceState;
+
+/// Returns the owning agent and the state of each instance of service `name` that `agent` knows.
+fn known_instances(w: &World, agent: usize, name: &str) -> Vec<(String, ServiceState)> {
+    let process = w.machines[agent].process.as_ref().expect("it is up");
+    let matching = process.node.services().iter().filter(|service| service.name == name);
+    matching.map(|service| (service.agent.clone(), service.state)).collect()
+}
+
+fn all_see(w: &World, agents: &[usize], name: &str, owner: usize, state: ServiceState) -> bool {
+    let expected = vec![(w.machines[owner].name.clone(), state)];
+    agents.iter().all(|agent| known_instances(w, *agent, name) == expected)
+}
+
+/// A partitioned agent learns of service changes soon after healing. Until then, each side sees its own services.
+#[test]
+fn partitioned_agent_learns_service_changes_after_healing() {
+    let mut w = World::formed(5);
+    w.run_to(w.at + 5 * SECOND);
+    w.report_service(1, 2);
+    w.wait_for("all know that it works", SECOND, |w| all_see(w, &[0, 1, 2, 3, 4], "s2", 1, ServiceState::Healthy));
+    w.act(&Action::Halves { left: vec![0, 1] });
+    w.report_service(0, 7);
+    w.wait_for("its half knows the other one", SECOND, |w| all_see(w, &[0, 1], "s3", 0, ServiceState::Failing));
+    w.run_to(w.at + 15 * SECOND);
+    assert!(all_see(&w, &[2, 3, 4], "s2", 1, ServiceState::Lost), "{:?}", known_instances(&w, 3, "s2"));
+    assert_eq!(known_instances(&w, 3, "s3"), []);
+    w.act(&Action::Heal);
+    w.wait_for("all know both", 20 * SECOND, |w| {
+        all_see(w, &[0, 1, 2, 3, 4], "s2", 1, ServiceState::Healthy)
+            && all_see(w, &[0, 1, 2, 3, 4], "s3", 0, ServiceState::Failing)
+    });
+    w.assert_no_violation();
+}
+
+/// The services of a dead agent are marked as lost. After a restart, the agent has none until it announces them again.
+#[test]
+fn services_of_dead_agent_are_marked_lost_and_cleared_on_restart() {
+    let mut w = World::formed(4);
+    w.run_to(w.at + 5 * SECOND);
+    w.report_service(3, 2);
+    w.wait_for("all know of it", SECOND, |w| all_see(w, &[0, 1, 2, 3], "s2", 3, ServiceState::Healthy));
+    w.act(&Action::Kill { agent: 3, down_us: 30 * SECOND });
+    w.wait_for("it is lost", 10 * SECOND, |w| all_see(w, &[0, 1, 2], "s2", 3, ServiceState::Lost));
+    w.run_to(w.at + 30 * SECOND);
+    w.wait_for("the restarted agent offers no service", 5 * SECOND, |w| {
+        (0..4).all(|agent| known_instances(w, agent, "s2").is_empty())
+    });
+    w.report_service(3, 2);
+    w.wait_for("all know of it again", SECOND, |w| all_see(w, &[0, 1, 2, 3], "s2", 3, ServiceState::Healthy));
+    w.assert_no_violation();
+}
+
+/// An agent whose disk was wiped restarts as a new node (a node is one data directory). The agent must wait until the
+/// old node no longer holds its name. As soon as the agent has the name again, all agents list its services.
+#[test]
+fn services_of_wiped_agent_are_listed_once_it_reclaims_its_name() {
+    let mut plan = plan(3);
+    plan.knobs.name_hold_us = 70 * SECOND;
+    let mut w = World::formed_with(plan);
+    w.act(&Action::Wipe { agent: 2, down_us: 50 * MS });
+    w.wait_for("it is back", SECOND, |w| w.machines[2].is_up());
+    w.run_to(w.at + SECOND);
+    w.report_service(2, 2);
+    let is_member = |w: &World| w.checker.configuration().is_some_and(|c| c.is_member(w.machines[2].node));
+    w.wait_for("it has its name", 90 * SECOND, |w| is_member(w));
+    w.wait_for("all know of its service", SECOND, |w| all_see(w, &[0, 1, 2], "s2", 2, ServiceState::Healthy));
+    w.assert_no_violation();
+}
+
+/// An agent that shuts down gracefully withdraws its services, sooner than gossip would detect that it is gone.
+#[test]
+fn stopping_agent_withdraws_its_services() {
+    let mut w = World::formed(3);
+    w.run_to(w.at + 5 * SECOND);
+    w.report_service(1, 2);
+    w.wait_for("all list it", SECOND, |w| all_see(w, &[0, 1, 2], "s2", 1, ServiceState::Healthy));
+    w.feed(1, crate::node::Input::Stop);
+    w.wait_for("it is gone", 300 * MS, |w| [0, 2].iter().all(|agent| known_instances(w, *agent, "s2").is_empty()));
+}
+
+/// A service is removed during a partition. By the time the partition heals, its agent has dropped the tombstone (the
+/// record of the removal). The other agents must still learn that the service is gone.
+#[test]
+fn partitioned_agent_learns_of_service_removal_after_tombstone_is_gone() {
+    use quorate_protocol::services::{Offer, SERVICES_MAX};
+    let mut w = World::formed(3);
+    w.run_to(w.at + 5 * SECOND);
+    let offer = |port: usize, state| {
+        crate::node::Input::Offered(Offer {
+            name: "web".into(),
+            address: format!("h:{port}"),
+            state,
+            ..Offer::default()
+        })
+    };
+    w.feed(0, offer(0, Some(ServiceState::Healthy)));
+    w.wait_for("all list it", SECOND, |w| all_see(w, &[0, 1, 2], "web", 0, ServiceState::Healthy));
+    w.act(&Action::Halves { left: vec![0] });
+    w.run_to(w.at + 15 * SECOND);
+    (0..=3 * SERVICES_MAX).for_each(|port| w.feed(0, offer(port, None)));
+    w.feed(0, offer(1, Some(ServiceState::Failing)));
+    w.act(&Action::Heal);
+    w.wait_for("all list only the new one", 30 * SECOND, |w| all_see(w, &[0, 1, 2], "web", 0, ServiceState::Failing));
+}
+
+/// The first service list that a restarted agent serves must be complete. Otherwise its DNS server would return
+/// negative answers for services that exist.
+#[test]
+fn first_service_list_after_restart_is_complete() {
+    let mut w = World::formed(3);
+    w.run_to(w.at + 5 * SECOND);
+    w.report_service(1, 2);
+    for _ in 0..5 {
+        w.act(&Action::Kill { agent: 2, down_us: 100 * MS });
+        let is_listing =
+            |w: &World| w.machines[2].process.as_ref().is_some_and(|process| process.node.lists_services());
+        w.wait_for("it is down", SECOND, |w| !is_listing(w));
+        while !is_listing(&w) {
+            w.run_to(w.at + 100);
+        }
+        assert!(all_see(&w, &[2], "s2", 1, ServiceState::Healthy));
+    }
+}

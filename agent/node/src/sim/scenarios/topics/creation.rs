@@ -1,0 +1,121 @@
+//! Creating topics, and the distribution of the catalog.
+
+use super::{TIMEOUT_US, cluster, cluster_with_topic, topic_plan};
+use crate::node::{CatalogDigest, Input, PeerMessage, ShardsMessage};
+use crate::sim::client::{OperationKind, topic_name};
+use crate::sim::invariant::Invariant;
+use crate::sim::logs::LogName;
+use crate::sim::plan::{Action, MS, SECOND};
+use crate::sim::world::World;
+use quorate_protocol::api::{Code, Effect};
+use quorate_protocol::codec;
+use quorate_protocol::topics::shard_index;
+use sha2::{Digest, Sha256};
+
+/// Each round creates and deletes a topic while an agent loses power one step later than in the round before.
+#[test]
+fn power_loss_between_any_two_steps_leaves_one_replica_or_none() {
+    let mut plan = topic_plan(3);
+    // Placement avoids an agent that has failed several times within this window.
+    plan.knobs.flap_window_us = SECOND;
+    let mut w = cluster(plan);
+    let agent = (w.leader().unwrap() + 1) % 3;
+    for steps in 0.. {
+        w.act(&Action::CrashAtFolderStep { agent, steps, down_us: 100 * MS });
+        // The first creation also enables topics, so the power may fail before the replicas are assigned.
+        let creation = w.creation_of(1, 1);
+        if w.ask_main_leader(creation).is_err() {
+            w.wait_converged(TIMEOUT_US);
+            w.create_topic_ok(1, 1);
+        }
+        let shard = w.shards_of(1)[0];
+        w.assert_shard_serves(shard, &[]);
+        w.ask_main_leader(w.deletion_of(1)).unwrap();
+        w.wait_for("all replicas are deleted", TIMEOUT_US, |w| w.undeleted_shard().is_none());
+        if w.machines[agent].crash_at_folder_step.is_some() {
+            assert!(steps >= 14, "only {steps} steps");
+            break;
+        }
+        w.wait_for("the agent is back", TIMEOUT_US, |w| w.check_converged().is_ok());
+    }
+}
+
+/// Appends with an id need a feature level, which the shard must take from the catalog instead of from its members.
+#[test]
+fn shard_raises_its_level_although_an_initial_member_never_started() {
+    let mut w = cluster(topic_plan(3));
+    let leader = w.leader().unwrap();
+    let (dead, kind) = ((leader + 1) % 3, w.creation_of(0, 1));
+    let creation = w.send_to_log(leader, LogName::Main, kind, TIMEOUT_US);
+    while w.checker.catalog().topics.is_empty() && !w.is_finished(creation.unwrap()) {
+        w.run_to(w.at + 100);
+    }
+    w.act(&Action::Reset { agent: dead });
+    w.hold_down(dead);
+    w.await_answer(creation).unwrap();
+    let shard = w.shards_of(0)[0];
+    assert!(w.holders_of(shard).contains(&dead) && !w.has_folder(dead, shard));
+    w.wait_for("the level is raised", TIMEOUT_US, |w| w.shard_checkers[&shard].level().is_some());
+    w.ask_log(leader, LogName::Shard(shard), OperationKind::IdempotentAppend { first: 1_000, count: 1 }).unwrap();
+    w.release_held(dead);
+    w.assert_shard_serves(shard, &[]);
+}
+
+#[test]
+fn key_of_another_shard_is_refused_by_leader_and_followers() {
+    let (mut w, shards) = cluster_with_topic(3, 2);
+    let own = shard_index(b"alice", 2) as usize;
+    for agent in 0..3 {
+        let misrouted = w.begin_shard_append(agent, shards[1 - own], "alice", 0);
+        let failure = w.await_answer(misrouted).unwrap_err();
+        assert_eq!((failure.code, failure.effect), (Code::Invalid, Effect::NotApplied), "{failure}");
+        let routed = w.begin_shard_append(agent, shards[own], "alice", 0);
+        w.await_answer(routed).unwrap();
+    }
+}
+
+#[test]
+fn holder_that_starts_alone_with_bootstrap_creates_no_main_log() {
+    let (mut w, shards) = cluster_with_topic(5, 2);
+    let (holder, _) = w.holder_outside_main_log(&shards);
+    (0..5).for_each(|agent| w.hold_down(agent));
+    let machine = &mut w.machines[holder];
+    (machine.bootstrap, machine.join, machine.known) = (true, Vec::new(), Vec::new());
+    w.release_held(holder);
+    w.run_to(w.at + 20 * SECOND);
+    w.assert_no_violation();
+    assert!(w.machines[holder].is_up() && w.machines[holder].main.durable.log.is_empty());
+}
+
+impl World {
+    /// Makes `from` announce and send the encoded catalog `bytes` to `to`.
+    fn claim_catalog(&mut self, from: usize, to: usize, version: u64, bytes: &[u8]) {
+        let (node, main_log) = (self.machines[from].node.get(), *self.log_ids.first().unwrap());
+        let digest = CatalogDigest { main_log, version, hash: Sha256::digest(bytes).into() };
+        for message in [ShardsMessage::Digest(digest), ShardsMessage::Catalog(bytes.to_vec())] {
+            self.feed(to, Input::Peer { node, message: PeerMessage::Shards(Box::new(message)) });
+            self.run_to(self.at + 300 * MS);
+        }
+    }
+}
+
+#[test]
+fn catalog_that_only_one_agent_claims_changes_nothing_on_a_holder() {
+    let (mut w, shards) = cluster_with_topic(5, 2);
+    let ((holder, shard), leader) = (w.holder_outside_main_log(&shards), w.leader().unwrap());
+    let (mut forged, saved) = (w.checker.catalog().clone(), w.machines[holder].catalog.clone());
+    forged.version += SECOND;
+    forged.topics.remove(&topic_name(0));
+    forged.shards.values_mut().for_each(|shard| shard.is_deleted = true);
+    let bytes = codec::encode_named(&forged);
+    w.claim_catalog(leader, holder, forged.version, &bytes);
+    w.run_to(w.at + 5 * SECOND);
+    assert_eq!(w.machines[holder].catalog, saved);
+    assert_eq!(w.list_topics_at(holder).topics.len(), 1);
+    w.assert_shard_serves(shard, &[]);
+
+    // The forgery is well-formed: the holder accepts it from two agents.
+    let second = w.main_members().into_iter().find(|member| *member != leader).unwrap();
+    w.claim_catalog(second, holder, forged.version, &bytes);
+    assert_eq!(w.checker.violation().map(|violation| violation.invariant), Some(Invariant::DeletedByOrder));
+}

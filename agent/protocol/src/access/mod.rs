@@ -1,0 +1,24 @@
+//! Access control: credentials, their revocation, and the grants of teams.
+
+mod credential;
+mod grant;
+mod request;
+
+pub use credential::check_team;
+pub use credential::{CredentialId, CredentialInfo, CredentialKind, CredentialState, Owner, OwnerRole};
+pub use grant::{Grant, Resource, Right};
+#[doc(hidden)]
+pub use request::AccessCall;
+pub use request::JoinTerms;
+pub use request::{AccessRequest, AccessResponse, NewToken};
+pub use request::{ApiCertificateRequest, ListPage, RowKey};
+pub use request::{AuthorityInfo, RevokeTarget, Revoked};
+
+/// The feature level that introduces the access table.
+pub const LEVEL_ACCESS: u32 = 9;
+/// The maximum number of credentials and grants. A key that has been renewed does not count.
+pub const ROWS_MAX: usize = 16_384;
+/// The maximum number of revoked credentials and banned names. Revocations of expired credentials do not count.
+pub const REVOCATIONS_MAX: usize = 16_384;
+/// The percentage of each shared table that one team can fill, unless an admin has changed it.
+pub const TEAM_SHARE_PERCENT_DEFAULT: u8 = 25;

@@ -1,0 +1,210 @@
+//! The requests about the access table, and their responses.
+
+use super::credential::{CredentialId, CredentialInfo, Owner, check_owner_name};
+use super::grant::Grant;
+use crate::codec::{self, Malformed};
+use serde::{Deserialize, Serialize};
+use std::net::IpAddr;
+
+/// An encoded request, with the name of its sender. Any client may ask for the authority; all else
+/// needs an admin.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessCall {
+    /// The sender's name. The agent sets it from the certificate.
+    pub caller: String,
+    /// An `AccessRequest` as MessagePack with field names, so that later versions can add fields.
+    #[serde(with = "serde_bytes")]
+    body: Vec<u8>,
+}
+
+impl AccessCall {
+    pub fn new(request: &AccessRequest) -> Self {
+        Self { caller: String::new(), body: codec::encode_named(request) }
+    }
+
+    pub fn request(&self) -> Result<AccessRequest, Malformed> {
+        codec::decode(&self.body, "request about access")
+    }
+
+    pub fn is_query(&self) -> bool {
+        self.request().is_ok_and(|request| request.is_query())
+    }
+}
+
+/// A request to the leader. All are idempotent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub enum AccessRequest {
+    /// Lists the rows that follow `after`.
+    List {
+        after: Option<RowKey>,
+    },
+    /// Returns the cluster's own authority.
+    Authority,
+    CreateToken(NewToken),
+    Revoke(RevokeTarget),
+    Grant(Grant),
+    RemoveGrant(Grant),
+    /// Returns the share of each team, in percent.
+    Share,
+    SetShare(u8),
+    /// Replaces the authority of this generation, unless that has happened already.
+    Rotate {
+        generation: u32,
+    },
+    /// Signs a certificate for the sender's HTTP API. Only an agent sends it, and the response is a `Certified`.
+    ApiCertificate(ApiCertificateRequest),
+}
+
+#[doc(hidden)]
+impl AccessRequest {
+    pub fn is_query(&self) -> bool {
+        matches!(self, Self::List { .. } | Self::Authority | Self::Share | Self::ApiCertificate(_))
+    }
+}
+
+/// The key and the addresses of a certificate for the HTTP API.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct ApiCertificateRequest {
+    #[serde(with = "serde_bytes")]
+    pub csr: Vec<u8>,
+    pub ips: Vec<IpAddr>,
+}
+
+impl ApiCertificateRequest {
+    /// The maximum number of addresses. It keeps the certificate below 2 KiB.
+    pub const IPS_MAX: usize = 64;
+}
+
+/// The public part of a token. Its secret stays with the client that generated it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct NewToken {
+    pub id: CredentialId,
+    pub owner: Owner,
+    pub ttl_secs: u64,
+    /// `None` for an API token.
+    pub join: Option<JoinTerms>,
+}
+
+/// What a join token can be exchanged for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct JoinTerms {
+    pub uses: u32,
+    /// The lifetime of the certificates. `None` selects that of the cluster's agents.
+    pub cert_ttl_secs: Option<u64>,
+    /// The generation of the authority that the token pins. The request conflicts if that has been rotated.
+    pub generation: u32,
+}
+
+/// What to revoke.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum RevokeTarget {
+    /// All keys and tokens of `NAME` or `TEAM/NAME`, and the unused join tokens that it created. With an outside
+    /// authority, all certificates with this name.
+    Name(String),
+    /// The credential whose id starts with these bytes.
+    Id(#[serde(with = "serde_bytes")] [u8; 8]),
+    /// The key of a certificate, whether or not the cluster issued it.
+    Key {
+        /// The hash of the key.
+        id: CredentialId,
+        /// The certificate's owner.
+        owner: Owner,
+        /// The certificate's last second of validity, in Unix time.
+        expires: i64,
+    },
+}
+
+impl RevokeTarget {
+    /// Validates the names.
+    ///
+    /// # Errors
+    /// Returns the rule that is violated.
+    pub fn check(&self) -> Result<(), String> {
+        match self {
+            Self::Name(name) => check_owner_name(name),
+            Self::Id(_) => Ok(()),
+            Self::Key { owner, .. } => owner.check(),
+        }
+    }
+}
+
+/// Identifies a row of the access table, and orders the rows.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[doc(hidden)]
+pub enum RowKey {
+    Grant(Grant),
+    Credential(CredentialId),
+    Revocation(CredentialId),
+    Ban(String),
+}
+
+/// The response to an [`AccessRequest`], sent as MessagePack with field names.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub enum AccessResponse {
+    List(ListPage),
+    /// `None` if the cluster has an outside authority.
+    Authority(Option<AuthorityInfo>),
+    Token {
+        expires: i64,
+    },
+    Revoked(Revoked),
+    /// The grant is added or removed.
+    Granted {
+        has_changed: bool,
+    },
+    /// The share of each team, in percent.
+    Share(u8),
+}
+
+/// A part of the access table.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct ListPage {
+    pub grants: Vec<Grant>,
+    pub credentials: Vec<CredentialInfo>,
+    /// The last row of this page, if more follow.
+    pub next: Option<RowKey>,
+}
+
+/// The cluster's own certificate authority.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AuthorityInfo {
+    /// Starts at 1, and rises with each rotation.
+    pub generation: u32,
+    /// The self-signed certificate, in DER.
+    #[serde(with = "serde_bytes")]
+    pub certificate: Vec<u8>,
+    /// The names of the agents that have or had the signing key, sorted.
+    pub holders: Vec<String>,
+    /// The holders that are no longer members.
+    pub departed_holders: Vec<String>,
+    /// Whether the previous generation has signed this one. If not, clients with an older `ca.pem` must log in again.
+    pub is_linked: bool,
+}
+
+/// The result of a revocation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Revoked {
+    /// What is revoked, by this request or an earlier one. At most 1,000 are listed.
+    pub revoked: Vec<CredentialInfo>,
+    /// The agents that have closed the affected connections and stored the revocation, sorted.
+    pub confirmed: Vec<String>,
+    /// The agents that did not confirm within a second, sorted. They apply it when they reach the leader.
+    pub silent: Vec<String>,
+    /// Whether the authority was rotated, because the revoked agent held the signing key.
+    pub rotated: bool,
+    /// Whether that rotation is still pending. It continues by itself.
+    pub is_rotation_due: bool,
+    /// The credentials that the revoked name created, or the revoked credential was exchanged for, and that remain
+    /// valid. At most 1,000 are listed.
+    pub made: Vec<CredentialInfo>,
+}

@@ -1,0 +1,36 @@
+//! The query for the records that have reached an age, as retention measures it.
+
+use super::Protocol;
+use serde::{Deserialize, Serialize};
+
+/// The protocol of the retention state machine, which only answers queries.
+#[derive(Debug)]
+pub struct AgeProtocol;
+
+impl Protocol for AgeProtocol {
+    const ID: u16 = 3;
+    const LEVEL: u32 = 10;
+
+    type Command = NoCommand;
+    type Output = ();
+    type Error = ();
+    type Query = AgeQuery;
+    /// The timestamp up to which all records have reached the age.
+    type Response = i64;
+
+    fn response_bytes_max(_: &AgeQuery) -> usize {
+        16
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[doc(hidden)]
+pub enum NoCommand {}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct AgeQuery {
+    pub age_us: u64,
+    /// The client's time. The leader uses it if it is earlier than its own.
+    pub now_us: i64,
+}

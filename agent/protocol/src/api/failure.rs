@@ -1,0 +1,99 @@
+//! The error that an agent returns for a failed request.
+
+use serde::{Deserialize, Serialize};
+
+/// A machine-readable error code for a failed request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Code {
+    /// The leader is unknown or has no quorum.
+    NoQuorum,
+    /// The request was proposed to the log, but it is unknown whether it will be committed.
+    Unknown,
+    /// The role in the client's certificate does not permit the request.
+    NotAuthorised,
+    /// A record, batch or name violates a limit.
+    Invalid,
+    /// Too many requests are pending. Retry later.
+    Busy,
+    /// The offset was trimmed, or the member is unknown.
+    NotFound,
+    /// The request was refused, for example because it would endanger the cluster.
+    Refused,
+    /// The request conflicts with a concurrent change.
+    Conflict,
+    /// This agent cannot serve the request now: it has no log yet, is stopping or has halted.
+    Unavailable,
+    /// This agent's disk holds corrupt data.
+    Corrupt,
+    /// The disks that would store the data are nearly full. Retry after freeing space.
+    NoSpace,
+    /// The request timed out while waiting for a condition.
+    Late,
+}
+
+/// Whether a failed request was applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Effect {
+    /// The request was certainly not applied, so it is safe to retry.
+    NotApplied,
+    /// The request may or may not have been applied.
+    Unknown,
+    /// The request is read-only.
+    None,
+}
+
+/// How far a write has got. It only rises, so that no later attempt or step can report the write as not applied.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum WriteEffect {
+    /// Nothing has changed, and nothing will.
+    #[default]
+    NotApplied,
+    /// The write may have been applied, or may still be.
+    Unknown,
+    /// At least a part of the write is applied.
+    Applied,
+}
+
+#[doc(hidden)]
+impl WriteEffect {
+    pub fn raise(&mut self, to: Self) {
+        *self = to.max(*self);
+    }
+
+    /// Returns whether anything may have changed.
+    pub fn is_possible(self) -> bool {
+        self != Self::NotApplied
+    }
+
+    /// Returns `failure` as the result of a write with this effect. A partial result is reported as unknown.
+    pub fn report(self, failure: Failure) -> Failure {
+        if self.is_possible() { Failure { effect: Effect::Unknown, ..failure } } else { failure }
+    }
+}
+
+impl From<Effect> for WriteEffect {
+    fn from(effect: Effect) -> Self {
+        match effect {
+            Effect::Unknown => Self::Unknown,
+            Effect::NotApplied | Effect::None => Self::NotApplied,
+        }
+    }
+}
+
+/// The code and the effect on the wire of a trim that has deleted some records and then stopped. Clients report an
+/// unknown effect. The leader cannot send that, because the command line of 0.1.1 would exit with 7 instead of 5.
+pub const PARTIAL_TRIM: (Code, Effect) = (Code::Conflict, Effect::None);
+
+/// An error response from an agent. It is displayed as `what`, followed by `hint`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{what}{}{hint}", if .hint.is_empty() { "" } else { "; " })]
+pub struct Failure {
+    /// The machine-readable error code.
+    pub code: Code,
+    /// Whether the request was applied.
+    pub effect: Effect,
+    /// A one-sentence description of the error and its cause.
+    pub what: String,
+    /// A suggested next step. May be empty.
+    pub hint: String,
+}

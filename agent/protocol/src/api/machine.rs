@@ -1,0 +1,74 @@
+//! Commands and queries for a replicated state machine, as clients send them.
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+/// The maximum size of an encoded command, query or response, in bytes.
+pub const MACHINE_BODY_BYTES_MAX: usize = 32 << 10;
+
+/// The types that clients and one state machine exchange.
+pub trait Protocol {
+    /// Identifies the state machine on the wire and in the log. An id is never reused.
+    const ID: u16;
+    /// The feature level (cluster-wide format version) that introduced the state machine.
+    const LEVEL: u32;
+
+    /// A request that changes the state. The client's certificate must grant the role `append`.
+    type Command: Serialize + DeserializeOwned;
+    /// The result of a successful command.
+    type Output: Serialize + DeserializeOwned;
+    /// The reason why a command changed nothing.
+    type Error: Serialize + DeserializeOwned;
+    /// A request that reads the state. The client's certificate must grant the role `read`.
+    type Query: Serialize + DeserializeOwned;
+    /// The result of a query.
+    type Response: Serialize + DeserializeOwned;
+
+    /// Returns an upper bound for the encoded response to `query`. The agent reserves that much memory while the query
+    /// is pending, so a query that waits should have a low bound.
+    fn response_bytes_max(_query: &Self::Query) -> usize {
+        MACHINE_BODY_BYTES_MAX
+    }
+}
+
+/// An encoded command or query.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MachineRequest {
+    /// The [`Protocol::ID`] of the state machine.
+    pub machine: u16,
+    pub is_query: bool,
+    #[serde(with = "serde_bytes")]
+    pub body: Vec<u8>,
+    /// The client's name. The agent fills it in from the certificate.
+    #[serde(default)]
+    pub client: String,
+    /// The memory to reserve for the response, if it is less than the maximum.
+    #[serde(default)]
+    response_bytes_max: Option<u32>,
+}
+
+impl MachineRequest {
+    /// Returns the size of the largest response that the request accepts.
+    pub fn response_bytes_max(&self) -> usize {
+        let stated = self.response_bytes_max.filter(|_| self.is_query);
+        stated.map_or(MACHINE_BODY_BYTES_MAX, |bytes| MACHINE_BODY_BYTES_MAX.min(bytes as usize))
+    }
+}
+
+impl MachineRequest {
+    pub fn command<P: Protocol>(command: &P::Command) -> Self {
+        Self {
+            machine: P::ID,
+            is_query: false,
+            body: crate::codec::encode_named(command),
+            client: String::new(),
+            response_bytes_max: None,
+        }
+    }
+
+    pub fn query<P: Protocol>(query: &P::Query) -> Self {
+        let (body, response_bytes_max) = (crate::codec::encode_named(query), Some(P::response_bytes_max(query) as u32));
+        Self { machine: P::ID, is_query: true, body, client: String::new(), response_bytes_max }
+    }
+}

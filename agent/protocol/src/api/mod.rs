@@ -1,0 +1,46 @@
+//! The request and response types that clients and agents exchange. Plain data.
+//!
+//! [`crate::wire::rpc`] defines their encoding on a stream.
+
+pub mod ages;
+mod append;
+mod autopilot;
+mod conflict;
+pub(crate) mod failure;
+pub mod log_id;
+mod machine;
+pub(crate) mod measures;
+mod members;
+mod overview;
+pub mod pins;
+pub mod progress;
+mod record_filter;
+mod request;
+mod response;
+mod status;
+mod tail;
+mod workers;
+
+pub use crate::append_options::{AppendOptions, Expect, Idempotency, OpenProducerRequest, OpenProducerResponse};
+pub use crate::consumers::{CONSUMERS_PAGE_MAX, Commit, ConsumerInfo, ConsumerRequest};
+pub use crate::retention::{DedupRetention, Holder, HolderKind, Policy, RetentionRequest, RetentionStatus};
+pub use crate::streams::{StreamInfo, StreamsRequest};
+pub use append::{Append, Appended};
+pub use autopilot::{
+    AutopilotDecision, AutopilotExplained, AutopilotMember, AutopilotRequest, AutopilotResponse, AutopilotState,
+};
+pub use conflict::Conflict;
+pub use failure::{Code, Effect, Failure};
+pub use failure::{PARTIAL_TRIM, WriteEffect};
+pub use machine::{MACHINE_BODY_BYTES_MAX, MachineRequest, Protocol};
+pub use measures::{AppendStages, DamagedEntries, DiskHealth, DiskSpace, Histogram, Latency, QueueLoad, ScrubState};
+pub use members::{Member, Operated, TagsChange, TagsOf, Transferred, Verb};
+pub use overview::{Counts, Overview};
+pub use overview::{KeyMetrics, PinMetrics, ShardMetrics};
+pub use pins::{Divergence, MACHINES_MAX, MachineInfo, PINS_MAX, PinInfo, SnapshotInfo};
+pub use record_filter::RecordFilter;
+pub use request::RequestKind;
+pub use response::ResponseKind;
+pub use status::Status;
+pub use tail::{ReadLevel, Start, TailFrom};
+pub use workers::{Directive, WorkerRequest};

@@ -1,0 +1,47 @@
+//! Record filters that a reader can apply in addition to the stream and key.
+
+use crate::record::{Record, kv};
+use serde::{Deserialize, Serialize};
+
+/// A filter on a record's type, correlation id and headers. Unset fields match every record.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RecordFilter {
+    /// Matches only records of this type.
+    #[serde(default)]
+    pub kind: Option<String>,
+    /// Matches only records with this correlation id.
+    #[serde(default)]
+    pub correlation: Option<String>,
+    /// Matches only records that have all of these headers.
+    #[serde(default)]
+    pub headers: Vec<(String, String)>,
+    /// Matches only the records of a key-value store that change a key with this prefix.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub key_prefix: Option<String>,
+}
+
+impl RecordFilter {
+    /// Creates a filter from a record type, a correlation id and required headers.
+    #[must_use]
+    pub fn new(kind: Option<String>, correlation: Option<String>, headers: Vec<(String, String)>) -> Self {
+        Self { kind, correlation, headers, key_prefix: None }
+    }
+
+    /// Returns `true` if the filter matches every record.
+    #[must_use]
+    pub fn is_all(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns `true` if the filter matches `record`.
+    #[must_use]
+    pub fn takes(&self, record: &Record) -> bool {
+        let matches = |wanted: &Option<String>, has: &str| wanted.as_ref().is_none_or(|wanted| wanted == has);
+        matches(&self.kind, &record.kind)
+            && matches(&self.correlation, &record.correlation)
+            && self.headers.iter().all(|header| record.headers.contains(header))
+            && self.key_prefix.as_ref().is_none_or(|prefix| kv::affects(&record.kind, &record.key, prefix))
+    }
+}

@@ -1,0 +1,137 @@
+//! Consumers: named readers whose position is stored in the log.
+//!
+//! A consumer has one owner at a time. Each owner gets a fencing token that is larger than those of all previous
+//! owners.
+
+use serde::{Deserialize, Serialize};
+
+/// The maximum number of consumers in one response.
+pub const CONSUMERS_PAGE_MAX: usize = 500;
+
+/// A consumer position to commit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Commit {
+    /// The consumer's name.
+    pub consumer: String,
+    /// The owner's fencing token.
+    pub token: u64,
+    /// The next offset to read.
+    pub position: u64,
+    /// The stream sequence number of the record after the last processed one. Zero if unknown.
+    pub number: u64,
+}
+
+/// A request to list, open or change consumers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ConsumerRequest {
+    /// Lists up to [`CONSUMERS_PAGE_MAX`] consumers, ordered by name.
+    List {
+        /// The name at which the page starts (inclusive).
+        from: String,
+    },
+    /// Acquires ownership of a consumer, and creates it if necessary.
+    Open {
+        /// The consumer's name.
+        name: String,
+        /// The stream that a new consumer reads. `None` means all records.
+        stream: Option<String>,
+        /// The start offset of a new consumer. If `None`, the consumer must already exist.
+        begin: Option<u64>,
+        /// A random nonce that stays the same across retries of this request.
+        claim: u64,
+        /// Whether to take the consumer over from its current owner.
+        takes_over: bool,
+        /// Whether the consumer's unread records are kept beyond the retention policy. This protection ends when the
+        /// log holds twice as much as the policy allows.
+        #[serde(default)]
+        holds_back: bool,
+        /// The stream sequence number of the first record at or after `begin`. Zero if unknown.
+        #[serde(default)]
+        number: u64,
+        /// The name in the client's certificate. The agent fills it in.
+        #[serde(default)]
+        who: String,
+    },
+    /// Commits the owner's position and renews its lease.
+    Commit {
+        /// The position to commit.
+        commit: Commit,
+        /// Whether to release the lease, so that another client can open the consumer.
+        releases: bool,
+    },
+    /// Moves a consumer forward or backward. The consumer must have no owner.
+    Seek {
+        /// The consumer's name.
+        name: String,
+        /// The next offset to read.
+        position: u64,
+        /// The stream sequence number of the first record at or after `position`. Zero if unknown.
+        #[serde(default)]
+        number: u64,
+    },
+    /// Moves a consumer's position forward or backward at the request of its current owner. The owner receives a new
+    /// fencing token.
+    Move {
+        /// The consumer's name.
+        name: String,
+        /// The owner's current fencing token.
+        token: u64,
+        /// A random nonce that stays the same across retries of this request.
+        claim: u64,
+        /// The next offset to read.
+        position: u64,
+        /// The stream sequence number of the first record at or after `position`. Zero if unknown.
+        #[serde(default)]
+        number: u64,
+    },
+    /// Deletes a consumer. The consumer must have no owner.
+    Drop {
+        /// The consumer's name.
+        name: String,
+    },
+}
+
+impl ConsumerRequest {
+    /// Returns the name of the consumer that the request targets, or `None` for a list request.
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        match self {
+            Self::List { .. } => None,
+            Self::Commit { commit, .. } => Some(&commit.consumer),
+            Self::Open { name, .. } | Self::Seek { name, .. } | Self::Move { name, .. } | Self::Drop { name } => {
+                Some(name)
+            }
+        }
+    }
+}
+
+/// The state of a consumer, as seen by the leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ConsumerInfo {
+    /// The consumer's name.
+    pub name: String,
+    /// The stream that the consumer reads. `None` means all records.
+    pub stream: Option<String>,
+    /// The next offset to read.
+    pub position: u64,
+    /// The number of records that the consumer has not processed yet, if known.
+    pub lag: Option<u64>,
+    /// The fencing token of the most recent owner.
+    pub token: u64,
+    /// Whether the consumer currently has an owner.
+    pub is_owned: bool,
+    /// Whether the consumer's unread records are kept even when the retention policy would delete them.
+    #[serde(default)]
+    pub holds_back: bool,
+    /// The approximate number of bytes that the log retains for this consumer beyond the retention policy.
+    #[serde(default)]
+    pub holds_bytes: u64,
+    /// The name in the current owner's certificate, if there is an owner.
+    #[serde(default)]
+    pub owner: Option<String>,
+    /// The stream sequence number of the next record to read, if the consumer reads one stream and the number is known.
+    #[serde(default)]
+    pub number: Option<u64>,
+}

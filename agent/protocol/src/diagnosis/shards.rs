@@ -1,0 +1,253 @@
+//! Rules for the shards of topics: missing quorums, missing replicas, stuck moves, and problems with their folders.
+//!
+//! Only a shard that has a leader replaces a replica. The steps of other rules that discard a data directory therefore
+//! get a warning.
+
+use super::humanize::{count, format_duration, list};
+use super::{Cause, Diagnosis, Finding, order};
+use crate::topics::{ReplicaProblem, ReplicaProblemKind, ShardInfo, TopicInfo, TopicState};
+use std::collections::BTreeSet;
+
+/// The maximum number of shards that one finding describes.
+const DESCRIBED_MAX: usize = 8;
+/// A move counts as stuck after this many seconds without progress.
+const STUCK_SECS: u32 = 60;
+
+/// What is known about topics.
+#[derive(Clone, Debug, Default)]
+#[doc(hidden)]
+pub struct ShardCase {
+    pub topics: Vec<TopicInfo>,
+    pub problems: Vec<ReplicaProblem>,
+    /// The number of agents that run, or zero if it is unknown. Needed only if a shard has too few replicas.
+    pub agents: usize,
+    /// Whether the inspected data directory has replicas, or a catalog with topics.
+    pub has_stored_topics: bool,
+    /// The corruption in the shards of the inspected data directory.
+    pub damaged: Vec<DamagedReplica>,
+}
+
+/// A replica whose log has corrupt entries.
+#[derive(Clone, Debug)]
+#[doc(hidden)]
+pub struct DamagedReplica {
+    pub shard: u32,
+    /// The file and the first corruption in it.
+    pub what: String,
+}
+
+impl ShardCase {
+    /// Returns the findings about shards, the most severe first.
+    pub fn findings(&self) -> Vec<Finding> {
+        let of_topic =
+            |topic| [no_replicas(topic), no_quorum(topic), degraded(topic), stuck(topic), self.too_few_replicas(topic)];
+        let topics = self.topics.iter().filter(|topic| topic.state != TopicState::Deleting).flat_map(of_topic);
+        let replicas = self.problems.iter().map(of_replica).chain(self.damaged.iter().map(of_damage));
+        order::roots_first(topics.flatten().chain(replicas).collect())
+    }
+
+    /// Adds the findings about shards to the diagnosis of the main log.
+    pub fn add_to(&self, diagnosis: &mut Diagnosis) {
+        if self.has_stored_topics || self.topics.iter().any(|topic| topic.state != TopicState::Restoring) {
+            diagnosis.findings.iter_mut().for_each(protect_replicas);
+        }
+        diagnosis.findings.extend(self.findings());
+        diagnosis.findings.sort_by_key(|finding| (std::cmp::Reverse(finding.severity), finding.cause));
+    }
+
+    /// Returns whether a shard has fewer replicas than its topic asks for, and is not getting another.
+    pub fn has_short_shard(&self) -> bool {
+        self.topics.iter().any(|topic| topic.shards.iter().any(|shard| is_short(topic, shard)))
+    }
+
+    /// Reports the shards that lack replicas, unless they are as large as the cluster allows.
+    fn too_few_replicas(&self, topic: &TopicInfo) -> Option<Finding> {
+        // Groups grow to odd sizes only, so an even one has lost a replica.
+        let could_be_larger = |replicas: usize| replicas.is_multiple_of(2) || self.agents >= replicas + 2;
+        let shards = select(topic, |shard| is_short(topic, shard) && could_be_larger(shard.target.len()))?;
+        let title = format!("the topic {} has too few replicas of {}", topic.name, count(shards.len() as u64, "shard"));
+        let describe =
+            |shard: &ShardInfo| format!("only on {}, of {} wanted agents", list(&shard.target), topic.replicas);
+        Some(
+            with_shards(Finding::new(Cause::ShardUnderReplicated, &topic.name, title), &shards, describe)
+                .next("start another agent with --join: it gets the replicas by itself, once it is stable")
+                .next("if enough agents run, check that they are not drained, have free disk space, and are below `shard_replicas_max`"),
+        )
+    }
+}
+
+fn is_short(topic: &TopicInfo, shard: &ShardInfo) -> bool {
+    shard.leader.is_some() && shard.moving.is_none() && shard.target.len() < topic.replicas as usize
+}
+
+fn stuck(topic: &TopicInfo) -> Option<Finding> {
+    let is_stuck = |shard: &ShardInfo| shard.moving.as_ref().is_some_and(|moving| moving.stalled_secs >= STUCK_SECS);
+    let shards = select(topic, |shard| shard.leader.is_some() && is_stuck(shard))?;
+    let title = format!("the move of {} of the topic {} is stuck", count(shards.len() as u64, "shard"), topic.name);
+    let describe = |shard: &ShardInfo| {
+        let Some(moving) = &shard.moving else { return String::new() };
+        let state = match &moving.to[..] {
+            [] => format!("the replica on {} is not dropped", list(&moving.from)),
+            to => format!("the copy on {} is at {}%", list(to), moving.percent),
+        };
+        let stalled = format_duration(u64::from(moving.stalled_secs) * 1_000);
+        format!("{state}, without progress for {stalled}{}", missing_replicas(shard))
+    };
+    Some(
+        with_shards(Finding::new(Cause::MoveStuck, &topic.name, title), &shards, describe)
+            .next("check that these agents run, have free disk space, and reach each other: `quorate members`, `quorate reachability`")
+            .next("or wait: after ten minutes without progress, the replica goes to another agent, if one can take it"),
+    )
+}
+
+/// Returns the shards of `topic` that match, or `None` if none does.
+fn select(topic: &TopicInfo, matches: impl Fn(&ShardInfo) -> bool) -> Option<Vec<&ShardInfo>> {
+    Some(topic.shards.iter().filter(|shard| matches(shard)).collect::<Vec<_>>()).filter(|shards| !shards.is_empty())
+}
+
+fn with_shards(finding: Finding, shards: &[&ShardInfo], describe: impl Fn(&ShardInfo) -> String) -> Finding {
+    let lines = shards.iter().take(DESCRIBED_MAX).map(|shard| format!("shard {}: {}", shard.shard, describe(shard)));
+    let more = shards.len().checked_sub(DESCRIBED_MAX).filter(|more| *more > 0).map(|more| format!("and {more} more"));
+    lines.chain(more).fold(finding, Finding::evidence)
+}
+
+fn no_replicas(topic: &TopicInfo) -> Option<Finding> {
+    let shards = select(topic, |shard| shard.state == TopicState::Restoring)?;
+    let title =
+        format!("no agent has a replica of {} of the topic {}", count(shards.len() as u64, "shard"), topic.name);
+    let holders: BTreeSet<String> = shards.iter().flat_map(|shard| shard.target.clone()).collect();
+    let holders: Vec<String> = holders.into_iter().collect();
+    let describe = |shard: &ShardInfo| format!("its replicas were on the former nodes {}", list(&shard.target));
+    Some(
+        with_shards(Finding::new(Cause::TopicRestoring, &topic.name, title), &shards, describe)
+            .next(format!("if {} still have their disks: `quorate recover --rejoin LOG-ID --data DIR` on each of these machines, with the id of the main log", list(&holders)))
+            .next("otherwise stop one agent, restore the backup of each shard there, and start it: `quorate restore FILE --data DIR`")
+            .next(format!("to use the name again, delete the topic with all its shards, on all agents: `quorate topic delete {}`", topic.name)),
+    )
+}
+
+fn no_quorum(topic: &TopicInfo) -> Option<Finding> {
+    let mut shards = select(topic, |shard| shard.leader.is_none() && shard.state != TopicState::Restoring)?;
+    let title = format!("the topic {} has no leader for {}", topic.name, count(shards.len() as u64, "shard"));
+    let describe = |shard: &ShardInfo| {
+        format!("needs {} of {}{}", shard.voters.len() / 2 + 1, list(&shard.voters), missing_replicas(shard))
+    };
+    let mut finding = with_shards(Finding::new(Cause::ShardNoQuorum, &topic.name, title), &shards, describe);
+    // An agent learns of a shard's leader only from that leader, so it may merely be cut off from it.
+    shards.retain(|shard| {
+        let is_working = |agent: &&String| !shard.impaired.contains(agent) && !shard.removed.contains(agent);
+        shard.voters.iter().filter(is_working).count() <= shard.voters.len() / 2
+    });
+    if shards.is_empty() {
+        return Some(finding.next(
+            "a majority of the replicas is connected, so an election is in progress, or this agent cannot reach the leader: ask again in some seconds, and ask another agent",
+        ));
+    }
+    let is_lost = |shard: &&&ShardInfo| shard.removed.len() * 2 >= shard.voters.len();
+    if !shards.iter().all(|shard| is_lost(&shard)) {
+        finding = finding
+            .next("start the agents that are down, with their data directories; `quorate members` shows which run")
+            .next("if they all run, check the network between them: `quorate reachability`");
+    }
+    let lost = shards.iter().find(is_lost);
+    let reason =
+        if lost.is_some() { "its majority was removed or wiped" } else { "most of its disks are lost for good" };
+    let shard = lost.unwrap_or(&shards[0]);
+    // A replica that is down may be the newest one.
+    let left: Vec<String> = shard.voters.iter().filter(|agent| !shard.removed.contains(agent)).cloned().collect();
+    let which = match &left[..] {
+        [] => {
+            return Some(finding.next(format!(
+                "no voter of shard {} is left: `quorate explain {}`",
+                shard.shard,
+                Cause::ShardNoQuorum.code()
+            )));
+        }
+        [last] => format!("of {last}"),
+        _ => format!("with the most complete remaining replica, among {}", list(&left)),
+    };
+    Some(finding.next(format!(
+        "if {reason}, a shard needs a recovery: on the machine {which}, stop the agent, run `quorate recover --shard {} --data DIR`, and start it",
+        shard.shard
+    )))
+}
+
+fn degraded(topic: &TopicInfo) -> Option<Finding> {
+    let shards = select(topic, |shard| shard.leader.is_some() && shard.state == TopicState::Degraded)?;
+    let title =
+        format!("the topic {} has too few working replicas of {}", topic.name, count(shards.len() as u64, "shard"));
+    let describe = |shard: &ShardInfo| {
+        let successors = shard.moving.iter().filter(|moving| !moving.to.is_empty());
+        let copy: String =
+            successors.map(|it| format!("; {}% copied to {}", it.percent, list(&it.to))).collect::<Vec<_>>().concat();
+        format!("tolerates {}{}{copy}", count(shard.tolerates.into(), "more failure"), missing_replicas(shard))
+    };
+    let mut finding = with_shards(Finding::new(Cause::ShardDegraded, &topic.name, title), &shards, describe);
+    if let Some(shard) = shards.iter().find(|shard| !may_return(shard).is_empty()) {
+        finding = finding
+            .next("start the impaired agents with their data directories, free space on them, or wait until they have caught up")
+.next("if they run, check that the shard's leader reaches them: `quorate reachability`")
+            .next(format!("see the problems of a shard: `quorate status --shard {}`", shard.shard));
+    }
+    Some(finding.next(
+        "another agent takes over a replica that is lost or removed, or whose agent is dead for `replace_after`; if each agent has the shard already, start one more",
+    ))
+}
+
+/// Returns the agents whose replicas do not work now, but can recover.
+fn may_return(shard: &ShardInfo) -> Vec<String> {
+    shard.impaired.iter().filter(|agent| !shard.removed.contains(agent)).cloned().collect()
+}
+
+/// Lists the replicas that do not work, as the continuation of a sentence.
+fn missing_replicas(shard: &ShardInfo) -> String {
+    let groups = [("impaired", may_return(shard)), ("removed or wiped", shard.removed.clone())];
+    let named = groups.iter().filter(|(_, agents)| !agents.is_empty());
+    named.map(|(label, agents)| format!("; {label}: {}", list(agents))).collect::<Vec<_>>().concat()
+}
+
+fn of_replica(problem: &ReplicaProblem) -> Finding {
+    let ReplicaProblem { agent, shard, kind, what } = problem;
+    let finding = match kind {
+        ReplicaProblemKind::Lost => Finding::new(Cause::ReplicaLost, agent, format!("{agent} has lost a replica"))
+            .next(format!("if the folder is intact but was moved or unreadable, correct that and restart {agent}; never use an older copy"))
+            .next("otherwise wait: another agent gets the replica by itself, if the shard has a leader (`quorate topic show NAME`)")
+            .next(format!("if there is no other agent, start one; or, while the main log and all shards of {agent} have a quorum without it, move the data directory away on the machine of {agent}, and let it join again")),
+        ReplicaProblemKind::Disk => {
+            Finding::new(Cause::ShardFolderFailed, agent, format!("{agent} cannot create or delete the folder of a shard"))
+                .next(format!("check the free space and the permissions of DATA/shards on {agent}; it retries by itself"))
+        }
+        ReplicaProblemKind::UnknownFolder => {
+            Finding::new(Cause::UnknownFolder, agent, format!("{agent} has a shard folder that is not in its catalog"))
+                .next(format!("see whether the shard exists: `quorate topic list`; {agent} opens the folder once its catalog lists it"))
+                .next(format!("if the shard is listed with another log id and has no leader: `quorate recover --shard {shard} --data DIR` on the machine of {agent}, with the agent stopped"))
+                .next(format!("if the records are not needed, stop {agent}, and move only that folder out of DATA/shards on its machine"))
+        }
+        ReplicaProblemKind::Offered => {
+            Finding::new(Cause::UnknownFolder, agent, format!("{agent} has a recovered log that is not adopted yet"))
+                .next(format!("keep {agent} running: the leader of the main log decides within a minute"))
+        }
+        ReplicaProblemKind::SetAside => {
+            Finding::new(Cause::UnknownFolder, agent, format!("{agent} has set a replica aside after a recovery"))
+                .next("it may have records that the shard lacks; `quorate log dump --data DATA/shards/FOLDER` lists their offsets")
+                .next(format!("if they are not needed, delete that folder on the machine of {agent}, which reports it until its next start"))
+        }
+    };
+    finding.evidence(format!("shard {shard}: {what}"))
+}
+
+fn of_damage(damaged: &DamagedReplica) -> Finding {
+    Finding::new(Cause::DamageRepairing, "shards", "entries of a shard are damaged")
+        .evidence(format!("shard {}: {}", damaged.shard, damaged.what))
+        .next("start the agent: it repairs the damage with copies from the other replicas")
+        .next("to list the affected records first: `quorate verify --data DIR`")
+}
+
+/// Inserts a warning before the step of a finding that discards a data directory or its node, or recovers the main log.
+fn protect_replicas(finding: &mut Finding) {
+    let Some((at, agents)) = finding.discarded.take() else { return };
+    let warning = format!(
+        "this cluster has topics: keep the data directory and the membership of {agents} unless each of its shards has a leader without it (`quorate topic show NAME`); after a recovery of the main log, use `quorate recover --rejoin` there instead"
+    );
+    finding.next.insert(at, warning);
+}

@@ -1,0 +1,14 @@
+//! Serializes [`Bytes`] as a byte string.
+
+use bytes::Bytes;
+use serde::{Deserializer, Serializer};
+
+#[doc(hidden)]
+pub fn serialize<S: Serializer>(bytes: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(bytes)
+}
+
+#[doc(hidden)]
+pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
+    serde_bytes::deserialize::<Vec<u8>, D>(deserializer).map(Bytes::from)
+}

@@ -1,0 +1,40 @@
+//! The requests, responses, records and frames that Quorate's clients and agents share. Nothing here does I/O.
+//!
+//! This crate is internal, and any version may change its API. Use the crate `quorate`, which re-exports the stable
+//! part.
+
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
+pub mod access;
+pub mod api;
+pub mod append_options;
+pub mod codec;
+pub mod consumers;
+pub mod diagnosis;
+pub mod diagnostics;
+pub mod duration;
+pub mod events;
+pub mod fields;
+pub mod history;
+pub mod kv;
+pub mod limits;
+pub mod log;
+pub mod offsets;
+pub mod record;
+pub mod retention;
+pub mod services;
+pub mod shared_facts;
+pub mod spelling;
+pub mod streams;
+pub mod topics;
+pub mod wire;
+
+/// The last arm of a `match` that lists every variant of a `#[non_exhaustive]` enum from another internal crate.
+///
+/// It is never reached, because the internal crates have the same version. Put
+/// `#[deny(clippy::wildcard_enum_match_arm)]` on the `match`, so that the lints report a variant that it lacks.
+#[cold]
+#[track_caller]
+pub fn unlisted_variant() -> ! {
+    unreachable!("a `match` lacks a variant")
+}

@@ -1,0 +1,287 @@
+//! Agent configuration: the keys of `config.toml` and their defaults.
+//!
+//! This module never reads the environment or the command line, and never corrects a value. An out-of-range value is
+//! rejected with the file, the line, the reason and a suggested fix.
+
+pub mod addresses;
+pub mod api;
+mod bounds;
+mod file;
+mod handlers;
+pub mod issued;
+mod options;
+pub mod paths;
+mod services;
+mod syntax_hints;
+pub mod tags;
+mod text;
+pub mod token;
+
+pub use addresses::host_and_port;
+pub use handlers::{Handler, HandlerFormat};
+pub use options::host_name;
+pub use options::reject_wrong_certs_path;
+pub use options::{AgentHooks, AgentOptions, is_loopback};
+pub use services::split_service;
+pub use services::{Check, CheckedService};
+
+use quorate_certs::CertsError;
+use quorate_protocol::limits;
+use quorate_protocol::topics::SHARD_REPLICAS_MAX_DEFAULT;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The default UDP port of an agent.
+pub const PORT_DEFAULT: u16 = 7373;
+/// The default lifetime of agents' certificates in a cluster with its own authority.
+pub(crate) const CERT_TTL_DEFAULT: Duration = Duration::from_secs(30 * 86_400);
+/// Maximum size of a configuration file, in bytes.
+pub const CONFIG_BYTES_MAX: u64 = 1 << 20;
+/// Maximum number of seed addresses in `join`.
+pub const SEEDS_MAX: usize = 64;
+/// Maximum value of `voters_target`. More voters would make every append wait for a larger quorum.
+pub const VOTERS_TARGET_MAX: u32 = 7;
+/// Default rate at which the scrubber reads the log to detect corruption, in MiB/s. At this rate it reads 100 GiB in
+/// seven minutes, using only a fraction of any disk's bandwidth. The scrubber slows down further if it delays writes.
+const SCRUB_MIB_PER_SECOND_DEFAULT: u32 = 256;
+/// Maximum scrub rate, in MiB/s. This is faster than current disks.
+const SCRUB_MIB_PER_SECOND_MAX: u32 = 4096;
+/// Maximum value of `disk_reserve_bytes` (1 TiB). That setting is the disk space that the agent keeps free. Whatever
+/// the setting, the agent reserves at most a tenth of the file system.
+pub const DISK_RESERVE_BYTES_MAX: u64 = 1 << 40;
+/// The valid range of `heartbeat_ms`.
+pub const HEARTBEAT_MS: std::ops::RangeInclusive<u64> = 5..=5_000;
+/// Maximum election timeout, in milliseconds.
+pub const ELECTION_TIMEOUT_MS_MAX: u64 = 60_000;
+/// Minimum number of heartbeat intervals per election timeout, so that a single lost packet does not trigger an
+/// election.
+pub const HEARTBEATS_PER_ELECTION_MIN: u64 = 3;
+
+/// Gossip timing preset, for one machine, one site or several sites.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum GossipProfile {
+    /// All agents on one machine: fast probes.
+    Local,
+    /// All agents in one site.
+    #[default]
+    Lan,
+    /// Several sites: less frequent probes and longer timeouts.
+    Wan,
+}
+
+/// The output format of log lines.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LogFormat {
+    /// Human-readable text.
+    #[default]
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+/// The contents of `config.toml`. Missing keys take their default values.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Config {
+    /// The agent's name. Defaults to the name in its certificate, and must match it if set. An agent that has no
+    /// certificate yet defaults to the name of its host.
+    pub name: Option<String>,
+    /// The data directory. Required, except with `dev`.
+    pub data: Option<PathBuf>,
+    /// The UDP address to listen on.
+    #[serde(deserialize_with = "addresses::deserialize_socket")]
+    pub bind: SocketAddr,
+    /// The `HOST:PORT` at which other agents reach this one. Defaults to this agent's source address, as observed by a
+    /// seed (an agent that this one joins through).
+    pub advertise: Option<String>,
+    /// Seed addresses (`HOST:PORT`) of existing members to join.
+    #[serde(deserialize_with = "addresses::deserialize_list")]
+    pub join: Vec<String>,
+    /// Whether to bootstrap a new cluster if no seed responds. Ignored if the data directory already contains a log.
+    pub bootstrap: bool,
+    /// The total number of agents that bootstrap a new cluster together, or 0 to disable this. All of them must use the
+    /// same value. Ignored if the data directory already contains a log.
+    pub expect: u32,
+    /// Whether to create a new cluster with its own certificate authority. Ignored if the data directory already
+    /// contains a certificate. The agent first tries the other `join` addresses for 10 s, and fails if one answers.
+    pub init: bool,
+    /// The lifetime of agents' certificates in the cluster that `init` creates. Defaults to 30 days.
+    #[serde(with = "file::optional_duration")]
+    pub cert_ttl: Option<Duration>,
+    /// A file with a join token, which is exchanged for a certificate at one of the `join` addresses. Ignored if the
+    /// agent already has a certificate.
+    pub token_file: Option<PathBuf>,
+    /// The directory with `ca.pem`, `cert.pem` and `key.pem`. Not needed in a cluster with its own authority.
+    pub certs: Option<PathBuf>,
+    /// A log filter: `info`, or e.g. `info,quorate::server=debug`.
+    pub log: String,
+    /// The output format of log lines.
+    #[serde(deserialize_with = "file::deserialize_case_insensitive")]
+    pub log_format: LogFormat,
+    /// Development mode: a single machine, loopback only, with automatically generated certificates.
+    pub dev: bool,
+    /// Maximum size of a record's value, in bytes.
+    pub record_bytes_max: usize,
+    /// The leader's heartbeat interval, in milliseconds.
+    pub heartbeat_ms: u64,
+    /// Shortest election timeout, in milliseconds.
+    pub election_timeout_ms_min: u64,
+    /// Longest election timeout, in milliseconds.
+    pub election_timeout_ms_max: u64,
+    /// The target number of voters. The autopilot, which manages the set of voters, promotes agents until this number
+    /// is reached. Must be odd.
+    pub voters_target: u32,
+    /// The rate at which the log is read to detect corruption, in MiB/s. 0 disables scrubbing.
+    pub scrub_mib_per_second: u32,
+    /// The agent stops accepting entries when free disk space falls below this number of bytes. 0 disables this limit.
+    pub disk_reserve_bytes: u64,
+    /// The highest feature level that this agent advertises. The feature level is a cluster-wide version number that
+    /// determines which features and formats the cluster may use. Defaults to the highest level that the agent's binary
+    /// supports. While any agent keeps the cluster at the previous release's level, the whole cluster can be rolled
+    /// back to that release.
+    pub feature_level_max: Option<u32>,
+    /// The maximum number of replicas of shards that this agent is given, from 0 to 128. Lowering it removes no replica.
+    pub shard_replicas_max: u32,
+    /// The gossip timing preset. Members may use different presets. Each member then uses its own timeouts when it
+    /// probes the others.
+    #[serde(alias = "gossip_profile", deserialize_with = "file::deserialize_case_insensitive")]
+    pub profile: GossipProfile,
+    /// Event handlers: commands that run when an event occurs.
+    pub handler: Vec<Handler>,
+    /// Local services that this agent health-checks and announces to the cluster.
+    pub service: Vec<CheckedService>,
+    /// The address of the HTTP endpoint for metrics and health. Disabled by default.
+    #[serde(deserialize_with = "addresses::deserialize_optional_socket")]
+    pub http: Option<SocketAddr>,
+    /// The address of the DNS endpoint for service lookups. Disabled by default.
+    #[serde(deserialize_with = "addresses::deserialize_optional_socket")]
+    pub dns: Option<SocketAddr>,
+    /// The address of the HTTP API and the web console. Disabled by default. Only loopback is served without TLS.
+    #[serde(deserialize_with = "api::deserialize_address")]
+    pub api: Option<SocketAddr>,
+    /// The directory with `cert.pem` and `key.pem` for the HTTP API. Not needed on loopback, or in a cluster with its
+    /// own authority.
+    pub api_certs: Option<PathBuf>,
+    /// The origins of the web pages that may call the HTTP API, such as `https://app.example.com`.
+    #[serde(deserialize_with = "api::deserialize_origins")]
+    pub api_origin: Vec<String>,
+    /// Key-value labels that are visible to all members.
+    pub tags: BTreeMap<String, String>,
+}
+
+/// The former name of the `profile` key, which is still accepted.
+const PROFILE_LEGACY_KEY: &str = "gossip_profile";
+
+/// All keys of the configuration file. A test checks that this list matches the fields of `Config`.
+const KEYS: [&str; 32] = [
+    "name",
+    "data",
+    "bind",
+    "advertise",
+    "join",
+    "bootstrap",
+    "expect",
+    "init",
+    "cert_ttl",
+    "token_file",
+    "certs",
+    "log",
+    "log_format",
+    "dev",
+    "record_bytes_max",
+    "heartbeat_ms",
+    "election_timeout_ms_min",
+    "election_timeout_ms_max",
+    "voters_target",
+    "scrub_mib_per_second",
+    "disk_reserve_bytes",
+    "feature_level_max",
+    "shard_replicas_max",
+    "profile",
+    "handler",
+    "service",
+    "http",
+    "dns",
+    "api",
+    "api_certs",
+    "api_origin",
+    "tags",
+];
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            name: None,
+            data: None,
+            bind: SocketAddr::from((std::net::Ipv6Addr::UNSPECIFIED, PORT_DEFAULT)),
+            advertise: None,
+            join: Vec::new(),
+            bootstrap: false,
+            expect: 0,
+            init: false,
+            cert_ttl: None,
+            token_file: None,
+            certs: None,
+            log: "info".into(),
+            log_format: LogFormat::Text,
+            dev: false,
+            record_bytes_max: limits::RECORD_BYTES_MAX_DEFAULT,
+            heartbeat_ms: 50,
+            election_timeout_ms_min: 250,
+            election_timeout_ms_max: 500,
+            voters_target: 5,
+            scrub_mib_per_second: SCRUB_MIB_PER_SECOND_DEFAULT,
+            disk_reserve_bytes: limits::DISK_RESERVE_BYTES_DEFAULT,
+            feature_level_max: None,
+            shard_replicas_max: SHARD_REPLICAS_MAX_DEFAULT,
+            profile: GossipProfile::Lan,
+            handler: Vec::new(),
+            service: Vec::new(),
+            http: None,
+            dns: None,
+            api: None,
+            api_certs: None,
+            api_origin: Vec::new(),
+            tags: BTreeMap::new(),
+        }
+    }
+}
+
+/// An invalid configuration. Nothing was started or written.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}; {next}")]
+pub struct ConfigError {
+    /// The affected setting or file, and what is wrong with it.
+    pub message: String,
+    /// The suggested fix.
+    pub next: String,
+}
+
+impl ConfigError {
+    /// Creates an error from its subject (`what`), the reason (`why`) and the suggested fix (`next`).
+    pub fn new(what: impl fmt::Display, why: impl fmt::Display, next: impl Into<String>) -> Self {
+        Self { message: format!("{what} ({why})"), next: next.into() }
+    }
+
+    /// Returns the problem description and the suggested fix. The `Display` output contains both.
+    #[must_use]
+    pub fn what_and_next(&self) -> [String; 2] {
+        [self.message.clone(), self.next.clone()]
+    }
+}
+
+impl From<CertsError> for ConfigError {
+    fn from(error: CertsError) -> Self {
+        let [message, next] = error.what_and_next();
+        Self { message, next }
+    }
+}
+
+#[cfg(test)]
+mod tests;

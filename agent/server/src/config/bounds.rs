@@ -1,0 +1,203 @@
+//! Validation of configuration values, individually and in combination.
+
+use super::handlers::HANDLERS_MAX;
+use super::{
+    Config, ConfigError, DISK_RESERVE_BYTES_MAX, ELECTION_TIMEOUT_MS_MAX, HEARTBEAT_MS, HEARTBEATS_PER_ELECTION_MIN,
+    SCRUB_MIB_PER_SECOND_MAX, SEEDS_MAX, VOTERS_TARGET_MAX, host_and_port,
+};
+use quorate_protocol::duration::{DURATION_MAX, written};
+use quorate_protocol::limits;
+use quorate_protocol::services::SERVICES_MAX;
+use quorate_protocol::topics::SHARD_REPLICAS_MAX_CEILING;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// A configuration key with an invalid value.
+pub(super) struct InvalidKey {
+    pub(super) key: &'static str,
+    pub(super) why: String,
+    pub(super) next: String,
+}
+
+fn bad<T>(key: &'static str, why: impl fmt::Display, next: impl Into<String>) -> Result<T, InvalidKey> {
+    Err(InvalidKey { key, why: why.to_string(), next: next.into() })
+}
+
+impl Config {
+    /// Validates all values. Call this after flags and environment variables have overridden the file; errors name the
+    /// flag.
+    pub fn check(&self) -> Result<(), ConfigError> {
+        self.validate_bounds().map_err(|bad| {
+            let flag = match bad.key {
+                "tags" => "tag".into(),
+                "handler" => "event-handler".into(),
+                key => key.replace('_', "-"),
+            };
+            ConfigError::new(format!("--{flag}"), bad.why, bad.next)
+        })
+    }
+
+    pub(super) fn validate_bounds(&self) -> Result<(), InvalidKey> {
+        if let Some(name) = &self.name
+            && let Err(why) = limits::check_name(name)
+        {
+            return bad("name", why, "choose another name, such as a1");
+        }
+        if self.data.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
+            return bad("data", "it is empty", "give a directory, such as /var/lib/quorate");
+        }
+        if let SocketAddr::V6(bind) = self.bind
+            && bind.ip().is_unicast_link_local()
+            && bind.scope_id() == 0
+        {
+            let next = format!("add the interface, as in [{}%eth0]:{}", bind.ip(), bind.port());
+            return bad("bind", "a link-local address needs its interface", next);
+        }
+        if let Some(address) = &self.advertise {
+            if let Err(why) = host_and_port(address) {
+                return bad("advertise", why, "write it as HOST:PORT, such as 10.0.0.1:7373");
+            }
+            if address.parse::<SocketAddr>().is_ok_and(|a| a.ip().is_unspecified() || a.port() == 0) {
+                return bad(
+                    "advertise",
+                    format!("no agent can connect to {address}"),
+                    "give an address that other agents can reach",
+                );
+            }
+        }
+        if self.join.len() > SEEDS_MAX {
+            return bad(
+                "join",
+                format!("at most {SEEDS_MAX} addresses are allowed, got {}", self.join.len()),
+                "give fewer",
+            );
+        }
+        for seed in &self.join {
+            if let Err(why) = host_and_port(seed) {
+                return bad("join", why, "write each as HOST:PORT, such as 10.0.0.1:7373");
+            }
+        }
+        if self.expect > 0 && !quorate_node::bootstrap::is_expectable(self.expect as usize) {
+            let why = format!("it must be 1, 3, 5 or 7, not {}", self.expect);
+            return bad("expect", why, "you can start more agents than that: the others join");
+        }
+        if self.expect > 0 && self.bootstrap {
+            let why = "it cannot be used together with --bootstrap";
+            return bad("expect", why, "use only one of them");
+        }
+        if self.handler.len() > HANDLERS_MAX {
+            let why = format!("at most {HANDLERS_MAX} are allowed, got {}", self.handler.len());
+            return bad("handler", why, "let one command handle several events");
+        }
+        if self.service.len() > SERVICES_MAX {
+            let why = format!("at most {SERVICES_MAX} are allowed, got {}", self.service.len());
+            return bad("service", why, "move some of them to other agents");
+        }
+        let mut seen = BTreeSet::new();
+        if let Some(duplicate) = self.service.iter().find(|service| !seen.insert((&service.name, &service.address))) {
+            return bad(
+                "service",
+                format!("{} at {} is given twice", duplicate.name, duplicate.address),
+                "give it once",
+            );
+        }
+        if let Err(why) = limits::check_tags(&self.tags) {
+            return bad("tags", why, "write tags as key=value");
+        }
+        if self.api_certs.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
+            return bad("api_certs", "it is empty", "give a directory with cert.pem and key.pem");
+        }
+        if let Some(why) = self.api_origin.iter().find_map(|origin| super::api::origin(origin).err()) {
+            return bad("api_origin", why, "correct it");
+        }
+        self.validate_own_authority()?;
+        self.validate_tunables()
+    }
+
+    fn validate_own_authority(&self) -> Result<(), InvalidKey> {
+        let conflicts = [
+            (self.token_file.is_some(), "--token-file", "use --init on the first machine, and a token on the others"),
+            (self.expect > 0, "--expect", "omit --expect: the first agent starts alone, and the others join it"),
+            (self.certs.is_some(), "--certs", "omit --certs, or use --bootstrap with your own certificate files"),
+            (self.dev, "--dev", "use only one of them"),
+        ];
+        if let Some((_, flag, next)) = conflicts.into_iter().find(|(is_set, ..)| self.init && *is_set) {
+            return bad("init", format!("it cannot be used together with {flag}"), next);
+        }
+        if let Some(level) = self.feature_level_max.filter(|level| self.init && *level < FEATURE_LEVEL_INIT) {
+            let why = format!("--init needs feature level {FEATURE_LEVEL_INIT}, not {level}");
+            return bad("feature_level_max", why, "omit --feature-level-max");
+        }
+        if self.token_file.is_some() && self.dev {
+            return bad("token_file", "it cannot be used together with --dev", "use only one of them");
+        }
+        if let Some(ttl) = self.cert_ttl.filter(|ttl| !(CERT_TTL_MIN..=DURATION_MAX).contains(ttl)) {
+            let why =
+                format!("it must be {} to {}, not {}", written(CERT_TTL_MIN), written(DURATION_MAX), written(ttl));
+            return bad("cert_ttl", why, OUT_OF_RANGE_HINT);
+        }
+        Ok(())
+    }
+
+    fn validate_tunables(&self) -> Result<(), InvalidKey> {
+        let ceiling = limits::RECORD_BYTES_MAX_CEILING;
+        if self.record_bytes_max == 0 || self.record_bytes_max > ceiling {
+            return bad(
+                "record_bytes_max",
+                format!("it must be 1 to {ceiling}, not {}", self.record_bytes_max),
+                OUT_OF_RANGE_HINT,
+            );
+        }
+        if !HEARTBEAT_MS.contains(&self.heartbeat_ms) {
+            let (low, high) = (HEARTBEAT_MS.start(), HEARTBEAT_MS.end());
+            return bad(
+                "heartbeat_ms",
+                format!("it must be {low} to {high}, not {}", self.heartbeat_ms),
+                OUT_OF_RANGE_HINT,
+            );
+        }
+        let min_timeout = self.heartbeat_ms * HEARTBEATS_PER_ELECTION_MIN;
+        if self.election_timeout_ms_min < min_timeout {
+            let why =
+                format!("it must be at least {min_timeout}, which is {HEARTBEATS_PER_ELECTION_MIN} times heartbeat_ms");
+            return bad("election_timeout_ms_min", why, "raise it, or lower heartbeat_ms");
+        }
+        let (low, high) = (self.election_timeout_ms_min, self.election_timeout_ms_max);
+        if high <= low || high > ELECTION_TIMEOUT_MS_MAX {
+            let why =
+                format!("it must be more than election_timeout_ms_min ({low}), and at most {ELECTION_TIMEOUT_MS_MAX}");
+            return bad("election_timeout_ms_max", why, "twice election_timeout_ms_min is a good choice");
+        }
+        if self.voters_target.is_multiple_of(2) || self.voters_target > VOTERS_TARGET_MAX {
+            let why = format!("it must be an odd number up to {VOTERS_TARGET_MAX}, not {}", self.voters_target);
+            return bad("voters_target", why, "use 3 or 5: an even number of voters tolerates no more failures");
+        }
+        if self.scrub_mib_per_second > SCRUB_MIB_PER_SECOND_MAX {
+            let why = format!("it must be 0 to {SCRUB_MIB_PER_SECOND_MAX}, not {}", self.scrub_mib_per_second);
+            return bad("scrub_mib_per_second", why, OUT_OF_RANGE_HINT);
+        }
+        if self.disk_reserve_bytes > DISK_RESERVE_BYTES_MAX {
+            let why = format!("it must be at most {DISK_RESERVE_BYTES_MAX}, not {}", self.disk_reserve_bytes);
+            return bad("disk_reserve_bytes", why, OUT_OF_RANGE_HINT);
+        }
+        if self.shard_replicas_max > SHARD_REPLICAS_MAX_CEILING {
+            let why = format!("it must be 0 to {SHARD_REPLICAS_MAX_CEILING}, not {}", self.shard_replicas_max);
+            return bad("shard_replicas_max", why, "add agents to hold more shards");
+        }
+        if let Some(level) = self.feature_level_max.filter(|level| *level < FEATURE_LEVEL_MIN) {
+            let why = format!("it must be at least {FEATURE_LEVEL_MIN}, not {level}");
+            return bad("feature_level_max", why, "the first release already supports that level");
+        }
+        Ok(())
+    }
+}
+
+/// The feature level (cluster-wide format version) that every release supports.
+const FEATURE_LEVEL_MIN: u32 = 2;
+/// The feature level that a cluster with its own authority needs.
+const FEATURE_LEVEL_INIT: u32 = 9;
+/// The shortest lifetime of a certificate. Half of it must suffice to elect a leader and renew.
+const CERT_TTL_MIN: Duration = Duration::from_secs(10);
+const OUT_OF_RANGE_HINT: &str = "choose a value within these bounds";

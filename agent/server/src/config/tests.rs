@@ -1,0 +1,141 @@
+//! Tests for the parsing and validation of `config.toml`.
+
+use super::*;
+use toml::de::DeTable;
+
+fn parse_error(text: &str) -> String {
+    Config::parse(text, "q.toml").unwrap_err().to_string()
+}
+
+#[test]
+fn sample_config_lists_every_key_and_equals_defaults() {
+    let sample = include_str!("../../../../config.toml");
+    assert_eq!(Config::parse(sample, "config.toml").unwrap(), Config::default());
+    // The sample lists keys without a default as comments. It must still be valid when they are uncommented.
+    let uncommented: String = sample
+        .lines()
+        .map(|line| {
+            let key = line.strip_prefix("# ").filter(|rest| rest.contains(" = ") && !rest.contains("  "));
+            format!("{}\n", key.unwrap_or(line))
+        })
+        .collect();
+    let table = DeTable::parse(&uncommented).unwrap();
+    let shown: Vec<String> = table.get_ref().keys().map(|k| k.get_ref().to_string()).collect();
+    for key in KEYS {
+        assert!(shown.iter().any(|k| k == key), "the sample lacks {key}");
+    }
+    assert!(Config::parse(&uncommented, "config.toml").is_ok(), "{:?}", Config::parse(&uncommented, "config.toml"));
+}
+
+#[test]
+fn key_list_matches_config_struct_fields() {
+    let full = Config {
+        name: Some("a".into()),
+        data: Some("d".into()),
+        advertise: Some("h:1".into()),
+        certs: Some("c".into()),
+        cert_ttl: Some(CERT_TTL_DEFAULT),
+        token_file: Some("t".into()),
+        http: Some(([127, 0, 0, 1], 1).into()),
+        dns: Some(([127, 0, 0, 1], 2).into()),
+        api: Some(([127, 0, 0, 1], 3).into()),
+        api_certs: Some("a".into()),
+        feature_level_max: Some(2),
+        ..Config::default()
+    };
+    let value = toml::Value::try_from(full).unwrap();
+    let mut keys: Vec<_> = value.as_table().unwrap().keys().map(String::as_str).collect();
+    let mut known = KEYS.to_vec();
+    keys.sort_unstable();
+    known.sort_unstable();
+    assert_eq!(keys, known);
+}
+
+#[test]
+fn unknown_key_error_names_file_line_and_closest_key() {
+    let message = parse_error("bootstrap = true\nadvertize = \"h:1\"\n");
+    assert_eq!(message, "q.toml line 2 (there is no key \"advertize\"); did you mean advertise?");
+    assert!(parse_error("log-format = \"json\"").contains("did you mean log_format?"));
+    assert!(parse_error("completely_else = 1").contains("valid keys are name, data"));
+    assert!(parse_error("\"\\u001b[2J\" = 1").contains("\\u{1b}[2J"));
+}
+
+#[test]
+fn type_and_syntax_errors_report_line_number() {
+    for (text, line) in [("\nbind = 3", "line 2"), ("bind = ", "line 1"), ("\n\n[tags\n", "line 3")] {
+        let message = parse_error(text);
+        assert!(message.contains(line), "{message}");
+        assert!(!message.contains('\n'), "{message}");
+    }
+}
+
+#[test]
+fn values_at_limit_are_accepted_and_beyond_limit_rejected() {
+    for (good, past) in [
+        ("record_bytes_max = 1", "record_bytes_max = 0"),
+        ("record_bytes_max = 4194304", "record_bytes_max = 4194305"),
+        ("cert_ttl = \"10s\"", "cert_ttl = \"9s\""),
+        ("heartbeat_ms = 5", "heartbeat_ms = 4"),
+        ("election_timeout_ms_min = 150", "election_timeout_ms_min = 149"),
+        ("election_timeout_ms_max = 251", "election_timeout_ms_max = 250"),
+        ("election_timeout_ms_max = 60000", "election_timeout_ms_max = 60001"),
+        ("voters_target = 7", "voters_target = 9"),
+        ("scrub_mib_per_second = 4096", "scrub_mib_per_second = 4097"),
+        ("scrub_mib_per_second = 0", "scrub_mib_per_second = -1"),
+        ("voters_target = 1", "voters_target = 2"),
+        ("disk_reserve_bytes = 0", "disk_reserve_bytes = -1"),
+        ("shard_replicas_max = 128", "shard_replicas_max = 129"),
+        ("shard_replicas_max = 0", "shard_replicas_max = -1"),
+        ("feature_level_max = 2", "feature_level_max = 1"),
+        ("disk_reserve_bytes = 1099511627776", "disk_reserve_bytes = 1099511627777"),
+        ("name = \"a\"", "name = \"A\""),
+        ("advertise = \"h:1\"", "advertise = \"h\""),
+        ("advertise = \"1.2.3.4:1\"", "advertise = \"0.0.0.0:1\""),
+        ("join = [\"[::1]:1\"]", "join = [\"::1:1\"]"),
+        ("bind = \"[fe80::1%1]:1\"", "bind = \"[fe80::1]:1\""),
+        ("log_format = \"JSON\"", "log_format = \"xml\""),
+        ("profile = \"Wan\"", "profile = \"moon\""),
+        ("tags = { a = \"1\" }", "tags = { \"a b\" = \"1\" }"),
+    ] {
+        assert!(Config::parse(good, "q").is_ok(), "{good}: {:?}", Config::parse(good, "q"));
+        assert!(Config::parse(past, "q").is_err(), "{past}");
+    }
+}
+
+#[test]
+fn loopback_advertise_with_remote_seed_is_rejected() {
+    let config = |advertise: Option<&str>, bind: &str, seed: &str| Config {
+        advertise: advertise.map(str::to_owned),
+        bind: bind.parse().unwrap(),
+        join: vec![seed.into()],
+        ..Config::default()
+    };
+    for unreachable in [
+        config(Some("127.0.0.1:1"), "[::]:1", "10.0.0.1:1"),
+        config(Some("localhost:1"), "[::]:1", "db.example:1"),
+        config(None, "[::1]:1", "10.0.0.1:1"),
+    ] {
+        let message = unreachable.reject_loopback_advertise().unwrap_err().to_string();
+        assert!(message.contains("loopback"), "{message}");
+    }
+    for fine in [
+        config(Some("127.0.0.1:1"), "[::]:1", "127.0.0.2:1"),
+        config(None, "[::]:1", "10.0.0.1:1"),
+        config(None, "127.0.0.1:1", "localhost:2"),
+        config(None, "127.0.0.1:1", "LOCALHOST:2"),
+    ] {
+        assert_eq!(fine.reject_loopback_advertise(), Ok(()));
+    }
+}
+
+#[test]
+fn profile_accepts_legacy_gossip_profile_key() {
+    assert_eq!(Config::default().profile, GossipProfile::Lan);
+    for (word, profile) in [("local", GossipProfile::Local), ("lan", GossipProfile::Lan), ("wan", GossipProfile::Wan)] {
+        for key in ["profile", "gossip_profile"] {
+            assert_eq!(Config::parse(&format!("{key} = \"{word}\""), "q.toml").unwrap().profile, profile);
+        }
+    }
+    assert!(parse_error("profile = \"moon\"").contains("q.toml line 1"), "{}", parse_error("profile = \"moon\""));
+    assert!(parse_error("profil = \"lan\"").contains("did you mean profile?"));
+}

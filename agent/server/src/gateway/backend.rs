@@ -1,0 +1,58 @@
+//! The interface between the gateway and the program that runs it.
+
+use super::caller::Caller;
+use quorate_protocol::diagnosis::AuthorityKind;
+use quorate_transport::rpc::RpcClient;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Identifies callers, and provides their clients.
+#[doc(hidden)]
+pub trait Backend: Send + Sync + 'static {
+    /// Returns the caller that has the bearer token `token`, or that has none. It is asked for each request.
+    fn authenticate(&self, token: Option<&str>) -> Result<Arc<Caller>, Refusal>;
+
+    fn readiness(&self) -> Readiness;
+
+    /// Returns who issues the cluster's certificates. This must not need a leader, because the doctor's advice depends
+    /// on it.
+    fn authority_kind(&self) -> AuthorityKind;
+
+    /// Returns a way to connect to other agents as this program. It may fetch only what every caller may read.
+    fn dialler(&self) -> Option<RpcClient>;
+}
+
+/// The reason why a request has no caller.
+#[derive(Debug)]
+#[doc(hidden)]
+pub enum Refusal {
+    /// The token is missing or not valid.
+    Token { what: String, hint: &'static str },
+    /// Tokens cannot be checked now.
+    Unavailable(String),
+}
+
+/// Whether reads can be served, or else why not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum Readiness {
+    Ready,
+    /// Reads wait.
+    Starting(&'static str),
+    /// Reads are refused.
+    Leaving(&'static str),
+}
+
+/// Whether a request on a connection has had a valid token. The listener adds it to the extensions of each request.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Authenticated(Arc<AtomicBool>);
+
+impl Authenticated {
+    pub(crate) fn set(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn get(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}

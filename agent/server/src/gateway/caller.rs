@@ -1,0 +1,38 @@
+//! An authenticated caller, with its client and its limits.
+
+use super::lags::LagCache;
+use super::logs::TopicCache;
+use super::quota::Quota;
+use quorate_client::client::Client;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The state that all requests with one token share.
+pub struct Caller {
+    /// `NAME`, or `TEAM/NAME`.
+    pub(super) name: String,
+    pub(super) client: Client,
+    pub(super) quota: Arc<Quota>,
+    pub(super) topics: TopicCache,
+    pub(super) lags: LagCache,
+    /// The reason why the token is no longer valid.
+    end: watch::Sender<Option<String>>,
+}
+
+impl Caller {
+    #[doc(hidden)]
+    pub fn new(name: String, client: Client, quota: Arc<Quota>) -> Self {
+        let (topics, lags) = Default::default();
+        Self { name, client, quota, topics, lags, end: watch::Sender::new(None) }
+    }
+
+    /// Ends the caller's streams and waiting requests, because its token is no longer valid.
+    pub(crate) fn end(&self, why: String) {
+        self.end.send_replace(Some(why));
+    }
+
+    /// Waits until the token is no longer valid, and returns the reason. Cancel safe.
+    pub(super) async fn ended(&self) -> String {
+        self.end.subscribe().wait_for(Option::is_some).await.ok().and_then(|why| why.clone()).unwrap_or_default()
+    }
+}

@@ -1,0 +1,111 @@
+//! The HTTP API and the web console. Each request is served by a [`Client`](quorate_client::client::Client) of its caller, so
+//! the agent authorizes it like a request over QUIC.
+//!
+//! | component | responsibility |
+//! |---|---|
+//! | `listener` | connections, TLS and their limits |
+//! | `auth` | tokens, and requests without one |
+//! | `backend`, `caller` | what serves the requests of each caller, and its limits |
+//! | `call`, `query`, `body`, `preconditions` | the parts of a request |
+//! | `routes`, `openapi` | the operations and their description |
+//! | `reader`, `cursor`, `sse` | reading logs in pages and as events |
+//! | `problem`, `response`, `reserved` | responses |
+
+mod auth;
+pub mod backend;
+mod body;
+mod call;
+pub mod caller;
+mod console;
+mod cursor;
+mod lags;
+pub mod listener;
+mod logs;
+pub mod openapi;
+mod page;
+mod preconditions;
+mod problem;
+mod query;
+pub mod quota;
+mod reader;
+mod reserved;
+mod response;
+mod routes;
+mod selection;
+mod sse;
+
+use axum::extract::{Request, State};
+use axum::http::header::{self, HeaderName, HeaderValue};
+use axum::http::{Method, StatusCode, Uri};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::get;
+use axum::{Router, middleware};
+use backend::{Backend, Readiness};
+use problem::Problem;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tower_http::cors::CorsLayer;
+
+/// How long a browser may cache the result of a preflight request.
+const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(600);
+
+/// Returns the service for all requests. Pages from `origins` may call it. Once `stop` is true, streams end, and
+/// requests get a second to finish.
+pub fn router(backend: Arc<dyn Backend>, origins: &[String], stop: watch::Receiver<bool>) -> Router {
+    let origins: Vec<HeaderValue> = origins.iter().filter_map(|origin| origin.parse().ok()).collect();
+    let gate = Arc::new(auth::Gate { backend: Arc::clone(&backend), origins: origins.clone(), stop });
+    let document = async || ([(header::CONTENT_TYPE, response::JSON)], openapi::document());
+    let router = Router::from(routes::all())
+        .route_layer(middleware::from_fn_with_state(gate, auth::serve_authenticated))
+        .route("/v1/openapi.json", get(document))
+        .route("/readyz", get(readiness).with_state(backend))
+        .route("/", get(async || Redirect::temporary("console")))
+        .merge(console::routes())
+        .method_not_allowed_fallback(method_not_allowed)
+        .fallback(unknown_route);
+    let router = if origins.is_empty() { router } else { router.layer(cors(origins)) };
+    router.layer(middleware::from_fn(complete_response))
+}
+
+fn cors(origins: Vec<HeaderValue>) -> CorsLayer {
+    let standard = [header::AUTHORIZATION, header::CONTENT_TYPE, header::IF_MATCH, header::IF_NONE_MATCH];
+    let headers = standard.into_iter().chain([header::CACHE_CONTROL, call::IDEMPOTENCY_KEY, sse::LAST_EVENT_ID]);
+    CorsLayer::new()
+        .allow_origin(origins)
+        .allow_methods([Method::GET, Method::POST, Method::PUT, Method::DELETE])
+        .allow_headers(headers.collect::<Vec<_>>())
+        .expose_headers([header::ETAG, header::RETRY_AFTER])
+        .max_age(PREFLIGHT_MAX_AGE)
+}
+
+/// Adds the headers of all responses.
+async fn complete_response(request: Request, next: Next) -> Response {
+    const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
+    let mut response = body::close_if_unread(request, next).await;
+    let headers = response.headers_mut();
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert(RESOURCE_POLICY, HeaderValue::from_static("same-origin"));
+    response
+}
+
+async fn readiness(State(backend): State<Arc<dyn Backend>>) -> Response {
+    match backend.readiness() {
+        Readiness::Ready => "ready\n".into_response(),
+        Readiness::Starting(why) | Readiness::Leaving(why) => Problem::unreachable(why).into_response(),
+    }
+}
+
+async fn unknown_route(uri: Uri) -> Problem {
+    // A token in the path must not be repeated.
+    let path = crate::config::token::without_tokens(uri.path().to_owned());
+    let hint = "names are query parameters, as in /v1/kv?key=NAME; /v1/openapi.json lists the routes";
+    Problem::not_found(format!("there is no route {}", quorate_protocol::limits::shown(&path)), hint)
+}
+
+async fn method_not_allowed(method: Method) -> Problem {
+    let what = format!("this route has no method {}", quorate_protocol::limits::shown(method.as_str()));
+    Problem::usage(what, "the header Allow lists its methods").with_status(StatusCode::METHOD_NOT_ALLOWED)
+}

@@ -1,0 +1,65 @@
+//! The OpenAPI document: the descriptions of the routes, and what all of them have in common.
+
+use super::call::CommonParams;
+use super::problem::{PROBLEM_JSON, ProblemCode, ProblemObject};
+use super::routes;
+use std::sync::LazyLock;
+use utoipa::openapi::path::Operation;
+use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
+use utoipa::openapi::{Content, Ref, RefOr, Response, ResponseBuilder};
+use utoipa::{IntoParams, OpenApi};
+
+/// The statuses of problems, with their names in the document and their meanings.
+const PROBLEMS: [(&str, &str, &str); 12] = [
+    ("400", "Usage", "The request is invalid."),
+    ("401", "Unauthenticated", "The token is missing, unknown, expired or revoked."),
+    ("403", "Forbidden", "The token's role or team does not allow the request."),
+    ("404", "NotFound", "Something that the request names does not exist."),
+    ("409", "Conflict", "A condition has failed, another client has taken over, or the cluster refuses the request."),
+    ("410", "Gone", "The records were deleted, or the cursor is from another log."),
+    ("413", "TooLarge", "The body is too large."),
+    ("429", "Busy", "A limit is reached. Retry later."),
+    ("500", "Internal", "Data is corrupt, or the agent has failed."),
+    ("503", "Unavailable", "There is no quorum, or this agent cannot serve now."),
+    ("504", "Unknown", "The write may or may not have been applied. Repeat it with the same Idempotency-Key."),
+    ("507", "NoSpace", "The disks are nearly full. Nothing was changed."),
+];
+/// The statuses that only writes have.
+const OF_WRITES: [&str; 2] = ["413", "504"];
+
+#[derive(OpenApi)]
+#[openapi(
+    info(title = "Quorate", version = "1", description = "A replicated log with consumers, keys and locks."),
+    components(schemas(ProblemObject, ProblemCode)),
+    security(("token" = []))
+)]
+struct Head;
+
+/// Returns the document as JSON.
+pub fn document() -> &'static str {
+    static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
+        let mut document = Head::openapi().merge_from(routes::all().into_openapi());
+        let components = document.components.get_or_insert_default();
+        components.add_security_scheme("token", SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer)));
+        components.responses.extend(PROBLEMS.map(|(_, name, meaning)| (name.into(), problem(meaning).into())));
+        for item in document.paths.paths.values_mut() {
+            item.get.iter_mut().for_each(|operation| complete(operation, false));
+            [&mut item.post, &mut item.put, &mut item.delete].into_iter().flatten().for_each(|it| complete(it, true));
+        }
+        document.to_pretty_json().unwrap_or_default() + "\n"
+    });
+    &DOCUMENT
+}
+
+fn problem(meaning: &str) -> Response {
+    let content = Content::new(Some(Ref::from_schema_name("Problem")));
+    ResponseBuilder::new().description(meaning).content(PROBLEM_JSON, content).build()
+}
+
+/// Adds the common parameters and responses.
+fn complete(operation: &mut Operation, is_write: bool) {
+    operation.parameters.get_or_insert_default().extend(CommonParams::into_params(|| None).into_iter().map(Into::into));
+    for (status, name, _) in PROBLEMS.into_iter().filter(|(status, ..)| is_write || !OF_WRITES.contains(status)) {
+        operation.responses.responses.entry(status.into()).or_insert(RefOr::Ref(Ref::from_response_name(name)));
+    }
+}

@@ -1,0 +1,123 @@
+//! Limits on the memory and the readers of each identity, and of all together.
+
+use super::problem::Problem;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// The bytes of request bodies that one identity may have in memory, and likewise of pages: four of the largest body.
+const BYTES_MAX: usize = 32 << 20;
+/// The number of pages and event streams that one identity may read at a time.
+const READERS_MAX: usize = 256;
+/// The number of one identity's event streams that read old records at a time. Each holds a few log entries in memory.
+const CATCH_UPS_MAX: usize = 4;
+/// Likewise for pages, which do not wait for their clients.
+const SEARCHES_MAX: usize = 16;
+/// All identities together get as much as this many.
+const IDENTITIES: usize = 4;
+
+/// The quotas of all identities.
+#[derive(Debug)]
+pub struct Quotas {
+    totals: [Arc<Semaphore>; 5],
+    by_name: Mutex<HashMap<String, Weak<Quota>>>,
+}
+
+impl Default for Quotas {
+    fn default() -> Self {
+        let totals = [BYTES_MAX, BYTES_MAX, READERS_MAX, CATCH_UPS_MAX, SEARCHES_MAX]
+            .map(|max| Arc::new(Semaphore::new(IDENTITIES * max)));
+        Self { totals, by_name: Mutex::default() }
+    }
+}
+
+impl Quotas {
+    /// Returns the quota that the tokens of the identity `name` share.
+    pub fn of(&self, name: &str) -> Arc<Quota> {
+        let mut by_name = self.by_name.lock().unwrap_or_else(PoisonError::into_inner);
+        by_name.retain(|_, quota| quota.strong_count() > 0);
+        by_name.get(name).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let pool = |at: usize, max| Pool { own: Arc::new(Semaphore::new(max)), total: self.totals[at].clone() };
+            let quota = Quota {
+                bodies: pool(0, BYTES_MAX),
+                pages: pool(1, BYTES_MAX),
+                readers: pool(2, READERS_MAX),
+                catch_ups: pool(3, CATCH_UPS_MAX),
+                searches: pool(4, SEARCHES_MAX),
+            };
+            let quota = Arc::new(quota);
+            by_name.insert(name.into(), Arc::downgrade(&quota));
+            quota
+        })
+    }
+}
+
+/// The limits of one identity. Pages have their own, so that a client that does not read them can still append.
+#[derive(Debug)]
+pub struct Quota {
+    pub(super) bodies: Pool,
+    pub(super) pages: Pool,
+    readers: Pool,
+    pub(super) catch_ups: Pool,
+    pub(super) searches: Pool,
+}
+
+impl Quota {
+    /// Reserves a reader, or fails at once.
+    pub(super) fn reader(&self) -> Result<Permit, Problem> {
+        self.readers.try_acquire(1).ok_or_else(|| {
+            let all = IDENTITIES * READERS_MAX;
+            let what = format!("too many reads are open: at most {READERS_MAX} for an identity, and {all} in all");
+            Problem::busy(what, "close one of them, or use another agent")
+        })
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Pool {
+    own: Arc<Semaphore>,
+    total: Arc<Semaphore>,
+}
+
+/// A part of a pool. Dropping it returns that part.
+#[derive(Debug)]
+pub(super) struct Permit {
+    _held: [OwnedSemaphorePermit; 2],
+}
+
+impl Pool {
+    pub(super) fn try_acquire(&self, amount: usize) -> Option<Permit> {
+        let take = |from: &Arc<Semaphore>| Arc::clone(from).try_acquire_many_owned(units(amount)).ok();
+        Some(Permit { _held: [take(&self.own)?, take(&self.total)?] })
+    }
+
+    /// Waits up to `timeout` until `bytes` are available.
+    pub(super) async fn acquire(&self, bytes: usize, timeout: Duration) -> Result<Permit, Problem> {
+        if let Some(permit) = self.try_acquire(bytes) {
+            return Ok(permit);
+        }
+        tokio::time::timeout(timeout, self.wait_for(bytes)).await.map_err(|_| {
+            let what = format!("too many bytes are in flight: at most {} MiB for an identity", BYTES_MAX >> 20);
+            Problem::busy(what, "send fewer requests at a time, and read their responses")
+        })
+    }
+
+    /// Waits until `amount` is available. Callers are served in order.
+    pub(super) async fn wait_for(&self, amount: usize) -> Permit {
+        let take = |from: &Arc<Semaphore>| Arc::clone(from).acquire_many_owned(units(amount));
+        match (take(&self.own).await, take(&self.total).await) {
+            (Ok(own), Ok(total)) => Permit { _held: [own, total] },
+            // The semaphores are never closed.
+            _ => std::future::pending().await,
+        }
+    }
+
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.own.available_permits() == 0 || self.total.available_permits() == 0
+    }
+}
+
+fn units(amount: usize) -> u32 {
+    amount.min(BYTES_MAX) as u32
+}

@@ -1,0 +1,283 @@
+//! Appends records, and opens producers.
+
+use crate::gateway::call::{Call, IdempotencyHeader};
+use crate::gateway::logs::{Logs, TargetParams};
+use crate::gateway::preconditions::refuse_all;
+use crate::gateway::problem::Problem;
+use crate::gateway::query::header_pairs;
+use crate::gateway::response::Json;
+use crate::json::record_input::{Decoded, decode_all};
+use crate::json::time::time;
+use axum::body::Body;
+use quorate_client::client::{AppendOptions, Appended, Client, ClientError, Expect, Idempotency};
+use quorate_protocol::kv::{STORE_DEFAULT, check_store};
+use quorate_protocol::limits::{
+    BATCH_RECORDS_MAX, RECORD_BYTES_MAX_CEILING, STREAM_DEFAULT, check_id, check_stream, shown,
+};
+use quorate_protocol::record::Record;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+pub(super) fn routes() -> OpenApiRouter {
+    OpenApiRouter::new().routes(routes!(append)).routes(routes!(append_batch)).routes(routes!(open_producer))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct RecordParams {
+    /// The record's stream; `default` by default.
+    stream: Option<String>,
+    /// The record's key. In a topic, it selects the shard.
+    key: Option<String>,
+    /// The record's type.
+    r#type: Option<String>,
+    /// A header of the record, as `NAME=VALUE`. It may be repeated.
+    #[serde(default)]
+    #[param(required = false)]
+    header: Vec<String>,
+    /// Identifies the request that the record belongs to.
+    correlation: Option<String>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct BatchParams {
+    /// The stream of the records that name none; `default` by default.
+    stream: Option<String>,
+}
+
+/// The producer and the conditions of an append. Those about a stream or key mean the first record's.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct OptionParams {
+    /// The name of an open producer, which needs `fence` and `at`.
+    producer: Option<String>,
+    /// The producer's fencing token.
+    fence: Option<u64>,
+    /// The number of records that the producer has appended before these.
+    at: Option<u64>,
+    /// Append only if the first record gets this offset.
+    expect_next: Option<u64>,
+    /// Append only if the first record gets this sequence number in its stream. Numbers start at 1.
+    expect_stream_next: Option<u64>,
+    /// Append only if the stream has no record with the first record's key at or after this offset.
+    expect_key_untouched_since: Option<u64>,
+    /// Append only if this lock is held with `lock_fence`.
+    lock: Option<String>,
+    /// The lock's fencing token.
+    lock_fence: Option<u64>,
+    /// The lock's store; `default` by default.
+    store: Option<String>,
+}
+
+/// Committed records.
+#[derive(Serialize, ToSchema)]
+struct AppendedObject {
+    v: u32,
+    /// The offset of the first record.
+    first: u64,
+    /// The offset of the last record.
+    last: u64,
+    term: u64,
+    time: String,
+    /// Whether an earlier request has appended them.
+    deduped: bool,
+    /// The shard, or 0 for the main log.
+    shard: u32,
+}
+
+/// Appends one record.
+///
+/// The body is its value, whatever the `Content-Type`.
+#[utoipa::path(
+    post, path = "/v1/records", tag = "records", operation_id = "append_record",
+    params(RecordParams, OptionParams, TargetParams, IdempotencyHeader),
+    request_body(content = Option<String>, content_type = "application/octet-stream", description = "The value."),
+    responses((status = OK, description = "The record is durable on a quorum.", body = AppendedObject))
+)]
+async fn append(
+    call: Call<(RecordParams, OptionParams, TargetParams)>,
+    body: Body,
+) -> Result<Json<AppendedObject>, Problem> {
+    let (RecordParams { stream, key, r#type, header, correlation }, options, target) = &call.params;
+    let mut record = Record {
+        stream: stream.as_deref().unwrap_or(STREAM_DEFAULT).into(),
+        key: key.clone().unwrap_or_default(),
+        kind: r#type.clone().unwrap_or_default(),
+        headers: header_pairs(header)?,
+        correlation: correlation.clone().unwrap_or_default(),
+        ..Record::default()
+    };
+    record.check(0).map_err(|why| Problem::usage(why.to_string(), "correct the request"))?;
+    let payload = call.body(body).await?;
+    record.value = payload.bytes.clone();
+    send(&call, &[record], options, target).await
+}
+
+/// Appends several records, all or none.
+///
+/// The body has one JSON object for each record, with `value` or `value_b64`, and optionally `stream`, `key`, `type`,
+/// `headers`, `correlation_id` and `causation_id`. In a topic, all keys must belong to one shard.
+#[utoipa::path(
+    post, path = "/v1/records/batch", tag = "records", operation_id = "append_batch",
+    params(BatchParams, OptionParams, TargetParams, IdempotencyHeader),
+    request_body(content = String, content_type = "application/x-ndjson", example = "{\"value\":1}\n{\"value\":2}\n"),
+    responses((status = OK, description = "The records are durable on a quorum.", body = AppendedObject))
+)]
+async fn append_batch(
+    call: Call<(BatchParams, OptionParams, TargetParams)>,
+    body: Body,
+) -> Result<Json<AppendedObject>, Problem> {
+    let (BatchParams { stream }, options, target) = &call.params;
+    let stream = stream.as_deref().unwrap_or(STREAM_DEFAULT);
+    check_stream(stream)?;
+    let payload = call.body(body).await?;
+    send(&call, &decode_batch(&payload.bytes, stream)?, options, target).await
+}
+
+fn decode_batch(body: &[u8], stream: &str) -> Result<Vec<Record>, Problem> {
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    if body.trim_ascii_start().starts_with(b"[") {
+        return Err(Problem::usage("the batch is a JSON array", "send one object on each line, without brackets"));
+    }
+    let mut records = Vec::new();
+    for (start, decoded) in decode_all(body, stream) {
+        if records.len() == BATCH_RECORDS_MAX {
+            return Err(Problem::too_large(format!("a batch has at most {BATCH_RECORDS_MAX} records"), "split it"));
+        }
+        let checked = decoded.and_then(|Decoded { record, dropped }| match dropped.first() {
+            Some(field) => Err(format!("its field {} would be lost; put your data into `value`", shown(field))),
+            None => record.check(RECORD_BYTES_MAX_CEILING).map(|()| record).map_err(|why| why.to_string()),
+        });
+        let number = records.len() + 1;
+        records.push(checked.map_err(|why| {
+            let line = 1 + body[..start].iter().filter(|byte| **byte == b'\n').count();
+            let why: String = why.chars().take(400).collect();
+            let problem =
+                Problem::usage(format!("record {number} is invalid ({why})"), "correct it; none was appended");
+            problem.with("line", &line).with("record", &number)
+        })?);
+    }
+    if records.is_empty() {
+        return Err(Problem::usage("the batch is empty", "send one object on each line, such as {\"value\":1}"));
+    }
+    Ok(records)
+}
+
+impl OptionParams {
+    fn resolve(&self, id: Option<&str>, first: &Record) -> Result<AppendOptions, Problem> {
+        let usage = |what| Err(Problem::usage(what, "correct the request"));
+        let once = match (&self.producer, self.fence, self.at) {
+            (None, None, None) => id.map(|id| Idempotency::Id { id: id.into(), is_brief: false }),
+            // The producer already makes the append idempotent, so a key is redundant.
+            (Some(name), Some(token), Some(at)) => {
+                check_id("producer name", name)?;
+                Some(Idempotency::Producer { name: name.clone(), token, at })
+            }
+            _ => return usage("producer, fence and at need each other"),
+        };
+        let (stream, key) = (|| first.stream.clone(), || first.key.clone());
+        let mut expect = Vec::from_iter(self.expect_next.map(Expect::Next));
+        expect.extend(self.expect_stream_next.map(|number| Expect::NextIn { stream: stream(), number }));
+        match self.expect_key_untouched_since {
+            Some(_) if first.key.is_empty() => return usage("expect_key_untouched_since needs a key"),
+            since => expect.extend(since.map(|since| Expect::Untouched { stream: stream(), key: key(), since })),
+        }
+        match (&self.lock, self.lock_fence, &self.store) {
+            (None, None, None) => {}
+            (Some(lock), Some(token), store) => {
+                let store = store.as_deref().unwrap_or(STORE_DEFAULT);
+                check_store(store).and(check_id("lock name", lock))?;
+                expect.push(Expect::Held { store: store.into(), lock: lock.clone(), token });
+            }
+            _ => return usage("lock and lock_fence need each other, and store needs both"),
+        }
+        Ok(AppendOptions::new(once, expect))
+    }
+}
+
+/// Appends `records`, of which there is at least one.
+async fn send<P: Sync>(
+    call: &Call<P>,
+    records: &[Record],
+    options: &OptionParams,
+    target: &TargetParams,
+) -> Result<Json<AppendedObject>, Problem> {
+    refuse_all(call, "conditions are parameters, such as expect_stream_next")?;
+    let options = options.resolve(call.idempotency_key()?, &records[0])?;
+    let log = choose_log(call.logs(target.topic.as_deref(), target.shard).await?, records, &options)?;
+    let value_max = log.value_max(records).await;
+    if let Some(record) = records.iter().find(|record| record.value.len() > value_max) {
+        let what = format!("a value has {} bytes, and the cluster allows {value_max}", record.value.len());
+        return Err(Problem::too_large(what, "split it, or store it elsewhere and append a reference"));
+    }
+    let appended = match options == AppendOptions::default() {
+        true => log.append(records).await,
+        false => log.append_on(options, records).await,
+    };
+    let Appended { first, last, term, time: micros, deduped, .. } = appended.map_err(|error| match error {
+        ClientError::Expired { .. } if log.shard_number() > 0 => {
+            let shard = log.shard_number();
+            let hint = format!("a producer writes to one shard, and these records belong to {shard}; open it there");
+            Problem::of_write(error).with_hint(hint).with("shard", &shard)
+        }
+        error => Problem::of_write(error),
+    })?;
+    Ok(Json(AppendedObject { v: 1, first, last, term, time: time(micros, 6), deduped, shard: log.shard_number() }))
+}
+
+/// Chooses a topic's shard by the keys, or else so that a repeated request gets the same one.
+fn choose_log(logs: Logs, records: &[Record], options: &AppendOptions) -> Result<Client, Problem> {
+    let (topic, timeout) = match logs {
+        Logs::One(log) => return Ok(log),
+        Logs::Topic(topic, timeout) => (topic, timeout),
+    };
+    let shard = match (topic.of_records(records).map_err(Problem::of_read)?, &options.once) {
+        (Some(shard), _) => shard,
+        (None, _) if !options.expect.is_empty() && topic.shards().len() > 1 => {
+            return Err(Problem::usage("a condition concerns one shard of a topic", "add a key, or shard"));
+        }
+        (None, Some(Idempotency::Id { id: name, .. } | Idempotency::Producer { name, .. })) => topic.of_id(name),
+        (None, _) => topic.next_shard(),
+    };
+    Ok(shard.with_timeout(timeout))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct ProducerParams {
+    /// The producer's name. Each client name has its own producers.
+    name: String,
+    /// In a topic, opens the producer in the shard of this key. By default it is the shard of its name, which gets its
+    /// records without a key.
+    key: Option<String>,
+}
+
+/// An open producer.
+#[derive(Serialize, ToSchema)]
+struct OpenedProducerObject {
+    v: u32,
+    fence: u64,
+    /// The number of records that the producer has appended, which is the next `at`.
+    appended: u64,
+    /// The shard, or 0 for the main log.
+    shard: u32,
+}
+
+/// Opens a producer, and fences its previous owner.
+///
+/// Its appends are idempotent without using the log's limited memory for keys. Send them one at a time.
+#[utoipa::path(
+    post, path = "/v1/producers/open", tag = "records", operation_id = "open_producer",
+    params(ProducerParams, TargetParams, IdempotencyHeader),
+    responses((status = OK, description = "The producer is open.", body = OpenedProducerObject))
+)]
+async fn open_producer(call: Call<(ProducerParams, TargetParams)>) -> Result<Json<OpenedProducerObject>, Problem> {
+    let (ProducerParams { name, key }, target) = &call.params;
+    check_id("producer name", name)?;
+    let log = call.logs(target.topic.as_deref(), target.shard).await?.of_key(key.as_ref().unwrap_or(name));
+    let opened = log.open_producer(name, call.claim()?).await.map_err(Problem::of_idempotent_write)?;
+    Ok(Json(OpenedProducerObject { v: 1, fence: opened.token, appended: opened.appended, shard: log.shard_number() }))
+}

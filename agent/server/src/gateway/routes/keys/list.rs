@@ -1,0 +1,100 @@
+//! Lists keys in pages.
+
+use crate::gateway::call::Call;
+use crate::gateway::cursor::Cursor;
+use crate::gateway::preconditions::ETag;
+use crate::gateway::problem::Problem;
+use crate::gateway::query::ReadParam;
+use crate::gateway::reserved;
+use crate::gateway::response::JSON;
+use crate::gateway::routes::store::{StoreParams, bind};
+use crate::json::keys::KeyObject;
+use crate::json::record::Values;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use quorate_client::client::ListBuilder;
+use serde::{Deserialize, Serialize};
+use std::num::NonZeroU32;
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+const LIMIT_DEFAULT: u32 = 100;
+
+pub(super) fn routes() -> OpenApiRouter {
+    OpenApiRouter::new().routes(routes!(list))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct ListParams {
+    /// Only keys that start with this prefix.
+    prefix: Option<String>,
+    /// Starts after this key. For the next page, give the last key of this one.
+    after: Option<String>,
+    /// The number of keys; 100 by default. A page never has more than 1,000, and ends at about 1 MiB.
+    #[param(value_type = Option<u32>, minimum = 1)]
+    limit: Option<NonZeroU32>,
+    /// Omits the values.
+    keys_only: Option<bool>,
+    #[param(inline)]
+    read: Option<ReadParam>,
+    #[param(inline)]
+    values: Option<Values>,
+}
+
+/// A page of keys, in the order of their bytes.
+#[derive(Serialize, ToSchema)]
+struct KeyPageObject<'a> {
+    v: u32,
+    keys: Vec<TaggedKeyObject<'a>>,
+    /// The newest revision that the page reflects.
+    revision: u64,
+    /// The offset of the log's next record when the page was read.
+    next_revision: u64,
+    /// Whether more keys follow.
+    more: bool,
+    /// A watch from the first page's cursor reports every change that the list may lack.
+    cursor: String,
+}
+
+/// A key with its value and its ETag.
+#[derive(Serialize, ToSchema)]
+struct TaggedKeyObject<'a> {
+    #[serde(flatten)]
+    key: KeyObject<'a>,
+    /// The value for `If-Match`.
+    #[schema(value_type = String)]
+    etag: ETag,
+}
+
+/// Lists keys.
+///
+/// Each page is a snapshot. While `more` is true, pass the last key as `after`.
+#[utoipa::path(
+    get, path = "/v1/kv/list", tag = "keys", operation_id = "list_keys",
+    params(ListParams, StoreParams),
+    responses((status = OK, description = "A page of keys.", body = KeyPageObject))
+)]
+async fn list(call: Call<(ListParams, StoreParams)>) -> Result<Response, Problem> {
+    let (ListParams { prefix, after, limit, keys_only, read, values }, store) = &call.params;
+    let values = (*keys_only != Some(true)).then(|| values.unwrap_or_default());
+    let (log, client) = bind(&call).await?;
+    let kv = store.open(&client)?.with_read_level(read.unwrap_or_default().0);
+    let request = after.iter().fold(kv.list_builder(prefix.clone().unwrap_or_default()), ListBuilder::after);
+    let request = request.limit(limit.map_or(LIMIT_DEFAULT, NonZeroU32::get));
+    let request = &if values.is_some() { request } else { request.keys_only() };
+    let read = || async move {
+        let page = request.clone().page().await.map_err(Problem::of_read)?;
+        let keys = page.keys.iter().map(|entry| TaggedKeyObject {
+            key: KeyObject::listed(entry, values),
+            etag: ETag { log, revision: entry.revision },
+        });
+        let (revision, next_revision, more) = (page.revision(), page.next_revision, page.more);
+        let cursor = Cursor::at(log, next_revision).to_string();
+        let object = KeyPageObject { v: 1, keys: keys.collect(), revision, next_revision, more, cursor };
+        Ok(((), reserved::json(&object)?))
+    };
+    let ((), body) = reserved::read(&call, read).await?;
+    Ok(([(header::CONTENT_TYPE, JSON)], body).into_response())
+}

@@ -1,0 +1,199 @@
+//! Reads, writes and deletes one key.
+
+use crate::gateway::call::{Call, IdempotencyHeader};
+use crate::gateway::cursor::LogTag;
+use crate::gateway::preconditions::{self, ETag, Preconditions};
+use crate::gateway::problem::{Problem, ProblemObject};
+use crate::gateway::query::{DurationParam, ReadParam};
+use crate::gateway::reserved;
+use crate::gateway::response::Json;
+use crate::gateway::routes::store::{StoreParams, bind};
+use crate::json::keys::{DeletedObject, WrittenObject};
+use axum::body::Body;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use quorate_client::client::{ClientError, PutBuilder};
+use quorate_protocol::kv::{Compare, Deleted, VALUE_BYTES_MAX, check_key};
+use quorate_protocol::limits::shown;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+use tokio::time::Instant;
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+pub(super) fn routes() -> OpenApiRouter {
+    OpenApiRouter::new().routes(routes!(get, put, delete))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct KeyParams {
+    /// The key: at most 1,024 bytes, without control characters.
+    #[param(min_length = 1, max_length = 1024)]
+    key: String,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct GetParams {
+    #[param(inline)]
+    read: Option<ReadParam>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct PutParams {
+    /// Deletes the key after this time, unless it is written again.
+    #[param(inline)]
+    ttl: Option<DurationParam>,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+#[expect(dead_code, reason = "it only describes the headers")]
+struct ConditionHeaders {
+    /// Requires that the key has this ETag, or with `*` that it exists.
+    #[param(rename = "If-Match", nullable = false)]
+    if_match: Option<String>,
+    /// Requires that the key does not have this ETag, or with `*` that it does not exist.
+    #[param(rename = "If-None-Match", nullable = false)]
+    if_none_match: Option<String>,
+}
+
+/// A value: any bytes.
+#[derive(ToSchema)]
+#[schema(value_type = String, format = Binary)]
+#[expect(dead_code, reason = "it only describes a body")]
+struct Value(Vec<u8>);
+
+/// The result of deleting one key.
+#[derive(Serialize, ToSchema)]
+struct KeyDeletedObject<'a> {
+    #[serde(flatten)]
+    result: DeletedObject,
+    key: &'a str,
+}
+
+/// Reads the value of a key.
+#[utoipa::path(
+    get, path = "/v1/kv", tag = "keys", operation_id = "get_key",
+    params(KeyParams, StoreParams, GetParams, ConditionHeaders),
+    responses(
+        (status = OK, description = "The value.", body = inline(Value), content_type = "application/octet-stream",
+            headers(("ETag" = String, description = "Identifies this revision of the key."))),
+        (status = NOT_MODIFIED, description = "The key still has an ETag of `If-None-Match`."),
+        (status = PRECONDITION_FAILED, description = "`If-Match` has failed.", body = ProblemObject,
+            content_type = "application/problem+json"),
+    )
+)]
+async fn get(call: Call<(KeyParams, StoreParams, GetParams)>) -> Result<Response, Problem> {
+    let (KeyParams { key }, store, GetParams { read }) = &call.params;
+    check_key(key)?;
+    let (log, client) = bind(&call).await?;
+    let conditions = &Preconditions::of_read(&call, log)?;
+    let kv = &store.open(&client)?.with_read_level(read.unwrap_or_default().0);
+    let read = || async move {
+        let Some(entry) = kv.get(key).await.map_err(Problem::of_read)? else {
+            let what = format!("the store {} has no key {}", kv.store(), shown(key));
+            return Err(Problem::not_found(what, "GET /v1/kv/list shows its keys"));
+        };
+        let is_wanted = conditions.hold(Some(entry.revision));
+        Ok((ETag { log, revision: entry.revision }, if is_wanted { entry.value } else { Bytes::new() }))
+    };
+    let (etag, value) = reserved::read(&call, read).await?;
+    if !conditions.holds_if_match(Some(etag.revision)) {
+        return Err(preconditions::failed(key, Some(etag)));
+    }
+    let tagged = [(header::ETAG, etag.to_string())];
+    if !conditions.hold(Some(etag.revision)) {
+        return Ok((StatusCode::NOT_MODIFIED, tagged).into_response());
+    }
+    // A browser must never run a value as a page of this origin, where it could read the console's token.
+    let inert = [(header::CONTENT_TYPE, "application/octet-stream"), (header::CONTENT_SECURITY_POLICY, "sandbox")];
+    Ok((tagged, inert, value).into_response())
+}
+
+/// Writes a key.
+///
+/// The body is its value, whatever the `Content-Type`. For a compare-and-swap, send the key's ETag as `If-Match`.
+#[utoipa::path(
+    put, path = "/v1/kv", tag = "keys", operation_id = "put_key",
+    params(KeyParams, StoreParams, PutParams, ConditionHeaders, IdempotencyHeader),
+    request_body(content = Option<String>, content_type = "application/octet-stream", description = "At most 512 KiB."),
+    responses(
+        (status = OK, description = "The write is durable on a quorum.", body = WrittenObject,
+            headers(("ETag" = String, description = "Identifies this revision of the key."))),
+        (status = PRECONDITION_FAILED, description = "A condition has failed. `revision` and `etag` are the current ones.",
+            body = ProblemObject, content_type = "application/problem+json"),
+    )
+)]
+async fn put(call: Call<(KeyParams, StoreParams, PutParams)>, body: Body) -> Result<Response, Problem> {
+    let (KeyParams { key }, store, PutParams { ttl }) = &call.params;
+    check_key(key)?;
+    let payload = call.body(body).await?;
+    if payload.bytes.len() > VALUE_BYTES_MAX {
+        let what = format!("a value has at most {VALUE_BYTES_MAX} bytes, this has {}", payload.bytes.len());
+        return Err(Problem::too_large(what, "split it over several keys"));
+    }
+    let (log, client) = bind(&call).await?;
+    let kv = store.open(&client)?;
+    let put = ttl.iter().fold(kv.put_builder(key, payload.bytes.clone()), |put, ttl| put.ttl(ttl.0));
+    let put = call.idempotency_key()?.into_iter().fold(put, PutBuilder::id);
+    let send = |condition| put.clone().condition(condition).send();
+    let revision = write_if(&Preconditions::of_write(&call, log)?, (log, key), client.timeout(), send).await?;
+    let tagged = [(header::ETAG, ETag { log, revision }.to_string())];
+    Ok((tagged, Json(WrittenObject { v: 1, key, revision })).into_response())
+}
+
+/// Deletes a key.
+///
+/// Without a condition, it is no error if the key does not exist.
+#[utoipa::path(
+    delete, path = "/v1/kv", tag = "keys", operation_id = "delete_key",
+    params(KeyParams, StoreParams, ConditionHeaders, IdempotencyHeader),
+    responses(
+        (status = OK, description = "The key does not exist any more.", body = KeyDeletedObject),
+        (status = PRECONDITION_FAILED, description = "A condition has failed. `revision` and `etag` are the current ones.",
+            body = ProblemObject, content_type = "application/problem+json"),
+    )
+)]
+async fn delete(call: Call<(KeyParams, StoreParams)>) -> Result<Response, Problem> {
+    let (KeyParams { key }, store) = &call.params;
+    check_key(key)?;
+    let (log, client) = bind(&call).await?;
+    let (kv, id) = (store.open(&client)?, call.idempotency_key()?.map(str::to_owned));
+    let send = |condition| kv.delete_key(key.clone(), condition, id.clone());
+    let Deleted { count, revision, .. } =
+        write_if(&Preconditions::of_write(&call, log)?, (log, key), client.timeout(), send).await?;
+    Ok(Json(KeyDeletedObject { result: DeletedObject { v: 1, deleted: count, revision }, key }).into_response())
+}
+
+/// Makes `send` write `key` in a state that satisfies `conditions`.
+///
+/// The log compares with one state only. If several would do, a conflict reveals the current one for the next attempt.
+async fn write_if<T, F: Future<Output = Result<T, ClientError>>>(
+    conditions: &Preconditions,
+    (log, key): (LogTag, &str),
+    timeout: Duration,
+    send: impl Fn(Option<Compare>) -> F,
+) -> Result<T, Problem> {
+    if conditions.is_empty() {
+        return send(None).await.map_err(Problem::of_write);
+    }
+    let (mut expected, deadline) = (conditions.guess(), Instant::now() + timeout);
+    loop {
+        let compare = expected.map_or_else(|| Compare::absent(key), |revision| Compare::revision(key, revision));
+        expected = match send(Some(compare)).await {
+            Err(ClientError::KeyConflict { current, .. }) => current,
+            result => return result.map_err(Problem::of_write),
+        };
+        if !conditions.hold(expected) {
+            return Err(preconditions::failed(key, expected.map(|revision| ETag { log, revision })));
+        }
+        if Instant::now() >= deadline {
+            return Err(Problem::busy(format!("the key {} keeps changing", shown(key)), "retry later"));
+        }
+    }
+}

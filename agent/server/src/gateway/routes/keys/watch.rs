@@ -1,0 +1,109 @@
+//! Sends the changes of keys as events.
+
+use crate::gateway::call::Call;
+use crate::gateway::cursor::{Cursor, LogTag};
+use crate::gateway::problem::Problem;
+use crate::gateway::routes::store::{StoreParams, bind};
+use crate::gateway::sse::{self, LAST_EVENT_ID, POSITION_INTERVAL, Sink};
+use crate::json::keys::ChangeObject;
+use crate::json::record::Values;
+use axum::response::Response;
+use quorate_client::client::{Changes, ClientError};
+use serde::Deserialize;
+use std::time::Duration;
+use tokio::time::Instant;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+/// How long a watch retries after a failure, and the interval at which it checks that its agent is up to date. Its
+/// client can then try another agent.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) fn routes() -> OpenApiRouter {
+    OpenApiRouter::new().routes(routes!(watch))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct WatchParams {
+    /// Only keys that start with this prefix.
+    prefix: Option<String>,
+    /// Continues after an event, or after the first page of a list. By default, only new changes are sent.
+    cursor: Option<String>,
+    #[param(inline)]
+    values: Option<Values>,
+}
+
+/// Watches keys as Server-Sent Events.
+///
+/// A change is an unnamed event whose `id` is a cursor, with `key`, `value`, `revision`, `deleted`, `expired` and
+/// `prefix`, which means that all keys that start with `key` were deleted. The event `position` comes first and every
+/// 15 s. An error is the event `problem`, after which the stream ends.
+#[utoipa::path(
+    get, path = "/v1/kv/watch", tag = "keys", operation_id = "watch_keys",
+    params(
+        WatchParams, StoreParams,
+        ("Last-Event-ID" = Option<String>, Header, nullable = false, description = "A cursor that overrides `cursor`."),
+    ),
+    responses((status = OK, description = "The events.", body = String, content_type = "text/event-stream"))
+)]
+async fn watch(call: Call<(WatchParams, StoreParams)>) -> Response {
+    let values = call.params.0.values.unwrap_or_default();
+    sse::respond(&call, open(&call), |(log, changes), sink| send_changes(log, changes, values, sink)).await
+}
+
+/// Finds the start, and all errors that can still be the status of the response.
+async fn open(call: &Call<(WatchParams, StoreParams)>) -> Result<(LogTag, Changes), Problem> {
+    let (WatchParams { prefix, cursor, .. }, store) = &call.params;
+    let resume = call.header(&LAST_EVENT_ID)?.filter(|id| !id.is_empty());
+    let cursor = resume.or(cursor.as_deref()).map(Cursor::parse).transpose()?;
+    call.check_serves_reads()?;
+    let (log, client) = bind(call).await?;
+    cursor.as_ref().map_or(Ok(()), |cursor| cursor.check(log, 1))?;
+    // The list needs the same rights as the watch, and makes an agent that is behind catch up.
+    let (kv, prefix) = (store.open(&client)?, prefix.clone().unwrap_or_default());
+    let end = kv.list_builder(&prefix).keys_only().limit(1).page().await.map_err(Problem::of_read)?.next_revision;
+    let start = cursor.and_then(|cursor| cursor.positions.first().map(|position| position.next)).unwrap_or(end);
+    if start > end {
+        return Err(Problem::usage(
+            "the cursor is beyond the end of the log",
+            "pass a response's cursor back unchanged",
+        ));
+    }
+    let mut changes = Changes::new(client.with_timeout(OUTAGE_TIMEOUT), kv.store().into(), prefix, start);
+    changes.skip_trimmed().await.map_err(problem_of)?;
+    Ok((log, changes))
+}
+
+async fn send_changes(log: LogTag, mut changes: Changes, values: Values, mut sink: Sink) -> Result<(), Problem> {
+    let mut position_at = Instant::now();
+    loop {
+        if Instant::now() >= position_at {
+            position_at = Instant::now() + POSITION_INTERVAL;
+            sink.position(&Cursor::at(log, changes.position()));
+        }
+        if (sink.is_full() || !changes.is_ready()) && !sink.try_flush().await {
+            // The watch of a stalled client holds no records in memory.
+            changes.pause();
+            sink.flush().await?;
+        }
+        let limit = position_at.saturating_duration_since(Instant::now()).min(OUTAGE_TIMEOUT);
+        if let Some(change) = changes.next(limit).await.map_err(problem_of)? {
+            let next = changes.position();
+            if !sink.try_event(&Cursor::at(log, next), &ChangeObject::new(&change, Some(next), values)) {
+                changes.pause_before(change);
+                sink.flush().await?;
+            }
+        }
+    }
+}
+
+fn problem_of(error: ClientError) -> Problem {
+    match error {
+        ClientError::Trimmed { .. } => {
+            Problem::of_read(error).with_hint("list the keys again, and watch from that cursor")
+        }
+        error => Problem::of_read(error),
+    }
+}

@@ -1,0 +1,95 @@
+//! Consumers as JSON, with the age of the oldest record that each has not processed.
+
+use super::time::now;
+use quorate_client::client::{Client, ConsumerInfo, Start};
+use serde::Serialize;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use tokio::time::{Instant, timeout_at};
+use utoipa::ToSchema;
+
+/// Maximum number of consumers for which a listing shows the age of the oldest unprocessed record. The number is
+/// limited because finding each age requires a read from the log. The consumers with the lowest offsets have priority.
+const AGES_MAX: usize = 100;
+
+/// The consumers that a request concerns.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Consumers)]
+#[doc(hidden)]
+pub struct ConsumersObject {
+    pub v: u32,
+    pub consumers: Vec<ConsumerObject>,
+}
+
+/// A consumer in one shard of a topic.
+#[derive(Serialize)]
+#[doc(hidden)]
+pub struct ShardConsumerObject {
+    #[serde(flatten)]
+    pub consumer: ConsumerObject,
+    /// The id of the group's worker that owns the consumer, if any.
+    pub worker: Option<String>,
+}
+
+/// A named reader whose position is stored in the log.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Consumer)]
+#[doc(hidden)]
+pub struct ConsumerObject {
+    pub name: String,
+    /// The stream that the consumer reads, or null for the whole log.
+    #[schema(required)]
+    pub stream: Option<String>,
+    /// The offset from which the consumer continues.
+    pub position: u64,
+    /// The number of unprocessed records, or null if it is unknown.
+    #[schema(required)]
+    pub lag: Option<u64>,
+    /// Age of the oldest unprocessed record, in seconds, or null if it was not read.
+    #[schema(required)]
+    pub age_s: Option<u64>,
+    /// The client that holds the lease, if any.
+    #[schema(required)]
+    pub owner: Option<String>,
+    /// Whether retention spares the records that the consumer has not processed.
+    pub holds_back: bool,
+    /// The bytes that retention would delete without this consumer.
+    pub holds_bytes: u64,
+}
+
+/// Adds the age of each consumer's oldest unprocessed record. An age that cannot be read in time is left unknown.
+pub async fn describe(client: &Client, consumers: Vec<ConsumerInfo>) -> Vec<ConsumerObject> {
+    let object = |ConsumerInfo { name, stream, position, lag, owner, holds_back, holds_bytes, .. }| ConsumerObject {
+        name,
+        stream,
+        position,
+        lag,
+        age_s: lag.filter(|lag| *lag == 0),
+        owner,
+        holds_back,
+        holds_bytes,
+    };
+    let mut all: Vec<ConsumerObject> = consumers.into_iter().map(object).collect();
+    let mut lagging: Vec<&mut ConsumerObject> = all.iter_mut().filter(|consumer| consumer.age_s.is_none()).collect();
+    lagging.sort_by_key(|consumer| (consumer.position, Reverse(consumer.lag)));
+    let deadline = Instant::now() + client.timeout() / 2;
+    for consumer in lagging.into_iter().take(AGES_MAX) {
+        let next = client.first_from(Start::Offset(consumer.position), consumer.stream.as_deref());
+        let Ok(next) = timeout_at(deadline, next).await else { break };
+        let age_s = |time: i64| u64::try_from(now().saturating_sub(time) / 1_000_000).unwrap_or(0);
+        consumer.age_s = next.ok().map(|next| next.map_or(0, |item| age_s(item.time)));
+    }
+    all
+}
+
+/// Adds the ages, and the workers that own the consumers. A worker that the leader does not report is left unknown.
+pub async fn describe_in_shard(shard: &Client, consumers: Vec<ConsumerInfo>) -> Vec<ShardConsumerObject> {
+    let tokens: Vec<Option<u64>> = consumers.iter().map(|info| info.is_owned.then_some(info.token)).collect();
+    let has_owner = tokens.iter().any(Option::is_some);
+    let workers = if has_owner { shard.workers_by_token().await.unwrap_or_default() } else { BTreeMap::new() };
+    let object = |(consumer, token): (ConsumerObject, Option<u64>)| ShardConsumerObject {
+        consumer,
+        worker: token.and_then(|token| workers.get(&token)).map(|id| format!("{id:016x}")),
+    };
+    describe(shard, consumers).await.into_iter().zip(tokens).map(object).collect()
+}

@@ -1,0 +1,24 @@
+//! The results of sending an event, as JSON.
+
+use serde::Serialize;
+use utoipa::ToSchema;
+
+/// An event that is being broadcast.
+#[derive(Serialize, ToSchema)]
+#[schema(as = EventSent)]
+#[doc(hidden)]
+pub struct SentObject {
+    pub v: u32,
+    /// The event's Lamport time.
+    pub ltime: u64,
+}
+
+/// A durable event that is committed.
+#[derive(Serialize, ToSchema)]
+#[schema(as = EventAppended)]
+#[doc(hidden)]
+pub struct DurableObject {
+    pub v: u32,
+    /// The event's offset in the main log.
+    pub offset: u64,
+}

@@ -1,0 +1,41 @@
+//! The locks that are held, as JSON.
+
+use super::record::{ValueField, Values};
+use quorate_protocol::kv::LockInfo;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+/// The locks that are held, in the order of their names.
+#[derive(Serialize, ToSchema)]
+pub struct LocksObject<'a> {
+    v: u32,
+    locks: Vec<LockObject<'a>>,
+}
+
+/// A lock that is held.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct LockObject<'a> {
+    name: &'a str,
+    /// The name of the client that holds the lock.
+    holder: &'a str,
+    /// The holder's fencing token.
+    token: u64,
+    #[serde(flatten)]
+    value: ValueField<'a>,
+    /// The number of clients that wait for the lock.
+    waiters: u64,
+}
+
+#[doc(hidden)]
+impl<'a> LocksObject<'a> {
+    pub fn new(locks: &'a [LockInfo], values: Values) -> Self {
+        let objects = locks.iter().map(|LockInfo { name, holder, token, value, waiters, .. }| LockObject {
+            name,
+            holder,
+            token: *token,
+            value: ValueField::new(value, values),
+            waiters: *waiters,
+        });
+        Self { v: 1, locks: objects.collect() }
+    }
+}

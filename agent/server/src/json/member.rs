@@ -1,0 +1,79 @@
+//! The cluster's members as JSON.
+
+use super::matching::{self, Pattern};
+use crate::config::tags::TagList;
+use quorate_client::client::Member;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use utoipa::ToSchema;
+
+/// The gossip states, plus `unseen` for a member of the Raft group that gossip has not seen yet.
+pub const STATES: [&str; 6] = ["alive", "suspect", "leaving", "left", "failed", "unseen"];
+
+/// The members as one agent sees them, sorted by name.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Members)]
+#[doc(hidden)]
+pub struct MembersObject<'a> {
+    pub v: u32,
+    pub members: Vec<MemberObject<'a>>,
+}
+
+/// An agent of the cluster.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Member)]
+pub struct MemberObject<'a> {
+    name: &'a str,
+    /// The node id, in hexadecimal.
+    id: String,
+    addr: &'a str,
+    /// `alive`, `suspect`, `leaving`, `left`, `failed`, or `unseen` since the responding agent started.
+    state: &'a str,
+    /// `leader`, `voter`, `learner` or `none`.
+    raft: &'a str,
+    /// The entries by which the member lags behind the leader. Null if the leader has not reported it.
+    #[schema(required)]
+    lag: Option<u64>,
+    /// The round-trip time from the responding agent.
+    #[schema(required)]
+    rtt_ms: Option<f64>,
+    version: &'a str,
+    #[schema(value_type = BTreeMap<String, String>)]
+    tags: &'a BTreeMap<String, String>,
+    draining: bool,
+    /// The role that an operator has pinned, if any: `voter` or `learner`.
+    #[schema(required)]
+    pinned: Option<&'a str>,
+}
+
+#[doc(hidden)]
+pub fn object(member: &Member) -> MemberObject<'_> {
+    MemberObject {
+        name: &member.name,
+        id: format!("{:016x}", member.id),
+        addr: &member.addr,
+        state: &member.state,
+        raft: &member.raft,
+        lag: member.lag,
+        rtt_ms: member.rtt_ms.map(|ms| (ms * 1_000.0).round() / 1_000.0),
+        version: &member.version,
+        tags: &member.tags,
+        draining: member.draining,
+        pinned: member.pinned.as_deref(),
+    }
+}
+
+/// Keeps the members that have this `name` and `state` and whose tags match `patterns`, and sorts them by name.
+pub fn select(members: &mut Vec<Member>, name: Option<&str>, state: Option<&str>, patterns: &[Pattern]) {
+    members.retain(|member| {
+        name.is_none_or(|name| member.name == name)
+            && state.is_none_or(|state| member.state == state)
+            && matching::matches_all(patterns, &member.tags)
+    });
+    members.sort_by(|a, b| a.name.cmp(&b.name).then(a.id.cmp(&b.id)));
+}
+
+/// Returns whether `member` has all `tags`.
+pub fn has_tags(member: &Member, tags: &[TagList]) -> bool {
+    tags.iter().flat_map(|list| &list.0).all(|(key, value)| member.tags.get(key) == Some(value))
+}

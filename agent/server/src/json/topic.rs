@@ -1,0 +1,164 @@
+//! Topics and their shards as JSON.
+
+use quorate_client::client::Client;
+use quorate_protocol::topics::{MoveInfo, ShardInfo, TopicInfo, TopicState};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+/// All topics, sorted by name.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Topics)]
+#[doc(hidden)]
+pub struct TopicsObject<'a> {
+    pub(crate) v: u32,
+    pub topics: Vec<TopicRow<'a>>,
+}
+
+/// A topic without the details of its shards.
+#[derive(Serialize, ToSchema)]
+#[schema(as = TopicSummary)]
+#[doc(hidden)]
+pub struct TopicRow<'a> {
+    pub name: &'a str,
+    /// The cluster-wide numbers of the topic's shards.
+    pub shards: Vec<u32>,
+    pub replicas: u32,
+    #[schema(value_type = StateSchema)]
+    pub state: TopicState,
+    /// The size of one replica of each shard that has a leader.
+    pub bytes: u64,
+    /// The number of shards that move.
+    pub moving: usize,
+}
+
+/// A topic with its shards.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Topic)]
+#[doc(hidden)]
+pub struct TopicObject<'a> {
+    pub(crate) v: u32,
+    pub(crate) name: &'a str,
+    #[schema(value_type = StateSchema)]
+    pub(crate) state: TopicState,
+    pub(crate) replicas: u32,
+    pub shards: Vec<ShardObject<'a>>,
+}
+
+/// One log of a topic. `first`, `next` and `bytes` are null while it has no leader.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Shard)]
+#[doc(hidden)]
+pub struct ShardObject<'a> {
+    pub shard: u32,
+    pub(crate) log_id: String,
+    #[schema(value_type = StateSchema)]
+    pub state: TopicState,
+    #[schema(required)]
+    pub leader: Option<&'a str>,
+    pub voters: &'a [String],
+    pub learners: &'a [String],
+    /// The agents that are meant to have a replica.
+    pub target: &'a [String],
+    /// The agents that have a replica but were removed from the cluster.
+    #[serde(skip_serializing_if = "<[String]>::is_empty")]
+    #[schema(required = false)]
+    pub removed: &'a [String],
+    /// The number of further failures that the shard tolerates.
+    pub tolerates: u32,
+    #[schema(required)]
+    pub first: Option<u64>,
+    #[schema(required)]
+    pub next: Option<u64>,
+    #[schema(required)]
+    pub bytes: Option<u64>,
+    #[schema(value_type = Option<MoveSchema>, required)]
+    pub moving: Option<&'a MoveInfo>,
+}
+
+/// The condition of a topic or a shard.
+#[derive(ToSchema)]
+#[schema(as = TopicState, rename_all = "lowercase")]
+#[expect(dead_code, reason = "it only describes the JSON of `TopicState`")]
+enum StateSchema {
+    Ready,
+    Degraded,
+    Unavailable,
+    Creating,
+    Restoring,
+    Deleting,
+}
+
+/// A move of a shard's replicas to other agents.
+#[derive(ToSchema)]
+#[schema(as = ShardMove)]
+#[expect(dead_code, reason = "it only describes the JSON of `MoveInfo`")]
+struct MoveSchema {
+    /// The agents that lose their replicas.
+    from: Vec<String>,
+    /// The agents that receive replicas.
+    to: Vec<String>,
+    /// The part of the log that the slowest new replica has.
+    percent: u8,
+    /// The seconds since the move last made progress.
+    stalled_secs: u32,
+}
+
+#[doc(hidden)]
+impl<'a> TopicsObject<'a> {
+    pub fn of(topics: &'a [TopicInfo]) -> Self {
+        Self { v: 1, topics: topics.iter().map(TopicRow::of).collect() }
+    }
+}
+
+#[doc(hidden)]
+impl<'a> TopicObject<'a> {
+    pub fn of(topic: &'a TopicInfo) -> Self {
+        let shards = topic.shards.iter().map(ShardObject::of).collect();
+        Self { v: 1, name: &topic.name, state: topic.state, replicas: topic.replicas, shards }
+    }
+}
+
+impl<'a> ShardObject<'a> {
+    fn of(info: &'a ShardInfo) -> Self {
+        let from_leader = |value: u64| info.leader.is_some().then_some(value);
+        Self {
+            shard: info.shard,
+            log_id: hex::encode(info.log_id),
+            state: info.state,
+            leader: info.leader.as_deref(),
+            voters: &info.voters,
+            learners: &info.learners,
+            target: &info.target,
+            removed: &info.removed,
+            tolerates: info.tolerates,
+            first: from_leader(info.first),
+            next: from_leader(info.next),
+            bytes: from_leader(info.bytes),
+            moving: info.moving.as_ref(),
+        }
+    }
+}
+
+impl<'a> TopicRow<'a> {
+    fn of(topic: &'a TopicInfo) -> Self {
+        Self {
+            name: &topic.name,
+            shards: topic.shards.iter().map(|shard| shard.shard).collect(),
+            replicas: topic.replicas,
+            state: topic.state,
+            bytes: topic.shards.iter().fold(0, |sum, shard| shard.bytes.saturating_add(sum)),
+            moving: topic.shards.iter().filter(|shard| shard.moving.is_some()).count(),
+        }
+    }
+}
+
+/// Updates `listed` with the figures of the shards whose leaders respond.
+pub async fn with_current_figures(client: &Client, listed: TopicInfo) -> TopicInfo {
+    if matches!(listed.state, TopicState::Deleting | TopicState::Restoring) {
+        return listed;
+    }
+    // Another agent may answer this time, and the name may belong to another topic by now.
+    let first_log = |topic: &TopicInfo| topic.shards.first().map(|shard| shard.log_id);
+    let current = async { client.topic(&listed.name).await?.describe().await }.await;
+    current.ok().filter(|current| first_log(current) == first_log(&listed)).unwrap_or(listed)
+}

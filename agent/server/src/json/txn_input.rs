@@ -1,0 +1,159 @@
+//! Decodes a transaction of keys.
+
+use super::key_input::{self, Object, parse_ttl, present};
+use bytes::Bytes;
+use quorate_client::client::{Kv, Txn};
+use quorate_protocol::kv::Compare;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use std::time::Duration;
+use utoipa::ToSchema;
+
+/// A transaction. If all comparisons in `when` are true, the operations in `then` are applied atomically and in order.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = Transaction, examples(json!({"when": [{"key": "a", "absent": true}], "then": [{"put": "a", "value": "x"}]})))]
+pub(crate) struct TxnFields {
+    #[serde(default)]
+    #[schema(value_type = Vec<CompareFields>, max_items = 128)]
+    when: Vec<Object<CompareFields>>,
+    #[serde(default)]
+    #[schema(value_type = Vec<OperationFields>, max_items = 128)]
+    then: Vec<Object<OperationFields>>,
+}
+
+/// A comparison: `key` with one of `revision`, `value`, `value_b64` and `absent`, or `lock` with its fencing `token`.
+///
+/// A `null` is an error except in `value`: it usually comes from a failed lookup in a script, and ignoring it would
+/// weaken the condition.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = Comparison)]
+struct CompareFields {
+    #[serde(default, deserialize_with = "present")]
+    #[schema(value_type = String, required = false)]
+    key: Option<String>,
+    #[serde(default, deserialize_with = "present")]
+    #[schema(value_type = u64, required = false)]
+    revision: Option<Integer>,
+    #[serde(default, deserialize_with = "present")]
+    #[schema(value_type = serde_json::Value, required = false)]
+    value: Option<Box<RawValue>>,
+    #[serde(default, deserialize_with = "present")]
+    #[schema(value_type = String, required = false)]
+    value_b64: Option<String>,
+    #[serde(default, deserialize_with = "present")]
+    #[schema(value_type = bool, required = false)]
+    absent: Option<bool>,
+    #[serde(default, deserialize_with = "present")]
+    #[schema(value_type = String, required = false)]
+    lock: Option<String>,
+    #[serde(default, deserialize_with = "present")]
+    #[schema(value_type = u64, required = false)]
+    token: Option<Integer>,
+}
+
+/// An operation: `put` with `value` or `value_b64` and optionally `ttl`, or only `delete`, or only `get`. A string is
+/// stored without its quotes, and any other JSON as written.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = Operation)]
+struct OperationFields {
+    put: Option<String>,
+    delete: Option<String>,
+    get: Option<String>,
+    #[serde(default, deserialize_with = "present")]
+    #[schema(value_type = serde_json::Value, required = false)]
+    value: Option<Box<RawValue>>,
+    value_b64: Option<String>,
+    ttl: Option<String>,
+}
+
+/// A revision or token. It may be quoted, because scripts get it as text.
+#[derive(Deserialize)]
+#[serde(try_from = "serde_json::Value")]
+struct Integer(u64);
+
+impl TryFrom<serde_json::Value> for Integer {
+    type Error = String;
+
+    fn try_from(json: serde_json::Value) -> Result<Self, String> {
+        let number = json.as_u64().or_else(|| json.as_str()?.parse().ok());
+        number.map(Self).ok_or_else(|| format!("expected a non-negative integer, found {json}"))
+    }
+}
+
+#[derive(Debug, PartialEq)]
+#[doc(hidden)]
+pub enum Action {
+    Put(Bytes, Option<Duration>),
+    Delete,
+    Get,
+}
+
+/// A transaction that was decoded.
+#[derive(Debug, PartialEq)]
+pub struct Transaction {
+    #[doc(hidden)]
+    pub compares: Vec<Compare>,
+    /// The key and the action of each operation.
+    #[doc(hidden)]
+    pub operations: Vec<(String, Action)>,
+}
+
+impl CompareFields {
+    fn check(self) -> Result<Compare, String> {
+        let value = key_input::value(self.value.as_deref(), self.value_b64.as_deref())?;
+        match (self.key, self.revision, value, self.absent, self.lock, self.token) {
+            (Some(key), Some(Integer(revision)), None, None, None, None) => Ok(Compare::revision(key, revision)),
+            (Some(key), None, Some(value), None, None, None) => Ok(Compare::value(key, value)),
+            (Some(key), None, None, Some(true), None, None) => Ok(Compare::absent(key)),
+            (None, None, None, None, Some(lock), Some(Integer(token))) => Ok(Compare::held(lock, token)),
+            _ => {
+                Err("it needs `key` with one of `revision`, `value` and `absent`: true, or `lock` with `token`".into())
+            }
+        }
+    }
+}
+
+impl OperationFields {
+    fn check(self) -> Result<(String, Action), String> {
+        let value = key_input::value(self.value.as_deref(), self.value_b64.as_deref())?;
+        let ttl = self.ttl.as_deref().map(parse_ttl).transpose().map_err(|why| format!("`ttl`: {why}"))?;
+        match (self.put, self.delete, self.get, value, ttl) {
+            (Some(key), None, None, Some(value), ttl) => Ok((key, Action::Put(value.into(), ttl))),
+            (None, Some(key), None, None, None) => Ok((key, Action::Delete)),
+            (None, None, Some(key), None, None) => Ok((key, Action::Get)),
+            _ => Err("it needs `put` with `value` and optionally `ttl`, or only `delete`, or only `get`".into()),
+        }
+    }
+}
+
+impl Transaction {
+    /// Returns the request that runs this transaction in `kv`.
+    #[doc(hidden)]
+    pub fn request<'a>(&self, kv: &'a Kv) -> Txn<'a> {
+        self.operations.iter().fold(kv.txn().when(self.compares.clone()), |txn, (key, action)| match action {
+            Action::Put(value, None) => txn.put(key, value.clone()),
+            Action::Put(value, Some(ttl)) => txn.put_with_ttl(key, value.clone(), *ttl),
+            Action::Delete => txn.delete(key),
+            Action::Get => txn.get(key),
+        })
+    }
+}
+
+/// Decodes a transaction. `source` names the input in the error, which describes why it is invalid.
+pub fn parse(json: &[u8], source: &str) -> Result<Transaction, String> {
+    let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
+    if json.trim_ascii().is_empty() {
+        return Err(format!("{source} is empty"));
+    }
+    let Object(TxnFields { when, then }) =
+        serde_json::from_slice(json).map_err(|error| key_input::json_error(&error))?;
+    if when.is_empty() && then.is_empty() {
+        return Err("it has no comparison and no operation".into());
+    }
+    let compares = (1..).zip(when).map(|(n, Object(it))| it.check().map_err(|why| format!("comparison {n}: {why}")));
+    let operations = (1..).zip(then).map(|(n, Object(it))| it.check().map_err(|why| format!("operation {n}: {why}")));
+    Ok(Transaction { compares: compares.collect::<Result<_, _>>()?, operations: operations.collect::<Result<_, _>>()? })
+}

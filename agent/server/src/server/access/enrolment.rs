@@ -1,0 +1,39 @@
+//! Converts between the frames of `quorate-join/1` and the node's requests for certificates.
+
+use bytes::Bytes;
+use quorate_certs::{KeyHash, certificates_to_pem};
+use quorate_node::node::{Certified, EnrolCall};
+use quorate_protocol::access::CredentialId;
+use quorate_protocol::api::{Code, Effect, Failure};
+use quorate_protocol::codec::{self, Malformed};
+use quorate_protocol::wire::enrol::{self, EnrolRequest, Enrolled};
+use quorate_protocol::wire::rpc::Response;
+use std::time::Duration;
+
+/// How long the leader may take. The requester then repeats its request, possibly at another agent.
+pub(in crate::server) const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Decodes the request of a peer that has proven `key`. The error is the response frame.
+pub(in crate::server) fn call(key: KeyHash, frame: &[u8]) -> Result<EnrolCall, Bytes> {
+    let EnrolRequest { csr, agent_name } =
+        enrol::decode_request(frame).map_err(|why| enrol::encode_response(&Err(malformed(why))))?;
+    Ok(EnrolCall { proof: CredentialId(key.to_bytes()), csr, agent_name })
+}
+
+/// Encodes the node's response.
+pub(in crate::server) fn response_frame(response: Response) -> Bytes {
+    let certified = match response {
+        Response::Machine(body) => codec::decode::<Certified>(&body, "certificate from the leader").map_err(malformed),
+        Response::Failed(failure) => Err(failure),
+        _ => Err(malformed(Malformed("response from the leader"))),
+    };
+    enrol::encode_response(&certified.map(|Certified { chain, authority }| Enrolled {
+        cert_pem: certificates_to_pem(&chain),
+        ca_pem: certificates_to_pem(&[authority]),
+    }))
+}
+
+fn malformed(why: Malformed) -> Failure {
+    let hint = "use the same version of quorate as the cluster".into();
+    Failure { code: Code::Invalid, effect: Effect::NotApplied, what: why.to_string(), hint }
+}

@@ -1,0 +1,73 @@
+//! Enforces and stores the access table that the node provides.
+
+#[cfg(feature = "gateway")]
+pub(super) mod api_token;
+pub(super) mod enrolment;
+mod existing_cluster;
+pub(super) mod identity;
+pub(super) mod identity_renewal;
+pub(super) mod policy;
+pub(super) mod rights;
+pub(super) mod signer;
+pub(super) mod signing_key;
+
+use super::data_dir::access_file;
+use super::disk::Disk;
+use quorate_node::machine::access::AccessTable;
+use quorate_node::node::{AccessInput, AccessOutput, Input, SigningInput, SigningKey};
+use quorate_transport::Endpoint;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::{mpsc, watch};
+
+/// Executes the node's outputs about the access table.
+#[derive(Debug)]
+pub(super) struct Access {
+    data: PathBuf,
+    endpoint: Endpoint,
+    /// `None` while the agent has no valid copy.
+    table: watch::Sender<Option<AccessTable>>,
+    has_teams: Arc<AtomicBool>,
+}
+
+impl Access {
+    /// Starts with `table`, which was read from the directory `data`. `endpoint` must enforce it already.
+    pub(super) fn new(data: PathBuf, endpoint: Endpoint, table: Option<AccessTable>) -> Self {
+        Self { data, endpoint, table: watch::Sender::new(table), has_teams: Arc::default() }
+    }
+
+    pub(super) fn subscribe(&self) -> watch::Receiver<Option<AccessTable>> {
+        self.table.subscribe()
+    }
+
+    /// Returns the flag that is set once the main log is known to have the feature level of teams.
+    pub(super) fn has_teams(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.has_teams)
+    }
+
+    /// Enforces `table` from now on, and closes the connections that it rejects.
+    pub(super) fn publish(&self, table: AccessTable) {
+        self.endpoint.set_policy(policy::of(&table));
+        self.table.send_replace(Some(table));
+    }
+
+    pub(super) fn save_signing_keys(&self, keys: Vec<SigningKey>, disk: &Disk, inputs: &mpsc::UnboundedSender<Input>) {
+        let (data, inputs) = (self.data.clone(), inputs.clone());
+        disk.run_in_order(move || drop(inputs.send(Input::Signing(SigningInput::Saved(signer::save(&data, &keys))))));
+    }
+
+    pub(super) fn execute(&self, output: AccessOutput, disk: &Disk, inputs: &mpsc::UnboundedSender<Input>) {
+        match output {
+            AccessOutput::Publish(table) => self.publish(table),
+            AccessOutput::EnableTeams => self.table.send_modify(|_| self.has_teams.store(true, Ordering::Release)),
+            AccessOutput::Save(copy) => {
+                let (data, inputs) = (self.data.clone(), inputs.clone());
+                disk.run_in_order(move || {
+                    let result = access_file::write(&data, &copy).map_err(|error| error.to_string());
+                    let _ = inputs.send(Input::Access(AccessInput::Saved(result)));
+                });
+            }
+        }
+    }
+}

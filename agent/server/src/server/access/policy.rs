@@ -1,0 +1,55 @@
+//! Presents the access table to TLS, which consults it in every handshake.
+
+use quorate_certs::{Date, KeyHash, KeyStatus, Policy, Principal, Role};
+use quorate_node::machine::access::AccessTable;
+use quorate_protocol::access::{CredentialId, Owner, OwnerRole};
+use std::sync::Arc;
+
+/// Returns the policy that enforces `table`.
+pub(in crate::server) fn of(table: &AccessTable) -> Arc<dyn Policy> {
+    Arc::new(TablePolicy(table.clone()))
+}
+
+struct TablePolicy(AccessTable);
+
+impl Policy for TablePolicy {
+    fn authorities(&self) -> Vec<Vec<u8>> {
+        self.0.head().authorities.iter().rev().map(|authority| authority.certificate.clone()).collect()
+    }
+
+    fn certificate_status(&self, key: &KeyHash, principal: &Principal) -> KeyStatus {
+        let (id, owner) = (CredentialId(key.to_bytes()), owner_of(principal));
+        if self.0.is_revoked(&id, &owner.name) {
+            KeyStatus::Revoked
+        } else if self.0.is_listed(&id, &owner, Date::now().unix()) {
+            KeyStatus::Listed
+        } else {
+            KeyStatus::Unknown
+        }
+    }
+
+    fn joining_status(&self, key: &KeyHash) -> KeyStatus {
+        let id = CredentialId(key.to_bytes());
+        if self.0.revocation(&id).is_some() {
+            KeyStatus::Revoked
+        } else if self.0.may_enrol(&id) {
+            KeyStatus::Listed
+        } else {
+            KeyStatus::Unknown
+        }
+    }
+
+    fn is_for_agent(&self, key: &KeyHash) -> bool {
+        self.0.is_for_agent(&CredentialId(key.to_bytes()))
+    }
+}
+
+fn owner_of(principal: &Principal) -> Owner {
+    let role = match principal.role() {
+        _ if principal.is_agent() => OwnerRole::Agent,
+        Role::Read => OwnerRole::Read,
+        Role::Append => OwnerRole::Append,
+        Role::Admin => OwnerRole::Admin,
+    };
+    Owner::new(principal.name(), role)
+}

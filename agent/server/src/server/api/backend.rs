@@ -1,0 +1,134 @@
+//! Authenticates the callers of the HTTP API against the access table, and gives each a client in this process.
+
+use crate::gateway::backend::{Backend, Readiness, Refusal};
+use crate::gateway::caller::Caller;
+use crate::gateway::quota::Quotas;
+use crate::server::access::api_token;
+use crate::server::rpc::caller::Caller as RpcCaller;
+use crate::server::rpc::context::Context;
+use crate::server::rpc::local::LocalConnection;
+use quorate_certs::{ApiToken, ClusterId, Date, Principal, Role};
+use quorate_client::client::Client;
+use quorate_protocol::access::CredentialId;
+use quorate_protocol::diagnosis::AuthorityKind;
+use quorate_transport::Endpoint;
+use quorate_transport::rpc::{RpcClient, RpcWelcome};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+/// The name of the caller that has no token.
+const DEV_NAME: &str = "dev";
+/// The interval at which a token in use is checked for expiry.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a caller without requests keeps its client.
+const UNUSED_MAX: Duration = Duration::from_secs(600);
+const NEW_TOKEN_HINT: &str = "send `Authorization: Bearer TOKEN` with a token from `quorate token create api`";
+
+/// The callers by the ids of their tokens, each with the time of its last request.
+type Callers = Arc<Mutex<BTreeMap<Option<CredentialId>, (Arc<Caller>, std::time::Instant)>>>;
+
+pub(in crate::server) struct AgentBackend {
+    context: Context,
+    welcome: RpcWelcome,
+    rpc: RpcClient,
+    cluster: ClusterId,
+    is_dev: bool,
+    quotas: Quotas,
+    callers: Callers,
+}
+
+impl AgentBackend {
+    /// With `is_dev`, requests without a token may append. That is safe only if the port is on a loopback address.
+    pub(in crate::server) fn new(context: Context, endpoint: &Endpoint, cluster: ClusterId, is_dev: bool) -> Self {
+        // The log id may change, so clients must ask for it.
+        let welcome = RpcWelcome { log_id: None, ..endpoint.rpc_welcome() };
+        Self {
+            context,
+            welcome,
+            rpc: endpoint.rpc_client(),
+            cluster,
+            is_dev,
+            quotas: Quotas::default(),
+            callers: Callers::default(),
+        }
+    }
+
+    fn caller(&self, principal: Principal, token: Option<ApiToken>) -> Result<Arc<Caller>, Refusal> {
+        let id = token.as_ref().map(|token| CredentialId(token.hash().to_bytes()));
+        let mut callers = self.callers.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((caller, used_at)) = callers.get_mut(&id) {
+            *used_at = std::time::Instant::now();
+            return Ok(Arc::clone(caller));
+        }
+        let name = principal.name().to_string();
+        let (context, welcome) = (self.context.clone(), self.welcome.clone());
+        // Streams that are relayed for one caller share a connection. Those of QUIC clients count up from zero.
+        let connection_id = xxhash_rust::xxh3::xxh3_64(name.as_bytes()) | 1 << 63;
+        let connection = LocalConnection { caller: RpcCaller::new(principal, id, connection_id), context, welcome };
+        let client = Client::local(Arc::new(connection)).map_err(|error| Refusal::Unavailable(error.what()))?;
+        let caller = Arc::new(Caller::new(name.clone(), client, self.quotas.of(&name)));
+        callers.insert(id, (Arc::clone(&caller), std::time::Instant::now()));
+        if let Some(token) = token {
+            tokio::spawn(supervise(token, self.cluster, self.context.clone(), Arc::clone(&self.callers)));
+        }
+        Ok(caller)
+    }
+}
+
+impl Backend for AgentBackend {
+    fn authenticate(&self, token: Option<&str>) -> Result<Arc<Caller>, Refusal> {
+        let refused = |what: String| Refusal::Token { what, hint: NEW_TOKEN_HINT };
+        let Some(token) = token else {
+            let dev = self.is_dev.then(|| Principal::client(self.cluster, Role::Append, DEV_NAME).ok()).flatten();
+            return self.caller(dev.ok_or_else(|| refused("the request has no token".into()))?, None);
+        };
+        let token = token.parse::<ApiToken>().map_err(|error| refused(error.to_string()))?;
+        let principal = match &*self.context.access.borrow() {
+            Some(table) => api_token::authenticate(table, self.cluster, &token, Date::now()),
+            None => return Err(Refusal::Unavailable("this agent has no access table until it hears a leader".into())),
+        };
+        self.caller(principal.map_err(|refusal| refused(refusal.to_string()))?, Some(token))
+    }
+
+    fn authority_kind(&self) -> AuthorityKind {
+        let is_own = self.context.access.borrow().as_ref().is_some_and(|table| table.authority().is_some());
+        if is_own { AuthorityKind::Own } else { AuthorityKind::Outside }
+    }
+
+    fn dialler(&self) -> Option<RpcClient> {
+        Some(self.rpc.clone())
+    }
+
+    fn readiness(&self) -> Readiness {
+        let published = self.context.published.borrow();
+        let is_current = if published.has_log { published.current } else { !published.replicas.is_empty() };
+        match () {
+            () if published.stopping => Readiness::Leaving("this agent is stopping"),
+            () if published.drained => Readiness::Leaving("this agent is drained"),
+            () if is_current => Readiness::Ready,
+            () => Readiness::Starting("this agent has not heard from a leader since it started"),
+        }
+    }
+}
+
+/// Ends the caller of `token` once the token is revoked or has expired, and drops it once it is unused.
+async fn supervise(token: ApiToken, cluster: ClusterId, mut context: Context, callers: Callers) {
+    let id = Some(CredentialId(token.hash().to_bytes()));
+    loop {
+        let check = |table| api_token::authenticate(table, cluster, &token, Date::now()).err();
+        let refusal = context.access.borrow_and_update().as_ref().and_then(check);
+        {
+            let mut callers = callers.lock().unwrap_or_else(PoisonError::into_inner);
+            let Some((caller, used_at)) = callers.get(&id) else { return };
+            refusal.inspect(|refusal| caller.end(refusal.to_string()));
+            if refusal.is_some() || Arc::strong_count(caller) == 1 && used_at.elapsed() > UNUSED_MAX {
+                callers.remove(&id);
+                return;
+            }
+        }
+        if let Ok(Err(_)) = tokio::time::timeout(EXPIRY_INTERVAL, context.access.changed()).await {
+            return;
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! The certificate that the cluster's own authority issues for the API's IP addresses.
+//!
+//! It is renewed after half of its lifetime, after a rotation, and when the machine gets another address. `DATA/api.pem`
+//! holds the key and the chain in PEM, so that a restarted agent serves without a leader.
+
+use crate::gateway::listener::Tls;
+use crate::server::data_dir::files;
+use crate::server::data_dir::keys::API_CERTIFICATE;
+use crate::server::rpc::context::Context;
+use quorate_certs::{ApiCertificate, ApiHost, ClusterId, Date, PrivateKey, Validity, certificates_to_pem};
+use quorate_client::client::enrol::time_until;
+use quorate_node::machine::access::AccessTable;
+use quorate_node::node::Certified;
+use quorate_protocol::access::{AccessCall, AccessRequest, ApiCertificateRequest};
+use quorate_protocol::api::RequestKind;
+use quorate_protocol::codec;
+use quorate_protocol::log;
+use quorate_protocol::wire::rpc::Response;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_rustls::rustls::ServerConfig;
+
+const ATTEMPT_TIMEOUT_MS: u32 = 5_000;
+/// The pause after an attempt doubles between these bounds, until the certificate needs no renewal.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The longest interval between two checks of the clock and of the machine's addresses.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Failures are logged as a warning once they have lasted longer than an election, and then at the second interval.
+const WARNING_DELAY: Duration = Duration::from_secs(15);
+const WARNING_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The present certificate, and what is needed to renew it.
+pub(super) struct IssuedCertificate {
+    data: PathBuf,
+    bound: IpAddr,
+    advertised: Option<IpAddr>,
+    present: Option<ApiCertificate>,
+    config: watch::Sender<Option<Arc<ServerConfig>>>,
+}
+
+impl IssuedCertificate {
+    /// Starts with the stored certificate, unless it is damaged or belongs to another cluster.
+    pub(super) fn load(data: &Path, cluster: ClusterId, bound: IpAddr, advertise: Option<SocketAddr>) -> Self {
+        let path = data.join(API_CERTIFICATE);
+        let stored =
+            files::read(&path).and_then(|pem| Ok(pem.map(|pem| ApiCertificate::from_pem(&path, &pem)).transpose()?));
+        let stored = stored.inspect_err(|error| {
+            let [what, _] = error.what_and_next();
+            log::warn!("{what}; the agent requests a new certificate for the HTTP API");
+        });
+        let present = stored.ok().flatten().filter(|stored| stored.issuing_cluster() == Some(cluster));
+        let config = watch::Sender::new(present.as_ref().map(ApiCertificate::server_config));
+        Self { data: data.to_owned(), bound, advertised: advertise.map(|addr| addr.ip()), present, config }
+    }
+
+    pub(super) fn subscribe(&self) -> Tls {
+        self.config.subscribe()
+    }
+
+    /// Obtains and renews the certificate. Runs until it is aborted.
+    pub(super) async fn renew(mut self, mut context: Context) {
+        let (mut pause, mut warn_at) = (PAUSE_MIN, None);
+        loop {
+            let (table, ips) = (context.access.borrow_and_update().clone(), self.addresses());
+            let left = self.due_at(&ips, table.as_ref()).map_or(Duration::ZERO, time_until);
+            if !left.is_zero() {
+                (pause, warn_at) = (PAUSE_MIN, None);
+                if let Ok(Err(_)) = timeout(left.min(CHECK_INTERVAL), context.access.changed()).await {
+                    return;
+                }
+                continue;
+            }
+            if let Err(why) = self.attempt(&context, ips).await {
+                let text = match self.present.as_ref().map(|present| present.validity().not_after) {
+                    Some(end) => format!("the certificate of the HTTP API is valid until {end}, and was not renewed"),
+                    None => "the HTTP API has no certificate yet, so clients cannot connect".to_owned(),
+                };
+                let now = Instant::now();
+                if *warn_at.get_or_insert(now + WARNING_DELAY) <= now {
+                    warn_at = Some(now + WARNING_INTERVAL);
+                    log::warn!("{text}: {why}");
+                } else {
+                    log::debug!("{text}: {why}");
+                }
+            }
+            // Pause after a success too: by a clock that is far ahead, a new certificate is due at once.
+            sleep(pause).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+
+    /// Returns the addresses under which clients can reach the port, the most important first.
+    fn addresses(&self) -> Vec<IpAddr> {
+        let mut own = vec![self.bound];
+        if self.bound.is_unspecified() {
+            let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
+            own = interfaces.iter().filter(|it| !it.is_link_local()).map(if_addrs::Interface::ip).collect();
+            own.retain(|ip| ip.is_ipv4() || self.bound.is_ipv6());
+            own.sort_by_key(|ip| (!ip.is_loopback(), *ip));
+        }
+        let mut ips = Vec::new();
+        for ip in self.advertised.into_iter().chain(own).map(|ip| ip.to_canonical()) {
+            if ips.len() < ApiCertificateRequest::IPS_MAX && !ips.contains(&ip) {
+                ips.push(ip);
+            }
+        }
+        ips
+    }
+
+    /// Returns when to renew the certificate, or `None` if a new one is needed now.
+    fn due_at(&self, ips: &[IpAddr], table: Option<&AccessTable>) -> Option<Date> {
+        let present = self.present.as_ref()?;
+        let (hosts, Validity { not_before, not_after }) = (present.subject()?.hosts, present.validity());
+        let is_usable = not_before <= Date::now()
+            && ips.iter().all(|ip| hosts.contains(&ApiHost::Ip(*ip)))
+            && table.and_then(AccessTable::authority).is_none_or(|open| present.is_signed_by(&open.certificate));
+        let backdated_end = Validity::starting(not_after, Duration::ZERO).not_before;
+        is_usable.then(|| not_after.plus_seconds((not_before.unix() - backdated_end.unix()) / 2))
+    }
+
+    async fn attempt(&mut self, context: &Context, ips: Vec<IpAddr>) -> Result<(), String> {
+        let key = PrivateKey::generate().map_err(|error| error.to_string())?;
+        let csr = key.csr().map_err(|error| error.to_string())?;
+        let mut call = AccessCall::new(&AccessRequest::ApiCertificate(ApiCertificateRequest { csr, ips }));
+        call.caller = context.name.to_string();
+        let request = RequestKind::Access { call, timeout_ms: ATTEMPT_TIMEOUT_MS };
+        let certified = match context.request(request, Duration::from_millis(ATTEMPT_TIMEOUT_MS.into())).await {
+            Some(Response::Machine(body)) => codec::decode::<Certified>(&body, "certificate from the leader"),
+            Some(Response::Failed(failure)) => return Err(failure.what),
+            _ => return Err("no leader has responded".into()),
+        };
+        let pem = key.pem().to_owned() + &certificates_to_pem(&certified.map_err(|why| why.to_string())?.chain);
+        let certificate = ApiCertificate::from_pem(Path::new("the leader's response"), pem.as_bytes());
+        let certificate = certificate.map_err(|error| error.to_string())?;
+        let data = self.data.clone();
+        let saved = tokio::task::spawn_blocking(move || files::write(&data, API_CERTIFICATE, pem.as_bytes())).await;
+        if let Ok(Err(error)) = saved {
+            log::warn!("the certificate of the HTTP API is used, but was not stored: {error}");
+        }
+        self.config.send_replace(Some(certificate.server_config()));
+        if let Some(subject) = certificate.subject() {
+            log::info!("the certificate of {subject} was issued until {}", certificate.validity().not_after);
+        }
+        self.present = Some(certificate);
+        Ok(())
+    }
+}

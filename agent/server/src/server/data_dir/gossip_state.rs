@@ -1,0 +1,189 @@
+//! Small JSON files that are not required for startup: cached peer addresses, run-time tags and the gossiped key-value
+//! facts.
+//!
+//! A file with a wrong checksum is ignored, because corrupt contents could do harm. For example, a single wrong digit
+//! in a peer's boot epoch (its count of starts) would lock out that peer.
+
+use super::files;
+use crate::server::error::Error;
+use quorate_node::node::KnownPeer;
+use quorate_protocol::log;
+use quorate_protocol::shared_facts::Facts;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+pub(super) const PEERS: &str = "peers.json";
+/// File name of the tags that were set at run time.
+pub(super) const TAGS: &str = "tags.json";
+pub(in crate::server) const FACTS: &str = "facts.json";
+/// Read limit for `facts.json`, which stores the gossiped key-value pairs. JSON escaping can make the file several
+/// times larger than those pairs.
+const FACTS_FILE_MAX: u64 = 128 << 20;
+
+/// The format of the tags file. The checksum covers the re-serialized `tags`, so it ignores whitespace.
+#[derive(Serialize, Deserialize)]
+struct TagsFile {
+    v: u32,
+    crc32c: u32,
+    tags: BTreeMap<String, String>,
+}
+
+fn tags_checksum(tags: &BTreeMap<String, String>) -> Option<u32> {
+    Some(crc32c::crc32c(&serde_json::to_vec(tags).ok()?))
+}
+
+/// Durably stores the tags that were set at run time.
+pub(in crate::server) fn write_tags(path: &Path, tags: &BTreeMap<String, String>) -> Result<(), Error> {
+    let file = TagsFile { v: 1, crc32c: tags_checksum(tags).unwrap_or_default(), tags: tags.clone() };
+    let json = serde_json::to_vec(&file).map_err(|e| Error::Options(e.to_string()))?;
+    files::write(path, TAGS, &json)
+}
+
+/// Reads the tags that were set at run time. A missing or corrupt file yields no tags and does not prevent startup.
+pub(super) fn read_tags(path: &Path) -> BTreeMap<String, String> {
+    let Some(bytes) = files::read(&path.join(TAGS)).ok().flatten() else { return BTreeMap::new() };
+    match serde_json::from_slice::<TagsFile>(&bytes) {
+        Ok(file) if file.v == 1 && tags_checksum(&file.tags) == Some(file.crc32c) => file.tags,
+        _ => {
+            log::warn!("{TAGS} is damaged and is ignored; set the tags again with `quorate tags --set`");
+            BTreeMap::new()
+        }
+    }
+}
+
+/// The format of `facts.json`, which stores the gossiped key-value pairs. The checksum covers the re-serialized `facts`
+/// field, so it ignores whitespace.
+#[derive(Serialize, Deserialize)]
+struct FactsFile {
+    v: u32,
+    crc32c: u32,
+    facts: Facts,
+}
+
+fn facts_checksum(facts: &Facts) -> Option<u32> {
+    Some(crc32c::crc32c(&serde_json::to_vec(facts).ok()?))
+}
+
+/// Durably stores the cluster's facts (gossiped key-value pairs).
+pub(in crate::server) fn write_facts(path: &Path, facts: Facts) -> Result<(), Error> {
+    let file = FactsFile { v: 1, crc32c: facts_checksum(&facts).unwrap_or_default(), facts };
+    let json = serde_json::to_vec(&file).map_err(|e| Error::Options(e.to_string()))?;
+    files::write(path, FACTS, &json)
+}
+
+/// Reads the stored facts (gossiped key-value pairs). A missing or corrupt file yields no facts, which is harmless
+/// because other agents supply them again.
+pub(super) fn read_facts(path: &Path) -> Facts {
+    let Some(bytes) = files::read_up_to(&path.join(FACTS), FACTS_FILE_MAX).ok().flatten() else {
+        return Facts::default();
+    };
+    match serde_json::from_slice::<FactsFile>(&bytes) {
+        Ok(file) if file.v == 1 && facts_checksum(&file.facts) == Some(file.crc32c) => file.facts,
+        _ => {
+            log::warn!("{FACTS} is damaged and is ignored; the agent gets the facts from the other members again");
+            Facts::default()
+        }
+    }
+}
+
+/// The format of the peers file. The checksum covers the re-serialized `known`, so it ignores whitespace.
+#[derive(Serialize, Deserialize)]
+struct PeersFile {
+    v: u32,
+    crc32c: u32,
+    known: Vec<KnownPeer>,
+}
+
+fn peers_checksum(known: &[KnownPeer]) -> Option<u32> {
+    Some(crc32c::crc32c(&serde_json::to_vec(known).ok()?))
+}
+
+/// Stores the peer addresses. A failure only makes the next start slower.
+pub(in crate::server) fn write_peers(path: &Path, known: &[KnownPeer]) -> Result<(), Error> {
+    let peers = PeersFile { v: 1, crc32c: peers_checksum(known).unwrap_or_default(), known: known.to_vec() };
+    let json = serde_json::to_vec(&peers).map_err(|e| Error::Options(e.to_string()))?;
+    files::write(path, PEERS, &json)
+}
+
+/// Reads the cached peer addresses. An unreadable or corrupt file yields none. A plain list without a checksum, as
+/// older versions wrote, is accepted.
+pub(in crate::server) fn read_peers(path: &Path) -> Vec<KnownPeer> {
+    let Some(bytes) = files::read(&path.join(PEERS)).ok().flatten() else { return Vec::new() };
+    if let Ok(known) = serde_json::from_slice::<Vec<KnownPeer>>(&bytes) {
+        return known;
+    }
+    match serde_json::from_slice::<PeersFile>(&bytes) {
+        Ok(peers) if peers.v == 1 && peers_checksum(&peers.known) == Some(peers.crc32c) => peers.known,
+        _ => {
+            log::warn!("{PEERS} is damaged and is ignored; the agent learns the addresses of the other members again");
+            Vec::new()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    #[test]
+    fn tags_file_round_trips_and_is_ignored_if_corrupt() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(read_tags(dir.path()).is_empty());
+        let tags: BTreeMap<String, String> = [("zone".to_owned(), "a".to_owned())].into();
+        write_tags(dir.path(), &tags).unwrap();
+        assert_eq!(read_tags(dir.path()), tags);
+        let good = fs::read(dir.path().join(TAGS)).unwrap();
+        for bit in 0..good.len() * 8 {
+            let mut bad = good.clone();
+            bad[bit / 8] ^= 1 << (bit % 8);
+            fs::write(dir.path().join(TAGS), &bad).unwrap();
+            let loaded = read_tags(dir.path());
+            assert!(loaded.is_empty() || loaded == tags, "bit {bit} made {loaded:?}");
+        }
+    }
+
+    #[test]
+    fn facts_file_round_trips_and_is_ignored_if_corrupt() {
+        use quorate_protocol::shared_facts::FactValue;
+        let dir = tempfile::tempdir().unwrap();
+        let mut facts = Facts::default();
+        let value = Some("x\n\u{1b}".repeat(10_000));
+        facts.write("limit", FactValue { node: 1, write: 1, ltime: 1, writer: "a".into(), time: 5, value });
+        write_facts(dir.path(), facts.clone()).unwrap();
+        assert_eq!(read_facts(dir.path()), facts);
+        let mut bad = fs::read(dir.path().join(FACTS)).unwrap();
+        let at = bad.len() / 2;
+        bad[at] ^= 1;
+        fs::write(dir.path().join(FACTS), &bad).unwrap();
+        assert_eq!(read_facts(dir.path()), Facts::default());
+    }
+
+    #[test]
+    fn peers_file_with_flipped_bit_is_ignored() {
+        let dir = tempfile::tempdir().unwrap();
+        let known: Vec<KnownPeer> = (1..4)
+            .map(|node| KnownPeer {
+                node,
+                name: format!("a{node}"),
+                addr: ([10, 0, 0, 1], 7373).into(),
+                epoch: 12,
+                boot: 34,
+                awaits_log: node == 2,
+            })
+            .collect();
+        write_peers(dir.path(), &known).unwrap();
+        assert_eq!(read_peers(dir.path()), known);
+        let good = fs::read(dir.path().join(PEERS)).unwrap();
+        for bit in 0..good.len() * 8 {
+            let mut bad = good.clone();
+            bad[bit / 8] ^= 1 << (bit % 8);
+            fs::write(dir.path().join(PEERS), &bad).unwrap();
+            let loaded = read_peers(dir.path());
+            assert!(loaded.is_empty() || loaded == known, "bit {bit} made {loaded:?}");
+        }
+        fs::write(dir.path().join(PEERS), serde_json::to_vec(&known).unwrap()).unwrap();
+        assert_eq!(read_peers(dir.path()), known, "as an earlier version wrote it");
+    }
+}

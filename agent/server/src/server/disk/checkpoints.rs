@@ -1,0 +1,166 @@
+//! The checkpoint thread: saves this agent's checkpoints, and reads and validates snapshots that members transfer to
+//! each other.
+//!
+//! A large state takes seconds to process, so log reads and writes never wait for this thread.
+
+use super::completion::DiskEvent;
+use super::open_log::OpenLog;
+use super::pace::RateLimiter;
+use quorate_node::checkpoint::{Checkpoint, Store, check, read_range};
+use quorate_protocol::log;
+use quorate_raft::LogIndex;
+use quorate_raft::wal::File;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, mpsc};
+use std::time::{Duration, Instant};
+
+/// A command for the checkpoint thread.
+pub(in crate::server) enum CheckpointCommand {
+    /// Saves a checkpoint.
+    Save(Box<Checkpoint>),
+    /// Reads a chunk of a stored checkpoint for another member.
+    Read { token: u64, index: LogIndex, at: u64, bytes_max: usize },
+    /// Decodes and validates a snapshot received from another member.
+    Validate { id: u64, bytes: Vec<u8> },
+    /// Renames the stored checkpoints to `.broken`, so that they are never loaded. Used when they are invalid.
+    Discard,
+    /// Records whether a majority has confirmed the received snapshot.
+    SetConfirmed { is_confirmed: bool },
+}
+
+/// Interval at which all stored checkpoints are scrubbed for corruption.
+const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+/// A checkpoint file stays open during a snapshot transfer, and is closed after no member has read it for this long.
+/// Otherwise removing the file would not free its space.
+const TRANSFER_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The stored checkpoints of one log.
+pub(super) struct Checkpoints {
+    log: Arc<OpenLog>,
+    store: Result<Store, String>,
+    activity: Mutex<Activity>,
+}
+
+impl fmt::Debug for Checkpoints {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Checkpoints").finish_non_exhaustive()
+    }
+}
+
+struct Activity {
+    scrubbed_at: Instant,
+    /// The files stay open during a transfer, because newer checkpoints may replace them in the meantime.
+    open_transfers: BTreeMap<LogIndex, (Arc<dyn File>, Instant)>,
+}
+
+/// A job for the checkpoint thread.
+pub(super) enum CheckpointJob {
+    /// Includes these checkpoints in the periodic maintenance.
+    Maintain(Weak<Checkpoints>),
+    Execute(Arc<Checkpoints>, CheckpointCommand),
+}
+
+/// Executes jobs until the channel closes. `pace` limits the rate of snapshot reads for other members, and `scrubs`
+/// enables periodic scrubbing.
+pub(super) fn serve(jobs: &mpsc::Receiver<CheckpointJob>, pace: &RateLimiter, scrubs: bool) {
+    let mut maintained: Vec<Weak<Checkpoints>> = Vec::new();
+    loop {
+        maintained.retain(|checkpoints| checkpoints.strong_count() > 0);
+        maintained.iter().filter_map(Weak::upgrade).for_each(|checkpoints| checkpoints.maintain(scrubs));
+        match jobs.recv_timeout(TRANSFER_IDLE_TIMEOUT) {
+            Ok(CheckpointJob::Maintain(checkpoints)) => maintained.push(checkpoints),
+            Ok(CheckpointJob::Execute(checkpoints, command)) => {
+                let Some(event) = checkpoints.log.with_files(|| checkpoints.execute(command)).flatten() else {
+                    continue;
+                };
+                let sent_bytes = match &event {
+                    DiskEvent::StateRead { found: Some((_, bytes)), .. } => bytes.len() as u64,
+                    _ => 0,
+                };
+                checkpoints.log.done.send(event);
+                if sent_bytes > 0 {
+                    pace.record_and_wait(sent_bytes);
+                }
+            }
+            Err(mpsc::RecvTimeoutError::Timeout) => {}
+            Err(mpsc::RecvTimeoutError::Disconnected) => return,
+        }
+    }
+}
+
+impl Checkpoints {
+    pub(super) fn new(log: Arc<OpenLog>, store: Result<Store, String>) -> Self {
+        Self {
+            log,
+            store,
+            activity: Mutex::new(Activity { scrubbed_at: Instant::now(), open_transfers: BTreeMap::new() }),
+        }
+    }
+
+    fn activity(&self) -> MutexGuard<'_, Activity> {
+        self.activity.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Closes the files of idle transfers, and scrubs the checkpoints if that is due.
+    fn maintain(&self, scrubs: bool) {
+        let mut activity = self.activity();
+        activity.open_transfers.retain(|_, (_, read_at)| read_at.elapsed() < TRANSFER_IDLE_TIMEOUT);
+        if scrubs && activity.scrubbed_at.elapsed() >= SCRUB_INTERVAL {
+            activity.scrubbed_at = Instant::now();
+            if let Some(event) = self.log.with_files(|| self.store.as_ref().ok().and_then(scrub)).flatten() {
+                self.log.done.send(event);
+            }
+        }
+    }
+
+    /// Executes a command, and returns its result if the node expects one.
+    fn execute(&self, command: CheckpointCommand) -> Option<DiskEvent> {
+        let store = self.store.as_ref().map_err(Clone::clone);
+        match command {
+            CheckpointCommand::Save(checkpoint) => {
+                let result =
+                    store.and_then(|store| store.save(&checkpoint).map_err(|save_error| save_error.to_string()));
+                if let Ok(written) = result {
+                    log::debug!("wrote the checkpoint of entry {}, {} bytes", checkpoint.index(), written.bytes);
+                }
+                Some(DiskEvent::Checkpointed { index: checkpoint.index(), result })
+            }
+            CheckpointCommand::Read { token, index, at, bytes_max } => {
+                let open_transfers = &mut self.activity().open_transfers;
+                let file =
+                    open_transfers.remove(&index).map(|(file, _)| file).or_else(|| store.ok()?.open(index).ok()?);
+                let chunk = file.as_ref().and_then(|file| read_range(file.as_ref(), at, bytes_max).ok());
+                open_transfers.extend(file.map(|file| (index, (file, Instant::now()))));
+                Some(DiskEvent::StateRead { token, found: chunk })
+            }
+            CheckpointCommand::Validate { id, bytes } => Some(DiskEvent::StateChecked { id, result: check(&bytes) }),
+            CheckpointCommand::SetConfirmed { is_confirmed } => {
+                if let Err(error) =
+                    store.and_then(|store| store.set_confirmed(is_confirmed).map_err(|error| error.to_string()))
+                {
+                    log::warn!("cannot record whether the copied state is confirmed: {error}; check the disk");
+                }
+                None
+            }
+            CheckpointCommand::Discard => {
+                if let Err(error) = store.and_then(|store| store.set_aside().map_err(|error| error.to_string())) {
+                    log::error!("cannot archive the checkpoints: {error}; remove them before the next start");
+                }
+                None
+            }
+        }
+    }
+}
+
+/// Scrubs the stored checkpoints, and returns a report if any are corrupt.
+fn scrub(store: &Store) -> Option<DiskEvent> {
+    match store.scrub() {
+        Ok((_, damaged)) if damaged.is_empty() => None,
+        Ok((intact, damaged)) => Some(DiskEvent::StatesDamaged { kept: intact, damaged }),
+        Err(error) => {
+            log::warn!("cannot read the checkpoints to look for damage: {error}");
+            None
+        }
+    }
+}

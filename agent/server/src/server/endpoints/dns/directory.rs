@@ -1,0 +1,100 @@
+//! The data behind the DNS zone: services, the addresses of agents, and the addresses of host names.
+//!
+//! If data is unavailable, the response is SERVFAIL and never NXDOMAIN, so that a resolver tries another agent.
+
+use super::hosts::Hosts;
+use crate::server::endpoints::coalesced::Coalesced;
+use crate::server::rpc::context::Context;
+use hickory_proto::op::ResponseCode;
+use quorate_protocol::api::{Member, RequestKind, ResponseKind};
+use quorate_protocol::services::Service;
+use quorate_protocol::wire::rpc::Response;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+/// How long the member list is cached for queries.
+const MEMBERS_TTL: Duration = Duration::from_millis(250);
+/// Timeout for fetching the member list from the node.
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of queries that wait for the member list or for host lookups. Further ones are answered from the
+/// caches alone.
+const WAITING_MAX: usize = 1024;
+
+/// The address of each member by name; `None` if it has no usable one.
+type Nodes = BTreeMap<String, Option<IpAddr>>;
+
+/// The data sources for DNS responses: services, member addresses and host lookups.
+pub(super) struct Directory {
+    context: Context,
+    nodes: Coalesced<Option<Arc<Nodes>>>,
+    hosts: Hosts,
+    waiting: Semaphore,
+}
+
+impl Directory {
+    pub(super) fn new(context: Context) -> Self {
+        Self { context, nodes: Coalesced::default(), hosts: Hosts::default(), waiting: Semaphore::new(WAITING_MAX) }
+    }
+
+    /// Returns all services, sorted by name.
+    pub(super) fn services(&self) -> Result<Arc<[Service]>, ResponseCode> {
+        self.context.services.borrow().clone().ok_or(ResponseCode::ServFail)
+    }
+
+    /// Returns whether this agent has no peers and has not heard from a leader since startup. Such an agent cannot be
+    /// sure that a name does not exist.
+    pub(super) fn is_isolated(&self) -> bool {
+        !self.context.published.borrow().current && self.context.peers.is_empty()
+    }
+
+    /// Returns the address of the agent `name`.
+    pub(super) async fn node(&self, name: &str) -> Result<IpAddr, ResponseCode> {
+        // Fail with SERVFAIL while there is no service list yet. A missing service list means that this agent has not
+        // contacted its peers, so the member list is incomplete too.
+        self.services()?;
+        let nodes = match self.nodes.recent(MEMBERS_TTL) {
+            Some(nodes) => nodes,
+            None => {
+                let _waiting = self.waiting.try_acquire().map_err(|_| ResponseCode::ServFail)?;
+                self.nodes.fresh(self.list_nodes()).await
+            }
+        };
+        let address = *nodes.ok_or(ResponseCode::ServFail)?.get(name).ok_or(ResponseCode::NXDomain)?;
+        address.ok_or(ResponseCode::ServFail)
+    }
+
+    async fn list_nodes(&self) -> Option<Arc<Nodes>> {
+        let response = self.context.request(RequestKind::Members, MEMBERS_TIMEOUT).await?;
+        let Response::Answer(ResponseKind::Members(mut members)) = response else { return None };
+        members.retain(|member| member.state != "left");
+        // An agent that restarted with a new disk has the same name as its failed predecessor. Sort live members last,
+        // so that their addresses overwrite the others in the map.
+        members.sort_by_key(|member| (member.state == "alive", member.state == "suspect"));
+        let address = |member: &Member| usable(member.addr.parse::<SocketAddr>().ok()?.ip());
+        Some(Arc::new(members.iter().map(|member| (member.name.clone(), address(member))).collect()))
+    }
+
+    /// Returns the usable addresses of each of `hosts`; none for a host that could not be resolved in time.
+    pub(super) async fn resolve(&self, hosts: &[&str]) -> Vec<Vec<IpAddr>> {
+        // All lookups start before the first is awaited, so that their timeouts overlap.
+        let lookups: Vec<_> = hosts.iter().map(|host| self.hosts.lookup(host)).collect();
+        let waiting = self.waiting.try_acquire();
+        let mut resolved = Vec::with_capacity(lookups.len());
+        for mut lookup in lookups {
+            if waiting.is_ok() {
+                lookup.wait().await;
+            }
+            resolved.push(lookup.addresses().into_iter().filter_map(usable).collect());
+        }
+        resolved
+    }
+}
+
+/// Returns `ip` in canonical form for a DNS record, or `None` for `0.0.0.0` and `::`, which would make a client connect
+/// to its own machine.
+pub(super) fn usable(ip: IpAddr) -> Option<IpAddr> {
+    Some(ip.to_canonical()).filter(|ip| !ip.is_unspecified())
+}

@@ -1,0 +1,328 @@
+//! Defines the agent's metrics and renders them in the Prometheus or OpenMetrics text format.
+
+use crate::server::rpc::context::Context;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text, text};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::Registry;
+use quorate_protocol::api::{Counts, Histogram, KeyMetrics, Overview, PinMetrics, RequestKind, ShardMetrics};
+use quorate_protocol::services::ServiceState;
+use quorate_protocol::wire::rpc::Response;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Timeout for fetching the metrics from the node. Scrapers also time out after a few seconds.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// All member states, so that every state has a series even when its count is zero.
+const STATES: [&str; 6] = ["alive", "suspect", "leaving", "left", "failed", "unseen"];
+
+/// The exposition format of the metrics page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Format {
+    Prometheus,
+    OpenMetrics,
+}
+
+impl Format {
+    /// Picks the format from the `Accept` headers: OpenMetrics if the client supports it, otherwise Prometheus.
+    pub(super) fn negotiate<'a>(accepts: impl IntoIterator<Item = &'a str>) -> Self {
+        let is_open = accepts.into_iter().any(|accept| accept.contains("application/openmetrics-text"));
+        if is_open { Self::OpenMetrics } else { Self::Prometheus }
+    }
+
+    pub(super) fn content_type(self) -> &'static str {
+        match self {
+            Self::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
+            Self::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
+        }
+    }
+}
+
+/// Renders the current metrics. Returns `None` if the node does not respond.
+pub(super) async fn scrape(context: &Context, format: Format) -> Option<String> {
+    match context.request(RequestKind::Overview, REQUEST_TIMEOUT).await {
+        Some(Response::Overview(overview)) => {
+            let stopped = Arc::clone(&context.stopped_services.borrow());
+            Some(render(Metrics { overview: *overview, stopped }, format))
+        }
+        _ => None,
+    }
+}
+
+fn render(metrics: Metrics, format: Format) -> String {
+    let mut registry = Registry::default();
+    registry.register_collector(Box::new(metrics));
+    let mut page = String::new();
+    // Writing to a string cannot fail.
+    let _ = match format {
+        Format::Prometheus => prometheus_text::encode(&mut page, &registry),
+        Format::OpenMetrics => text::encode(&mut page, &registry),
+    };
+    page
+}
+
+#[derive(Debug)]
+struct Metrics {
+    overview: Overview,
+    /// Names of the services that were withdrawn because their agents stopped.
+    stopped: Arc<[String]>,
+}
+
+/// A helper that encodes metrics one after another.
+struct Page<'a>(DescriptorEncoder<'a>);
+
+type Labels = Vec<(&'static str, String)>;
+
+impl Page<'_> {
+    fn gauge(&mut self, name: &str, help: &str, value: f64) -> fmt::Result {
+        self.0.encode_descriptor(name, help, None, MetricType::Gauge)?.encode_gauge(&value)
+    }
+
+    fn counter(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
+        let mut metric = self.0.encode_descriptor(name, help, None, MetricType::Counter)?;
+        metric.encode_counter::<NoLabelSet, _, u64>(&value, None)
+    }
+
+    /// Encodes a metric family with one series per label set. An empty family is omitted.
+    fn family<T>(
+        &mut self,
+        (name, help, kind): (&str, &str, MetricType),
+        all: impl IntoIterator<Item = (T, Labels)>,
+        mut write: impl FnMut(&mut prometheus_client::encoding::MetricEncoder<'_>, &T) -> fmt::Result,
+    ) -> fmt::Result {
+        let mut all = all.into_iter().peekable();
+        if all.peek().is_none() {
+            return Ok(());
+        }
+        let mut metric = self.0.encode_descriptor(name, help, None, kind)?;
+        for (value, labels) in all {
+            write(&mut metric.encode_family(&labels)?, &value)?;
+        }
+        Ok(())
+    }
+
+    fn gauges(&mut self, name: &str, help: &str, all: impl IntoIterator<Item = (f64, Labels)>) -> fmt::Result {
+        self.family((name, help, MetricType::Gauge), all, |metric, value| metric.encode_gauge(value))
+    }
+
+    fn counters(&mut self, name: &str, help: &str, all: impl IntoIterator<Item = (u64, Labels)>) -> fmt::Result {
+        let write = |metric: &mut prometheus_client::encoding::MetricEncoder<'_>, value: &u64| {
+            metric.encode_counter::<NoLabelSet, _, u64>(value, None)
+        };
+        self.family((name, help, MetricType::Counter), all, write)
+    }
+
+    fn histograms<'a>(
+        &mut self,
+        name: &str,
+        help: &str,
+        all: impl IntoIterator<Item = (&'a Histogram, Labels)>,
+    ) -> fmt::Result {
+        self.family((name, help, MetricType::Histogram), all, |metric, histogram| {
+            let bounds = Histogram::BOUNDS_US.iter().map(|bound| seconds(*bound));
+            let counts = histogram.buckets.iter().copied().chain(std::iter::repeat(0));
+            let mut buckets: Vec<(f64, u64)> = bounds.zip(counts).collect();
+            let within: u64 = buckets.iter().map(|(_, count)| count).sum();
+            buckets.push((f64::INFINITY, histogram.count.saturating_sub(within)));
+            metric.encode_histogram::<NoLabelSet>(seconds(histogram.sum_us), histogram.count, &buckets, None)
+        })
+    }
+}
+
+fn seconds(us: u64) -> f64 {
+    us as f64 / 1e6
+}
+
+fn flag(is: bool) -> f64 {
+    f64::from(u8::from(is))
+}
+
+/// Returns a series for each result of appends, with `labels` in addition.
+fn appends_by_result(counts: &Counts, labels: &[(&'static str, String)]) -> [(u64, Labels); 3] {
+    let all =
+        [("acked", counts.appends_acked), ("refused", counts.appends_refused), ("unknown", counts.appends_unknown)];
+    all.map(|(result, count)| (count, [labels, &[("result", result.to_owned())]].concat()))
+}
+
+fn encode_shards(page: &mut Page<'_>, shards: &[ShardMetrics]) -> fmt::Result {
+    let labels = |shard: &ShardMetrics| vec![("topic", shard.topic.clone()), ("shard", shard.shard.to_string())];
+    let mut gauges = |name: &str, help: &str, value: fn(&ShardMetrics) -> Option<f64>| {
+        page.gauges(name, help, shards.iter().filter_map(|shard| Some((value(shard)?, labels(shard)))))
+    };
+    gauges("quorate_shard_is_leader", "1 if this agent leads the shard", |shard| {
+        Some(flag(shard.tolerates.is_some()))
+    })?;
+    gauges(
+        "quorate_shard_tolerates",
+        "Voters of the shard that may still fail; reported only by its leader",
+        |shard| shard.tolerates.map(f64::from),
+    )?;
+    gauges("quorate_shard_committed_offset", "The offset after the last committed record of the shard", |shard| {
+        Some(shard.next as f64)
+    })?;
+    gauges("quorate_shard_bytes", "Bytes of the shard on the disk of this agent", |shard| Some(shard.bytes as f64))?;
+    gauges(
+        "quorate_shard_move_stalled_seconds",
+        "Time for which a move of the shard has made no progress; reported only by its leader, during a move",
+        |shard| shard.move_stalled_secs.map(f64::from),
+    )?;
+    let changes = shards.iter().map(|shard| (shard.counts.leader_changes, labels(shard)));
+    page.counters("quorate_shard_leader_changes", "Leader changes that this replica has observed", changes)?;
+    let appends = shards.iter().flat_map(|shard| appends_by_result(&shard.counts, &labels(shard)));
+    page.counters("quorate_shard_appends", "Appends to the shard by clients of this agent, by result", appends)
+}
+
+fn encode_pins(page: &mut Page<'_>, pins: PinMetrics) -> fmt::Result {
+    page.gauge("quorate_machines", "State machines in the log", pins.machines as f64)?;
+    page.gauge("quorate_machines_diverged", "State machines whose replicas disagree", pins.diverged_machines as f64)?;
+    page.gauge("quorate_log_pinned_records", "Records from the lowest pin on", pins.pinned_records as f64)
+}
+
+fn encode_keys(page: &mut Page<'_>, keys: &KeyMetrics) -> fmt::Result {
+    if let Some(usage) = keys.usage {
+        page.gauge("quorate_kv_keys", "Keys in all stores", usage.keys as f64)?;
+        page.gauge("quorate_kv_bytes", "Size of all keys, as it counts towards the limit", usage.bytes as f64)?;
+        page.gauge("quorate_kv_limit_bytes", "The limit on the size of all keys", usage.bytes_max as f64)?;
+        page.gauge("quorate_locks_held", "Locks that have a holder", usage.locks as f64)?;
+        page.gauge("quorate_locks_waiters", "Clients that wait for a lock", usage.waiters as f64)?;
+    }
+    page.counter("quorate_kv_reads", "Gets and pages of lists that this agent has answered", keys.reads)?;
+    let writes = [
+        ("acked", keys.writes_acked),
+        ("conflict", keys.writes_conflicting),
+        ("refused", keys.writes_refused),
+        ("unknown", keys.writes_unknown),
+    ];
+    let writes = writes.map(|(result, count)| (count, vec![("result", result.to_owned())]));
+    page.counters("quorate_kv_writes", "Attempts to write keys, by result; counted by the leader", writes)?;
+    page.counter("quorate_kv_expiries", "Keys whose time to live has ended; counted by the leader", keys.expired_keys)?;
+    page.counter(
+        "quorate_locks_expiries",
+        "Holders and waiters that stopped renewing; counted by the leader",
+        keys.expired_leases,
+    )
+}
+
+impl Collector for Metrics {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let Overview { status, members, services, counts, .. } = &self.overview;
+        let mut page = Page(encoder);
+        let agent_labels = vec![("agent", status.name.clone()), ("version", status.version.clone())];
+        page.gauges("quorate_agent_info", "The agent and its version", [(1.0, agent_labels)])?;
+        page.gauge("quorate_up_seconds", "Uptime of the agent", counts.up_ms as f64 / 1e3)?;
+        page.gauge("quorate_healthy", "1 if the agent sees no problem", flag(status.healthy))?;
+        let mut problems: BTreeMap<&str, u32> = BTreeMap::new();
+        for code in status.codes.iter().map(|code| code.as_deref().unwrap_or("none")) {
+            *problems.entry(code).or_default() += 1;
+        }
+        let problems = problems.into_iter().map(|(code, count)| (count.into(), vec![("code", code.to_owned())]));
+        page.gauges(
+            "quorate_problems",
+            "Problems that the agent sees, by the code that `quorate explain` explains",
+            problems,
+        )?;
+
+        page.gauge("quorate_raft_term", "The current Raft term", status.term as f64)?;
+        page.gauge("quorate_raft_is_leader", "1 if this agent is the leader", flag(status.raft == "leader"))?;
+        page.gauge("quorate_raft_has_leader", "1 if this agent knows a leader", flag(status.leader.is_some()))?;
+        page.gauge("quorate_raft_voters", "Agents that vote", status.voters.len() as f64)?;
+        page.gauge(
+            "quorate_raft_tolerates",
+            "Voters that may still fail without an interruption",
+            status.tolerates.into(),
+        )?;
+        page.counter(
+            "quorate_raft_leader_changes",
+            "Leader changes that the agent has observed",
+            counts.leader_changes,
+        )?;
+
+        page.gauge("quorate_log_first_offset", "The first offset that can be read", status.first as f64)?;
+        page.gauge("quorate_log_committed_offset", "The offset after the last committed record", status.next as f64)?;
+        page.gauge("quorate_log_committed_index", "The last committed entry", status.committed_index as f64)?;
+        page.gauge("quorate_log_applied_index", "The last applied entry", status.applied_index as f64)?;
+        page.gauge("quorate_log_bytes", "Bytes of the log on the disk of this agent", status.bytes as f64)?;
+        let disk = &status.disk;
+        page.gauge(
+            "quorate_log_damaged_ranges",
+            "Ranges of entries that this disk cannot read",
+            disk.damaged_ranges as f64,
+        )?;
+        page.counter(
+            "quorate_log_repaired_entries",
+            "Entries repaired with copies from other members",
+            disk.repaired_entries,
+        )?;
+
+        let appends = appends_by_result(counts, &Labels::new());
+        page.counters("quorate_appends", "Appends by clients of this agent, by result", appends)?;
+        let stages =
+            [("queue", &self.overview.queue), ("replicate", &self.overview.replicate), ("total", &self.overview.total)];
+        let stages = stages.map(|(stage, histogram)| (histogram, vec![("stage", stage.to_owned())]));
+        page.histograms("quorate_append_seconds", "Append latency; reported only by the leader", stages)?;
+        page.histograms(
+            "quorate_fsync_seconds",
+            "Time until a write to the log is durable",
+            [(&self.overview.fsync, Vec::new())],
+        )?;
+
+        encode_keys(&mut page, &self.overview.keys)?;
+        self.overview.pins.map_or(Ok(()), |pins| encode_pins(&mut page, pins))?;
+        encode_shards(&mut page, &self.overview.shards)?;
+
+        let known = status.space.free.zip(status.space.total);
+        if let Some((free, total)) = known {
+            page.gauge("quorate_disk_free_bytes", "Free disk space available to the agent", free as f64)?;
+            page.gauge("quorate_disk_bytes", "The size of the file system of the log", total as f64)?;
+        }
+        page.gauge(
+            "quorate_disk_reserve_bytes",
+            "The agent accepts no appends with less free space than this",
+            status.space.reserve as f64,
+        )?;
+        page.gauge(
+            "quorate_disk_full",
+            "1 if the agent accepts no appends because the disk is full",
+            flag(status.space.full),
+        )?;
+
+        let count = |state: &str| members.iter().filter(|member| member.state == state).count();
+        let states = STATES.map(|state| (count(state) as f64, vec![("state", state.to_owned())]));
+        page.gauges("quorate_members", "Members by their state, as this agent sees them", states)?;
+        page.counter("quorate_gossip_suspicions", "How often the agent suspected a member", counts.suspicions)?;
+        page.counter("quorate_gossip_failures", "How often the agent declared a member failed", counts.failures)?;
+        page.counter("quorate_events", "Events that the agent has received", counts.events)?;
+        let others = || members.iter().filter(|member| member.id != status.node);
+        let peer_labels = |name: &str| vec![("peer", name.to_owned())];
+        let lags = others().filter_map(|member| Some((member.lag? as f64, peer_labels(&member.name))));
+        page.gauges("quorate_peer_lag_entries", "Entries by which a member lags; reported only by the leader", lags)?;
+        let rtts = others().filter_map(|member| Some((member.rtt_ms? / 1e3, peer_labels(&member.name))));
+        page.gauges("quorate_peer_rtt_seconds", "Round-trip time to a member", rtts)?;
+
+        // Keep a series with the value 0 for a service whose only agent has stopped. Alerts need the series to exist.
+        let stopped = self.stopped.iter().map(|name| ((name.as_str(), ServiceState::Healthy.word()), 0));
+        let mut by_name: BTreeMap<(&str, &str), u32> = stopped.collect();
+        for service in services {
+            by_name.entry((&service.name, ServiceState::Healthy.word())).or_default();
+            *by_name.entry((&service.name, service.state.word())).or_default() += 1;
+        }
+        let labelled = |((name, state), count): ((&str, &str), u32)| {
+            (f64::from(count), vec![("service", name.to_owned()), ("state", state.to_owned())])
+        };
+        page.gauges("quorate_services", "Instances of services by their state", by_name.into_iter().map(labelled))?;
+        if let Some(expiry) = self.overview.certificate_ends {
+            page.gauge(
+                "quorate_tls_not_after_seconds",
+                "Expiry time of the certificate of the agent, since the Unix epoch",
+                expiry as f64,
+            )?;
+        }
+        if let Some(is_overdue) = self.overview.is_renewal_overdue {
+            let help = "Whether the agent has failed to renew its certificate in time";
+            page.gauge("quorate_tls_renewal_overdue", help, f64::from(u8::from(is_overdue)))?;
+        }
+        Ok(())
+    }
+}

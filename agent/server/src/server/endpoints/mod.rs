@@ -1,0 +1,89 @@
+//! The HTTP (metrics, health) and DNS endpoints. They run on their own thread, so that they never delay a heartbeat.
+
+mod coalesced;
+mod connections;
+mod dns;
+mod health;
+mod http;
+mod metrics;
+
+use super::error::Error;
+use super::extras::Extras;
+use super::rpc::context::{Context, stopped};
+use quorate_protocol::log;
+use std::io;
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::thread;
+
+/// The sockets of the HTTP and DNS endpoints, bound early during startup.
+#[derive(Debug)]
+pub(super) struct EndpointSockets {
+    http: Option<TcpListener>,
+    dns: Option<(UdpSocket, TcpListener)>,
+}
+
+impl EndpointSockets {
+    pub(super) fn bind(extras: &Extras) -> Result<Self, Error> {
+        let listen_error = |flag, addr| move |source| Error::Listen { flag, addr, source };
+        let http = extras.http.map(|addr| listen(addr).map_err(listen_error("--http", addr))).transpose()?;
+        let dns = extras.dns.map(|addr| bind_udp_and_tcp(addr).map_err(listen_error("--dns", addr))).transpose()?;
+        Ok(Self { http, dns })
+    }
+
+    pub(super) fn http(&self) -> Option<SocketAddr> {
+        self.http.as_ref()?.local_addr().ok()
+    }
+
+    pub(super) fn dns(&self) -> Option<SocketAddr> {
+        self.dns.as_ref()?.0.local_addr().ok()
+    }
+
+    /// Spawns the thread that serves the endpoints until the agent stops.
+    pub(super) fn serve(self, context: Context) -> io::Result<thread::JoinHandle<()>> {
+        if let Some(addr) = self.http() {
+            log::info!(%addr, "metrics and health are served at http://{addr}");
+        }
+        if let Some(addr) = self.dns() {
+            log::info!(%addr, "DNS queries for services are answered at {addr}");
+        }
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let body = move || {
+            let mut stop = context.stop.clone();
+            runtime.block_on(async {
+                if let Some(listener) = self.http {
+                    tokio::spawn(http::serve(listener, context.clone()));
+                }
+                if let Some(sockets) = self.dns {
+                    tokio::spawn(dns::serve(sockets, context.clone()));
+                }
+                stopped(&mut stop).await;
+            });
+            // Don't wait for a DNS lookup that is blocked on an unresponsive name server.
+            runtime.shutdown_background();
+        };
+        thread::Builder::new().name("endpoints".into()).spawn(body)
+    }
+}
+
+fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
+    let listener = TcpListener::bind(addr)?;
+    listener.set_nonblocking(true)?;
+    Ok(listener)
+}
+
+/// Binds the same port for UDP and TCP, as DNS requires. With port 0 it retries, because the TCP port that the OS picks
+/// may be in use for UDP.
+fn bind_udp_and_tcp(addr: SocketAddr) -> io::Result<(UdpSocket, TcpListener)> {
+    let mut tries = if addr.port() == 0 { 16 } else { 1 };
+    loop {
+        let listener = listen(addr)?;
+        match UdpSocket::bind(listener.local_addr()?) {
+            Ok(socket) => {
+                socket.set_nonblocking(true)?;
+                return Ok((socket, listener));
+            }
+            Err(error) if tries == 1 => return Err(error),
+            Err(_) => tries -= 1,
+        }
+    }
+}

@@ -1,0 +1,654 @@
+//! The event loop: the task that owns the node, feeds it inputs, executes its outputs and wakes it at its next
+//! deadline. All decisions are made by the node.
+
+use super::access::{Access, enrolment};
+use super::data_dir::archive::FORMATION;
+use super::data_dir::files;
+use super::data_dir::gossip_state;
+use super::disk::fatal::fatal;
+use super::handlers::DispatchHandle;
+use super::network::{self, SharedGate};
+use super::replica::{self, Replica};
+use super::rpc::context::{self, Context, Replies, RequestBatch, TimedEvent};
+use super::rpc::diagnostics::facts::{self, DiagnosticsRecorder};
+use super::rpc::diagnostics::path_probe::{self, PathProber};
+use super::rpc::quic;
+use super::shards::{Shards, StoppedShards, StorageEvent};
+use bytes::Bytes;
+use quorate_certs::{ClusterId, KeyHash};
+use quorate_client::id_map::IdMap;
+use quorate_node::node::{Input, Level, LogReset, Node, Output, Reply, Request, SigningInput, Topic};
+use quorate_protocol::access::CredentialId;
+use quorate_protocol::api::{Failure, Member, Overview, ResponseKind, Status};
+use quorate_protocol::diagnostics::ClusterDiagnostics;
+use quorate_protocol::events::Event;
+use quorate_protocol::log;
+use quorate_protocol::services::Service;
+use quorate_protocol::shared_facts::Facts;
+use quorate_protocol::wire::rpc::Response;
+use quorate_raft::{Mono, Now, Wall};
+use quorate_transport::{Endpoint, Event as Heard, Events};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::task::JoinSet;
+
+/// Maximum number of passes over the input sources before the node's outputs are processed.
+const INPUT_PASSES_MAX: usize = 256;
+/// Maximum time spent on inputs before the node's outputs are processed. Heartbeats are outputs, so without this limit
+/// a burst of client requests could delay them for a second.
+const INPUT_BATCH_TIME_MAX: Duration = Duration::from_millis(5);
+
+/// The timer is not postponed by less than this.
+const TIMER_SLACK: Duration = Duration::from_millis(10);
+/// A timer that fires this late means that the process was suspended or starved of CPU.
+const STALL_THRESHOLD: Duration = Duration::from_millis(20);
+/// After a stall of at least `STALL_THRESHOLD`, the event loop waits this long for network input before it handles
+/// timeouts. Packets that arrived during the stall are still in the socket. The transport tasks need far less than this
+/// time to read them.
+const STALL_GRACE_PERIOD: Duration = Duration::from_millis(2);
+
+/// Maximum number of concurrent diagnostics requests that query other agents. Each costs one handshake per agent.
+pub(super) const DIAGNOSTICS_FANOUTS_MAX: usize = 4;
+
+/// Supplies the node with monotonic and wall-clock time.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Clock {
+    origin: Instant,
+}
+
+impl Clock {
+    pub(super) fn start() -> Self {
+        Self { origin: Instant::now() }
+    }
+
+    pub(super) fn now(self) -> Now {
+        let mono = Mono(u64::try_from(self.origin.elapsed().as_micros()).unwrap_or(u64::MAX));
+        Now { mono, wall: Wall(super::wall_clock::now_us()) }
+    }
+
+    fn instant(self, mono: Mono) -> tokio::time::Instant {
+        // Cap the deadline at one day from now. The node is polled again at that point.
+        let micros = mono.0.min(self.now().mono.0.saturating_add(86_400_000_000));
+        (self.origin + Duration::from_micros(micros)).into()
+    }
+}
+
+/// The reason why the event loop exited.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum LoopExit {
+    /// A shutdown was requested.
+    Stopped,
+    /// The agent has left the cluster.
+    Departed,
+    /// The agent must restart with its log reset to the given snapshot position.
+    ResetLog(LogReset),
+    /// The transport has failed.
+    TransportFailed(String),
+    /// The agents with these names refuse this agent's certificate as revoked.
+    Revoked(Vec<String>),
+}
+
+/// Agent state that changes at run time and that other tasks in this process watch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct AgentSummary {
+    pub(super) log_id: Option<[u8; 16]>,
+}
+
+/// A client request that waits for the node's response.
+pub(super) struct Waiter {
+    replies: Replies,
+    /// The request id chosen by the client.
+    id: u64,
+    /// The request's cost, which counts toward the client's backlog limit.
+    cost: usize,
+    /// The seed of the shard that the request's stream is bound to.
+    shard: Option<u64>,
+}
+
+/// The node and the I/O handles that execute its outputs.
+pub(super) struct EventLoop {
+    pub(super) node: Node,
+    pub(super) clock: Clock,
+    pub(super) cluster: ClusterId,
+    pub(super) data: PathBuf,
+    pub(super) endpoint: Endpoint,
+    pub(super) main: Replica,
+    pub(super) shards: Shards,
+    pub(super) access: Access,
+    pub(super) gate: Arc<SharedGate>,
+    pub(super) summary: watch::Sender<AgentSummary>,
+    /// Pending client requests by internal id.
+    pub(super) waiters: IdMap<Waiter>,
+    pub(super) next_request: u64,
+    pub(super) exchanges: BTreeMap<u64, oneshot::Sender<Bytes>>,
+    pub(super) inputs: mpsc::UnboundedSender<Input>,
+    pub(super) context: Context,
+    pub(super) handlers: DispatchHandle,
+    pub(super) services: watch::Sender<Option<Arc<[Service]>>>,
+    pub(super) paths: PathProber,
+    pub(super) streams: JoinSet<()>,
+    /// Connection failures and certificate details, recorded for diagnostics.
+    pub(super) diagnostics: DiagnosticsRecorder,
+    /// Limits the number of concurrent diagnostics requests that query other agents.
+    pub(super) diagnostics_fanouts: Arc<Semaphore>,
+    /// The reason to exit the event loop. Set when the node has emitted its final output.
+    pub(super) exit: Option<LoopExit>,
+}
+
+/// The channels from which the event loop receives its inputs.
+pub(super) struct Sources {
+    pub(super) events: Events,
+    pub(super) done: mpsc::UnboundedReceiver<StorageEvent>,
+    pub(super) requests: mpsc::Receiver<RequestBatch>,
+    pub(super) inputs: mpsc::UnboundedReceiver<Input>,
+    pub(super) stop: watch::Receiver<bool>,
+}
+
+impl EventLoop {
+    /// Runs the event loop until the agent stops. Also returns the client stream tasks, so that they can send their
+    /// final responses, and the remaining work on shards.
+    pub(super) async fn run(mut self, mut sources: Sources) -> (LoopExit, JoinSet<()>, StoppedShards) {
+        self.drain_outputs();
+        let mut stopping = false;
+        let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
+        let mut fires_at = Instant::now();
+        let exit = loop {
+            if let Some(at) = self.arm_timer(timer.as_mut()) {
+                fires_at = at;
+            }
+            tokio::select! {
+                biased;
+                _ = context::stopped(&mut sources.stop), if !stopping => {
+                    stopping = true;
+                    self.input(Input::Stop);
+                }
+                Some(disk_event) = sources.done.recv() => self.handle_disk_event(disk_event),
+                event = sources.events.recv() => match event {
+                    Some(event) => if let Some(broken) = self.handle_transport_event(event) { break broken },
+                    None => break LoopExit::TransportFailed("the transport has shut down".into()),
+                },
+                Some(input) = sources.inputs.recv() => self.input(input),
+                Some(batch) = sources.requests.recv() => self.handle_requests(batch),
+                () = timer.as_mut() => {
+                    if !self.is_due() {
+                        continue;
+                    }
+                    // After a stall, read the pending packets first. Otherwise unread heartbeats or acknowledgements
+                    // would look like a lost leader or quorum.
+                    if fires_at.elapsed() >= STALL_THRESHOLD {
+                        tokio::time::sleep(STALL_GRACE_PERIOD).await;
+                    }
+                    self.input(Input::Timeout);
+                }
+            }
+            if let Some(broken) = self.drain_inputs(&mut sources) {
+                break broken;
+            }
+            self.drain_outputs();
+            while self.streams.try_join_next().is_some() {}
+            if let Some(exit) = self.exit.take() {
+                break exit;
+            }
+        };
+        self.main.disk.stop();
+        (exit, self.streams, self.shards.stop())
+    }
+
+    /// Arms the timer for the node's next deadline. If this call resets the timer, returns the earliest time at which
+    /// the timer can fire.
+    ///
+    /// A timer that would fire too early is reset only if the deadline has moved far, as it does on an idle agent. Under
+    /// load it moves with nearly every message, and resetting the timer costs more than an occasional spurious wakeup.
+    fn arm_timer(&self, mut timer: Pin<&mut tokio::time::Sleep>) -> Option<Instant> {
+        let at = self.clock.instant(self.node.poll_timeout().unwrap_or(Mono(u64::MAX)));
+        if !timer.is_elapsed() && (timer.deadline()..timer.deadline() + TIMER_SLACK).contains(&at) {
+            return None;
+        }
+        // After `reset`, the runtime would still wake at the old deadline.
+        timer.set(tokio::time::sleep_until(at));
+        Some(Instant::now().max(at.into()))
+    }
+
+    /// Returns whether the node's deadline has passed. The timer may fire before that.
+    fn is_due(&self) -> bool {
+        self.node.poll_timeout().is_some_and(|at| at <= self.clock.now().mono)
+    }
+
+    /// Handles the inputs that are already queued, so that one pass over the outputs serves them all.
+    fn drain_inputs(&mut self, sources: &mut Sources) -> Option<LoopExit> {
+        let started_at = Instant::now();
+        for _ in 0..INPUT_PASSES_MAX {
+            // Poll each source once per pass, so that no source can starve another.
+            let mut idle = true;
+            if let Ok(disk_event) = sources.done.try_recv() {
+                idle = false;
+                self.handle_disk_event(disk_event);
+            }
+            if let Some(event) = sources.events.try_recv() {
+                idle = false;
+                if let Some(exit) = self.handle_transport_event(event) {
+                    return Some(exit);
+                }
+            }
+            if let Ok(batch) = sources.requests.try_recv() {
+                idle = false;
+                self.handle_requests(batch);
+            }
+            if let Ok(input) = sources.inputs.try_recv() {
+                idle = false;
+                self.input(input);
+            }
+            if idle || started_at.elapsed() >= INPUT_BATCH_TIME_MAX {
+                break;
+            }
+        }
+        None
+    }
+
+    fn input(&mut self, input: Input) {
+        self.node.handle(self.clock.now(), input);
+    }
+
+    fn handle_disk_event(&mut self, event: StorageEvent) {
+        let input = match event {
+            StorageEvent::Main(event) => replica::input(event),
+            StorageEvent::Shard(event) => self.shards.handle_event(event),
+        };
+        if let Some(input) = input {
+            self.input(input);
+        }
+    }
+
+    fn handle_requests(&mut self, RequestBatch { client, shard, replies, requests }: RequestBatch) {
+        if let Some(failure) = shard.as_ref().and_then(|shard| shard.close_reason()) {
+            for request in requests {
+                replies.send(request.id, request.cost, Response::Failed(failure.clone()));
+            }
+            return;
+        }
+        let (now, shard) = (self.clock.now(), shard.map(|shard| shard.key.seed));
+        for request in requests {
+            self.next_request += 1;
+            let id = self.next_request;
+            self.waiters.insert(id, Waiter { replies: replies.clone(), id: request.id, cost: request.cost, shard });
+            let deadline = now.mono.after(request.timeout);
+            let input = Input::Request(Request { id, who: client.clone(), deadline, what: request.operation });
+            match shard {
+                Some(seed) => self.node.handle(now, Input::Shard { seed, input: Box::new(input) }),
+                None => self.node.handle(now, input),
+            }
+        }
+    }
+
+    fn handle_transport_event(&mut self, event: Heard) -> Option<LoopExit> {
+        match event {
+            Heard::PeerUp(info) => {
+                self.update_peer_key(info.node);
+                self.input(Input::PeerUp(network::peer(&info)));
+            }
+            Heard::PeerRenewed { node } => self.update_peer_key(node),
+            Heard::PeerDown { node, reason } => {
+                log::debug!("connection to node {node:016x} ended: {reason}");
+                self.input(Input::PeerDown { node });
+            }
+            Heard::FramesLost { node, .. } => {
+                self.update_peer_key(node);
+                self.input(Input::FramesLost { node });
+            }
+            Heard::PeerFrame { node, bytes } | Heard::BulkFrame { node, bytes } => {
+                self.input(network::frame(node, bytes));
+            }
+            Heard::Datagram { node, bytes } if self.paths.handle_probe(node, &bytes) => {}
+            Heard::Datagram { node, bytes } => self.input(Input::Datagram { node, bytes: bytes.to_vec() }),
+            Heard::Exchange { node, request, reply } => {
+                self.next_request += 1;
+                let token = self.next_request;
+                self.exchanges.insert(token, reply);
+                self.input(Input::Exchange { node, token, bytes: request.to_vec() });
+            }
+            Heard::Join { key, request, reply, .. } => self.enrol(key, &request, reply),
+            Heard::Rpc(stream) => drop(self.streams.spawn(quic::serve(*stream, self.context.clone()))),
+            Heard::Refused { from, why, suppressed: 0, .. } if network::is_reported_by_node(why.code) => {
+                log::debug!("refused {from}: {why}");
+            }
+            Heard::Refused { from, why, refusal, suppressed } => {
+                self.diagnostics.record_refusal(from, &why, refusal.as_ref(), suppressed.saturating_add(1));
+                let more = if suppressed > 0 { format!(" ({suppressed} more like it)") } else { String::new() };
+                let times = suppressed.saturating_add(1);
+                log::warn!(peer = %from, code = %why.code, times, "refused {from}: {why}{more}");
+            }
+            Heard::Revoked { by } => return Some(LoopExit::Revoked(by.iter().map(ToString::to_string).collect())),
+            Heard::Broken { why } => return Some(LoopExit::TransportFailed(why)),
+            _ => {}
+        }
+        None
+    }
+
+    fn update_peer_key(&mut self, node: u64) {
+        if let Some(key) = self.endpoint.peer_key(node) {
+            self.input(Input::Signing(SigningInput::PeerKey { node, key: CredentialId(key.to_bytes()) }));
+        }
+    }
+
+    /// Passes a request to join or to renew to the node. Its sender has proven `key`.
+    fn enrol(&mut self, key: KeyHash, frame: &[u8], reply: oneshot::Sender<Bytes>) {
+        let call = match enrolment::call(key, frame) {
+            Ok(call) => call,
+            Err(refusal) => return drop(reply.send(refusal)),
+        };
+        let (replies, mut responses) = Replies::new(None);
+        self.next_request += 1;
+        let (id, deadline) = (self.next_request, self.clock.now().mono.after(enrolment::TIMEOUT));
+        self.waiters.insert(id, Waiter { replies, id, cost: 0, shard: None });
+        self.input(Input::Signing(SigningInput::Enrol { id, deadline, call }));
+        tokio::spawn(async move {
+            if let Some(last) = responses.recv().await {
+                let _ = reply.send(enrolment::response_frame(last.response));
+            }
+        });
+    }
+
+    /// Executes all pending outputs of the node, in order except that responses to clients overtake heartbeats. A commit
+    /// produces both, and a client should not wait while the followers are notified.
+    fn drain_outputs(&mut self) {
+        let mut heartbeats = Vec::new();
+        while let Some(output) = self.node.poll_output() {
+            match &output {
+                Output::Send { message, .. } if network::is_heartbeat(message) => {
+                    heartbeats.push(output);
+                    continue;
+                }
+                Output::Answer { .. } => {}
+                _ => heartbeats.drain(..).for_each(|heartbeat| self.handle_output(heartbeat)),
+            }
+            self.handle_output(output);
+        }
+        heartbeats.into_iter().for_each(|heartbeat| self.handle_output(heartbeat));
+    }
+
+    fn handle_output(&mut self, output: Output) {
+        match output {
+            Output::Write { .. }
+            | Output::Fetch { .. }
+            | Output::Repair { .. }
+            | Output::Begin(_)
+            | Output::ForbidOlder
+            | Output::Checkpoint(_)
+            | Output::ReadState { .. }
+            | Output::CheckState { .. }
+            | Output::ForgetStates
+            | Output::MarkState { .. } => self.main.execute(output),
+            Output::Shard { seed, output } => {
+                if let Some(replica) = self.shards.replica(seed) {
+                    replica.execute(*output);
+                }
+            }
+            Output::SaveSigningKeys(keys) => self.access.save_signing_keys(keys, &self.main.disk, &self.inputs),
+            Output::Access(output) => self.access.execute(output, &self.main.disk, &self.inputs),
+            Output::Shards(output) => self.shards.execute(output),
+            Output::Pledge { change, record } => self.save_bootstrap_record(change, &record),
+            Output::Send { node, class, message } => {
+                if let Some(input) = network::send(&self.endpoint, node, class, &message) {
+                    let _ = self.inputs.send(input);
+                }
+            }
+            Output::SendSecret { node, key, message } => network::send_secret(&self.endpoint, node, key, &message),
+            Output::Datagram { node, bytes, .. } => {
+                if let Err(error) = self.endpoint.datagram(node, bytes.into()) {
+                    log::trace!("gossip to node {node:016x} dropped: {error}");
+                }
+            }
+            Output::Exchange { node, bytes, .. } => {
+                tokio::spawn(network::exchange(self.endpoint.clone(), node, bytes, self.inputs.clone()));
+            }
+            Output::ExchangeReply { token, bytes } => {
+                if let Some(reply) = self.exchanges.remove(&token) {
+                    let _ = reply.send(bytes.into());
+                }
+            }
+            Output::DialSeed { seed } => {
+                tokio::spawn(network::dial_seed(
+                    self.endpoint.clone(),
+                    seed,
+                    self.inputs.clone(),
+                    self.diagnostics.clone(),
+                ));
+            }
+            Output::Keep { node, addr } => self.endpoint.keep(node, addr),
+            Output::Unkeep { node } => self.endpoint.unkeep(node),
+            Output::Dial { node, addr } => {
+                tokio::spawn(network::dial(self.endpoint.clone(), node, addr, self.inputs.clone()));
+            }
+            Output::Release { node } => self.endpoint.disconnect(node, &quorate_transport::Code::Ok.into()),
+            Output::CutOff { node, offence } => self.endpoint.disconnect(node, &network::close_reason(offence)),
+            Output::Free(garbage) => drop(tokio::task::spawn_blocking(move || drop(garbage))),
+            Output::BeginAnew(reset) => self.exit = Some(LoopExit::ResetLog(reset)),
+            Output::Answer { request, result } => self.respond(request, result),
+            Output::Told { request, told: notification } => {
+                if let Some(Waiter { replies, id, .. }) = self.waiters.get_mut(request) {
+                    replies.send_part(*id, Response::Told(notification));
+                }
+            }
+            Output::Happened(event) => {
+                self.publish_event(event.clone());
+                self.handlers.handle_event(event);
+            }
+            Output::Asked { id, query } if path_probe::is_paths_query(&query.name) => {
+                let (inputs, measure) =
+                    (self.inputs.clone(), self.paths.clone().measure(self.endpoint.clone(), query.payload));
+                tokio::spawn(async move {
+                    let response = measure.await;
+                    let _ = inputs.send(Input::QueryAnswered { id, answer: response });
+                });
+            }
+            Output::Asked { id, query } => {
+                self.publish_event(Event::Query(query.clone()));
+                self.handlers.handle_query(id, query, self.inputs.clone());
+            }
+            Output::Services(services) => drop(self.services.send_replace(Some(services))),
+            Output::ServiceAddress(ip) => self.context.checks.set_address(ip),
+            Output::StoppedServices(names) => drop(self.context.stopped_services.send_replace(names)),
+            Output::Published(published) => {
+                self.gate.set(&published);
+                self.main.published.send_replace(published);
+            }
+            Output::JoinedLog { log_id } => {
+                self.endpoint.set_log_id(log_id);
+                self.summary.send_modify(|summary| summary.log_id = Some(log_id));
+            }
+            Output::Remember(peers) => self.save_peers(peers),
+            Output::SaveTags { id, tags } => self.save_tags(id, tags),
+            Output::SaveFacts { id, facts: diagnostics } => self.save_facts(id, diagnostics),
+            Output::Departed => self.exit = Some(LoopExit::Departed),
+            Output::Stopped => self.exit = Some(LoopExit::Stopped),
+            Output::Note { level, text, topic: Topic { member, leader, term } } => match level {
+                Level::Info => log::info!(member, leader, term, "{text}"),
+                Level::Warn => log::warn!(member, leader, term, "{text}"),
+                Level::Error => log::error!(member, leader, term, "{text}"),
+            },
+        }
+    }
+
+    /// Publishes an event to this agent's subscribers, if there are any.
+    fn publish_event(&self, event: Event) {
+        let _ = self.context.events.send(Arc::new(TimedEvent { time: self.clock.now().wall.0, event }));
+    }
+
+    fn respond(&mut self, request: u64, result: Result<Reply, Failure>) {
+        let Some(Waiter { replies, id, cost, shard }) = self.waiters.remove(request) else { return };
+        let response = match result {
+            Ok(Reply::Answer(ResponseKind::Facts(report))) => {
+                return self.respond_diagnostics(report, (replies, id, cost));
+            }
+            Ok(Reply::Answer(ResponseKind::Status(status))) => {
+                return self.respond_status(status, shard, (replies, id, cost));
+            }
+            Ok(Reply::Streams(streams)) => {
+                let page =
+                    move || replies.send(id, cost, Response::Streams(streams.page_of(|name| replies.may_list(name))));
+                return drop(tokio::task::spawn_blocking(page));
+            }
+            Ok(Reply::State(state)) => {
+                let encode = move || replies.send(id, cost, super::rpc::saved_state::encoded(*state));
+                return drop(tokio::task::spawn_blocking(encode));
+            }
+            Ok(Reply::Told(notification)) => Response::Told(notification),
+            Ok(Reply::Kept(retention)) => Response::Kept(retention),
+            Ok(Reply::Opened(opened)) => Response::Opened(opened),
+            Ok(Reply::Producers(states)) => Response::Producers(states),
+            Ok(Reply::Machine(body)) => Response::Machine(body.into()),
+            Ok(Reply::Topics(topics)) => Response::Topics(topics),
+            Ok(Reply::Consumers(consumers)) => Response::Consumers(consumers),
+            Ok(Reply::Overview(overview)) => {
+                return self.respond_overview(overview, shard, (replies, id, cost));
+            }
+            Ok(Reply::Appended(appended)) => Response::Appended(appended),
+            Ok(Reply::Answer(respond)) => Response::Answer(self.with_rtts(respond)),
+            Err(failure) => Response::Failed(failure),
+        };
+        replies.send(id, cost, response);
+    }
+
+    /// Responds to a diagnostics request. Adds the I/O layer's data and, if requested, the diagnostics of other agents.
+    fn respond_diagnostics(&self, mut report: Box<ClusterDiagnostics>, (replies, id, cost): (Replies, u64, usize)) {
+        report.own.cluster = self.cluster.to_string();
+        report.own.disk.health.scrub = self.main.disk.scrub_state();
+        self.diagnostics.fill_diagnostics(&mut report.own, &self.endpoint, &self.data, self.node.access_table());
+        let permit =
+            Arc::clone(&self.diagnostics_fanouts).try_acquire_owned().ok().filter(|_| !report.others.is_empty());
+        let Some(permit) = permit else {
+            report.others.clear();
+            return replies.send(id, cost, Response::Answer(ResponseKind::Facts(report)));
+        };
+        let rpc = self.endpoint.rpc_client();
+        tokio::spawn(async move {
+            facts::fetch_from_peers(rpc, &mut report).await;
+            drop(permit);
+            replies.send(id, cost, Response::Answer(ResponseKind::Facts(report)));
+        });
+    }
+
+    /// Responds to an overview request, adding the I/O layer's data. Overviews are frequent and must be fast, so other
+    /// agents are normally not queried. The exception is an agent that has no log: it fetches the log's offsets from a
+    /// replica.
+    fn respond_overview(
+        &self,
+        mut overview: Box<Overview>,
+        shard: Option<u64>,
+        (replies, id, cost): (Replies, u64, usize),
+    ) {
+        self.fill_status(&mut overview.status, shard);
+        self.fill_rtts(&mut overview.members);
+        overview.certificate_ends = self.diagnostics.certificate_expiry();
+        overview.is_renewal_overdue = self.diagnostics.is_renewal_overdue();
+        let Some((replica, upstream)) = self.replica(shard).and_then(|replica| Some((replica, replica.upstream()?)))
+        else {
+            return replies.send(id, cost, Response::Overview(overview));
+        };
+        let (rpc, leader_status) = (self.endpoint.rpc_client(), replica.leader_status.clone());
+        tokio::spawn(async move {
+            leader_status.fill_offsets_quickly(&rpc, upstream, &mut overview.status).await;
+            replies.send(id, cost, Response::Overview(overview));
+        });
+    }
+
+    /// Returns the main log, or the replica of the shard with this seed if it is open.
+    fn replica(&self, shard: Option<u64>) -> Option<&Replica> {
+        shard.map_or(Some(&self.main), |seed| self.shards.replica(seed))
+    }
+
+    fn fill_status(&self, status: &mut Status, shard: Option<u64>) {
+        status.cluster = self.cluster.to_string();
+        if let Some(replica) = self.replica(shard) {
+            status.bytes = replica.disk.bytes();
+            status.disk.scrub = replica.disk.scrub_state();
+        }
+        facts::explain_read_only_disk(status, &self.data);
+        // A shard's problems concern only its replica.
+        if shard.is_none() {
+            self.diagnostics.fill_status(status, &self.data, self.node.access_table());
+        }
+    }
+
+    fn fill_rtts(&self, members: &mut [Member]) {
+        for member in members {
+            member.rtt_ms = self.endpoint.rtt(member.id).map(|d| d.as_secs_f64() * 1e3);
+        }
+    }
+
+    /// Responds to a status request. Adds the I/O layer's data and, on a follower, the leader's view of the Raft group.
+    fn respond_status(&self, mut status: Box<Status>, shard: Option<u64>, (replies, id, cost): (Replies, u64, usize)) {
+        self.fill_status(&mut status, shard);
+        let is_follower = status.leader.as_ref().is_some_and(|leader| *leader != status.name);
+        let replica = self.replica(shard).filter(|_| is_follower);
+        // The leader is listed first among the replicas.
+        let leader = replica.and_then(|replica| replica.published.borrow().replicas.first().copied());
+        let Some((replica, leader)) = replica.zip(leader) else {
+            return replies.send(id, cost, Response::Answer(ResponseKind::Status(status)));
+        };
+        let (rpc, leader_status, upstream) =
+            (self.endpoint.rpc_client(), replica.leader_status.clone(), replica.upstream());
+        tokio::spawn(async move {
+            if let Some(replica) = upstream {
+                leader_status.fill_offsets(&rpc, replica, &mut status).await;
+            }
+            leader_status.merge_into(&rpc, leader, &mut status).await;
+            replies.send(id, cost, Response::Answer(ResponseKind::Status(status)));
+        });
+    }
+
+    /// Adds measured round-trip times to a member list. Other responses pass through unchanged.
+    fn with_rtts(&self, response: ResponseKind) -> ResponseKind {
+        match response {
+            ResponseKind::Members(mut members) => {
+                self.fill_rtts(&mut members);
+                ResponseKind::Members(members)
+            }
+            other => other,
+        }
+    }
+
+    /// Persists the promises that the node has made to other agents in the protocol by which they agree on how to
+    /// bootstrap the log.
+    ///
+    /// The write runs on the disk reader thread. That thread keeps such writes in order, and does not delay log writes.
+    /// A promise must be durable before it is sent, so a failed write aborts the agent, as a failed log write does.
+    fn save_bootstrap_record(&self, change: u64, record: &quorate_node::bootstrap::Record) {
+        let (path, bytes, inputs) = (self.data.clone(), record.encode(self.endpoint.node()), self.inputs.clone());
+        self.main.disk.run_in_order(move || match files::write(&path, FORMATION, &bytes) {
+            Ok(()) => drop(inputs.send(Input::PledgeKept { change })),
+            Err(error) => fatal("store its bootstrap vote", &error),
+        });
+    }
+
+    fn save_tags(&self, id: u64, tags: BTreeMap<String, String>) {
+        let (path, inputs) = (self.data.clone(), self.inputs.clone());
+        // Write the file on the disk reader thread, which keeps such writes in order and does not delay log writes.
+        self.main.disk.run_in_order(move || {
+            let result = gossip_state::write_tags(&path, &tags).map_err(|error| error.to_string());
+            let _ = inputs.send(Input::TagsSaved { id, result });
+        });
+    }
+
+    fn save_facts(&self, id: u64, diagnostics: Box<Facts>) {
+        let (path, inputs) = (self.data.clone(), self.inputs.clone());
+        self.main.disk.run_in_order(move || {
+            let result = gossip_state::write_facts(&path, *diagnostics).map_err(|error| error.to_string());
+            let _ = inputs.send(Input::FactsSaved { id, result });
+        });
+    }
+
+    fn save_peers(&self, peers: Vec<quorate_node::node::KnownPeer>) {
+        let path = self.data.clone();
+        // Write the file on the disk reader thread, which keeps such writes in order and does not delay log writes.
+        self.main.disk.run_in_order(move || {
+            if let Err(error) = gossip_state::write_peers(&path, &peers) {
+                log::warn!("cannot store the addresses of the members: {error}");
+            }
+        });
+    }
+}

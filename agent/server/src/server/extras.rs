@@ -1,0 +1,101 @@
+//! Optional agent features: event handlers, service checks, the HTTP and DNS endpoints, and the HTTP API.
+
+use crate::config::token::TokenSource;
+use crate::config::{CheckedService, Config, Handler};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// Optional features of an agent: event handlers, service checks, the HTTP and DNS endpoints, and the HTTP API. All are
+/// disabled by default.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Extras {
+    /// Commands to run on events.
+    pub handlers: Handlers,
+    /// Local services that the agent health-checks and announces to the cluster.
+    pub services: CheckedServices,
+    /// The address on which to serve metrics and health over HTTP.
+    pub http: Option<SocketAddr>,
+    /// The address on which to answer DNS queries for services.
+    pub dns: Option<SocketAddr>,
+    /// The address on which to serve the HTTP API and the web console. It needs the cargo feature `gateway`.
+    pub api: Option<SocketAddr>,
+    /// The directory with `cert.pem` and `key.pem` for the HTTP API. Without it, loopback is served without TLS, and
+    /// other addresses with a certificate from the cluster's own authority.
+    pub api_certs: Option<PathBuf>,
+    /// The origins of the web pages that may call the HTTP API.
+    pub api_origins: Vec<String>,
+    /// The highest feature level (cluster-wide format version) that the agent advertises. Defaults to the highest level
+    /// that this release supports.
+    pub feature_level_max: Option<u32>,
+    /// The maximum number of replicas of shards that the agent holds. Defaults to 64; values above 128 count as 128.
+    pub shard_replicas_max: Option<u32>,
+    /// The join token. The agent reports a problem if it is of another cluster.
+    pub(crate) token: Option<Arc<TokenSource>>,
+}
+
+impl Extras {
+    /// Takes the fields of `config` that [`AgentOptions`](crate::config::AgentOptions) does not hold.
+    #[doc(hidden)]
+    pub fn from_config(config: &Config, token: &Arc<TokenSource>) -> Self {
+        Self {
+            handlers: Handlers::new(config.handler.clone()),
+            services: CheckedServices::new(config.service.clone()),
+            http: config.http,
+            dns: config.dns,
+            api: config.api,
+            api_certs: config.api_certs.clone(),
+            api_origins: config.api_origin.clone(),
+            feature_level_max: config.feature_level_max,
+            shard_replicas_max: Some(config.shard_replicas_max),
+            token: (!config.dev).then(|| Arc::clone(token)),
+        }
+    }
+}
+
+/// An agent's event handlers. They can be replaced at run time; events already queued for the old handlers are still
+/// handled.
+pub type Handlers = Changeable<Handler>;
+/// The local services that an agent checks. They can be replaced at run time.
+pub type CheckedServices = Changeable<CheckedService>;
+
+/// A shared list that can be replaced while the agent runs.
+#[derive(Debug)]
+pub struct Changeable<T>(Arc<watch::Sender<Vec<T>>>);
+
+impl<T: PartialEq> Changeable<T> {
+    /// Creates a list with the given items.
+    #[must_use]
+    pub fn new(items: Vec<T>) -> Self {
+        Self(Arc::new(watch::channel(items).0))
+    }
+
+    /// Replaces the items of the list. The agent is notified if they differ from the current ones.
+    pub fn set(&self, items: Vec<T>) {
+        self.0.send_if_modified(|current| {
+            let changed = *current != items;
+            *current = items;
+            changed
+        });
+    }
+
+    pub(super) fn subscribe(&self) -> watch::Receiver<Vec<T>> {
+        self.0.subscribe()
+    }
+}
+
+impl<T> Clone for Changeable<T> {
+    /// Returns another handle to the same list.
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<T: PartialEq> Default for Changeable<T> {
+    /// Creates an empty list.
+    fn default() -> Self {
+        Self::new(Vec::new())
+    }
+}

@@ -1,0 +1,205 @@
+//! Tests that run handlers as real shell commands.
+
+use super::*;
+use crate::config::Handler;
+use quorate_protocol::events::{MemberChange, PAYLOAD_BYTES_MAX, ServiceChange, UserEvent};
+use quorate_protocol::fields;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A test fixture with a dispatcher whose commands run in its data directory.
+struct Fixture<'a> {
+    dir: &'a Path,
+    dispatch: DispatchHandle,
+    handlers: Handlers,
+    _stop: watch::Sender<bool>,
+}
+
+impl<'a> Fixture<'a> {
+    fn start(dir: &'a Path, handlers: Vec<Handler>) -> Self {
+        let (handlers, stop) = (Handlers::new(handlers), watch::Sender::new(false));
+        let (dispatch, dispatcher) = start(&handlers, "a1".into(), BTreeMap::new(), dir, stop.subscribe());
+        tokio::spawn(dispatcher);
+        dispatch.node_started();
+        Self { dir, dispatch, handlers, _stop: stop }
+    }
+
+    fn send_query(&self, name: &str, timeout_ms: u32) -> mpsc::UnboundedReceiver<Input> {
+        let (node, answers) = mpsc::unbounded_channel();
+        let query =
+            fields::QueryEvent { name: name.into(), payload: b"?".to_vec(), timeout_ms, ..Default::default() }.build();
+        self.dispatch.handle_query(QueryId { node: 1, boot: 1, seq: 1 }, query, node);
+        answers
+    }
+
+    /// Sends a query and returns the response as text, including any failure or truncation.
+    async fn query_text(&self, name: &str) -> Option<String> {
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        match timeout(TEST_TIMEOUT, self.send_query(name, 60_000).recv()).await.unwrap().unwrap() {
+            Input::QueryAnswered { answer: response, .. } => response.map(text),
+            Input::QueryAnsweredInPart { output, error: Some(error), .. } => Some(format!("{error}: {}", text(output))),
+            Input::QueryAnsweredInPart { output, is_truncated: true, .. } => Some(format!("cut at {}", output.len())),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Waits until the file `runs` has `count` lines, and returns all of them.
+    async fn runs(&self, count: usize) -> Vec<String> {
+        let polling = async {
+            loop {
+                let text = std::fs::read_to_string(self.dir.join("runs")).unwrap_or_default();
+                if text.lines().count() >= count {
+                    return text.lines().map(str::to_owned).collect();
+                }
+                sleep(Duration::from_millis(5)).await;
+            }
+        };
+        timeout(TEST_TIMEOUT, polling).await.expect("the handlers run in time")
+    }
+
+    fn release(&self) {
+        std::fs::write(self.dir.join("go"), "").unwrap();
+    }
+}
+
+/// A shell snippet that blocks until [`Fixture::release`] is called.
+const BLOCK: &str = "until [ -e go ]; do sleep 0.01; done";
+
+fn handler(dir: &Path, on: &str, command: &str) -> Handler {
+    Handler::new(on, &format!("cd {}; {command}", dir.display())).unwrap()
+}
+
+fn user(name: &str, payload: &str) -> UserEvent {
+    fields::UserEvent { name: name.into(), payload: payload.into(), ..Default::default() }.build()
+}
+
+fn joined(id: u64) -> Event {
+    let member = fields::EventMember { id, name: format!("a{id}"), ..Default::default() }.build();
+    Event::Member { change: MemberChange::Joined, member }
+}
+
+fn service_back(name: &str) -> Event {
+    Event::Service {
+        change: ServiceChange::Back,
+        service: fields::Service { name: name.into(), ..Default::default() }.build(),
+    }
+}
+
+#[tokio::test]
+async fn query_response_contains_handler_output_or_failure() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut handlers = [
+        ("query:hang", "echo begun; sleep 1000 | cat"),
+        ("query:echo", "read it; echo \"$SERF_QUERY_NAME $it\""),
+        ("query:large", "head -c 200000 /dev/zero | tr '\\0' x"),
+        ("query:mute,query:broken,query:two", "true"),
+        ("query:broken,query:two", "echo half; exit 3"),
+        ("query:daemon", "sleep 5 & echo left one behind"),
+        ("query:two", "echo second"),
+        ("*", "cat > /dev/null"),
+    ]
+    .map(|(on, command)| handler(dir.path(), on, command));
+    handlers[0].timeout = Duration::from_millis(100);
+    let fixture = Fixture::start(dir.path(), handlers.into());
+    for (name, expected) in [
+        ("echo", "echo ?\n"),
+        ("large", &format!("cut at {PAYLOAD_BYTES_MAX}")),
+        ("mute", ""),
+        ("broken", "exit status: 3: half\n"),
+        ("daemon", "left one behind\n"),
+        ("two", "second\n"),
+    ] {
+        assert_eq!(fixture.query_text(name).await.as_deref(), Some(expected), "{name}");
+    }
+    assert!(fixture.query_text("hang").await.unwrap().starts_with("stopped after 100ms"));
+    assert_eq!(fixture.query_text("unknown").await, None);
+}
+
+#[tokio::test]
+async fn handler_is_not_run_for_expired_query() {
+    let dir = tempfile::tempdir().unwrap();
+    let fixture = Fixture::start(
+        dir.path(),
+        vec![handler(dir.path(), "query", &format!("echo $SERF_QUERY_NAME >> runs; {BLOCK}"))],
+    );
+    fixture.send_query("slow", 60_000);
+    fixture.send_query("expires", 1);
+    fixture.runs(1).await;
+    sleep(Duration::from_millis(2)).await;
+    fixture.release();
+    fixture.query_text("last").await;
+    assert_eq!(fixture.runs(2).await, ["slow", "last"]);
+}
+
+#[tokio::test]
+async fn serial_handlers_stay_ordered_across_config_reload() {
+    let dir = tempfile::tempdir().unwrap();
+    let slow = handler(dir.path(), "user:slow", &format!("echo begin >> runs; {BLOCK}; echo end >> runs"));
+    let mut own = handler(dir.path(), "user:own", "echo own >> runs");
+    own.parallel = true;
+    let fixture = Fixture::start(dir.path(), vec![slow]);
+    fixture.dispatch.handle_event(Event::User(user("slow", "")));
+    fixture.runs(1).await;
+    fixture.handlers.set(vec![handler(dir.path(), "user:next", "cat >> runs"), own]);
+    for (name, payload) in [("next", "1"), ("slow", ""), ("next", "2"), ("own", "")] {
+        fixture.dispatch.handle_event(Event::User(user(name, payload)));
+    }
+    assert_eq!(fixture.runs(2).await, ["begin", "own"]);
+    fixture.release();
+    assert_eq!(fixture.runs(5).await[2..], ["end", "1", "2"]);
+}
+
+#[tokio::test]
+async fn handler_interrupted_by_shutdown_leaves_event_unhandled_even_with_exit_code_0() {
+    let dir = tempfile::tempdir().unwrap();
+    let command = format!("trap 'echo trap >> runs; exit 0' TERM; echo begin >> runs; {BLOCK}");
+    let fixture = Fixture::start(dir.path(), vec![handler(dir.path(), "user", &command)]);
+    let handled = fixture
+        .dispatch
+        .handle_durable(Event::User(fields::UserEvent { offset: Some(1), ..user("bill", "").into() }.build()));
+    let stopped = async {
+        fixture.runs(1).await;
+        fixture.dispatch.stop().await;
+    };
+    assert!(!tokio::join!(handled, stopped).0);
+    assert_eq!(fixture.runs(0).await, ["begin", "trap"]);
+}
+
+#[tokio::test]
+async fn oversized_environment_variable_is_omitted() {
+    let dir = tempfile::tempdir().unwrap();
+    let command = "echo $(wc -l) ${QUORATE_SERVICE_NAMES-unset} >> runs";
+    let fixture = Fixture::start(dir.path(), vec![handler(dir.path(), "service-back", command)]);
+    (0..2100).for_each(|n| fixture.dispatch.handle_event(service_back(&format!("s{n:062}"))));
+    fixture.dispatch.leave().await;
+    assert_eq!(fixture.runs(1).await, ["2100 unset"]);
+}
+
+#[tokio::test]
+async fn departures_during_agent_downtime_are_reported_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let on = "member-leave,member-failed,service-failed";
+    let handlers = || vec![handler(dir.path(), on, "echo $SERF_EVENT $(cut -f1) >> runs")];
+    let fixture = Fixture::start(dir.path(), handlers());
+    [joined(1), joined(2), service_back("web"), service_back("db")]
+        .into_iter()
+        .for_each(|event| fixture.dispatch.handle_event(event));
+    fixture.dispatch.stop().await;
+
+    let fixture = Fixture::start(dir.path(), handlers());
+    [joined(1), service_back("db")].into_iter().for_each(|event| fixture.dispatch.handle_event(event));
+    fixture.dispatch.node_settled(Vec::new());
+    fixture.runs(2).await;
+    // This event acts as a barrier. Its handler runs serially, so it waits until all earlier invocations have finished.
+    fixture.handlers.set([handlers(), vec![handler(dir.path(), "user", "true")]].concat());
+    assert!(fixture.dispatch.handle_durable(Event::User(user("barrier", ""))).await);
+    fixture.dispatch.stop().await;
+
+    let fixture = Fixture::start(dir.path(), handlers());
+    [joined(1), service_back("db")].into_iter().for_each(|event| fixture.dispatch.handle_event(event));
+    fixture.dispatch.node_settled(Vec::new());
+    fixture.dispatch.leave().await;
+    assert_eq!(fixture.runs(0).await, ["member-failed a2", "service-failed web", "member-leave a1"]);
+}

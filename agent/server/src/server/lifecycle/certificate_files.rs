@@ -1,0 +1,74 @@
+//! Reloads the agent's certificate files on SIGHUP.
+
+use crate::server::Agent;
+use quorate_certs::Identity;
+use quorate_protocol::log;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinHandle;
+
+/// Interval between attempts to load unusable certificate files. Copying three small files takes less than this.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of failed attempts after which the error is logged again.
+const LOG_AGAIN_AFTER_ATTEMPTS: u64 = 64;
+
+/// Reloads the agent's identity from its certificate directory on demand.
+pub(super) struct CertificateReloader {
+    certs: PathBuf,
+    /// Background task that keeps retrying after a failed reload.
+    retry_task: Option<JoinHandle<()>>,
+}
+
+impl CertificateReloader {
+    pub(super) fn new(certs: &Path) -> Self {
+        Self { certs: certs.to_owned(), retry_task: None }
+    }
+
+    /// Reloads the certificate files and passes the new identity to the agent.
+    ///
+    /// If the files are unusable, for example because they are still being copied, the agent keeps its current
+    /// certificate and a background task retries until they load.
+    pub(super) fn reload(&mut self, agent: &Agent) {
+        if let Some(retry_task) = self.retry_task.take() {
+            retry_task.abort();
+        }
+        let (certs, name, current) = (self.certs.clone(), agent.name().to_owned(), agent.identity.clone());
+        let error = match load(&certs, &name) {
+            Ok(identity) => return drop(current.send_replace(Some(identity))),
+            Err(error) => error,
+        };
+        log::error!("SIGHUP: the new certificate cannot be used, the agent keeps the old one: {error}");
+        log::info!("the agent retries loading the files in {} until they can be used", certs.display());
+        self.retry_task = Some(tokio::spawn(async move {
+            for attempts in 1_u64.. {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+                match load(&certs, &name) {
+                    Ok(identity) => return drop(current.send_replace(Some(identity))),
+                    // The error may have changed, so log it again after about a minute and then at doubling intervals.
+                    Err(error) if attempts >= LOG_AGAIN_AFTER_ATTEMPTS && attempts.is_power_of_two() => {
+                        log::error!("the new certificate still cannot be used, the agent keeps the old one: {error}");
+                    }
+                    Err(_) => {}
+                }
+            }
+        }));
+    }
+}
+
+impl Drop for CertificateReloader {
+    fn drop(&mut self) {
+        if let Some(retry_task) = &self.retry_task {
+            retry_task.abort();
+        }
+    }
+}
+
+/// Loads the identity from `certs` and checks that it belongs to the agent called `name`.
+fn load(certs: &Path, name: &str) -> Result<Arc<Identity>, String> {
+    let identity = Identity::load(certs).map_err(|error| error.to_string())?;
+    if identity.subject().name().as_str() != name {
+        return Err(format!("the certificate belongs to {}, but this agent is {name}", identity.subject()));
+    }
+    Ok(Arc::new(identity))
+}

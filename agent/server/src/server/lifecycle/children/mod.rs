@@ -1,0 +1,100 @@
+//! Child processes: the shell commands of handlers, health checks and `consume --exec`.
+//!
+//! Terminating a command sends SIGTERM and, after a grace period, SIGKILL to it and to all its descendants. A command
+//! that exits on its own is no longer tracked, so its background processes keep running.
+
+mod capture;
+#[cfg(unix)]
+pub mod processes;
+
+pub(in crate::server) use capture::{Exit, Limits, OutputPrefix};
+
+use crate::config::token::TOKEN_VARIABLE;
+use std::io;
+use std::process::ExitStatus;
+use std::time::Duration;
+use tokio::process::Command;
+
+/// The time between SIGTERM and SIGKILL. It is well below the 10 s that `docker stop` allows the whole process.
+pub const GRACE: Duration = Duration::from_secs(5);
+
+/// Returns a command that runs `line` in the system's shell.
+pub fn shell(line: &str) -> Command {
+    let (program, flag) = if cfg!(unix) { ("/bin/sh", "-c") } else { ("cmd", "/C") };
+    let mut shell = Command::new(program);
+    // Remove `NOTIFY_SOCKET`, or systemd would attribute a child's notifications to this process.
+    shell.args([flag, line]).env_remove("NOTIFY_SOCKET").env_remove(TOKEN_VARIABLE).kill_on_drop(true);
+    shell
+}
+
+/// The process group of a child.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Group {
+    /// A new process group. Ctrl-C reaches only the parent process, which decides when to terminate the child.
+    Own,
+    /// The parent's process group. The child can use the terminal and receives signals sent to the group.
+    Shared,
+}
+
+/// A running command. Dropping it kills the shell.
+#[derive(Debug)]
+pub struct Child {
+    shell: tokio::process::Child,
+    #[cfg_attr(not(unix), allow(dead_code))]
+    group: Group,
+}
+
+#[doc(hidden)]
+impl Child {
+    pub fn spawn(command: &mut Command, group: Group) -> io::Result<Self> {
+        #[cfg(unix)]
+        if group == Group::Own {
+            command.process_group(0);
+        }
+        Ok(Self { shell: command.spawn()?, group })
+    }
+
+    /// Writes `input` to the command's standard input, if that is a pipe, and waits for the shell to exit.
+    #[doc(hidden)]
+    pub async fn feed_and_wait(&mut self, input: &[u8]) -> io::Result<ExitStatus> {
+        let stdin = self.shell.stdin.take();
+        let feed = async move {
+            if let Some(mut stdin) = stdin {
+                // Ignore write errors, because a command is not required to read its input.
+                let _ = tokio::io::AsyncWriteExt::write_all(&mut stdin, input).await;
+            }
+        };
+        tokio::select! {
+            status = self.shell.wait() => status,
+            () = feed => self.shell.wait().await,
+        }
+    }
+
+    /// Terminates the command and all its descendants. Does nothing if the shell has already been reaped.
+    #[doc(hidden)]
+    pub async fn terminate(&mut self, grace: Duration) {
+        #[cfg(unix)]
+        if let Some(id) = self.shell.id() {
+            /// The interval for polling whether the descendants have exited. They must be polled, because this process
+            /// can wait only for its direct child, the shell.
+            const POLL: Duration = Duration::from_millis(10);
+            let mut processes = processes::Processes::of(id, self.group == Group::Own);
+            processes.send_sigterm();
+            let exited = async {
+                let _ = self.shell.wait().await;
+                while processes.any_left() {
+                    tokio::time::sleep(POLL).await;
+                }
+            };
+            if tokio::time::timeout(grace, exited).await.is_err() {
+                processes.kill();
+            }
+        }
+        #[cfg(not(unix))]
+        let _ = grace;
+        let _ = self.shell.kill().await;
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests;

@@ -1,0 +1,42 @@
+//! Runs an agent as its own process: handles signals and retries transient startup errors.
+
+use super::signals;
+use super::start_retry;
+use crate::config::{AgentHooks, AgentOptions};
+use crate::server::{Agent, Error, Extras};
+use std::sync::Arc;
+
+/// Runs an agent until a signal, `quorate leave` or an error stops it. This implements `quorate agent`. Transient
+/// startup errors ([`Error::is_passing`]) are retried.
+///
+/// # Errors
+/// Returns the reason why the agent failed to start or had to stop. [`Error::exit_code`] gives the matching exit code.
+pub fn run(options: AgentOptions, hooks: AgentHooks) -> Result<(), Error> {
+    run_resolved(Arc::new(move || Ok(options.clone())), &hooks, &Extras::default(), |_| {})
+}
+
+/// Like [`run`], but resolves the options again for each start attempt, because the certificates may have become valid.
+/// `started` is called inside a tokio runtime once the agent listens.
+pub fn run_resolved(
+    options: start_retry::OptionsResolver,
+    hooks: &AgentHooks,
+    extras: &Extras,
+    started: impl FnOnce(&Agent),
+) -> Result<(), Error> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|source| Error::System { what: "a runtime", source })?;
+    let result = runtime.block_on(async {
+        let mut signals =
+            signals::Signals::new().map_err(|source| Error::System { what: "signal handlers", source })?;
+        match start_retry::start(&mut signals, options, hooks, extras).await? {
+            Some((mut agent, certs)) => {
+                started(&agent);
+                signals::watch(&mut agent, &mut signals, &certs, hooks).await
+            }
+            None => Ok(()),
+        }
+    });
+    // Don't wait for a cancelled start that may still be blocked on DNS.
+    runtime.shutdown_background();
+    result
+}

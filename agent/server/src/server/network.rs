@@ -1,0 +1,295 @@
+//! Adapts the transport to the node: converts transport events to inputs, and outputs to sends. It makes no decisions.
+
+use super::error::Error;
+use super::rpc::diagnostics::facts::{self, DiagnosticsRecorder};
+use crate::config::addresses;
+use bytes::Bytes;
+use quorate_certs::KeyHash;
+use quorate_node::node::{Caller, Class, Gate as NodeGate, Input, Offence, Peer, PeerMessage, Published, level};
+use quorate_node::wire::{decode_peer, encode_peer};
+use quorate_protocol::access::CredentialId;
+use quorate_protocol::diagnostics::ConnectFailure;
+use quorate_protocol::log;
+use quorate_transport::{BindError, Code, DialError, Endpoint, Gate, PeerHello, PeerInfo, Refused};
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::{Mutex, PoisonError, RwLock};
+use std::thread;
+use std::time::{Duration, Instant};
+use tokio::sync::{mpsc, oneshot};
+
+/// Maximum number of addresses tried for one host name. The limit is higher than the number that fits into one DNS
+/// response.
+const ADDRESSES_MAX: usize = 4096;
+
+/// Maximum number of refused peers reported to the node per second. The transport only counts the rest.
+const REFUSAL_REPORTS_PER_SECOND: u32 = 16;
+
+/// The transport's admission check for peers, based on the rules that the node last published.
+#[derive(Debug)]
+pub(super) struct SharedGate {
+    rules: RwLock<NodeGate>,
+    inputs: mpsc::UnboundedSender<Input>,
+    /// Start of the current rate limit window, and the number of refusals in it.
+    window: Mutex<(Instant, u32)>,
+}
+
+impl SharedGate {
+    pub(super) fn new(inputs: mpsc::UnboundedSender<Input>) -> Self {
+        Self { rules: RwLock::default(), inputs, window: Mutex::new((Instant::now(), 0)) }
+    }
+
+    pub(super) fn set(&self, published: &Published) {
+        *self.rules.write().unwrap_or_else(PoisonError::into_inner) = published.gate.clone();
+    }
+
+    fn may_report(&self) -> bool {
+        let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
+        if window.0.elapsed() >= Duration::from_secs(1) {
+            *window = (Instant::now(), 0);
+        }
+        window.1 += 1;
+        window.1 <= REFUSAL_REPORTS_PER_SECOND
+    }
+}
+
+/// Returns whether the node itself reports a connection that is refused with this code. The node logs such a refusal
+/// once and shows it in the status, so the event loop need not log every attempt.
+pub(super) fn is_reported_by_node(code: Code) -> bool {
+    matches!(code, Code::NotAdmitted | Code::StaleInstance)
+}
+
+impl Gate for SharedGate {
+    fn admit(&self, peer: &PeerHello, _from: SocketAddr) -> Result<(), Refused> {
+        use quorate_node::node::Denied;
+        let gate = self.rules.read().unwrap_or_else(PoisonError::into_inner);
+        let caller = Caller {
+            node: peer.node,
+            name: peer.name.as_str(),
+            epoch: peer.boot_epoch,
+            boot: peer.boot_id,
+            log_id: peer.log_id,
+            supports: level::supported(peer.features),
+        };
+        gate.admit(&caller).map_err(|denied| {
+            let code = match denied {
+                Denied::Stale { .. } | Denied::Copy { .. } | Denied::Superseded { .. } | Denied::Forgotten => {
+                    Code::StaleInstance
+                }
+                Denied::NameHeld { .. } | Denied::NameKept { .. } | Denied::Level { .. } => Code::NotAdmitted,
+            };
+            Refused::new(code, denied.to_string())
+        })
+    }
+
+    fn turned_away(&self, peer: &PeerHello, from: SocketAddr, why: &Refused) {
+        if is_reported_by_node(why.code) && self.may_report() {
+            let (name, why) = (peer.name.to_string(), why.text.clone());
+            let _ = self.inputs.send(Input::TurnedAway { node: peer.node, name, addr: from, why });
+        }
+    }
+}
+
+/// Converts the transport's peer information to the node's `Peer`.
+pub(super) fn peer(info: &PeerInfo) -> Peer {
+    let remote = SocketAddr::new(info.remote.ip().to_canonical(), info.remote.port());
+    let addr = match info.advertised {
+        // If a remote peer advertises a loopback address, that address is valid only on the peer's host. Use the IP
+        // address that the peer connected from instead.
+        Some(addr) if addr.ip().to_canonical().is_loopback() && !remote.ip().is_loopback() => {
+            SocketAddr::new(remote.ip(), addr.port())
+        }
+        Some(addr) if !addr.ip().is_unspecified() => addr,
+        Some(addr) => SocketAddr::new(remote.ip(), addr.port()),
+        None => remote,
+    };
+    Peer {
+        node: info.node,
+        name: info.name.to_string(),
+        epoch: info.boot_epoch,
+        boot: info.boot_id,
+        log_id: info.log_id,
+        addr,
+        observed: info.observed_self,
+        version: info.version.clone(),
+        founder: level::is_founder(info.features),
+        supports: level::supported(info.features),
+        expects: level::expects(info.features),
+        hears_news: level::hears_news(info.features),
+    }
+}
+
+/// Decodes a peer's frame into a node input.
+pub(super) fn frame(node: u64, bytes: Bytes) -> Input {
+    match decode_peer(bytes) {
+        Ok(message) => Input::Peer { node, message },
+        Err(error) => Input::Malformed { node, what: error.0 },
+    }
+}
+
+/// Returns whether `message` is a Raft append without entries, which may announce a commit.
+pub(super) fn is_heartbeat(message: &PeerMessage) -> bool {
+    matches!(message, PeerMessage::Raft(raft) if raft.entries.is_empty() && raft.message.commit().is_some())
+}
+
+/// Sends a message to a peer. If the message is a forwarded append and cannot even be queued, returns an input that
+/// reports the failure to the node. The node then knows that the append was never sent, instead of treating its outcome
+/// as unknown. Entries of a shard that do not fit into the queue are reported too.
+pub(super) fn send(endpoint: &Endpoint, node: u64, class: Class, message: &PeerMessage) -> Option<Input> {
+    let parts = encode_peer(message);
+    let sent = match class {
+        Class::Bulk => endpoint.send_bulk(node, &parts),
+        Class::Peer => endpoint.send_parts(node, &parts),
+    };
+    let error = sent.err()?;
+    log::debug!("message to node {node:016x} dropped: {error}");
+    let refusal = never_sent_response(message).map(|message| Input::Peer { node, message });
+    refusal.or_else(|| Input::for_dropped_entries(node, class, message))
+}
+
+/// Sends a message only if the peer has proved `key`. The node repeats it if necessary.
+pub(super) fn send_secret(endpoint: &Endpoint, node: u64, key: CredentialId, message: &PeerMessage) {
+    if let Err(error) = endpoint.send_to_key(node, KeyHash::from_bytes(key.0), &encode_peer(message)) {
+        log::debug!("message to the key {key} of node {node:016x} dropped: {error}");
+    }
+}
+
+/// Returns the response which reports that `message` was never sent, if it is a forwarded write.
+fn never_sent_response(message: &PeerMessage) -> Option<PeerMessage> {
+    match message {
+        PeerMessage::Forward { id, .. } | PeerMessage::ForwardOnTerms { id, .. } => {
+            Some(PeerMessage::Forwarded { id: *id, result: Err(quorate_node::node::never_sent()) })
+        }
+        PeerMessage::Ask { id, ask: quorate_node::node::LeaderRequest::Keys(_), .. } => {
+            Some(PeerMessage::Answered { id: *id, result: Err(quorate_node::node::never_sent()) })
+        }
+        PeerMessage::Shard { seed, message } => {
+            Some(PeerMessage::Shard { seed: *seed, message: Box::new(never_sent_response(message)?) })
+        }
+        _ => None,
+    }
+}
+
+/// Returns the close reason sent to a peer that violated the protocol.
+pub(super) fn close_reason(offence: Offence) -> Refused {
+    match offence {
+        Offence::Identity => Code::IdentityMismatch.into(),
+        Offence::Malformed => Code::Malformed.into(),
+    }
+}
+
+/// Tries a join address and reports the result to the node. An IP address is dialed once. A host name is resolved but
+/// not dialed here.
+pub(super) async fn dial_seed(
+    endpoint: Endpoint,
+    seed: String,
+    inputs: mpsc::UnboundedSender<Input>,
+    diagnostics: DiagnosticsRecorder,
+) {
+    let input = match seed.parse() {
+        Ok(addr) => dial_address(&endpoint, addr, seed, &diagnostics).await,
+        Err(_) => look_up(seed, &diagnostics).await,
+    };
+    let _ = inputs.send(input);
+}
+
+async fn dial_address(endpoint: &Endpoint, addr: SocketAddr, seed: String, diagnostics: &DiagnosticsRecorder) -> Input {
+    let node = match endpoint.dial(addr, None).await {
+        Ok(peer) => peer.node,
+        // The agent has dialed itself. That is not an error: when all machines share one list of join addresses, each
+        // finds its own address in the list.
+        Err(DialError::Myself { .. }) => endpoint.node(),
+        Err(error) => {
+            let why = error.to_string();
+            diagnostics.dial_failed(&seed, ConnectFailure { text: why.clone(), ..facts::trouble(&error) });
+            return Input::SeedFailed { seed, why, refusal: refusal(&error) };
+        }
+    };
+    diagnostics.dial_succeeded(&seed);
+    Input::SeedAnswered { seed, node }
+}
+
+/// Resolves a host name to its current addresses.
+async fn look_up(name: String, diagnostics: &DiagnosticsRecorder) -> Input {
+    let (host, (sender, receiver)) = (name.clone(), oneshot::channel());
+    // Resolve on a dedicated thread instead of a blocking task. A runtime waits for its blocking tasks at shutdown, and
+    // a stopping agent must not wait for DNS.
+    let look_up = move || drop(sender.send(addresses::resolve_host(&host)));
+    let resolved = match thread::Builder::new().name("resolver".into()).spawn(look_up) {
+        Ok(_) => receiver.await.unwrap_or_else(|error| Err(io::Error::other(error))),
+        Err(error) => Err(error),
+    };
+    let resolved = resolved.map(|resolved| resolved.take(ADDRESSES_MAX).collect());
+    let resolved = resolved.map_err(|error| format!("the name does not resolve ({error}); check it"));
+    match &resolved {
+        Ok(_) => diagnostics.dial_succeeded(&name),
+        Err(why) => diagnostics.dial_failed(
+            &name,
+            ConnectFailure { word: "unresolved".into(), text: why.clone(), ..ConnectFailure::default() },
+        ),
+    }
+    Input::Resolved { name, found: resolved }
+}
+
+/// Returns the peer's stated reason if it rejected this agent's identity, as opposed to a temporary refusal.
+fn refusal(error: &DialError) -> Option<String> {
+    match error {
+        DialError::Closed { why, .. }
+            if matches!(why.code, Code::NotAdmitted | Code::StaleInstance | Code::Revoked) =>
+        {
+            Some(why.text.clone())
+        }
+        _ => None,
+    }
+}
+
+/// Dials a node for which gossip has a message. Only a failure is reported here; the transport reports success as an
+/// event.
+pub(super) async fn dial(endpoint: Endpoint, node: u64, addr: SocketAddr, inputs: mpsc::UnboundedSender<Input>) {
+    if let Err(error) = endpoint.dial(addr, Some(node)).await {
+        log::debug!("cannot connect to node {node:016x}: {error}");
+        let _ = inputs.send(Input::DialFailed { node });
+    }
+}
+
+/// Runs a gossip push-pull exchange with a peer. The response becomes a node input; a failure is only logged.
+pub(super) async fn exchange(endpoint: Endpoint, node: u64, request: Vec<u8>, inputs: mpsc::UnboundedSender<Input>) {
+    match endpoint.exchange(node, request.into()).await {
+        Ok(bytes) => drop(inputs.send(Input::ExchangeReply { node, bytes: bytes.to_vec() })),
+        Err(error) => log::debug!("push-pull with node {node:016x} failed: {error}"),
+    }
+}
+
+/// Fails if `addr` is in use or not assigned to this machine. Other errors are reported later, by the real bind.
+pub(super) fn check_bindable(addr: SocketAddr) -> Result<(), Error> {
+    match UdpSocket::bind(addr).map_err(|error| error.kind()) {
+        Err(io::ErrorKind::AddrInUse) => Err(BindError::InUse { addr }.into()),
+        // A machine without IPv6 cannot bind `[::]`, but the agent works without it.
+        Err(io::ErrorKind::AddrNotAvailable) if !addr.ip().is_unspecified() => Err(BindError::NotOurs { addr }.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Resolves the configured advertise address. Returns `None` if there is none, in which case the agent learns its
+/// address from a peer.
+pub(super) fn resolve_advertised(advertise: Option<&str>) -> Result<Option<SocketAddr>, Error> {
+    let Some(text) = advertise else { return Ok(None) };
+    let unresolved = |why: String| Error::Unresolved { name: text.into(), why };
+    let mut found = addresses::resolve_host(text).map_err(|error| unresolved(error.to_string()))?;
+    found.next().map(Some).ok_or_else(|| unresolved("it has no address".into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_protocol::api::Append;
+
+    #[test]
+    fn unsent_forward_of_a_shard_is_reported_to_that_shard() {
+        let wrap = |message| PeerMessage::Shard { seed: 7, message: Box::new(message) };
+        let append = Append { timeout_ms: 1, hops: 1, on_behalf_of: "app".into(), batch: Bytes::new() };
+        let expected = PeerMessage::Forwarded { id: 3, result: Err(quorate_node::node::never_sent()) };
+        assert_eq!(never_sent_response(&wrap(PeerMessage::Forward { id: 3, append })), Some(wrap(expected.clone())));
+        assert_eq!(never_sent_response(&wrap(expected)), None);
+    }
+}

@@ -1,0 +1,480 @@
+//! Disaster recovery: after a permanent loss of quorum, turns one member's log into a new log with that member as the
+//! only voter.
+//!
+//! Recovery never guesses what other members stored. It drops everything after the first corrupt entry, because offsets
+//! cannot have gaps. The old log is archived, not deleted. No agent runs on the directory meanwhile.
+//!
+//! Every entry keeps its index, term, offset, time and payload. Its checksum and chain hash are recomputed for a new
+//! log id, so that no agent of the old log can exchange Raft messages with the new one. If the old log is trimmed, its
+//! newest matching checkpoint is carried over to cover the trimmed entries. Two kinds of entries are then appended: one
+//! removal for every other registered node, and valid configuration changes that make this node the only voter.
+//!
+//! If there are topics, no node is removed: any of them may hold replicas, also if this log's catalog does not say so.
+//! The log of a shard is recovered in the same way, but into a new folder.
+
+use super::access::{self, AuthorityOutcome, SoleVoter};
+use super::key_losses::KeyLosses;
+use super::newer_catalog;
+use super::rebuild::{LogBuilder, fields_of};
+use super::shard_target::{NewShardLog, ShardTarget};
+use super::stopped_dir::{OfflineDataDir, save_staged_checkpoint};
+use crate::server::data_dir::archive::{IDENTITY, RECOVERING};
+use crate::server::error::Error;
+use crate::server::wall_clock::now_us;
+use quorate_certs::{ClusterId, Identity};
+use quorate_node::checkpoint::Checkpoint;
+use quorate_node::machine::access::{AccessChange, AccessCommand, AccessTable, Credential, Delta};
+use quorate_node::machine::catalog::Catalog;
+use quorate_node::machine::registry::{Command, Registration, Registry};
+use quorate_node::node::Bootstrap;
+use quorate_node::node::level::FEATURE_LEVEL;
+use quorate_protocol::access::LEVEL_ACCESS;
+use quorate_protocol::codec;
+use quorate_raft::wal::{self, Damage, Entry, EntryHeader, EntryKind, Meta, Start, Verified, VerifyEvent};
+use quorate_raft::{Configuration, HardState, NodeId, Term, Wall};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+/// The maximum number of rows of the access table in one entry: about 300 KiB if all are grants with the longest prefix.
+const IMPORTED_ROWS_MAX: usize = 256;
+
+/// The result of scanning a log for recovery: what would be kept and what would be lost.
+#[derive(Debug)]
+pub struct RecoveryPlan {
+    /// The log's metadata: node identity, term and vote.
+    pub meta: Meta,
+    /// The id of the old log.
+    pub log_id: [u8; 16],
+    /// Number of entries that are kept.
+    pub entries: u64,
+    /// Number of records in the kept entries.
+    pub records: u64,
+    /// The header of the last kept entry.
+    pub last: EntryHeader,
+    /// The time of the last kept record. Later leaders may have appended entries without records after it.
+    pub last_record: Option<Wall>,
+    /// Total size of the kept entries in bytes.
+    pub bytes: u64,
+    /// The Raft configuration as of the last kept entry.
+    pub(crate) configuration: Configuration,
+    /// The registered members and their names as of the last kept entry.
+    pub(crate) registry: Registry,
+    /// The catalog as of the last kept entry, or a newer copy.
+    pub catalog: Catalog,
+    /// Whether `catalog` is a newer copy.
+    pub has_newer_catalog: bool,
+    /// The access table as of the last kept entry.
+    pub(crate) access: AccessTable,
+    /// The directory's own copy of that table, if it is newer.
+    newer_access: Option<AccessTable>,
+    /// What becomes of the authority. `None` if the access table was never used.
+    pub authority: Option<AuthorityOutcome>,
+    /// Number of entries that are lost because they follow the first corruption.
+    pub entries_after_damage: u64,
+    /// Number of records in the lost entries.
+    pub records_after_damage: u64,
+    /// The first corruption in the log, if any.
+    pub damage: Option<Damage>,
+    /// How the recovery affects keys and locks.
+    pub keys: KeyLosses,
+    /// The checkpoint that covers the trimmed entries, if the log is trimmed.
+    checkpoint: Option<Box<Checkpoint>>,
+}
+
+impl RecoveryPlan {
+    /// Makes the recovered main log use `catalog`, a catalog of the old log, if it is the newest so far.
+    pub fn offer_catalog(&mut self, catalog: &Catalog) {
+        if catalog.version() > self.catalog.version() {
+            (self.catalog, self.has_newer_catalog) = (catalog.clone(), true);
+        }
+    }
+
+    /// Makes the recovered main log use the access table and the signing key in the data directory `data`. Its file has
+    /// changes that the log lacks if the agent was behind, or if the log is damaged.
+    pub fn offer_access(&mut self, data: &Path) -> Result<(), Error> {
+        self.newer_access = access::stored_table(data).filter(|table| table.version() > self.access.version());
+        let table = self.newest_access();
+        self.authority = match table.authority() {
+            None => (table.version() > 0).then_some(AuthorityOutcome::Outside),
+            Some(_) if access::stored_authority(data, table)?.is_some() => Some(AuthorityOutcome::Kept),
+            Some(_) => Some(AuthorityOutcome::New),
+        };
+        Ok(())
+    }
+
+    /// Returns whether the agent of `data` cannot start without a certificate that the recovery would issue.
+    pub fn needs_certificate(&self, data: &Path) -> bool {
+        match self.authority {
+            // A holder of the signing key replaces an expired certificate when it starts.
+            Some(AuthorityOutcome::Kept) => Identity::load_for_renewal(&data.join(IDENTITY)).is_err(),
+            Some(AuthorityOutcome::New) => Identity::load(&data.join(IDENTITY)).is_err(),
+            Some(AuthorityOutcome::Outside) | None => false,
+        }
+    }
+
+    /// Returns the newest access table that the disk has.
+    pub fn newest_access(&self) -> &AccessTable {
+        self.newer_access.as_ref().unwrap_or(&self.access)
+    }
+
+    /// Stores the signing key and the certificate that the agent needs in `data`, and returns the commands that turn the
+    /// log's access table into that of the recovered cluster.
+    fn hand_over_access(&self, data: &Path) -> Result<Vec<Command>, Error> {
+        let (mut table, node) = (self.newest_access().clone(), self.meta.node.get());
+        if self.authority.is_none() {
+            return Ok(Vec::new());
+        }
+        let is_own = |it: &&Credential| it.key().is_some_and(|key| key.node == Some(node));
+        let listed = || Some(table.credentials().find(is_own)?.owner.name.clone());
+        let name = self.registry.node(node).map(|own| own.name.clone()).or_else(listed).unwrap_or_default();
+        let voter = SoleVoter { data, cluster: ClusterId::from_bytes(self.meta.cluster), node, name: &name };
+        let authority = access::stored_authority(data, &table)?;
+        access::hand_over(&mut table, authority, voter, self.has_topics())?;
+        let import = |part: Delta| {
+            let command = AccessCommand::Import { delta: codec::encode_named(&part) };
+            Command::Access(Box::new(AccessChange { by: name.clone(), now: now_us() / 1_000_000, command }))
+        };
+        let imports = Delta::between(&self.access, &table).split(IMPORTED_ROWS_MAX).into_iter().map(import);
+        let level = (self.registry.level() < LEVEL_ACCESS).then_some(Command::RaiseLevel { level: LEVEL_ACCESS });
+        Ok(level.into_iter().chain(imports).collect())
+    }
+
+    /// Takes the names of a shard's members from `catalog`. Its own log names only the initial ones.
+    pub fn name_members(&mut self, catalog: &Catalog) {
+        for (&node, holder) in catalog.content().holders.iter().filter(|(_, holder)| !holder.is_gone) {
+            let registration = Registration { node, name: holder.name.clone(), epoch: 0, boot: 0 };
+            self.registry.command(Command::Register(registration));
+        }
+    }
+
+    /// Returns whether the other nodes stay registered, so that they can rejoin with their shards.
+    pub fn has_topics(&self) -> bool {
+        !self.catalog.content().topics.is_empty()
+    }
+
+    /// Returns the registry commands with which the recovered main log ends.
+    fn final_commands(&self) -> Vec<Command> {
+        let me = self.meta.node.get();
+        let mut commands = if self.has_newer_catalog {
+            newer_catalog::commands(&self.catalog, &self.registry, me)
+        } else {
+            Vec::new()
+        };
+        let dropped = self.registry.nodes().filter(|r| r.node != me && !self.has_topics());
+        commands.extend(dropped.map(|r| Command::Forget { node: r.node, name: r.name.clone() }));
+        commands
+    }
+}
+
+/// Scans a data directory for recovery without changing it. Returns `None` if its log is empty. `progress` receives the
+/// bytes read and the total.
+pub fn plan_recovery(dir: &OfflineDataDir, progress: &mut dyn FnMut(u64, u64)) -> Result<Option<RecoveryPlan>, Error> {
+    let mut scan = LogScan::new(dir)?;
+    let verified = scan.run(dir, progress, &mut |_, _| Ok(()))?;
+    let (Some(last), Some(meta)) = (scan.last, verified.meta) else { return Ok(None) };
+    if scan.start != Start::default() && scan.checkpoint.is_none() {
+        let why = "none of them matches the readable part of the log".to_owned();
+        return Err(Error::StateLost { path: dir.path().to_path_buf(), why });
+    }
+    // The checkpoint of a newer log may have sections that this program would drop.
+    let level = scan.registry.level();
+    if level > FEATURE_LEVEL {
+        let what = format!("has feature level {level}, and this program supports only {FEATURE_LEVEL}");
+        let next = "recover it with the version that its agent ran";
+        return Err(Error::Foreign { path: dir.path().to_path_buf(), what, next });
+    }
+    let Some(log_id) = meta.log_id else { return Ok(None) };
+    Ok(Some(RecoveryPlan {
+        meta,
+        log_id,
+        entries: scan.entries,
+        records: scan.records,
+        last,
+        last_record: scan.last_record,
+        bytes: scan.bytes,
+        configuration: scan.configuration,
+        registry: scan.registry,
+        catalog: scan.catalog,
+        has_newer_catalog: false,
+        access: scan.access,
+        newer_access: None,
+        authority: None,
+        entries_after_damage: scan.entries_lost,
+        records_after_damage: scan.records_lost,
+        damage: verified.damaged.into_iter().next(),
+        keys: scan.keys,
+        checkpoint: scan.checkpoint,
+    }))
+}
+
+/// Builds the new log in a staging directory, then swaps it in. Returns the directory where the old log is archived.
+///
+/// A crash at any point leaves either the old or the new log; the next start completes an interrupted swap.
+pub fn recover(
+    dir: OfflineDataDir,
+    plan: &RecoveryPlan,
+    new_id: [u8; 16],
+    seed: u64,
+    time: &str,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<PathBuf, Error> {
+    dir.prepare_recovery()?;
+    let commands = [plan.hand_over_access(dir.path())?, plan.final_commands()].concat();
+    rebuild(&dir, plan, dir.path(), (new_id, seed), &commands, progress)?;
+    if plan.authority.is_some() {
+        // If a crash follows, the next recovery finds this table to be the newest, and it lists the stored keys.
+        let mut table = plan.access.clone();
+        commands.iter().for_each(|command| table.apply_registry_command(plan.last.time, command));
+        access::store_table(dir.path(), new_id, &table)?;
+    }
+    dir.finish_recovery(time)
+}
+
+/// Builds a new log for each of `replicas`, which are the folders of shards with their plans. Returns the ids of the new
+/// logs. The old folders stay unchanged.
+pub fn recover_shards(
+    target: &ShardTarget<'_>,
+    replicas: &[(OfflineDataDir, RecoveryPlan)],
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<Vec<[u8; 16]>, Error> {
+    let mut logs = Vec::new();
+    for (folder, plan) in replicas {
+        target.check(plan.last.shard, &plan.log_id)?;
+        if (plan.meta.cluster, plan.meta.node) != (target.cluster, target.node) {
+            let (what, next) = ("belongs to another node".into(), "recover it in the data directory that it came from");
+            return Err(Error::Foreign { path: folder.path().into(), what, next });
+        }
+        let log = NewShardLog::stage(target.path(), plan.last.shard, &plan.log_id)?;
+        rebuild(folder, plan, log.folder.path(), (log.log_id, log.wal_seed), &[], progress)?;
+        logs.push(log);
+    }
+    logs.into_iter().map(|log| log.folder.install().map(|()| log.log_id)).collect()
+}
+
+/// Writes the new log and its checkpoint under their staging names in the directory `into`. `commands` follow the kept
+/// entries.
+fn rebuild(
+    dir: &OfflineDataDir,
+    plan: &RecoveryPlan,
+    into: &Path,
+    (new_id, seed): ([u8; 16], u64),
+    commands: &[Command],
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<(), Error> {
+    let staged = into.join(RECOVERING);
+    let term = plan.meta.hard_state.term.max(plan.last.term).next();
+    let meta = Meta {
+        log_id: Some(new_id),
+        boot_epoch: plan.meta.boot_epoch,
+        hard_state: HardState { term, vote: None },
+        start: plan.meta.start,
+        ..Meta::new(plan.meta.cluster, plan.meta.node)
+    };
+    let mut copy = LogCopier {
+        log: LogBuilder::create(&staged, meta, seed, dir.has_shards()?)?,
+        new_id,
+        referenced_entries: referenced_entries(plan),
+    };
+    let mut scan = LogScan::new(dir)?;
+    scan.run(dir, progress, &mut |entry, payload| copy.copy_entry(entry, payload))?;
+    if scan.last != Some(plan.last) {
+        let what = "was changed during the recovery".to_owned();
+        return Err(Error::Foreign { path: staged, what, next: "run the command again" });
+    }
+    copy.finish(term, plan, commands)?;
+    plan.checkpoint.as_ref().map_or(Ok(()), |state| save_staged_checkpoint(into, &copy.resealed(state)))
+}
+
+/// Returns the indexes of the entries whose hashes the checkpoint stores. These are the last entry that the checkpoint
+/// covers, and the entries at which the log can be trimmed. Those hashes must be replaced with the ones from the new
+/// log.
+fn referenced_entries(plan: &RecoveryPlan) -> BTreeMap<u64, Option<EntryHeader>> {
+    let Some(state) = &plan.checkpoint else { return BTreeMap::new() };
+    let trim_points = state.state.keep.places().flat_map(|point| [point.before.index.0, point.index().0]);
+    trim_points.chain([state.index().0]).map(|index| (index, None)).collect()
+}
+
+/// The state of one pass over the log's entries. The pass ends at the first unreadable entry.
+#[derive(Default)]
+struct LogScan {
+    /// The start position of the log.
+    start: Start,
+    /// Candidate checkpoints, and the newest one found to match the log.
+    checkpoints: Vec<Checkpoint>,
+    checkpoint: Option<Box<Checkpoint>>,
+    last: Option<EntryHeader>,
+    last_record: Option<Wall>,
+    entries: u64,
+    records: u64,
+    bytes: u64,
+    configuration: Configuration,
+    registry: Registry,
+    catalog: Catalog,
+    access: AccessTable,
+    entries_lost: u64,
+    records_lost: u64,
+    keys: KeyLosses,
+    broken: bool,
+}
+
+impl LogScan {
+    fn new(dir: &OfflineDataDir) -> Result<Self, Error> {
+        let meta = wal::peek(dir.log()).map_err(|error| Error::from_wal(dir.log().path(), error));
+        // Ignore errors here, because the scan reports them.
+        let start = meta.map_or_else(|_| Start::default(), |meta| meta.start);
+        let checkpoints = if start == Start::default() { Vec::new() } else { dir.checkpoints() };
+        Ok(Self { start, checkpoints, ..Self::default() })
+    }
+
+    fn run(
+        &mut self,
+        dir: &OfflineDataDir,
+        progress: &mut dyn FnMut(u64, u64),
+        visit: &mut dyn FnMut(&Entry, Control) -> Result<(), Error>,
+    ) -> Result<Verified, Error> {
+        let mut visit_error = None;
+        let mut on_event = |event: VerifyEvent<'_>| {
+            match event {
+                VerifyEvent::Entry { entry, in_force: true, .. } if visit_error.is_none() => match self.accept(entry) {
+                    Some(control) => visit_error = visit(entry, control).err(),
+                    None => self.discard(entry),
+                },
+                VerifyEvent::Progress { bytes, of: source } => progress(bytes, source),
+                VerifyEvent::Entry { .. } | VerifyEvent::Segment { .. } => {}
+            }
+            None
+        };
+        let verified = wal::verify(dir.log(), &mut on_event).map_err(|e| Error::from_wal(dir.log().path(), e))?;
+        visit_error.map_or(Ok(verified), Err)
+    }
+
+    /// Adds `entry` to the kept entries and returns its decoded control payload. Returns `None` if it cannot follow the
+    /// entries kept so far.
+    fn accept(&mut self, entry: &Entry) -> Option<Control> {
+        let header = entry.header();
+        let follows = match &self.last {
+            Some(last) => entry.follows(last).is_ok(),
+            // The first kept entry must be the one at which the log starts, because no other entry provides the initial
+            // membership. That is the bootstrap entry or, in a trimmed log, a checkpoint marker (an entry at which the
+            // log can be trimmed).
+            None => header.index == self.start.position.index.next() && entry.chains_to(self.start.chain).is_ok(),
+        };
+        if self.broken || !follows {
+            return None;
+        }
+        let control = Control::decode(entry)?;
+        match &control {
+            Control::Bootstrap(bootstrap) => {
+                self.configuration = bootstrap.configuration.clone();
+                let initial_members = bootstrap.founders().cloned();
+                initial_members.for_each(|member| self.registry.command(Command::Register(member)));
+            }
+            Control::Configuration(configuration) => self.configuration = configuration.clone(),
+            Control::Registry(command) => {
+                self.registry.command(command.clone());
+                self.access.apply_registry_command(header.time, command);
+                let change = if let Command::Catalog(change) = command { Some(change.clone()) } else { None };
+                self.catalog.apply_registry_entry(&self.registry, header.time, change);
+            }
+            Control::None => {}
+        }
+        if let Some(at) = self.checkpoints.iter().position(|checkpoint| checkpoint.last == *header) {
+            let checkpoint = self.checkpoints.swap_remove(at);
+            self.registry = checkpoint.state.registry.clone();
+            self.catalog = checkpoint.state.catalog.clone();
+            self.access = checkpoint.state.access.clone();
+            self.keys.observe_state(&checkpoint.state);
+            self.checkpoint = Some(Box::new(checkpoint));
+        }
+        self.keys.observe_entry(entry, false);
+        self.last = Some(*header);
+        self.last_record = if header.count > 0 { Some(header.time) } else { self.last_record };
+        self.entries += 1;
+        self.records += u64::from(header.count);
+        self.bytes += entry.bytes().len() as u64;
+        Some(control)
+    }
+
+    fn discard(&mut self, entry: &Entry) {
+        self.broken = true;
+        self.keys.observe_entry(entry, true);
+        self.entries_lost += 1;
+        self.records_lost += u64::from(entry.header().count);
+    }
+}
+
+/// The membership change that an entry contains, if any.
+enum Control {
+    None,
+    Bootstrap(Bootstrap),
+    Configuration(Configuration),
+    Registry(Command),
+}
+
+impl Control {
+    /// Decodes the control payload of `entry`. Returns `None` if it is malformed, in which case no later entry may be
+    /// kept.
+    fn decode(entry: &Entry) -> Option<Self> {
+        let payload = entry.payload();
+        match entry.header().kind {
+            EntryKind::Normal | EntryKind::Noop => Some(Self::None),
+            EntryKind::Founding => codec::decode(&payload, "bootstrap entry").ok().map(Self::Bootstrap),
+            EntryKind::Configuration => codec::decode(&payload, "configuration").ok().map(Self::Configuration),
+            EntryKind::Registry => codec::decode(&payload, "registration").ok().map(Self::Registry),
+        }
+    }
+}
+
+/// Copies the kept entries into the new log.
+struct LogCopier {
+    log: LogBuilder,
+    new_id: [u8; 16],
+    referenced_entries: BTreeMap<u64, Option<EntryHeader>>,
+}
+
+impl LogCopier {
+    fn copy_entry(&mut self, entry: &Entry, control: Control) -> Result<(), Error> {
+        let payload = match control {
+            Control::Bootstrap(bootstrap) => codec::encode(&Bootstrap { log_id: self.new_id, ..bootstrap }).into(),
+            _ => entry.payload(),
+        };
+        let copied = self.log.push(fields_of(entry.header()), &payload)?;
+        if let Some(header) = self.referenced_entries.get_mut(&copied.header().index.0) {
+            *header = Some(*copied.header());
+        }
+        Ok(())
+    }
+
+    /// Appends `commands` and the entries that make this node the only voter, in the new `term`.
+    fn finish(&mut self, term: Term, plan: &RecoveryPlan, commands: &[Command]) -> Result<(), Error> {
+        for command in commands {
+            self.control(term, EntryKind::Registry, codec::encode(command))?;
+        }
+        for step in plan.configuration.steps_to_sole(plan.meta.node) {
+            self.control(term, EntryKind::Configuration, codec::encode(&step))?;
+        }
+        self.log.flush()
+    }
+
+    fn control(&mut self, term: Term, kind: EntryKind, payload: Vec<u8>) -> Result<(), Error> {
+        let Some(last) = self.log.last().copied() else { return Ok(()) };
+        self.log.push_control(&last, term, kind, &payload.into()).map(drop)
+    }
+
+    /// Returns `state` with the log id and entry hashes of the new log.
+    fn resealed(&self, state: &Checkpoint) -> Checkpoint {
+        let source = |index: u64| self.referenced_entries.get(&index).copied().flatten();
+        let mut resealed = state.clone();
+        resealed.log_id = self.new_id;
+        resealed.last = source(state.index().0).unwrap_or(state.last);
+        resealed.state.keep = state.state.keep.resealed(&resealed.last, |index| Some(source(index.0)?.chain));
+        resealed
+    }
+}
+
+/// Returns the voters of the old log, each with its registered name.
+pub fn voters(plan: &RecoveryPlan) -> Vec<(NodeId, Option<String>)> {
+    let configuration = &plan.configuration;
+    let all = configuration.voters.union(&configuration.outgoing);
+    all.map(|node| (*node, plan.registry.node(node.get()).map(|r| r.name.clone()))).collect()
+}

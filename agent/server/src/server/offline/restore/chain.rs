@@ -1,0 +1,298 @@
+//! Reads and validates a backup and its continuations (incremental backups) as one sequence of entries.
+//!
+//! Restore and verification both read through [`BackupChain`], so they accept the same files.
+
+use crate::server::offline::backup_format::{BackupError, Header, Reader, Summary};
+use quorate_node::checkpoint;
+use quorate_node::machine::{ApplyContext, Machine, State};
+use quorate_node::node::level::FEATURE_LEVEL;
+use quorate_protocol::codec;
+use quorate_protocol::shared_facts::{self, Fact, Facts};
+use quorate_raft::wal::Entry;
+use std::fs::File;
+use std::io::{self, BufReader, Read};
+use std::path::{Path, PathBuf};
+
+/// The feature level (cluster-wide format version) assumed for a backup without a checkpoint. Every release supports
+/// this level.
+pub(super) const LEVEL_MIN: u32 = 2;
+const BUFFER_BYTES: usize = 1 << 20;
+
+/// The reason why a backup file cannot be restored.
+#[derive(Debug)]
+#[doc(hidden)]
+pub enum UnusableBackup {
+    /// The file cannot be opened.
+    Unopened { path: PathBuf, source: io::Error },
+    /// The file is not a complete backup, or does not continue the previous file.
+    Invalid { path: PathBuf, why: BackupError },
+}
+
+fn invalid(path: &Path) -> impl FnOnce(BackupError) -> UnusableBackup {
+    move |why| UnusableBackup::Invalid { path: path.into(), why }
+}
+
+fn damaged(path: &Path, why: impl Into<String>) -> UnusableBackup {
+    invalid(path)(BackupError::Damaged(why.into()))
+}
+
+/// The backups of one log: a full one, followed by its continuations.
+#[derive(Debug, Default)]
+#[doc(hidden)]
+pub struct LogBackup {
+    pub files: Vec<PathBuf>,
+    /// The SHA-256 of each file in hexadecimal, if a manifest lists them.
+    pub listed: Vec<String>,
+}
+
+/// A summary of a backup file that was fully read and validated.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct VerifiedBackup {
+    pub header: Header,
+    pub summary: Summary,
+    /// The feature level (cluster-wide format version) of the log when the backup was made.
+    pub level: u32,
+    /// The number of facts (gossiped key-value pairs), or `None` if the backup was made without them.
+    pub facts: Option<usize>,
+}
+
+/// Validates `files` as a restore does, without writing anything. Unlike in a restore, the first file may be an
+/// incremental backup. The path `-` means standard input.
+pub fn verify(files: &[PathBuf], progress: &dyn Fn(u64)) -> Result<Vec<VerifiedBackup>, UnusableBackup> {
+    let mut chain = BackupChain::open(files, progress)?;
+    while chain.next_entry()?.is_some() {}
+    Ok(chain.verified)
+}
+
+/// The data in the backup files other than log entries.
+#[derive(Default)]
+pub(super) struct BackupContents {
+    /// The newest checkpointed state, with the later records applied.
+    pub(super) state: State,
+    /// The highest feature level (cluster-wide format version) of the files read so far.
+    pub(super) level: u32,
+    /// The facts (gossiped key-value pairs) of the newest file that contains any.
+    pub(super) facts: Option<Facts>,
+}
+
+struct ProgressReader<'a> {
+    inner: Box<dyn Read>,
+    progress: &'a dyn Fn(u64),
+}
+
+impl Read for ProgressReader<'_> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        let read = self.inner.read(buf)?;
+        (self.progress)(read as u64);
+        Ok(read)
+    }
+}
+
+/// An open backup file whose header and checkpoint have been read.
+struct BackupFile<'a> {
+    path: &'a Path,
+    reader: Reader<BufReader<ProgressReader<'a>>>,
+    state: Option<State>,
+    level: u32,
+}
+
+impl<'a> BackupFile<'a> {
+    fn open(path: &'a Path, progress: &'a dyn Fn(u64)) -> Result<Self, UnusableBackup> {
+        let inner: Box<dyn Read> = if path == Path::new("-") {
+            Box::new(io::stdin())
+        } else {
+            Box::new(File::open(path).map_err(|source| UnusableBackup::Unopened { path: path.into(), source })?)
+        };
+        let buffered = BufReader::with_capacity(BUFFER_BYTES, ProgressReader { inner, progress });
+        let (reader, bytes) = Reader::open(buffered).map_err(invalid(path))?;
+        let header = reader.header();
+        if bytes.is_empty() && header.first == 0 {
+            return Ok(Self { path, reader, state: None, level: LEVEL_MIN });
+        }
+        if bytes.is_empty() {
+            return Err(damaged(path, "it lacks the state that belongs to its records"));
+        }
+        let saved = checkpoint::from_bytes(&bytes).map_err(|why| damaged(path, why))?;
+        let level = saved.state.registry.level().max(LEVEL_MIN);
+        if level > FEATURE_LEVEL {
+            let why = format!("it has feature level {level}, and this program supports only {FEATURE_LEVEL}");
+            return Err(damaged(path, why));
+        }
+        if saved.log_id != header.log_id {
+            return Err(damaged(path, "its state belongs to another log"));
+        }
+        Ok(Self { path, reader, state: Some(saved.state), level })
+    }
+}
+
+/// Reads the entries of several backup files in order. The data is fully verified only once
+/// [`next_entry`](Self::next_entry) has returned `None`.
+pub(super) struct BackupChain<'a> {
+    progress: &'a dyn Fn(u64),
+    first: (&'a Path, Header),
+    /// The file being read. `None` after the last file.
+    current: Option<BackupFile<'a>>,
+    /// The files after `current`.
+    remaining: &'a [PathBuf],
+    /// The last file, if [`initial_level`](Self::initial_level) has opened it early.
+    last: Option<BackupFile<'a>>,
+    /// Whether `contents` holds a state to which records can be applied. False while only incremental backups without a
+    /// checkpoint have been read.
+    has_state: bool,
+    contents: BackupContents,
+    verified: Vec<VerifiedBackup>,
+}
+
+impl<'a> BackupChain<'a> {
+    /// Opens the first of `files`. The others are opened only when reached, because they may be pipes that are fed one
+    /// at a time.
+    pub(super) fn open(files: &'a [PathBuf], progress: &'a dyn Fn(u64)) -> Result<Self, UnusableBackup> {
+        let (path, remaining) = files.split_first().ok_or_else(|| damaged(Path::new(""), "no file was given"))?;
+        let source = BackupFile::open(path, progress)?;
+        let header = source.reader.header().clone();
+        let mut chain = Self {
+            progress,
+            has_state: header.from == 0,
+            first: (path, header),
+            current: None,
+            remaining,
+            last: None,
+            contents: BackupContents::default(),
+            verified: Vec::new(),
+        };
+        chain.start(source);
+        Ok(chain)
+    }
+
+    pub(super) fn first_header(&self) -> &Header {
+        &self.first.1
+    }
+
+    /// Fails if the first file is an incremental backup that continues another one.
+    pub(super) fn require_full_backup(&self) -> Result<(), UnusableBackup> {
+        let (path, Header { first, from, .. }) = &self.first;
+        if from == first {
+            return Ok(());
+        }
+        Err(damaged(path, format!("it continues another backup, from offset {from}; give that one first")))
+    }
+
+    /// Returns the feature level (cluster-wide format version) at which the new log starts.
+    ///
+    /// A log at [`LEVEL_MIN`] has a different layout from a log at a higher level. So if the first file has that level,
+    /// the last file is opened early, and the last file's level is used instead.
+    pub(super) fn initial_level(&mut self) -> Result<u32, UnusableBackup> {
+        match self.remaining.last().filter(|_| self.contents.level == LEVEL_MIN) {
+            Some(path) => Ok(self.last.insert(BackupFile::open(path, self.progress)?).level),
+            None => Ok(self.contents.level),
+        }
+    }
+
+    /// Returns the total time during which the log had a leader, in microseconds, according to the newest state read so
+    /// far.
+    pub(super) fn lease_clock_us(&self) -> u64 {
+        self.contents.state.keep.running_us()
+    }
+
+    /// Returns the next entry, or `None` when all files are read and verified.
+    pub(super) fn next_entry(&mut self) -> Result<Option<Entry>, UnusableBackup> {
+        while let Some(source) = &mut self.current {
+            let path = source.path;
+            if let Some(entry) = source.reader.next_entry().map_err(invalid(path))? {
+                self.replay(&entry).map_err(|why| damaged(path, format!("its records contradict its state: {why}")))?;
+                return Ok(Some(entry));
+            }
+            if let Some(source) = self.current.take() {
+                let next = self.finish(source)?;
+                self.open_next(next)?;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the data other than entries, once all are read. Fails if a file is not the one that `backup` lists.
+    pub(super) fn into_contents(self, backup: &LogBackup) -> Result<BackupContents, UnusableBackup> {
+        let mut files = backup.files.iter().zip(&backup.listed).zip(&self.verified);
+        match files.find(|((_, listed), verified)| **listed != hex::encode(verified.summary.sha256)) {
+            Some(((path, _), _)) => Err(damaged(path, "it is not the file that the manifest lists")),
+            None => Ok(self.contents),
+        }
+    }
+
+    fn start(&mut self, mut source: BackupFile<'a>) {
+        let replayed = self.contents.state.log.next_offset();
+        if let Some(state) = source.state.take().filter(|state| state.log.next_offset() >= replayed) {
+            self.contents.state = state;
+            self.has_state = true;
+        }
+        self.contents.level = self.contents.level.max(source.level);
+        self.current = Some(source);
+    }
+
+    /// Applies `entry` to the state, unless the state already includes it.
+    fn replay(&mut self, entry: &Entry) -> Result<(), String> {
+        let State { log, once, consumers, keys, pins, .. } = &mut self.contents.state;
+        if !self.has_state || entry.header().base_offset < log.next_offset() {
+            return Ok(());
+        }
+        let at = ApplyContext { level: self.contents.level };
+        log.apply(&at, entry)?;
+        once.apply(&at, entry)?;
+        keys.apply(&at, entry)?;
+        pins.apply(&at, entry)?;
+        consumers.apply(&at, entry)
+    }
+
+    /// Verifies the end of a file, and returns the offset after its last record.
+    fn finish(&mut self, source: BackupFile<'a>) -> Result<u64, UnusableBackup> {
+        let BackupFile { path, reader, level, .. } = source;
+        let header = reader.header().clone();
+        let (summary, facts) = reader.finish().map_err(invalid(path))?;
+        let (replayed, next) = (self.contents.state.log.next_offset(), summary.next);
+        if self.has_state && replayed != next {
+            return Err(damaged(path, format!("its state is at offset {replayed}, but its records end at {next}")));
+        }
+        let malformed = || damaged(path, "its facts are malformed");
+        let facts = header.facts_bytes.map(|_| decode_facts(&facts).ok_or_else(malformed)).transpose()?;
+        self.verified.push(VerifiedBackup {
+            header,
+            summary,
+            level,
+            facts: facts.as_ref().map(|facts| facts.iter().count()),
+        });
+        self.contents.facts = facts.or(self.contents.facts.take());
+        Ok(next)
+    }
+
+    /// Starts the next file, if there is one. It must begin at offset `next`.
+    fn open_next(&mut self, next: u64) -> Result<(), UnusableBackup> {
+        let Some((path, remaining)) = self.remaining.split_first() else { return Ok(()) };
+        self.remaining = remaining;
+        let opened = self.last.take_if(|_| remaining.is_empty());
+        let source = opened.map_or_else(|| BackupFile::open(path, self.progress), Ok)?;
+        let Header { log_id, from, .. } = *source.reader.header();
+        if log_id != self.first_header().log_id {
+            return Err(damaged(path, "it belongs to a different log than the previous file"));
+        }
+        if from != next {
+            return Err(damaged(path, format!("it continues at offset {from}, but the previous file ends at {next}")));
+        }
+        self.start(source);
+        Ok(())
+    }
+}
+
+fn decode_facts(bytes: &[u8]) -> Option<Facts> {
+    let mut facts = Facts::default();
+    if bytes.is_empty() {
+        return Some(facts);
+    }
+    for (key, fact) in codec::decode::<Vec<(String, Fact)>>(bytes, "facts").ok()? {
+        if !shared_facts::is_legal(&key, &fact) {
+            return None;
+        }
+        facts.merge(&key, &fact);
+    }
+    Some(facts)
+}

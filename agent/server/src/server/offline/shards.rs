@@ -1,0 +1,88 @@
+//! Lists the catalog copies and the shard folders of a data directory. Nothing is locked or changed.
+
+use crate::server::data_dir::archive::LOG;
+use crate::server::data_dir::catalog_file::{self, Unusable};
+use crate::server::data_dir::{recovered_shards, shard_folders};
+use crate::server::error::Error;
+use quorate_node::machine::catalog::Catalog;
+use quorate_node::node::ShardKey;
+use quorate_raft::wal::{self, OsDisk};
+use std::path::{Path, PathBuf};
+
+/// What a data directory stores about shards. It is empty if topics were never enabled.
+#[derive(Debug, Default)]
+#[doc(hidden)]
+pub struct StoredShards {
+    /// The file name of each copy of the catalog, with its version or the reason why it is unusable.
+    pub catalogs: Vec<(&'static str, Result<u64, String>)>,
+    /// The catalog in the newer copy, and the main log that it belongs to.
+    pub catalog: Catalog,
+    pub main_log: Option<[u8; 16]>,
+    pub folders: Vec<ShardFolder>,
+    /// The shards for which this disk has created a folder that is gone.
+    pub missing: Vec<ShardKey>,
+    /// The folders that the agent has set aside.
+    pub(crate) superseded: Vec<ShardKey>,
+}
+
+/// The folder of one replica.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct ShardFolder {
+    pub key: ShardKey,
+    pub path: PathBuf,
+    pub state: FolderState,
+}
+
+/// How a folder relates to the catalog. Later variants are more current.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[doc(hidden)]
+pub enum FolderState {
+    Unknown,
+    /// The catalog lists the log or its tombstone.
+    Listed,
+    /// `recover` or `restore` has made the log, and the catalog has not adopted it.
+    Offered,
+}
+
+#[doc(hidden)]
+impl StoredShards {
+    pub fn read(data: &Path) -> Result<Self, Error> {
+        let (copies, keys) = (catalog_file::read_copies(data), shard_folders::list(data)?);
+        let is_marked =
+            || OsDisk::open_to_look(data.join(LOG)).is_ok_and(|log| wal::peek_has_shards(&log).unwrap_or(false));
+        if keys.is_empty() && copies.iter().all(|(_, copy)| *copy == Err(Unusable::Missing)) && !is_marked() {
+            return Ok(Self::default());
+        }
+        let stored = catalog_file::newest(&copies).map(|copy| copy.content.clone()).unwrap_or_default();
+        let content = stored.catalog.content();
+        let state = |key: ShardKey| match content.shards.get(&key.number) {
+            Some(shard) if shard.seed() == key.seed => FolderState::Listed,
+            Some(shard) if shard.superseded.contains(&key.seed) => FolderState::Unknown,
+            _ if recovered_shards::offered_log(data, key).is_some() => FolderState::Offered,
+            _ => FolderState::Unknown,
+        };
+        let folder = |&key: &ShardKey| ShardFolder { key, path: shard_folders::path(data, key), state: state(key) };
+        let live = content.live_shards().map(|(number, shard)| ShardKey { number, seed: shard.seed() });
+        let versions = copies
+            .map(|(name, copy)| (name, copy.map(|copy| copy.content.catalog.version()).map_err(|why| why.to_string())));
+        Ok(Self {
+            catalogs: versions.into(),
+            catalog: stored.catalog.clone(),
+            main_log: stored.main_log,
+            superseded: recovered_shards::list_superseded(data).into_iter().collect(),
+            folders: keys.iter().map(folder).collect(),
+            missing: live.filter(|key| stored.created.contains(&key.seed) && !keys.contains(key)).collect(),
+        })
+    }
+
+    /// Returns whether the directory has replicas, or a catalog with topics.
+    pub fn has_topics(&self) -> bool {
+        !self.folders.is_empty() || !self.catalog.content().topics.is_empty()
+    }
+
+    /// Returns the folder of the shard `number`. If there are several, the most current one is preferred.
+    pub fn folder(&self, number: u32) -> Option<&ShardFolder> {
+        self.folders.iter().filter(|folder| folder.key.number == number).max_by_key(|folder| folder.state)
+    }
+}

@@ -1,0 +1,73 @@
+//! The I/O handles of one open log, which is the main log or a shard. Executes the node's outputs for that log.
+
+use super::disk::checkpoints::CheckpointCommand;
+use super::disk::completion::DiskEvent;
+use super::disk::readers::Fetch;
+use super::disk::{Disk, WriteJob};
+use super::rpc::diagnostics::leader_status::LeaderStatusCache;
+use quorate_node::node::{Input, Output, Published};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The storage of one log, and the state that its readers watch.
+pub(super) struct Replica {
+    pub(super) disk: Disk,
+    pub(super) published: watch::Sender<Arc<Published>>,
+    /// The cached status of this log's leader, used when another agent is the leader.
+    pub(super) leader_status: LeaderStatusCache,
+}
+
+impl Replica {
+    pub(super) fn new(disk: Disk, leader_status: LeaderStatusCache) -> Self {
+        Self { disk, published: watch::Sender::default(), leader_status }
+    }
+
+    /// Executes an output that concerns this log's storage or its readers.
+    pub(super) fn execute(&self, output: Output) {
+        let checkpoints = |command| self.disk.send_checkpoint_command(command);
+        match output {
+            Output::Write { ticket, batch } => self.disk.write(WriteJob { ticket, batch }),
+            Output::Fetch { token, from, to, bytes_max, whom } => {
+                self.disk.fetch(Fetch { token, from, to, bytes_max, whom });
+            }
+            Output::Repair { id, entries } => self.disk.repair(id, entries),
+            Output::Begin(start) => self.disk.advance_start(start),
+            Output::ForbidOlder => self.disk.forbid_older_versions(),
+            Output::Checkpoint(checkpoint) => checkpoints(CheckpointCommand::Save(checkpoint)),
+            Output::ReadState { token, index, at, bytes_max } => {
+                checkpoints(CheckpointCommand::Read { token, index, at, bytes_max });
+            }
+            Output::CheckState { id, bytes } => checkpoints(CheckpointCommand::Validate { id, bytes }),
+            Output::ForgetStates => checkpoints(CheckpointCommand::Discard),
+            Output::MarkState { is_confirmed } => checkpoints(CheckpointCommand::SetConfirmed { is_confirmed }),
+            Output::Published(published) => drop(self.published.send_replace(published)),
+            other => debug_assert!(false, "this output does not concern a log: {other:?}"),
+        }
+    }
+
+    /// If this agent has no usable copy of the log, returns the address of the replica that serves reads on its behalf.
+    pub(super) fn upstream(&self) -> Option<SocketAddr> {
+        let published = self.published.borrow();
+        published.replicas.first().copied().filter(|_| !published.has_log)
+    }
+}
+
+/// Converts an event of the disk threads to the node's input. Returns `None` for a shard's size, which is not an input of
+/// a log.
+pub(super) fn input(event: DiskEvent) -> Option<Input> {
+    Some(match event {
+        DiskEvent::Written(ticket) => Input::Written { ticket },
+        DiskEvent::HardStateWritten(ticket) => Input::HardStateWritten { ticket },
+        DiskEvent::Space { space, waits } => Input::Space { free: space.free, total: space.total, waits },
+        DiskEvent::Refused { why } => Input::WriteRefused { why },
+        DiskEvent::Checkpointed { index, result } => Input::Checkpointed { index, result },
+        DiskEvent::StateRead { token, found } => Input::StateRead { token, found },
+        DiskEvent::StateChecked { id, result } => Input::StateChecked { id, result },
+        DiskEvent::StatesDamaged { kept, damaged } => Input::StatesDamaged { kept, damaged },
+        DiskEvent::Fetched { token, entries } => Input::Fetched { token, entries },
+        DiskEvent::Damaged { ranges } => Input::Damaged { ranges },
+        DiskEvent::Repaired { id, result } => Input::Repaired { id, result },
+        DiskEvent::Size(_) => return None,
+    })
+}

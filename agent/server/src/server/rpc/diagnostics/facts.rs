@@ -1,0 +1,392 @@
+//! Gathers the diagnostics that only the I/O layer has: unreachable peers, refused connections and the certificate.
+//! Also fetches the diagnostics of other agents.
+//!
+//! This module only gathers data. It does not evaluate the data, and does not change the agent.
+
+use super::{access, foreign_token};
+use crate::config::token::TokenSource;
+use quorate_certs::{Date, Identity, Refusal};
+use quorate_node::machine::access::AccessTable;
+use quorate_node::node::Denied;
+use quorate_protocol::api::{RequestKind, ResponseKind, Status};
+use quorate_protocol::diagnosis::Cause;
+use quorate_protocol::diagnostics::{
+    AgentDiagnostics, CertificateDiagnostics, ClusterDiagnostics, ConnectFailure, FailedInbound, FailedJoin, Problem,
+};
+use quorate_protocol::log;
+use quorate_protocol::wire::rpc::{Request, Response};
+use quorate_transport::rpc::RpcClient;
+use quorate_transport::{DialError, Endpoint, Refused};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::task::JoinSet;
+
+/// Timeout for each other agent's diagnostics response. Short enough for interactive use.
+pub const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The round trips of a request on a new connection: two for TLS, one for the Hello and one for the request.
+const PEER_QUERY_ROUND_TRIPS: u64 = 4;
+/// Maximum number of refused sources, and of failed join addresses, that are tracked.
+const TRACKED_FAILURES_MAX: usize = 64;
+/// How long a refused connection appears in diagnostics: three times the longest retry interval.
+const REFUSAL_RETENTION: Duration = Duration::from_secs(30);
+
+struct FailureRecord {
+    trouble: ConnectFailure,
+    count: u64,
+    at: Instant,
+}
+
+#[derive(Default)]
+struct State {
+    /// Refused incoming connections, by source IP address and reason.
+    refusals: BTreeMap<(String, String), FailureRecord>,
+    /// Failed dials by join address. An entry is removed once the address responds.
+    dials: BTreeMap<String, FailureRecord>,
+    /// The identity in use and its certificate directory.
+    identity: Option<(Arc<Identity>, PathBuf)>,
+    token: Option<Arc<TokenSource>>,
+}
+
+/// Records connection failures and the current certificate for diagnostics. Cheap to clone.
+#[derive(Clone, Default)]
+pub(in crate::server) struct DiagnosticsRecorder(Arc<Mutex<State>>);
+
+impl DiagnosticsRecorder {
+    fn state(&self) -> MutexGuard<'_, State> {
+        // No code panics while holding the lock, and the maps would remain consistent if it did.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records the identity used for new handshakes, and its directory.
+    pub(in crate::server) fn set_identity(&self, identity: &Arc<Identity>, dir: &Path) {
+        self.state().identity = Some((Arc::clone(identity), dir.to_owned()));
+    }
+
+    /// Records an identity that was reloaded from the same directory.
+    pub(in crate::server) fn identity_renewed(&self, identity: &Arc<Identity>) {
+        if let Some((current, _)) = &mut self.state().identity {
+            *current = Arc::clone(identity);
+        }
+    }
+
+    /// Returns a problem report if the certificate has expired or expires soon.
+    fn expiry_problem(&self) -> Option<Problem> {
+        let identity = Arc::clone(&self.state().identity.as_ref()?.0);
+        let expiry = identity.ends_soon(Date::now())?;
+        let (cause, text) = if expiry.now > expiry.not_after {
+            (Cause::CertificateExpired, expiry.to_string())
+        } else if identity.renews_at().is_some() && !expiry.authority {
+            (Cause::RenewalOverdue, format!("{expiry}, and its automatic renewal has not succeeded"))
+        } else {
+            (Cause::CertificateEndsSoon, expiry.to_string())
+        };
+        Some(Problem { code: Some(cause.code()), text })
+    }
+
+    /// Records the agent's join token, and logs a warning if it is of another cluster. Call it after `set_identity`.
+    pub(in crate::server) fn set_token(&self, token: &Arc<TokenSource>) {
+        token.read_if_available();
+        self.state().token = Some(Arc::clone(token));
+        if let Some(problem) = self.token_problem(None, false) {
+            log::warn!("{}", problem.text);
+        }
+    }
+
+    fn token_problem(&self, table: Option<&AccessTable>, has_leader: bool) -> Option<Problem> {
+        // Without a leader, the table may lack the newest authority.
+        let table = table.filter(|_| has_leader);
+        let state = self.state();
+        foreign_token::problem(state.token.as_ref()?.get()?, &state.identity.as_ref()?.0, table)
+    }
+
+    /// Returns whether the certificate expires soon, or `None` if the agent does not renew it by itself.
+    pub(in crate::server) fn is_renewal_overdue(&self) -> Option<bool> {
+        let identity = Arc::clone(&self.state().identity.as_ref()?.0);
+        identity.renews_at().map(|_| identity.ends_soon(Date::now()).is_some())
+    }
+
+    /// Returns the expiry time of the current certificate, in seconds since the Unix epoch.
+    pub(in crate::server) fn certificate_expiry(&self) -> Option<i64> {
+        self.state().identity.as_ref().map(|(identity, _)| identity.not_after().unix())
+    }
+
+    /// Adds a problem to `status` if the certificate has expired or expires soon, if the agent has no access `table`, and
+    /// if its token is of another cluster.
+    pub(in crate::server) fn fill_status(&self, status: &mut Status, data: &Path, table: Option<&AccessTable>) {
+        let is_leaderless = status.log_id.is_some() && status.leader.is_none();
+        let missing = table.is_none().then(|| access::table_missing(data, is_leaderless)).flatten();
+        let foreign = self.token_problem(table, status.leader.is_some());
+        for Problem { code, text } in self.expiry_problem().into_iter().chain(missing).chain(foreign) {
+            status.codes.resize(status.problems.len(), None);
+            status.problems.push(text);
+            status.codes.push(code);
+            status.healthy = false;
+        }
+    }
+
+    /// Records a refused incoming connection.
+    pub(in crate::server) fn record_refusal(
+        &self,
+        from: SocketAddr,
+        why: &Refused,
+        refusal: Option<&Refusal>,
+        times: u64,
+    ) {
+        let detail = refusal.map_or_else(|| why.code.word().to_owned(), |refusal| refusal.code().to_owned());
+        let word = if refusal.is_some() { "not_trusted" } else { "we_refused" };
+        let trouble = ConnectFailure { word: word.into(), detail: detail.clone(), text: why.to_string() };
+        let key = (from.ip().to_canonical().to_string(), detail);
+        record_failure(&mut self.state().refusals, key, trouble, times);
+    }
+
+    /// Records a failed dial of a join address.
+    pub(in crate::server) fn dial_failed(&self, seed: &str, trouble: ConnectFailure) {
+        record_failure(&mut self.state().dials, seed.to_owned(), trouble, 1);
+    }
+
+    /// Clears the recorded failure of a join address after a successful dial.
+    pub(in crate::server) fn dial_succeeded(&self, seed: &str) {
+        self.state().dials.remove(seed);
+    }
+
+    /// Adds the I/O layer's data to the node's diagnostics.
+    pub(in crate::server) fn fill_diagnostics(
+        &self,
+        diagnostics: &mut AgentDiagnostics,
+        endpoint: &Endpoint,
+        data: &Path,
+        table: Option<&AccessTable>,
+    ) {
+        diagnostics.bind = endpoint.local_addr().to_string();
+        // Report an absolute path, because the client has a different working directory.
+        let data = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
+        diagnostics.data = data.display().to_string();
+        let stats = endpoint.stats();
+        for member in &mut diagnostics.members {
+            member.rtt_us = endpoint.rtt(member.node).and_then(|rtt| u64::try_from(rtt.as_micros()).ok());
+            member.trouble = endpoint.trouble(member.node).filter(|_| !member.connected).map(|e| trouble(&e));
+            for link in stats.links.iter().filter(|link| link.node == member.node && !link.bulk) {
+                member.sent_packets += link.sent_packets;
+                member.lost_packets += link.lost_packets;
+            }
+        }
+        if is_read_only(&data) {
+            let text = read_only_message(&diagnostics.name);
+            // The node misdiagnoses a read-only file system as a full disk, so replace its "disk full" problem.
+            diagnostics.problems.retain(|problem| {
+                problem.code != Some(Cause::DiskFull.code()) || !is_own_disk_problem(&problem.text, &diagnostics.name)
+            });
+            diagnostics.problems.push(Problem { code: Some(Cause::DiskReadOnly.code()), text });
+        }
+        diagnostics.problems.extend(self.expiry_problem());
+        diagnostics.problems.extend(self.token_problem(table, diagnostics.raft.leader.is_some()));
+        let is_leaderless = diagnostics.log_id.is_some() && diagnostics.raft.leader.is_none();
+        match table {
+            Some(table) => diagnostics.problems.extend(access::exposed_keys(table)),
+            None => diagnostics.problems.extend(access::table_missing(&data, is_leaderless)),
+        }
+        if diagnostics.raft.leader == Some(diagnostics.node) {
+            diagnostics.problems.extend(table.and_then(|table| access::signing_key_missing(&data, table)));
+        }
+        let ago = |at: Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let state = self.state();
+        let refusals = state.refusals.iter().filter(|(_, event)| event.at.elapsed() < REFUSAL_RETENTION);
+        let to_refusal = |((from, _), event): (&(String, String), &FailureRecord)| FailedInbound {
+            from: from.clone(),
+            trouble: event.trouble.clone(),
+            count: event.count,
+            ago_ms: ago(event.at),
+        };
+        diagnostics.knocks = refusals.map(to_refusal).collect();
+        let dial = |(seed, event): (&String, &FailureRecord)| FailedJoin {
+            seed: seed.clone(),
+            trouble: event.trouble.clone(),
+            ago_ms: ago(event.at),
+            count: event.count,
+        };
+        diagnostics.dials = state.dials.iter().map(dial).collect();
+        diagnostics.certificate = state.identity.as_ref().map(|(identity, dir)| certificate(identity, dir));
+    }
+}
+
+/// Returns whether the disk problem `text` refers to the agent called `name`.
+fn is_own_disk_problem(text: &str, name: &str) -> bool {
+    text.starts_with(&format!("the disk of {} has ", quorate_protocol::limits::printable(name)))
+}
+
+fn read_only_message(name: &str) -> String {
+    let name = quorate_protocol::limits::printable(name);
+    format!("the file system of {name} is read-only: the agent accepts no entries, and ends at its next write")
+}
+
+#[cfg(unix)]
+fn is_read_only(data: &Path) -> bool {
+    let stats = rustix::fs::statvfs(data);
+    stats.is_ok_and(|stats| stats.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY))
+}
+
+#[cfg(not(unix))]
+fn is_read_only(_data: &Path) -> bool {
+    false
+}
+
+/// Replaces a "disk full" problem in `status` if the real cause is a read-only file system.
+pub(in crate::server) fn explain_read_only_disk(status: &mut Status, data: &Path) {
+    if !status.space.full || !is_read_only(data) {
+        return;
+    }
+    for (at, text) in status.problems.iter_mut().enumerate().filter(|(_, text)| is_own_disk_problem(text, &status.name))
+    {
+        *text = read_only_message(&status.name);
+        if let Some(code) = status.codes.get_mut(at) {
+            *code = Some(Cause::DiskReadOnly.code());
+        }
+    }
+}
+
+fn record_failure<K: Ord + Clone>(
+    events: &mut BTreeMap<K, FailureRecord>,
+    key: K,
+    trouble: ConnectFailure,
+    times: u64,
+) {
+    let now = Instant::now();
+    if !events.contains_key(&key) && events.len() >= TRACKED_FAILURES_MAX {
+        let oldest = events.iter().min_by_key(|(_, event)| event.at).map(|(key, _)| key.clone());
+        oldest.and_then(|key| events.remove(&key));
+    }
+    let event =
+        events.entry(key).or_insert_with(|| FailureRecord { trouble: ConnectFailure::default(), count: 0, at: now });
+    event.trouble = trouble;
+    event.count = event.count.saturating_add(times);
+    event.at = now;
+}
+
+/// Returns the public details of a certificate for diagnostics. No key material is included.
+pub(crate) fn certificate(identity: &Identity, dir: &Path) -> CertificateDiagnostics {
+    CertificateDiagnostics {
+        dir: dir.display().to_string(),
+        subject: identity.subject().to_string(),
+        not_before: identity.not_before().unix(),
+        not_after: identity.not_after().unix(),
+    }
+}
+
+/// Converts a dial error to its representation in diagnostics.
+pub(crate) fn trouble(error: &DialError) -> ConnectFailure {
+    let policy = |why: &Refused| Denied::word_of(&why.text).unwrap_or_else(|| why.code.word()).to_owned();
+    let (word, detail) = match error {
+        DialError::NoAnswer { .. } => ("no_answer", String::new()),
+        DialError::NotTrusted { why, .. } => ("not_trusted", why.code().to_owned()),
+        DialError::TheyRefused { why, .. } => ("they_refused", why.code().to_owned()),
+        DialError::Closed { why, .. } => ("closed", policy(why)),
+        DialError::WeRefused { why, .. } => ("we_refused", policy(why)),
+        DialError::Version { .. } => ("version", String::new()),
+        DialError::OtherNode { .. } => ("other_node", String::new()),
+        DialError::Address { .. } => ("address", String::new()),
+        DialError::Myself { .. } => ("myself", String::new()),
+        _ => ("failed", String::new()),
+    };
+    ConnectFailure { word: word.into(), detail, text: error.to_string() }
+}
+
+/// Concurrently fetches the diagnostics of the other agents listed in `report`. Waits for [`PEER_QUERY_TIMEOUT`],
+/// and on slow links up to twice as long.
+pub(in crate::server) async fn fetch_from_peers(rpc: RpcClient, report: &mut ClusterDiagnostics) {
+    let addrs: Vec<String> = report.others.iter().map(|peer| peer.addr.clone()).collect();
+    let rtt_us = report.own.members.iter().filter_map(|member| member.rtt_us).max().unwrap_or(0);
+    let transit = Duration::from_micros(rtt_us.saturating_mul(PEER_QUERY_ROUND_TRIPS));
+    let results = fetch_all(&rpc, addrs, PEER_QUERY_TIMEOUT + transit.min(PEER_QUERY_TIMEOUT)).await;
+    for (peer, result) in report.others.iter_mut().zip(results) {
+        match result {
+            Ok(diagnostics) => peer.facts = Some(diagnostics),
+            Err(trouble) => peer.trouble = Some(trouble),
+        }
+    }
+}
+
+/// Fetches the diagnostics of the agents at `addrs`. The results are in the same order.
+#[doc(hidden)]
+pub async fn fetch_all(
+    rpc: &RpcClient,
+    addrs: Vec<String>,
+    limit: Duration,
+) -> Vec<Result<AgentDiagnostics, ConnectFailure>> {
+    let mut all = JoinSet::new();
+    let count = addrs.len();
+    for (at, addr) in addrs.into_iter().enumerate() {
+        let rpc = rpc.clone();
+        all.spawn(async move {
+            let result = tokio::time::timeout(limit, request(&rpc, &addr, limit)).await;
+            let text = || format!("no answer from {addr} within {} ms", limit.as_millis());
+            let timed_out = || ConnectFailure { word: "no_answer".into(), detail: String::new(), text: text() };
+            (at, result.unwrap_or_else(|_| Err(timed_out())))
+        });
+    }
+    let mut results: Vec<Option<Result<AgentDiagnostics, ConnectFailure>>> = (0..count).map(|_| None).collect();
+    while let Some(joined) = all.join_next().await {
+        if let Ok((at, result)) = joined
+            && let Some(slot) = results.get_mut(at)
+        {
+            *slot = Some(result);
+        }
+    }
+    let failed = || Err(failure("the attempt was interrupted".into()));
+    results.into_iter().map(|result| result.unwrap_or_else(failed)).collect()
+}
+
+fn failure(text: String) -> ConnectFailure {
+    ConnectFailure { word: "failed".into(), detail: String::new(), text }
+}
+
+fn unresolved(addr: &str, why: &dyn std::fmt::Display) -> ConnectFailure {
+    let text = match addr {
+        "" => "its address is unknown".into(),
+        _ => format!("{} does not resolve: {why}", quorate_protocol::limits::shown(addr)),
+    };
+    ConnectFailure { word: "unresolved".into(), detail: String::new(), text }
+}
+
+/// Resolves the address of a member. It is empty if this agent has never learned it.
+async fn resolve(addr: &str) -> Result<impl Iterator<Item = SocketAddr>, ConnectFailure> {
+    tokio::net::lookup_host(addr).await.map_err(|error| unresolved(addr, &error))
+}
+
+/// Fetches the diagnostics of the agent at `addr`.
+async fn request(rpc: &RpcClient, addr: &str, limit: Duration) -> Result<AgentDiagnostics, ConnectFailure> {
+    let mut last = unresolved(addr, &"it has no address");
+    for socket in resolve(addr).await?.take(2) {
+        match rpc.connect(socket, limit).await {
+            Ok(connection) => return request_diagnostics(&connection).await.map_err(failure),
+            Err(error) => last = trouble(&error),
+        }
+    }
+    Err(last)
+}
+
+async fn request_diagnostics(connection: &quorate_transport::rpc::RpcConnection) -> Result<AgentDiagnostics, String> {
+    let mut stream = connection.open().await.map_err(|e| e.to_string())?;
+    let request = Request::Ask(RequestKind::Facts { others: false });
+    stream.send(request.encode(1)).await.map_err(|e| e.to_string())?;
+    let frame = stream.recv().await.map_err(|e| e.to_string())?.ok_or("the agent closed the stream")?;
+    match Response::decode(frame) {
+        Ok((1, Response::Answer(ResponseKind::Facts(report)))) => Ok(report.own),
+        Ok((_, Response::Failed(failure))) => Err(failure.what),
+        _ => Err("the agent does not support this request; compare the versions".into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn unknown_address_is_not_reported_as_dns_failure() {
+        let text = async |addr| resolve(addr).await.err().unwrap().text;
+        assert_eq!(text("").await, "its address is unknown");
+        assert!(text("no-port").await.contains("does not resolve"));
+    }
+}

@@ -1,0 +1,173 @@
+//! Routes the requests of one stream to the code that serves them, whatever transport carries the stream.
+//!
+//! The first request decides how the stream is used. A request with a streamed response uses the stream exclusively.
+//! Any other request starts a [`pipeline`] of requests. A `BIND` may precede it, and directs the stream at a shard.
+
+use super::authorize::{Verdict, authorize, authorize_relay, bound_caller, decode_service_request};
+use super::bind::{self, Target};
+use super::caller::Caller;
+use super::context::{Context, stopped};
+use super::permissions::{Permissions, PermissionsWatch};
+use super::sink::{ResponseSink, refuse};
+use super::source::{DecodedRequest, RequestSource};
+use super::{hold, monitor, pipeline, relay, saved_state, services, tail, watch};
+use quorate_protocol::api::{Code, Effect, Failure, RequestKind};
+use quorate_protocol::services::ServiceRequest;
+use quorate_protocol::topics::Bind;
+use quorate_protocol::wire::rpc::{Request, Response};
+use tokio::time::{Instant, sleep_until};
+
+/// A request that needs exclusive use of its RPC stream.
+enum Exclusive {
+    Tail(tail::TailRequest),
+    Watch { kinds: Vec<String> },
+    Services { name: Option<String>, follow: bool },
+    ChangeServices(ServiceRequest),
+    SavedState,
+    Monitor { level: String },
+}
+
+impl Exclusive {
+    /// Converts `request` if it needs exclusive use of its RPC stream. Returns `None` if the request can be pipelined
+    /// with others.
+    fn of(request: &Request) -> Result<Option<Self>, Failure> {
+        Ok(match request {
+            Request::Ask(RequestKind::Watch { kinds }) => Some(Self::Watch { kinds: kinds.clone() }),
+            Request::Ask(RequestKind::Services { name, follow }) => {
+                Some(Self::Services { name: name.clone(), follow: *follow })
+            }
+            Request::Ask(RequestKind::ChangeServices { request }) => {
+                Some(Self::ChangeServices(decode_service_request(request)?))
+            }
+            Request::Ask(RequestKind::SavedState) => Some(Self::SavedState),
+            Request::Ask(RequestKind::Monitor { level }) => Some(Self::Monitor { level: level.clone() }),
+            request => tail::TailRequest::from_request(request).map(Self::Tail),
+        })
+    }
+}
+
+/// Serves one RPC stream until the client closes it or the agent stops.
+pub(in crate::server) async fn serve(
+    client: Caller,
+    mut recv: impl RequestSource,
+    mut send: impl ResponseSink,
+    context: Context,
+) {
+    match recv.next().await {
+        Some(Ok(DecodedRequest { id, body: Request::Bind(bind), .. })) => {
+            // Boxing keeps the tasks of unbound streams small.
+            Box::pin(serve_bound(client, (id, bind), recv, send, context)).await;
+        }
+        Some(Ok(first)) => serve_requests(client, first, recv, send, context).await,
+        Some(Err(failure)) => refuse(&mut send, 0, failure).await,
+        None => {}
+    }
+}
+
+/// Serves a stream whose first frame was the `BIND` request `id`.
+async fn serve_bound(
+    caller: Caller,
+    (id, bind): (u64, Bind),
+    mut recv: impl RequestSource,
+    mut send: impl ResponseSink,
+    context: Context,
+) {
+    let client = match bound_caller(caller, &bind) {
+        Ok(client) => client,
+        Err(failure) => return refuse(&mut send, id, failure).await,
+    };
+    let mut context = match bind::resolve(&bind, &context).await {
+        Ok(Target::Local(shard)) => context.bound_to(shard),
+        Ok(Target::Holders(holders)) => {
+            let decide = |permissions: &mut Permissions| authorize_relay(&client, permissions);
+            return match await_verdict(&client, &Request::Bind(bind.clone()), &context, decide).await {
+                Ok(_) => relay::serve(&client, (id, bind), &holders, recv, send, &context).await,
+                Err(failure) => refuse(&mut send, id, failure).await,
+            };
+        }
+        Err(failure) => return refuse(&mut send, id, failure).await,
+    };
+    let first_request = async {
+        send.send(id, Response::Bound { is_relayed: false }).await.ok()?;
+        recv.next().await
+    };
+    let first = tokio::select! {
+        first = first_request => first,
+        () = stopped(&mut context.stop) => Some(Err(context.stop_reason())),
+    };
+    match first {
+        Some(Ok(first)) => serve_requests(client, first, recv, send, context).await,
+        Some(Err(failure)) => refuse(&mut send, 0, failure).await,
+        None => {}
+    }
+}
+
+/// Serves the request `first` and those that follow it, for the log of `context`.
+async fn serve_requests(
+    client: Caller,
+    first: DecodedRequest,
+    recv: impl RequestSource,
+    mut send: impl ResponseSink,
+    context: Context,
+) {
+    let request = match Exclusive::of(&first.body) {
+        Ok(Some(request)) => request,
+        Ok(None) => return pipeline::serve_pipelined(&client, first, recv, send, context).await,
+        Err(failure) => return refuse(&mut send, 0, failure).await,
+    };
+    let decide = |permissions: &mut Permissions| authorize(&client, permissions, &first.body);
+    let rights = match await_verdict(&client, &first.body, &context, decide).await {
+        Ok(Verdict::Report | Verdict::Allowed) => None,
+        Ok(Verdict::FilterTail(rights)) => Some(rights),
+        // These do not occur here. Serving the request would ignore them.
+        Ok(Verdict::Wait | Verdict::FilterList(..) | Verdict::CheckConsumer { .. }) => return send.abort(),
+        Err(failure) => return refuse(&mut send, 0, failure).await,
+    };
+    // Until the permit is dropped, the request counts against the caller's limit of concurrent tails.
+    let Some(_permit) = context.backlog.tail(&client.principal) else {
+        return refuse(&mut send, 0, too_many_tails()).await;
+    };
+    let id = first.id;
+    drop(first);
+    match request {
+        Exclusive::Tail(tail_request) => tail::serve(id, tail_request, rights, send, context).await,
+        Exclusive::Watch { kinds } => watch::serve(id, kinds, send, context).await,
+        Exclusive::Services { name, follow } => services::serve(id, name, follow, send, context).await,
+        Exclusive::ChangeServices(request) => services::change(id, request, send, context).await,
+        Exclusive::SavedState => saved_state::serve(id, send, context).await,
+        Exclusive::Monitor { level } => monitor::serve(id, &level, send, context).await,
+    }
+}
+
+/// Returns the verdict of `decide` about `request`. Holds the request while that is [`Verdict::Wait`].
+async fn await_verdict(
+    client: &Caller,
+    request: &Request,
+    context: &Context,
+    decide: impl Fn(&mut Permissions) -> Result<Verdict, Failure>,
+) -> Result<Verdict, Failure> {
+    let (mut watch, arrived_at) = (PermissionsWatch::new(client, context), Instant::now());
+    loop {
+        let permissions = watch.current();
+        match decide(permissions)? {
+            Verdict::Wait => {}
+            verdict => return Ok(verdict),
+        }
+        let deadline = hold::deadline(context, permissions, request, arrived_at)?;
+        let mut stop = context.stop.clone();
+        tokio::select! {
+            () = watch.changed() => {}
+            () = sleep_until(deadline) => {}
+            () = stopped(&mut stop) => {}
+        }
+    }
+}
+
+fn too_many_tails() -> Failure {
+    Failure {
+        code: Code::Busy,
+        effect: Effect::None,
+        what: "too many tails are open".into(),
+        hint: "close one of them, or ask another agent".into(),
+    }
+}

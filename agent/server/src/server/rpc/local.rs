@@ -1,0 +1,77 @@
+//! Connects a client in this process to the dispatcher.
+
+use super::caller::Caller;
+use super::context::Context;
+use super::dispatcher;
+use super::sink::{Closed, ResponseSink};
+use super::source::{DecodedRequest, RequestSource, decode};
+use bytes::Bytes;
+use quorate_certs::AgentName;
+use quorate_client::client::local::{FrameReceiver, FrameSender, LocalAgent};
+use quorate_protocol::api::Failure;
+use quorate_protocol::wire::rpc::Response;
+use quorate_transport::rpc::RpcWelcome;
+
+/// Serves streams on behalf of one caller.
+pub(in crate::server) struct LocalConnection {
+    pub(in crate::server) caller: Caller,
+    pub(in crate::server) context: Context,
+    pub(in crate::server) welcome: RpcWelcome,
+}
+
+impl LocalAgent for LocalConnection {
+    fn welcome(&self) -> &RpcWelcome {
+        &self.welcome
+    }
+
+    fn team(&self) -> Option<AgentName> {
+        self.caller.principal.team().cloned()
+    }
+
+    fn is_stopped(&self) -> bool {
+        *self.context.stop.borrow()
+    }
+
+    fn serve(&self, requests: FrameReceiver, responses: FrameSender) {
+        tokio::spawn(dispatcher::serve(self.caller.clone(), requests, responses, self.context.clone()));
+    }
+}
+
+impl RequestSource for FrameReceiver {
+    async fn next(&mut self) -> Option<Result<DecodedRequest, Failure>> {
+        self.recv().await.map(decode)
+    }
+
+    fn ready(&mut self) -> Option<Result<DecodedRequest, Failure>> {
+        Self::ready(self).map(decode)
+    }
+}
+
+impl ResponseSink for FrameSender {
+    fn queue(&mut self, id: u64, response: Response) -> Result<(), Closed> {
+        Self::queue(self, response.encode(id));
+        Ok(())
+    }
+
+    fn queue_encoded(&mut self, frame: Bytes) -> Result<(), Closed> {
+        Self::queue(self, vec![frame]);
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result<(), Closed> {
+        Self::flush(self).await.map_err(|_| Closed)
+    }
+
+    async fn closed(&mut self) {
+        Self::closed(self).await;
+    }
+
+    async fn finish(&mut self) {
+        let _ = Self::flush(self).await;
+        self.close();
+    }
+
+    fn abort(&mut self) {
+        self.close();
+    }
+}

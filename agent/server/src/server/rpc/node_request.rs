@@ -1,0 +1,141 @@
+//! Converts a pipelined request to the node's form, in which the caller is named as the transport has authenticated it.
+
+use super::caller::Caller;
+use quorate_node::machine::dedup::hash_of;
+use quorate_node::node::RequestBody;
+use quorate_protocol::api::progress::ProducerLookup;
+use quorate_protocol::api::{
+    Append, Code, ConsumerRequest, Effect, Failure, OpenProducerRequest, RequestKind, WorkerRequest,
+};
+use quorate_protocol::kv::request::Action;
+use quorate_protocol::wire::rpc::Request;
+use std::time::Duration;
+
+/// Timeout for requests that do not specify their own.
+const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Refuses a request that cannot share its stream with others.
+pub(super) fn check_pipelined(request: &Request) -> Result<(), Failure> {
+    match request {
+        Request::Ask(RequestKind::SavedState) => Err(needs_own_stream("a state")),
+        Request::Ask(RequestKind::ChangeServices { .. }) => Err(needs_own_stream("a change of services")),
+        Request::Tail(_) | Request::TailWithProgress(_) | Request::Records(..) => Err(needs_own_stream("a tail")),
+        Request::Bind(_) => Err(needs_own_stream("a binding to a shard")),
+        Request::Append(_) | Request::OnTerms(..) | Request::Ask(_) => Ok(()),
+    }
+}
+
+/// Converts a request that has passed [`check_pipelined`], and replaces any origin that it claims with `caller`.
+pub(super) fn to_node_request(caller: &Caller, request: Request) -> Result<RequestBody, Failure> {
+    let attribute = |append| Append { hops: 0, on_behalf_of: caller.name.clone(), ..append };
+    match request {
+        Request::Append(append) => Ok(RequestBody::Append(attribute(append))),
+        Request::OnTerms(append, options) => Ok(RequestBody::AppendOnTerms(attribute(append), options)),
+        Request::Ask(mut ask) => {
+            if let Some(name) = client_name(&mut ask) {
+                *name = caller.name.to_string();
+            }
+            if let Some(name) = member_name(&mut ask) {
+                *name = caller.team().map_or_else(String::new, |_| caller.name.to_string());
+            }
+            if caller.team().is_some() {
+                scope_session(&caller.name, &mut ask);
+            }
+            Ok(RequestBody::Ask(ask))
+        }
+        Request::Tail(_) | Request::TailWithProgress(_) | Request::Records(..) | Request::Bind(_) => {
+            Err(needs_own_stream("this request"))
+        }
+    }
+}
+
+/// Gives the key writes of the client `name` sessions of their own. The records of a store show the sessions of their
+/// writers, and a write in another client's session would get that client's stored results, or replace its next write.
+fn scope_session(name: &str, request: &mut RequestKind) {
+    if let RequestKind::Keys { request, .. } = request
+        && let Action::Write(write) = &mut request.action
+    {
+        write.session = hash_of(name, &write.session.to_string()) as u64;
+    }
+}
+
+/// Returns the time within which `request` must be answered.
+pub(super) fn timeout_of(request: &Request) -> Duration {
+    match request {
+        Request::Append(append) | Request::OnTerms(append, _) => Duration::from_millis(append.timeout_ms.into()),
+        Request::Ask(ask) => requested_timeout(ask).unwrap_or(DEFAULT_REQUEST_TIMEOUT),
+        Request::Tail(_) | Request::TailWithProgress(_) | Request::Records(..) | Request::Bind(_) => {
+            DEFAULT_REQUEST_TIMEOUT
+        }
+    }
+}
+
+/// Returns the field of a request that names the client, which must be set from the certificate.
+fn client_name(request: &mut RequestKind) -> Option<&mut String> {
+    match request {
+        RequestKind::Open { opening: OpenProducerRequest { who, .. }, .. }
+        | RequestKind::Producers { lookup: ProducerLookup { who, .. }, .. }
+        | RequestKind::Consume { ask: ConsumerRequest::Open { who, .. }, .. } => Some(who),
+        RequestKind::Access { call, .. } => Some(&mut call.caller),
+        RequestKind::Machine { request, .. } => Some(&mut request.client),
+        RequestKind::Keys { request, .. } => match &mut request.action {
+            Action::Write(write) => write.id.as_mut().map(|id| &mut id.client),
+            Action::Read(..) => None,
+        },
+        _ => None,
+    }
+}
+
+/// Returns the field of a request that names the client only if it is a team's member. Older leaders cannot decode it.
+fn member_name(request: &mut RequestKind) -> Option<&mut String> {
+    match request {
+        RequestKind::Workers { request: WorkerRequest::Heartbeat { client, .. }, .. } => Some(client),
+        RequestKind::Keys { request, .. } => match &mut request.action {
+            Action::Write(write) => Some(&mut write.client),
+            Action::Read(..) => None,
+        },
+        _ => None,
+    }
+}
+
+/// Returns the timeout that the caller has set, if this kind of request has one.
+fn requested_timeout(request: &RequestKind) -> Option<Duration> {
+    match request {
+        RequestKind::Members
+        | RequestKind::Status
+        | RequestKind::Barrier
+        | RequestKind::Await { .. }
+        | RequestKind::Facts { .. }
+        | RequestKind::Services { .. }
+        | RequestKind::Overview
+        | RequestKind::Streams(_)
+        | RequestKind::Watch { .. }
+        | RequestKind::Event { .. }
+        | RequestKind::Monitor { .. }
+        | RequestKind::SavedState
+        | RequestKind::ChangeServices { .. }
+        | RequestKind::SharedFacts { .. } => None,
+        RequestKind::Autopilot { timeout_ms, .. }
+        | RequestKind::Keep { timeout_ms, .. }
+        | RequestKind::Consume { timeout_ms, .. }
+        | RequestKind::Open { timeout_ms, .. }
+        | RequestKind::Producers { timeout_ms, .. }
+        | RequestKind::Machine { timeout_ms, .. }
+        | RequestKind::Keys { timeout_ms, .. }
+        | RequestKind::Topics { timeout_ms, .. }
+        | RequestKind::Access { timeout_ms, .. }
+        | RequestKind::Workers { timeout_ms, .. }
+        | RequestKind::Query { timeout_ms, .. }
+        | RequestKind::QueryWithFailures { timeout_ms, .. }
+        | RequestKind::Leave { timeout_ms }
+        | RequestKind::Transfer { timeout_ms, .. }
+        | RequestKind::Forget { timeout_ms, .. }
+        | RequestKind::Operate { timeout_ms, .. }
+        | RequestKind::Tags { timeout_ms, .. } => Some(Duration::from_millis((*timeout_ms).into())),
+    }
+}
+
+pub(super) fn needs_own_stream(what: &str) -> Failure {
+    let what = format!("{what} needs its own stream");
+    Failure { code: Code::Invalid, effect: Effect::None, what, hint: String::new() }
+}

@@ -1,0 +1,143 @@
+//! Relays a bound stream to an agent that holds a replica of its shard. That agent authorizes the requests.
+
+use super::caller::Caller;
+use super::context::{Context, stopped};
+use super::relay_pool::{Lease, too_many_relays};
+use super::shard_table::unavailable;
+use super::sink::{ResponseSink, finish_stream, refuse};
+use super::source::RequestSource;
+use quorate_protocol::api::{Code, Failure};
+use quorate_protocol::topics::Bind;
+use quorate_protocol::wire::rpc::{Request, Response};
+use quorate_transport::rpc::{RpcRecv, RpcSend, RpcStream};
+use std::net::SocketAddr;
+use std::pin::pin;
+use tokio::sync::{oneshot, watch};
+
+/// Maximum number of frames written before a stream is flushed.
+const FRAMES_PER_FLUSH_MAX: usize = 64;
+
+/// Responds to the `BIND` request `id`, and relays the stream to the first of the `holders` that accepts it. Returns
+/// when either side has ended the stream.
+pub(super) async fn serve(
+    client: &Caller,
+    (id, bind): (u64, Bind),
+    holders: &[SocketAddr],
+    recv: impl RequestSource,
+    mut send: impl ResponseSink,
+    context: &Context,
+) {
+    let Some(_permit) = context.backlog.relay(&client.principal) else {
+        return refuse(&mut send, id, too_many_relays()).await;
+    };
+    let connected = tokio::select! {
+        connected = connect(client, bind, holders, context) => connected,
+        () = send.closed() => return,
+    };
+    let (upstream, _lease) = match connected {
+        Ok(connected) => connected,
+        Err(failure) => return refuse(&mut send, id, failure).await,
+    };
+    if send.send(id, Response::Bound { is_relayed: true }).await.is_err() {
+        return;
+    }
+    let (responses, requests) = upstream.split();
+    let (tail_notifier, starts_with_tail) = oneshot::channel();
+    let decode_failure = {
+        let mut responses = pin!(forward_responses(responses, &mut send, starts_with_tail, context.stop.clone()));
+        tokio::select! {
+            () = &mut responses => None,
+            failure = forward_requests(recv, requests, tail_notifier, context.stop.clone()) => {
+                responses.await;
+                failure
+            }
+        }
+    };
+    match decode_failure {
+        Some(failure) => refuse(&mut send, 0, failure).await,
+        None => finish_stream(&mut send).await,
+    }
+}
+
+async fn connect(
+    client: &Caller,
+    bind: Bind,
+    holders: &[SocketAddr],
+    context: &Context,
+) -> Result<(RpcStream, Lease), Failure> {
+    let bind = Bind { relayed_for: Some(client.as_relayed()), ..bind };
+    let mut first_failure = None;
+    for addr in holders {
+        match context.peers.bind(*addr, client.connection, bind.clone()).await {
+            Ok(connected) => return Ok(connected),
+            Err(failure) if failure.code == Code::NotFound => return Err(failure),
+            Err(failure) => drop(first_failure.get_or_insert(failure)),
+        }
+    }
+    Err(first_failure.unwrap_or_else(|| unavailable(format!("no agent has a replica of shard {}", bind.shard))))
+}
+
+/// Sends the client's requests to the holder until the client has sent its last one or this agent stops. Returns the
+/// error if a request cannot be decoded. `starts_with_tail` is notified if the first request is a tail.
+async fn forward_requests(
+    mut recv: impl RequestSource,
+    mut holder: RpcSend,
+    starts_with_tail: oneshot::Sender<()>,
+    mut stop: watch::Receiver<bool>,
+) -> Option<Failure> {
+    let mut starts_with_tail = Some(starts_with_tail);
+    let mut failure = None;
+    while failure.is_none() {
+        let first = tokio::select! {
+            next = recv.next() => next,
+            () = stopped(&mut stop) => None,
+        };
+        let Some(first) = first else { break };
+        for request in std::iter::once(first).chain(std::iter::from_fn(|| recv.ready())).take(FRAMES_PER_FLUSH_MAX) {
+            let request = match request {
+                Ok(request) => request,
+                Err(malformed) => {
+                    failure = Some(malformed);
+                    break;
+                }
+            };
+            let is_tail =
+                matches!(request.body, Request::Tail(_) | Request::TailWithProgress(_) | Request::Records(..));
+            if let Some(starts_with_tail) = starts_with_tail.take().filter(|_| is_tail) {
+                let _ = starts_with_tail.send(());
+            }
+            holder.queue(request.body.encode(request.id)).ok()?;
+        }
+        holder.flush().await.ok()?;
+    }
+    // The holder then responds to the outstanding requests, and ends the stream.
+    let _ = holder.finish().await;
+    failure
+}
+
+/// Sends the holder's responses to the client until either of them ends the stream. A tail also ends when this agent
+/// stops, whereas other requests may still get their responses.
+async fn forward_responses(
+    mut holder: RpcRecv,
+    send: &mut impl ResponseSink,
+    mut starts_with_tail: oneshot::Receiver<()>,
+    mut stop: watch::Receiver<bool>,
+) {
+    let mut is_tail = false;
+    loop {
+        let first = tokio::select! {
+            frame = holder.recv() => frame,
+            () = send.closed() => return,
+            () = stopped(&mut stop), if is_tail => return,
+        };
+        let Ok(Some(first)) = first else { return };
+        if starts_with_tail.try_recv().is_ok() {
+            is_tail = true;
+            send.in_background();
+        }
+        let mut frames = std::iter::once(first).chain(std::iter::from_fn(|| holder.ready())).take(FRAMES_PER_FLUSH_MAX);
+        if frames.try_for_each(|frame| send.queue_encoded(frame)).is_err() || send.flush().await.is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! The connections on which this agent relays streams to the holders of shards.
+//!
+//! Streams of one connection share a flow control window, so a client that stops reading can block the others. The
+//! streams of one client connection therefore share a relay connection only with each other. A relay connection without
+//! streams serves the next client.
+//!
+//! A relay buffers at most one frame in each direction. The transport buffers at most 16 MiB for each connection.
+
+use super::shard_table::unavailable;
+use quorate_protocol::api::{Code, Effect, Failure};
+use quorate_protocol::topics::Bind;
+use quorate_protocol::wire::rpc::{Request, Response};
+use quorate_transport::rpc::{RpcClient, RpcConnection, RpcStream};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+use tokio::sync::OnceCell;
+
+/// The number of connections above which clients share connections with each other.
+const CONNECTIONS_MAX: usize = 64;
+/// Maximum number of relayed streams per connection. An agent allows 64, but makes closed streams available again
+/// only once there are more than eight. The rest are for probes and for streams that are closing.
+const STREAMS_MAX: usize = 48;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the response to `BIND`, which the holder may delay by a second.
+const BIND_TIMEOUT: Duration = Duration::from_secs(3);
+/// A client cannot see that a holder has died, so a connection in use is probed, and closed if the holder does not
+/// respond. The transport would take 30 s.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
+/// A connection is closed after it has had no streams for this many probe intervals.
+const IDLE_INTERVALS_MAX: u32 = 30;
+
+/// The relay connections of an agent. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub(super) struct RelayPool(Arc<Mutex<Vec<Slot>>>);
+
+#[derive(Debug)]
+struct Slot {
+    addr: SocketAddr,
+    /// The id of the client connection that last had this slot for itself.
+    owner: u64,
+    link: Arc<Link>,
+}
+
+/// A connection, which the first stream dials, or the reason why that failed. Each stream holds a reference.
+type Link = OnceCell<Result<RpcConnection, String>>;
+
+impl Slot {
+    fn streams(&self) -> usize {
+        Arc::strong_count(&self.link) - 1
+    }
+
+    fn is_dead(&self) -> bool {
+        match self.link.get() {
+            Some(Ok(connection)) => connection.close_reason().is_some(),
+            Some(Err(_)) => true,
+            None => self.streams() == 0,
+        }
+    }
+}
+
+/// Counts a stream against its connection's limit until it is dropped.
+#[derive(Debug)]
+pub(super) struct Lease {
+    _link: Arc<Link>,
+}
+
+impl RelayPool {
+    /// Opens a stream to the agent at `addr` and binds it, for the client connection `owner`.
+    pub(super) async fn bind(
+        &self,
+        rpc: RpcClient,
+        addr: SocketAddr,
+        owner: u64,
+        bind: Bind,
+    ) -> Result<(RpcStream, Lease), Failure> {
+        let shard = bind.shard;
+        let unreachable =
+            |why: &str| unavailable(format!("the replica of shard {shard} at {addr} is unreachable ({why})"));
+        let link = self.lease(addr, owner).ok_or_else(too_many_relays)?;
+        let dial = async {
+            let connection = rpc.connect(addr, CONNECT_TIMEOUT).await.map_err(|error| error.to_string())?;
+            tokio::spawn(monitor(connection.clone(), Arc::downgrade(&link)));
+            Ok(connection)
+        };
+        let connection = link.get_or_init(|| dial).await.as_ref().map_err(|why| unreachable(why))?;
+        match tokio::time::timeout(BIND_TIMEOUT, send_bind(connection, bind)).await {
+            Ok(Some((stream, Response::Bound { .. }))) => Ok((stream, Lease { _link: link })),
+            Ok(Some((_, Response::Failed(failure)))) => {
+                Err(Failure { what: format!("the agent at {addr} responded: {}", failure.what), ..failure })
+            }
+            Ok(_) => Err(unreachable("the stream failed")),
+            Err(_) => Err(unreachable("it does not respond")),
+        }
+    }
+
+    /// Selects the connection for one more stream. Returns `None` if the limits allow none.
+    fn lease(&self, addr: SocketAddr, owner: u64) -> Option<Arc<Link>> {
+        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        slots.retain(|slot| !slot.is_dead());
+        let has_capacity = |slot: &Slot| slot.addr == addr && slot.streams() < STREAMS_MAX;
+        let own = slots.iter().position(|slot| has_capacity(slot) && slot.owner == owner);
+        if let Some(at) = own.or_else(|| slots.iter().position(|slot| slot.addr == addr && slot.streams() == 0)) {
+            slots[at].owner = owner;
+            return Some(Arc::clone(&slots[at].link));
+        }
+        if slots.len() >= CONNECTIONS_MAX {
+            slots.retain(|slot| slot.streams() > 0);
+        }
+        // Every holder can have one connection, so that clients of other holders cannot make it unreachable.
+        if slots.len() < CONNECTIONS_MAX || slots.iter().all(|slot| slot.addr != addr) {
+            let link = Arc::<Link>::default();
+            slots.push(Slot { addr, owner, link: Arc::clone(&link) });
+            return Some(link);
+        }
+        slots
+            .iter()
+            .filter(|slot| has_capacity(slot))
+            .min_by_key(|slot| slot.streams())
+            .map(|slot| Arc::clone(&slot.link))
+    }
+}
+
+pub(super) fn too_many_relays() -> Failure {
+    Failure {
+        code: Code::Busy,
+        effect: Effect::NotApplied,
+        what: "this agent relays too many streams to other agents".into(),
+        hint: "retry later, or let the client reach the agents that hold the shard".into(),
+    }
+}
+
+/// Opens a stream, sends `bind`, and returns the stream with the response.
+pub(in crate::server) async fn send_bind(connection: &RpcConnection, bind: Bind) -> Option<(RpcStream, Response)> {
+    let mut stream = connection.open().await.ok()?;
+    stream.send(Request::Bind(bind).encode(1)).await.ok()?;
+    let (_, response) = Response::decode(stream.recv().await.ok()??).ok()?;
+    Some((stream, response))
+}
+
+/// Closes `connection` when its agent stops responding, or when it has been idle for long or has left the pool.
+async fn monitor(connection: RpcConnection, link: Weak<Link>) {
+    let mut idle_intervals = 0;
+    while idle_intervals < IDLE_INTERVALS_MAX && link.strong_count() > 0 && connection.close_reason().is_none() {
+        tokio::time::sleep(PROBE_INTERVAL).await;
+        // The pool holds one reference, and each stream another.
+        if link.strong_count() <= 1 {
+            idle_intervals += 1;
+            continue;
+        }
+        idle_intervals = 0;
+        // An agent refuses shard 0 at once, without involving its node.
+        let probe = send_bind(&connection, Bind { shard: 0, log_id: [0; 16], relayed_for: None });
+        if tokio::time::timeout(PROBE_TIMEOUT, probe).await.is_err() {
+            break;
+        }
+    }
+    connection.close();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn addr(port: u16) -> SocketAddr {
+        SocketAddr::from(([127, 0, 0, 1], port))
+    }
+
+    /// quinn raises the stream limit only once more than an eighth of it has been closed.
+    #[test]
+    fn probes_of_a_full_connection_never_wait_for_a_stream() {
+        let allowed = quorate_transport::Limits::default().streams_max as usize;
+        assert!(STREAMS_MAX + allowed / 8 < allowed);
+    }
+
+    #[test]
+    fn clients_share_connections_only_at_the_limit() {
+        let pool = RelayPool::default();
+        let mut links: Vec<_> =
+            (0..CONNECTIONS_MAX as u64).map(|client| pool.lease(addr(1), client).unwrap()).collect();
+        assert!(links.iter().all(|link| Arc::strong_count(link) == 2));
+        assert!(Arc::ptr_eq(&pool.lease(addr(1), 7).unwrap(), &links[7]));
+        links.extend(std::iter::from_fn(|| pool.lease(addr(1), 1_000)));
+        assert_eq!(links.len(), CONNECTIONS_MAX * STREAMS_MAX);
+        assert!(pool.lease(addr(2), 1_000).is_some(), "another holder stays reachable");
+    }
+}

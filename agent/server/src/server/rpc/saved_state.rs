@@ -1,0 +1,48 @@
+//! Serves the agent's currently applied state, in checkpoint format, for backups.
+
+use super::context::Context;
+use super::sink::{ResponseSink, finish_stream};
+use quorate_node::checkpoint::{self, Checkpoint};
+use quorate_protocol::api::RequestKind;
+use quorate_protocol::wire::rpc::Response;
+use std::convert::Infallible;
+use std::time::Duration;
+
+/// Maximum bytes of state per frame.
+const CHUNK_BYTES: usize = 256 << 10;
+/// Timeout for obtaining the encoded state. Even the largest state takes only a few seconds.
+const ENCODE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The `backup` command of version 0.1.1 verifies its file, and fails if the state lists a higher feature level than this.
+const LISTED_LEVEL_MAX: u32 = 9;
+
+/// Encodes the entire state as one response. This is slow, so do not call it on the event loop's thread.
+pub(in crate::server) fn encoded(mut saved: Checkpoint) -> Response {
+    saved.state.registry.list_level_at_most(LISTED_LEVEL_MAX);
+    let mut bytes = Vec::new();
+    let Ok(written) = checkpoint::encode::<Infallible>(&saved, |chunk| {
+        bytes.extend_from_slice(chunk);
+        Ok(())
+    });
+    Response::State { len: written.bytes, bytes: bytes.into() }
+}
+
+/// Streams the encoded state to one client in chunks.
+pub(super) async fn serve(id: u64, mut send: impl ResponseSink, context: Context) {
+    send.in_background();
+    let response = context.request(RequestKind::SavedState, ENCODE_TIMEOUT).await;
+    // A slow client must not keep the files of a deleted shard open.
+    drop(context);
+    match response {
+        Some(Response::State { len, bytes }) => {
+            for chunk in bytes.chunks(CHUNK_BYTES) {
+                if send.send(id, Response::State { len, bytes: bytes.slice_ref(chunk) }).await.is_err() {
+                    return;
+                }
+            }
+        }
+        Some(refusal) => drop(send.send(id, refusal).await),
+        // No response means that the agent is stopping.
+        None => {}
+    }
+    finish_stream(&mut send).await;
+}

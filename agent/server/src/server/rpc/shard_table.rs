@@ -1,0 +1,104 @@
+//! The table in which a stream finds its shard: the replicas that are open on this agent, and the routes to the others.
+
+use super::key_feed::KeyFeed;
+use crate::server::disk::Disk;
+use quorate_node::node::{Published, Routes, ShardKey};
+use quorate_protocol::api::{Code, Effect, Failure};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// This agent's knowledge of shards. Only the event loop changes it.
+#[derive(Debug, Default)]
+pub(in crate::server) struct ShardTable {
+    pub(in crate::server) routes: Arc<Routes>,
+    pub(in crate::server) open: BTreeMap<ShardKey, LocalShard>,
+    /// The replicas that are being created or opened.
+    pub(in crate::server) pending: BTreeSet<ShardKey>,
+}
+
+/// The handles through which streams read a replica on this agent.
+#[derive(Clone, Debug)]
+pub(in crate::server) struct LocalShard {
+    pub(super) opening: Arc<Opening>,
+    pub(super) published: watch::Receiver<Arc<Published>>,
+    pub(super) disk: Disk,
+    pub(super) key_feed: KeyFeed,
+}
+
+impl LocalShard {
+    pub(in crate::server) fn new(
+        opening: Arc<Opening>,
+        published: watch::Receiver<Arc<Published>>,
+        disk: Disk,
+    ) -> Self {
+        Self { opening, published, disk, key_feed: KeyFeed::default() }
+    }
+
+    /// Returns false while the replica is arriving or leaving. Its streams are then relayed to a member.
+    pub(super) fn is_member(&self) -> bool {
+        let published = self.published.borrow();
+        published.has_log || !published.drained
+    }
+}
+
+/// One opening of a replica. Requests and disk events refer to it, so that none of them reaches a later opening.
+#[derive(Debug)]
+pub(in crate::server) struct Opening {
+    pub(in crate::server) key: ShardKey,
+    pub(super) log_id: [u8; 16],
+    pub(super) opened_at: Instant,
+    close_reason: OnceLock<Failure>,
+    /// Becomes true when the replica is closed or the agent stops.
+    pub(super) stop: watch::Sender<bool>,
+}
+
+impl Opening {
+    pub(in crate::server) fn new(key: ShardKey, log_id: [u8; 16]) -> Self {
+        Self { key, log_id, opened_at: Instant::now(), close_reason: OnceLock::new(), stop: watch::Sender::new(false) }
+    }
+
+    /// Ends the replica's streams with the error `why`, while the agent continues to run.
+    pub(in crate::server) fn close(&self, why: Failure) {
+        let _ = self.close_reason.set(why);
+        self.stop();
+    }
+
+    /// Ends the replica's streams because the agent stops.
+    pub(in crate::server) fn stop(&self) {
+        self.stop.send_replace(true);
+    }
+
+    /// Returns the error for requests to this replica, if it was closed.
+    pub(in crate::server) fn close_reason(&self) -> Option<&Failure> {
+        self.close_reason.get()
+    }
+}
+
+/// Returns the error for a request to a deleted shard.
+pub(in crate::server) fn deleted(shard: u32) -> Failure {
+    let (what, hint) = (format!("shard {shard} was deleted"), "`quorate topic list` shows the topics".into());
+    Failure { code: Code::NotFound, effect: Effect::NotApplied, what, hint }
+}
+
+/// Returns the error for a request to a replica that has moved to another agent.
+pub(in crate::server) fn moved(shard: u32) -> Failure {
+    unavailable(format!("this agent's replica of shard {shard} has moved to another agent"))
+}
+
+/// Returns the error for a request to a log that a recovered one has replaced. Its offsets may refer to other records.
+pub(in crate::server) fn superseded(shard: u32) -> Failure {
+    let what = format!("shard {shard} was recovered, and has a new log");
+    let hint = "open the topic again, or restart the command; the last records of the old log may be lost".into();
+    Failure { code: Code::NotFound, effect: Effect::NotApplied, what, hint }
+}
+
+/// Returns the error for a request to a replica that was closed so that its log can be reset.
+pub(in crate::server) fn restarting(shard: u32) -> Failure {
+    unavailable(format!("this agent's replica of shard {shard} restarts from a snapshot"))
+}
+
+pub(super) fn unavailable(what: String) -> Failure {
+    Failure { code: Code::Unavailable, effect: Effect::NotApplied, what, hint: "retry, or ask another agent".into() }
+}

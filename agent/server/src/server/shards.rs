@@ -1,0 +1,303 @@
+//! Executes the node's operations on the folders of shards and on the catalog file, and owns the open replicas.
+//!
+//! The operations run on blocking threads. Nothing is started or written until the node requests the first one.
+
+use super::data_dir::catalog_file::CatalogStore;
+use super::data_dir::files::{open_files_hard_max, raise_open_files_max};
+use super::data_dir::shard_folders::ShardFolders;
+use super::disk::completion::{Completions, DiskEvent};
+use super::disk::workers::{Pace, Workers};
+use super::disk::{Disk, LogFiles};
+use super::error::Error;
+use super::replica::{self, Replica};
+use super::rpc::diagnostics::leader_status::LeaderStatusCache;
+use super::rpc::shard_table::{self, LocalShard, Opening, ShardTable};
+use quorate_node::node::{Input, OpenedShard, ShardInput, ShardKey, ShardOutput};
+use quorate_protocol::api::Failure;
+use quorate_protocol::log;
+use quorate_protocol::topics::Bind;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Once, PoisonError};
+use std::thread::JoinHandle;
+use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::task::JoinSet;
+
+/// Maximum number of folders that are created or opened at once, and of those that are deleted at once. More would
+/// delay the syncs of the logs that are already serving.
+const CONCURRENT_OPERATIONS_MAX: usize = 2;
+/// The additional open files that the agent requests for shards. An empty replica needs 7, and one that is being read
+/// up to 25.
+const OPEN_FILES_FOR_SHARDS: u64 = 4096;
+/// The open files that are set aside for the main log and the sockets, and for each replica, if the hard limit is low.
+/// A limit of 1,024 then allows the default number of replicas.
+const OPEN_FILES_FOR_AGENT: u64 = 128;
+const OPEN_FILES_PER_REPLICA: u64 = 14;
+
+/// A notification from a thread that works on this agent's storage.
+#[derive(Debug)]
+pub(super) enum StorageEvent {
+    Main(DiskEvent),
+    Shard(ShardEvent),
+}
+
+/// A [`StorageEvent`] that concerns shards.
+#[derive(Debug)]
+pub(super) enum ShardEvent {
+    /// An event of a replica, which may have been closed since.
+    Disk(Arc<Opening>, DiskEvent),
+    /// A folder was opened, and needs its threads.
+    Opened(ShardKey, [u8; 16], Box<(OpenedShard, LogFiles)>),
+    /// Any other result of an operation.
+    Finished(Box<ShardInput>),
+}
+
+impl From<ShardInput> for ShardEvent {
+    fn from(input: ShardInput) -> Self {
+        Self::Finished(Box::new(input))
+    }
+}
+
+struct OpenReplica {
+    opening: Arc<Opening>,
+    replica: Replica,
+    writer: JoinHandle<()>,
+}
+
+/// The shards of one agent.
+pub(super) struct Shards {
+    folders: Arc<ShardFolders>,
+    catalog: Arc<Mutex<CatalogStore>>,
+    /// The main log, whose metadata records that a catalog was stored.
+    main: Disk,
+    pace: Arc<Pace>,
+    /// The threads that all shards share, once the first one is open.
+    workers: Option<(Workers, Vec<JoinHandle<()>>)>,
+    /// The open replicas by seed.
+    open: BTreeMap<u64, OpenReplica>,
+    table: watch::Sender<ShardTable>,
+    events: mpsc::UnboundedSender<StorageEvent>,
+    operations: JoinSet<()>,
+    open_permits: Arc<Semaphore>,
+    delete_permits: Arc<Semaphore>,
+    save_permit: Arc<Semaphore>,
+}
+
+impl Shards {
+    pub(super) fn new(
+        folders: ShardFolders,
+        catalog: CatalogStore,
+        main: Disk,
+        pace: Arc<Pace>,
+        events: mpsc::UnboundedSender<StorageEvent>,
+    ) -> Self {
+        Self {
+            folders: Arc::new(folders),
+            catalog: Arc::new(Mutex::new(catalog)),
+            main,
+            pace,
+            workers: None,
+            open: BTreeMap::new(),
+            table: watch::Sender::default(),
+            events,
+            operations: JoinSet::new(),
+            open_permits: Arc::new(Semaphore::new(CONCURRENT_OPERATIONS_MAX)),
+            delete_permits: Arc::new(Semaphore::new(CONCURRENT_OPERATIONS_MAX)),
+            save_permit: Arc::new(Semaphore::new(1)),
+        }
+    }
+
+    /// Returns the table through which the streams of clients find their shards.
+    pub(super) fn table(&self) -> watch::Receiver<ShardTable> {
+        self.table.subscribe()
+    }
+
+    /// Returns the open replica of the log whose id begins with `seed`.
+    pub(super) fn replica(&self, seed: u64) -> Option<&Replica> {
+        self.open.get(&seed).map(|open| &open.replica)
+    }
+
+    /// Starts an operation. Its result arrives as a [`ShardEvent`].
+    pub(super) fn execute(&mut self, output: ShardOutput) {
+        let folders = Arc::clone(&self.folders);
+        match output {
+            ShardOutput::SaveCatalog(content) => {
+                let (catalog, main) = (Arc::clone(&self.catalog), self.main.clone());
+                let halted = || Error::Stopped("its main log accepts no more writes".into());
+                self.spawn(Arc::clone(&self.save_permit), None, move || {
+                    let mark = || main.set_has_shards().then_some(()).ok_or_else(halted);
+                    let saved = catalog.lock().unwrap_or_else(PoisonError::into_inner).save(&content, mark);
+                    ShardInput::CatalogSaved(saved.map_err(cause)).into()
+                });
+            }
+            ShardOutput::Create(key, batch) => {
+                self.set_pending(key, true);
+                self.spawn(Arc::clone(&self.open_permits), None, move || {
+                    ShardInput::Created(key, folders.create(key, &batch).map_err(cause)).into()
+                });
+            }
+            ShardOutput::Open { key, log_id, reset } => {
+                reserve_open_files();
+                let closing = self.remove(key, shard_table::restarting(key.number));
+                self.set_pending(key, true);
+                self.spawn(Arc::clone(&self.open_permits), closing, move || match folders.open(key, log_id, reset) {
+                    Ok(opened) => ShardEvent::Opened(key, log_id, Box::new(opened)),
+                    Err(error) => ShardInput::Opened(key, Err(cause(error))).into(),
+                });
+            }
+            ShardOutput::Delete(key) | ShardOutput::Release(key) => {
+                let why =
+                    if matches!(output, ShardOutput::Delete(_)) { shard_table::deleted } else { shard_table::moved };
+                let closing = self.remove(key, why(key.number));
+                self.set_pending(key, false);
+                self.spawn(Arc::clone(&self.delete_permits), closing, move || {
+                    ShardInput::Deleted(key, folders.delete(key).map_err(cause)).into()
+                });
+            }
+            ShardOutput::SetAside(key) => {
+                let closing = self.remove(key, shard_table::superseded(key.number));
+                self.set_pending(key, false);
+                self.spawn(Arc::clone(&self.delete_permits), closing, move || {
+                    ShardInput::SetAside(key, folders.set_aside(key).map_err(cause)).into()
+                });
+            }
+            ShardOutput::Routes(routes) => self.table.send_modify(|table| table.routes = routes),
+        }
+    }
+
+    /// Closes the log `closing`, and then runs `operation` with one of the `permits`. If the agent stops before a permit
+    /// is free, only the log is closed.
+    fn spawn(
+        &mut self,
+        permits: Arc<Semaphore>,
+        closing: Option<(Disk, JoinHandle<()>)>,
+        operation: impl FnOnce() -> ShardEvent + Send + 'static,
+    ) {
+        while self.operations.try_join_next().is_some() {}
+        let events = self.events.clone();
+        self.operations.spawn(async move {
+            let permit = permits.acquire().await;
+            let is_permitted = permit.is_ok();
+            let work = move || {
+                if let Some((disk, writer)) = closing {
+                    disk.close(writer);
+                }
+                if is_permitted {
+                    let _ = events.send(StorageEvent::Shard(operation()));
+                }
+            };
+            let _ = tokio::task::spawn_blocking(work).await;
+        });
+    }
+
+    /// Ends the streams and the events of a replica, if it is open. Returns its log, which the caller must close.
+    fn remove(&mut self, key: ShardKey, why: Failure) -> Option<(Disk, JoinHandle<()>)> {
+        // A folder that the catalog lacks may have the seed of an open replica, but another number.
+        self.open.get(&key.seed).filter(|open| open.opening.key == key)?;
+        let OpenReplica { opening, replica, writer } = self.open.remove(&key.seed)?;
+        opening.close(why);
+        replica.disk.stop();
+        self.table.send_modify(|table| drop(table.open.remove(&key)));
+        Some((replica.disk, writer))
+    }
+
+    fn set_pending(&self, key: ShardKey, is_pending: bool) {
+        self.table
+            .send_if_modified(|table| if is_pending { table.pending.insert(key) } else { table.pending.remove(&key) });
+    }
+
+    /// Processes an event, and returns the input for the node, if there is one.
+    pub(super) fn handle_event(&mut self, event: ShardEvent) -> Option<Input> {
+        let input = match event {
+            ShardEvent::Disk(opening, _) if opening.close_reason().is_some() => return None,
+            ShardEvent::Disk(opening, DiskEvent::Size(bytes)) => ShardInput::Size(opening.key, bytes),
+            ShardEvent::Disk(opening, event) => {
+                return Some(Input::Shard { seed: opening.key.seed, input: Box::new(replica::input(event)?) });
+            }
+            ShardEvent::Opened(key, log_id, opened) => {
+                let (shard, files) = *opened;
+                let started = self.start(key, log_id, files);
+                let started = started.map_err(|source| cause(Error::System { what: "a thread", source }));
+                ShardInput::Opened(key, started.map(|()| Box::new(shard)))
+            }
+            ShardEvent::Finished(input) => *input,
+        };
+        if let ShardInput::Opened(key, _) | ShardInput::Created(key, Err(_)) = &input {
+            self.set_pending(*key, false);
+        }
+        Some(Input::Shards(input))
+    }
+
+    /// Starts the threads of an opened log, and lets streams bind to it.
+    fn start(&mut self, key: ShardKey, log_id: [u8; 16], files: LogFiles) -> std::io::Result<()> {
+        let workers = self.workers.take().map_or_else(|| Workers::start(&self.pace, "s-"), Ok)?;
+        let workers = self.workers.insert(workers).0.clone();
+        let opening = Arc::new(Opening::new(key, log_id));
+        let (events, source) = (self.events.clone(), Arc::clone(&opening));
+        let done = Completions::new(move |event| {
+            let _ = events.send(StorageEvent::Shard(ShardEvent::Disk(Arc::clone(&source), event)));
+        });
+        let (disk, writer) = Disk::start(files, Some(key.number), workers, done)?;
+        let bind = Bind { shard: key.number, log_id, relayed_for: None };
+        let replica = Replica::new(disk.clone(), LeaderStatusCache::of_shard(bind));
+        let local = LocalShard::new(Arc::clone(&opening), replica.published.subscribe(), disk);
+        self.table.send_modify(|table| drop(table.open.insert(key, local)));
+        self.open.insert(key.seed, OpenReplica { opening, replica, writer });
+        Ok(())
+    }
+
+    /// Ends the streams of all shards, and cancels the operations that have not started.
+    pub(super) fn stop(self) -> StoppedShards {
+        let Self { workers, open, table, operations, open_permits, delete_permits, save_permit, .. } = self;
+        for permits in [open_permits, delete_permits, save_permit] {
+            permits.close();
+        }
+        table.send_modify(|table| table.open.clear());
+        let mut threads = Vec::new();
+        for OpenReplica { opening, replica, writer } in open.into_values() {
+            opening.stop();
+            replica.disk.stop();
+            threads.push(writer);
+        }
+        threads.extend(workers.into_iter().flat_map(|(_, threads)| threads));
+        StoppedShards { operations, threads }
+    }
+}
+
+/// The work on shards that continues after the event loop has exited.
+pub(super) struct StoppedShards {
+    operations: JoinSet<()>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl StoppedShards {
+    /// Waits for the operations in progress, and returns the disk threads. Those close their logs and exit once the
+    /// streams of clients are dropped.
+    pub(super) async fn finish(mut self) -> Vec<JoinHandle<()>> {
+        while self.operations.join_next().await.is_some() {}
+        self.threads
+    }
+}
+
+/// Returns the description of an error without its hint, which is written for the main log.
+fn cause(error: Error) -> String {
+    let [what, _] = error.what_and_next();
+    what
+}
+
+/// Lowers `replicas_max` to what the hard limit on open files allows, so that a large topic is refused before it takes
+/// the descriptors that the other logs need. `api_files` are set aside for the HTTP API.
+pub(super) fn within_open_files(replicas_max: u32, api_files: u64) -> u32 {
+    let files = open_files_hard_max().unwrap_or(u64::MAX).saturating_sub(OPEN_FILES_FOR_AGENT + api_files);
+    // Zero would mean that the agent only relays, and topics would be created with fewer replicas.
+    replicas_max.min(u32::try_from(files / OPEN_FILES_PER_REPLICA).unwrap_or(u32::MAX).max(1))
+}
+
+/// Raises the process's limit on open files, once.
+fn reserve_open_files() {
+    static RAISED: Once = Once::new();
+    RAISED.call_once(|| {
+        if let Err(error) = raise_open_files_max(OPEN_FILES_FOR_SHARDS) {
+            log::warn!("cannot raise the limit on open files for shards: {error}; raise it with `ulimit -n`");
+        }
+    });
+}

@@ -1,0 +1,8 @@
+//! Service discovery: the services registered with each agent, with their addresses and health.
+//!
+//! Each agent announces only its own services and learns those of all other agents. No quorum is required.
+
+pub use quorate_protocol::services::{
+    ADDRESS_BYTES_MAX, Instances, Offer, REASON_BYTES_MAX, SERVICES_MAX, Service, ServiceDefinition, ServiceState,
+    TAGS_BYTES_MAX, check_name, tags_bytes,
+};

@@ -1,0 +1,226 @@
+//! Reads a view's records ahead of the database, in batches of whole log entries, and detects gaps.
+//!
+//! An entry holds only whole appends, so a batch never splits one.
+
+use super::cursor::Position;
+use super::definition::{Backoff, Definition};
+use super::error::ViewError;
+use super::report::Notice;
+use quorate_client::client::{Item, Start, TailFrom};
+use std::sync::Arc;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::JoinHandle;
+
+/// The size of a batch in a view of one log. It is large enough to make the commit a small part of a transaction.
+pub(super) const BATCH_BYTES: usize = 8 << 20;
+
+/// The records of consecutive entries. A batch without records only advances the position.
+#[derive(Debug)]
+pub(super) struct Batch {
+    pub(super) items: Vec<Item>,
+    /// The position after the batch.
+    pub(super) end: Position,
+    /// The number of entries that the records come from.
+    pub(super) entries: usize,
+}
+
+impl Batch {
+    /// Returns the offsets of the first and the last record.
+    pub(super) fn offsets(&self) -> Option<(u64, u64)> {
+        Some((self.items.first()?.offset, self.items.last()?.offset))
+    }
+}
+
+/// A batch of at most one entry, and the permits that it holds of the read-ahead budget.
+type Message = Result<(Batch, u32), ViewError>;
+
+/// The receiving end of a task that reads the log.
+pub(super) struct Feed {
+    receiver: mpsc::UnboundedReceiver<Message>,
+    budget: Arc<Semaphore>,
+    /// An error that follows the batch that was returned last.
+    error: Option<ViewError>,
+    task: JoinHandle<()>,
+}
+
+impl Feed {
+    /// Reads from `position` to the offset `until`. Without `until`, it follows the log through any outage.
+    pub(super) fn start(definition: &Definition, position: Position, until: Option<u64>) -> Self {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        let budget = Arc::new(Semaphore::new(definition.batch_bytes));
+        let reader = Reader { definition: definition.clone(), position, until, sender, budget: Arc::clone(&budget) };
+        Self { receiver, budget, error: None, task: tokio::spawn(reader.run()) }
+    }
+
+    /// Waits for progress, and returns what has arrived, up to `entries_max` entries. Returns `None` at the end. This
+    /// method is cancel safe.
+    pub(super) async fn next(&mut self, entries_max: usize) -> Result<Option<Batch>, ViewError> {
+        if let Some(error) = self.error.take() {
+            return Err(error);
+        }
+        let Some((mut batch, mut permits)) = self.receiver.recv().await.transpose()? else { return Ok(None) };
+        while batch.entries < entries_max
+            && let Ok(message) = self.receiver.try_recv()
+        {
+            match message {
+                Ok((mut more, more_permits)) => {
+                    batch.items.append(&mut more.items);
+                    batch.end = more.end;
+                    batch.entries += more.entries;
+                    permits += more_permits;
+                }
+                Err(error) => self.error = Some(error),
+            }
+        }
+        self.budget.add_permits(permits as usize);
+        Ok(Some(batch))
+    }
+}
+
+impl Drop for Feed {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+struct Reader {
+    definition: Definition,
+    position: Position,
+    until: Option<u64>,
+    sender: mpsc::UnboundedSender<Message>,
+    budget: Arc<Semaphore>,
+}
+
+impl Reader {
+    async fn run(mut self) {
+        let mut backoff = Backoff::default();
+        while !self.is_done() {
+            let result = match self.read().await {
+                // A trim has overtaken the tail. The next attempt finds out whether it deleted any of these records.
+                Err(ViewError::Client(error)) if self.definition.client.is_trim(&error) => Ok(()),
+                Err(error) if self.until.is_none() => backoff.after(error, &self.definition).await,
+                result => result,
+            };
+            if let Err(error) = result {
+                let _ = self.sender.send(Err(error));
+                return;
+            }
+        }
+    }
+
+    fn is_done(&self) -> bool {
+        self.until.is_some_and(|until| self.position.offset >= until)
+    }
+
+    async fn read(&mut self) -> Result<(), ViewError> {
+        let until = self.until.unwrap_or(u64::MAX);
+        match locate(&self.definition, self.position).await? {
+            Located::Intact(offset) => self.skip_to(offset.min(until)).await,
+            Located::Gap(resume) => {
+                self.accept_gap(resume)?;
+                self.send(Vec::new(), resume).await;
+            }
+        }
+        let (start, stream) = (Start::Offset(self.position.offset), self.definition.stream.clone());
+        let from = TailFrom { start, stream: stream.clone(), until: self.until, follow: true, ..TailFrom::default() };
+        let tail = self.definition.client.records_by_entry(from);
+        let mut tail = if self.until.is_none() { tail.persistent() } else { tail };
+        if let Some(group) = self.definition.tail_group {
+            tail.join_group(group);
+        }
+        while !self.is_done() {
+            let Some(entry) = tail.next_or_progress().await.transpose()? else {
+                self.skip_to(tail.position().unwrap_or(0).min(until)).await;
+                break;
+            };
+            let Some((mut items, end)) = entry else {
+                self.skip_to(tail.position().unwrap_or(0).min(until)).await;
+                continue;
+            };
+            let offsets = self.position.offset..until;
+            let is_own = |item: &Item| stream.as_ref().is_none_or(|stream| *stream == item.stored.record.stream);
+            items.retain(|item| offsets.contains(&item.offset) && is_own(item));
+            // The read-ahead budget does not count unused capacity.
+            items.shrink_to_fit();
+            let mut number = self.position.number;
+            for item in items.iter().filter(|_| stream.is_some()) {
+                if item.stored.seq != number + 1 {
+                    self.accept_gap(before(item))?;
+                }
+                number = item.stored.seq;
+            }
+            self.send(items, Position { offset: end.min(until), number }).await;
+        }
+        Ok(())
+    }
+
+    /// Fails unless the view may continue at `resume`, without the records before it.
+    fn accept_gap(&self, resume: Position) -> Result<(), ViewError> {
+        let (offset, first) = (self.position.offset, resume.offset);
+        if !self.definition.skips_trimmed {
+            return Err(ViewError::Trimmed { offset, first });
+        }
+        (self.definition.notify)(&Notice::Skipped { from: offset, to: first });
+        Ok(())
+    }
+
+    /// Advances over offsets at which the view has no records.
+    async fn skip_to(&mut self, offset: u64) {
+        if offset > self.position.offset {
+            self.send(Vec::new(), Position { offset, ..self.position }).await;
+        }
+    }
+
+    async fn send(&mut self, items: Vec<Item>, end: Position) {
+        let bytes: usize = items.iter().map(|item| size_of::<Item>() + item.stored.record.encoded_len()).sum();
+        let permits = (size_of::<Message>() + bytes).min(self.definition.batch_bytes) as u32;
+        if let Ok(acquired) = self.budget.acquire_many(permits).await {
+            acquired.forget();
+        }
+        self.position = end;
+        let _ = self.sender.send(Ok((Batch { entries: usize::from(!items.is_empty()), items, end }, permits)));
+    }
+}
+
+/// Where a view continues.
+pub(super) enum Located {
+    /// No record is missing, and the view has none before this offset.
+    Intact(u64),
+    /// Records are missing before this position.
+    Gap(Position),
+}
+
+/// Finds the view's next record after `position`. A trim that deleted only records of other streams is not a gap.
+pub(super) async fn locate(definition: &Definition, position: Position) -> Result<Located, ViewError> {
+    let (client, stream) = (definition.client.read_your_writes(), definition.stream.as_deref());
+    let end = client.barrier().await?;
+    let info = match stream {
+        Some(stream) => Some(client.stream_info(stream).await?.unwrap_or_default()),
+        None => None,
+    };
+    if position.offset > end || info.as_ref().is_some_and(|info| info.records < position.number) {
+        return Err(ViewError::AheadOfLog { offset: position.offset });
+    }
+    if info.as_ref().is_some_and(|info| info.records == position.number) {
+        return Ok(Located::Intact(end));
+    }
+    let (mut next, mut is_trimmed) = (client.first_from(Start::Offset(position.offset), stream).await, false);
+    while next.as_ref().is_err_and(|error| client.is_trim(error)) {
+        (next, is_trimmed) = (client.first_from(Start::First, stream).await, true);
+    }
+    Ok(match (info, next?) {
+        (None, _) if !is_trimmed => Located::Intact(position.offset),
+        (None, next) => Located::Gap(Position { offset: next.map_or(end, |item| item.offset), number: 0 }),
+        (Some(_), Some(item)) if item.stored.seq == position.number + 1 => Located::Intact(item.offset),
+        (Some(_), Some(item)) => Located::Gap(before(&item)),
+        (Some(info), None) => {
+            let offset = info.last_offset.map_or(end, |last| end.max(last + 1));
+            Located::Gap(Position { offset, number: info.records })
+        }
+    })
+}
+
+/// Returns the position just before a record of the view's stream.
+fn before(item: &Item) -> Position {
+    Position { offset: item.offset, number: item.stored.seq.saturating_sub(1) }
+}

@@ -1,0 +1,92 @@
+//! Views in SQLite.
+
+mod effect;
+mod file;
+mod live;
+mod scratch;
+
+use super::database::{Database, Driver, Live, Operation, Purpose, Scratch};
+use super::error::{BoxError, ViewError};
+use super::mapping::Mapping;
+use super::statement::Dialect;
+use effect::Effect;
+use live::LiveTables;
+use quorate_client::client::Item;
+use rusqlite::Connection;
+use scratch::ScratchTables;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// An SQLite file, and the effect that records have on it. By default, each record becomes a row in a table with the
+/// view's name.
+#[derive(Clone)]
+pub struct Sqlite {
+    path: PathBuf,
+    effect: Effect,
+}
+
+impl std::fmt::Debug for Sqlite {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Sqlite").field("path", &self.path).finish_non_exhaustive()
+    }
+}
+
+impl Sqlite {
+    /// Uses the file at `path`. The view creates it if necessary, and puts it into WAL mode, so that other connections
+    /// can read while the view writes.
+    pub fn new(path: impl Into<PathBuf>) -> Self {
+        Self { path: path.into(), effect: Effect::DefaultTable { has_shard: false } }
+    }
+
+    /// Applies records with the statements of `mapping`.
+    ///
+    /// # Errors
+    /// Fails if a statement has an unknown parameter or an unclosed quote, or controls transactions.
+    pub fn mapping(self, mapping: &Mapping) -> Result<Self, ViewError> {
+        let (schema, rules) = mapping.compile(Dialect::Sqlite)?;
+        Ok(Self { effect: Effect::Mapping { schema, rules: Arc::new(rules) }, ..self })
+    }
+
+    /// Applies records with `apply`, which gets a connection with an open transaction and a batch of whole appends. It
+    /// runs on a thread that may block. The statements in `schema` run once, when the view is created or rebuilt.
+    ///
+    /// The view begins and commits the transaction. After a rollback, `apply` gets the same records again, so it should
+    /// have no other effects. An error stops the view, unless its cause is a busy database or a full disk.
+    #[must_use]
+    pub fn handler<F>(self, schema: &str, apply: F) -> Self
+    where
+        F: Fn(&Connection, &[Item]) -> Result<(), BoxError> + Send + Sync + 'static,
+    {
+        Self { effect: Effect::Handler { schema: schema.into(), apply: Arc::new(apply) }, ..self }
+    }
+}
+
+impl From<Sqlite> for Database {
+    fn from(sqlite: Sqlite) -> Self {
+        Self(Arc::new(sqlite))
+    }
+}
+
+impl Driver for Sqlite {
+    fn has_default_table(&self) -> bool {
+        matches!(self.effect, Effect::DefaultTable { .. })
+    }
+
+    fn for_topic(&self) -> Database {
+        let mut database = self.clone();
+        if let Effect::DefaultTable { has_shard } = &mut database.effect {
+            *has_shard = true;
+        }
+        database.into()
+    }
+
+    fn connect<'a>(&'a self, name: &'a str) -> Operation<'a, Box<dyn Live>> {
+        Box::pin(async move { Ok(Box::new(LiveTables::open(&self.path, &self.effect, name)?) as _) })
+    }
+
+    fn scratch<'a>(&'a self, name: &'a str, purpose: Purpose) -> Operation<'a, Box<dyn Scratch>> {
+        Box::pin(
+            async move { Ok(Box::new(ScratchTables::create(&self.path, &self.effect, name, purpose).await?) as _) },
+        )
+    }
+}
