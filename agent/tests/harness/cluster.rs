@@ -33,6 +33,8 @@ pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout for one request from the harness to an agent.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// The longest time that an agent's log lines are expected to lag.
+const LOG_DELAY_MAX: Duration = Duration::from_secs(5);
 /// Number of lines of each agent's log that are printed when a test fails.
 const LOG_LINES: usize = 80;
 
@@ -244,11 +246,18 @@ impl Cluster {
     pub(crate) fn spawn_in(&mut self, run: &Path, name: &str, mut command: Command) -> Result<(), i32> {
         fs::create_dir_all(self.path("data")).unwrap();
         redirect_output(&mut command, &self.log_path(name)).unwrap();
+        let runs_logged = || self.log(name).matches(") listens on ").count();
+        let earlier_runs = runs_logged();
         let mut child = spawn_in_own_group(&mut command);
         let started = wait_until("the agent listens", || match child.try_wait().unwrap() {
             Some(status) => Some(Err(status.code().unwrap_or(-1))),
             None => listening_addr(run, child.id()).map(|addr| Ok(addr.parse().unwrap())),
         });
+        if started.is_ok() && earlier_runs > 0 {
+            // The agent writes its log asynchronously. Until the new run appears there, tests would read the ports of
+            // the previous one. With a higher log level it never appears.
+            poll_until(LOG_DELAY_MAX, POLL_INTERVAL, || (runs_logged() > earlier_runs).then_some(()));
+        }
         let (addr, running) = match started {
             Ok(addr) => (addr, true),
             Err(_) => (self.agents.get(name).map_or(SocketAddr::from(([127, 0, 0, 1], 9)), |a| a.addr), false),
