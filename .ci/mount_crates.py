@@ -47,7 +47,8 @@ def merged_manifest(manifests: list[dict[str, Any]]) -> str:
     features["default"].update(features.keys() - manifests[0]["features"].keys())
     lines = ["[features]", *(f"{name} = {json.dumps(sorted(enabled))}" for name, enabled in features.items())]
     lines.append("[dependencies]")
-    lines += [f"{name} = {{ workspace = true, features = {json.dumps(sorted(used))} }}" for name, used in dependencies.items()]
+    for name, used in dependencies.items():
+        lines.append(f"{name} = {{ workspace = true, features = {json.dumps(sorted(used))} }}")
     return "\n".join(lines) + "\n"
 
 

@@ -5,7 +5,14 @@ import sys
 
 from local_agents import ROOT
 
-PYTHON = ["examples/http/client.py", ".ci/http_api", ".ci/http-bench", ".ci/elections", ".ci/failover", ".ci/mount_crates.py"]
+PYTHON = [
+    "examples/http/client.py",
+    ".ci/http_api",
+    ".ci/http-bench",
+    ".ci/elections",
+    ".ci/failover",
+    ".ci/mount_crates.py",
+]
 GO = "examples/http/client.go"
 
 
