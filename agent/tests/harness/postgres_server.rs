@@ -1,5 +1,4 @@
-//! Runs a private PostgreSQL server in a temporary directory. It needs only `std` and `tempfile`, so that other test
-//! binaries can include it by path.
+//! Runs a private PostgreSQL server in a temporary directory.
 //!
 //! The server listens on a loopback port, and trusts the user `postgres`. It is stopped and its directory is removed
 //! however the test process ends.

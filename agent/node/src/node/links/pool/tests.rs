@@ -340,7 +340,7 @@ fn seventy_agents_converge_with_sixteen_connections_each() {
 }
 
 /// Simulates a large gossip cluster with the production connection limit. Runs only if a cluster size is given:
-/// `QUORATE_WARM_AGENTS=500 cargo test --release -p quorate --lib pool`.
+/// `QUORATE_WARM_AGENTS=500 cargo test --release -p quorate-node --lib pool`.
 #[test]
 fn large_cluster_converges_with_default_connection_limit() {
     if let Some(n) = std::env::var("QUORATE_WARM_AGENTS").ok().and_then(|text| text.parse().ok()) {
