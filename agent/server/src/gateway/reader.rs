@@ -1,6 +1,8 @@
 //! Reads the selected records of one or more logs from a cursor on, without a gap.
 //!
-//! Each log is read by a task of its own, so that a busy shard never cancels the requests of another.
+//! Each log is read by a task of its own, so that a busy shard never cancels the requests of another. The tasks also
+//! run while the request waits for memory or for its HTTP client. A tail that is connecting holds the lock of its
+//! shard's session, so one that is not polled would block the other requests with the same token.
 
 use super::cursor::{Cursor, Position};
 use super::problem::Problem;
