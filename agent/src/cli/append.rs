@@ -2,12 +2,14 @@
 //! An offset range is printed only once its records are durable on a quorum. If it is unknown whether an append was
 //! committed, the command ends with a dedicated exit code.
 
-mod batches;
+pub(super) mod batches;
 mod encoding;
 mod input;
 mod lines;
+pub(super) mod pipeline;
 mod printed;
 mod rerun;
+pub(super) mod tally;
 mod topic;
 
 use super::find::{self, AgentTarget};

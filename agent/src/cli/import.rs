@@ -11,11 +11,13 @@ mod plan;
 mod reader;
 pub(super) mod source;
 
+use super::append::batches::InputError;
+use super::append::pipeline::{Mode, Pipeline, StopReason};
+use super::append::tally::FailedLog;
 use super::backlog::Backlog;
 use super::machine_streams::MachineStreams;
 use super::output::{CliError, Exit, Outcome, Ui, records, thousands};
 use super::resume::{Prefixes, warn_skipped};
-use super::shards::join_all;
 use super::target::Target;
 use super::{Global, find};
 use clap::Args;
@@ -23,7 +25,7 @@ use destination::Destination;
 use file::{CheckedFile, blocking};
 use imported::Imported;
 use plan::Plan;
-use quorate_client::client::{InputWriter, Pending, Stopped};
+use quorate_client::client::InputWriter;
 use quorate_protocol::api::WriteEffect;
 use quorate_protocol::api::pins::{EVENTS, SNAPSHOTS};
 use quorate_protocol::events::EVENTS_STREAM;
@@ -31,7 +33,6 @@ use quorate_protocol::limits::{check_id, check_stream, printable};
 use reader::{Message, Reader};
 use serde::Serialize;
 use source::{Selection, Source};
-use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -116,8 +117,6 @@ pub(super) async fn run(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(
         prefixes: imported.prefixes().to_vec(),
         has_id,
         is_pipe: file.is_none(),
-        in_flight: VecDeque::new(),
-        acknowledged: vec![0; producers.len()],
         skipped: 0,
         excluded: 0,
     };
@@ -229,86 +228,60 @@ struct Importer<'a> {
     prefixes: Vec<Prefixes>,
     has_id: bool,
     is_pipe: bool,
-    /// Unacknowledged batches, each with the index of its log and the line numbers of its records.
-    in_flight: VecDeque<(Pending, usize, Vec<u64>)>,
-    /// Number of acknowledged records in each log. All of them were sent before the batches in `in_flight`.
-    acknowledged: Vec<u64>,
     skipped: u64,
     excluded: u64,
 }
 
 impl Importer<'_> {
     /// Appends all batches, and returns the number of appended records.
-    async fn run(&mut self, messages: mpsc::Receiver<Message>, mut writers: Vec<InputWriter>) -> Result<u64, CliError> {
-        let result = tokio::select! {
-            result = self.send_all(messages, &mut writers) => result,
-            _ = tokio::signal::ctrl_c() => Err(CliError::new(Exit::Interrupted, "interrupted", RETRY_HINT)),
-        };
-        let is_interrupted = result.as_ref().is_err_and(|error| error.exit == Exit::Interrupted);
-        let end = async |writer: InputWriter| if is_interrupted { writer.stop().await } else { writer.finish().await };
-        let mut written: Vec<_> = join_all(writers.into_iter().map(end)).await.into_iter().enumerate().collect();
-        if written.iter().any(|(_, result)| *result.as_ref().unwrap_or_else(|stopped| &stopped.appended) > 0) {
+    async fn run(&mut self, messages: mpsc::Receiver<Message>, writers: Vec<InputWriter>) -> Result<u64, CliError> {
+        let pipeline = Pipeline::new(Mode::Quiet, self.destination.logs(), writers, self.ui);
+        let (stop_reason, tally) = pipeline.run(async |pipeline| self.send_all(messages, pipeline).await).await;
+        let appended = tally.prefix + tally.later;
+        if appended > 0 {
             self.ui.raise_effect(WriteEffect::Applied);
         }
-        // An unknown outcome takes precedence over other failures.
-        written.sort_by_key(|(_, result)| !result.as_ref().is_err_and(|stopped| stopped.unknown > 0));
-        let written: Result<u64, _> =
-            written.into_iter().map(|(index, result)| result.map_err(|stopped| (index, stopped))).sum();
-        if self.excluded > 0 && !result.as_ref().is_err_and(|error| error.exit == Exit::Conflict) {
+        let is_interrupted = matches!(stop_reason, Err(StopReason::Interrupted));
+        let input_error = match stop_reason {
+            Err(StopReason::InvalidInput(InputError::Failed(error))) => Some(error),
+            _ => None,
+        };
+        if self.excluded > 0 && !input_error.as_ref().is_some_and(|error| error.exit == Exit::Conflict) {
             self.warn_excluded(&thousands(self.excluded));
         }
-        match (result, written) {
-            (Err(error), Err((_, stopped))) if is_interrupted && stopped.unknown == 0 => Err(error),
-            (_, Err((index, stopped))) => Err(self.destination.in_log(index, self.explain(index, stopped))),
-            (Ok(()), Ok(appended)) => Ok(appended),
-            (Err(error), Ok(appended)) if appended == 0 || is_interrupted => Err(error),
-            (Err(error), Ok(appended)) => {
+        // An unknown outcome takes precedence over other failures.
+        match (tally.failed.into_iter().min_by_key(|(_, failed)| failed.stopped.unknown == 0), input_error) {
+            (Some((shard, failed)), _) if !is_interrupted || failed.stopped.unknown > 0 => {
+                Err(self.destination.in_log(shard, explain(failed)))
+            }
+            _ if is_interrupted => Err(CliError::new(Exit::Interrupted, "interrupted", RETRY_HINT)),
+            (_, None) => Ok(appended),
+            (_, Some(error)) if appended == 0 => Err(error),
+            (_, Some(error)) => {
                 let what = format!("{}; {} before it appended", error.message, records(appended));
                 Err(CliError::new(error.exit, what, format!("{}, then {RETRY_HINT}", error.hint)))
             }
         }
     }
 
-    /// Sends batches until the input ends or an error occurs. If an append fails, this method still returns `Ok`. The
-    /// caller receives the append's error when it finishes `writers`.
     async fn send_all(
         &mut self,
         mut messages: mpsc::Receiver<Message>,
-        writers: &mut [InputWriter],
-    ) -> Result<(), CliError> {
-        loop {
-            let oldest = async {
-                match self.in_flight.front_mut() {
-                    Some((pending, ..)) => pending.await.is_ok(),
-                    None => std::future::pending().await,
-                }
-            };
-            let message = tokio::select! {
-                biased;
-                // A failed append must end the command even while the input pipe is idle.
-                is_appended = oldest => {
-                    if !is_appended {
-                        return Ok(());
-                    }
-                    if let Some((_, index, lines)) = self.in_flight.pop_front() {
-                        self.acknowledged[index] += lines.len() as u64;
-                    }
-                    continue;
-                }
-                message = messages.recv() => message,
-            };
+        pipeline: &mut Pipeline<'_>,
+    ) -> Result<(), StopReason> {
+        while let Some(message) = pipeline.recv(&mut messages).await? {
             match message {
-                Some(Message::Batch(index, batch)) => match writers[index].send(&batch.records, batch.progress).await {
-                    Ok(pending) => self.in_flight.push_back((pending, index, batch.lines)),
-                    Err(_) => return Ok(()),
-                },
-                Some(Message::Warning(code, text)) => self.ui.warn(code, &text),
-                Some(Message::Skipped(skipped)) => {
+                Message::Batch(index, batch) => {
+                    let log = &self.destination.logs()[index];
+                    pipeline.send(log, &batch.records, batch.progress, &mut batch.lines.into_iter()).await?;
+                }
+                Message::Warning(code, text) => self.ui.warn(code, &text),
+                Message::Skipped(skipped) => {
                     self.skipped = skipped;
                     let what = format!("skipped {} that earlier runs imported", records(skipped));
                     warn_skipped(self.destination.logs(), self.ui, &what, &self.prefixes, self.has_id).await;
                 }
-                Some(Message::Excluded(excluded)) => {
+                Message::Excluded(excluded) => {
                     // Warn as soon as the first record is left out of the import. A pipe may never end, so the warning
                     // cannot wait for the total count.
                     if self.is_pipe && self.excluded == 0 {
@@ -316,10 +289,10 @@ impl Importer<'_> {
                     }
                     self.excluded += excluded;
                 }
-                Some(Message::Failed(error)) => return Err(error),
-                None => return Ok(()),
+                Message::Failed(error) => return Err(StopReason::InvalidInput(InputError::Failed(error))),
             }
         }
+        Ok(())
     }
 
     fn warn_excluded(&self, how_many: &str) {
@@ -331,20 +304,18 @@ impl Importer<'_> {
         };
         self.ui.warn("excluded", &format!("left out {how_many} of the records: {why}"));
     }
+}
 
-    fn explain(&self, index: usize, stopped: Stopped) -> CliError {
-        let mut lines = self.in_flight.iter().filter(|(_, log, _)| *log == index).flat_map(|(.., lines)| lines);
-        let line = stopped.refused.and_then(|record| lines.nth(record.checked_sub(self.acknowledged[index])? as usize));
-        let error = find::error(stopped.cause, true);
-        let message = line.map_or(error.message.clone(), |line| format!("line {line}: {}", error.message));
-        let hint = match error.outcome {
-            // A retry would stop at the same key.
-            Outcome::NotApplied if error.hint.starts_with("append through the topic") => OTHER_SHARD_HINT.to_owned(),
-            Outcome::NotApplied if error.exit != Exit::NoQuorum && !error.hint.is_empty() => {
-                format!("{}, then {RETRY_HINT}", error.hint)
-            }
-            _ => RETRY_HINT.to_owned(),
-        };
-        CliError { message, hint, ..error }
-    }
+fn explain(FailedLog { refused_line: line, stopped, .. }: FailedLog) -> CliError {
+    let error = find::error(stopped.cause, true);
+    let message = line.map_or(error.message.clone(), |line| format!("line {line}: {}", error.message));
+    let hint = match error.outcome {
+        // A retry would stop at the same key.
+        Outcome::NotApplied if error.hint.starts_with("append through the topic") => OTHER_SHARD_HINT.to_owned(),
+        Outcome::NotApplied if error.exit != Exit::NoQuorum && !error.hint.is_empty() => {
+            format!("{}, then {RETRY_HINT}", error.hint)
+        }
+        _ => RETRY_HINT.to_owned(),
+    };
+    CliError { message, hint, ..error }
 }

@@ -73,7 +73,7 @@ pub(super) enum Input {
 
 /// The reason that reading stopped before the end of stdin. No part of the affected batch was sent.
 #[derive(Debug, PartialEq)]
-pub(super) enum InputError {
+pub(in crate::cli) enum InputError {
     /// Stdin uses the named encoding, in which a newline is more than one byte.
     Encoding(&'static str),
     /// An invalid line: its 1-based number and the reason.

@@ -5,32 +5,18 @@
 
 use super::batches::{Input, InputError, LineFormat, Sink};
 use super::input;
-use super::printed::{Origin, print_offsets};
+use super::pipeline::{Mode, Pipeline, StopReason};
+use super::printed::Origin;
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Outcome, Ui};
 use crate::cli::resume::{Prefix, Prefixes, warn_skipped};
-use quorate_client::client::{Client, InputWriter, Pending, Stopped};
-use std::collections::VecDeque;
-use std::future::{Future, poll_fn};
+use quorate_client::client::{Client, Stopped};
 use std::io::{self, IsTerminal};
-use std::pin::Pin;
-use std::task::Poll;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
 /// Maximum number of messages that the stdin reader queues ahead. Each holds up to about a thousand batches.
 const READ_AHEAD: usize = 4;
-
-/// The reason that appending stopped before the end of stdin.
-pub(super) enum StopReason {
-    /// The client's `InputWriter` stopped after a failed append. The writer's own result reports how many lines were
-    /// appended.
-    WriterStopped,
-    InvalidInput(InputError),
-    /// The offsets of appended lines could not be printed.
-    OutputFailed(CliError),
-    Interrupted,
-}
 
 /// Appends each line of stdin, in atomic batches of `per_batch` lines. With a producer `name`, resumes after the lines
 /// already appended under that name.
@@ -42,56 +28,41 @@ pub(super) async fn append(
     name: Option<&str>,
     ui: &Ui,
 ) -> Result<(), CliError> {
-    let (mut writer, prefix) = match name {
-        Some(name) => {
-            let producer = client.resume(name).await.map_err(find::idempotent_error)?;
-            let prefix = Prefix::from(producer.state);
-            (client.input_writer(producer), Some(prefix))
-        }
-        None => (InputWriter::from(client.deduplicating_writer()), None),
+    let producer = match name {
+        Some(name) => Some(client.resume(name).await.map_err(find::idempotent_error)?),
+        None => None,
     };
+    let prefix = producer.as_ref().map(|producer| Prefix::from(producer.state));
     let before = prefix.map_or(0, |prefix| prefix.lines);
     let mut input = read_stdin(client, format, prefix, per_batch, ui);
-    let mut acks = Acks { waiting: VecDeque::new(), origin, ui, closed: false };
-    let stop_reason = {
-        let copy = async {
-            loop {
-                tokio::select! {
-                    biased;
-                    // Print acknowledgements in line order, so that the output always covers a prefix of the input.
-                    ack_result = acks.next() => ack_result?,
-                    next = input.recv() => match next {
-                        Some(Input::Batches(batches)) => for batch in batches {
-                            let pending = writer.send(&batch.records, batch.progress).await;
-                            acks.waiting.push_back(pending.map_err(|_| StopReason::WriterStopped)?);
-                        },
-                        Some(Input::Note(text)) => ui.note(&text),
-                        Some(Input::Warning(code, text)) => ui.warn(code, &text),
-                        Some(Input::Skipped) => {
-                            let what = format!("skipped {}, which earlier runs appended with this id", first_lines(before));
-                            let parts = [Prefixes::new(name.unwrap_or_default(), vec![prefix.unwrap_or_default()])];
-                            warn_skipped(std::slice::from_ref(client), ui, &what, &parts, true).await;
-                        }
-                        Some(Input::InputError(refused)) => break Err(StopReason::InvalidInput(refused)),
-                        None => break Ok(()),
-                    },
+    let logs = std::slice::from_ref(client);
+    let writers = producer.into_iter().map(|producer| client.input_writer(producer)).collect();
+    let feed = async |pipeline: &mut Pipeline<'_>| {
+        let mut lines = before + 1..;
+        while let Some(message) = pipeline.recv(&mut input).await? {
+            match message {
+                Input::Batches(batches) => {
+                    for batch in batches {
+                        pipeline.send(client, &batch.records, batch.progress, &mut lines).await?;
+                    }
                 }
+                Input::Note(text) => ui.note(&text),
+                Input::Warning(code, text) => ui.warn(code, &text),
+                Input::Skipped => {
+                    let what = format!("skipped {}, which earlier runs appended with this id", first_lines(before));
+                    let parts = [Prefixes::new(name.unwrap_or_default(), vec![prefix.unwrap_or_default()])];
+                    warn_skipped(logs, ui, &what, &parts, true).await;
+                }
+                Input::InputError(refused) => return Err(StopReason::InvalidInput(refused)),
             }
-        };
-        tokio::select! {
-            stop_reason = copy => stop_reason,
-            _ = tokio::signal::ctrl_c() => Err(StopReason::Interrupted),
         }
+        Ok(())
     };
-    // Normally let the submitted batches finish. Stop immediately after an interrupt or an output failure.
-    let halt = matches!(stop_reason, Err(StopReason::Interrupted | StopReason::OutputFailed(_)));
-    let written = if halt { writer.stop().await } else { writer.finish().await };
-    let ack_result = acks.drain().await;
-    let written = written.map(|lines| before + lines).map_err(|stopped| {
-        let (appended, refused) = (before + stopped.appended, stopped.refused.map(|line| before + line));
-        stopped.renumbered(appended, refused)
+    let (stop_reason, tally) = Pipeline::new(Mode::Log(origin), logs, writers, ui).run(feed).await;
+    let written = tally.failed.into_values().next().map_or(Ok(before + tally.prefix), |failed| {
+        Err(failed.stopped.renumbered(failed.first_line - 1, failed.refused_line.map(|line| line - 1)))
     });
-    final_result(stop_reason.and(ack_result), written, name.is_some())
+    final_result(stop_reason, written, name.is_some())
 }
 
 /// Starts reading stdin. `client` is asked for the size limit of values. `prefix` is the part that earlier runs appended.
@@ -136,61 +107,6 @@ impl Sink for ChannelSink {
         let status = response_rx.blocking_recv().map_err(|_| CliError::new(Exit::Interrupted, "interrupted", ""))?;
         let value_max = status.map_err(|error| find::error(error, false))?.record_bytes_max;
         Ok(*self.value_max.insert(usize::try_from(value_max).unwrap_or(usize::MAX)))
-    }
-}
-
-/// The submitted batches whose offsets have not been printed yet.
-struct Acks<'a> {
-    waiting: VecDeque<Pending>,
-    origin: Origin,
-    ui: &'a Ui,
-    /// Whether stdout was closed by its reader. Appending continues regardless.
-    closed: bool,
-}
-
-impl Acks<'_> {
-    /// Waits for the oldest batch's acknowledgement and prints it. Never resolves if no batch is pending.
-    ///
-    /// Cancel safe: a batch is dequeued only after it has completed.
-    async fn next(&mut self) -> Result<(), StopReason> {
-        let ack_result = poll_fn(|context| {
-            let oldest = self.waiting.front_mut();
-            let ack_result = oldest.map_or(Poll::Pending, |oldest| Pin::new(oldest).poll(context));
-            if ack_result.is_pending() {
-                // Flush before waiting, so that buffered offsets are not delayed.
-                let flushed = self.ui.flush();
-                self.handle_output_result(flushed)?;
-            }
-            ack_result.map(Ok)
-        });
-        let ack_result = ack_result.await?;
-        self.waiting.pop_front();
-        let acked = ack_result.map_err(|_| StopReason::WriterStopped)?;
-        if self.closed {
-            return Ok(());
-        }
-        let result = print_offsets(&acked, self.origin, self.ui);
-        self.handle_output_result(result)
-    }
-
-    /// Handles the result of a write to stdout. A closed pipe is not an error and only disables further output.
-    fn handle_output_result(&mut self, result: Result<(), CliError>) -> Result<(), StopReason> {
-        match result {
-            Err(_) if self.closed => Ok(()),
-            Err(error) if error.exit == Exit::Ok => {
-                self.closed = true;
-                Ok(())
-            }
-            result => result.map_err(StopReason::OutputFailed),
-        }
-    }
-
-    /// Prints the acknowledgements of the remaining batches.
-    async fn drain(&mut self) -> Result<(), StopReason> {
-        while !self.waiting.is_empty() {
-            self.next().await?;
-        }
-        Ok(())
     }
 }
 

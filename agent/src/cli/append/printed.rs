@@ -6,7 +6,7 @@ use serde::Serialize;
 
 /// The log that an offset belongs to.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Origin {
+pub(in crate::cli) struct Origin {
     pub(super) shard: u32,
     /// Whether the user gave `--topic`, so that text output must name the shard too.
     pub(super) is_in_topic: bool,

@@ -41,8 +41,8 @@ impl Destination {
         request: impl AsyncFn(usize, &Client) -> Result<T, ClientError>,
     ) -> Result<Vec<T>, CliError> {
         let results = join_all(self.logs().iter().enumerate().map(|(index, log)| request(index, log))).await;
-        let results = results.into_iter().enumerate();
-        results.map(|(index, result)| result.map_err(|error| self.in_log(index, idempotent_error(error)))).collect()
+        let results = self.logs().iter().map(Client::shard_number).zip(results);
+        results.map(|(shard, result)| result.map_err(|error| self.in_log(shard, idempotent_error(error)))).collect()
     }
 
     /// Opens the producer `name` in every log.
@@ -61,11 +61,11 @@ impl Destination {
         self.logs().iter().zip(producers).map(|(log, producer)| log.input_writer_within(producer, bytes)).collect()
     }
 
-    /// Names the log with this index in `error`, if there are several.
-    pub(super) fn in_log(&self, index: usize, error: CliError) -> CliError {
+    /// Names `shard` in `error`, if there are several logs.
+    pub(super) fn in_log(&self, shard: u32, error: CliError) -> CliError {
         match self {
             Self::Log(_) => error,
-            Self::Topic(topic) => in_shard(topic.shards()[index].shard_number(), error),
+            Self::Topic(_) => in_shard(shard, error),
         }
     }
 }
