@@ -27,6 +27,7 @@ pub mod shared_facts;
 pub mod spelling;
 pub mod streams;
 pub mod topics;
+pub mod units;
 pub mod wire;
 
 /// The last arm of a `match` that lists every variant of a `#[non_exhaustive]` enum from another internal crate.

@@ -10,6 +10,7 @@ use comfy_table::Table;
 use quorate_node::machine::settings::{AllSettings, Settings, URGENT_KEY};
 use quorate_protocol::api::{AutopilotDecision, AutopilotMember, AutopilotState};
 use quorate_protocol::limits::{check_name, printable};
+use quorate_protocol::units::compact_duration;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
@@ -211,7 +212,7 @@ async fn explain(global: &Global, name: &str, ui: &Ui) -> Result<(), CliError> {
         ui.line(&format!(
             "healthy {}, stable {}, flaps {}, zone {}, version {}, supports feature level {}",
             if member.healthy { "yes" } else { "no" },
-            seconds(member.stable_ms),
+            compact_duration(member.stable_ms),
             member.flaps,
             member.zone.as_deref().map_or_else(|| "-".into(), printable),
             printable(&member.version),
@@ -229,20 +230,12 @@ fn level(supports: Option<u32>) -> String {
     supports.map_or_else(|| "-".into(), |level| level.to_string())
 }
 
-fn seconds(ms: u64) -> String {
-    match ms {
-        0..60_000 => format!("{:.1}s", ms as f64 / 1e3),
-        60_000..3_600_000 => format!("{}m", ms / 60_000),
-        _ => format!("{}h", ms / 3_600_000),
-    }
-}
-
 fn state_lines(state: &AutopilotState) -> Vec<String> {
     let mut lines = vec![format!(
         "{} leads in term {} for {}; feature level {} ({} supported); up to {} voters",
         printable(&state.leader),
         state.term,
-        seconds(state.leads_ms),
+        compact_duration(state.leads_ms),
         state.level,
         state.supports,
         state.voters_target,
@@ -257,7 +250,7 @@ fn state_lines(state: &AutopilotState) -> Vec<String> {
             printable(&m.raft),
             printable(&m.should),
             if m.healthy { "yes".into() } else { "no".into() },
-            seconds(m.stable_ms),
+            compact_duration(m.stable_ms),
             m.flaps.to_string(),
             m.zone.as_deref().map_or_else(|| "-".into(), printable),
             printable(&m.version),

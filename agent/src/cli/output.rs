@@ -7,6 +7,7 @@ use super::hints;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use quorate_protocol::api::WriteEffect;
 use quorate_protocol::limits::{is_printable, printable};
+pub(crate) use quorate_protocol::units::bytes;
 use quorate_server::config::token::without_tokens;
 pub(crate) use quorate_server::json::counts::{records, thousands};
 pub(crate) use quorate_server::json::time::{now, time};
@@ -479,18 +480,6 @@ fn push_escaped(out: &mut String, c: char) {
             out.push_str(&format!("\\u{unit:04x}"));
         }
     }
-}
-
-/// Formats a byte count with binary units, such as `1.5 KiB`.
-pub(crate) fn bytes(n: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut size = n as f64;
-    let mut unit = 0;
-    while size >= 1024.0 && unit + 1 < UNITS.len() {
-        size /= 1024.0;
-        unit += 1;
-    }
-    if unit == 0 { format!("{n} B") } else { format!("{size:.1} {}", UNITS[unit]) }
 }
 
 /// Returns a progress bar that counts bytes. It draws on stderr, and only if that is a terminal.

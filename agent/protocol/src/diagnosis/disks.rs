@@ -4,10 +4,11 @@
 //! This module performs no I/O.
 
 use super::case::CaseView;
-use super::humanize::{bytes, format_duration, millis, path};
+use super::humanize::{format_duration, path};
 use super::{Cause, Finding, Severity};
 use crate::api::{DamagedEntries, DiskSpace};
 use crate::diagnostics::AgentDiagnostics;
+use crate::units::{bytes_up_to_gib, millis};
 
 /// Maximum number of damaged ranges that a finding lists individually.
 const RANGES_LISTED_MAX: usize = 4;
@@ -89,11 +90,11 @@ fn check_free_space(name: &str, subject: &str, space: &DiskSpace, data: &str, ou
     if !(space.full || free_bytes < space.reserve) {
         return;
     }
-    let of = space.total.map_or_else(String::new, |total| format!(" of {}", bytes(total)));
+    let of = space.total.map_or_else(String::new, |total| format!(" of {}", bytes_up_to_gib(total)));
     let finding = Finding::new(Cause::DiskFull, name, format!("the disk of {name} is nearly full")).evidence(format!(
         "{subject} has {}{of} free and a reserve of {}: it accepts no entries, but still votes",
-        space.free.map_or_else(|| "an unknown amount".into(), bytes),
-        bytes(space.reserve)
+        space.free.map_or_else(|| "an unknown amount".into(), bytes_up_to_gib),
+        bytes_up_to_gib(space.reserve)
     ));
     out.push(add_free_space_steps(finding, data));
 }

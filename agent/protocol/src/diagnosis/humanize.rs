@@ -1,35 +1,16 @@
-//! Human-readable formatting of durations, sizes, dates and lists, with only as many digits as are useful.
+//! Human-readable formatting of durations, dates and lists, with only as many digits as are useful.
+
+use crate::units::whole_units;
 
 /// Formats a duration in milliseconds: `850 ms`, `41 s`, `12 min`, `3 h`, `9 days`.
 pub(super) fn format_duration(ms: u64) -> String {
-    match ms {
-        0..=1_999 => format!("{ms} ms"),
-        2_000..=119_999 => format!("{} s", ms / 1_000),
-        120_000..=7_199_999 => format!("{} min", ms / 60_000),
-        7_200_000..=172_799_999 => format!("{} h", ms / 3_600_000),
-        _ => format!("{} days", ms / 86_400_000),
-    }
+    whole_units(ms, [2_000, 120, 120, 48])
 }
 
 /// Formats a clock offset in microseconds: `12 s ahead`, `3 min behind`.
 pub(super) fn format_offset(us: i64) -> String {
     let direction = if us < 0 { "behind" } else { "ahead" };
     format!("{} {direction}", format_duration(us.unsigned_abs() / 1_000))
-}
-
-/// Formats microseconds as milliseconds: `0.9 ms`.
-pub(super) fn millis(us: u64) -> String {
-    format!("{:.1} ms", us as f64 / 1e3)
-}
-
-/// Formats a size in binary units: `12.0 MiB`.
-pub(super) fn bytes(bytes: u64) -> String {
-    match bytes {
-        0..=1_023 => format!("{bytes} B"),
-        1_024..=1_048_575 => format!("{:.1} KiB", bytes as f64 / f64::from(1 << 10)),
-        1_048_576..=1_073_741_823 => format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)),
-        _ => format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30)),
-    }
 }
 
 /// Formats a Unix timestamp in seconds in the style used for certificates: `2026-11-20T15:00:00Z`.
@@ -72,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_sizes_and_lists_format_human_readably() {
+    fn durations_dates_and_lists_format_human_readably() {
         assert_eq!(
             [0, 1_999, 2_000, 119_999, 120_000, 7_200_000].map(format_duration),
             ["0 ms", "1999 ms", "2 s", "119 s", "2 min", "2 h"]
@@ -82,7 +63,6 @@ mod tests {
             (format_offset(12_000_000), format_offset(-180_000_000)),
             ("12 s ahead".into(), "3 min behind".into())
         );
-        assert_eq!([0, 1_024, 12 << 20].map(bytes), ["0 B", "1.0 KiB", "12.0 MiB"]);
         assert_eq!((date(0), date(i64::MAX).contains("since 1970")), ("1970-01-01T00:00:00Z".into(), true));
         assert_eq!(["", "/var/lib/q-1", "/a b", "it's"].map(path), ["DIR", "/var/lib/q-1", "'/a b'", r"'it'\''s'"]);
         let names = |n: usize| (0..n).map(|i| format!("n{i}")).collect::<Vec<_>>();

@@ -4,6 +4,7 @@ use crate::cli::output::{self, CliError, Ui, thousands};
 use quorate_protocol::access::LEVEL_ACCESS;
 use quorate_protocol::limits::printable;
 use quorate_protocol::retention::Policy;
+use quorate_protocol::units::exact_size;
 use quorate_server::backup::{Restored, RestoredAccess, RestoredLog};
 use quorate_server::server::offline::access::AuthorityOutcome;
 use serde::Serialize;
@@ -229,22 +230,6 @@ fn flags(policy: Policy, shard: Option<u32>) -> String {
         shard.map(|shard| format!("--shard {shard}")),
     ];
     flags.into_iter().flatten().collect::<Vec<_>>().join(" ")
-}
-
-/// Formats `bytes` in the largest unit that needs no rounding.
-fn exact_size(bytes: u64) -> String {
-    const UNITS: [(u64, &str); 8] = [
-        (1 << 40, "TiB"),
-        (1_000_000_000_000, "TB"),
-        (1 << 30, "GiB"),
-        (1_000_000_000, "GB"),
-        (1 << 20, "MiB"),
-        (1_000_000, "MB"),
-        (1 << 10, "KiB"),
-        (1_000, "kB"),
-    ];
-    let (size, unit) = UNITS.into_iter().find(|(size, _)| bytes.is_multiple_of(*size)).unwrap_or((1, "B"));
-    format!("{}{unit}", bytes / size)
 }
 
 #[cfg(test)]

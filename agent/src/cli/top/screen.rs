@@ -6,6 +6,7 @@ use crate::cli::output::{bytes, thousands, time};
 use quorate_protocol::api::{Latency, Member};
 use quorate_protocol::limits::printable;
 use quorate_protocol::services::{Service, ServiceState};
+use quorate_protocol::units::format_latency;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};
@@ -76,7 +77,7 @@ fn head(view: &View) -> Vec<Line<'static>> {
     let latency_text = if total.count == 0 {
         "no appends lately".to_owned()
     } else {
-        format!("p50 {}   p99 {}", span(total.p50_us), span(total.p99_us))
+        format!("p50 {}   p99 {}", format_latency(total.p50_us), format_latency(total.p99_us))
     };
     let (records, rate, size) = (thousands(status.next), thousands(view.rate as u64), bytes(status.bytes));
     let second = format!("{records} records   {rate}/s   {latency_text}   {size} on disk");
@@ -94,27 +95,18 @@ fn head(view: &View) -> Vec<Line<'static>> {
     all
 }
 
-fn span(us: u64) -> String {
-    match us {
-        0..1_000 => format!("{us} us"),
-        1_000..100_000 => format!("{:.1} ms", us as f64 / 1e3),
-        100_000..1_000_000 => format!("{} ms", us / 1_000),
-        _ => format!("{:.1} s", us as f64 / 1e6),
-    }
-}
-
 fn draw_agents(frame: &mut Frame<'_>, area: Rect, view: &View) {
     let row = |member: &Member| {
         let agent = view.agents.get(&member.name);
         let dash = || "-".to_owned();
-        let of_disk = |latency: &Latency| (latency.count > 0).then(|| span(latency.p99_us));
+        let of_disk = |latency: &Latency| (latency.count > 0).then(|| format_latency(latency.p99_us));
         let raft = if member.draining { format!("{},drained", member.raft) } else { member.raft.clone() };
         let cells = [
             printable(&member.name),
             printable(&member.state),
             printable(&raft),
             member.lag.map_or_else(dash, thousands),
-            member.rtt_ms.map_or_else(dash, |ms| span((ms * 1e3) as u64)),
+            member.rtt_ms.map_or_else(dash, |ms| format_latency((ms * 1e3) as u64)),
             agent.map_or_else(dash, |agent| thousands(agent.appends as u64)),
             agent.and_then(|agent| of_disk(&agent.overview.status.append.fsync)).unwrap_or_else(dash),
             agent.and_then(|agent| agent.overview.status.space.free).map_or_else(dash, bytes),

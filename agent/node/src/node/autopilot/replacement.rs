@@ -5,7 +5,8 @@
 //! and never below `voters_min`. After each removal, at least one more voter must be up than a quorum needs.
 
 use super::step::Step;
-use crate::node::group::{Group, Vacancy, format_duration};
+use crate::node::group::{Group, Vacancy};
+use quorate_protocol::units::format_duration;
 use quorate_raft::{Configuration, NodeId, mutant};
 use std::collections::BTreeSet;
 use std::time::Duration;

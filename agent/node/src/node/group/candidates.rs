@@ -1,7 +1,8 @@
 //! Selects learners for promotion to voter, and explains why a learner is not eligible.
 
-use super::{Group, format_duration};
+use super::Group;
 use crate::machine::registry::PinnedRole;
+use quorate_protocol::units::format_duration;
 use quorate_raft::{NodeId, mutant};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

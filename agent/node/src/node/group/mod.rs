@@ -5,7 +5,6 @@
 //! which is most complete on the leader.
 
 mod candidates;
-mod duration_format;
 mod health;
 mod removal;
 mod role_changes;
@@ -15,7 +14,6 @@ mod tolerance;
 mod versions;
 
 pub(crate) use candidates::Vacancy;
-pub(crate) use duration_format::format_duration;
 pub(crate) use removal::Members;
 pub(crate) use role_changes::VoterChange;
 pub(crate) use tolerance::QuorumShortfall;

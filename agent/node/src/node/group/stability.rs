@@ -1,6 +1,7 @@
 //! Decides which members are flapping (repeatedly failing and recovering), and which are permanently dead.
 
-use super::{Group, format_duration};
+use super::Group;
+use quorate_protocol::units::format_duration;
 use quorate_raft::{NodeId, mutant};
 use std::time::Duration;
 

@@ -4,6 +4,7 @@
 //! Readings of peer clocks are stored relative to the local monotonic clock, so that a step of the local wall clock
 //! does not shift them. Readings expire quickly, because clocks are adjusted and drift.
 
+use quorate_protocol::units::whole_units;
 use quorate_raft::{Mono, Now, Wall, mutant};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -52,11 +53,7 @@ const LOG_AHEAD_WARNING_US: i64 = 60_000_000;
 pub(crate) fn log_ahead_warning(last: i64, clocks: i64) -> Option<String> {
     let ahead = last.saturating_sub(clocks);
     (ahead > LOG_AHEAD_WARNING_US).then(|| {
-        let ahead = match ahead / 1_000_000 {
-            seconds @ 0..=7_199 => format!("{} min", seconds / 60),
-            seconds @ 7_200..=172_799 => format!("{} h", seconds / 3_600),
-            seconds => format!("{} days", seconds / 86_400),
-        };
+        let ahead = whole_units(ahead.unsigned_abs() / 1_000, [0, 0, 120, 48]);
         format!(
             "the newest entry is dated {ahead} ahead of the clocks, because clocks are or were wrong; the time of the log never goes back, so all new records have nearly the same time until the clocks reach it"
         )
@@ -147,13 +144,7 @@ pub(crate) fn is_skewed(ahead_us: i64) -> bool {
 
 /// Formats a clock skew, for example as `31 s ahead of`.
 pub(crate) fn format_skew(ahead_us: i64) -> String {
-    let seconds = ahead_us.unsigned_abs() / 1_000_000;
-    let span = match seconds {
-        0..=599 => format!("{seconds} s"),
-        600..=35_999 => format!("{} min", seconds / 60),
-        36_000..=8_639_999 => format!("{} h", seconds / 3600),
-        _ => format!("{} days", seconds / 86_400),
-    };
+    let span = whole_units(ahead_us.unsigned_abs() / 1_000, [0, 600, 600, 2_400]);
     if ahead_us < 0 { format!("{span} behind") } else { format!("{span} ahead of") }
 }
 

@@ -15,6 +15,7 @@
 use crate::node::options::Options;
 use quorate_protocol::api::DiskSpace;
 use quorate_protocol::limits::printable;
+use quorate_protocol::units;
 use quorate_raft::wal::Space;
 use quorate_raft::{LogIndex, Mono};
 use std::time::Duration;
@@ -189,17 +190,17 @@ impl DiskUsage {
         let name = printable(&options.name);
         let (low, free) = (self.low(options.disk_reserve_bytes), self.free());
         if free >= low && self.is_write_blocked {
-            let free = format_bytes(free);
+            let free = units::bytes(free);
             return format!(
                 "the disk of {name} accepts no more data, although {free} are free: a quota or a limit may be reached"
             );
         }
-        format!("the disk of {name} has {} free, and its reserve is {}", format_bytes(free), format_bytes(low))
+        format!("the disk of {name} has {} free, and its reserve is {}", units::bytes(free), units::bytes(low))
     }
 
     /// Returns a problem report for operators if the disk is nearly full.
     pub(crate) fn problem(&self, options: &Options) -> Option<String> {
-        let high = format_bytes(self.high(options.disk_reserve_bytes));
+        let high = units::bytes(self.high(options.disk_reserve_bytes));
         self.is_low.then(|| {
             format!(
                 "{}; the agent accepts no entries until {high} are free: free space on that disk, or delete old records with `quorate log trim`",
@@ -213,7 +214,7 @@ impl DiskUsage {
         if self.is_low {
             return format!("{}; the agent accepts no entries", self.shortage(options));
         }
-        format!("the disk has enough space again: {} are free", format_bytes(self.free()))
+        format!("the disk has enough space again: {} are free", units::bytes(self.free()))
     }
 
     pub(crate) fn status(&self, reserve: u64) -> DiskSpace {
@@ -226,17 +227,6 @@ impl DiskUsage {
             full: self.is_low,
         }
     }
-}
-
-/// Formats a byte count with a binary unit.
-fn format_bytes(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let (mut size, mut unit) = (bytes as f64, 0);
-    while size >= 1024.0 && unit + 1 < UNITS.len() {
-        size /= 1024.0;
-        unit += 1;
-    }
-    if unit == 0 { format!("{bytes} B") } else { format!("{size:.1} {}", UNITS[unit]) }
 }
 
 #[cfg(test)]
@@ -269,14 +259,6 @@ mod tests {
         };
         assert!(!is_low(0, 300) && !is_low(200, 100) && is_low(0, 299));
         assert!(is_low(200, 349) && !is_low(0, 350));
-    }
-
-    #[test]
-    fn byte_counts_are_formatted_with_binary_units() {
-        assert_eq!(
-            [format_bytes(0), format_bytes(1023), format_bytes(12 * MIB + MIB / 2)],
-            ["0 B", "1023 B", "12.5 MiB"]
-        );
     }
 
     #[test]
