@@ -1,7 +1,5 @@
 //! Enforces and stores the access table that the node provides.
 
-#[cfg(feature = "gateway")]
-pub(super) mod api_token;
 pub(super) mod enrolment;
 mod existing_cluster;
 pub(super) mod identity;

@@ -1,9 +1,9 @@
 //! Authenticates the callers of the HTTP API against the access table, and gives each a client in this process.
 
+use super::token;
 use crate::gateway::backend::{Backend, Readiness, Refusal};
 use crate::gateway::caller::Caller;
 use crate::gateway::quota::Quotas;
-use crate::server::access::api_token;
 use crate::server::rpc::caller::Caller as RpcCaller;
 use crate::server::rpc::context::Context;
 use crate::server::rpc::local::LocalConnection;
@@ -85,7 +85,7 @@ impl Backend for AgentBackend {
         };
         let token = token.parse::<ApiToken>().map_err(|error| refused(error.to_string()))?;
         let principal = match &*self.context.access.borrow() {
-            Some(table) => api_token::authenticate(table, self.cluster, &token, Date::now()),
+            Some(table) => token::authenticate(table, self.cluster, &token, Date::now()),
             None => return Err(Refusal::Unavailable("this agent has no access table until it hears a leader".into())),
         };
         self.caller(principal.map_err(|refusal| refused(refusal.to_string()))?, Some(token))
@@ -116,7 +116,7 @@ impl Backend for AgentBackend {
 async fn supervise(token: ApiToken, cluster: ClusterId, mut context: Context, callers: Callers) {
     let id = Some(CredentialId(token.hash().to_bytes()));
     loop {
-        let check = |table| api_token::authenticate(table, cluster, &token, Date::now()).err();
+        let check = |table| token::authenticate(table, cluster, &token, Date::now()).err();
         let refusal = context.access.borrow_and_update().as_ref().and_then(check);
         {
             let mut callers = callers.lock().unwrap_or_else(PoisonError::into_inner);

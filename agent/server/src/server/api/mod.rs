@@ -3,6 +3,7 @@
 mod backend;
 mod certificate_files;
 mod issued_certificate;
+mod token;
 
 use super::data_dir::files::{open_files_hard_max, raise_open_files_max};
 use super::error::Error;
