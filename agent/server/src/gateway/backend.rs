@@ -1,10 +1,11 @@
 //! The interface between the gateway and the program that runs it.
 
 use super::caller::Caller;
+use crate::accept::EvictionGuard;
 use quorate_protocol::diagnosis::AuthorityKind;
 use quorate_transport::rpc::RpcClient;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 /// Identifies callers, and provides their clients.
 #[doc(hidden)]
@@ -43,16 +44,17 @@ pub enum Readiness {
     Leaving(&'static str),
 }
 
-/// Whether a request on a connection has had a valid token. The listener adds it to the extensions of each request.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Authenticated(Arc<AtomicBool>);
+/// Whether a request on a connection has had a valid token, which protects the connection from eviction. The listener
+/// adds it to the extensions of each request.
+#[derive(Clone, Debug)]
+pub(crate) struct Authenticated(pub(super) EvictionGuard);
 
 impl Authenticated {
     pub(crate) fn set(&self) {
-        self.0.store(true, Ordering::Relaxed);
+        self.0.set(Duration::MAX);
     }
 
     pub(crate) fn get(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
+        self.0.end().is_none()
     }
 }

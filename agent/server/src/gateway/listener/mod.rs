@@ -1,8 +1,10 @@
 //! Serves a router on a TCP port, within the limits on connections.
 //!
+//! At the limit, the oldest connection that has shown no token is evicted. If all have shown one, those that are idle are
+//! asked to close.
+//!
 //! | part | job |
 //! |---|---|
-//! | `table` | the open connections, and which one is evicted at the limit |
 //! | `connection` | TLS, HTTP/1 and HTTP/2 on one connection |
 //! | `activity` | the timeouts of a connection between its requests |
 //! | `response` | the bodies of responses, and HTTP/2 streams that stall |
@@ -12,10 +14,9 @@ mod activity;
 mod connection;
 mod response;
 mod socket;
-mod table;
 
 use super::backend::Authenticated;
-use crate::accept::AcceptQueue;
+use crate::accept::{Acceptor, Eviction};
 use connection::Shared;
 pub(crate) use connection::Tls;
 use quorate_protocol::log;
@@ -23,7 +24,6 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
-use table::Table;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
@@ -55,26 +55,19 @@ impl Listener {
 
 /// Serves `router` until `stop` is true. Then closes the port, and waits up to two seconds for the responses in flight.
 pub async fn serve(listener: Listener, tls: Option<Tls>, router: axum::Router, mut stop: watch::Receiver<bool>) {
-    let mut queue = match AcceptQueue::new("API", listener.socket) {
-        Ok(queue) => queue,
+    let close_idle = Arc::new(Notify::new());
+    // Only a token changes a connection's protection, so that of the oldest connection without one ends first.
+    let eviction = Eviction {
+        compared: 1,
+        victims: "the oldest that have shown no token",
+        close_idle: Some(Arc::clone(&close_idle)),
+    };
+    let acceptor = match Acceptor::new("API", listener.socket, listener.connections_max, eviction) {
+        Ok(acceptor) => acceptor,
         Err(error) => return log::error!("cannot serve the HTTP API ({error})"),
     };
-    let close_idle = Arc::new(Notify::new());
-    let mut table = Table::new(listener.connections_max, Arc::clone(&close_idle));
     let shared = Arc::new(Shared { tls, router, close_idle, stop: stop.clone() });
-    let accept = async {
-        loop {
-            let stream = queue.next().await;
-            table.wait_for_capacity(&mut queue).await;
-            let authenticated = Authenticated::default();
-            let connection = connection::serve(stream, authenticated.clone(), Arc::clone(&shared));
-            table.spawn(connection, authenticated, queue.protected_until());
-        }
-    };
-    tokio::select! {
-        () = accept => {}
-        _ = stop.wait_for(|stop| *stop) => {}
-    }
-    drop(queue);
-    let _ = timeout(DRAIN_TIMEOUT, table.wait_until_empty()).await;
+    let serve = |stream, protection| connection::serve(stream, Authenticated(protection), Arc::clone(&shared));
+    let mut open = acceptor.run(async { drop(stop.wait_for(|stop| *stop).await) }, serve).await;
+    let _ = timeout(DRAIN_TIMEOUT, async { while open.join_next().await.is_some() {} }).await;
 }

@@ -4,10 +4,10 @@
 //! Each connection carries one request. Concurrent requests for the same path share one request to the node.
 
 use super::coalesced::Coalesced;
-use super::connections::{self, Acceptor, EvictionGuard};
+use super::connections::{self, EVICTION};
 use super::health::{Health, Verdict};
 use super::metrics;
-use crate::accept;
+use crate::accept::{self, Acceptor, EvictionGuard};
 use crate::server::rpc::context::Context;
 use bytes::Bytes;
 use http_body_util::Full;
@@ -19,6 +19,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_protocol::log;
 use std::convert::Infallible;
+use std::future::pending;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +56,7 @@ impl Endpoints {
 /// Serves HTTP requests until the agent stops.
 pub(super) async fn serve(listener: TcpListener, context: Context) {
     let limit = connections::scaled_to_file_limit(CONNECTIONS_MAX);
-    let acceptor = match Acceptor::new("HTTP", listener, limit) {
+    let acceptor = match Acceptor::new("HTTP", listener, limit, EVICTION) {
         Ok(acceptor) => acceptor,
         Err(error) => return log::error!("cannot serve HTTP ({error})"),
     };
@@ -66,7 +67,9 @@ pub(super) async fn serve(listener: TcpListener, context: Context) {
         prometheus_page: Coalesced::default(),
         open_metrics_page: Coalesced::default(),
     });
-    acceptor.run(move |stream, protection| serve_connection(stream, protection, Arc::clone(&endpoints))).await;
+    acceptor
+        .run(pending(), move |stream, protection| serve_connection(stream, protection, Arc::clone(&endpoints)))
+        .await;
 }
 
 async fn serve_connection(stream: TcpStream, protection: EvictionGuard, endpoints: Arc<Endpoints>) {

@@ -10,10 +10,11 @@ mod zone;
 
 use self::directory::Directory;
 use self::message::Transport;
-use super::connections::{self, Acceptor, EvictionGuard};
-use crate::accept;
+use super::connections::{self, EVICTION};
+use crate::accept::{self, Acceptor, EvictionGuard};
 use crate::server::rpc::context::Context;
 use quorate_protocol::log;
+use std::future::pending;
 use std::io;
 use std::net::{TcpListener, UdpSocket};
 use std::sync::Arc;
@@ -32,13 +33,15 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Answers queries until the agent stops.
 pub(super) async fn serve((socket, listener): (UdpSocket, TcpListener), context: Context) {
     let limit = connections::scaled_to_file_limit(CONNECTIONS_MAX);
-    let (socket, acceptor) = match (udp::Socket::new(socket), Acceptor::new("DNS", listener, limit)) {
+    let (socket, acceptor) = match (udp::Socket::new(socket), Acceptor::new("DNS", listener, limit, EVICTION)) {
         (Ok(socket), Ok(acceptor)) => (socket, acceptor),
         (Err(error), _) | (_, Err(error)) => return log::error!("cannot answer DNS queries ({error})"),
     };
     let directory = Arc::new(Directory::new(context));
     tokio::spawn(udp::serve(socket, Arc::clone(&directory)));
-    acceptor.run(move |stream, protection| serve_connection(stream, protection, Arc::clone(&directory))).await;
+    acceptor
+        .run(pending(), move |stream, protection| serve_connection(stream, protection, Arc::clone(&directory)))
+        .await;
 }
 
 /// Answers the queries of one connection in order, until it fails, ends or is idle.
