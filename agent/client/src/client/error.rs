@@ -203,6 +203,11 @@ impl ClientError {
         }
     }
 
+    /// Returns whether a waiter for a lock or a worker of a group keeps trying. They also outlast a full disk.
+    pub(super) fn is_transient(&self) -> bool {
+        self.is_temporary() || matches!(self, Self::Failed(Failure { code: Code::NoSpace, .. }))
+    }
+
     /// Returns `true` if the leader received the request, but the condition that it waited for did not occur in time.
     pub(super) fn is_late(&self) -> bool {
         matches!(self, Self::Failed(Failure { code: Code::Late, .. }))

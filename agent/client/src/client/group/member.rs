@@ -5,7 +5,7 @@ use super::slot::Slot;
 use crate::client::Client;
 use crate::client::consumer::{Consume, Consumer};
 use crate::client::error::ClientError;
-use quorate_protocol::api::{Code, Directive, Failure, Start, WorkerRequest};
+use quorate_protocol::api::{Directive, Start, WorkerRequest};
 use quorate_protocol::log;
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,11 +70,6 @@ impl Settings {
     }
 }
 
-/// Returns whether a worker retries after `error` instead of ending.
-pub(super) fn is_transient(error: &ClientError) -> bool {
-    error.is_temporary() || matches!(error, ClientError::Failed(Failure { code: Code::NoSpace, .. }))
-}
-
 /// A worker's membership in one shard.
 pub(super) struct Member {
     pub(super) id: u64,
@@ -125,7 +120,7 @@ impl Member {
     async fn prepare(&self) -> Result<Prepared, ClientError> {
         loop {
             match self.settings.prepare(&self.slot.client).await {
-                Err(error) if is_transient(&error) => sleep(HEARTBEAT_INTERVAL).await,
+                Err(error) if error.is_transient() => sleep(HEARTBEAT_INTERVAL).await,
                 result => return result,
             }
         }
@@ -139,7 +134,7 @@ impl Member {
             let (group, client) = (self.settings.name.clone(), String::new());
             let request = WorkerRequest::Heartbeat { group, worker: self.id, token, client };
             let result = match self.slot.client.worker_request(request).await {
-                Err(error) if is_transient(&error) => Ok(None),
+                Err(error) if error.is_transient() => Ok(None),
                 result => result.map(Some),
             };
             if let Some(admitted) = admitted.take() {
@@ -188,7 +183,7 @@ impl Member {
             () = unwanted => return None,
         };
         match opened {
-            Err(error) if is_transient(&error) => None,
+            Err(error) if error.is_transient() => None,
             opened => opened.map_err(|error| self.slot.fail(error)).ok(),
         }
     }
@@ -202,7 +197,7 @@ impl Member {
             }
             match self.is_processed(until).await {
                 Ok(true) => return Ok(()),
-                Err(error) if !is_transient(&error) && !self.slot.client.is_trim(&error) => return Err(error),
+                Err(error) if !error.is_transient() && !self.slot.client.is_trim(&error) => return Err(error),
                 Ok(false) | Err(_) => {}
             }
         }

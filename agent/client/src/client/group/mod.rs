@@ -12,7 +12,7 @@ use super::consumer::runtime_ended;
 use super::error::ClientError;
 use super::nonce::new_nonce;
 use super::topic::{ShardError, Topic};
-use member::{Member, Settings, is_transient};
+use member::{Member, Settings};
 use quorate_protocol::api::Start;
 use quorate_protocol::duration::DURATION_MAX;
 use slot::Slot;
@@ -103,7 +103,7 @@ impl WorkerGroup {
                         deadline = deadline.min(Instant::now() + SLOW_SHARD_TIMEOUT);
                     }
                 }
-                (index, Err(cause)) if is_transient(&cause) => failure = Some(error_in(index, cause)),
+                (index, Err(cause)) if cause.is_transient() => failure = Some(error_in(index, cause)),
                 (index, Err(cause)) => {
                     // Wait for the other shards, so that they release the leases of the consumers that they create.
                     let _ = timeout(SLOW_SHARD_TIMEOUT, preparations.join_all()).await;

@@ -175,7 +175,7 @@ impl Lease {
                 Ok(Ok(state)) => state,
                 Ok(Err(LockError::Held)) => return Ok(None),
                 Ok(Err(error)) => return Err(refusal(error).after(self.effect)),
-                Err(error) if deadline.is_none() && is_transient(&error) => {
+                Err(error) if deadline.is_none() && error.is_transient() => {
                     sleep(RETRY_PAUSE).await;
                     continue;
                 }
@@ -261,11 +261,6 @@ impl Lease {
 }
 
 type Submitted = Result<LeaseState, LockError>;
-
-/// Returns whether a waiter keeps trying after `error`.
-pub(super) fn is_transient(error: &ClientError) -> bool {
-    error.is_temporary() || matches!(error, ClientError::Failed(Failure { code: Code::NoSpace, .. }))
-}
 
 pub(super) fn refusal(error: LockError) -> ClientError {
     let LockError::Invalid(why) = error else {

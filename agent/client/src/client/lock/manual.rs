@@ -1,7 +1,7 @@
 //! Locks without a background task. The holder renews and releases one by its fencing token, through any client with
 //! the same name.
 
-use super::lease::{ATTEMPT_TIMEOUT_MAX, POLL_MIN, RETRY_PAUSE, is_transient, refusal};
+use super::lease::{ATTEMPT_TIMEOUT_MAX, POLL_MIN, RETRY_PAUSE, refusal};
 use crate::client::error::ClientError;
 use crate::client::nonce::new_nonce;
 use crate::client::retries::Retries;
@@ -157,7 +157,7 @@ impl Candidate {
             let (sent, is_leaving) = (Instant::now(), action == LockAction::LeaveQueue);
             let state = match self.request.submit(self.lease, action.clone()).await {
                 Err(LockFailure::Client(error))
-                    if self.has_joined && is_transient(&error) && Instant::now() < self.until =>
+                    if self.has_joined && error.is_transient() && Instant::now() < self.until =>
                 {
                     sleep(RETRY_PAUSE).await;
                     continue;

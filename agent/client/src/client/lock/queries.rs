@@ -1,6 +1,6 @@
 //! Queries about the holders of locks.
 
-use super::lease::{ATTEMPT_TIMEOUT_MAX, RETRY_PAUSE, is_transient};
+use super::lease::{ATTEMPT_TIMEOUT_MAX, RETRY_PAUSE};
 use crate::client::error::ClientError;
 use crate::client::{Client, unexpected};
 use quorate_protocol::kv::locks::{LockName, LockProtocol, LockQuery, LockResponse};
@@ -61,7 +61,7 @@ pub(in crate::client) async fn holder_changed(
             Ok(Some(LockResponse::Holder(holder))) => return Ok(holder),
             Ok(Some(_)) => return Err(unexpected("lock")),
             Ok(None) => {}
-            Err(error) if is_transient(&error) => sleep(RETRY_PAUSE).await,
+            Err(error) if error.is_transient() => sleep(RETRY_PAUSE).await,
             Err(error) => return Err(error),
         }
     }
