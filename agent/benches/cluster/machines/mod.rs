@@ -19,7 +19,7 @@
 #[path = "../keys/fleet.rs"]
 mod fleet;
 #[allow(dead_code)]
-#[path = "../../../examples/ledger/machine.rs"]
+#[path = "../../../../examples/ledger/machine.rs"]
 mod ledger;
 #[path = "../keys/samples.rs"]
 mod samples;

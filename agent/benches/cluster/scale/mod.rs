@@ -27,14 +27,14 @@
 mod availability;
 mod fleet;
 mod idle;
-#[path = "../../src/cli/tools/keyed_load.rs"]
+#[path = "../../../src/cli/tools/keyed_load.rs"]
 mod keyed_load;
-#[path = "../../src/cli/tools/launcher/mod.rs"]
+#[path = "../../../src/cli/tools/launcher/mod.rs"]
 mod launcher;
 mod moves;
 mod network;
 #[allow(dead_code)]
-#[path = "../../src/cli/tools/spread.rs"]
+#[path = "../../../src/cli/tools/spread.rs"]
 mod spread;
 mod throughput;
 mod workers;

@@ -7,7 +7,7 @@
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
-#[path = "../src/cli/tools/launcher/mod.rs"]
+#[path = "../../src/cli/tools/launcher/mod.rs"]
 mod launcher;
 
 use launcher::child::AgentProcess;

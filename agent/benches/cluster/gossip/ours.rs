@@ -1,6 +1,6 @@
 //! Runs a cluster of Quorate agents and times membership changes by polling their member lists.
 
-#[path = "../../src/cli/tools/launcher/mod.rs"]
+#[path = "../../../src/cli/tools/launcher/mod.rs"]
 mod launcher;
 
 use super::{Fleet, collect_receive_times};

@@ -1,6 +1,6 @@
 //! Runs a cluster of agent processes in a temporary directory. The processes are killed when the benchmark ends.
 
-#[path = "../../src/cli/tools/launcher/mod.rs"]
+#[path = "../../../src/cli/tools/launcher/mod.rs"]
 mod launcher;
 
 use launcher::child::AgentProcess;
