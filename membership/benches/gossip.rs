@@ -98,7 +98,9 @@ impl Harness {
 }
 
 fn gossip(c: &mut Criterion) {
-    for n in SIZES {
+    // `cargo test` omits this flag, and only shows that the benchmarks work.
+    let is_measured = std::env::args().any(|arg| arg == "--bench");
+    for n in SIZES.into_iter().filter(|n| is_measured || *n <= 100) {
         let mut harness = Harness::new(n);
         let ping = datagram(2, &[0, 7], &[]);
         c.benchmark_group("ping").bench_function(BenchmarkId::from_parameter(n), |b| {

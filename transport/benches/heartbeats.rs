@@ -2,12 +2,13 @@
 //! handshake flood from unauthenticated peers. One run alternates between the three phases and prints the ratios.
 //!
 //! ```text
-//! cargo bench -p quorate-transport --bench heartbeats [-- --seconds 16]
+//! cargo bench --profile dist -p quorate-transport --bench heartbeats [-- --seconds 16]
 //! ```
 //!
 //! Each agent has its own thread and runtime, as it would in its own process. The flood comes from a separate
 //! low-priority (`nice`) process, because real attackers would use their own machines. No thread is pinned to a core. A
-//! heartbeat is a 64-byte frame, sent every 5 ms on the peer connection and echoed back.
+//! heartbeat is a 64-byte frame, sent every 5 ms on the peer connection and echoed back. With `cargo test` in place of
+//! `cargo bench`, one short round shows that the benchmark works.
 #![allow(clippy::unwrap_used, dead_code, unreachable_pub)]
 
 #[path = "../tests/common/mod.rs"]
@@ -211,8 +212,10 @@ fn main() {
         return run_flooder(host.parse().unwrap(), target.parse().unwrap(), name, authority);
     }
     let mut arguments = std::env::args().skip_while(|argument| argument != "--seconds").skip(1);
-    let seconds = arguments.next().map_or(16, |seconds| seconds.parse().expect("--seconds takes a number"));
-    let phase_duration = Duration::from_secs(seconds) / ROUNDS;
+    // Only `cargo bench` passes this flag.
+    let (rounds, seconds) = if all.iter().any(|argument| argument == "--bench") { (ROUNDS, 16) } else { (1, 1) };
+    let seconds = arguments.next().map_or(seconds, |seconds| seconds.parse().expect("--seconds takes a number"));
+    let phase_duration = Duration::from_secs(seconds) / rounds;
     let pki = TestPki::new();
     let (addr, node, bulk_bytes_received, victim) = start_target(agent(&pki, "attacked", 1));
     runtime().unwrap().block_on(async {
@@ -222,7 +225,7 @@ fn main() {
         let (mut idle, mut bulk, mut flood) = (Vec::new(), Vec::new(), Vec::new());
         let (mut bytes, mut retries, mut refused) = (0, 0, 0);
         // Interleave the phases so that background load on the machine affects all of them equally.
-        for _ in 0..ROUNDS {
+        for _ in 0..rounds {
             idle.extend(measure_heartbeats(&endpoint, &mut events, node, phase_duration).await);
 
             let stop = Arc::new(AtomicBool::new(false));

@@ -1,17 +1,13 @@
 //! Measures views on three agents: the default table beside the database's own bulk load of the same rows, a mapping,
 //! and the lag at 1,000 records a second.
 //!
-//! `QUORATE_RECORDS` sets the number of records. An unoptimised build uses few, and only shows that the benchmark works.
-#![allow(clippy::unwrap_used)]
+//! `QUORATE_RECORDS` sets the number of records.
 
-#[allow(dead_code, reason = "the system tests use the rest")]
-#[path = "../../tests/harness/mod.rs"]
-mod harness;
-
+use crate::fleet::Fleet;
+use crate::harness::postgres_server::PostgresServer;
+use crate::settings::{pick, setting};
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
-use harness::cluster::Cluster;
-use harness::postgres_server::PostgresServer;
 use quorate::client::Client;
 use quorate::record::Record;
 use quorate::view::rusqlite::types::Value;
@@ -23,19 +19,15 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-const IS_SMALL: bool = cfg!(debug_assertions);
 const RECORDS_PER_APPEND: u64 = 1000;
-/// The number of loads whose median is reported.
-const RUNS: usize = 3;
 const MAPPING: &str = "
     schema = 'CREATE TABLE mapped (id bigint PRIMARY KEY, customer text, total bigint)'
     [[on]]
     sql = 'INSERT INTO mapped VALUES (:offset, :value.customer, :value.total)'";
 
-fn main() {
-    let default = if IS_SMALL { 2000 } else { 300_000 };
-    let records: u64 = std::env::var("QUORATE_RECORDS").map_or(default, |count| count.parse().unwrap());
-    let (server, cluster) = (PostgresServer::start(), Cluster::of(3));
+pub(crate) fn run(_: &[String]) {
+    let records: u64 = setting("QUORATE_RECORDS", 300_000, 1000);
+    let (server, cluster) = (PostgresServer::start(), Fleet::of_three());
     let (client, path) = (cluster.client(&cluster.leader()), cluster.path("views.db"));
     let url = server.as_ref().map(|server| server.url("postgres"));
     let mapping: Mapping = MAPPING.parse().unwrap();
@@ -76,11 +68,11 @@ impl Bench {
     async fn run(&self, kind: &str, default: Database, mapped: Database, bulk_load: impl AsyncFn(&str) -> Duration) {
         let rate = |took: Duration| self.records as f64 / took.as_secs_f64();
         let mut runs = Vec::new();
-        for name in (0..RUNS).map(|run| format!("{kind}{run}")) {
+        for name in (0..pick(3, 1)).map(|run| format!("{kind}{run}")) {
             runs.push((rate(self.load(&name, default.clone()).await), rate(bulk_load(&name).await)));
         }
         runs.sort_by(|a, b| (a.0 / a.1).total_cmp(&(b.0 / b.1)));
-        let (view, bulk) = runs[RUNS / 2];
+        let (view, bulk) = runs[runs.len() / 2];
         println!("{kind}: default table {view:.0} records/s, bulk load {bulk:.0} rows/s, ratio {:.2}", view / bulk);
         println!("{kind}: mapping {:.0} records/s", rate(self.load(&format!("{kind}-mapped"), mapped).await));
         let lags = self.lags(&format!("{kind}-lag"), default).await;
@@ -122,7 +114,7 @@ impl Bench {
         let load = async {
             measure(0).await.unwrap();
             let (mut ticks, mut pending) = (tokio::time::interval(Duration::from_millis(1)), Vec::new());
-            for i in 0..if IS_SMALL { 200 } else { 4000 } {
+            for i in 0..pick(4000, 20) {
                 ticks.tick().await;
                 pending.push(measure(i));
             }

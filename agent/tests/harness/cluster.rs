@@ -4,7 +4,7 @@
 //! agents' logs when a test fails.
 
 #[path = "../../src/cli/tools/launcher/mod.rs"]
-mod launcher;
+pub(crate) mod launcher;
 
 use super::output::CommandOutput;
 use super::program::{MAX_LIFETIME, spawn_in_own_group};
@@ -274,6 +274,17 @@ impl Cluster {
         let child = spawn_in_own_group(&mut command);
         self.agents
             .insert(name.to_owned(), Agent { child, addr: SocketAddr::from(([127, 0, 0, 1], 9)), running: true });
+    }
+
+    /// Records and returns the address of an agent from [`Self::spawn_without_waiting`], once it listens. Panics if the
+    /// agent has exited.
+    #[allow(dead_code, reason = "only the benchmarks need it")]
+    pub(crate) fn poll_listening(&mut self, name: &str) -> Option<SocketAddr> {
+        let run = self.path("run");
+        let agent = self.agent(name);
+        assert_eq!(agent.child.try_wait().unwrap(), None, "agent {name} ended");
+        agent.addr = listening_addr(&run, agent.child.id())?.parse().unwrap();
+        Some(agent.addr)
     }
 
     fn agent(&mut self, name: &str) -> &mut Agent {

@@ -1,11 +1,10 @@
 //! Compares Quorate with Serf: forms a cluster of the same size on one machine, measures it while idle, and kills an
 //! agent.
 //!
-//! Run with `cargo bench -p quorate --bench gossip`; pass cluster sizes as in `-- 3 10 50`. Quorate and Serf alternate
-//! for `QUORATE_GOSSIP_ROUNDS` (3) rounds, so that background load affects both. Each round idles for
-//! `QUORATE_GOSSIP_IDLE_SECONDS` (20) and kills `QUORATE_GOSSIP_KILLS` (3) agents. Both use `QUORATE_GOSSIP_PROFILE`
-//! (`lan`). `QUORATE_BENCH_PROGRAM` selects another Quorate binary. If `serf` is not on the `PATH`, only Quorate is
-//! measured. The output shows medians and ratios (Quorate to Serf; below 1 is better):
+//! The arguments are cluster sizes, by default `3 10 50`. Quorate and Serf alternate for `QUORATE_GOSSIP_ROUNDS` (3)
+//! rounds, so that background load affects both. Each round idles for `QUORATE_GOSSIP_IDLE_SECONDS` (20) and kills
+//! `QUORATE_GOSSIP_KILLS` (3) agents. Both use `QUORATE_GOSSIP_PROFILE` (`lan`). If `serf` is not on the `PATH`, only
+//! Quorate is measured. The output shows medians and ratios (Quorate to Serf; below 1 is better):
 //!
 //! - full: time from the first agent listening until every agent lists all others;
 //! - cpu, memory, bytes: per idle agent. Bytes are the loopback traffic per agent per second, including all headers.
@@ -19,11 +18,12 @@
 //! Serf's times are taken from its log lines as they arrive. Quorate's agents are polled every few milliseconds, which
 //! puts Quorate at a disadvantage. Quorate also runs a Raft group with heartbeats and an on-disk log; Serf has neither.
 
-#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
-
 mod ours;
 mod serf;
 
+use crate::fleet::memory_kib;
+use crate::samples::median;
+use crate::settings::{pause, pick, setting};
 use ours::Quorate;
 use serf::Serf;
 use std::collections::BTreeMap;
@@ -40,7 +40,7 @@ const SETTLE: Duration = Duration::from_secs(15);
 const IN_NAMESPACE_VAR: &str = "QUORATE_GOSSIP_INSIDE";
 
 /// A cluster of agents of one implementation (Quorate or Serf).
-pub(crate) trait Fleet {
+pub(crate) trait Subject {
     /// Returns the time from the first agent listening until every agent listed all others.
     fn convergence_time(&self) -> Duration;
     fn pids(&self) -> Vec<u32>;
@@ -69,24 +69,16 @@ struct Samples {
     all_ms: Vec<f64>,
 }
 
-fn parse_number(name: &str, default: u64) -> u64 {
-    std::env::var(name).ok().and_then(|n| n.parse().ok()).unwrap_or(default)
-}
-
-fn main() {
+pub(crate) fn run(args: &[String]) {
     let isolated = std::env::var_os(IN_NAMESPACE_VAR).is_some();
     if !isolated && let Some(code) = run_in_namespace() {
         std::process::exit(code);
     }
-    let sizes: Vec<usize> = std::env::args().skip(1).filter_map(|n| n.parse().ok()).collect();
-    let sizes = if sizes.is_empty() { vec![3, 10, 50] } else { sizes };
-    let profile = std::env::var("QUORATE_GOSSIP_PROFILE").unwrap_or_else(|_| "lan".into());
+    let sizes: Vec<usize> = args.iter().filter_map(|n| n.parse().ok()).collect();
+    let sizes = if sizes.is_empty() { pick(vec![3, 10, 50], vec![3]) } else { sizes };
+    let profile = std::env::var("QUORATE_GOSSIP_PROFILE").unwrap_or_else(|_| pick("lan", "local").into());
     let with_serf = Command::new("serf").arg("version").output().is_ok_and(|o| o.status.success());
-    println!(
-        "profile {profile}; medians of {} rounds, {} kills each",
-        rounds(),
-        parse_number("QUORATE_GOSSIP_KILLS", 3)
-    );
+    println!("profile {profile}; medians of {} rounds, {} kills each", rounds(), kills());
     println!(
         "{:>4} {:<8} {:>9} {:>9} {:>9} {:>9} {:>9} {:>9} {:>9} {:>9} {:>9} {:>9}",
         "N", "", "full ms", "cpu %", "MiB", "B/s", "packets/s", "event ms", "lost %", "query ms", "first ms", "all ms"
@@ -109,7 +101,11 @@ fn main() {
 }
 
 fn rounds() -> u64 {
-    parse_number("QUORATE_GOSSIP_ROUNDS", 3)
+    setting("QUORATE_GOSSIP_ROUNDS", 3, 1)
+}
+
+fn kills() -> u64 {
+    setting("QUORATE_GOSSIP_KILLS", 3, 1)
 }
 
 /// Re-runs this benchmark in a network namespace with a private loopback interface. Returns its exit code, or `None` if
@@ -126,47 +122,47 @@ fn run_in_namespace() -> Option<i32> {
     Some(command.status().ok()?.code().unwrap_or(1))
 }
 
-fn round(fleet: &mut dyn Fleet, isolated: bool, samples: &mut Samples) {
-    samples.full_ms.push(fleet.convergence_time().as_secs_f64() * 1e3);
-    let pids = fleet.pids();
+fn round(subject: &mut dyn Subject, isolated: bool, samples: &mut Samples) {
+    samples.full_ms.push(subject.convergence_time().as_secs_f64() * 1e3);
+    let pids = subject.pids();
     let agents = pids.len() as f64;
-    sleep(SETTLE);
+    sleep(pause(SETTLE));
     let (cpu, loopback_traffic, started) = (cpu_s(&pids), loopback_traffic(), Instant::now());
-    sleep(Duration::from_secs(parse_number("QUORATE_GOSSIP_IDLE_SECONDS", 20)));
+    sleep(Duration::from_secs(setting("QUORATE_GOSSIP_IDLE_SECONDS", 20, 1)));
     let seconds = started.elapsed().as_secs_f64();
     samples.cpu_percent.push((cpu_s(&pids) - cpu) / agents / seconds * 100.0);
-    samples.memory_mib.push(median(pids.iter().map(|pid| memory_mib(*pid)).collect()));
+    samples.memory_mib.push(median(pids.iter().map(|pid| memory_kib(*pid, "VmRSS") as f64 / 1024.0)));
     if isolated {
         let now = self::loopback_traffic();
         samples.bytes_s.push((now.0 - loopback_traffic.0) / agents / seconds);
         samples.packets_s.push((now.1 - loopback_traffic.1) / agents / seconds);
     }
-    measure_broadcasts(fleet, samples);
-    for kill in 0..parse_number("QUORATE_GOSSIP_KILLS", 3) {
+    measure_broadcasts(subject, samples);
+    for kill in 0..kills() {
         // Never kill the first agent, which the others join through. Vary the delay so that kills do not align with the
         // probe period.
         let victim = 1 + (kill as usize * 7) % (pids.len() - 1);
         sleep(Duration::from_millis(137 * (kill + 1)));
-        let (first, all) = fleet.kill(victim);
+        let (first, all) = subject.kill(victim);
         samples.first_ms.push(first.as_secs_f64() * 1e3);
         samples.all_ms.push(all.as_secs_f64() * 1e3);
-        fleet.restart(victim);
+        subject.restart(victim);
     }
 }
 
 /// Measures the latency of single events, the loss rate of an event burst, and query latency.
-fn measure_broadcasts(fleet: &mut dyn Fleet, samples: &mut Samples) {
-    let agents = fleet.pids().len();
-    for received in fleet.events(20, Duration::from_millis(100)) {
+fn measure_broadcasts(subject: &mut dyn Subject, samples: &mut Samples) {
+    let agents = subject.pids().len();
+    for received in subject.events(pick(20, 2), Duration::from_millis(100)) {
         let (first, last) = (received.iter().min().unwrap(), received.iter().max().unwrap());
         samples.event_ms.push(last.duration_since(*first).as_secs_f64() * 1e3);
     }
-    let count = parse_number("QUORATE_GOSSIP_EVENTS", 2000) as usize;
-    let received: usize = fleet.events(count, Duration::from_millis(1)).iter().map(Vec::len).sum();
+    let count = setting("QUORATE_GOSSIP_EVENTS", 2000, 5);
+    let received: usize = subject.events(count, Duration::from_millis(1)).iter().map(Vec::len).sum();
     samples.lost_percent.push((1.0 - received as f64 / (agents * count) as f64) * 100.0);
-    for _ in 0..5 {
+    for _ in 0..pick(5, 1) {
         let started = Instant::now();
-        let mut child = fleet.query().stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        let mut child = subject.query().stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
         let mut responses = lines.filter(|line| line.contains("it-is-me")).map(|_| started.elapsed());
         if let Some(last) = responses.by_ref().take(agents).nth(agents - 1) {
@@ -224,11 +220,6 @@ fn row(n: usize, label: &str, cells: &[String]) {
     println!("{n:>4} {label:<8}{cells}");
 }
 
-fn median(mut samples: Vec<f64>) -> f64 {
-    samples.sort_by(f64::total_cmp);
-    samples.get(samples.len() / 2).copied().unwrap_or(f64::NAN)
-}
-
 /// Returns the total user and system CPU time of the given processes, in seconds.
 fn cpu_s(pids: &[u32]) -> f64 {
     let ticks = |pid: &u32| {
@@ -237,12 +228,6 @@ fn cpu_s(pids: &[u32]) -> f64 {
         fields.take(2).map(|n| n.parse::<f64>().unwrap()).sum::<f64>()
     };
     pids.iter().map(ticks).sum::<f64>() / rustix::param::clock_ticks_per_second() as f64
-}
-
-fn memory_mib(pid: u32) -> f64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-    line.split_ascii_whitespace().next().unwrap().parse::<f64>().unwrap() / 1024.0
 }
 
 /// Returns the bytes and packets sent over the loopback interface of this namespace.

@@ -1,21 +1,12 @@
 //! Runs a cluster of Quorate agents and times membership changes by polling their member lists.
 
-#[path = "../../../src/cli/tools/launcher/mod.rs"]
-mod launcher;
-
-use super::{Fleet, collect_receive_times};
-use launcher::child::AgentProcess;
-use launcher::command::{ANY_PORT, Launch, set_runtime_dir};
-use launcher::layout::{AgentPaths, Layout};
-use quorate::client::{Client, ConnectOptions, Member};
+use super::{Subject, collect_receive_times};
+use crate::fleet::{Fleet, RUNTIME, name};
+use quorate::client::{Client, Member};
 use quorate::events::Event;
-use quorate_certs::{Identity, Role};
 use std::process::Command;
-use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
-use tempfile::TempDir;
-use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -23,96 +14,30 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// Base polling interval. It is multiplied by the cluster size, so that polling does not overload a large cluster.
 const POLL_INTERVAL_PER_AGENT: Duration = Duration::from_millis(2);
 
-struct Agent {
-    child: AgentProcess,
-    addr: String,
-    client: Client,
-}
-
 pub(crate) struct Quorate {
-    agents: Vec<Agent>,
-    profile: String,
-    admin: Arc<Identity>,
-    runtime: Runtime,
+    fleet: Fleet,
+    /// A client for each agent.
+    clients: Vec<Client>,
     convergence_time: Duration,
     events: usize,
-    layout: Layout,
-    /// The agents' temporary directory. It is declared after `agents`, so that dropping the struct kills the agents
-    /// before it removes their files.
-    _dir: TempDir,
-}
-
-fn name(agent: usize) -> String {
-    format!("n{agent}")
 }
 
 impl Quorate {
     pub(crate) fn start(n: usize, profile: &str) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let layout = Layout::create(dir.path()).unwrap();
-        let admin = layout.issuer.client_in_memory("bench", Role::Admin).unwrap();
-        // Issue the certificates in advance, so that this does not count towards the time that the cluster takes to
-        // form.
-        for agent in 0..n {
-            layout.prepare_agent(&name(agent)).unwrap();
-        }
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let admin = Arc::new(admin);
-        let mut fleet = Self {
-            agents: Vec::new(),
-            profile: profile.into(),
-            admin,
-            runtime,
-            convergence_time: Duration::ZERO,
-            events: 0,
-            layout,
-            _dir: dir,
-        };
-        let first = fleet.spawn(0, None);
-        let first = fleet.wait_listening(first);
+        let handler = r#"[{ on = "query:who", command = "echo it-is-me" }]"#;
+        let mut fleet = Fleet::new(&format!("profile = {profile:?}\nhandler = {handler}\n"));
+        fleet.launch("n1");
+        // Building a command issues its certificate, which must not count towards the time that the cluster takes to form.
+        let commands: Vec<_> = (1..n).map(name).map(|name| (fleet.agent(&name), name)).collect();
         let started = Instant::now();
-        fleet.agents.push(first);
-        let children: Vec<AgentProcess> = (1..n).map(|agent| fleet.spawn(agent, None)).collect();
-        for child in children {
-            let agent = fleet.wait_listening(child);
-            fleet.agents.push(agent);
-        }
+        commands.into_iter().for_each(|(command, name)| fleet.spawn_without_waiting(&name, command));
+        (1..n).for_each(|agent| fleet.wait_listening(&name(agent)));
+        let clients = (0..n).map(|agent| fleet.connect(&name(agent))).collect();
+        let mut ours = Self { fleet, clients, convergence_time: Duration::ZERO, events: 0 };
         let all: Vec<usize> = (0..n).collect();
-        let seen = fleet.wait_until(&all, move |members| members.iter().filter(|m| m.state == "alive").count() == n);
-        fleet.convergence_time = seen.into_iter().max().unwrap().duration_since(started);
-        fleet
-    }
-
-    fn spawn(&self, agent: usize, addr: Option<&str>) -> AgentProcess {
-        let (name, runtime) = (&name(agent), self.layout.runtime_dir());
-        let AgentPaths { certs, data, log } = self.layout.prepare_agent(name).unwrap();
-        let seed = self.agents.get(usize::from(agent == 0)).or(self.agents.first()).map(|other| other.addr.clone());
-        let (bind, join, bootstrap) = (addr.unwrap_or(ANY_PORT), seed.as_slice(), seed.is_none());
-        let launch = Launch {
-            name,
-            certs: &certs,
-            data: &data,
-            log: &log,
-            runtime: &runtime,
-            bind,
-            advertise: None,
-            join,
-            bootstrap,
-        };
-        let mut command = quorate_command();
-        launch.configure(&mut command).unwrap();
-        if self.profile != "lan" {
-            command.args(["--profile", &self.profile]);
-        }
-        AgentProcess::spawn(command.args(["--event-handler", "query:who=echo it-is-me"])).unwrap()
-    }
-
-    fn wait_listening(&self, mut child: AgentProcess) -> Agent {
-        let addr = child.wait_listening(&self.layout.runtime_dir(), TIMEOUT, Duration::from_millis(5)).unwrap();
-        let _guard = self.runtime.enter();
-        let options = ConnectOptions::new([addr.clone()], Arc::clone(&self.admin)).pinned();
-        let client = Client::new(options.timeout(Duration::from_secs(10))).unwrap();
-        Agent { child, addr, client }
+        let seen = ours.wait_until(&all, move |members| members.iter().filter(|m| m.state == "alive").count() == n);
+        ours.convergence_time = seen.into_iter().max().unwrap().duration_since(started);
+        ours
     }
 
     /// Polls `agents` until each one's member list satisfies `condition`. Returns the time at which each did.
@@ -121,11 +46,11 @@ impl Quorate {
         agents: &[usize],
         condition: impl Fn(&[Member]) -> bool + Clone + Send + 'static,
     ) -> Vec<Instant> {
-        let pause = POLL_INTERVAL_PER_AGENT * u32::try_from(self.agents.len()).unwrap();
-        self.runtime.block_on(async {
+        let pause = POLL_INTERVAL_PER_AGENT * u32::try_from(self.clients.len()).unwrap();
+        RUNTIME.block_on(async {
             let mut pollers = JoinSet::new();
             for agent in agents {
-                let (client, condition) = (self.agents[*agent].client.clone(), condition.clone());
+                let (client, condition) = (self.clients[*agent].clone(), condition.clone());
                 pollers.spawn(async move {
                     let started = Instant::now();
                     loop {
@@ -142,23 +67,23 @@ impl Quorate {
     }
 
     fn others(&self, agent: usize) -> Vec<usize> {
-        (0..self.agents.len()).filter(|other| *other != agent).collect()
+        (0..self.clients.len()).filter(|other| *other != agent).collect()
     }
 }
 
-impl Fleet for Quorate {
+impl Subject for Quorate {
     fn convergence_time(&self) -> Duration {
         self.convergence_time
     }
 
     fn pids(&self) -> Vec<u32> {
-        self.agents.iter().map(|agent| agent.child.pid()).collect()
+        (0..self.clients.len()).map(|agent| self.fleet.pid(&name(agent))).collect()
     }
 
     fn kill(&mut self, agent: usize) -> (Duration, Duration) {
         let started = Instant::now();
-        self.agents[agent].child.kill().unwrap();
         let victim = name(agent);
+        self.fleet.kill(&victim);
         let seen = self.wait_until(&self.others(agent), move |members| {
             members.iter().any(|member| member.name == victim && member.state == "failed")
         });
@@ -167,10 +92,9 @@ impl Fleet for Quorate {
     }
 
     fn restart(&mut self, agent: usize) {
-        let addr = self.agents[agent].addr.clone();
-        let child = self.spawn(agent, Some(&addr));
-        self.agents[agent] = self.wait_listening(child);
         let restarted = name(agent);
+        self.fleet.launch(&restarted);
+        self.clients[agent] = self.fleet.connect(&restarted);
         self.wait_until(&self.others(agent), move |members| {
             members.iter().any(|member| member.name == restarted && member.state == "alive")
         });
@@ -180,9 +104,9 @@ impl Fleet for Quorate {
         let (event_tx, event_rx) = channel();
         let first = self.events;
         self.events += count;
-        self.runtime.block_on(async {
+        RUNTIME.block_on(async {
             let mut watching = JoinSet::new();
-            for (agent, Agent { client, .. }) in self.agents.iter().enumerate() {
+            for (agent, client) in self.clients.iter().enumerate() {
                 let mut watch = client.watch(&["user"]).await.unwrap();
                 let event_tx = event_tx.clone();
                 watching.spawn(async move {
@@ -198,7 +122,7 @@ impl Fleet for Quorate {
             let mut sending = JoinSet::new();
             for event in first..self.events {
                 let next = tokio::time::Instant::now() + pause;
-                let client = self.agents[0].client.clone();
+                let client = self.clients[0].clone();
                 sending.spawn(async move { client.event(&format!("e{event}"), b"", false).await.unwrap() });
                 tokio::time::sleep_until(next).await;
             }
@@ -206,18 +130,10 @@ impl Fleet for Quorate {
             watching.join_all().await;
         });
         drop(event_tx);
-        collect_receive_times(&event_rx, first, count, self.agents.len())
+        collect_receive_times(&event_rx, first, count, self.clients.len())
     }
 
     fn query(&self) -> Command {
-        let mut command = quorate_command();
-        set_runtime_dir(&mut command, &self.layout.runtime_dir());
-        command.args(["--agent", "n0", "query", "who"]);
-        command
+        self.fleet.command(&["--agent", "n1", "query", "who"])
     }
-}
-
-/// Returns a command for the binary under test: `QUORATE_BENCH_PROGRAM` if set, otherwise this build's.
-fn quorate_command() -> Command {
-    Command::new(std::env::var_os("QUORATE_BENCH_PROGRAM").unwrap_or_else(|| env!("CARGO_BIN_EXE_quorate").into()))
 }

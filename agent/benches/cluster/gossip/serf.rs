@@ -1,6 +1,6 @@
 //! Runs a cluster of Serf agents and times membership changes by parsing their log output.
 
-use super::{Fleet, collect_receive_times};
+use super::{Subject, collect_receive_times};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -121,7 +121,7 @@ impl Serf {
     }
 }
 
-impl Fleet for Serf {
+impl Subject for Serf {
     fn convergence_time(&self) -> Duration {
         self.convergence_time
     }

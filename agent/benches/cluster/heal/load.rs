@@ -1,5 +1,7 @@
 //! Open-loop load generator: appends small records at a fixed rate, without waiting for earlier appends to complete.
 
+use crate::fleet::RUNTIME;
+use crate::settings::pick;
 use quorate::client::Client;
 use quorate::record::Record;
 use std::fs::File;
@@ -9,7 +11,6 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, UNIX_EPOCH};
-use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, JoinSet};
 
 /// Interval between appends.
@@ -50,16 +51,16 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    pub(crate) fn on(client: Client, handle: &Handle) -> Self {
+    pub(crate) fn on(client: Client) -> Self {
         let (stop, results) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(LoadResults::default())));
-        let task = handle.spawn(run(client, Arc::clone(&stop), Arc::clone(&results)));
+        let task = RUNTIME.spawn(run(client, Arc::clone(&stop), Arc::clone(&results)));
         Self { stop, results, task }
     }
 
     /// Stops the load, waits for in-flight appends, and returns the results.
-    pub(crate) fn stop(self, handle: &Handle) -> LoadResults {
+    pub(crate) fn stop(self) -> LoadResults {
         self.stop.store(true, Ordering::Relaxed);
-        handle.block_on(self.task).unwrap();
+        RUNTIME.block_on(self.task).unwrap();
         std::mem::take(&mut self.results.lock().unwrap())
     }
 }
@@ -68,7 +69,7 @@ async fn run(client: Client, stop: Arc<AtomicBool>, results: Arc<Mutex<LoadResul
     let mut appends = JoinSet::new();
     let mut due = Instant::now();
     while !stop.load(Ordering::Relaxed) {
-        due += APPEND_INTERVAL;
+        due += APPEND_INTERVAL * pick(1, 25);
         tokio::time::sleep_until(due.into()).await;
         let (client, results) = (client.clone(), Arc::clone(&results));
         appends.spawn(async move {

@@ -1,13 +1,11 @@
 //! Measures how whole-log operations (scrub, repair, catch-up, trim and backup) affect append latency on a real
 //! cluster, compared with quiet periods of the same run.
 //!
-//! Run with `cargo bench -p quorate --bench heal`, or select one operation with `-- scrub`, `-- repair`, `-- catch-up`,
-//! `-- backup`, `-- newcomer`, `-- state`, `-- together` or `-- trim`. Three agents hold a log of `QUORATE_HEAL_MIB`
-//! (1024) MiB in `QUORATE_HEAL_DIR` or a temporary directory, which is removed at the end. A client continuously
-//! appends small records to the leader at a fixed rate; latency is measured from each record's scheduled time. Each
-//! operation runs `QUORATE_HEAL_ROUNDS` (5) times, each time between two quiet periods, so that background load affects
-//! both measurements. The output shows the operation's throughput, the p99 append latency in the quiet and busy
-//! periods, and their ratio, per round and as a median.
+//! The arguments select some of the operations below. Three agents hold a log of `QUORATE_HEAL_MIB` (1024) MiB. A client
+//! continuously appends small records to the leader at a fixed rate; latency is measured from each record's scheduled
+//! time. Each operation runs `QUORATE_HEAL_ROUNDS` (5) times, each time between two quiet periods, so that background
+//! load affects both measurements. The output shows the operation's throughput, the p99 append latency in the quiet and
+//! busy periods, and their ratio, per round and as a median.
 //!
 //! - scrub: the leader restarts and reads its whole log, as it does soon after every start;
 //! - repair: a follower starts with nine of sixteen segments overwritten or deleted, and fetches them again;
@@ -21,21 +19,24 @@
 //! - together: a repair, while an agent with an empty disk replicates the log and fetches such a snapshot.
 //!
 //! If `QUORATE_HEAL_OTHER_DIR` is set, the recovering agent and the backup write there, to simulate a separate machine.
-//! `QUORATE_HEAL_SCRUB_MIB_PER_SECOND` overrides the agent option of the same name. `QUORATE_BENCH_PROGRAM` names
-//! another build of the agent. `QUORATE_HEAL_TIMELINE` names a file to which every append is added as a line: its
-//! scheduled time since the Unix epoch and its latency, both in microseconds, and `busy` or `quiet`.
+//! `QUORATE_HEAL_SCRUB_MIB_PER_SECOND` overrides the agent option of the same name. `QUORATE_HEAL_TIMELINE` names a file
+//! to which every append is added as a line: its scheduled time since the Unix epoch and its latency, both in
+//! microseconds, and `busy` or `quiet`.
 
-#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
-
-mod fleet;
 mod load;
+mod replicas;
 
-use fleet::Fleet;
+use crate::fleet::wait_until;
+use crate::samples::median;
+use crate::settings::{is_brief, pause, pick, select, setting};
 use load::Load;
 use quorate::client::Status;
+use replicas::Replicas;
 use std::fs;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+const PARTS: [&str; 8] = ["scrub", "repair", "catch-up", "backup", "newcomer", "trim", "state", "together"];
 const MIB: f64 = 1024.0 * 1024.0;
 /// Length of the quiet periods before and after each operation.
 const QUIET: Duration = Duration::from_secs(4);
@@ -64,21 +65,21 @@ struct Round {
     failed: usize,
 }
 
-fn main() {
-    let number = |name: &str, default: usize| std::env::var(name).ok().and_then(|n| n.parse().ok()).unwrap_or(default);
-    let rounds = number("QUORATE_HEAL_ROUNDS", 5);
-    let only = std::env::args().skip(1).find(|arg| !arg.starts_with('-'));
-    let is_selected = |what: &str| only.as_deref().is_none_or(|only| only == what);
-    let mut fleet = Fleet::new();
-    let mib = number("QUORATE_HEAL_MIB", 1024);
-    if matches!(only.as_deref(), Some("state" | "together")) {
+pub(crate) fn run(args: &[String]) {
+    let (parts, rounds) = (select(&PARTS, args), setting("QUORATE_HEAL_ROUNDS", 5, 1));
+    let is_selected = |part: &str| parts.contains(&part);
+    let mut fleet = Replicas::new();
+    let mib = setting("QUORATE_HEAL_MIB", 1024, SEGMENT_MIB + 1);
+    if parts.iter().all(|part| ["state", "together"].contains(part)) {
         // These operations begin with a trim, which only needs a full segment to delete.
         fleet.fill(SEGMENT_MIB);
     } else {
         fleet.fill(mib);
         // Some disks stay slow for a while after bulk writes, which would distort the first quiet period.
-        std::thread::sleep(10 * SETTLE);
+        sleep(pause(10 * SETTLE));
     }
+    let oldest_segments = |fleet: &Replicas| ["n1", "n2", "n3"].map(|name| fleet.segments(name).remove(0));
+    let first_segments = oldest_segments(&fleet);
     if is_selected("scrub") {
         report("scrub", (0..rounds).map(|_| scrub(&mut fleet)));
     }
@@ -90,7 +91,7 @@ fn main() {
     }
     if is_selected("backup") {
         report("backup", (0..rounds).map(|_| backup(&fleet)));
-        println!("figure copy: {:.0} MiB/s", median((0..rounds).map(|_| fleet.copy("n2") / MIB).collect()));
+        println!("figure copy: {:.0} MiB/s", median((0..rounds).map(|_| fleet.copy("n2") / MIB)));
     }
     if is_selected("newcomer") {
         newcomer(&mut fleet, rounds);
@@ -99,19 +100,20 @@ fn main() {
         report("trim", (0..rounds).map(|n| trim(&fleet, if n == 0 { 0 } else { mib })));
     }
     if is_selected("state") || is_selected("together") {
-        fleet.fill_streams(STREAMS);
-        let oldest = ["n1", "n2", "n3"].map(|name| fleet.segments(name).remove(0));
-        fleet.trim(fleet.status("n1").next);
+        fleet.fill_streams(pick(STREAMS, 10));
+        // A brief run fills no further segment, so an earlier trim may have left only the one that is being written.
+        let oldest = pick(oldest_segments(&fleet), first_segments);
+        fleet.trim(fleet.leader_status().next);
         // An agent keeps two checkpoints (snapshots of its state), and deletes log entries only up to the older one.
         // The trim therefore takes effect only when new checkpoints have been written.
-        fleet.wait_until("the log is cut", |_| oldest.iter().all(|path| !path.exists()).then_some(()));
+        wait_until("the log is cut", || oldest.iter().all(|path| !path.exists()).then_some(()));
     }
     if is_selected("state") {
         report("state", (0..rounds).map(|n| snapshot_transfer(&mut fleet, n + 300)));
     }
     if is_selected("together") {
         fleet.fill(mib);
-        std::thread::sleep(10 * SETTLE);
+        sleep(pause(10 * SETTLE));
         report("together", (0..rounds).map(|n| repair(&mut fleet, Some(n + 400))));
     }
 }
@@ -135,8 +137,8 @@ fn report(what: &str, rounds: impl Iterator<Item = Round>) {
         );
         all.push((round, ratio));
     }
-    let speeds = all.iter().map(|(round, _)| round.mib_per_second).collect();
-    let ratios = all.iter().map(|(_, ratio)| *ratio).collect();
+    let speeds = all.iter().map(|(round, _)| round.mib_per_second);
+    let ratios = all.iter().map(|(_, ratio)| *ratio);
     let pooled = |of: fn(&Round) -> &Vec<Duration>| {
         percentile(&all.iter().flat_map(|(round, _)| of(round).clone()).collect::<Vec<_>>(), 99.0)
     };
@@ -152,133 +154,134 @@ fn report(what: &str, rounds: impl Iterator<Item = Round>) {
 }
 
 /// Restarts the leader and measures the scrub of its whole log.
-fn scrub(fleet: &mut Fleet) -> Round {
+fn scrub(fleet: &mut Replicas) -> Round {
     fleet.stop("n1");
-    fleet.start("n1", true);
-    fleet.make_leader("n1");
-    let load = Load::on(fleet.client("n1"), fleet.handle());
-    std::thread::sleep(SETTLE);
+    fleet.start("n1", std::env::var("QUORATE_HEAL_SCRUB_MIB_PER_SECOND").ok().map(|rate| rate.parse().unwrap()));
+    fleet.restore_leader();
+    let load = Load::on(fleet.connect("n1"));
+    sleep(pause(SETTLE));
     let quiet = Instant::now();
-    let bytes = |fleet: &Fleet| fleet.status("n1").disk.scrub;
-    let first = fleet.wait_until("the scrub begins", |fleet| Some(bytes(fleet)).filter(|scrub| scrub.bytes_total > 0));
+    let bytes = || fleet.leader_status().disk.scrub;
+    let first = wait_until("the scrub begins", || Some(bytes()).filter(|scrub| scrub.bytes_total > 0));
     let started = Instant::now();
-    assert_eq!(first.cycles, 0, "the log is too short, or the machine too slow, to see the scrub begin");
-    let last = fleet.wait_until("the scrub ends", |fleet| Some(bytes(fleet)).filter(|scrub| scrub.cycles > 0));
+    assert!(first.cycles == 0 || is_brief(), "the log is too short, or the machine too slow, to see the scrub begin");
+    let last = wait_until("the scrub ends", || Some(bytes()).filter(|scrub| scrub.cycles > 0));
     let ended = Instant::now();
     let read = last.bytes_total - first.bytes_total;
-    finish(fleet, load, quiet, started, ended, read)
+    finish(load, quiet, started, ended, read)
 }
 
 /// Corrupts much of a follower's log and measures the repair. If `newcomer` is `Some(N)`, a new agent named `nN` joins
 /// with an empty disk during the repair.
-fn repair(fleet: &mut Fleet, newcomer: Option<usize>) -> Round {
-    fleet.make_leader("n1");
+fn repair(fleet: &mut Replicas, newcomer: Option<usize>) -> Round {
+    fleet.restore_leader();
     fleet.stop("n3");
     // Every restart opens a new segment, so recent writes are in small segments. Only corrupt the large ones.
     let mut segments = fleet.segments("n3");
     segments.retain(|path| fs::metadata(path).unwrap().len() > SEGMENT_BYTES_MIN);
-    assert!(segments.len() > OVERWRITTEN_SEGMENTS, "the log is too short");
-    for path in segments.iter().rev().take(OVERWRITTEN_SEGMENTS) {
+    let overwritten = pick(OVERWRITTEN_SEGMENTS, 1);
+    assert!(segments.len() >= overwritten, "the log is too short");
+    for path in segments.iter().rev().take(overwritten) {
         let mut bytes = fs::read(path).unwrap();
         let body = INTACT_BYTES..bytes.len() - INTACT_BYTES;
         bytes[body].iter_mut().for_each(|byte| *byte ^= 0x55);
         fs::write(path, bytes).unwrap();
         fs::File::open(path).unwrap().sync_all().unwrap();
     }
-    let older = segments.len().saturating_sub(OVERWRITTEN_SEGMENTS);
+    let older = segments.len() - overwritten;
     let deleted: Vec<_> = segments.iter().take(older).skip(1).step_by(2).collect();
     deleted.iter().for_each(|path| fs::remove_file(path).unwrap());
-    let ranges = (deleted.len() + OVERWRITTEN_SEGMENTS) as u64;
-    let load = Load::on(fleet.client("n1"), fleet.handle());
-    std::thread::sleep(SETTLE);
+    let ranges = (deleted.len() + overwritten) as u64;
+    let load = Load::on(fleet.connect("n1"));
+    sleep(pause(SETTLE));
     let quiet = Instant::now();
-    std::thread::sleep(QUIET);
-    fleet.start("n3", false);
+    sleep(pause(QUIET));
+    fleet.start("n3", Some(0));
     // Start measuring once the agent responds: the verification of segments at startup must not count as repair time.
-    let first = fleet.wait_until("the damage is known", |fleet| fleet.try_status("n3")).disk;
+    let first = wait_until("the damage is known", || fleet.status("n3").ok()).disk;
     let started = Instant::now();
     assert!(first.damaged_ranges + 2 > ranges, "{} of {ranges} ranges are known", first.damaged_ranges);
-    let newcomer = newcomer.map(|number| (format!("n{number}"), fleet.status("n1").next));
-    newcomer.iter().for_each(|(name, _)| fleet.start(name, false));
-    let fully_repaired = |fleet: &Fleet| fleet.try_status("n3").filter(|status| status.disk.damaged_ranges == 0);
-    let repaired = fleet.wait_until("all is repaired", fully_repaired).disk.repaired_bytes - first.repaired_bytes;
+    let newcomer = newcomer.map(|number| (format!("n{number}"), fleet.leader_status().next));
+    newcomer.iter().for_each(|(name, _)| fleet.start(name, Some(0)));
+    let fully_repaired = || fleet.status("n3").ok().filter(|status| status.disk.damaged_ranges == 0);
+    let repaired = wait_until("all is repaired", fully_repaired).disk.repaired_bytes - first.repaired_bytes;
     let copied = newcomer.as_ref().map_or(0, |(name, next)| wait_for_snapshot(fleet, name, *next).bytes);
     let ended = Instant::now();
     newcomer.iter().for_each(|(name, _)| fleet.leave(name));
-    finish(fleet, load, quiet, started, ended, repaired + copied)
+    finish(load, quiet, started, ended, repaired + copied)
 }
 
 /// Waits until a new agent has installed a snapshot and has all records before offset `next`.
-fn wait_for_snapshot(fleet: &Fleet, name: &str, next: u64) -> Status {
+fn wait_for_snapshot(fleet: &Replicas, name: &str, next: u64) -> Status {
     let is_caught_up = |status: &Status| status.raft == "learner" && status.next >= next;
-    let status = fleet.wait_until("the newcomer has the state", |fleet| fleet.try_status(name).filter(is_caught_up));
-    assert!(fleet.has_logged(name, "took the state"), "the log was not cut yet");
+    let status = wait_until("the newcomer has the state", || fleet.status(name).ok().filter(is_caught_up));
+    fleet.wait_log(name, &["took the state"]);
     status
 }
 
 /// Measures a new agent with an empty disk replicating the log.
-fn catch_up(fleet: &mut Fleet, number: usize) -> Round {
-    fleet.make_leader("n1");
-    let load = Load::on(fleet.client("n1"), fleet.handle());
-    std::thread::sleep(SETTLE);
+fn catch_up(fleet: &mut Replicas, number: usize) -> Round {
+    fleet.restore_leader();
+    let load = Load::on(fleet.connect("n1"));
+    sleep(pause(SETTLE));
     let quiet = Instant::now();
-    std::thread::sleep(QUIET);
+    sleep(pause(QUIET));
     let name = format!("n{number}");
     let started = Instant::now();
-    fleet.start(&name, false);
-    let caught_up = |fleet: &Fleet| {
-        let found = fleet.members("n1").into_iter().find(|member| member.name == name)?;
+    fleet.start(&name, Some(0));
+    let caught_up = || {
+        let found = fleet.members("n1").ok()?.into_iter().find(|member| member.name == name)?;
         (found.raft == "learner" && found.lag.is_some_and(|lag| lag < 64)).then_some(())
     };
-    fleet.wait_until("the newcomer has caught up", caught_up);
+    wait_until("the newcomer has caught up", caught_up);
     let ended = Instant::now();
-    let bytes = fleet.status("n1").bytes;
+    let bytes = fleet.leader_status().bytes;
     fleet.leave(&name);
-    finish(fleet, load, quiet, started, ended, bytes)
+    finish(load, quiet, started, ended, bytes)
 }
 
 /// Measures a new agent with an empty disk fetching a large snapshot.
-fn snapshot_transfer(fleet: &mut Fleet, number: usize) -> Round {
-    fleet.make_leader("n1");
-    let load = Load::on(fleet.client("n1"), fleet.handle());
-    std::thread::sleep(SETTLE);
+fn snapshot_transfer(fleet: &mut Replicas, number: usize) -> Round {
+    fleet.restore_leader();
+    let load = Load::on(fleet.connect("n1"));
+    sleep(pause(SETTLE));
     let quiet = Instant::now();
-    std::thread::sleep(QUIET);
-    let (name, next) = (format!("n{number}"), fleet.status("n1").next);
+    sleep(pause(QUIET));
+    let (name, next) = (format!("n{number}"), fleet.leader_status().next);
     let started = Instant::now();
-    fleet.start(&name, false);
+    fleet.start(&name, Some(0));
     wait_for_snapshot(fleet, &name, next);
     let ended = Instant::now();
     fleet.leave(&name);
-    finish(fleet, load, quiet, started, ended, fleet.checkpoint_bytes("n1"))
+    finish(load, quiet, started, ended, fleet.checkpoint_bytes("n1"))
 }
 
 /// Measures how long a new replica takes to copy the whole log, and how long it takes once the log has been trimmed to
 /// its last tenth.
-fn newcomer(fleet: &mut Fleet, rounds: usize) {
-    let seconds = |fleet: &mut Fleet, number: usize| {
+fn newcomer(fleet: &mut Replicas, rounds: usize) {
+    let seconds = |fleet: &mut Replicas, number: usize| {
         let name = format!("n{number}");
         let started = Instant::now();
-        fleet.start(&name, false);
-        let caught_up = |fleet: &Fleet| {
-            let found = fleet.members("n1").into_iter().find(|member| member.name == name)?;
-            let is_caught_up = fleet.try_status(&name).is_some_and(|status| status.next == fleet.status("n1").next);
+        fleet.start(&name, Some(0));
+        let caught_up = || {
+            let found = fleet.members("n1").ok()?.into_iter().find(|member| member.name == name)?;
+            let is_caught_up = fleet.status(&name).is_ok_and(|status| status.next == fleet.leader_status().next);
             (found.raft == "learner" && found.lag == Some(0) && is_caught_up).then_some(())
         };
-        fleet.wait_until("the newcomer is whole", caught_up);
+        wait_until("the newcomer is whole", caught_up);
         let elapsed = started.elapsed().as_secs_f64();
         fleet.leave(&name);
         elapsed
     };
-    fleet.make_leader("n1");
-    let full_log_secs = median((0..rounds).map(|n| seconds(fleet, n + 100)).collect());
-    let (next, before) = (fleet.status("n1").next, fleet.segments("n1").len());
+    fleet.restore_leader();
+    let full_log_secs = median((0..rounds).map(|n| seconds(fleet, n + 100)));
+    let (next, before) = (fleet.leader_status().next, fleet.segments("n1").len());
     fleet.trim(next - next / 10);
     // Allow for a few extra segments. The log is cut only at an entry that marks a checkpoint (a snapshot of the
     // state), and that entry may be a few segments before the trim offset.
     let left = before / 10 + 2 * SEGMENTS_LEFT;
-    fleet.wait_until("the old segments are gone", |fleet| (fleet.segments("n1").len() <= left).then_some(()));
-    let trimmed_log_secs = median((0..rounds).map(|n| seconds(fleet, n + 200)).collect());
+    wait_until("the old segments are gone", || (fleet.segments("n1").len() <= left).then_some(()));
+    let trimmed_log_secs = median((0..rounds).map(|n| seconds(fleet, n + 200)));
     println!(
         "figure newcomer: {full_log_secs:.2} s for the whole log, {trimmed_log_secs:.2} s for its last tenth, times {:.2}",
         trimmed_log_secs / full_log_secs
@@ -286,48 +289,48 @@ fn newcomer(fleet: &mut Fleet, rounds: usize) {
 }
 
 /// Measures a backup of all records from a follower to a file.
-fn backup(fleet: &Fleet) -> Round {
-    fleet.make_leader("n1");
-    let load = Load::on(fleet.client("n1"), fleet.handle());
-    std::thread::sleep(SETTLE);
+fn backup(fleet: &Replicas) -> Round {
+    fleet.restore_leader();
+    let load = Load::on(fleet.connect("n1"));
+    sleep(pause(SETTLE));
     let quiet = Instant::now();
-    std::thread::sleep(QUIET);
+    sleep(pause(QUIET));
     let started = Instant::now();
     let file = fleet.backup("n2");
-    let round = finish(fleet, load, quiet, started, Instant::now(), fs::metadata(&file).unwrap().len());
+    let round = finish(load, quiet, started, Instant::now(), fs::metadata(&file).unwrap().len());
     // Deleting the file stalls the disk, so do it outside the measurement.
     fs::remove_file(file).unwrap();
     round
 }
 
 /// Appends `mib` MiB, then measures trimming all records and deleting their segments on all three agents.
-fn trim(fleet: &Fleet, mib: usize) -> Round {
-    fleet.make_leader("n1");
+fn trim(fleet: &Replicas, mib: usize) -> Round {
+    fleet.restore_leader();
     fleet.fill(mib);
-    let load = Load::on(fleet.client("n1"), fleet.handle());
+    let load = Load::on(fleet.connect("n1"));
     // Pause before measuring. An agent deletes segments faster than it has recently written them. Filling the log has
     // just raised the write rate, so deletion would be unusually fast.
-    std::thread::sleep(10 * SETTLE);
+    sleep(pause(10 * SETTLE));
     let quiet = Instant::now();
-    std::thread::sleep(QUIET);
-    let all = |fleet: &Fleet| ["n1", "n2", "n3"].map(|name| fleet.segments(name).len()).iter().sum::<usize>();
-    let before = all(fleet);
+    sleep(pause(QUIET));
+    let all = || ["n1", "n2", "n3"].map(|name| fleet.segments(name).len()).iter().sum::<usize>();
+    let before = all();
     let started = Instant::now();
-    fleet.trim(fleet.status("n1").next);
+    fleet.trim(fleet.leader_status().next);
     // A trim leaves each agent's active segment and its neighbours on disk.
-    fleet.wait_until("the old segments are gone", |fleet| (all(fleet) <= 3 * SEGMENTS_LEFT).then_some(()));
+    wait_until("the old segments are gone", || (all() <= 3 * SEGMENTS_LEFT).then_some(()));
     let ended = Instant::now();
-    let bytes = (before - all(fleet)) as u64 * (64 << 20);
-    finish(fleet, load, quiet, started, ended, bytes)
+    let bytes = (before - all()) as u64 * (64 << 20);
+    finish(load, quiet, started, ended, bytes)
 }
 
 /// Runs the second quiet period, stops the load, and splits the latencies into busy (`started` to `ended`) and quiet
 /// (before and after).
-fn finish(fleet: &Fleet, load: Load, quiet: Instant, started: Instant, ended: Instant, bytes: u64) -> Round {
-    std::thread::sleep(SETTLE);
+fn finish(load: Load, quiet: Instant, started: Instant, ended: Instant, bytes: u64) -> Round {
+    sleep(pause(SETTLE));
     let second_quiet_start = Instant::now();
-    std::thread::sleep(QUIET);
-    let results = load.stop(fleet.handle());
+    sleep(pause(QUIET));
+    let results = load.stop();
     if let Some(path) = std::env::var_os("QUORATE_HEAL_TIMELINE") {
         results.write_timeline(path.as_ref(), started..ended);
     }
@@ -343,11 +346,6 @@ fn percentile(times: &[Duration], percent: f64) -> f64 {
     times.sort();
     let at = (times.len() as f64 * percent / 100.0) as usize;
     times.get(at.min(times.len().saturating_sub(1))).map_or(f64::NAN, |time| time.as_secs_f64() * 1e3)
-}
-
-fn median(mut of: Vec<f64>) -> f64 {
-    of.sort_by(f64::total_cmp);
-    of.get(of.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
 fn machine_load() -> String {

@@ -1,6 +1,6 @@
 //! The hand-over of a contended lock, compared with one put.
 
-use crate::fleet::{Fleet, wait_until};
+use crate::fleet::{Fleet, retry_until};
 use crate::samples::Samples;
 use quorate::client::Client;
 use std::time::{Duration, Instant};
@@ -12,10 +12,9 @@ const LOCK: &str = "contended";
 /// Long enough that no renewal is counted as an entry of a hand-over.
 const TTL: Duration = Duration::from_secs(60);
 
-pub(crate) async fn measure(fleet: &Fleet, handovers: usize) {
-    let leader = fleet.leader().await;
-    let first = fleet.client(leader);
-    let waiters: Vec<_> = (0..WAITERS).map(|_| fleet.client(leader)).collect();
+pub(crate) async fn measure(fleet: &Fleet, leader: &str, handovers: usize) {
+    let first = fleet.connect(leader);
+    let waiters: Vec<_> = (0..WAITERS).map(|_| fleet.connect(leader)).collect();
     let (mut puts, mut times) = (Samples::default(), Samples::default());
     let (mut releases, mut release_entries, mut all_entries) = (0, 0, 0);
     while times.len() < handovers {
@@ -57,7 +56,7 @@ async fn drain_queue(first: &Client, waiters: &[Client], times: &mut Samples) ->
     }
     let kv = first.kv("default");
     let is_full = async || kv.holder(LOCK).await.unwrap().filter(|lock| lock.waiters == waiters.len() as u64);
-    wait_until("all clients wait", is_full).await;
+    retry_until("all clients wait", is_full).await;
     let queued = applied_index(first).await;
     let mut moments = vec![Instant::now()];
     lock.release().await.unwrap();

@@ -1,10 +1,12 @@
 //! Many watchers of one prefix: how soon the last one has a change, and what idle watchers cost appends.
 
-use crate::fleet::{AGENTS, Fleet};
+use crate::fleet::Fleet;
 use crate::samples::Samples;
+use crate::settings::pick;
 use quorate::client::{Client, Start};
 use quorate::kv::STORE_DEFAULT;
 use quorate::record::Record;
+use quorate_certs::Role;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -18,18 +20,17 @@ const CHANGES: usize = 20;
 /// The pause between changes, so that each one finds the watchers idle.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(100);
 const APPENDS_IN_FLIGHT: usize = 256;
-/// How often the watchers are started and stopped for the comparison of append rates.
-const ROUNDS: usize = 3;
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) async fn measure(fleet: &Fleet, count: usize, append_time: Duration) {
-    let leader = fleet.leader().await;
-    let writer = fleet.client(leader);
-    let placements = [("on the leader", vec![leader]), ("on all agents", (0..AGENTS).collect())];
+pub(crate) async fn measure(fleet: &Fleet, leader: &str, count: usize, append_time: Duration) {
+    // The watchers are started and stopped this often, for the comparison of append rates.
+    let rounds = pick(3, 1);
+    let writer = fleet.connect(leader);
+    let placements = [("on the leader", vec![leader.to_owned()]), ("on all agents", fleet.running())];
     append_rate(&writer, append_time / 2).await;
     for (placement, agents) in placements {
         let (mut without, mut with) = (Vec::new(), Vec::new());
-        for round in 0..ROUNDS {
+        for round in 0..rounds {
             without.push(append_rate(&writer, append_time).await);
             let mut watchers = Watchers::start(fleet, &agents, count).await;
             // A watch connects lazily. This change proves that all of them are connected.
@@ -49,7 +50,7 @@ pub(crate) async fn measure(fleet: &Fleet, count: usize, append_time: Duration) 
         println!(
             "watch: appends/s without watchers {without:.0?}, with {count} idle ones {placement} {with:.0?}; \
              ratio of the medians {:.2}",
-            with[ROUNDS / 2] / without[ROUNDS / 2]
+            with[rounds / 2] / without[rounds / 2]
         );
     }
 }
@@ -62,10 +63,12 @@ struct Watchers {
 }
 
 impl Watchers {
-    async fn start(fleet: &Fleet, agents: &[usize], count: usize) -> Self {
+    async fn start(fleet: &Fleet, agents: &[String], count: usize) -> Self {
         let (sender, received) = mpsc::unbounded_channel();
         let connections = count.div_ceil(WATCHERS_PER_CONNECTION).next_multiple_of(CERTIFICATES);
-        let connect = |n| fleet.client_as(&format!("watcher-{}", n % CERTIFICATES), agents[n % agents.len()]);
+        let connect = |n: usize| {
+            fleet.connect_as(&format!("watcher-{}", n % CERTIFICATES), Role::Admin, &agents[n % agents.len()])
+        };
         let clients: Vec<_> = (0..connections).map(connect).collect();
         let mut tasks = JoinSet::new();
         for client in clients.iter().cycle().take(count) {
@@ -96,7 +99,7 @@ impl Watchers {
 
     async fn delivery_times(&mut self, writer: &Client) -> (Samples, Samples) {
         let (mut from_start, mut from_ack) = (Samples::default(), Samples::default());
-        for _ in 0..CHANGES {
+        for _ in 0..pick(CHANGES, 1) {
             sleep(CHANGE_INTERVAL).await;
             let times = self.change(writer).await;
             from_start.push(times.0);
@@ -117,7 +120,7 @@ impl Watchers {
 async fn append_rate(client: &Client, duration: Duration) -> f64 {
     let started = Instant::now();
     let mut appenders = JoinSet::new();
-    for _ in 0..APPENDS_IN_FLIGHT {
+    for _ in 0..pick(APPENDS_IN_FLIGHT, 2) {
         let client = client.clone();
         appenders.spawn(async move {
             let (records, mut count) = ([Record::of(vec![b'.'; 256])], 0_u64);

@@ -1,7 +1,7 @@
 //! The latency of one command against that of one append.
 
+use super::workloads::{Counter, append, funded_ledger, transfer};
 use crate::samples::Samples;
-use crate::workloads::{Counter, append, funded_ledger, transfer};
 use quorate::client::Client;
 use std::time::Instant;
 

@@ -2,7 +2,7 @@
 //!
 //! Both rise and fall with each snapshot, so they are sampled under a constant load, for half the short life.
 
-use crate::workloads::median;
+use crate::samples::median;
 use quorate::client::{Client, Policy, RetentionRequest};
 use quorate::state::{Context, Machine, StateMachine};
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,7 @@
 //! The number of small commands that a starting replica applies in a second.
 
-use crate::workloads::{Counter, median};
+use super::workloads::Counter;
+use crate::samples::median;
 use quorate::client::{Client, ReadLevel};
 use quorate::record::Record;
 use std::time::Instant;

@@ -1,6 +1,8 @@
 //! Ledger transfers a second against plain appends a second, with the same number in flight.
 
-use crate::workloads::{append, funded_ledger, median, transfer};
+use super::workloads::{append, funded_ledger, transfer};
+use crate::samples::median;
+use crate::settings::pick;
 use quorate::client::Client;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,13 +10,12 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 const IN_FLIGHT: usize = 256;
-const RUNS: usize = 5;
 /// A run ends early after this many requests, before the ledger's table of ids is full.
 const REQUESTS_MAX: u64 = 900_000;
 
 pub(crate) async fn measure(client: &Client, length: Duration) {
     let mut runs = Vec::new();
-    for run in 0..RUNS {
+    for run in 0..pick(5, 1) {
         let started = Instant::now();
         let appended = load(client, length, |client, _| async move { append(&client).await }).await;
         let appends = appended / started.elapsed().as_secs_f64();
@@ -27,7 +28,7 @@ pub(crate) async fn measure(client: &Client, length: Duration) {
         runs.push((appends, posted / started.elapsed().as_secs_f64()));
     }
     let ratios = || runs.iter().map(|(appends, transfers)| transfers / appends);
-    println!("throughput with {IN_FLIGHT} in flight, medians of {RUNS} runs in turns");
+    println!("throughput with {IN_FLIGHT} in flight, medians of {} runs in turns", runs.len());
     println!("  appends of 256 bytes  {:.0} a second", median(runs.iter().map(|run| run.0)));
     println!("  ledger transfers      {:.0} a second", median(runs.iter().map(|run| run.1)));
     println!(

@@ -1,6 +1,6 @@
-//! The requests that several parts compare, and the median of their results.
+//! The requests that several parts compare.
 
-use crate::ledger::{BANK, Command, Ledger, Order, Transfer};
+use super::ledger::{BANK, Command, Ledger, Order, Transfer};
 use quorate::client::Client;
 use quorate::record::Record;
 use quorate::state::{Context, Machine, StateMachine};
@@ -52,10 +52,4 @@ async fn post(ledger: &Machine<Ledger>, id: String, transfer: Transfer) {
     let command = Command { id, order: Order::Transfer(transfer) };
     let applied = ledger.submit_once(&command.id, &command).await.unwrap();
     assert!(applied.output.rejected.is_none() && !applied.is_duplicate, "{applied:?}");
-}
-
-pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> f64 {
-    let mut values: Vec<_> = values.into_iter().collect();
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
 }

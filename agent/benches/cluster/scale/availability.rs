@@ -1,6 +1,8 @@
 //! The cases in which agents die.
 
-use crate::fleet::Fleet;
+use super::testbed::Testbed;
+use crate::fleet::{RUNTIME, name};
+use crate::settings::pick;
 use quorate::client::{Client, ReadLevel, TailFrom};
 use quorate::record::Record;
 use quorate::topics::ShardInfo;
@@ -11,17 +13,17 @@ use tokio::task::JoinSet;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns a client for each shard, after an append through it.
-fn connect(fleet: &Fleet, shards: &[&ShardInfo], value: &str) -> Vec<Client> {
-    let client = fleet.client();
+fn connect(testbed: &Testbed, shards: &[&ShardInfo], value: &str) -> Vec<Client> {
+    let client = testbed.client();
     let clients: Vec<Client> =
-        shards.iter().map(|shard| fleet.runtime.block_on(client.shard(shard.shard)).unwrap()).collect();
-    append_to_all(fleet, &clients, value, Instant::now());
+        shards.iter().map(|shard| RUNTIME.block_on(client.shard(shard.shard)).unwrap()).collect();
+    append_to_all(&clients, value, Instant::now());
     clients
 }
 
 /// Appends `value` once to each shard, all at the same time. Returns the time from `since` until each acknowledgement,
 /// sorted.
-fn append_to_all(fleet: &Fleet, shards: &[Client], value: &str, since: Instant) -> Vec<Duration> {
+fn append_to_all(shards: &[Client], value: &str, since: Instant) -> Vec<Duration> {
     let append = |shard: &Client| {
         let (shard, value) = (shard.clone(), value.to_owned());
         async move {
@@ -32,8 +34,7 @@ fn append_to_all(fleet: &Fleet, shards: &[Client], value: &str, since: Instant) 
             since.elapsed()
         }
     };
-    let mut times =
-        fleet.runtime.block_on(async { shards.iter().map(append).collect::<JoinSet<_>>().join_all().await });
+    let mut times = RUNTIME.block_on(async { shards.iter().map(append).collect::<JoinSet<_>>().join_all().await });
     times.sort();
     times
 }
@@ -43,20 +44,23 @@ pub(crate) fn failover(_: Option<Duration>) {
     println!(
         "60 shards on 3 agents; kill -9 of an agent, until a connected client has appended to each shard that it led"
     );
-    let mut fleet = Fleet::new(3, None);
-    fleet.create_topic("t", 60);
+    let mut testbed = Testbed::new(3, None);
+    testbed.create_topic("t", pick(60, 3));
     let mut worst = Duration::ZERO;
-    for machine in 0..3 {
-        let (topic, name) = (fleet.settled("t"), Fleet::name(machine));
+    for machine in 0..pick(3, 1) {
+        let (topic, name) = (testbed.settled("t"), name(machine));
         let led: Vec<_> = topic.shards.iter().filter(|shard| shard.leader.as_ref() == Some(&name)).collect();
-        let clients = connect(&fleet, &led, &format!("before-{name}"));
+        if led.is_empty() {
+            continue;
+        }
+        let clients = connect(&testbed, &led, &format!("before-{name}"));
         let killed = Instant::now();
-        fleet.kill(machine);
-        let times = append_to_all(&fleet, &clients, &format!("after-{name}"), killed);
+        testbed.kill(machine);
+        let times = append_to_all(&clients, &format!("after-{name}"), killed);
         let (first, median, last) = (times[0], times[times.len() / 2], times[times.len() - 1]);
         println!("  {name} led {} shards: first {first:.2?}, median {median:.2?}, all {last:.2?}", led.len());
         worst = worst.max(last);
-        fleet.restart(machine);
+        testbed.restart(machine);
     }
     println!("all shards serve within {worst:.2?} (target 2 s)");
 }
@@ -64,29 +68,29 @@ pub(crate) fn failover(_: Option<Duration>) {
 /// Kills the voters of the main log, and checks that the shards with a majority serve, also after a restart of all.
 pub(crate) fn main_down(_: Option<Duration>) {
     println!("18 shards on 9 agents; kill -9 of the three voters of the main log");
-    let mut fleet = Fleet::new(9, None);
-    let topic = fleet.create_topic("t", 18);
-    let voters = fleet.runtime.block_on(fleet.client().status()).unwrap().voters;
+    let mut testbed = Testbed::new(pick(9, 6), None);
+    let topic = testbed.create_topic("t", pick(18, 2));
+    let voters = RUNTIME.block_on(testbed.client().status()).unwrap().voters;
     assert_eq!(voters.len(), 3, "{voters:?}");
     let has_majority = |shard: &&ShardInfo| shard.voters.iter().filter(|name| !voters.contains(name)).count() >= 2;
     let shards: Vec<_> = topic.shards.iter().filter(has_majority).collect();
     assert!(!shards.is_empty(), "no shard has a majority outside {voters:?}");
-    connect(&fleet, &shards, "before");
+    connect(&testbed, &shards, "before");
 
     // All at once, because the main log would replace a dead voter with a learner while it has a quorum.
     let killed = Instant::now();
-    fleet.running().into_iter().filter(|machine| voters.contains(&Fleet::name(*machine))).for_each(|m| fleet.kill(m));
-    connect(&fleet, &shards, "without");
+    testbed.running().into_iter().filter(|machine| voters.contains(&name(*machine))).for_each(|m| testbed.kill(m));
+    connect(&testbed, &shards, "without");
     println!("  {} shards have a majority; a new client appended to all after {:.2?}", shards.len(), killed.elapsed());
 
-    let others = fleet.running();
-    others.iter().for_each(|machine| fleet.kill(*machine));
+    let others = testbed.running();
+    others.iter().for_each(|machine| testbed.kill(*machine));
     let restarted = Instant::now();
-    others.iter().for_each(|machine| fleet.restart(*machine));
-    let clients = connect(&fleet, &shards, "restarted");
+    others.iter().for_each(|machine| testbed.restart(*machine));
+    let clients = connect(&testbed, &shards, "restarted");
     println!("  after kill -9 and a restart of the other six, it did so after {:.2?}", restarted.elapsed());
 
-    fleet.runtime.block_on(async {
+    RUNTIME.block_on(async {
         for shard in &clients {
             let (mut tail, mut values) =
                 (shard.tail(TailFrom { read: ReadLevel::Linear, ..TailFrom::default() }), vec![]);
@@ -96,6 +100,6 @@ pub(crate) fn main_down(_: Option<Duration>) {
             assert_eq!(values, ["before", "without", "restarted"], "shard {}", shard.shard_number());
         }
     });
-    assert_eq!(fleet.runtime.block_on(fleet.client().status()).unwrap().leader, None, "the main log has a leader");
+    assert_eq!(RUNTIME.block_on(testbed.client().status()).unwrap().leader, None, "the main log has a leader");
     println!("each of these shards has its three records, and the main log has no leader");
 }

@@ -1,6 +1,8 @@
 //! The case that measures what idle replicas cost.
 
-use crate::fleet::Fleet;
+use super::testbed::Testbed;
+use crate::fleet::memory_kib;
+use crate::settings::{pause, pick};
 use std::fs;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -18,16 +20,16 @@ struct Usage {
 }
 
 impl Usage {
-    fn measure(fleet: &Fleet, label: &str, duration: Duration) -> Self {
-        sleep(SETTLE);
-        let pids = fleet.pids();
+    fn measure(testbed: &Testbed, label: &str, duration: Duration) -> Self {
+        sleep(pause(SETTLE));
+        let pids = testbed.pids();
         let mean = |of: &dyn Fn(u32) -> u64| pids.iter().map(|pid| of(*pid)).sum::<u64>() as f64 / pids.len() as f64;
         let (started, before) = (Instant::now(), mean(&cpu_ns));
         sleep(duration);
         let count = |name: &str| mean(&|pid| fs::read_dir(format!("/proc/{pid}/{name}")).unwrap().count() as u64);
         let usage = Self {
             cpu_percent: 100.0 * (mean(&cpu_ns) - before) / started.elapsed().as_nanos() as f64,
-            resident_mib: mean(&resident_kib) / 1024.0,
+            resident_mib: mean(&|pid| memory_kib(pid, "VmRSS")) / 1024.0,
             threads: count("task") as usize,
             descriptors: count("fd") as usize,
         };
@@ -46,19 +48,13 @@ fn cpu_ns(pid: u32) -> u64 {
     stats.map(|stat| stat.split(' ').next().unwrap().parse::<u64>().unwrap()).sum()
 }
 
-fn resident_kib(pid: u32) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-    line.trim().trim_end_matches(" kB").parse().unwrap()
-}
-
 /// Compares the agents of one cluster before and after each gets its replicas.
 pub(crate) fn measure(duration: Option<Duration>) {
     println!("each of 3 idle agents");
-    let (fleet, duration) = (Fleet::new(3, None), duration.unwrap_or(Duration::from_secs(15)));
-    let without = Usage::measure(&fleet, "without topics", duration);
-    fleet.create_topic("t", REPLICAS);
-    let with = Usage::measure(&fleet, &format!("with {REPLICAS} replicas"), duration);
+    let (testbed, duration) = (Testbed::new(3, None), duration.unwrap_or(Duration::from_secs(15)));
+    let without = Usage::measure(&testbed, "without topics", duration);
+    testbed.create_topic("t", pick(REPLICAS, 2));
+    let with = Usage::measure(&testbed, &format!("with {REPLICAS} replicas"), duration);
     println!(
         "the replicas cost {:.1} % of a core (target below 10) and {:.0} MiB (target below 64)",
         with.cpu_percent - without.cpu_percent,

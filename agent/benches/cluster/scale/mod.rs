@@ -1,8 +1,7 @@
 //! Measures how topics scale, with agents in network namespaces whose links are rate-limited.
 //!
-//! Run with `cargo bench -p quorate --bench scale`, or select cases: `-- agents overload --seconds 20`. It needs Linux,
-//! `ip`, `tc` and `unshare`, and either root or unprivileged user namespaces. It changes nothing outside its own
-//! namespaces, and stores all data in memory.
+//! The arguments select cases, as in `agents overload --seconds 20`. It needs Linux, `ip`, `tc` and `unshare`, and either
+//! root or unprivileged user namespaces. It changes nothing outside its own namespaces, and stores all data in memory.
 //!
 //! | case | what it compares |
 //! |---|---|
@@ -19,27 +18,23 @@
 //! `grow` and `heal` run on the loopback interface, with data in the temporary directory, and need no namespaces.
 //!
 //! `--seconds N` sets the length of each measurement: for `grow` the quiet period (600), and for `heal` the setting
-//! `replace_after` (30). `QUORATE_BENCH_PROGRAM` selects the binary that runs the agents
-//! and generates the load, so the benchmark itself can be built without optimisation (`--profile dev`).
-
-#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
+//! `replace_after` (30). `QUORATE_TEST_BINARY` selects the binary that runs the agents and generates the load, so the
+//! benchmark itself can be built without optimisation (`--profile dev`).
 
 mod availability;
-mod fleet;
 mod idle;
 #[path = "../../../src/cli/tools/keyed_load.rs"]
 mod keyed_load;
-#[path = "../../../src/cli/tools/launcher/mod.rs"]
-mod launcher;
 mod moves;
 mod network;
 #[allow(dead_code)]
 #[path = "../../../src/cli/tools/spread.rs"]
 mod spread;
+mod testbed;
 mod throughput;
 mod workers;
 
-use std::process::ExitCode;
+use crate::settings::{pick, refuse, select};
 use std::time::Duration;
 
 /// Runs one case. The argument overrides the length of its measurements.
@@ -59,39 +54,29 @@ const CASES: [(&str, Case); 9] = [
 /// The cases that need no namespaces.
 const ON_LOOPBACK: [&str; 2] = ["grow", "heal"];
 
-fn main() -> ExitCode {
+pub(crate) fn run(args: &[String]) {
     if let Ok(target) = std::env::var(workers::WORKER_VARIABLE) {
-        workers::run_worker(&target);
-        return ExitCode::SUCCESS;
+        return workers::run_worker(&target);
     }
-    run().unwrap_or_else(|error| {
-        eprintln!("error: {error}");
-        ExitCode::from(2)
-    })
-}
-
-fn run() -> Result<ExitCode, String> {
-    let (mut selected, mut duration) = (Vec::new(), None);
-    // `cargo bench` adds `--bench`.
-    let mut args = std::env::args().skip(1).filter(|arg| arg != "--bench");
-    while let Some(arg) = args.next() {
-        if arg == "--seconds" {
-            let seconds = args.next().and_then(|text| text.parse().ok()).filter(|seconds| *seconds > 0);
-            duration = Some(Duration::from_secs(seconds.ok_or("--seconds needs a positive number")?));
-            continue;
+    let (mut args, mut duration) = (args.to_vec(), pick(None, Some(Duration::from_secs(1))));
+    if let Some(at) = args.iter().position(|arg| arg == "--seconds") {
+        let seconds = args.get(at + 1).and_then(|text| text.parse().ok()).filter(|seconds| *seconds > 0);
+        duration = Some(Duration::from_secs(seconds.unwrap_or_else(|| refuse("--seconds needs a positive number"))));
+        args.drain(at..at + 2);
+    }
+    let (selected, is_isolated) = (select(&CASES.map(|(name, _)| name), &args), network::is_isolated());
+    if is_isolated {
+        network::prepare().unwrap_or_else(|error| refuse(&error));
+    } else if selected.iter().any(|name| !ON_LOOPBACK.contains(name))
+        && let code @ 1.. = network::run_isolated().unwrap_or_else(|error| refuse(&error))
+    {
+        std::process::exit(code);
+    }
+    // The process in the namespaces runs the cases that need them, and its parent the others.
+    for (name, case) in CASES {
+        if selected.contains(&name) && ON_LOOPBACK.contains(&name) != is_isolated {
+            case(duration);
+            println!();
         }
-        let unknown = || format!("there is no case {arg:?}; choose from {}", CASES.map(|(name, _)| name).join(", "));
-        selected.push(CASES.into_iter().find(|(name, _)| *name == arg).ok_or_else(unknown)?);
     }
-    if selected.is_empty() || selected.iter().any(|(name, _)| !ON_LOOPBACK.contains(name)) {
-        if !network::is_isolated() {
-            return network::run_isolated();
-        }
-        network::prepare()?;
-    }
-    for (_, case) in if selected.is_empty() { CASES.to_vec() } else { selected } {
-        case(duration);
-        println!();
-    }
-    Ok(ExitCode::SUCCESS)
 }

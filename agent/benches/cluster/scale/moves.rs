@@ -1,8 +1,10 @@
 //! The cases in which replicas move: the cluster grows and shrinks, or replaces a dead agent.
 
-use crate::fleet::Fleet;
-use crate::keyed_load::KeyedLoad;
-use crate::spread::{MoveWatch, is_even, is_whole, share_of};
+use super::keyed_load::KeyedLoad;
+use super::spread::{MoveWatch, is_even, is_whole, share_of};
+use super::testbed::Testbed;
+use crate::fleet::{RUNTIME, name};
+use crate::settings::{is_brief, pause, pick};
 use quorate::client::{Client, Verb};
 use quorate::topics::TopicInfo;
 use std::thread::sleep;
@@ -19,7 +21,7 @@ const DOWNTIME: Duration = Duration::from_secs(2);
 
 /// A cluster with one topic under load.
 struct Trial {
-    fleet: Fleet,
+    testbed: Testbed,
     client: Client,
     load: KeyedLoad,
     watch: MoveWatch,
@@ -27,21 +29,22 @@ struct Trial {
 
 impl Trial {
     fn start(agents: usize) -> Self {
-        let fleet = Fleet::on_loopback(agents);
-        let (topic, client) = (fleet.create_topic("t", SHARDS), fleet.client_with_timeout(TIMEOUT));
-        let load = fleet.runtime.block_on(async { KeyedLoad::start(client.topic("t").await.unwrap(), LOAD_INTERVAL) });
-        Self { fleet, client, load, watch: MoveWatch::new(&topic) }
+        let testbed = Testbed::on_loopback(agents);
+        let (topic, client) = (testbed.create_topic("t", pick(SHARDS, 2)), testbed.client_with_timeout(TIMEOUT));
+        let load =
+            RUNTIME.block_on(async { KeyedLoad::start(client.topic("t").await.unwrap(), LOAD_INTERVAL * pick(1, 50)) });
+        Self { testbed, client, load, watch: MoveWatch::new(&topic) }
     }
 
     fn names(&self) -> Vec<String> {
-        self.fleet.running().into_iter().map(Fleet::name).collect()
+        self.testbed.running().into_iter().map(name).collect()
     }
 
     /// Follows the moves until `is_done` holds for the topic and the number of replicas moved so far.
     fn watch_until(&mut self, what: &str, is_done: impl Fn(&TopicInfo, usize) -> bool) -> TopicInfo {
         let started = Instant::now();
         loop {
-            let topic = self.fleet.runtime.block_on(self.client.topics()).ok().and_then(|mut all| all.pop());
+            let topic = RUNTIME.block_on(self.client.topics()).ok().and_then(|mut all| all.pop());
             if let Some(topic) = &topic {
                 self.watch.observe(topic);
                 if is_done(topic, self.watch.replicas_moved) {
@@ -72,31 +75,32 @@ impl Trial {
             is_whole(topic, &names) && held.clone().max() <= held.min().map(|least| least + 1)
         });
         let replicas = since.elapsed();
-        let topic = self.watch_until("the leaders are even", |topic, _| is_even(topic, &names));
+        // Leadership returns to the preferred leader at most once a minute.
+        let topic = self.watch_until("the leaders are even", |topic, _| is_brief() || is_even(topic, &names));
         let (held, led): (Vec<_>, Vec<_>) = names.iter().map(|name| share_of(&topic, name)).unzip();
         println!("  replicas {held:?} after {replicas:.1?}, leaders {led:?} after {:.1?}", since.elapsed());
     }
 
     /// Kills the leader of a moving shard, unless it is `spared`, and restarts it. Does nothing if `is_over` holds first.
     fn kill_leader(&mut self, spared: Option<usize>, is_over: impl Fn(&TopicInfo) -> bool) {
-        let machines: Vec<usize> = self.fleet.running().into_iter().filter(|it| Some(*it) != spared).collect();
+        let machines: Vec<usize> = self.testbed.running().into_iter().filter(|it| Some(*it) != spared).collect();
         let victim = |topic: &TopicInfo| {
             let mut leaders = topic.shards.iter().filter(|it| it.moving.is_some()).filter_map(|it| it.leader.as_ref());
-            leaders.find_map(|leader| machines.iter().copied().find(|machine| Fleet::name(*machine) == *leader))
+            leaders.find_map(|leader| machines.iter().copied().find(|machine| name(*machine) == *leader))
         };
         let topic = self.watch_until("a shard moves", |topic, _| victim(topic).is_some() || is_over(topic));
         if let Some(machine) = victim(&topic) {
-            println!("  kill -9 {}, the leader of a moving shard", Fleet::name(machine));
-            self.fleet.kill(machine);
-            sleep(DOWNTIME);
-            self.fleet.restart(machine);
+            println!("  kill -9 {}, the leader of a moving shard", name(machine));
+            self.testbed.kill(machine);
+            sleep(pause(DOWNTIME));
+            self.testbed.restart(machine);
         }
     }
 
     /// Removes an agent, and kills a leader while its replicas move.
     fn remove(&mut self, machine: usize) {
-        let (client, name) = (self.client.clone(), Fleet::name(machine));
-        let removal = self.fleet.runtime.spawn(async move {
+        let (client, name) = (self.client.clone(), name(machine));
+        let removal = RUNTIME.spawn(async move {
             loop {
                 match client.operate(&name, Verb::Remove { replace_with: None }).await {
                     Ok(_) => return,
@@ -107,13 +111,13 @@ impl Trial {
         });
         self.kill_leader(Some(machine), |_| removal.is_finished());
         self.watch_until("the agent is removed", |_, _| removal.is_finished());
-        self.fleet.runtime.block_on(removal).unwrap();
-        self.fleet.kill(machine);
+        RUNTIME.block_on(removal).unwrap();
+        self.testbed.kill(machine);
     }
 
     fn finish(self) {
         let acked = self.load.acked();
-        let verdict = self.fleet.runtime.block_on(self.load.finish()).unwrap_or_else(|error| panic!("{error}"));
+        let verdict = RUNTIME.block_on(self.load.finish()).unwrap_or_else(|error| panic!("{error}"));
         println!(
             "{} records: {} lost, {} doubled, {} reordered by key (targets 0); longest pause of appends {:.2?}",
             verdict.records, verdict.lost, verdict.duplicated, verdict.reordered, verdict.longest_pause
@@ -127,9 +131,10 @@ pub(crate) fn grow(quiet: Option<Duration>) {
     println!("{SHARDS} shards under load with default settings; from 3 agents to 6 and back, with leaders killed");
     let (mut trial, quiet) = (Trial::start(3), quiet.unwrap_or(Duration::from_secs(600)));
     let started = Instant::now();
-    (0..3).for_each(|_| trial.fleet.add_agent());
+    let added = 3..pick(6, 4);
+    added.clone().for_each(|_| trial.testbed.add_agent());
     let names = trial.names();
-    for moved_min in [0, 9] {
+    for &moved_min in pick(&[0, 9][..], &[0]) {
         trial.watch_until("replicas have moved", |_, moved| moved >= moved_min);
         trial.kill_leader(None, |topic| is_even(topic, &names));
     }
@@ -138,7 +143,7 @@ pub(crate) fn grow(quiet: Option<Duration>) {
     println!("{} moves in the next {quiet:?} (target 0)", trial.moves_within(quiet));
 
     let (started, before) = (Instant::now(), trial.watch.replicas_moved);
-    (3..6).rev().for_each(|machine| trial.remove(machine));
+    added.rev().for_each(|machine| trial.remove(machine));
     trial.settle(started);
     println!("removing three agents in turn moved {} replicas", trial.watch.replicas_moved - before);
     trial.finish();
@@ -149,20 +154,20 @@ pub(crate) fn heal(replace_after: Option<Duration>) {
     let replace_after = replace_after.unwrap_or(Duration::from_secs(30));
     println!("{SHARDS} shards on 4 agents under load, with replace_after = {replace_after:?}");
     let mut trial = Trial::start(4);
-    trial.fleet.run(&format!("autopilot config --set replace_after={}s", replace_after.as_secs()));
+    trial.testbed.run(&format!("autopilot config --set replace_after={}s", replace_after.as_secs()));
     let names = trial.names();
-    for machine in 0..4 {
-        trial.fleet.kill(machine);
-        sleep(DOWNTIME);
-        trial.fleet.restart(machine);
-        trial.moves_within(DOWNTIME);
+    for machine in 0..pick(4, 1) {
+        trial.testbed.kill(machine);
+        sleep(pause(DOWNTIME));
+        trial.testbed.restart(machine);
+        trial.moves_within(pause(DOWNTIME));
         trial.watch_until("all replicas work", |topic, _| is_whole(topic, &names));
     }
-    let moved = trial.watch.replicas_moved + trial.moves_within(replace_after + DOWNTIME);
+    let moved = trial.watch.replicas_moved + trial.moves_within(replace_after + pause(DOWNTIME));
     println!("kill -9 and a restart of each agent moved {moved} replicas (target 0)");
 
     let (killed, before) = (Instant::now(), trial.watch.replicas_moved);
-    trial.fleet.kill(3);
+    trial.testbed.kill(3);
     let names = trial.names();
     trial.watch_until("the shards are whole", |topic, _| is_whole(topic, &names));
     let (moved, took) = (trial.watch.replicas_moved - before, killed.elapsed());

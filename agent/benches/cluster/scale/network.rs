@@ -1,12 +1,13 @@
 //! Emulated machines: one network namespace for each, joined by a bridge, inside private namespaces of the benchmark.
 
+use std::ffi::OsStr;
 use std::path::PathBuf;
-use std::process::{Command, ExitCode};
+use std::process::Command;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::{env, fs};
 
 /// The tmpfs that holds all files. `ip netns` needs a private `/run` anyway.
-pub(crate) const SCRATCH: &str = "/run";
+const SCRATCH: &str = "/run";
 /// The variable in which the outer process passes the identity of its namespaces.
 const OUTER_NAMESPACES: &str = "QUORATE_SCALE_OUTER_NAMESPACES";
 
@@ -22,7 +23,7 @@ pub(crate) fn is_isolated() -> bool {
 }
 
 /// Runs this program again in new network and mount namespaces, and returns its exit code.
-pub(crate) fn run_isolated() -> Result<ExitCode, String> {
+pub(crate) fn run_isolated() -> Result<i32, String> {
     let outer = namespaces().ok_or("this benchmark needs the namespaces of Linux")?;
     for (tool, package) in [("ip", "iproute2"), ("tc", "iproute2"), ("unshare", "util-linux"), ("mount", "mount")] {
         find(tool).ok_or_else(|| format!("the program `{tool}` is missing; install the package {package}"))?;
@@ -32,8 +33,9 @@ pub(crate) fn run_isolated() -> Result<ExitCode, String> {
     let flags = flags.ok_or("cannot create network namespaces; run as root, or allow unprivileged user namespaces")?;
     let mut command = tool("unshare");
     command.args(flags.split(' ')).arg(env::current_exe().unwrap()).args(env::args_os().skip(1));
+    command.env("TMPDIR", SCRATCH);
     let status = command.env(OUTER_NAMESPACES, outer.join(" ")).status().map_err(|error| error.to_string())?;
-    Ok(ExitCode::from(status.code().map_or(1, |code| code as u8)))
+    Ok(status.code().unwrap_or(1))
 }
 
 /// Mounts [`SCRATCH`], and checks that the kernel can emulate links.
@@ -99,9 +101,11 @@ impl Network {
         format!("10.9.{}.{}", self.id, machine + 1)
     }
 
-    /// Returns the program and the arguments that run a command on `machine`, in the same process.
-    pub(crate) fn enter(&self, machine: usize) -> (PathBuf, [String; 3]) {
-        (find("ip").unwrap(), ["netns".into(), "exec".into(), self.namespace(machine)])
+    /// Returns a command that runs `program` on `machine`, in the same process.
+    pub(crate) fn enter(&self, machine: usize, program: &OsStr) -> Command {
+        let mut command = tool("ip");
+        command.args(["netns", "exec", &self.namespace(machine)]).arg(program);
+        command
     }
 
     fn bridge(&self) -> String {

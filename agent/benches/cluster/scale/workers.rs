@@ -1,6 +1,8 @@
 //! The case in which worker processes share a topic, join, stop and die.
 
-use crate::fleet::Fleet;
+use super::testbed::Testbed;
+use crate::fleet::{RUNTIME, wait_until};
+use crate::settings::{pause, pick};
 use quorate::client::{Client, ConnectOptions, Start};
 use quorate::record::Record;
 use quorate_certs::Identity;
@@ -60,7 +62,7 @@ struct Workers {
 impl Workers {
     fn add(&mut self) {
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.env(WORKER_VARIABLE, &self.target).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command.arg("scale").env(WORKER_VARIABLE, &self.target).stdin(Stdio::piped()).stdout(Stdio::piped());
         self.children.push(command.spawn().unwrap());
         let child = self.children.last_mut().unwrap();
         let (worker, stdout, processed) = (child.id(), child.stdout.take().unwrap(), Arc::clone(&self.processed));
@@ -94,18 +96,18 @@ impl Workers {
     fn observe(&mut self, what: &str, change: fn(&mut Self), duration: Duration, target: &str) {
         let started = Instant::now();
         change(self);
-        sleep(duration);
+        sleep(pause(duration));
         let (processed, ended) = (self.processed.lock().unwrap(), Instant::now());
         let (mut moved, mut pause_moved, mut pause_others) = (0, Duration::ZERO, Duration::ZERO);
-        for shard in 1..=SHARDS {
+        for shard in 1..=pick(SHARDS, 4) {
             let all: Vec<&Processed> = processed.iter().filter(|it| it.shard == shard).collect();
             let since = &all[all.partition_point(|it| it.at < started).saturating_sub(1)..];
             let times: Vec<Instant> = since.iter().map(|it| it.at).chain([ended]).collect();
-            let pause = times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap();
+            let gap = times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(ended - started);
             let has_moved = since.iter().any(|it| it.worker != since[0].worker);
             moved += u32::from(has_moved);
             let longest = if has_moved { &mut pause_moved } else { &mut pause_others };
-            *longest = pause.max(*longest);
+            *longest = gap.max(*longest);
         }
         let (mut seen, mut repeated) = (BTreeSet::new(), 0);
         for it in processed.iter() {
@@ -131,12 +133,12 @@ impl Drop for Workers {
 pub(crate) fn measure(duration: Option<Duration>) {
     let duration = duration.unwrap_or(Duration::from_secs(10));
     println!("{SHARDS} shards on 3 agents; worker processes that wait {WORK:?} for each record");
-    let fleet = Fleet::new(3, None);
-    let created = fleet.create_topic("t", SHARDS);
+    let testbed = Testbed::new(3, None);
+    let created = testbed.create_topic("t", pick(SHARDS, 4));
     // Twice what four workers can process, so that no shard runs out of records.
-    let records = 8 * ((2 * duration + 4 * SETTLE + SETTLE_AFTER_KILL).as_millis() / WORK.as_millis()) as u64;
-    let client = fleet.client();
-    fleet.runtime.block_on(async {
+    let records = 8 * ((2 * duration + pause(4 * SETTLE + SETTLE_AFTER_KILL)).as_millis() / WORK.as_millis()) as u64;
+    let client = testbed.client();
+    RUNTIME.block_on(async {
         let mut writer = client.topic("t").await.unwrap().writer();
         for number in 0..records {
             let record = Record { key: (number % KEYS).to_string(), ..Record::of(number.to_string()) };
@@ -145,17 +147,18 @@ pub(crate) fn measure(duration: Option<Duration>) {
         writer.finish().await.unwrap();
     });
 
-    let target = format!("{} {}", fleet.addrs().join(","), fleet.admin.display());
+    let target = format!("{} {}", testbed.addrs().join(","), testbed.admin.display());
     let mut workers = Workers { target, children: Vec::new(), processed: Arc::default() };
     workers.add();
-    sleep(SETTLE);
+    wait_until("the first worker has started", || workers.processed.lock().unwrap().first().map(|_| ()));
+    sleep(pause(SETTLE));
     let one = workers.rate(duration);
     workers.observe("two workers join", |workers| (0..2).for_each(|_| workers.add()), SETTLE, "2 s, none");
     workers.observe("a fourth joins", Workers::add, SETTLE, "2 s, none");
     let four = workers.rate(duration);
     workers.observe("clean stop", Workers::stop_oldest, SETTLE, "2 s, none");
     workers.observe("kill -9", Workers::kill_oldest, SETTLE_AFTER_KILL, "12 s");
-    let elections = created.shards.iter().zip(fleet.settled("t").shards).filter(|(old, new)| old.term != new.term);
+    let elections = created.shards.iter().zip(testbed.settled("t").shards).filter(|(old, new)| old.term != new.term);
     if let count @ 1.. = elections.count() {
         println!("  note: {count} shards changed their leader, which extends leases; this machine may be overloaded");
     }

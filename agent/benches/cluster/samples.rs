@@ -1,8 +1,16 @@
-//! A series of durations, displayed as its median and maximum.
+//! Medians of measurements.
 
 use std::fmt;
 use std::time::Duration;
 
+/// Returns the median of `values`, or NaN if there are none.
+pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> f64 {
+    let mut values: Vec<_> = values.into_iter().collect();
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
+}
+
+/// A series of durations, displayed as its median and maximum.
 #[derive(Default)]
 pub(crate) struct Samples(Vec<Duration>);
 
