@@ -97,9 +97,15 @@ class Fleet:
         self.run(name, command, env=self.environment)
         self.address(name)
 
+    def slow_elections(self):
+        """Returns the arguments of an agent that keeps its leader on an overloaded machine."""
+        with open(f"{self.home}/slow-elections.toml", "w") as file:
+            file.write("election_timeout_ms_min = 5000\nelection_timeout_ms_max = 6000\n")
+        return ["--config", file.name]
+
     def told(self, name, words):
         """The address behind these words in the newest log of an agent."""
-        pattern = re.compile(re.escape(words) + r"(\S+)")
+        pattern = re.compile(re.escape(words) + r'([^\s"]+)')
         return wait_for(f"{name} says '{words}'", lambda: pattern.findall(self.log(name)))[-1]
 
     def address(self, name):
