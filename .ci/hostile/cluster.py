@@ -15,8 +15,10 @@ APPEND_EVERY = 0.02
 
 
 class Agent:
-    def __init__(self, name, process, log, addr):
-        self.name, self.process, self.log, self.addr = name, process, log, addr
+    def __init__(self, fleet, name):
+        host, port = fleet.address(name).rsplit(":", 1)
+        self.name, self.process, self.addr = name, fleet.started[name], (host, int(port))
+        self.log = f"{fleet.home}/{name}.log"
         self.quiet = self.peak = self.now = (0, 0)
 
     def look(self):
@@ -83,21 +85,10 @@ class Appender:
 
 
 class Cluster:
-    def __init__(self, quorate, home):
-        self.quorate, self.home = os.path.abspath(quorate), home
-        self.pki = os.path.join(home, "pki")
-        self.env = {k: v for k, v in os.environ.items() if not k.startswith("QUORATE_")}
-        self.env["QUORATE_RUNTIME_DIR"] = os.path.join(home, "run")
-        os.mkdir(self.env["QUORATE_RUNTIME_DIR"], 0o700)
+    def __init__(self, fleet):
+        self.fleet, self.quorate, self.home = fleet, fleet.program, fleet.home
+        self.pki, self.env = f"{fleet.home}/pki", fleet.environment
         self.agents = []
-
-    def run(self, *args, check=True, timeout=60):
-        said = subprocess.run(
-            [self.quorate, *args], env=self.env, capture_output=True, timeout=timeout, stdin=subprocess.DEVNULL
-        )
-        if check and said.returncode != 0:
-            raise RuntimeError(f"quorate {' '.join(args)}: exit {said.returncode}: {said.stderr.decode()}")
-        return said
 
     async def run_aside(self, *args):
         """A command beside servers of ours: exit code, stdout, stderr."""
@@ -112,55 +103,19 @@ class Cluster:
         out, err = await asyncio.wait_for(process.communicate(), 60)
         return process.returncode, out, err
 
-    def start(self):
-        self.run("certs", "init", "--out", self.pki)
-        for n in range(1, AGENTS + 1):
-            self.run("certs", "issue", "agent", f"n{n}", "--out", self.pki)
+    def start(self, *args):
         for name, role in (("app", "append"), ("ops", "admin"), ("eye", "read")):
-            self.run("certs", "issue", "client", name, "--role", role, "--out", self.pki)
+            self.fleet.quorate("certs", "issue", "client", name, "--role", role, "--out", self.pki)
         # The first one logs all that there is to log, the second one for machines, the third one as users do.
         talk = (["--log", "debug"], ["--log-format", "json"], [])
         for n in range(1, AGENTS + 1):
-            self.agents.append(self.start_agent(n, talk[n - 1]))
-        self.run("members", "--wait", f"voters={AGENTS}", "--timeout", "30s")
-
-    def start_agent(self, n, talk):
-        name = f"n{n}"
-        log = os.path.join(self.home, f"{name}.log")
-        join = [f"{a.host}:{a.port}" for a in self.agents[:1]]
-        command = [self.quorate, "agent", "--certs", f"{self.pki}/{name}", "--data", f"{self.home}/{name}"]
-        command += ["--bind", "127.0.0.1:0", *talk]
-        command += ["--join", *join] if join else ["--bootstrap"]
-        with open(log, "wb") as out:
-            process = subprocess.Popen(command, env=self.env, stdin=subprocess.DEVNULL, stdout=out, stderr=out)
-        agent = Agent(name, process, log, None)
-        deadline = time.monotonic() + 30
-        while agent.addr is None:
-            if process.poll() is not None or time.monotonic() > deadline:
-                raise RuntimeError(f"{name} did not start: {agent.log_bytes().decode(errors='replace')}")
-            time.sleep(0.05)
-            agent.addr = self.address_of(process.pid)
-        return agent
-
-    def address_of(self, pid):
-        """From the descriptor which a running agent keeps."""
-        directory = self.env["QUORATE_RUNTIME_DIR"]
-        for name in os.listdir(directory):
-            try:
-                with open(os.path.join(directory, name)) as text:
-                    said = json.load(text)
-            except (OSError, ValueError):
-                continue
-            if isinstance(said, dict) and said.get("pid") == pid:
-                host, port = said["addr"].rsplit(":", 1)
-                return host, int(port)
-        return None
+            self.fleet.agent(f"n{n}", *talk[n - 1], *args)
+            self.agents.append(Agent(self.fleet, f"n{n}"))
+        self.fleet.ask("n1", "members", "--wait", f"voters={AGENTS}", "--timeout", "60s")
 
     def status(self, agent):
-        said = self.run(
-            "--addr", f"{agent.host}:{agent.port}", "--certs", f"{self.pki}/eye", "--format", "json", "status"
-        )
-        return json.loads(said.stdout)
+        target = ("--addr", f"{agent.host}:{agent.port}", "--certs", f"{self.pki}/eye")
+        return json.loads(self.fleet.quorate(*target, "--format", "json", "status"))
 
     def leader(self):
         name = self.status(self.agents[0])["leader"]
@@ -184,14 +139,3 @@ class Cluster:
         appender = Appender(process)
         appender.tasks = [asyncio.create_task(appender.feed()), asyncio.create_task(appender.listen())]
         return appender
-
-    def stop(self):
-        for agent in self.agents:
-            if agent.process.poll() is None:
-                agent.process.terminate()
-        for agent in self.agents:
-            try:
-                agent.process.wait(20)
-            except subprocess.TimeoutExpired:
-                agent.process.kill()
-                agent.process.wait()

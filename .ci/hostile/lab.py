@@ -24,8 +24,8 @@ def row(number, title):
 
 
 class Lab:
-    def __init__(self, cluster):
-        self.cluster = cluster
+    def __init__(self, cluster, is_short):
+        self.cluster, self.is_short = cluster, is_short
         self.authority = pki.Authority.load(cluster.pki)
         self.stranger = pki.Authority.stranger("Some other CA")
         self.victim = cluster.leader()
@@ -43,6 +43,10 @@ class Lab:
         client.close()
         # One node for one name: another key under it would rightly be refused while this one is remembered.
         self.node = self.peer("evil")
+
+    def pick(self, long, short):
+        """Returns the size of a flood, or a timeout, for the form of the suite that runs."""
+        return short if self.is_short else long
 
     def peer(self, name):
         return protocol.Node(self.authority.cluster, name, self.features)

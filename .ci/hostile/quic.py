@@ -10,7 +10,7 @@ import ssl
 import aioquic.quic.connection
 from aioquic.quic import events
 from aioquic.quic.configuration import QuicConfiguration
-from aioquic.quic.connection import QuicConnection
+from aioquic.quic.connection import QuicConnection, QuicConnectionState
 from aioquic.quic.packet import QuicPacketType
 from aioquic.quic.packet_builder import QuicPacketBuilderStop
 from aioquic.tls import Direction, Epoch, Group, hkdf_expand_label
@@ -223,6 +223,9 @@ class Client(asyncio.DatagramProtocol):
     def pump(self):
         while (event := self.quic.next_event()) is not None:
             self.take(event)
+        # aioquic reports a close only after three probe timeouts, which can take many seconds on a busy machine.
+        if self.closed is None and self.quic._state == QuicConnectionState.DRAINING:
+            self.closed = Closed(self.quic._close_event)
         self.transmit()
         self._news.set()
 

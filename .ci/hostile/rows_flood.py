@@ -14,7 +14,6 @@ from rows_slow import befriend
 AMPLIFICATION_MAX = 3
 # quinn finishes the datagram with which the limit is reached (quinn#1082): one at most, in bytes.
 OVERDRAFT = 1_200
-KNOCKS = 1_500
 SOURCES = 50
 
 
@@ -54,14 +53,14 @@ def amplification(sources):
 async def handshakes(lab):
     sources = [await Source.at(f"127.0.0.{2 + n}") for n in range(SOURCES)]
     config = lab.config(PEER)
-    friends = []
-    for number in range(KNOCKS):
+    friends, knocks = [], lab.pick(1_500, 600)
+    for number in range(knocks):
         _, datagrams = knock(lab.addr, config)
         for data in datagrams:
             sources[number % SOURCES].throw(data, lab.addr)
         if number % 10 == 0:
             await asyncio.sleep(0.005)
-        if number in (500, 1_000):
+        if number in (knocks // 3, 2 * knocks // 3):
             friends.append(await befriend(lab))
     # The last of them are given up after the handshake deadline; what is repeated to them counts too.
     await asyncio.sleep(5.5)
@@ -69,7 +68,7 @@ async def handshakes(lab):
     shown = ", ".join("refused" if f is None else f"{f:.2f} s" for f in friends)
     retried = sum(1 for s in sources if s.first and s.first[0] & 0xF0 == 0xF0)
     lab.say(
-        f"{KNOCKS} first packets of {SOURCES} addresses 127.0.0.x",
+        f"{knocks} first packets of {SOURCES} addresses 127.0.0.x",
         f"{all_together:.2f} bytes in answer for one, at worst {worst:.2f}; {retried} addresses began with a Retry",
         worst <= AMPLIFICATION_MAX,
     )
@@ -120,16 +119,17 @@ async def noise(lab):
     await asyncio.sleep(0.5)
     _, all_together = amplification(sources)
     lab.say("5,000 packets of junk", f"{all_together:.3f} bytes in answer for one", all_together <= 1)
-    source = await Source.at("127.0.0.1")
-    worst = 0
+    # One address for each, so that a late answer is not attributed to the next packet.
+    probes = []
     for size in (21, 22, 40, 43, 100, 1200):
         for _ in range(3):
-            before = source.received
+            source = await Source.at("127.0.0.1")
+            probes.append(source)
             source.throw(bytes([0x40]) + os.urandom(size - 1), lab.addr)
             await asyncio.sleep(0.05)
-            worst = max(worst, (source.received - before) / size)
+    worst, _ = amplification(probes)
     lab.say("packets of connections that never were", f"a reset of at most {worst:.2f} of their size", worst <= 1)
-    for one in (*sources, source):
+    for one in (*sources, *probes):
         one.transport.close()
     third = lab.cluster.agents[2]
     for data in junk(2_000):
@@ -151,7 +151,8 @@ async def forged(lab):
         return
     config = lab.config(PEER)
     raw.setblocking(False)
-    for number in range(600):
+    knocks = lab.pick(600, 200)
+    for number in range(knocks):
         for data in knock(lab.addr, config)[1]:
             forge(raw, peer.addr, lab.addr, data)
         for data in junk(3):
@@ -168,12 +169,12 @@ async def forged(lab):
         "--wait",
         "alive=3",
         "--timeout",
-        "5s",
+        lab.pick("5s", "30s"),
     )
     status = lab.cluster.status(lab.victim)
     ok = members[0] == 0 and not status["problems"]
     lab.say(
-        f"600 handshakes and 1,800 packets of junk from the address of {peer.name}",
+        f"{knocks} handshakes and {3 * knocks:,} packets of junk from the address of {peer.name}",
         f"{peer.name} is not locked out: 3 members alive, problems {status['problems']}",
         ok,
     )

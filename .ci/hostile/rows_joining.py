@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import json
 import os
-import subprocess
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ed25519
@@ -14,6 +13,7 @@ from cryptography.x509.oid import NameOID
 
 import pki
 import protocol
+from cluster import Agent
 from lab import BULK, PEER, RPC, row
 from quic import Client, configuration
 from rows_trust import expect_alert
@@ -67,10 +67,7 @@ async def revoked_key(lab):
 async def own_cluster(cluster):
     """Runs one more agent, with `--init`. Yields its address, its cluster's zone, and the key of a token for agents."""
     command = [cluster.quorate, "agent", "--init", "--name", "own", "--data", f"{cluster.home}/own"]
-    with open(os.path.join(cluster.home, "own.log"), "wb") as log:
-        process = subprocess.Popen(
-            [*command, "--bind", "127.0.0.1:0"], env=cluster.env, stdin=subprocess.DEVNULL, stdout=log, stderr=log
-        )
+    process = cluster.fleet.run("own", [*command, "--bind", "127.0.0.1:0"], env=cluster.env)
     try:
         async with asyncio.timeout(60):
             code = None
@@ -80,7 +77,7 @@ async def own_cluster(cluster):
         with open(f"{cluster.home}/own/identity/ca.pem", "rb") as pem:
             zone = pki.Authority(x509.load_pem_x509_certificate(pem.read()), None).zone()
         seed = bytes.fromhex(json.loads(out)["token"].removeprefix("qj1_")[:64])
-        yield cluster.address_of(process.pid), zone, ed25519.Ed25519PrivateKey.from_private_bytes(seed)
+        yield Agent(cluster.fleet, "own").addr, zone, ed25519.Ed25519PrivateKey.from_private_bytes(seed)
     finally:
         process.terminate()
         await asyncio.to_thread(process.wait)

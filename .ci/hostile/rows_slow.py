@@ -9,7 +9,7 @@ from aioquic.buffer import encode_uint_var
 import protocol
 from lab import PEER, RPC, row, together
 from protocol import FRAME_BYTES_MAX, framed
-from quic import Client, knock
+from quic import PATIENCE, Client, knock
 
 # Above a fair share of strangers an agent must still take in a friend within this time, in seconds.
 FRIEND_SECONDS_MAX = 10.0
@@ -134,28 +134,32 @@ async def befriend(lab, source="127.0.0.1"):
 async def streams(lab):
     client = await lab.good()
     limit = client.quic._remote_max_streams_bidi
-    for _ in range(1_000):
+    count = lab.pick(1_000, 150)
+    for _ in range(count):
         client.open().send(struct.pack(">I", FRAME_BYTES_MAX)[:3])
-    await client.until(lambda: False, 3.5)
-    stopped = [s for s in client.streams.values() if s.stopped == protocol.DEADLINE]
+
+    def stopped():
+        return sum(s.stopped == protocol.DEADLINE for s in client.streams.values())
+
+    await client.until(lambda: stopped() >= limit - 1, lab.pick(3.5, PATIENCE))
     lab.say(
-        "1,000 streams with three bytes each, as many as allowed at a time",
-        f"{limit} allowed, {len(stopped)} stopped for their delay",
-        limit <= 100 and len(stopped) >= limit - 1,
+        f"{count:,} streams with three bytes each, as many as allowed at a time",
+        f"{limit} allowed, {stopped()} stopped for their delay",
+        limit <= 100 and stopped() >= limit - 1,
     )
     client.close()
     client = await lab.good()
-    for number in range(1_000):
+    for number in range(count):
         client.frame(0x0A, encode_uint_var(4 * (number + 1)) + encode_uint_var(1) + b"\0")
     client.transmit()
-    closed = await client.until_closed(5)
+    closed = await client.until_closed(lab.pick(5, PATIENCE))
     ok = closed is not None and closed.code == 0x4 and not closed.application
-    lab.say("1,000 streams without asking", f"{closed}", ok)
+    lab.say(f"{count:,} streams without asking", f"{closed}", ok)
     client.vanish()
     client = await lab.good()
     client.frame(0x0A, encode_uint_var(2) + encode_uint_var(1) + b"\0")
     client.transmit()
-    closed = await client.until_closed(5)
+    closed = await client.until_closed(lab.pick(5, PATIENCE))
     lab.say("a stream of one direction", f"{closed}", closed is not None and closed.code == 0x4)
     client.vanish()
     early = await lab.dial(PEER, lab.evil)
@@ -170,12 +174,19 @@ async def streams(lab):
 @row("13", "a flood of fragments out of order")
 async def fragments(lab):
     before = lab.victim.look()[0]
-    for what, client in (("before the greeting", await lab.dial(PEER, lab.evil)), ("as a client", await lab.good())):
-        stream = client.open()
+    per_packet = lab.pick(1, 50)
+    for what, connect in (("before the greeting", lambda: lab.dial(PEER, lab.evil)), ("as a client", lab.good)):
+        client = await connect()
+        stream = encode_uint_var(client.open().number)
         # One byte of every two, the first one never: nothing can be read, everything must be kept.
-        for number in range(6_000):
-            offset = encode_uint_var(2 * number + 1)
-            client.frame(0x0E, encode_uint_var(stream.number) + offset + encode_uint_var(1) + b"x")
+        frames = [stream + encode_uint_var(2 * number + 1) + encode_uint_var(1) + b"x" for number in range(6_000)]
+        for packet, first in enumerate(range(0, len(frames), per_packet)):
+            client.frame(0x0E, b"\x0e".join(frames[first : first + per_packet]))
+            # Read in between. Otherwise the agent's acknowledgements fill the socket's buffer, and its close is lost.
+            if packet % 20 == 19:
+                client.transmit()
+                await asyncio.sleep(0.001)
+                await client.until(lambda c=client: not c.quic.raw_frames or c.closed is not None)
         client.transmit()
         closed = await client.until_closed(10)
         lab.say(f"6,000 fragments with holes, {what}", f"{closed}", closed is not None)
@@ -197,7 +208,7 @@ async def never_reads(lab):
     client.close()
     before = lab.victim.look()[0]
     config = lab.config(RPC, lab.app, max_data=64 * 1024, max_stream_data=16 * 1024)
-    deaf = []
+    deaf, questions = [], lab.pick(3_000, 300)
     for _ in range(4):
         client = await Client.dial(lab.addr, config)
         client.quic.grants_window = False
@@ -205,7 +216,7 @@ async def never_reads(lab):
         for _ in range(20):
             client.open().send(framed(protocol.tail(1, "First", follow=True)))
         asked = client.open()
-        for number in range(3_000):
+        for number in range(questions):
             client.quic.send_stream_data(asked.number, framed(protocol.ask(number, "Status")))
         client.transmit()
         deaf.append(client)
@@ -213,7 +224,7 @@ async def never_reads(lab):
     got = sum(client.application_bytes for client in deaf)
     grown = lab.victim.look()[0] - before
     lab.say(
-        "4 clients: 80 tails and 12,000 questions, no window granted",
+        f"4 clients: 80 tails and {4 * questions:,} questions, no window granted",
         f"{got} bytes came, {grown} KiB more in the agent",
         grown < 96 * 1024,
     )

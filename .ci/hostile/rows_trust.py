@@ -15,7 +15,7 @@ from aioquic.tls import CipherSuite, Epoch, ExtensionType, SessionTicket
 import pki
 import protocol
 from lab import BULK, PEER, RPC, row, together
-from quic import Client
+from quic import PATIENCE, Client
 
 DAY = datetime.timedelta(days=1)
 
@@ -220,7 +220,7 @@ async def versions(lab):
     for version in (0xFF00001D, 0xFF000022, 0x6B3343CF, 0x0A0A0A0A):
         for size in (1200, 100):
             packet = long_header(version, size)
-            said = await answer_to(lab, packet)
+            said = await answer_to(lab, packet, 0.3 if size < 1200 else PATIENCE)
             if size < 1200:
                 lab.say(f"QUIC version 0x{version:08x}, {size} bytes", f"{len(said)} bytes in answer", not said)
                 continue
@@ -240,7 +240,7 @@ def long_header(version, size):
     return head + os.urandom(size - len(head))
 
 
-async def answer_to(lab, packet, patience=0.3):
+async def answer_to(lab, packet, patience):
     """The first datagram that comes back, or nothing."""
     loop = asyncio.get_running_loop()
     heard = loop.create_future()

@@ -1,6 +1,6 @@
 """A second hostile suite: three real agents against a QUIC stack that is not theirs. One line for each thing tried.
 
-    python suite.py PATH-OF-QUORATE [ROW ...]
+    python suite.py PATH-OF-QUORATE [--short] [ROW ...]
 
 Never judges its own work: `rows_control.py` shows first that the protocol spoken here is the real one.
 """
@@ -8,7 +8,6 @@ Never judges its own work: `rows_control.py` shows first that the protocol spoke
 import asyncio
 import os
 import sys
-import tempfile
 import time
 import traceback
 
@@ -23,6 +22,7 @@ import rows_text  # noqa: F401
 import rows_trust  # noqa: F401
 from cluster import Cluster
 from lab import ROWS, Lab
+from local_agents import Fleet
 
 
 async def sample(cluster):
@@ -32,8 +32,8 @@ async def sample(cluster):
         await asyncio.sleep(0.1)
 
 
-async def run(cluster, only):
-    lab = Lab(cluster)
+async def run(cluster, only, is_short):
+    lab = Lab(cluster, is_short)
     await lab.learn()
     before = {agent.name: cluster.status(agent) for agent in cluster.agents}
     appender = await cluster.append_on_and_on()
@@ -114,19 +114,25 @@ def table(lab, cluster):
 
 
 def main():
-    quorate, only = sys.argv[1], set(sys.argv[2:])
-    with tempfile.TemporaryDirectory(prefix="quorate-hostile-") as home:
-        cluster = Cluster(quorate, home)
+    only, is_short = set(sys.argv[2:]) - {"--short"}, "--short" in sys.argv
+    if unknown := only - {number for number, _, _ in ROWS}:
+        sys.exit(f"there is no row {unknown.pop()}")
+    for variable in [name for name in os.environ if name.startswith("QUORATE_")]:
+        del os.environ[variable]
+    with Fleet() as fleet:
+        cluster = Cluster(fleet)
         try:
-            cluster.start()
-            # The attacker must not win by taking the processor of the machine that it shares with its victims.
-            os.nice(5)
-            lab = asyncio.run(run(cluster, only))
+            if is_short:
+                cluster.start(*fleet.slow_elections())
+            else:
+                cluster.start()
+                # The attacker must not win by taking the processor of the machine that it shares with its victims.
+                os.nice(5)
+            lab = asyncio.run(run(cluster, only, is_short))
             table(lab, cluster)
         finally:
-            cluster.stop()
             if keep := os.environ.get("KEEP_LOGS"):
-                os.system(f"mkdir -p {keep}; cp {home}/*.log {keep}/")
+                os.system(f"mkdir -p {keep}; cp {fleet.home}/*.log {keep}/")
     wrong = [verdict for verdict in lab.verdicts if not verdict[2]]
     print(f"\n{len(lab.verdicts)} verdicts, {len(wrong)} wrong")
     for where, what, _ in wrong:
