@@ -21,15 +21,15 @@ def request(port: int, method: str, target: str, token: str, body: bytes | None 
 class Cluster:
     """Voters that keep their API ports when they are restarted."""
 
-    def __init__(self, fleet: Fleet, voters: int) -> None:
-        self.fleet = fleet
+    def __init__(self, fleet: Fleet, voters: int, *args: str) -> None:
+        self.fleet, self.args = fleet, args
         self.ports = {f"n{number}": free_port() for number in range(1, voters + 1)}
         for name in self.ports:
             self.start(name)
         self.wait_for_voters()
 
     def start(self, name: str) -> None:
-        self.fleet.agent(name, "--api", f"127.0.0.1:{self.ports[name]}")
+        self.fleet.agent(name, "--api", f"127.0.0.1:{self.ports[name]}", *self.args)
 
     def wait_for_voters(self) -> None:
         """Waits until every agent runs, votes and knows a leader."""
