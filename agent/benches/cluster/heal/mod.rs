@@ -106,7 +106,15 @@ pub(crate) fn run(args: &[String]) {
         fleet.trim(fleet.leader_status().next);
         // An agent keeps two checkpoints (snapshots of its state), and deletes log entries only up to the older one.
         // The trim therefore takes effect only when new checkpoints have been written.
-        wait_until("the log is cut", || oldest.iter().all(|path| !path.exists()).then_some(()));
+        wait_until("the log is cut", || {
+            let is_cut = oldest.iter().all(|path| !path.exists());
+            // A brief run writes too little to cause further checkpoints, but each trim causes one.
+            if !is_cut && is_brief() {
+                fleet.fill_streams(1);
+                fleet.trim(fleet.leader_status().next);
+            }
+            is_cut.then_some(())
+        });
     }
     if is_selected("state") {
         report("state", (0..rounds).map(|n| snapshot_transfer(&mut fleet, n + 300)));
