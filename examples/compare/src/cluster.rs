@@ -21,8 +21,9 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// How long one query of a cluster's state may take. Members drop some requests while they have no leader.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long one query of a cluster's state may take. Members drop some requests while they have no leader. An
+/// unoptimised build only shows that the benchmark works, possibly on a busy machine.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(if cfg!(debug_assertions) { 15 } else { 2 });
 
 /// Three members on loopback. Dropping the cluster kills them, and then removes their data.
 pub(crate) struct Cluster {
