@@ -1,7 +1,9 @@
 //! Commands that start a cluster of their own to demonstrate, measure or test it.
 
+mod agent;
 pub(super) mod bench;
 mod cluster;
+mod connect;
 pub(super) mod demo;
 mod home;
 mod keyed_load;

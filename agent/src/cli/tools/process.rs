@@ -76,7 +76,7 @@ impl Launch<'_> {
         let child = command.spawn().map_err(failed)?;
         let pid = child.id().unwrap_or_default();
         running().push(pid);
-        Ok(Process { child, pid })
+        Ok(Process { child, pid, is_killed: false })
     }
 }
 
@@ -84,6 +84,8 @@ impl Launch<'_> {
 pub(crate) struct Process {
     child: Child,
     pid: u32,
+    /// Whether the process was sent SIGKILL.
+    pub(crate) is_killed: bool,
 }
 
 impl Process {
@@ -98,6 +100,7 @@ impl Process {
 
     /// Sends SIGKILL to the process.
     pub(crate) fn kill(&mut self) -> std::io::Result<()> {
+        self.is_killed = true;
         self.child.start_kill()
     }
 

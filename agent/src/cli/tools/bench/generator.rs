@@ -2,7 +2,6 @@
 //!
 //! The caller decides when the load starts, so that all processes start together.
 
-use super::connect::{connect_with, is_forwarding};
 use super::keys::{Getter, KeyLoad, KeyRange, Putter, STORE};
 use super::load::{self, Appender, Measurements, Sink, Window};
 use super::pacer::Pacer;
@@ -10,8 +9,9 @@ use super::payload::Payload;
 use super::shards::LoadedShard;
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit};
+use crate::cli::tools::connect;
 use quorate_certs::Identity;
-use quorate_client::client::{Client, ConnectOptions};
+use quorate_client::client::Client;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -121,8 +121,11 @@ impl LoadGenerator {
     /// Connects all clients.
     pub(super) async fn connect(job: Job, identity: &Arc<Identity>) -> Result<Self, CliError> {
         let connect = |_| {
-            let options = ConnectOptions::new(job.addrs.clone(), identity.clone()).timeout(job.timeout);
-            connect_with(if job.is_pinned { options.pinned() } else { options })
+            if job.is_pinned {
+                connect::pinned(&job.addrs, identity, job.timeout)
+            } else {
+                connect::failover(&job.addrs, 0, identity, job.timeout)
+            }
         };
         let clients: Vec<_> = (0..job.clients.min(job.appends_in_flight())).map(connect).collect::<Result<_, _>>()?;
         let job = Arc::new(job);
@@ -229,4 +232,10 @@ impl LogLoad {
         };
         measured.map_err(|e| find::error(e, job.workload != Workload::Get))
     }
+}
+
+/// Returns whether the agent that `client` is connected to forwards appends, because it is not the leader.
+async fn is_forwarding(client: &Client) -> Result<bool, CliError> {
+    let status = client.status().await.map_err(|e| find::error(e, false))?;
+    Ok(status.leader.as_ref() != Some(&status.name))
 }

@@ -4,7 +4,6 @@
 //! An append counts only once it is durable on a quorum; Quorate has no weaker kind of append.
 
 mod arguments;
-mod connect;
 mod floor;
 mod generator;
 mod keys;

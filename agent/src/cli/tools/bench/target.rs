@@ -4,12 +4,13 @@
 //! so.
 
 use super::arguments::{BenchArgs, Via};
-use super::connect::connect_with;
 use super::shards::Selection;
 use crate::cli::find::{self, Route};
 use crate::cli::output::{CliError, Exit};
+use crate::cli::tools::connect;
+use crate::cli::tools::launcher::wait::has_vote;
 use quorate_certs::Identity;
-use quorate_client::client::{Client, ConnectOptions};
+use quorate_client::client::Client;
 use quorate_protocol::api::{Member, Status};
 use quorate_protocol::limits::printable;
 use quorate_server::descriptor::Descriptor;
@@ -67,7 +68,7 @@ impl Target {
     ) -> Result<Self, CliError> {
         let Route { mut addrs, certs, identity } = route;
         let identity = Arc::new(identity);
-        let client = connect(addrs.clone(), &identity, timeout)?;
+        let client = connect::failover(&addrs, 0, &identity, timeout)?;
         let failed = |e| find::error(e, false);
         let selection = match args.shards() {
             Some(filter) => Some(Selection::find(&client, filter).await?),
@@ -87,7 +88,7 @@ impl Target {
         }
         let votes = |member: &&Member| match &selection {
             Some(selection) => selection.has_voter(&member.name),
-            None => member.raft == "voter" || member.raft == "leader",
+            None => has_vote(&member.raft),
         };
         let voting: Vec<_> = members.iter().filter(votes).collect();
         let is_local = |member: &&&Member| {
@@ -131,7 +132,7 @@ impl Target {
 
     /// Creates a client with its own connection.
     pub(super) fn client(&self) -> Result<Client, CliError> {
-        connect(self.addrs.clone(), &self.identity, self.timeout)
+        connect::failover(&self.addrs, 0, &self.identity, self.timeout)
     }
 
     /// Returns whether all voters run on this machine.
@@ -166,9 +167,4 @@ fn median_round_trip_us(voting: &[&Member]) -> Option<f64> {
     let mut round_trips: Vec<_> = voting.iter().filter_map(|member| member.rtt_ms).filter(|ms| *ms > 0.0).collect();
     round_trips.sort_by(f64::total_cmp);
     round_trips.get(round_trips.len() / 2).map(|ms| ms * 1e3)
-}
-
-/// Creates a client that tries `addrs` in order.
-pub(super) fn connect(addrs: Vec<String>, identity: &Arc<Identity>, timeout: Duration) -> Result<Client, CliError> {
-    connect_with(ConnectOptions::new(addrs, identity.clone()).timeout(timeout))
 }

@@ -222,7 +222,7 @@ async fn kill_leader(
     tokio::time::sleep(LOAD_AFTER_RECOVERY).await;
     let began = Instant::now();
     narrator.wait(&format!("restarting {leader}"));
-    cluster.restart(&leader).await?;
+    cluster.restart_killed().await?;
     cluster.wait_until_caught_up(&leader, STEP_TIMEOUT).await?;
     report.rejoined_ms = millis(began.elapsed());
     narrator.done(&format!(
@@ -243,7 +243,7 @@ async fn kill_all_agents(
     narrator.step(&format!("kill -9 all {} agents at once, while clients are appending", cluster.len()));
     let began = Instant::now();
     narrator.wait("restarting all agents");
-    cluster.restart_all().await?;
+    cluster.restart_killed().await?;
     let ack = load.first_ack_issued_after(began, STEP_TIMEOUT).await?;
     report.recovered_ms = millis(ack - began);
     narrator

@@ -5,13 +5,12 @@
 use super::boots;
 use super::proxy::Proxy;
 use crate::cli::output::{CliError, Exit};
-use crate::cli::tools::cluster::certs_error;
-use crate::cli::tools::launcher::command::{ANY_PORT, Launch};
-use crate::cli::tools::launcher::layout::{AgentPaths, Layout, LayoutError};
+use crate::cli::tools::agent::{Agent, agent_name, client_identity, create_layout};
+use crate::cli::tools::connect;
+use crate::cli::tools::launcher::command::Launch;
 use crate::cli::tools::process::Process;
 use quorate_certs::{Identity, Role};
-use quorate_client::client::{Client, ClientError, ConnectOptions};
-use quorate_server::descriptor;
+use quorate_client::client::{Client, ClientError};
 use quorate_transport::BindError;
 use rustix::process::Signal;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -35,13 +34,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Exit code of an agent whose port is already in use.
 const EXIT_BAD_CONFIG: i32 = 78;
 
-/// An agent under test.
-pub(super) struct Agent {
-    pub(super) name: String,
-    pub(super) certs: PathBuf,
-    pub(super) data: PathBuf,
-    pub(super) log: PathBuf,
-    process: Option<Process>,
+/// The effects of the faults on one agent.
+#[derive(Clone, Default)]
+pub(super) struct AgentState {
     /// Whether the process was sent SIGSTOP and not yet SIGCONT.
     is_paused: bool,
     /// The fault that is currently being applied to this agent, if any, as an index into the fault schedule.
@@ -56,7 +51,7 @@ pub(super) struct Agent {
 /// Each agent's addresses and the number of times that it has been started. Shared with the tasks that act as clients.
 pub(super) struct AgentDirectory {
     /// The proxy address of each agent.
-    pub(super) public: Vec<SocketAddr>,
+    pub(super) public: Vec<String>,
     real: Vec<Mutex<SocketAddr>>,
     start_counts: Vec<AtomicU64>,
     /// The directory in which the agents publish their descriptor files.
@@ -83,23 +78,18 @@ impl AgentDirectory {
 
     /// Returns a client that may append. It connects only to this agent, through the fault-injecting proxy.
     pub(super) fn pinned(&self, agent: usize, timeout: Duration) -> Result<Client, CliError> {
-        let options = ConnectOptions::new([self.public[agent].to_string()], self.app.clone());
-        connect(options.timeout(timeout).pinned())
+        connect::pinned(&self.public[agent..=agent], &self.app, timeout)
     }
 
     /// Returns a client that may append. It starts at agent `first` and fails over to the others, always through the
     /// fault-injecting proxy.
     pub(super) fn failover_client(&self, first: usize, timeout: Duration) -> Result<Client, CliError> {
-        let mut addrs: Vec<_> = self.public.iter().map(ToString::to_string).collect();
-        let by = first % addrs.len().max(1);
-        addrs.rotate_left(by);
-        connect(ConnectOptions::new(addrs, self.app.clone()).timeout(timeout))
+        connect::failover(&self.public, first, &self.app, timeout)
     }
 
     /// Returns an admin client that bypasses the proxy, so that it reaches a running agent despite network faults.
     pub(super) fn operator(&self, agent: usize, timeout: Duration) -> Result<Client, CliError> {
-        let options = ConnectOptions::new([self.real(agent).to_string()], self.ops.clone());
-        connect(options.timeout(timeout).pinned())
+        connect::pinned(&[self.real(agent).to_string()], &self.ops, timeout)
     }
 
     /// Sends an admin request to each agent in turn until one succeeds. `what` names it in the error.
@@ -126,14 +116,6 @@ impl AgentDirectory {
     }
 }
 
-fn agent_name(agent: usize) -> String {
-    format!("n{}", agent + 1)
-}
-
-fn connect(options: ConnectOptions) -> Result<Client, CliError> {
-    Client::new(options).map_err(|e| CliError::from_parts(Exit::Error, e.what_and_next()))
-}
-
 /// An agent process that exited on its own.
 #[derive(Clone, Debug)]
 pub(super) struct AgentExit {
@@ -154,6 +136,7 @@ impl AgentExit {
 /// All agents under test.
 pub(super) struct Fleet {
     pub(super) agents: Vec<Agent>,
+    pub(super) states: Vec<AgentState>,
     pub(super) directory: Arc<AgentDirectory>,
     proxy: Arc<Proxy>,
     scratch: PathBuf,
@@ -162,44 +145,26 @@ pub(super) struct Fleet {
 impl Fleet {
     /// Creates directories and certificates under `home`, without starting any agent.
     pub(super) fn prepare(home: &Path, nodes: usize, proxy: Arc<Proxy>) -> Result<Self, CliError> {
-        let unmade =
-            |dir: &Path, e: std::io::Error| CliError::system(&format!("cannot make {}", dir.display()), &e, "");
         let scratch = home.join("spare");
-        std::fs::create_dir(&scratch).map_err(|e| unmade(&scratch, e))?;
-        let layout = Layout::create(home).map_err(|e| certs_error(&e))?;
-        let runtime = layout.runtime_dir();
+        std::fs::create_dir(&scratch)
+            .map_err(|e| CliError::system(&format!("cannot make {}", scratch.display()), &e, ""))?;
+        let layout = create_layout(home)?;
         let (mut agents, mut real) = (Vec::with_capacity(nodes), Vec::with_capacity(nodes));
         for i in 0..nodes {
-            let name = agent_name(i);
-            let AgentPaths { certs, data, log } = layout.prepare_agent(&name).map_err(|error| match error {
-                LayoutError::Certs(e) => certs_error(&e),
-                LayoutError::Directory { path, source } => unmade(&path, source),
-            })?;
-            agents.push(Agent {
-                name,
-                certs,
-                data,
-                log,
-                process: None,
-                is_paused: false,
-                busy: None,
-                exit_expected: false,
-                may_leave: false,
-            });
+            agents.push(Agent::prepare(&layout, i)?);
             let port = free_port()?;
             proxy.set_real(i, port);
             real.push(Mutex::new(port));
         }
-        let client = |role, name| -> Result<Arc<Identity>, CliError> {
-            let dir = layout.issuer.client(name, role).map_err(|e| certs_error(&e))?;
-            Identity::load(&dir).map(Arc::new).map_err(|e| certs_error(&e))
-        };
-        let (app, ops) = (client(Role::Append, "app")?, client(Role::Admin, "ops")?);
-        descriptor::usable(&runtime, true).map_err(|e| CliError::from_parts(Exit::Error, e.what_and_next()))?;
-        let public = (0..nodes).map(|i| proxy.public(i)).collect();
-        let start_counts = (0..nodes).map(|_| AtomicU64::new(0)).collect();
-        let directory = Arc::new(AgentDirectory { public, real, start_counts, runtime, app, ops });
-        Ok(Self { agents, directory, proxy, scratch })
+        let directory = Arc::new(AgentDirectory {
+            public: (0..nodes).map(|i| proxy.public(i).to_string()).collect(),
+            real,
+            start_counts: (0..nodes).map(|_| AtomicU64::new(0)).collect(),
+            runtime: layout.runtime_dir(),
+            app: Arc::new(client_identity(&layout, "app", Role::Append)?.1),
+            ops: Arc::new(client_identity(&layout, "ops", Role::Admin)?.1),
+        });
+        Ok(Self { agents, states: vec![AgentState::default(); nodes], directory, proxy, scratch })
     }
 
     pub(super) fn len(&self) -> usize {
@@ -222,51 +187,32 @@ impl Fleet {
 
     /// Returns whether the agent is running and not paused.
     pub(super) fn is_active(&self, agent: usize) -> bool {
-        self.is_running(agent) && !self.agents[agent].is_paused
+        self.is_running(agent) && !self.states[agent].is_paused
     }
 
     /// Starts the agent on its data directory. `bootstrap` creates a new cluster, so it may be set only on the very
     /// first start. If it were set on a later start, an agent that is cut off by a partition could create a second
     /// cluster.
     pub(super) fn start(&mut self, agent: usize, bootstrap: bool) -> Result<(), CliError> {
-        let data = self.agents[agent].data.clone();
-        let real = self.directory.real(agent);
-        let process = self.launch(agent, &data, &real.to_string(), Some(self.directory.public[agent]), bootstrap)?;
+        let (bind, join) = (self.directory.real(agent).to_string(), self.others(agent));
+        let advertise = Some(self.directory.public[agent].as_str());
+        let process = Launch { bind: &bind, advertise, bootstrap, ..self.agents[agent].launch(&join) }.spawn()?;
         self.directory.start_counts[agent].fetch_add(1, Ordering::SeqCst);
-        let state = &mut self.agents[agent];
-        (state.process, state.is_paused, state.exit_expected) = (Some(process), false, false);
+        self.agents[agent].process = Some(process);
+        (self.states[agent].is_paused, self.states[agent].exit_expected) = (false, false);
         Ok(())
     }
 
     /// Starts a second process of this agent, with another data directory and address.
     pub(super) fn start_on(&self, agent: usize, data: &Path) -> Result<Process, CliError> {
-        self.launch(agent, data, ANY_PORT, None, false)
+        Launch { data, ..self.agents[agent].launch(&self.others(agent)) }.spawn()
     }
 
-    fn launch(
-        &self,
-        agent: usize,
-        data: &Path,
-        bind: &str,
-        advertise: Option<SocketAddr>,
-        bootstrap: bool,
-    ) -> Result<Process, CliError> {
-        let state = &self.agents[agent];
-        let others = (0..self.len()).filter(|other| *other != agent);
-        let join: Vec<_> = others.map(|other| self.directory.public[other].to_string()).collect();
-        let advertise = advertise.map(|addr| addr.to_string());
-        let launch = Launch {
-            name: &state.name,
-            certs: &state.certs,
-            data,
-            log: &state.log,
-            runtime: &self.directory.runtime,
-            bind,
-            advertise: advertise.as_deref(),
-            join: &join,
-            bootstrap,
-        };
-        launch.spawn()
+    /// Returns the proxy addresses of all agents except `agent`.
+    fn others(&self, agent: usize) -> Vec<String> {
+        let mut others = self.directory.public.clone();
+        others.remove(agent);
+        others
     }
 
     /// Returns whether the agent exited because its port was in use. Another program may have taken the port while the
@@ -284,61 +230,37 @@ impl Fleet {
         Ok(())
     }
 
-    fn failed(&self, agent: usize, what: &str, e: &dyn std::fmt::Display) -> CliError {
-        CliError::system(&format!("cannot {what} {}", self.name(agent)), e, "")
-    }
-
-    /// Sends SIGKILL without waiting for the process to exit.
-    pub(super) fn send_kill(&mut self, agent: usize) -> Result<(), CliError> {
-        let result = self.agents[agent].process.as_mut().map_or(Ok(()), Process::kill);
-        result.map_err(|e| self.failed(agent, "kill", &e))
-    }
-
-    /// Sends SIGKILL and waits for the process to exit.
-    pub(super) async fn kill(&mut self, agent: usize) -> Result<(), CliError> {
-        self.send_kill(agent)?;
-        let Some(process) = self.agents[agent].process.take() else { return Ok(()) };
-        self.agents[agent].is_paused = false;
-        let gone = process.reap().await.map_err(|e| self.failed(agent, "wait for", &e))?;
-        gone.map(|_| ()).ok_or_else(|| self.failed(agent, "end", &"kill -9 was sent"))
-    }
-
     /// Sends SIGTERM and waits for the process to exit. Returns false if it had to be killed.
     pub(super) async fn stop(&mut self, agent: usize) -> Result<bool, CliError> {
-        self.agents[agent].exit_expected = true;
-        self.signal(agent, Signal::TERM)?;
+        self.states[agent].exit_expected = true;
+        let agent = &mut self.agents[agent];
+        agent.signal(Signal::TERM)?;
         let deadline = Instant::now() + STOP_TIMEOUT;
         let mut has_ended = false;
         while !has_ended && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
-            has_ended = self.agents[agent].process.as_mut().is_none_or(|process| process.exit_status().is_some());
+            has_ended = agent.process.is_none() || agent.exit_status().is_some();
         }
-        self.kill(agent).await?;
+        agent.kill().await?;
         Ok(has_ended)
     }
 
     pub(super) fn pause(&mut self, agent: usize) -> Result<(), CliError> {
-        self.agents[agent].is_paused = true;
-        self.signal(agent, Signal::STOP)
+        self.states[agent].is_paused = true;
+        self.agents[agent].signal(Signal::STOP)
     }
 
     pub(super) fn resume(&mut self, agent: usize) -> Result<(), CliError> {
-        self.agents[agent].is_paused = false;
-        self.signal(agent, Signal::CONT)
-    }
-
-    fn signal(&mut self, agent: usize, signal: Signal) -> Result<(), CliError> {
-        let sent = self.agents[agent].process.as_mut().map_or(Ok(()), |process| process.signal(signal));
-        sent.map_err(|e| self.failed(agent, "signal", &e))
+        self.states[agent].is_paused = false;
+        self.agents[agent].signal(Signal::CONT)
     }
 
     /// Returns the agents that exited on their own since the last call.
     pub(super) async fn exits(&mut self) -> Result<Vec<AgentExit>, CliError> {
         let mut exits = Vec::new();
         for agent in 0..self.len() {
-            let ended = self.agents[agent].process.as_mut().and_then(Process::exit_status);
-            let Some(status) = ended else { continue };
-            self.kill(agent).await?;
+            let Some(status) = self.agents[agent].exit_status() else { continue };
+            self.agents[agent].kill().await?;
             exits.push(AgentExit { agent, status });
         }
         Ok(exits)

@@ -2,6 +2,7 @@
 //! The history checker does not use these statuses; it trusts only what clients observed.
 
 use super::fleet::AgentDirectory;
+use crate::cli::tools::launcher::wait::has_vote;
 use quorate_protocol::api::Status;
 use quorate_protocol::diagnosis::Cause;
 use std::collections::BTreeMap;
@@ -87,7 +88,7 @@ impl StatusMonitor {
     /// Returns why this agent is not yet a healthy voter that has applied index `goal`, or `None` if it is.
     pub(super) fn problem(&self, agent: usize, goal: u64) -> Option<String> {
         let Some(status) = self.of(agent) else { return Some("it does not answer".into()) };
-        if status.raft != "voter" && status.raft != "leader" {
+        if !has_vote(&status.raft) {
             return Some(format!("it is {}", status.raft));
         }
         if status.leader.is_none() {

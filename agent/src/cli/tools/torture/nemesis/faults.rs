@@ -18,10 +18,10 @@ impl Nemesis<'_> {
     pub(super) async fn kill(&mut self, number: usize, agents: &[usize]) -> Result<Option<ActiveFault>, CliError> {
         for agent in agents {
             self.reserve(number, *agent);
-            self.fleet.send_kill(*agent)?;
+            self.fleet.agents[*agent].send_kill()?;
         }
         for agent in agents {
-            self.fleet.kill(*agent).await?;
+            self.fleet.agents[*agent].kill().await?;
         }
         self.tally.add("kills", agents.len() as u64);
         Ok(Some(ActiveFault::Down(agents.to_vec())))
@@ -89,7 +89,7 @@ impl Nemesis<'_> {
     pub(super) fn leave(&mut self, number: usize, victim: usize) -> Result<Option<ActiveFault>, CliError> {
         self.mark_damaged(victim);
         self.reserve(number, victim);
-        self.fleet.agents[victim].may_leave = true;
+        self.fleet.states[victim].may_leave = true;
         let client = self.fleet.directory.operator(victim, REQUEST_TIMEOUT)?;
         // Leave in the background, because a partition may have to heal before the request can succeed.
         let leaving = tokio::spawn(async move {

@@ -223,7 +223,7 @@ impl<'a> Nemesis<'a> {
     }
 
     fn is_free(&self, agent: usize) -> bool {
-        self.fleet.agents[agent].busy.is_none() && self.fleet.is_active(agent)
+        self.fleet.states[agent].busy.is_none() && self.fleet.is_active(agent)
     }
 
     fn free(&self) -> Vec<usize> {
@@ -385,7 +385,7 @@ impl<'a> Nemesis<'a> {
     }
 
     fn reserve(&mut self, number: usize, agent: usize) {
-        self.fleet.agents[agent].busy = Some(number);
+        self.fleet.states[agent].busy = Some(number);
     }
 
     fn mark_damaged(&mut self, agent: usize) {
@@ -466,7 +466,7 @@ impl<'a> Nemesis<'a> {
                 vec![agent]
             }
             ActiveFault::OldCopy(agent, saved_dir) => {
-                self.fleet.kill(agent).await?;
+                self.fleet.agents[agent].kill().await?;
                 self.wipe_data_dir(agent)?;
                 let data = &self.fleet.agents[agent].data;
                 copy_dir(&saved_dir, data).map_err(|e| CliError::system("cannot restore a directory", &e, ""))?;
@@ -477,7 +477,7 @@ impl<'a> Nemesis<'a> {
             ActiveFault::Down(agents) => agents,
         };
         for agent in reserved {
-            self.fleet.agents[agent].busy = None;
+            self.fleet.states[agent].busy = None;
             if !self.fleet.is_running(agent) {
                 self.fleet.start(agent, false)?;
             }

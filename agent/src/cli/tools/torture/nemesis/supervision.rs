@@ -38,7 +38,7 @@ impl Nemesis<'_> {
             self.handle_exit(&exit)?;
         }
         for agent in 0..self.fleet.len() {
-            if !self.fleet.is_running(agent) && self.fleet.agents[agent].busy.is_none() {
+            if !self.fleet.is_running(agent) && self.fleet.states[agent].busy.is_none() {
                 self.fleet.start(agent, false)?;
             }
             if self.watch.problem(agent, 0).is_none() {
@@ -49,7 +49,7 @@ impl Nemesis<'_> {
         let mut healed = 0;
         self.damaged.retain(|replica| {
             let has_restarted = fleet.directory.start_count(replica.agent) > replica.start_count
-                && fleet.agents[replica.agent].busy.is_none();
+                && fleet.states[replica.agent].busy.is_none();
             let has_recovered = has_restarted && watch.problem(replica.agent, replica.target_index).is_none();
             if has_recovered {
                 healed += 1;
@@ -67,7 +67,7 @@ impl Nemesis<'_> {
         let agent = exit.agent;
         let name = self.fleet.name(agent).to_owned();
         let log = logs::tail_of(&self.fleet.agents[agent].log).unwrap_or_default();
-        let state = &mut self.fleet.agents[agent];
+        let state = &mut self.fleet.states[agent];
         if exit.status.success() && (state.exit_expected || state.may_leave) {
             (state.exit_expected, state.may_leave) = (false, false);
             return Ok(());
