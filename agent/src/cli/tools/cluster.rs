@@ -4,11 +4,11 @@
 
 use super::agent::{Agent, certs_error, client_identity, create_layout};
 use super::connect;
+use super::interrupt::{AGENTS_STOPPED, unless_interrupted};
 use super::launcher::command::{ANY_PORT, Launch};
 use super::launcher::layout::Layout;
-use super::launcher::logs;
 use super::launcher::wait::{expected_voters, has_vote};
-use super::process::Process;
+use super::process::{Process, kill_agents_on_panic};
 use crate::cli::find::{self, Route};
 use crate::cli::output::{CliError, Exit};
 use quorate_certs::{Identity, Role};
@@ -20,7 +20,10 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::runtime::Runtime;
 
+/// Number of lines shown from each agent's log when a command fails.
+pub(crate) const LOG_LINES: usize = 12;
 /// Interval at which a condition is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout for a single request.
@@ -40,8 +43,25 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Creates directories and certificates under `home`, without starting any agent.
-    pub(crate) fn prepare(home: &Path, nodes: usize) -> Result<Self, CliError> {
+    /// Runs `steps` on a new cluster under `home`, whose `nodes` agents have not started yet. Kills all agents
+    /// afterwards, also if the steps fail or are interrupted.
+    pub(crate) fn run<T>(
+        runtime: &Runtime,
+        home: &Path,
+        nodes: usize,
+        steps: impl AsyncFnOnce(&mut Self) -> Result<T, CliError>,
+    ) -> Result<T, CliError> {
+        // A panic aborts without unwinding, so no destructor would stop the agents.
+        kill_agents_on_panic(home);
+        let mut cluster = Self::prepare(home, nodes)?;
+        runtime.block_on(async {
+            let result = unless_interrupted(Box::pin(steps(&mut cluster)), AGENTS_STOPPED).await;
+            cluster.shutdown().await;
+            result
+        })
+    }
+
+    fn prepare(home: &Path, nodes: usize) -> Result<Self, CliError> {
         let layout = create_layout(home)?;
         let agents = (0..nodes).map(|i| Agent::prepare(&layout, i)).collect::<Result<_, _>>()?;
         let (_, identity) = client_identity(&layout, CLIENT_NAME, Role::Append)?;
@@ -144,7 +164,7 @@ impl Cluster {
     }
 
     /// Kills all agents and waits for them to exit.
-    pub(crate) async fn shutdown(&mut self) {
+    async fn shutdown(&mut self) {
         let _ = self.kill_all();
         for agent in &mut self.agents {
             let _ = agent.kill().await;
@@ -256,11 +276,6 @@ impl Cluster {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-    }
-
-    /// Returns the last `lines` lines of every agent's log file.
-    pub(crate) fn log_tails(&self, lines: usize) -> Vec<String> {
-        self.agents.iter().flat_map(|agent| logs::excerpt(&agent.log, lines, printable)).collect()
     }
 }
 

@@ -2,7 +2,10 @@
 //!
 //! An existing directory is never reused.
 
+use super::agent::agent_name;
+use super::launcher::{layout, logs};
 use crate::cli::output::{CliError, Ui};
+use quorate_protocol::limits::printable;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
@@ -49,12 +52,15 @@ impl ClusterDir {
         }
     }
 
-    /// Prints `logs` after a failure. Unless the command was stopped on purpose (Ctrl-C or a closed pipe), keeps the
-    /// directory for debugging and names it in the error's hint.
-    pub(crate) fn after_failure(self, error: CliError, logs: &[String], ui: &Ui) -> CliError {
-        logs.iter().for_each(|line| ui.note(line));
+    /// Unless the command was stopped on purpose (Ctrl-C or a closed pipe), prints the last `lines` lines of each
+    /// agent's log, keeps the directory for debugging and names it in the error's hint.
+    pub(crate) fn after_failure(self, error: CliError, lines: usize, ui: &Ui) -> CliError {
         if error.is_quiet() {
             return error;
+        }
+        let paths = (0..).map(|index| layout::log_path(self.path(), &agent_name(index)));
+        for path in paths.take_while(|path| path.parent().is_some_and(Path::exists)) {
+            logs::excerpt(&path, lines, printable).iter().for_each(|line| ui.note(line));
         }
         CliError { hint: format!("logs, data and certificates are in {}", self.keep().display()), ..error }
     }

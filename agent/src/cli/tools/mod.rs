@@ -6,6 +6,7 @@ mod cluster;
 mod connect;
 pub(super) mod demo;
 mod home;
+mod interrupt;
 mod keyed_load;
 mod launcher;
 mod process;

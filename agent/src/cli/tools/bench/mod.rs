@@ -24,12 +24,11 @@ mod verify;
 
 pub(crate) use arguments::BenchArgs;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, LOG_LINES};
 use super::home::ClusterDir;
-use super::process as agents;
+use super::interrupt::unless_interrupted;
 use crate::cli::Global;
 use crate::cli::find::{self, AgentTarget};
-use crate::cli::interrupt;
 use crate::cli::output::{CliError, Exit, Ui};
 use floor::FloorConfig;
 use generator::Pace;
@@ -44,8 +43,6 @@ use target::Target;
 
 /// Timeout for each step of starting a cluster.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
-/// Number of lines shown from each agent's log when the temporary cluster fails.
-const LOG_LINES: usize = 12;
 
 /// Runs the benchmark and prints results as they become available.
 pub(crate) fn run(global: &Global, args: &BenchArgs, ui: &Ui) -> Result<(), CliError> {
@@ -87,14 +84,7 @@ async fn bench_existing_cluster(global: &Global, args: &BenchArgs, paces: &[Pace
 
 /// Runs the benchmark, and deletes its keys if it fails or is interrupted. A run that completes deletes them itself.
 async fn run_with_cleanup(bench: &Bench<'_>, paces: &[Pace], keys: &KeySpace) -> Result<Report, CliError> {
-    let result = tokio::select! {
-        result = bench.run(paces) => result,
-        signal = interrupt::interrupted() => Err(CliError::new(
-            Exit::Interrupted,
-            format!("interrupted ({signal})"),
-            "the keys of the benchmark were deleted",
-        )),
-    };
+    let result = unless_interrupted(Box::pin(bench.run(paces)), "the keys of the benchmark were deleted").await;
     let Err(error) = result else { return result };
     let client = bench.target.client()?;
     let deleted = keys.delete_after_abort(&client).await;
@@ -117,48 +107,19 @@ fn bench_temporary_cluster(
     runtime: &tokio::runtime::Runtime,
 ) -> Result<(), CliError> {
     let home = ClusterDir::temporary("quorate-bench-", args.dir.as_deref(), "give a directory with --dir")?;
-    // A panic aborts without unwinding, so no destructor would stop the agents.
-    agents::kill_agents_on_panic(home.path());
-    let result = runtime.block_on(async {
-        let mut cluster = Cluster::prepare(home.path(), nodes.into()).map_err(|e| (e, Vec::new()))?;
-        let result = tokio::select! {
-            result = start_and_bench(global, args, &mut cluster, home.path().to_owned(), paces, ui) => result,
-            signal = interrupt::interrupted() => Err(CliError::new(
-                Exit::Interrupted,
-                format!("interrupted ({signal})"),
-                "the agents were stopped",
-            )),
-        };
-        cluster.shutdown().await;
-        result.map_err(|error| {
-            let logs = if error.is_quiet() { Vec::new() } else { cluster.log_tails(LOG_LINES) };
-            (error, logs)
-        })
+    let result = Cluster::run(runtime, home.path(), nodes.into(), async |cluster| {
+        let progress = Progress::begin();
+        progress.set_message("a cluster forms");
+        cluster.start_all(STEP_TIMEOUT).await?;
+        cluster.wait_for_voters(STEP_TIMEOUT).await?;
+        let target = Target::inspect(cluster.route()?, args, global.timeout, &cluster.running()).await?;
+        let floor_config = floor_config(args, &target, Some(home.path().to_owned()));
+        let keys = measure::choose_keys(args, &target).await?;
+        let (target, floor_config, keys) = (&target, &floor_config, keys.as_ref());
+        let bench = Bench { args, target, floor_config, temporary_cluster: true, keys, ui, progress: &progress };
+        finish_report(bench.run(paces).await?, ui)
     });
-    match result {
-        Ok(()) => Ok(()),
-        Err((error, logs)) => Err(home.after_failure(error, &logs, ui)),
-    }
-}
-
-async fn start_and_bench(
-    global: &Global,
-    args: &BenchArgs,
-    cluster: &mut Cluster,
-    home: PathBuf,
-    paces: &[Pace],
-    ui: &Ui,
-) -> Result<(), CliError> {
-    let progress = Progress::begin();
-    progress.set_message("a cluster forms");
-    cluster.start_all(STEP_TIMEOUT).await?;
-    cluster.wait_for_voters(STEP_TIMEOUT).await?;
-    let target = Target::inspect(cluster.route()?, args, global.timeout, &cluster.running()).await?;
-    let floor_config = floor_config(args, &target, Some(home));
-    let keys = measure::choose_keys(args, &target).await?;
-    let (target, floor_config, keys) = (&target, &floor_config, keys.as_ref());
-    let bench = Bench { args, target, floor_config, temporary_cluster: true, keys, ui, progress: &progress };
-    finish_report(bench.run(paces).await?, ui)
+    result.map_err(|error| home.after_failure(error, LOG_LINES, ui))
 }
 
 fn floor_config(args: &BenchArgs, target: &Target, dir: Option<PathBuf>) -> FloorConfig {

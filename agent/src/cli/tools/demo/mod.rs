@@ -8,12 +8,10 @@ mod load;
 mod topics;
 mod verify;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, LOG_LINES};
 use super::home::ClusterDir;
-use super::process;
 use super::timeline::Timeline;
 use crate::cli::Global;
-use crate::cli::interrupt;
 use crate::cli::output::{CliError, Exit, Ui, thousands};
 use clap::Args;
 use load::Load;
@@ -27,8 +25,6 @@ use verify::Verdict;
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the load continues after each recovery, so that there are records from that period to verify.
 const LOAD_AFTER_RECOVERY: Duration = Duration::from_millis(500);
-/// Number of lines shown from each agent's log when the demo fails.
-const LOG_LINES: usize = 12;
 
 /// Arguments of `quorate demo`.
 #[derive(Debug, Args)]
@@ -84,45 +80,27 @@ struct Report {
     seconds: f64,
 }
 
-/// Runs the demo. Succeeds only if no acknowledged record was lost or duplicated and all replicas are identical.
-pub(crate) fn run(global: &Global, args: &DemoArgs, ui: &Ui) -> Result<(), CliError> {
-    if args.topics {
-        return run_on_cluster(global, args, ui, async |cluster, narrator| topics::run_steps(cluster, narrator).await);
-    }
-    run_on_cluster(global, args, ui, async |cluster, narrator| run_steps(args, cluster, narrator).await)
+/// The report of either demo.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum AnyReport {
+    Failover(Report),
+    Topics(topics::Report),
 }
 
-/// Runs `steps` on a new cluster, prints their report, and cleans up however they end.
-fn run_on_cluster<R: Serialize>(
-    global: &Global,
-    args: &DemoArgs,
-    ui: &Ui,
-    steps: impl AsyncFnOnce(&mut Cluster, &Timeline<'_>) -> Result<R, CliError>,
-) -> Result<(), CliError> {
+/// Runs the demo. Succeeds only if no acknowledged record was lost or duplicated and all replicas are identical.
+pub(crate) fn run(global: &Global, args: &DemoArgs, ui: &Ui) -> Result<(), CliError> {
     crate::cli::logging::start_client(global.log.as_deref())?;
     let home = match &args.keep {
         Some(dir) => ClusterDir::keep_in(dir)?,
         None => ClusterDir::temporary("quorate-demo-", None, "use --keep DIR")?,
     };
-    // A panic aborts without unwinding, so no destructor would stop the agents.
-    process::kill_agents_on_panic(home.path());
     let narrator = Timeline::begin(ui);
-    let result = crate::cli::runtime()?.block_on(async {
-        let mut cluster = Cluster::prepare(home.path(), args.nodes.into()).map_err(|e| (e, Vec::new()))?;
-        let result = tokio::select! {
-            result = steps(&mut cluster, &narrator) => result,
-            signal = interrupt::interrupted() => Err(CliError::new(
-                Exit::Interrupted,
-                format!("interrupted ({signal})"),
-                "the agents were stopped",
-            )),
-        };
-        cluster.shutdown().await;
-        let logs = match &result {
-            Err(error) if !error.is_quiet() => cluster.log_tails(LOG_LINES),
-            _ => Vec::new(),
-        };
-        result.map_err(|error| (error, logs))
+    let result = Cluster::run(&crate::cli::runtime()?, home.path(), args.nodes.into(), async |cluster| {
+        if args.topics {
+            return topics::run_steps(cluster, &narrator).await.map(AnyReport::Topics);
+        }
+        run_steps(args, cluster, &narrator).await.map(AnyReport::Failover)
     });
     narrator.clear_progress();
     match result {
@@ -135,7 +113,7 @@ fn run_on_cluster<R: Serialize>(
             }
             Ok(())
         }
-        Err((error, logs)) => Err(home.after_failure(error, &logs, ui)),
+        Err(error) => Err(home.after_failure(error, LOG_LINES, ui)),
     }
 }
 

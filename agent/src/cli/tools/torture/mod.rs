@@ -31,11 +31,11 @@ mod watch;
 pub(crate) use arguments::TortureArgs;
 
 use super::home::ClusterDir;
-use super::launcher::{layout, logs};
+use super::interrupt::{AGENTS_STOPPED, unless_interrupted};
+use super::launcher::logs;
 use super::process;
 use super::timeline::Timeline;
 use crate::cli::Global;
-use crate::cli::interrupt;
 use crate::cli::output::{CliError, Exit, Ui, thousands};
 use fleet::Fleet;
 use keys::{KeyCounts, LockCounts};
@@ -91,16 +91,8 @@ pub(crate) fn run(global: &Global, args: &TortureArgs, ui: &Ui) -> Result<(), Cl
     process::kill_agents_on_panic(home.path());
     let narrator = Timeline::begin(ui);
     let runtime = crate::cli::runtime()?;
-    let result = runtime.block_on(async {
-        tokio::select! {
-            result = torture(args, seed, home.path(), &narrator) => result,
-            signal = interrupt::interrupted() => Err(CliError::new(
-                Exit::Interrupted,
-                format!("interrupted ({signal})"),
-                "the agents were stopped",
-            )),
-        }
-    });
+    let run = Box::pin(torture(args, seed, home.path(), &narrator));
+    let result = runtime.block_on(unless_interrupted(run, AGENTS_STOPPED));
     // Cancel the remaining tasks. The agents were killed when the `torture` future was dropped.
     runtime.shutdown_background();
     process::wait_for_dropped();
@@ -108,8 +100,7 @@ pub(crate) fn run(global: &Global, args: &TortureArgs, ui: &Ui) -> Result<(), Cl
     match result {
         Ok(report) => finish_report(report, args, home, ui),
         Err(error) => {
-            let logs = if error.is_quiet() { Vec::new() } else { log_tails(home.path(), args.nodes()) };
-            let failed = home.after_failure(error, &logs, ui);
+            let failed = home.after_failure(error, LOG_LINES, ui);
             Err(CliError { message: format!("seed {seed}: {}", failed.message), ..failed })
         }
     }
@@ -394,10 +385,4 @@ fn report(
     };
     report.apply_tally(&nemesis.tally);
     report
-}
-
-/// Returns the last lines of every agent's log.
-fn log_tails(home: &Path, nodes: usize) -> Vec<String> {
-    let paths = (1..=nodes).map(|n| layout::log_path(home, &format!("n{n}")));
-    paths.flat_map(|path| logs::excerpt(&path, LOG_LINES, quorate_protocol::limits::printable)).collect()
 }
