@@ -3,10 +3,11 @@
 //! No child is left running, even after a panic. Only processes started here are signalled.
 
 use super::launcher::command::{Launch, isolated};
+use super::mutex::lock;
 use crate::cli::output::CliError;
 use std::path::Path;
 use std::process::ExitStatus;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 use tokio::process::{Child, Command};
 
@@ -16,10 +17,6 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Ids of the running children, which the panic hook kills.
 static RUNNING: Mutex<Vec<u32>> = Mutex::new(Vec::new());
 
-fn running() -> MutexGuard<'static, Vec<u32>> {
-    RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Installs a panic hook that kills all agents before the process aborts. The directory `home` is kept, as after any
 /// failure.
 pub(crate) fn kill_agents_on_panic(home: &Path) {
@@ -27,7 +24,7 @@ pub(crate) fn kill_agents_on_panic(home: &Path) {
     let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         previous_hook(info);
-        for pid in running().drain(..) {
+        for pid in lock(&RUNNING).drain(..) {
             kill_by_id(pid);
         }
         eprintln!("the agents were stopped; logs, data and certificates are in {}", home.display());
@@ -52,7 +49,7 @@ fn kill_by_id(_: u32) {}
 pub(crate) fn wait_for_dropped() {
     use rustix::process::{Pid, WaitOptions, waitpid};
     let deadline = std::time::Instant::now() + EXIT_TIMEOUT;
-    for pid in std::mem::take(&mut *running()) {
+    for pid in std::mem::take(&mut *lock(&RUNNING)) {
         let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { continue };
         // An error means that the child was already reaped.
         while matches!(waitpid(Some(pid), WaitOptions::NOHANG), Ok(None)) && std::time::Instant::now() < deadline {
@@ -75,7 +72,7 @@ impl Launch<'_> {
         command.process_group(0);
         let child = command.spawn().map_err(failed)?;
         let pid = child.id().unwrap_or_default();
-        running().push(pid);
+        lock(&RUNNING).push(pid);
         Ok(Process { child, pid, is_killed: false })
     }
 }
@@ -115,7 +112,7 @@ impl Process {
     /// Waits for the process to exit. Returns `None` if it has not exited within `EXIT_TIMEOUT`.
     pub(crate) async fn reap(mut self) -> std::io::Result<Option<ExitStatus>> {
         let exited = tokio::time::timeout(EXIT_TIMEOUT, self.child.wait()).await;
-        running().retain(|pid| *pid != self.pid);
+        lock(&RUNNING).retain(|pid| *pid != self.pid);
         exited.ok().transpose()
     }
 }

@@ -23,7 +23,7 @@ pub(crate) async fn read(
     client: &Client,
     name: &str,
     first: u64,
-    number: impl Fn(&Record, u64) -> u64,
+    number: &dyn Fn(&Record, u64) -> u64,
 ) -> Result<ReplicaContents, CliError> {
     let from = TailFrom { start: Start::Offset(first), read: ReadLevel::Linear, ..TailFrom::default() };
     let mut tail = client.entries(from);

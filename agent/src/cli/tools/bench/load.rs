@@ -5,8 +5,9 @@
 use super::latency::Latencies;
 use super::pacer::Pacer;
 use super::payload::Payload;
+use crate::cli::tools::recorder::is_permanent;
 use quorate_client::client::{Client, ClientError, Producer};
-use quorate_protocol::api::{Code, Effect};
+use quorate_protocol::api::Effect;
 use serde::{Deserialize, Serialize};
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -230,15 +231,6 @@ impl Recorder {
             Some(error) => Err(error),
             None => Ok(std::mem::take(&mut state.measured)),
         }
-    }
-}
-
-/// Returns whether `error` is permanent, so that later appends would fail too.
-fn is_permanent(error: &ClientError) -> bool {
-    match error {
-        ClientError::NotAuthorised { .. } | ClientError::Invalid { .. } => true,
-        ClientError::Failed(failure) => matches!(failure.code, Code::NotAuthorised | Code::Invalid),
-        _ => false,
     }
 }
 

@@ -6,12 +6,13 @@
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit};
 use crate::cli::tools::cluster::Cluster;
+use crate::cli::tools::mutex::lock;
+use crate::cli::tools::numbered::NumberedRecords;
+use crate::cli::tools::recorder::{Recorder, is_permanent, outcome};
 use quorate_client::client::{Appended, Client, ClientError, Producer};
-use quorate_protocol::api::{Code, Effect};
-use quorate_protocol::history::Outcome;
+use quorate_protocol::history::{Append, History};
 use quorate_protocol::record::Record;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
@@ -28,34 +29,19 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between a client's appends after the initial full-speed phase. The slower pace keeps the log short enough
 /// to read back quickly.
 const STEADY_INTERVAL: Duration = Duration::from_millis(4);
-/// Size of a record's value in bytes.
-const VALUE_BYTES: usize = 128;
-/// The stream that the demo appends to.
-pub(super) const STREAM: &str = "demo";
-/// The id of the probe record, which the demo appends first to check that the cluster is ready.
-pub(super) const PROBE: u64 = u64::MAX;
+/// The records of the demo.
+pub(super) const RECORDS: NumberedRecords = NumberedRecords { stream: "demo", keys: 100, size: |_| 128 };
 
-/// One append as observed by its client.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Attempt {
-    /// Unique id, embedded in the record's value.
-    pub(super) id: u64,
-    /// When the append was issued.
-    pub(super) issued: Instant,
-    /// When the append completed.
-    pub(super) ended: Instant,
-    /// The outcome of the append.
-    pub(super) outcome: Outcome,
-}
-
-#[derive(Default)]
 struct Shared {
-    attempts: Mutex<Vec<Attempt>>,
-    ids: AtomicU64,
-    acked: AtomicU64,
-    stop: AtomicBool,
+    recorder: Recorder,
     /// A non-retryable error that ends the demo.
     fatal: Mutex<Option<ClientError>>,
+}
+
+impl Shared {
+    fn check(&self) -> Result<(), CliError> {
+        lock(&self.fatal).take().map_or(Ok(()), |error| Err(find::error(error, true)))
+    }
 }
 
 /// Handle to the running clients.
@@ -64,39 +50,11 @@ pub(super) struct Load {
     workers: Vec<JoinHandle<()>>,
 }
 
-/// Returns the probe record, which checks that the cluster is ready. Its value contains no id.
-pub(super) fn probe() -> Record {
-    Record { stream: STREAM.into(), ..Record::of("the first one") }
-}
-
-fn record(id: u64) -> Record {
-    let mut value = format!("{id:016x} ");
-    while value.len() < VALUE_BYTES {
-        value.push(char::from(b'a' + (value.len() as u64 * 7 + id) as u8 % 26));
-    }
-    Record { stream: STREAM.into(), key: format!("k{}", id % 100), ..Record::of(value) }
-}
-
-/// Returns the id of the append that wrote the record `of`. The id is embedded in the record's value. If the record was
-/// altered, the result is an id that is derived from `offset` and that no append uses.
-pub(super) fn number(of: &Record, offset: u64) -> u64 {
-    if *of == probe() {
-        return PROBE;
-    }
-    let digits = of.value.get(..16).and_then(|digits| std::str::from_utf8(digits).ok());
-    let id = digits.and_then(|digits| u64::from_str_radix(digits, 16).ok());
-    id.filter(|id| record(*id) == *of).unwrap_or(PROBE - 1 - offset)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Load {
     /// Starts the clients, each connected to a different agent. The first `fast` appends run at full speed, the rest at
     /// a steady pace.
     pub(super) fn start(cluster: &Cluster, fast: u64) -> Result<Self, CliError> {
-        let shared = Arc::new(Shared::default());
+        let shared = Arc::new(Shared { recorder: Recorder::new(Instant::now()), fatal: Mutex::default() });
         let mut workers = Vec::with_capacity(CLIENTS);
         for i in 0..CLIENTS {
             workers.push(tokio::spawn(run_client(i, cluster.client(i)?, shared.clone(), fast)));
@@ -106,27 +64,25 @@ impl Load {
 
     /// Returns the number of appends acknowledged so far.
     pub(super) fn acked(&self) -> u64 {
-        self.shared.acked.load(Ordering::Relaxed)
+        self.shared.recorder.acked()
     }
 
     /// Returns an error if a client has failed permanently.
     pub(super) fn check(&self) -> Result<(), CliError> {
-        match lock(&self.shared.fatal).take() {
-            Some(error) => Err(find::error(error, true)),
-            None => Ok(()),
-        }
+        self.shared.check()
     }
 
-    /// Waits until an append issued after `since` is acknowledged, and returns the time of the first such
+    /// Waits until an append issued after `since` is acknowledged, and returns the time from `since` to the first such
     /// acknowledgement.
-    pub(super) async fn first_ack_issued_after(&self, since: Instant, timeout: Duration) -> Result<Instant, CliError> {
-        let deadline = Instant::now() + timeout;
+    pub(super) async fn first_ack_after(&self, since: Instant, timeout: Duration) -> Result<Duration, CliError> {
+        let (deadline, recorder) = (Instant::now() + timeout, &self.shared.recorder);
+        let since = since - recorder.began;
         loop {
             self.check()?;
-            let acked = |a: &&Attempt| a.issued > since && matches!(a.outcome, Outcome::Acked(_));
-            let first = lock(&self.shared.attempts).iter().filter(acked).map(|a| a.ended).min();
+            let is_later = |append: &&Append<u64>| append.span.asked > since && append.is_acked();
+            let first = lock(&recorder.history).appends.iter().filter(is_later).map(|append| append.span.ended).min();
             if let Some(first) = first {
-                return Ok(first);
+                return Ok(first - since);
             }
             if Instant::now() > deadline {
                 let what =
@@ -137,16 +93,14 @@ impl Load {
         }
     }
 
-    /// Stops the clients, waits for outstanding appends and returns all attempts.
-    pub(super) async fn finish(self) -> Result<Vec<Attempt>, CliError> {
-        self.shared.stop.store(true, Ordering::Relaxed);
+    /// Stops the clients, waits for outstanding appends and returns the history.
+    pub(super) async fn finish(self) -> Result<History<u64>, CliError> {
+        self.shared.recorder.stop();
         for worker in self.workers {
             worker.await.map_err(|e| CliError::system("a demo client stopped unexpectedly", &e, ""))?;
         }
-        if let Some(error) = lock(&self.shared.fatal).take() {
-            return Err(find::error(error, true));
-        }
-        Ok(std::mem::take(&mut *lock(&self.shared.attempts)))
+        self.shared.check()?;
+        Ok(std::mem::take(&mut *lock(&self.shared.recorder.history)))
     }
 }
 
@@ -159,9 +113,9 @@ async fn run_client(number: usize, client: Client, shared: Arc<Shared>, fast: u6
     // During the initial full-speed phase, each append takes several semaphore permits, so that fewer appends can be in
     // flight.
     let permits_per_append = IN_FLIGHT_STEADY / IN_FLIGHT;
-    while !shared.stop.load(Ordering::Relaxed) {
-        let id = shared.ids.fetch_add(1, Ordering::Relaxed);
-        let steady = id >= fast;
+    while shared.recorder.is_running() {
+        let id = shared.recorder.next_number();
+        let steady = id > fast;
         if steady {
             tokio::time::sleep(STEADY_INTERVAL).await;
         }
@@ -170,21 +124,17 @@ async fn run_client(number: usize, client: Client, shared: Arc<Shared>, fast: u6
         };
         let (appender, shared) = (appender.clone(), shared.clone());
         tokio::spawn(async move {
-            attempt(&appender, &shared, id).await;
+            let asked = shared.recorder.now();
+            let result = appender.append(&[RECORDS.record(id)]).await;
+            shared.recorder.append(vec![id], asked, outcome(&result));
+            if let Some(error) = result.err().filter(is_permanent) {
+                *lock(&shared.fatal) = Some(error);
+            }
             drop(permit);
         });
     }
     // Once all permits are back, every append has completed.
     let _ = permits.acquire_many(IN_FLIGHT_STEADY).await;
-}
-
-/// Returns whether `error` is permanent, so that later appends would fail too.
-fn is_permanent(error: &ClientError) -> bool {
-    match error {
-        ClientError::NotAuthorised { .. } | ClientError::Invalid { .. } => true,
-        ClientError::Failed(failure) => matches!(failure.code, Code::NotAuthorised | Code::Invalid),
-        _ => false,
-    }
 }
 
 /// How a client makes its appends idempotent: with idempotency keys or with a producer.
@@ -210,36 +160,17 @@ impl Appender {
     }
 }
 
-async fn attempt(appender: &Appender, shared: &Shared, id: u64) {
-    let issued = Instant::now();
-    let outcome = match appender.append(&[record(id)]).await {
-        Ok(acked) => {
-            shared.acked.fetch_add(1, Ordering::Relaxed);
-            Outcome::Acked(acked.first)
-        }
-        Err(error) if error.effect() == Effect::Unknown => Outcome::Unknown,
-        Err(error) => {
-            if is_permanent(&error) {
-                *lock(&shared.fatal) = Some(error);
-            }
-            Outcome::NotApplied
-        }
-    };
-    lock(&shared.attempts).push(Attempt { id, issued, ended: Instant::now(), outcome });
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn demo_record_yields_its_id_unless_altered() {
-        assert_eq!(number(&probe(), 0), PROBE);
-        assert_eq!(number(&record(77), 9), 77);
-        assert_eq!(record(77).value.len(), VALUE_BYTES);
-        let mut altered = record(77);
+        assert_eq!(RECORDS.number(&RECORDS.record(77), 9), 77);
+        assert_eq!(RECORDS.record(77).value.len(), 128);
+        let mut altered = RECORDS.record(77);
         altered.key = "k1".into();
-        assert_eq!(number(&altered, 9), PROBE - 10);
-        assert_eq!(number(&Record::of("x"), 3), PROBE - 4);
+        assert_eq!(RECORDS.number(&altered, 9), u64::MAX - 9);
+        assert_eq!(RECORDS.number(&Record::of("x"), 3), u64::MAX - 3);
     }
 }

@@ -6,25 +6,27 @@
 mod grid;
 mod load;
 mod topics;
-mod verify;
 
 use super::cluster::{Cluster, LOG_LINES};
 use super::home::ClusterDir;
+use super::replica;
 use super::timeline::Timeline;
 use crate::cli::Global;
+use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Ui, thousands};
 use clap::Args;
-use load::Load;
+use load::{Load, RECORDS};
+use quorate_protocol::history::{self, Append, History, Kind, Outcome, Span};
 use serde::Serialize;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
-
-use verify::Verdict;
 
 /// Timeout for each step of the demo.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the load continues after each recovery, so that there are records from that period to verify.
 const LOAD_AFTER_RECOVERY: Duration = Duration::from_millis(500);
+/// The number of the record that the demo appends before the load, to check that the cluster is ready.
+const PROBE: u64 = 0;
 
 /// Arguments of `quorate demo`.
 #[derive(Debug, Args)]
@@ -120,20 +122,22 @@ pub(crate) fn run(global: &Global, args: &DemoArgs, ui: &Ui) -> Result<(), CliEr
 /// Runs the steps of the demo in order.
 async fn run_steps(args: &DemoArgs, cluster: &mut Cluster, narrator: &Timeline<'_>) -> Result<Report, CliError> {
     let mut report = Report { v: 1, ..Report::default() };
-    start_cluster(cluster, narrator, &mut report).await?;
+    let probe = start_cluster(cluster, narrator, &mut report).await?;
     let load = Load::start(cluster, args.records)?;
     append(args, &load, narrator).await?;
     kill_leader(cluster, &load, narrator, &mut report).await?;
     kill_all_agents(cluster, &load, narrator, &mut report).await?;
     narrator.wait("waiting for the last appends to finish");
-    let attempts = load.finish().await?;
+    let mut history = load.finish().await?;
+    let before_load = Span { asked: Duration::ZERO, ended: Duration::ZERO };
+    history.appends.push(Append { values: vec![PROBE], span: before_load, outcome: Outcome::Acked(probe) });
     narrator.wait("reading the complete log from every agent");
-    let verdict = verify::verify(cluster, &attempts).await?;
-    report_verdict(&verdict, narrator, &mut report)?;
+    verify(cluster, &history, narrator, &mut report).await?;
     Ok(report)
 }
 
-async fn start_cluster(cluster: &mut Cluster, narrator: &Timeline<'_>, report: &mut Report) -> Result<(), CliError> {
+/// Starts the agents and waits until they serve. Returns the offset of the record [`PROBE`].
+async fn start_cluster(cluster: &mut Cluster, narrator: &Timeline<'_>, report: &mut Report) -> Result<u64, CliError> {
     let began = Instant::now();
     let names = cluster.names().join(" ");
     narrator.step(&format!(
@@ -143,8 +147,7 @@ async fn start_cluster(cluster: &mut Cluster, narrator: &Timeline<'_>, report: &
     narrator.wait("waiting for the agents to find each other and elect a leader");
     cluster.start_all(STEP_TIMEOUT).await?;
     let client = cluster.client(0)?;
-    let ack =
-        client.append_within(&[load::probe()], STEP_TIMEOUT).await.map_err(|e| crate::cli::find::error(e, true))?;
+    let ack = client.append_within(&[RECORDS.record(PROBE)], STEP_TIMEOUT).await.map_err(|e| find::error(e, true))?;
     let voters = cluster.wait_for_voters(STEP_TIMEOUT).await?;
     report.formed_ms = millis(began.elapsed());
     let leader = cluster.leader(STEP_TIMEOUT).await?;
@@ -153,7 +156,7 @@ async fn start_cluster(cluster: &mut Cluster, narrator: &Timeline<'_>, report: &
         ack.first,
         thousands(report.formed_ms)
     ));
-    Ok(())
+    Ok(ack.first)
 }
 
 async fn append(args: &DemoArgs, load: &Load, narrator: &Timeline<'_>) -> Result<(), CliError> {
@@ -190,8 +193,7 @@ async fn kill_leader(
     let killed = cluster.kill(&leader)?;
     narrator.step(&format!("kill -9 {leader}, the leader, while clients are appending"));
     narrator.wait("waiting for the remaining agents to elect a new leader");
-    let ack = load.first_ack_issued_after(killed, STEP_TIMEOUT).await?;
-    report.failover_ms = millis(ack - killed);
+    report.failover_ms = millis(load.first_ack_after(killed, STEP_TIMEOUT).await?);
     let new = cluster.leader(STEP_TIMEOUT).await?;
     narrator.done(&format!(
         "{new} is the new leader; the first append after the kill was acknowledged after {} ms",
@@ -222,35 +224,51 @@ async fn kill_all_agents(
     let began = Instant::now();
     narrator.wait("restarting all agents");
     cluster.restart_killed().await?;
-    let ack = load.first_ack_issued_after(began, STEP_TIMEOUT).await?;
-    report.recovered_ms = millis(ack - began);
+    report.recovered_ms = millis(load.first_ack_after(began, STEP_TIMEOUT).await?);
     narrator
         .done(&format!("restarted all agents: the cluster is ready again after {} ms", thousands(report.recovered_ms)));
     tokio::time::sleep(LOAD_AFTER_RECOVERY).await;
     Ok(())
 }
 
-fn report_verdict(verdict: &Verdict, narrator: &Timeline<'_>, report: &mut Report) -> Result<(), CliError> {
-    report.records = verdict.acked;
+/// Checks `history` against the log. It does not trust the agents' status reports, but reads every entry from each
+/// agent.
+async fn verify(
+    cluster: &Cluster,
+    history: &History<u64>,
+    narrator: &Timeline<'_>,
+    report: &mut Report,
+) -> Result<(), CliError> {
+    let (mut replicas, mut entries) = (Vec::new(), 0);
+    for name in cluster.names() {
+        let client = cluster.pinned(&name)?;
+        let sent = replica::read(&client, &name, 0, &|record, offset| RECORDS.number(record, offset)).await?;
+        client.close().await;
+        entries = sent.entries;
+        replicas.push(sent.replica);
+    }
+    let verdict = history::check(history, &replicas);
+    // The probe is not part of the load.
+    report.records = verdict.acked - 1;
     report.unknown = verdict.unknown;
-    report.unknown_appended = verdict.unknown_appended;
-    report.lost = verdict.lost;
-    report.duplicated = verdict.duplicated;
-    report.identical = verdict.identical;
+    report.unknown_appended = verdict.unknown_applied;
+    report.lost = verdict.count(Kind::Lost);
+    report.duplicated = verdict.count(Kind::Doubled);
+    report.identical = verdict.count(Kind::ReplicasDiffer) == 0;
     report.seconds = (narrator.elapsed().as_secs_f64() * 10.0).round() / 10.0;
     narrator.done(&format!(
         "checked that {} acknowledged records are in the log once, in order, at the right offset: {} lost, {} duplicated",
-        thousands(verdict.acked),
-        verdict.lost,
-        verdict.duplicated
+        thousands(report.records),
+        report.lost,
+        report.duplicated
     ));
-    let missing = verdict.unknown - verdict.unknown_appended;
+    let missing = verdict.unknown - verdict.unknown_applied;
     if verdict.unknown == 0 {
         narrator.done("every append was acknowledged, including those in flight when agents were killed");
     } else {
         narrator.done(&format!(
             "{} appends had an unknown outcome because an agent was killed: {} are in the log, {missing} are not",
-            verdict.unknown, verdict.unknown_appended
+            verdict.unknown, verdict.unknown_applied
         ));
     }
     if let Some(anomaly) = verdict.anomalies.first() {
@@ -264,8 +282,8 @@ fn report_verdict(verdict: &Verdict, narrator: &Timeline<'_>, report: &mut Repor
     }
     narrator.done(&format!(
         "all {} agents have the same {} log entries, byte for byte",
-        verdict.replicas,
-        thousands(verdict.entries)
+        replicas.len(),
+        thousands(entries)
     ));
     narrator.step(&format!("done in {:.1} s", report.seconds));
     Ok(())

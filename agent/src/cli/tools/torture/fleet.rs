@@ -8,6 +8,7 @@ use crate::cli::output::{CliError, Exit};
 use crate::cli::tools::agent::{Agent, agent_name, client_identity, create_layout};
 use crate::cli::tools::connect;
 use crate::cli::tools::launcher::command::Launch;
+use crate::cli::tools::mutex::lock;
 use crate::cli::tools::process::Process;
 use quorate_certs::{Identity, Role};
 use quorate_client::client::{Client, ClientError};
@@ -18,7 +19,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -63,7 +64,7 @@ pub(super) struct AgentDirectory {
 impl AgentDirectory {
     /// Returns the address that the agent actually listens on, behind the proxy.
     fn real(&self, agent: usize) -> SocketAddr {
-        *self.real[agent].lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.real[agent])
     }
 
     /// Returns how many times the agent has been started.
@@ -225,7 +226,7 @@ impl Fleet {
     /// Gives the agent a new port, because another program took the old one. Its proxy address stays the same.
     pub(super) fn move_port(&mut self, agent: usize) -> Result<(), CliError> {
         let port = free_port()?;
-        *self.directory.real[agent].lock().unwrap_or_else(PoisonError::into_inner) = port;
+        *lock(&self.directory.real[agent]) = port;
         self.proxy.set_real(agent, port);
         Ok(())
     }

@@ -7,14 +7,15 @@ use super::clients::{Clients, TIMEOUT_MS, millis};
 use super::fleet::AgentDirectory;
 use super::follow::follow;
 use super::keys::{self, KeyRecording};
-use super::notes::{Burst, Shared, lock};
-use super::payload::record;
+use super::notes::{Burst, Shared};
+use super::payload::RECORDS;
 use super::rng::SplitMix64;
 use super::topic::{self, TestedShard};
 use crate::cli::output::{CliError, Exit};
+use crate::cli::tools::mutex::lock;
 use quorate_client::client::{AppendOptions, Client, ClientError, Idempotency, ReadLevel, Start, TailFrom};
-use quorate_protocol::api::{Code, Effect};
-use quorate_protocol::history::{Append, History, Level, Outcome, Read, Span, Tail};
+use quorate_protocol::api::Code;
+use quorate_protocol::history::{History, Level, Outcome, Read, Span, Tail};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -76,7 +77,7 @@ pub(super) struct Recording {
 impl Recording {
     fn take(shared: &Shared) -> Self {
         Self {
-            history: std::mem::take(&mut *lock(&shared.history)),
+            history: std::mem::take(&mut *lock(&shared.recorder.history)),
             keys: std::mem::take(&mut *lock(&shared.keys)),
             bursts: std::mem::take(&mut *lock(&shared.bursts)),
             unexpected: std::mem::take(&mut *lock(&shared.unexpected)),
@@ -144,7 +145,8 @@ impl Load {
         let topic =
             client.topic(topic::NAME).await.map_err(|e| CliError::from_parts(Exit::Error, e.what_and_next()))?;
         for (index, (shard, client)) in (0..).zip(shards.iter().zip(topic.shards())) {
-            let shared = Arc::new(Shared::new(main.directory.clone(), main.began, Some((index, shards.len() as u32))));
+            let shared =
+                Arc::new(Shared::new(main.directory.clone(), main.recorder.began, Some((index, shards.len() as u32))));
             let (failover, pinned) = (failover.of_shard(shard.number).await?, pinned.of_shard(shard.number).await?);
             self.tasks.extend([
                 tokio::spawn(append(shared.clone(), failover.clone(), rng.fork())),
@@ -161,7 +163,7 @@ impl Load {
 
     /// Returns the number of appends acknowledged so far.
     pub(super) fn acked(&self) -> u64 {
-        self.logs.iter().map(|log| log.acked.load(Ordering::Relaxed)).sum()
+        self.logs.iter().map(|log| log.recorder.acked()).sum()
     }
 
     /// Returns the number of requests that have completed or failed so far.
@@ -171,7 +173,7 @@ impl Load {
 
     /// Stops the clients, waits for outstanding requests and returns what they recorded for the main log and for each shard.
     pub(super) async fn finish(self) -> Result<(Recording, Vec<Recording>), CliError> {
-        self.logs.iter().for_each(|log| log.stop.store(true, Ordering::Relaxed));
+        self.logs.iter().for_each(|log| log.recorder.stop());
         for task in self.tasks {
             task.await.map_err(|e| CliError::system("a client ended", &e, "report this as a bug"))?;
         }
@@ -188,7 +190,7 @@ async fn append(shared: Arc<Shared>, clients: Clients, mut rng: SplitMix64) {
     while shared.is_running() {
         let count = if rng.chance(700) { 1 } else { rng.between(2, BATCH_MAX) };
         let values: Vec<_> = (0..count).map(|_| shared.next_value()).collect();
-        let records: Vec<_> = values.iter().copied().map(record).collect();
+        let records: Vec<_> = values.iter().map(|value| RECORDS.record(*value)).collect();
         let (client, _) = clients.pick(&mut rng);
         let request_timeout = millis(&mut rng, TIMEOUT_MS);
         let started = shared.now();
@@ -198,20 +200,10 @@ async fn append(shared: Arc<Shared>, clients: Clients, mut rng: SplitMix64) {
         } else {
             client.append_within(&records, request_timeout).await
         };
-        let span = Span { asked: started, ended: shared.now() };
-        let outcome = match result {
-            Ok(acked) => {
-                shared.acked.fetch_add(1, Ordering::Relaxed);
-                shared.observe_end(acked.last + 1);
-                Outcome::Acked(acked.first)
-            }
-            Err(error) => {
-                shared.check_error(&error, "an append");
-                if error.effect() == Effect::Unknown { Outcome::Unknown } else { Outcome::NotApplied }
-            }
-        };
-        shared.count_operation();
-        lock(&shared.history).appends.push(Append { values, span, outcome });
+        shared.record_append(values, started, shared.outcome(&result, "an append"));
+        if let Ok(acked) = &result {
+            shared.observe_end(acked.last + 1);
+        }
         pause(&shared, &mut rng, PACE_MS).await;
     }
 }
@@ -231,9 +223,8 @@ async fn produce(shared: Arc<Shared>, client: Client, name: String, mut rng: Spl
         let options = AppendOptions::new(Some(Idempotency::Producer { name: name.clone(), token, at }), Vec::new());
         let (started, mut stopped) = (shared.now(), None);
         let outcome = loop {
-            match client.append_on(options.clone(), &[record(value)]).await {
+            match client.append_on(options.clone(), &[RECORDS.record(value)]).await {
                 Ok(acked) => {
-                    shared.acked.fetch_add(1, Ordering::Relaxed);
                     shared.produced.fetch_add(1, Ordering::Relaxed);
                     break Outcome::Acked(acked.first);
                 }
@@ -249,9 +240,7 @@ async fn produce(shared: Arc<Shared>, client: Client, name: String, mut rng: Spl
             }
             pause(&shared, &mut rng, PACE_MS).await;
         };
-        shared.count_operation();
-        let span = Span { asked: started, ended: shared.now() };
-        lock(&shared.history).appends.push(Append { values: vec![value], span, outcome });
+        shared.record_append(vec![value], started, outcome);
         pause(&shared, &mut rng, PACE_MS).await;
     }
 }
@@ -291,7 +280,7 @@ async fn read(shared: Arc<Shared>, clients: Clients, mut rng: SplitMix64) {
                 // The checker requires non-decreasing offsets within one `session`. An agent may report a lower offset
                 // after a restart, including the one after a log reset, so each boot is a separate session.
                 let session = before.filter(|_| is_from_own_log && before == boot());
-                lock(&shared.history).reads.push(Read { session, span, level, next });
+                lock(&shared.recorder.history).reads.push(Read { session, span, level, next });
             }
             Err(error) => shared.read_failed(&error, "a read"),
         }
@@ -343,7 +332,7 @@ async fn tail(shared: Arc<Shared>, clients: Clients, mut rng: SplitMix64) {
         if let Some(last) = tail.seen.last() {
             shared.observe_end(last.offset + 1);
         }
-        lock(&shared.history).tails.push(tail);
+        lock(&shared.recorder.history).tails.push(tail);
         pause(&shared, &mut rng, TAIL_PACE_MS).await;
     }
 }

@@ -2,13 +2,15 @@
 
 use super::fleet::AgentDirectory;
 use super::keys::KeyRecording;
-use super::payload::{key, number};
-use quorate_client::client::{ClientError, Item};
+use super::payload::{RECORDS, number};
+use crate::cli::tools::mutex::lock;
+use crate::cli::tools::recorder::{Recorder, outcome};
+use quorate_client::client::{Appended, ClientError, Item};
 use quorate_protocol::api::Code;
-use quorate_protocol::history::{History, ObservedRead, Tail};
+use quorate_protocol::history::{ObservedRead, Outcome, Tail};
 use quorate_protocol::topics::shard_index;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// Maximum number of unexpected responses that are recorded.
@@ -23,12 +25,9 @@ pub(super) struct Shared {
     pub(super) shard: Option<(u32, u32)>,
     pub(super) bursts: Mutex<Vec<Burst>>,
     pub(super) directory: Arc<AgentDirectory>,
-    pub(super) began: Instant,
-    pub(super) history: Mutex<History<u64>>,
+    pub(super) recorder: Recorder,
     pub(super) keys: Mutex<KeyRecording>,
-    pub(super) numbers: AtomicU64,
-    pub(super) acked: AtomicU64,
-    /// Number of acknowledged producer appends, a subset of `acked`.
+    /// Number of acknowledged producer appends.
     pub(super) produced: AtomicU64,
     pub(super) operations: AtomicU64,
     /// The highest end offset of the log that any client has seen.
@@ -42,11 +41,6 @@ pub(super) struct Shared {
     pub(super) reads_failed: AtomicU64,
     /// Responses that a correct agent never gives, such as corrupt data or a protocol violation.
     pub(super) unexpected: Mutex<Vec<String>>,
-    pub(super) stop: AtomicBool,
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Shared {
@@ -56,11 +50,8 @@ impl Shared {
             shard,
             bursts: Mutex::default(),
             directory,
-            began,
-            history: Mutex::default(),
+            recorder: Recorder::new(began),
             keys: Mutex::default(),
-            numbers: AtomicU64::new(1),
-            acked: AtomicU64::new(0),
             produced: AtomicU64::new(0),
             operations: AtomicU64::new(0),
             end: AtomicU64::new(0),
@@ -68,30 +59,43 @@ impl Shared {
             trimmed_before: AtomicU64::new(0),
             reads_failed: AtomicU64::new(0),
             unexpected: Mutex::default(),
-            stop: AtomicBool::new(false),
         }
     }
 
     /// Returns an unused number whose record belongs in this log.
     pub(super) fn next_value(&self) -> u64 {
         loop {
-            let value = self.numbers.fetch_add(1, Ordering::Relaxed);
-            if self.shard.is_none_or(|(index, shards)| shard_index(key(value).as_bytes(), shards) == index) {
+            let value = self.recorder.next_number();
+            if self.shard.is_none_or(|(index, shards)| shard_index(RECORDS.key(value).as_bytes(), shards) == index) {
                 return value;
             }
         }
     }
 
     pub(super) fn is_running(&self) -> bool {
-        !self.stop.load(Ordering::Relaxed)
+        self.recorder.is_running()
     }
 
     pub(super) fn now(&self) -> Duration {
-        self.began.elapsed()
+        self.recorder.now()
     }
 
     pub(super) fn count_operation(&self) {
         self.operations.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Records an append of the records numbered `values`, which was sent at `asked` and has just ended.
+    pub(super) fn record_append(&self, values: Vec<u64>, asked: Duration, outcome: Outcome) {
+        self.recorder.append(values, asked, outcome);
+        self.count_operation();
+    }
+
+    /// Returns the outcome of an append, and records its error if that is unexpected.
+    pub(super) fn outcome(&self, result: &Result<Appended, ClientError>, operation: &str) -> Outcome {
+        if let Err(error) = result {
+            self.check_error(error, operation);
+        }
+        outcome(result)
     }
 
     /// Records `error` if it is unexpected. An agent may report that its disk is corrupt, but corrupt data must never
@@ -127,7 +131,7 @@ impl Shared {
     /// Does nothing if the reader received no records.
     pub(super) fn record_tail(&self, tail: Tail<u64>) {
         if !tail.seen.is_empty() {
-            lock(&self.history).tails.push(tail);
+            lock(&self.recorder.history).tails.push(tail);
         }
     }
 }

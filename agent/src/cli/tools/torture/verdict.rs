@@ -74,7 +74,7 @@ pub(super) async fn read(
         keys.borrow_mut().observe(offset, record);
         number(record, offset)
     };
-    let sent = replica::read(&client, name, first, observe).await?;
+    let sent = replica::read(&client, name, first, &observe).await?;
     keys.into_inner().read_store(&client, name).await?;
     let status = client.status().await.map_err(|e| find::error(e, false))?;
     client.close().await;

@@ -3,10 +3,11 @@
 
 use super::fleet::AgentDirectory;
 use crate::cli::tools::launcher::wait::has_vote;
+use crate::cli::tools::mutex::lock;
 use quorate_protocol::api::Status;
 use quorate_protocol::diagnosis::Cause;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -120,10 +121,6 @@ impl Drop for StatusMonitor {
     fn drop(&mut self) {
         self.tasks.iter().for_each(JoinHandle::abort);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn poll_status(

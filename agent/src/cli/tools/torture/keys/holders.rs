@@ -3,20 +3,20 @@
 //! A holder ignores the loss of its lock and also writes after the release, as a paused process would.
 
 use super::super::clients::{TIMEOUT_MS, millis};
-use super::super::notes::{Shared, lock};
-use super::super::payload;
+use super::super::notes::Shared;
+use super::super::payload::RECORDS;
 use super::super::rng::SplitMix64;
 use super::encoding::{KEYS, LOCK, STORE, text};
 use super::load::{PACE_MS, record};
 use super::recording::FencedRequest;
+use crate::cli::tools::mutex::lock;
 use quorate_client::client::{AppendOptions, Client, ClientError};
-use quorate_protocol::api::{Effect, Expect};
+use quorate_protocol::api::Expect;
+use quorate_protocol::history::Span;
 use quorate_protocol::history::keys::{Request, Response};
 use quorate_protocol::history::locks::Grant;
-use quorate_protocol::history::{Append, Outcome, Span};
 use quorate_protocol::kv::Compare;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -83,7 +83,7 @@ async fn until_stopped(shared: &Shared) {
 
 /// Puts a key or appends a record, on the condition that the lock is held with `token`.
 async fn write(shared: &Shared, client: &Client, token: u64, rng: &mut SplitMix64) {
-    let value = shared.numbers.fetch_add(1, Ordering::Relaxed);
+    let value = shared.next_value();
     let (asked, limit) = (shared.now(), millis(rng, TIMEOUT_MS));
     let is_refused = if rng.chance(500) {
         put(shared, client, token, (rng.below(KEYS), value), limit).await
@@ -109,19 +109,7 @@ async fn put(shared: &Shared, client: &Client, token: u64, (key, value): (u64, u
 async fn append(shared: &Shared, client: &Client, token: u64, value: u64, limit: Duration) -> bool {
     let options = AppendOptions::new(None, vec![Expect::Held { store: STORE.into(), lock: LOCK.into(), token }]);
     let asked = shared.now();
-    let result = client.append_on_within(options, &[payload::record(value)], limit).await;
-    let span = Span { asked, ended: shared.now() };
-    let outcome = match &result {
-        Ok(acked) => {
-            shared.acked.fetch_add(1, Ordering::Relaxed);
-            Outcome::Acked(acked.first)
-        }
-        Err(error) => {
-            shared.check_error(error, "a fenced append");
-            if error.effect() == Effect::Unknown { Outcome::Unknown } else { Outcome::NotApplied }
-        }
-    };
-    shared.count_operation();
-    lock(&shared.history).appends.push(Append { values: vec![value], span, outcome });
+    let result = client.append_on_within(options, &[RECORDS.record(value)], limit).await;
+    shared.record_append(vec![value], asked, shared.outcome(&result, "a fenced append"));
     matches!(result, Err(ClientError::Conflict { .. } | ClientError::LockLost { .. }))
 }

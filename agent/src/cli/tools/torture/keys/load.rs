@@ -1,16 +1,16 @@
 //! Clients that get, put, swap, delete and watch a few keys, and record every request and response.
 
 use super::super::clients::{Clients, TIMEOUT_MS, millis};
-use super::super::notes::{Shared, lock};
+use super::super::notes::Shared;
 use super::super::rng::SplitMix64;
 use super::encoding::{KEYS, STORE, number, text, version};
+use crate::cli::tools::mutex::lock;
 use quorate_client::client::{Client, ClientError, KeyWatch, Kv, Start};
 use quorate_protocol::api::Effect;
 use quorate_protocol::history::Span;
 use quorate_protocol::history::keys::{Change, Operation, Request, Response, Watch};
 use quorate_protocol::kv::ChangeKind;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
@@ -32,7 +32,7 @@ pub(in crate::cli::tools::torture) async fn operate(shared: Arc<Shared>, clients
             key = rng.below(KEYS);
         }
         let known = &mut revisions[key as usize];
-        let value = shared.numbers.fetch_add(1, Ordering::Relaxed);
+        let value = shared.next_value();
         let request = match rng.below(10) {
             0..4 => Request::Get,
             4..6 => Request::Put(value),

@@ -85,7 +85,7 @@ async fn read_replicas(
         if voters.iter().any(|voter| voter == name) {
             let main = fleet.directory.operator(agent, READ_TIMEOUT)?;
             let client = main.shard(shard).await.map_err(|e| CliError::from_parts(Exit::Error, e.what_and_next()))?;
-            replicas.push(replica::read(&client, name, first, number).await?.replica);
+            replicas.push(replica::read(&client, name, first, &number).await?.replica);
             main.close().await;
         }
     }

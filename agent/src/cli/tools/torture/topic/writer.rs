@@ -1,14 +1,14 @@
 //! A client that pipelines records with many keys through a topic's writer, and the check of their order.
 
+use crate::cli::tools::mutex::lock;
 use crate::cli::tools::torture::clients::millis;
-use crate::cli::tools::torture::notes::{Burst, Shared, lock};
-use crate::cli::tools::torture::payload::{key, record};
+use crate::cli::tools::torture::notes::{Burst, Shared};
+use crate::cli::tools::torture::payload::RECORDS;
 use crate::cli::tools::torture::rng::SplitMix64;
 use quorate_client::client::Topic;
-use quorate_protocol::history::{Append, Outcome, Span};
+use quorate_protocol::history::Outcome;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use tokio::time::sleep;
 
 /// Range of the number of records that one writer sends without waiting for their results.
@@ -24,7 +24,7 @@ pub(in crate::cli::tools::torture) async fn write(shards: Vec<Arc<Shared>>, topi
         for _ in 0..rng.log_between(BURST_RECORDS.0, BURST_RECORDS.1) {
             let index = rng.below(shards.len() as u64) as usize;
             let (value, asked) = (shards[index].next_value(), shards[index].now());
-            if let Ok(pending) = writer.send(&record(value)).await {
+            if let Ok(pending) = writer.send(&RECORDS.record(value)).await {
                 sent[index].push((value, asked, pending));
             }
             sleep(millis(&mut rng, PACE_MS)).await;
@@ -33,10 +33,7 @@ pub(in crate::cli::tools::torture) async fn write(shards: Vec<Arc<Shared>>, topi
             lock(&shard.bursts).push(sent.iter().map(|(value, ..)| *value).collect());
             for (position, (value, asked, pending)) in (0..).zip(sent) {
                 let outcome = match pending.await {
-                    Ok(acked) => {
-                        shard.acked.fetch_add(1, Ordering::Relaxed);
-                        Outcome::Acked(acked.appended.first)
-                    }
+                    Ok(acked) => Outcome::Acked(acked.appended.first),
                     Err(error) => {
                         let stopped = error.stopped;
                         shard.check_error(&stopped.cause, "a topic's writer");
@@ -47,9 +44,7 @@ pub(in crate::cli::tools::torture) async fn write(shards: Vec<Arc<Shared>>, topi
                         }
                     }
                 };
-                shard.count_operation();
-                let span = Span { asked, ended: shard.now() };
-                lock(&shard.history).appends.push(Append { values: vec![value], span, outcome });
+                shard.record_append(vec![value], asked, outcome);
             }
         }
     }
@@ -59,7 +54,7 @@ pub(in crate::cli::tools::torture) async fn write(shards: Vec<Arc<Shared>>, topi
 pub(super) fn reordered(burst: &Burst, offsets: &BTreeMap<u64, u64>) -> Option<String> {
     let mut last = BTreeMap::new();
     burst.iter().find_map(|value| {
-        let (key, offset) = (key(*value), *offsets.get(value)?);
+        let (key, offset) = (RECORDS.key(*value), *offsets.get(value)?);
         let earlier = last.insert(key.clone(), offset).filter(|earlier| *earlier > offset)?;
         Some(format!(
             "a record of the key {key} is at offset {offset}, but one that was sent before it is at {earlier}"
@@ -73,7 +68,7 @@ mod tests {
 
     #[test]
     fn checker_reports_records_of_one_key_in_the_wrong_order() {
-        let same_key = (3..).find(|value| key(*value) == key(1)).unwrap();
+        let same_key = (3..).find(|value| RECORDS.key(*value) == RECORDS.key(1)).unwrap();
         let burst = vec![1, 2, same_key];
         assert_eq!(reordered(&burst, &[(1, 5), (2, 4), (same_key, 6)].into()), None);
         assert!(reordered(&burst, &[(1, 6), (2, 4), (same_key, 5)].into()).is_some());
