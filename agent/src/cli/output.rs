@@ -482,11 +482,16 @@ fn push_escaped(out: &mut String, c: char) {
     }
 }
 
-/// Returns a progress bar that counts bytes. It draws on stderr, and only if that is a terminal.
-pub(crate) fn bytes_bar() -> ProgressBar {
+/// Returns a progress bar that draws on stderr, and only if that is a terminal.
+pub(crate) fn stderr_bar(length: Option<u64>) -> ProgressBar {
     let is_visible = io::stderr().is_terminal() && std::env::var_os("TERM").is_none_or(|term| term != "dumb");
     let target = if is_visible { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
-    let bar = ProgressBar::with_draw_target(Some(0), target);
+    ProgressBar::with_draw_target(length, target)
+}
+
+/// Returns a [`stderr_bar`] that counts bytes.
+pub(crate) fn bytes_bar() -> ProgressBar {
+    let bar = stderr_bar(Some(0));
     if let Ok(style) =
         ProgressStyle::with_template("{bar:40} {binary_bytes} of {binary_total_bytes}, {binary_bytes_per_sec}")
     {

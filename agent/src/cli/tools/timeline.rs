@@ -2,10 +2,10 @@
 //!
 //! With JSON output the timeline goes to stderr instead of stdout. The bar is shown only if stderr is a terminal.
 
-use crate::cli::output::Ui;
+use crate::cli::output::{Ui, stderr_bar};
 use anstyle::{AnsiColor, Style};
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use std::io::{self, IsTerminal};
+use indicatif::{ProgressBar, ProgressStyle};
+use std::io;
 use std::time::{Duration, Instant};
 
 const DIM: Style = Style::new().dimmed();
@@ -20,10 +20,7 @@ pub(crate) struct Timeline<'a> {
 
 impl<'a> Timeline<'a> {
     pub(crate) fn begin(ui: &'a Ui) -> Self {
-        let is_visible = io::stderr().is_terminal() && std::env::var_os("TERM").is_none_or(|term| term != "dumb");
-        let target = if is_visible { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
-        let bar = ProgressBar::with_draw_target(None, target);
-        let timeline = Self { ui, began: Instant::now(), bar };
+        let timeline = Self { ui, began: Instant::now(), bar: stderr_bar(None) };
         timeline.wait("certificates are made");
         timeline
     }

@@ -2,8 +2,8 @@
 //!
 //! It is drawn on stderr, and only if stderr is a terminal.
 
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use std::io::{self, IsTerminal};
+use crate::cli::output::stderr_bar;
+use indicatif::{ProgressBar, ProgressStyle};
 use std::time::Duration;
 
 /// A spinner with a status message.
@@ -11,9 +11,7 @@ pub(super) struct Progress(ProgressBar);
 
 impl Progress {
     pub(super) fn begin() -> Self {
-        let is_terminal = io::stderr().is_terminal() && std::env::var_os("TERM").is_none_or(|term| term != "dumb");
-        let target = if is_terminal { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
-        let bar = ProgressBar::with_draw_target(None, target);
+        let bar = stderr_bar(None);
         if let Ok(style) = ProgressStyle::with_template("{spinner} {msg} ...") {
             bar.set_style(style);
         }
