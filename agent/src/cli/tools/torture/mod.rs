@@ -339,7 +339,8 @@ fn report(
     proxy.counts().iter().flatten().for_each(|counts| links.add(counts));
     let (longest_outage, at) = history::longest_silence(&recorded.history.appends, Duration::ZERO, args.duration());
     let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
-    let mut report = Report {
+    let tally = &nemesis.tally;
+    Report {
         v: 1,
         good: findings.is_empty() && verdict.is_good(),
         seed,
@@ -364,14 +365,14 @@ fn report(
         records: verdict.records,
         trimmed,
         topic: None,
-        blows: Default::default(),
-        blows_skipped: 0,
-        kills: 0,
-        pauses: 0,
-        damages: 0,
-        damaged_bytes: 0,
-        healed: 0,
-        refused_damage: 0,
+        blows: plan::NAMES.iter().map(|name| (*name, tally.of(name))).filter(|(_, n)| *n > 0).collect(),
+        blows_skipped: tally.of("skipped"),
+        kills: tally.of("kills"),
+        pauses: tally.of("pauses"),
+        damages: tally.of("damages"),
+        damaged_bytes: tally.of("damaged_bytes"),
+        healed: tally.of("healed"),
+        refused_damage: tally.of("refused_damage"),
         repaired_entries: nemesis.watch.repaired(),
         copies_refused: nemesis.fleet.count_in_logs(LOG_DATA_DIR_COPIED),
         elections: nemesis.fleet.count_in_logs(LOG_ELECTED),
@@ -382,7 +383,5 @@ fn report(
         anomalies: Report::anomalies(verdict, key_verdict),
         findings,
         kept: None,
-    };
-    report.apply_tally(&nemesis.tally);
-    report
+    }
 }

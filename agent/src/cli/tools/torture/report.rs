@@ -4,8 +4,6 @@
 
 use super::keys::{KeyCounts, LockCounts};
 use super::link::LinkCounters;
-use super::plan::NAMES;
-use super::tally::Tally;
 use super::topic::TopicCounts;
 use crate::cli::output::{bytes, thousands};
 use quorate_protocol::history::Verdict;
@@ -96,17 +94,6 @@ pub(super) struct Trimmed {
 }
 
 impl Report {
-    pub(super) fn apply_tally(&mut self, tally: &Tally) {
-        self.blows = NAMES.iter().map(|name| (*name, tally.of(name))).filter(|(_, n)| *n > 0).collect();
-        self.blows_skipped = tally.of("skipped");
-        self.kills = tally.of("kills");
-        self.pauses = tally.of("pauses");
-        self.damages = tally.of("damages");
-        self.damaged_bytes = tally.of("damaged_bytes");
-        self.healed = tally.of("healed");
-        self.refused_damage = tally.of("refused_damage");
-    }
-
     pub(super) fn anomalies(verdict: &Verdict, keys: &KeyVerdict) -> BTreeMap<&'static str, u64> {
         let of_keys = keys.violations.by_kind.iter().map(|(kind, count)| (kind.code(), *count));
         verdict.by_kind.iter().map(|(kind, count)| (kind.code(), *count)).chain(of_keys).collect()
