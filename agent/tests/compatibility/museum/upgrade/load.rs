@@ -4,9 +4,9 @@ use crate::harness::cluster::wait_until;
 use crate::harness::output::CommandOutput;
 use crate::museum::programs::Program;
 use crate::museum::shape::lines;
+use quorate::history::{self, Append, History, Kind, Outcome, Replica, Span, Verdict};
 use serde_json::Value;
-use std::collections::BTreeMap;
-use std::fmt;
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -36,38 +36,8 @@ impl AgentAddrs {
     }
 }
 
-/// The outcome of appending one value, as the client saw it.
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum Outcome {
-    /// The append was acknowledged with this log offset.
-    At(u64),
-    /// The append was acknowledged, but the test did not record this value's offset.
-    Acknowledged,
-    Refused,
-    Unknown,
-}
-
+/// Each appended value, with the outcome that its client saw.
 type Outcomes = Vec<(String, Outcome)>;
-
-/// Counts of append outcomes, checked against the log.
-#[derive(Debug, Default, PartialEq)]
-pub(super) struct LoadStats {
-    pub(super) acknowledged: usize,
-    pub(super) lost: usize,
-    pub(super) duplicated: usize,
-    pub(super) refused: usize,
-    /// The number of values that are in the log although their append was refused.
-    pub(super) refused_and_appended: usize,
-    pub(super) unknown: usize,
-}
-
-impl fmt::Display for LoadStats {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { acknowledged, lost, duplicated, refused, refused_and_appended, unknown } = self;
-        write!(f, "{acknowledged} acknowledged, {lost} lost, {duplicated} doubled, {refused} refused ")?;
-        write!(f, "({refused_and_appended} of them appended all the same), {unknown} unknown")
-    }
-}
 
 pub(super) struct Load {
     stop: Arc<AtomicBool>,
@@ -91,46 +61,40 @@ impl Load {
         Self { stop, clients, followers }
     }
 
-    /// Stops the load and compares the outcomes with `log`, which returns all records as `tail --format json` prints
-    /// them.
-    pub(super) fn end(self, log: impl FnOnce() -> Vec<Value>) -> LoadStats {
+    /// Stops the load and asserts that the outcomes agree with `log`, which returns all records as `tail --format json`
+    /// prints them.
+    #[track_caller]
+    pub(super) fn end(self, log: impl FnOnce() -> Vec<Value>) -> Verdict {
         self.stop.store(true, Ordering::Relaxed);
         let outcomes: Outcomes = self.clients.into_iter().flat_map(|client| client.join().unwrap()).collect();
         let log = log();
         for follower in self.followers {
             follower.end(log.len() as u64);
         }
-        count_outcomes(&outcomes, &log)
+        let verdict = check(&outcomes, &log);
+        assert!(verdict.is_good(), "{verdict:#?}");
+        verdict
     }
 }
 
-fn count_outcomes(outcomes: &Outcomes, log: &[Value]) -> LoadStats {
-    let mut offsets: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
-    // The records of keys are not from the load.
-    for record in log.iter().filter(|record| !record["stream"].as_str().is_some_and(|name| name.starts_with('$'))) {
-        offsets.entry(record["value"].as_str().unwrap()).or_default().push(record["offset"].as_u64().unwrap());
-    }
-    let mut stats = LoadStats::default();
-    for (value, outcome) in outcomes {
-        let offsets = offsets.get(value.as_str()).map_or(&[][..], Vec::as_slice);
-        stats.duplicated += offsets.len().saturating_sub(1);
-        match outcome {
-            Outcome::At(offset) => {
-                stats.acknowledged += 1;
-                stats.lost += usize::from(!offsets.contains(offset));
-            }
-            Outcome::Acknowledged => {
-                stats.acknowledged += 1;
-                stats.lost += usize::from(offsets.is_empty());
-            }
-            Outcome::Refused => {
-                stats.refused += 1;
-                stats.refused_and_appended += offsets.len();
-            }
-            Outcome::Unknown => stats.unknown += 1,
-        }
-    }
-    stats
+fn check(outcomes: &Outcomes, log: &[Value]) -> Verdict {
+    // Commands report no times, so all appends count as concurrent.
+    let span = Span { asked: Duration::ZERO, ended: Duration::ZERO };
+    let append = |(value, outcome): &(String, Outcome)| Append { values: vec![value.clone()], span, outcome: *outcome };
+    let history = History { appends: outcomes.iter().map(append).collect(), is_closed: false, ..History::default() };
+    let appended: BTreeSet<&str> = outcomes.iter().map(|(value, _)| value.as_str()).collect();
+    // The values of other writers may repeat, so their offsets represent them.
+    let values = (0_u64..).zip(log).map(|(offset, record)| {
+        assert_eq!(record["offset"], offset);
+        let value = record["value"].as_str().filter(|value| appended.contains(value));
+        value.map_or_else(|| offset.to_string(), str::to_owned)
+    });
+    history::check(&history, &[Replica { name: "the log".into(), values: values.collect(), digest: 0 }])
+}
+
+/// Returns the outcome that a line of `append --format json` reports.
+fn acknowledged(line: &Value) -> Outcome {
+    Outcome::Acked(line["first"].as_u64().unwrap())
 }
 
 /// Appends one value at a time, each with a separate process, as a shell script would.
@@ -144,9 +108,9 @@ fn single_values(program: &Program, endpoints: &AgentAddrs, stop: &AtomicBool) -
         let args = ["append", &value, "--stream", "values", "--format", "json", "--timeout", "30s"];
         let output = CommandOutput::run(&mut program.command(&endpoints.nth(n), &args));
         let outcome = match output.code {
-            0 => Outcome::At(output.json()["first"].as_u64().unwrap()),
+            0 => acknowledged(&output.json()),
             7 => Outcome::Unknown,
-            _ => Outcome::Refused,
+            _ => Outcome::NotApplied,
         };
         if output.code != 0 {
             println!("{value}: exit code {}: {}", output.code, output.err.trim_end());
@@ -184,9 +148,9 @@ fn streams_of_lines(program: &Program, endpoints: &AgentAddrs, stop: &AtomicBool
             println!("{} lines {session}: exit code {code:?}: {}", program.label, err.trim_end());
         }
         // Acknowledgements are printed in line order, and stop at the first unacknowledged line.
-        let acknowledged = lines(&out).len();
-        assert!(code != Some(0) || acknowledged == written.len(), "exit code 0: every line is acknowledged");
-        let outcome = |n: usize| if n < acknowledged { Outcome::Acknowledged } else { Outcome::Unknown };
+        let acks = lines(&out);
+        assert!(code != Some(0) || acks.len() == written.len(), "exit code 0: every line is acknowledged");
+        let outcome = |n: usize| acks.get(n).map_or(Outcome::Unknown, acknowledged);
         outcomes.extend(written.into_iter().enumerate().map(|(n, line)| (line, outcome(n))));
     }
     outcomes
@@ -244,19 +208,17 @@ impl Follower {
     }
 }
 
-/// Tests the load generator's own statistics: they must count values that are lost, duplicated, or in the log despite a
+/// Tests the check of the load: it must report values that are lost, misplaced, duplicated, or in the log despite a
 /// refusal.
 #[test]
 fn upgrade_load_stats_count_lost_and_duplicated_values() {
     let log: Vec<Value> =
         ["a", "b", "b", "c"].iter().zip(0..).map(|(v, n)| serde_json::json!({"offset": n, "value": v})).collect();
-    let of = |value: &str, outcome| count_outcomes(&vec![(value.to_owned(), outcome)], &log);
-    let one = LoadStats { acknowledged: 1, ..LoadStats::default() };
-    assert_eq!(of("a", Outcome::At(0)), one);
-    assert_eq!(of("a", Outcome::At(3)), LoadStats { lost: 1, ..one });
-    let one = LoadStats { acknowledged: 1, ..LoadStats::default() };
-    assert_eq!(of("d", Outcome::Acknowledged), LoadStats { lost: 1, ..one });
-    assert_eq!(of("b", Outcome::Unknown), LoadStats { unknown: 1, duplicated: 1, ..LoadStats::default() });
-    assert_eq!(of("c", Outcome::Refused), LoadStats { refused: 1, refused_and_appended: 1, ..LoadStats::default() });
-    assert_eq!(of("d", Outcome::Refused), LoadStats { refused: 1, ..LoadStats::default() });
+    let of = |value: &str, outcome| Vec::from_iter(check(&vec![(value.to_owned(), outcome)], &log).by_kind);
+    assert_eq!(of("a", Outcome::Acked(0)), []);
+    assert_eq!(of("a", Outcome::Acked(3)), [(Kind::Moved, 1)]);
+    assert_eq!(of("d", Outcome::Acked(4)), [(Kind::Lost, 1)]);
+    assert_eq!(of("b", Outcome::Unknown), [(Kind::Doubled, 1)]);
+    assert_eq!(of("c", Outcome::NotApplied), [(Kind::FailedButThere, 1)]);
+    assert_eq!(of("d", Outcome::NotApplied), []);
 }
