@@ -16,6 +16,7 @@ mod entries;
 mod error;
 mod events;
 mod failover;
+pub mod gaps;
 mod group;
 mod health;
 mod identity_files;

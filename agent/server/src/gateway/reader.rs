@@ -7,6 +7,7 @@
 use super::cursor::{Cursor, Position};
 use super::problem::Problem;
 use super::selection::Selection;
+use quorate_client::client::gaps;
 use quorate_client::client::{Client, ClientError, Item, ReadLevel, Start, Tail, TailFrom};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -137,7 +138,7 @@ impl Feed {
     /// Continues after a trim, if that has deleted only records of other streams.
     async fn skip_trimmed(&mut self) -> Result<(), ClientError> {
         let Position { next: position, next_seq, .. } = self.position;
-        match self.client.check_trim(self.selection.whole_stream(), next_seq).await? {
+        match (gaps::Cursor { position, next_seq }).check_trim(&self.client, self.selection.whole_stream()).await? {
             (first, true) if first > position => self.position.next = first,
             (first, _) => return Err(ClientError::Trimmed { position, first }),
         }
@@ -175,7 +176,7 @@ impl Feed {
     async fn take_ready(&mut self, tail: &mut Tail, items: &mut Vec<Item>) -> Result<bool, ClientError> {
         while items.is_empty() || tail.is_ready() {
             let Some(item) = tail.next().await.transpose()? else { return Ok(false) };
-            if self.position.next_seq.is_some_and(|expected| item.stored.seq > expected) {
+            if (gaps::Cursor { position: self.position.next, next_seq: self.position.next_seq }).has_gap_before(&item) {
                 return Err(ClientError::Trimmed { position: self.position.next, first: item.offset });
             }
             self.position.next = item.offset + 1;

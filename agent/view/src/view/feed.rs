@@ -6,6 +6,7 @@ use super::cursor::Position;
 use super::definition::{Backoff, Definition};
 use super::error::ViewError;
 use super::report::Notice;
+use quorate_client::client::gaps::{Cursor, Located};
 use quorate_client::client::{Item, Start, TailFrom};
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
@@ -117,8 +118,8 @@ impl Reader {
         match locate(&self.definition, self.position).await? {
             Located::Intact(offset) => self.skip_to(offset.min(until)).await,
             Located::Gap(resume) => {
-                self.accept_gap(resume)?;
-                self.send(Vec::new(), resume).await;
+                self.accept_gap(resume.position)?;
+                self.send(Vec::new(), position_at(resume)).await;
             }
         }
         let (start, stream) = (Start::Offset(self.position.offset), self.definition.stream.clone());
@@ -142,21 +143,22 @@ impl Reader {
             items.retain(|item| offsets.contains(&item.offset) && is_own(item));
             // The read-ahead budget does not count unused capacity.
             items.shrink_to_fit();
-            let mut number = self.position.number;
+            let mut position = self.position;
             for item in items.iter().filter(|_| stream.is_some()) {
-                if item.stored.seq != number + 1 {
-                    self.accept_gap(before(item))?;
+                // A record whose number was already applied shows that the stored position is wrong.
+                if cursor_at(position).has_gap_before(item) || item.stored.seq <= position.number {
+                    self.accept_gap(item.offset)?;
                 }
-                number = item.stored.seq;
+                position.number = item.stored.seq;
             }
-            self.send(items, Position { offset: end.min(until), number }).await;
+            self.send(items, Position { offset: end.min(until), ..position }).await;
         }
         Ok(())
     }
 
-    /// Fails unless the view may continue at `resume`, without the records before it.
-    fn accept_gap(&self, resume: Position) -> Result<(), ViewError> {
-        let (offset, first) = (self.position.offset, resume.offset);
+    /// Fails unless the view may continue at the offset `first`, without the records before it.
+    fn accept_gap(&self, first: u64) -> Result<(), ViewError> {
+        let offset = self.position.offset;
         if !self.definition.skips_trimmed {
             return Err(ViewError::Trimmed { offset, first });
         }
@@ -182,15 +184,7 @@ impl Reader {
     }
 }
 
-/// Where a view continues.
-pub(super) enum Located {
-    /// No record is missing, and the view has none before this offset.
-    Intact(u64),
-    /// Records are missing before this position.
-    Gap(Position),
-}
-
-/// Finds the view's next record after `position`. A trim that deleted only records of other streams is not a gap.
+/// Finds the view's next record after `position`.
 pub(super) async fn locate(definition: &Definition, position: Position) -> Result<Located, ViewError> {
     let (client, stream) = (definition.client.read_your_writes(), definition.stream.as_deref());
     let end = client.barrier().await?;
@@ -201,26 +195,14 @@ pub(super) async fn locate(definition: &Definition, position: Position) -> Resul
     if position.offset > end || info.as_ref().is_some_and(|info| info.records < position.number) {
         return Err(ViewError::AheadOfLog { offset: position.offset });
     }
-    if info.as_ref().is_some_and(|info| info.records == position.number) {
-        return Ok(Located::Intact(end));
-    }
-    let (mut next, mut is_trimmed) = (client.first_from(Start::Offset(position.offset), stream).await, false);
-    while next.as_ref().is_err_and(|error| client.is_trim(error)) {
-        (next, is_trimmed) = (client.first_from(Start::First, stream).await, true);
-    }
-    Ok(match (info, next?) {
-        (None, _) if !is_trimmed => Located::Intact(position.offset),
-        (None, next) => Located::Gap(Position { offset: next.map_or(end, |item| item.offset), number: 0 }),
-        (Some(_), Some(item)) if item.stored.seq == position.number + 1 => Located::Intact(item.offset),
-        (Some(_), Some(item)) => Located::Gap(before(&item)),
-        (Some(info), None) => {
-            let offset = info.last_offset.map_or(end, |last| end.max(last + 1));
-            Located::Gap(Position { offset, number: info.records })
-        }
-    })
+    Ok(cursor_at(position).locate(&client, stream.zip(info.as_ref()), end).await?)
 }
 
-/// Returns the position just before a record of the view's stream.
-fn before(item: &Item) -> Position {
-    Position { offset: item.offset, number: item.stored.seq.saturating_sub(1) }
+/// Converts a view's position. Only a view of one stream may use the sequence number of the result.
+fn cursor_at(position: Position) -> Cursor {
+    Cursor { position: position.offset, next_seq: Some(position.number + 1) }
+}
+
+pub(super) fn position_at(cursor: Cursor) -> Position {
+    Position { offset: cursor.position, number: cursor.next_seq.map_or(0, |next_seq| next_seq.saturating_sub(1)) }
 }

@@ -7,9 +7,10 @@ use super::cursor::{Cursor, Position};
 use super::database::Live;
 use super::definition::{Backoff, Definition};
 use super::error::ViewError;
-use super::feed::{Feed, Located, locate};
+use super::feed::{Feed, locate, position_at};
 use super::progress::Progress;
 use super::report::Notice;
+use quorate_client::client::gaps::Located;
 use quorate_client::client::{ClientError, Code, Consumer, Failure, Start};
 use quorate_raft::mutant;
 use std::convert::Infallible;
@@ -156,8 +157,10 @@ async fn open_consumer(definition: &Definition, is_obsolete: bool) -> Result<Con
 pub(super) async fn first_position(definition: &Definition) -> Result<Position, ViewError> {
     match locate(definition, Position::default()).await? {
         Located::Intact(offset) => Ok(Position { offset, number: 0 }),
-        Located::Gap(first) if definition.skips_trimmed || definition.database.0.has_default_table() => Ok(first),
-        Located::Gap(first) => Err(ViewError::Incomplete { first: first.offset }),
+        Located::Gap(first) if definition.skips_trimmed || definition.database.0.has_default_table() => {
+            Ok(position_at(first))
+        }
+        Located::Gap(first) => Err(ViewError::Incomplete { first: first.position }),
     }
 }
 

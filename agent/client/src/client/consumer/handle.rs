@@ -1,9 +1,10 @@
 //! The [`Consumer`] handle, through which the owner reads records and commits its position.
 
 use super::lease::{Lease, runtime_ended};
-use super::reader::{ConsumerReader, Cursor, resolve_cursor};
+use super::reader::{ConsumerReader, resolve_cursor};
 use super::request::to_owner_error;
 use crate::client::error::ClientError;
+use crate::client::gaps::Cursor;
 use crate::client::item::Item;
 use crate::client::{Client, Producer};
 use futures_core::Stream;

@@ -4,10 +4,10 @@
 //! release the lease. The background task sends and retries the corresponding requests one at a time. A dropped future
 //! therefore never leaves a request half done, and a commit never overtakes a seek.
 
-use super::reader::Cursor;
 use super::request::to_owner_error;
 use crate::client::closing::CloseGuard;
 use crate::client::error::ClientError;
+use crate::client::gaps::Cursor;
 use crate::client::nonce::new_nonce;
 use crate::client::{Client, unexpected};
 use quorate_protocol::api::{Code, ConsumerInfo, ConsumerRequest, Failure, WriteEffect};

@@ -9,11 +9,12 @@ pub use handle::Consumer;
 pub(super) use lease::runtime_ended;
 
 use super::error::ClientError;
+use super::gaps::Cursor;
 use super::{Client, unexpected};
 use crate::client::nonce::new_nonce;
 use lease::Lease;
 use quorate_protocol::api::{CONSUMERS_PAGE_MAX, Code, ConsumerInfo, ConsumerRequest, Failure, Start, WriteEffect};
-use reader::{Cursor, resolve_cursor};
+use reader::resolve_cursor;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};

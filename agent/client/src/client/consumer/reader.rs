@@ -1,12 +1,8 @@
-//! Reads a consumer's records and detects gaps, which are records that became unavailable before the consumer read
-//! them.
-//!
-//! A consumer of one stream detects gaps by that stream's sequence numbers. A trim that deleted only records of other
-//! streams is therefore not a gap. If the stream's own retention policy hides unread records, that is a gap, and the
-//! consumer stops.
+//! Reads a consumer's records, and stops at a [gap](crate::client::gaps).
 
 use crate::client::Client;
 use crate::client::error::ClientError;
+use crate::client::gaps::Cursor;
 use crate::client::item::Item;
 use crate::client::tail::Tail;
 use quorate_protocol::api::{Code, Commit, ConsumerInfo, Effect, Failure, Start, TailFrom};
@@ -17,22 +13,9 @@ use std::time::Duration;
 /// cluster is unavailable.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// A position in the log, with the sequence number that lets a consumer of one stream detect a gap.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Cursor {
-    /// The next offset to read.
-    pub(super) position: u64,
-    /// The sequence number of the next record, if the consumer reads one stream and it is known.
-    pub(super) next_seq: Option<u64>,
-}
-
 impl Cursor {
     pub(super) fn of(info: &ConsumerInfo) -> Self {
         Self { position: info.position, next_seq: info.number }
-    }
-
-    pub(super) fn after(item: &Item, reads_one_stream: bool) -> Self {
-        Self { position: item.offset + 1, next_seq: reads_one_stream.then_some(item.stored.seq + 1) }
     }
 
     pub(super) fn commit(self, consumer: &str, token: u64) -> Commit {
@@ -45,10 +28,8 @@ impl Cursor {
 pub(super) struct ConsumerReader {
     client: Client,
     stream: Option<String>,
-    /// The offset after the last returned record. `next_seq` is the stream sequence number of the next record, if
-    /// known.
-    position: u64,
-    next_seq: Option<u64>,
+    /// The position after the last returned record.
+    cursor: Cursor,
     until: Option<u64>,
     state: ReaderState,
 }
@@ -70,7 +51,7 @@ enum ReaderState {
 
 impl ConsumerReader {
     pub(super) fn new(client: Client, stream: Option<String>, from: Cursor, until: Option<u64>) -> Self {
-        Self { client, stream, position: from.position, next_seq: from.next_seq, until, state: ReaderState::Closed }
+        Self { client, stream, cursor: from, until, state: ReaderState::Closed }
     }
 
     fn stream(&self) -> Option<&str> {
@@ -95,17 +76,14 @@ impl ConsumerReader {
         loop {
             self.state = match &mut self.state {
                 ReaderState::Closed => {
-                    let (start, stream) = (Start::Offset(self.position), self.stream.clone());
+                    let (start, stream) = (Start::Offset(self.cursor.position), self.stream.clone());
                     let from = TailFrom { start, stream, until: self.until, follow: true, ..TailFrom::default() };
                     ReaderState::Open(self.client.tail(from).persistent())
                 }
                 ReaderState::Open(tail) => match tail.next().await {
-                    Some(Ok(item)) if self.next_seq.is_some_and(|next_seq| item.stored.seq > next_seq) => {
-                        ReaderState::Gap(item.offset)
-                    }
+                    Some(Ok(item)) if self.cursor.has_gap_before(&item) => ReaderState::Gap(item.offset),
                     Some(Ok(item)) => {
-                        self.position = item.offset + 1;
-                        self.next_seq = self.stream.as_ref().map(|_| item.stored.seq + 1);
+                        self.cursor = Cursor::after(&item, self.stream.is_some());
                         return Ok(Some(item));
                     }
                     Some(Err(error)) if self.client.is_trim(&error) => ReaderState::Trimmed,
@@ -115,14 +93,14 @@ impl ConsumerReader {
                 ReaderState::Ended => {
                     let (Some(stream), Some(until)) = (self.stream(), self.until) else { return Ok(None) };
                     let last = self.client.stream_info(stream).await?.and_then(|info| info.last_offset);
-                    if last.is_none_or(|last| !(self.position..until).contains(&last)) {
+                    if last.is_none_or(|last| !(self.cursor.position..until).contains(&last)) {
                         return Ok(None);
                     }
                     ReaderState::Gap(until)
                 }
-                ReaderState::Trimmed => match self.client.check_trim(self.stream.as_deref(), self.next_seq).await {
+                ReaderState::Trimmed => match self.cursor.check_trim(&self.client, self.stream.as_deref()).await {
                     Ok((first, true)) => {
-                        self.position = self.position.max(first);
+                        self.cursor.position = self.cursor.position.max(first);
                         ReaderState::Closed
                     }
                     Ok((first, false)) => ReaderState::Gap(first),
@@ -133,29 +111,14 @@ impl ConsumerReader {
                     Err(error) => return Err(error),
                 },
                 ReaderState::Gap(first) if mutant!(ConsumerSkipsGap) => {
-                    (self.position, self.next_seq) = (*first, None);
+                    self.cursor = Cursor { position: *first, next_seq: None };
                     ReaderState::Closed
                 }
-                ReaderState::Gap(first) => return Err(ClientError::Trimmed { position: self.position, first: *first }),
+                ReaderState::Gap(first) => {
+                    return Err(ClientError::Trimmed { position: self.cursor.position, first: *first });
+                }
             };
         }
-    }
-}
-
-impl Client {
-    /// Returns the log's first available offset, and whether the records of `stream` from the sequence number `next_seq`
-    /// on have survived a trim.
-    #[doc(hidden)]
-    pub async fn check_trim(&self, stream: Option<&str>, next_seq: Option<u64>) -> Result<(u64, bool), ClientError> {
-        let end = self.barrier().await?;
-        let first = self.first_from(Start::First, None).await?.map_or(end, |item| item.offset);
-        let (Some(stream), Some(next_seq)) = (stream, next_seq) else { return Ok((first, false)) };
-        let records = self.stream_info(stream).await?.map_or(0, |info| info.records);
-        if records < next_seq {
-            return Ok((first, true));
-        }
-        let next = self.first_from(Start::Offset(first), Some(stream)).await?;
-        Ok((first, next.is_some_and(|item| item.stored.seq <= next_seq)))
     }
 }
 
