@@ -6,13 +6,10 @@
 
 use super::output::{CliError, Exit};
 use super::shards::Shards;
-use futures_core::Stream;
-use quorate_client::client::{Client, ClientError, Item, ReadLevel, RecordFilter, Start, Tail, TailFrom};
+use quorate_client::client::tails::{Tails, Turn};
+use quorate_client::client::{Client, ClientError, Item, ReadLevel, RecordFilter, TailFrom};
 use quorate_protocol::offsets::LogPosition;
 use std::collections::{BTreeMap, VecDeque};
-use std::future::poll_fn;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -22,75 +19,45 @@ const BUFFERED_BYTES_MAX: usize = 32 << 20;
 const ROUND_BYTES: usize = 128 << 10;
 /// How long a merge that follows the shards waits at its start, so that their existing records appear in order.
 const FOLLOW_DELAY: Duration = Duration::from_millis(300);
-/// A caller that takes this long between two rounds was blocked, usually by a slow reader of its output.
-const PAUSE_MIN: Duration = Duration::from_millis(500);
 
 /// The merged records of several tails.
 pub(super) struct Merge {
+    tails: Tails,
+    /// One for each log of `tails`.
     sources: Vec<Source>,
     buffered_bytes: usize,
     /// The time after which the merge does not wait for a shard without records. `None` if all tails have an end.
     waits_until: Option<Instant>,
-    /// The end of the last round. `None` during a round, and after one was cancelled.
-    idle_since: Option<Instant>,
 }
 
+#[derive(Default)]
 struct Source {
-    client: Client,
-    from: TailFrom,
-    filter: RecordFilter,
-    /// Whether the caller has paused since the last record arrived. The tail's timeout keeps running during a pause, so
-    /// its expiry says nothing about the shard.
-    was_paused: bool,
-    /// `None` after the end or an error.
-    tail: Option<Tail>,
     buffer: VecDeque<Item>,
+    has_ended: bool,
     /// The error that ended the tail. It is returned after the buffered records.
     error: Option<ClientError>,
-}
-
-impl Source {
-    /// Handles the end of the tail. Resumes it instead if a pause may have caused `error`.
-    fn end(&mut self, error: Option<ClientError>) {
-        let position = self.tail.take().and_then(|tail| tail.position());
-        if std::mem::take(&mut self.was_paused) && error.as_ref().is_some_and(ClientError::is_temporary) {
-            self.from.start = position.map_or(self.from.start, Start::Offset);
-            self.tail = Some(self.client.tail_only(self.from.clone(), self.filter.clone()));
-        } else {
-            self.error = error;
-        }
-    }
-}
-
-fn size(item: &Item) -> usize {
-    size_of::<Item>() + item.stored.record.encoded_len()
 }
 
 impl Merge {
     /// Merges the records that match `filter` in one range of each shard.
     pub(super) fn new(ranges: Vec<(Client, TailFrom)>, filter: &RecordFilter) -> Self {
         let waits_until = ranges.iter().any(|(_, from)| from.follow).then(|| Instant::now() + FOLLOW_DELAY);
-        let source = |(client, from): (Client, TailFrom)| Source {
-            tail: Some(client.tail_only(from.clone(), filter.clone())),
-            client,
-            from,
-            filter: filter.clone(),
-            was_paused: false,
-            buffer: VecDeque::new(),
-            error: None,
-        };
-        Self { sources: ranges.into_iter().map(source).collect(), buffered_bytes: 0, waits_until, idle_since: None }
+        let (mut tails, mut sources) = (Tails::default(), Vec::new());
+        for (client, from) in ranges {
+            tails.add(&client, from, filter, Turn::Bytes(ROUND_BYTES), None);
+            sources.push(Source::default());
+        }
+        Self { tails, sources, buffered_bytes: 0, waits_until }
     }
 
     /// Returns the shards whose agents receive no entries, with the reasons.
     pub(super) fn stalls(&self) -> BTreeMap<u32, ClientError> {
-        let stall = |source: &Source| Some((source.client.shard_number(), source.tail.as_ref()?.stall_reporter()()?));
-        self.sources.iter().filter_map(stall).collect()
+        self.tails.logs().iter().filter_map(|log| Some((log.shard(), log.stall()?))).collect()
     }
 
     /// Returns whether [`next`](Self::next) returns without waiting.
     pub(super) fn is_ready(&self) -> bool {
-        let is_waiting = |source: &Source| source.tail.is_some() && source.buffer.is_empty();
+        let is_waiting = |source: &Source| !source.has_ended && source.buffer.is_empty();
         !self.sources.iter().any(is_waiting)
             || self.buffered_bytes >= BUFFERED_BYTES_MAX
             || self.buffered_bytes > 0 && self.waits_until.is_some_and(|until| Instant::now() >= until)
@@ -102,49 +69,25 @@ impl Merge {
     /// Cancel safe: records are buffered in `self`.
     pub(super) async fn next(&mut self) -> Option<Result<Item, (u32, ClientError)>> {
         while !self.is_ready() {
-            if self.idle_since.take().is_some_and(|since| since.elapsed() >= PAUSE_MIN) {
-                self.sources.iter_mut().for_each(|source| source.was_paused = true);
+            match self.waits_until.filter(|until| Instant::now() < *until) {
+                Some(deadline) => drop(timeout_at(deadline, self.tails.fill()).await),
+                None => self.tails.fill().await,
             }
-            let deadline = self.waits_until.filter(|until| Instant::now() < *until);
-            let round = poll_fn(|context| self.poll_round(context));
-            match deadline {
-                Some(deadline) => drop(timeout_at(deadline, round).await),
-                None => round.await,
+            while let Some(batch) = self.tails.take() {
+                self.buffered_bytes += batch.items.as_slice().iter().map(Item::size).sum::<usize>();
+                let source = &mut self.sources[batch.log];
+                source.buffer.extend(batch.items);
+                (source.has_ended, source.error) = (batch.is_last, batch.error);
             }
-            self.idle_since = Some(Instant::now());
         }
-        let mut drained = self.sources.iter_mut().filter(|source| source.buffer.is_empty());
-        if let Some(failed) = drained.find_map(|source| Some((source.client.shard_number(), source.error.take()?))) {
+        let mut drained = self.sources.iter_mut().zip(self.tails.logs()).filter(|(source, _)| source.buffer.is_empty());
+        if let Some(failed) = drained.find_map(|(source, log)| Some((log.shard(), source.error.take()?))) {
             return Some(Err(failed));
         }
         let buffers = self.sources.iter_mut().map(|source| &mut source.buffer).filter(|buffer| !buffer.is_empty());
         let item = buffers.min_by_key(|buffer| buffer[0].time)?.pop_front()?;
-        self.buffered_bytes -= size(&item);
+        self.buffered_bytes -= item.size();
         Some(Ok(item))
-    }
-
-    /// Buffers the records that have arrived from each shard. Is ready if any tail has made progress.
-    fn poll_round(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let mut progress = Poll::Pending;
-        for source in &mut self.sources {
-            let mut bytes = 0;
-            while bytes < ROUND_BYTES
-                && let Some(tail) = &mut source.tail
-                && let Poll::Ready(next) = Pin::new(tail).poll_next(context)
-            {
-                progress = Poll::Ready(());
-                match next {
-                    Some(Ok(item)) => {
-                        bytes += size(&item);
-                        source.buffer.push_back(item);
-                        source.was_paused = false;
-                    }
-                    end => source.end(end.and_then(Result::err)),
-                }
-            }
-            self.buffered_bytes += bytes;
-        }
-        progress
     }
 }
 

@@ -7,7 +7,7 @@
 use super::Client;
 use super::error::ClientError;
 use super::item::Item;
-use quorate_protocol::api::{Start, StreamInfo};
+use quorate_protocol::api::{RecordFilter, Start, StreamInfo, TailFrom};
 
 /// A position in the log, with the sequence number that lets a reader of one stream detect a gap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +25,12 @@ pub enum Located {
     Intact(u64),
     /// Records are missing before this cursor.
     Gap(Cursor),
+}
+
+/// Returns the stream, if `from` and `filter` select all its records and no others.
+#[must_use]
+pub fn whole_stream<'a>(from: &'a TailFrom, filter: &RecordFilter) -> Option<&'a str> {
+    from.stream.as_deref().filter(|_| from.key.is_none() && filter.is_all())
 }
 
 impl Cursor {
@@ -78,8 +84,7 @@ impl Cursor {
 
     /// Returns the log's first available offset after a trim has passed this cursor, and whether the unread records of
     /// `stream` have survived.
-    #[doc(hidden)]
-    pub async fn check_trim(self, client: &Client, stream: Option<&str>) -> Result<(u64, bool), ClientError> {
+    pub(super) async fn check_trim(self, client: &Client, stream: Option<&str>) -> Result<(u64, bool), ClientError> {
         let end = client.barrier().await?;
         let first = client.first_from(Start::First, None).await?.map_or(end, |item| item.offset);
         let Some(stream) = stream.filter(|_| self.next_seq.is_some()) else { return Ok((first, false)) };

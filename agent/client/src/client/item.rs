@@ -24,6 +24,13 @@ pub struct Item {
 }
 
 impl Item {
+    /// Returns about how many bytes the item occupies in memory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn size(&self) -> usize {
+        size_of::<Self>() + self.stored.record.encoded_len()
+    }
+
     /// Decodes the records of an entry.
     pub(crate) fn all_of(entry: &Entry) -> Result<impl Iterator<Item = Self> + use<>, ClientError> {
         let header = *entry.header();

@@ -50,6 +50,7 @@ mod spread;
 mod streams;
 mod tail;
 mod tail_connections;
+pub mod tails;
 mod token;
 mod topic;
 mod write_session;

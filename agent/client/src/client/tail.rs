@@ -122,6 +122,16 @@ impl Tail {
         self.reader.as_ref().is_some_and(|reader| !reader.ready.is_empty())
     }
 
+    /// Returns the next record if it is buffered.
+    pub(super) fn take_ready(&mut self) -> Option<Item> {
+        self.reader.as_mut()?.ready.pop_front()
+    }
+
+    /// Makes a tail that has just returned an error read again, from `offset` or else from its position.
+    pub(super) fn restart(&mut self, offset: Option<u64>) {
+        self.reader.as_mut().expect("no read is pending after an error").entries.restart(offset);
+    }
+
     /// Returns the next matching record, or `None` at the end.
     ///
     /// After an error, this returns `None` unless the tail is [`persistent`](Self::persistent).

@@ -10,7 +10,7 @@ use crate::json::record::Values;
 use crate::json::time::now;
 use futures_util::future::try_join_all;
 use quorate_client::client::last::{self, Newest};
-use quorate_client::client::{Client, ClientError, ReadLevel, RecordFilter, Start, TailFrom};
+use quorate_client::client::{Client, ClientError, ReadLevel, RecordFilter, Start, TailFrom, gaps};
 use quorate_protocol::limits::{check_key, check_readable_stream};
 use quorate_protocol::offsets::{self, LogPosition};
 use serde::Deserialize;
@@ -129,7 +129,7 @@ pub(super) fn check_position(position: LogPosition, logs: usize) -> Result<(), P
 impl Selection {
     /// Returns the stream, if all its records are selected.
     pub(super) fn whole_stream(&self) -> Option<&str> {
-        self.from.stream.as_deref().filter(|_| self.from.key.is_none() && self.filter.is_all())
+        gaps::whole_stream(&self.from, &self.filter)
     }
 
     /// Returns whether every record is selected.

@@ -62,6 +62,12 @@ async fn take(tail: &mut TopicTail, count: usize) -> Vec<Item> {
     items
 }
 
+async fn append_to_each_shard(topic: &Topic) {
+    for shard in topic.shards() {
+        shard.append(&[Record::of("value")]).await.unwrap();
+    }
+}
+
 fn follow(topic: &Topic) -> TopicTail {
     topic.tail(TailFrom { follow: true, ..TailFrom::default() }).unwrap().persistent()
 }
@@ -486,6 +492,39 @@ fn unread_tails_and_many_streams_do_not_block_other_shards() {
         }
         assert_eq!(read_all(&topic).await.len(), 82);
         assert_eq!(small.tail(TailFrom::default()).next().await.unwrap().unwrap().offset, 0);
+    });
+}
+
+/// The tail has begun to connect when its caller blocks the only thread of the runtime.
+#[test]
+fn tail_resumes_after_its_runtime_was_blocked_for_longer_than_the_timeout() {
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    let cluster = cluster_of(1);
+    let client = client_via(&cluster, "n1", WAIT_TIMEOUT);
+    cluster.block_on(async { append_to_each_shard(&create(&client, "orders", 2).await).await });
+    let identity = Identity::load(&cluster.client_certs("app", Role::Admin)).unwrap();
+    let options = ConnectOptions::new([cluster.addr("n1").to_string()], identity).timeout(TIMEOUT);
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        let topic = Client::new(options).unwrap().topic("orders").await.unwrap();
+        let mut tail = topic.tail(TailFrom::default()).unwrap();
+        assert!(poll_once(tail.next()).await.is_none());
+        std::thread::sleep(TIMEOUT + Duration::from_secs(1));
+        take(&mut tail, 2).await;
+        assert!(tail.next().await.is_none());
+    });
+}
+
+/// A connecting tail holds the lock of its shard's session, which appends need too.
+#[test]
+fn tail_that_is_no_longer_polled_does_not_block_appends() {
+    let cluster = cluster_of(1);
+    let client = client_via(&cluster, "n1", WAIT_TIMEOUT);
+    cluster.block_on(async {
+        let topic = create(&client, "orders", 2).await;
+        let mut tail = follow(&topic);
+        assert!(poll_once(tail.next()).await.is_none());
+        append_to_each_shard(&topic).await;
+        take(&mut tail, 2).await;
     });
 }
 

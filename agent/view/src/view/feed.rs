@@ -174,7 +174,7 @@ impl Reader {
     }
 
     async fn send(&mut self, items: Vec<Item>, end: Position) {
-        let bytes: usize = items.iter().map(|item| size_of::<Item>() + item.stored.record.encoded_len()).sum();
+        let bytes: usize = items.iter().map(Item::size).sum();
         let permits = (size_of::<Message>() + bytes).min(self.definition.batch_bytes) as u32;
         if let Ok(acquired) = self.budget.acquire_many(permits).await {
             acquired.forget();

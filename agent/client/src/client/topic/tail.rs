@@ -1,17 +1,15 @@
 //! Reads all shards of a topic, and interleaves their records.
 
 use super::handle::{ShardError, Topic};
-use crate::client::entries::EntryTail;
 use crate::client::error::ClientError;
 use crate::client::item::Item;
 use crate::client::new_nonce;
-use crate::client::pool::Lane;
-use crate::client::tail::Tail;
+use crate::client::tails::{Batch, Log, Tails, Turn};
 use futures_core::Stream;
 use quorate_protocol::api::{ReadLevel, RecordFilter, Start, TailFrom};
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 /// The maximum number of consecutive records from one shard while others have records too.
 const RUN_RECORDS_MAX: usize = 64;
@@ -40,19 +38,9 @@ const RUN_RECORDS_MAX: usize = 64;
 /// ```
 #[derive(Debug)]
 pub struct TopicTail {
-    /// Never empty.
-    shards: Vec<ShardTail>,
-    /// The index of the shard that is polled first.
-    turn: usize,
-    /// The number of consecutive records from that shard.
-    run: usize,
-}
-
-#[derive(Debug)]
-struct ShardTail {
-    number: u32,
-    tail: Tail,
-    has_ended: bool,
+    tails: Tails,
+    /// What is left of the batch that was taken last.
+    batch: Batch,
 }
 
 impl Topic {
@@ -99,26 +87,21 @@ impl Topic {
             let why = format!("shard {other} is not part of the topic {}; start without its position", self.name());
             return Err(ClientError::Invalid { why });
         }
-        let lane = Lane::Group(new_nonce()?);
         let clients = key.map_or(self.shards(), |key| std::slice::from_ref(self.of_key(key)));
-        let shards = clients.iter().map(|client| {
-            let number = client.shard_number();
-            let start = positions.get(&number).map_or(from.start, |offset| Start::Offset(*offset));
-            let mut entries = EntryTail::new(client.clone(), TailFrom { start, ..from.clone() }, Some(filter.clone()));
-            if clients.len() > 1 {
-                entries.lane = lane;
-            }
-            ShardTail { number, tail: Tail::new(entries, filter.clone()), has_ended: false }
-        });
-        Ok(TopicTail { shards: shards.collect(), turn: 0, run: 0 })
+        let (mut tails, group) = (Tails::default(), (clients.len() > 1).then_some(new_nonce()?));
+        for client in clients {
+            let start = positions.get(&client.shard_number()).map_or(from.start, |offset| Start::Offset(*offset));
+            tails.add(client, TailFrom { start, ..from.clone() }, &filter, Turn::Records(RUN_RECORDS_MAX), group);
+        }
+        Ok(TopicTail { tails, batch: Batch::default() })
     }
 }
 
 impl TopicTail {
-    /// Makes the tail retry each shard indefinitely. See [`Tail::persistent`].
+    /// Makes the tail retry each shard indefinitely. See [`Tail::persistent`](crate::client::Tail::persistent).
     #[must_use]
     pub fn persistent(self) -> Self {
-        self.shards.iter().for_each(|shard| shard.tail.retry_state().set_persistent());
+        self.tails.logs().iter().for_each(|log| log.retry_state().set_persistent());
         self
     }
 
@@ -126,20 +109,25 @@ impl TopicTail {
     /// is resolved. Pass the result to [`Topic::resume_tail`] to continue later.
     #[must_use]
     pub fn positions(&self) -> BTreeMap<u32, u64> {
-        self.shards.iter().filter_map(|shard| Some((shard.number, shard.tail.position()?))).collect()
+        let logs = self.tails.logs();
+        let mut positions: BTreeMap<_, _> =
+            logs.iter().filter_map(|log| Some((log.shard(), log.position()?))).collect();
+        positions.extend(self.batch.items.as_slice().first().map(|next| (logs[self.batch.log].shard(), next.offset)));
+        positions
     }
 
-    /// Returns the shards from which no records can currently arrive, with the reasons. See [`Tail::trouble`].
+    /// Returns the shards from which no records can currently arrive, with the reasons. See
+    /// [`Tail::trouble`](crate::client::Tail::trouble).
     #[must_use]
     pub fn trouble(&self) -> Vec<ShardError> {
-        let trouble = |shard: &ShardTail| Some(ShardError { shard: shard.number, cause: shard.tail.trouble()? });
-        self.shards.iter().filter_map(trouble).collect()
+        let trouble = |log: &Log| Some(ShardError { shard: log.shard(), cause: log.retry_state().last_error()? });
+        self.tails.logs().iter().filter_map(trouble).collect()
     }
 
     /// Returns `true` if a record is buffered, so that [`next`](Self::next) returns without waiting.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.shards[self.turn..].iter().chain(&self.shards[..self.turn]).any(|shard| shard.tail.is_ready())
+        self.batch.items.len() > 0 || self.tails.has_records()
     }
 
     /// Returns the next matching record, or `None` once all shards have ended.
@@ -152,10 +140,6 @@ impl TopicTail {
     pub async fn next(&mut self) -> Option<Result<Item, ShardError>> {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
-
-    fn advance(&mut self) {
-        (self.turn, self.run) = ((self.turn + 1) % self.shards.len(), 0);
-    }
 }
 
 /// Yields the same items as [`TopicTail::next`], for use with stream combinators.
@@ -163,22 +147,16 @@ impl Stream for TopicTail {
     type Item = Result<Item, ShardError>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let this = self.get_mut();
-        for _ in 0..this.shards.len() {
-            let ShardTail { number, tail, has_ended } = &mut this.shards[this.turn];
-            if !*has_ended && let Poll::Ready(item) = Pin::new(tail).poll_next(context) {
-                *has_ended = item.is_none();
-                if let Some(item) = item {
-                    let item = item.map_err(|cause| ShardError { shard: *number, cause });
-                    this.run += 1;
-                    if this.run >= RUN_RECORDS_MAX || item.is_err() {
-                        this.advance();
-                    }
-                    return Poll::Ready(Some(item));
-                }
+        let Self { tails, batch } = self.get_mut();
+        loop {
+            if let Some(next) = batch.items.next().map(Ok).or_else(|| batch.error.take().map(Err)) {
+                return Poll::Ready(Some(
+                    next.map_err(|cause| ShardError { shard: tails.logs()[batch.log].shard(), cause }),
+                ));
             }
-            this.advance();
+            ready!(tails.poll_fill(context));
+            let Some(next) = tails.take() else { return Poll::Ready(None) };
+            *batch = next;
         }
-        if this.shards.iter().all(|shard| shard.has_ended) { Poll::Ready(None) } else { Poll::Pending }
     }
 }
