@@ -97,6 +97,7 @@
 //! backtracking, but carry all recent term runs in one message.
 // The core is `no_std`, which `cargo check --no-default-features` verifies. Only the write-ahead log and the `mutants`
 // feature need `std`.
+#![allow(clippy::disallowed_macros, reason = "the dev profile enables debug assertions for this crate")]
 #![cfg_attr(not(any(feature = "wal", feature = "mutants")), no_std)]
 extern crate alloc;
 

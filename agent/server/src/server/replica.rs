@@ -42,7 +42,7 @@ impl Replica {
             Output::ForgetStates => checkpoints(CheckpointCommand::Discard),
             Output::MarkState { is_confirmed } => checkpoints(CheckpointCommand::SetConfirmed { is_confirmed }),
             Output::Published(published) => drop(self.published.send_replace(published)),
-            other => debug_assert!(false, "this output does not concern a log: {other:?}"),
+            other => unreachable!("this output does not concern a log: {other:?}"),
         }
     }
 
