@@ -197,19 +197,18 @@ fn create_filled(disk: &dyn Disk, name: &str, bytes: u64) -> io::Result<Arc<dyn 
 fn fill(file: &dyn File, bytes: u64) -> io::Result<()> {
     // Use different data for each chunk and file: zeros and duplicate blocks may take no space.
     let mut random = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), bytes);
+    let mut step = vec![[0; 8]; STEP_BYTES.min(bytes).div_ceil(8) as usize];
     let mut at = 0;
     while at < bytes {
         let len = STEP_BYTES.min(bytes - at);
-        let mut step = Vec::with_capacity(len as usize + 8);
-        while (step.len() as u64) < len {
+        for word in &mut step {
             // Marsaglia's xorshift generator, whose output does not compress.
             random ^= random << 13;
             random ^= random >> 7;
             random ^= random << 17;
-            step.extend_from_slice(&random.to_le_bytes());
+            *word = random.to_le_bytes();
         }
-        step.truncate(len as usize);
-        file.write_at(&step, at)?;
+        file.write_at(&step.as_flattened()[..len as usize], at)?;
         at += len;
     }
     file.sync_all()
