@@ -29,8 +29,10 @@ use tokio::runtime::Runtime;
 
 /// Timeout for waiting on a condition. It is far longer than anything should take, even on a loaded machine.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Interval at which a condition is polled.
+/// Shortest interval at which a condition is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Longest interval at which a condition is polled.
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// Timeout for one request from the harness to an agent.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest time that an agent's log lines are expected to lag.
@@ -40,11 +42,20 @@ const LOG_LINES: usize = 80;
 
 /// Polls `poll` until it returns `Some`, and returns that value. Panics after [`WAIT_TIMEOUT`].
 #[track_caller]
-pub(crate) fn wait_until<T>(what: &str, poll: impl FnMut() -> Option<T>) -> T {
-    let Some(value) = poll_until(WAIT_TIMEOUT, POLL_INTERVAL, poll) else {
-        panic!("timed out after {WAIT_TIMEOUT:?} waiting for: {what}");
-    };
-    value
+pub(crate) fn wait_until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let started = Instant::now();
+    loop {
+        if let Some(value) = poll() {
+            return value;
+        }
+        assert!(started.elapsed() < WAIT_TIMEOUT, "timed out after {WAIT_TIMEOUT:?} waiting for: {what}");
+        back_off(started);
+    }
+}
+
+/// Sleeps between two polls of a wait that began at `started`. Many polls start a process, so long waits poll less often.
+fn back_off(started: Instant) {
+    thread::sleep((started.elapsed() / 8).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX));
 }
 
 struct Agent {
@@ -429,7 +440,7 @@ impl Cluster {
                 Ok(status) if predicate(&status) => return status,
                 other => last = Some(other),
             }
-            thread::sleep(POLL_INTERVAL);
+            back_off(started);
         }
         panic!("timed out after {WAIT_TIMEOUT:?} waiting for {name} to report: {what}; last status: {last:#?}");
     }

@@ -72,7 +72,7 @@ fn secrets_in_der(what: &str, der: &[u8]) -> Vec<Secret> {
 }
 
 fn find_secret<'a>(secrets: &'a [Secret], text: &[u8]) -> Option<&'a str> {
-    let holds = |secret: &&Secret| text.windows(secret.bytes.len()).any(|window| window == secret.bytes);
+    let holds = |secret: &&Secret| memchr::memmem::find(text, &secret.bytes).is_some();
     secrets.iter().find(holds).map(|secret| secret.what.as_str())
 }
 
