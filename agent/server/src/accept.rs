@@ -117,7 +117,7 @@ impl Acceptor {
     }
 
     fn spawn(&mut self, connection: impl Future<Output = ()> + Send + 'static, protection: EvictionGuard) {
-        debug_assert!(self.serials.len() == self.tasks.len() && self.tasks.len() < self.limit);
+        assert!(self.serials.len() == self.tasks.len() && self.tasks.len() < self.limit);
         let task = self.tasks.spawn(connection);
         self.serials.insert(task.id(), self.next_serial);
         self.candidates.insert(self.next_serial, (protection, task));
