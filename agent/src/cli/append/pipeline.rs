@@ -94,8 +94,10 @@ impl<'a> Pipeline<'a> {
         if let Mode::Topic = self.mode {
             // Only the output shows which lines were appended, so its failure takes precedence.
             stop_reason = self.output(Ui::flush).and(self.check_output()).and(stop_reason);
+        } else {
+            stop_reason = stop_reason.and(self.output(Ui::flush));
         }
-        debug_assert!(!matches!(stop_reason, Err(StopReason::WriterStopped)) || !self.tally.failed.is_empty());
+        assert!(!matches!(stop_reason, Err(StopReason::WriterStopped)) || !self.tally.failed.is_empty());
         (stop_reason, self.tally)
     }
 
@@ -150,7 +152,7 @@ impl<'a> Pipeline<'a> {
         });
         let result = result.await?;
         let Some(InFlight { shard, records, bytes, .. }) = self.in_flight.pop_front() else { return Ok(()) };
-        debug_assert!(result.is_err() || !self.tally.failed.contains_key(&shard), "a log has a gap");
+        assert!(result.is_err() || !self.tally.failed.contains_key(&shard), "a log has a gap");
         self.in_flight_bytes -= bytes;
         for line in self.lines.drain(..records) {
             match &result {

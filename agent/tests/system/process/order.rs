@@ -180,6 +180,30 @@ fn append_ignores_closed_stdout_but_reports_write_error_on_full_device() {
     );
 }
 
+/// The exit code says that lines were appended, whether stdout fails after the end of the input or while it is idle.
+#[cfg(target_os = "linux")]
+#[test]
+fn failure_to_print_offsets_exits_with_7_for_a_log_and_a_topic() {
+    let cluster = Cluster::of(1);
+    cluster.run_via("n1", &["topic", "create", "orders", "--shards", "2", "--replicas", "1"]).ok();
+    let certs = cluster.client_certs("admin", Role::Admin);
+    for target in ["--stream", "--topic"] {
+        for ends_input in [true, false] {
+            let mut command = cluster.command_via("n1", &certs, &["append", "-", target, "orders"]);
+            let full = File::options().write(true).open("/dev/full").unwrap();
+            let mut child = Program::start(command.stdin(Stdio::piped()).stdout(full).stderr(Stdio::piped()));
+            child.stdin.as_mut().unwrap().write_all(b"1\n2\n3\n").unwrap();
+            child.stdin.take_if(|_| ends_input);
+            let code = child.wait().code();
+            let error = String::from_utf8(child.wait_with_output().stderr).unwrap();
+            assert!(
+                code == Some(7) && error.contains("could not be printed"),
+                "{target} {ends_input}: {code:?} {error}"
+            );
+        }
+    }
+}
+
 /// The client's writer keeps records in order with the smallest possible buffer limit.
 #[test]
 fn client_writer_appends_in_order_with_minimal_buffer() {
