@@ -2,6 +2,8 @@
 //!
 //! Decoding treats lengths and nesting depth as untrusted, and rejects trailing bytes.
 
+mod decoder;
+
 use base64::Engine;
 use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use serde::{Serialize, de::DeserializeOwned};
@@ -11,8 +13,6 @@ use serde::{Serialize, de::DeserializeOwned};
 #[error("malformed {0}")]
 pub struct Malformed(pub &'static str);
 
-/// The maximum nesting depth that the decoder accepts. No valid message is deeper.
-const DEPTH_MAX: usize = 24;
 /// Ignores the unused bits of the last character, which RFC 4648 §3.5 permits and released versions do.
 const BASE64: GeneralPurpose =
     GeneralPurpose::new(&base64::alphabet::STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
@@ -30,13 +30,8 @@ pub fn encode_named<T: Serialize>(message: &T) -> Vec<u8> {
 
 /// Decodes exactly one value, with bounded depth and no trailing bytes. `what` names the value in the error.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, Malformed> {
-    let mut rest = bytes;
-    #[expect(clippy::disallowed_methods, reason = "this is the one place")]
-    let mut de = rmp_serde::Deserializer::new(&mut rest);
-    de.set_max_depth(DEPTH_MAX);
-    let value = T::deserialize(&mut de).map_err(|_| Malformed(what))?;
-    drop(de);
-    if rest.is_empty() { Ok(value) } else { Err(Malformed(what)) }
+    let mut decoder = decoder::Decoder::new(bytes);
+    T::deserialize(&mut decoder).ok().filter(|_| decoder.is_at_end()).ok_or(Malformed(what))
 }
 
 /// Decodes standard Base64 with padding. Returns `None` for invalid input.
