@@ -6,6 +6,7 @@
 //! | component | responsibility |
 //! |---|---|
 //! | `host` | the state that every component reads: identity, options, gossip members, connected peers |
+//! | `context` | the state of one log that components share: Raft, the state machines, timers, outputs |
 //! | `replica` | one log: Raft, entries, state machines, appends, commands, reads, leadership |
 //! | `group` | rules about the Raft group: which members are healthy, may vote or lead, or can be spared |
 //! | `links` | connections, gossip, rejected agents, and reports on the Raft group for agents outside it |
@@ -25,6 +26,7 @@ mod autopilot;
 mod boots;
 mod broadcast;
 mod broadcast_message;
+mod context;
 mod denied;
 mod failures;
 mod formation;

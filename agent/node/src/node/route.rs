@@ -1,10 +1,10 @@
 //! Dispatches peer messages, client requests and internal signals to the components of the node.
 
 use super::broadcast::ClientQuery;
+use super::context::{Requester, Signal};
 use super::failures::{not_applied, not_leading};
 use super::io::{Input, Output, Peer, Reply, Request};
 use super::message::{LeaderRequest, LeaderResponse, PeerMessage};
-use super::replica::context::{Requester, Signal};
 use super::signing_io::SigningInput;
 use super::{Node, report};
 use quorate_protocol::api::{AutopilotRequest, Code, RequestKind, ResponseKind};

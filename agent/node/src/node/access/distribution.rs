@@ -6,10 +6,10 @@
 
 use crate::machine::access::{AccessTable, Delta};
 use crate::node::access_io::AccessMessage;
+use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::Class;
 use crate::node::message::PeerMessage;
-use crate::node::replica::context::Context;
 use bytes::Bytes;
 use quorate_protocol::access::LEVEL_ACCESS;
 use quorate_protocol::codec;

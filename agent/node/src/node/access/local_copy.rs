@@ -2,10 +2,10 @@
 
 use crate::machine::access::{AccessTable, Delta};
 use crate::node::access_io::{AccessCopy, AccessFile, AccessMessage, AccessOutput};
+use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::{Class, Level, Output};
 use crate::node::message::PeerMessage;
-use crate::node::replica::context::Context;
 use quorate_protocol::access::LEVEL_ACCESS;
 use quorate_protocol::codec;
 use quorate_raft::{Mono, mutant};

@@ -9,11 +9,11 @@ mod validate;
 mod verdict;
 
 use super::access_io::{AccessFile, AccessInput, AccessMessage};
+use super::context::{Context, Requester};
 use super::failures::not_leading;
 use super::group::Group;
 use super::host::Host;
 use super::message::LeaderResponse;
-use super::replica::context::{Context, Requester};
 use super::signing_io::{EnrolCall, KeyMessage, SigningBoot};
 use crate::machine::access::AccessTable;
 use crate::machine::registry::Command;

@@ -6,11 +6,11 @@
 use super::validate::validate;
 use super::verdict::{Pending, Verdict};
 use crate::machine::access::AccessChange;
+use crate::node::context::{Context, Requester, Signal, Timer, Transfer};
 use crate::node::failures::{not_applied, not_leading, unknown_outcome};
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::message::LeaderResponse;
-use crate::node::replica::context::{Context, Requester, Signal, Timer, Transfer};
 use quorate_protocol::access::{AccessCall, AccessRequest, AccessResponse, LEVEL_ACCESS, Revoked};
 use quorate_protocol::api::{Code, Failure, WriteEffect};
 use quorate_protocol::codec;

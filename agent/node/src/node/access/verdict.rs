@@ -1,9 +1,9 @@
 //! A request that is pending on the leader, and the results of validating it.
 
 use crate::machine::access::{AccessChange, AccessCommand, Rejection};
+use crate::node::context::Requester;
 use crate::node::failures::not_applied;
 use crate::node::group::Group;
-use crate::node::replica::context::Requester;
 use quorate_protocol::access::{AccessRequest, AccessResponse};
 use quorate_protocol::api::{Code, Failure};
 use quorate_raft::Mono;

@@ -17,9 +17,9 @@ mod step;
 
 pub(crate) use step::Step;
 
+use super::context::{Context, Signal, Transfer};
 use super::group::Group;
 use super::io::Level;
-use super::replica::context::{Context, Signal, Transfer};
 use crate::machine::registry::Command;
 use crate::node::host::Host;
 use decisions::Decisions;

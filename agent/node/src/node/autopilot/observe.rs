@@ -1,11 +1,11 @@
 //! Member health observation. Every agent tracks the other members and reports unreachable ones to its leader.
 
+use crate::node::context::Context;
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::io::Class;
 use crate::node::level::LEVEL_MISSED;
 use crate::node::message::{MISSED_MAX, PeerMessage};
-use crate::node::replica::context::Context;
 use quorate_membership::State;
 use quorate_raft::{Mono, NodeId, Now};
 use std::collections::BTreeSet;

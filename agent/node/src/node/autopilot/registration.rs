@@ -6,9 +6,9 @@
 
 use super::step::Step;
 use crate::machine::registry::{Command, Registration};
+use crate::node::context::{Context, LOG_REPEAT_INTERVAL};
 use crate::node::group::Group;
 use crate::node::io::{Level, Peer};
-use crate::node::replica::context::{Context, LOG_REPEAT_INTERVAL};
 use quorate_raft::{Mono, NodeId};
 use std::collections::BTreeMap;
 

@@ -3,11 +3,11 @@
 
 use super::disseminator::{Disseminator, send_message};
 use crate::node::broadcast_message::BroadcastMessage;
+use crate::node::context::Context;
 use crate::node::failures::not_applied;
 use crate::node::host::Host;
 use crate::node::io::{Class, Output, Reply};
 use crate::node::message::PeerMessage;
-use crate::node::replica::context::Context;
 use quorate_protocol::api::{Code, Failure};
 use quorate_protocol::codec::encode;
 use quorate_protocol::events::{Event, Notification};

@@ -1,7 +1,7 @@
 //! Emits events when the leader changes, and when the quorum is lost or regained.
 
+use crate::node::context::Context;
 use crate::node::host::Host;
-use crate::node::replica::context::Context;
 use quorate_protocol::events::Event;
 use quorate_raft::{Mono, Now};
 use std::time::Duration;

@@ -16,11 +16,11 @@ mod services;
 pub(crate) use queries::{ClientQuery, Response};
 
 use super::broadcast_message::{BroadcastItem, BroadcastKind, BroadcastMessage};
+use super::context::{Context, Signal};
 use super::failures::not_applied;
 use super::io::{Output, QueryId, Reply};
 use super::level::LEVEL_PARTIAL_REPLIES;
 use super::message::PeerMessage;
-use super::replica::context::{Context, Signal};
 use crate::node::host::Host;
 use disseminator::Disseminator;
 use fact_sync::FactSync;

@@ -2,10 +2,10 @@
 
 use super::disseminator::Disseminator;
 use crate::node::broadcast_message::{BroadcastItem, BroadcastKind};
+use crate::node::context::{Context, Timer};
 use crate::node::failures::not_applied;
 use crate::node::host::Host;
 use crate::node::io::{Output, Reply};
-use crate::node::replica::context::{Context, Timer};
 use quorate_protocol::api::{Code, Effect, Failure};
 use quorate_protocol::events::Notification;
 use quorate_protocol::fields;

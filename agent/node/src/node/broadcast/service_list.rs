@@ -3,9 +3,9 @@
 
 use super::service_map::ServiceMap;
 use crate::node::broadcast_message::ProcessRun;
+use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::{Level, Output};
-use crate::node::replica::context::Context;
 use quorate_membership::{Member, State};
 use quorate_protocol::events::{Event, ServiceChange};
 use quorate_protocol::fields;

@@ -3,11 +3,11 @@
 
 use super::seeds::{PresentAgents, Seeds};
 use crate::bootstrap::{self, Bootstrapper, InitialMember, Input, Member, PeerView, Record, Report};
+use crate::node::context::{Context, Signal};
 use crate::node::host::Host;
 use crate::node::io::{Class, Level, Output};
 use crate::node::message::PeerMessage;
 use crate::node::options::{Boot, Options};
-use crate::node::replica::context::{Context, Signal};
 use quorate_membership::State;
 use quorate_raft::{LogIndex, Mono, Now, Term};
 use std::collections::{BTreeMap, BTreeSet};

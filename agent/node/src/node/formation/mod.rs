@@ -7,10 +7,10 @@
 mod joint_bootstrap;
 mod seeds;
 
+use super::context::{Context, Signal};
 use super::denied::Denied;
 use super::io::{Level, Output};
 use super::options::Boot;
-use super::replica::context::{Context, Signal};
 use crate::bootstrap::{Input, Proposal, Report};
 use crate::node::host::Host;
 use joint_bootstrap::JointBootstrap;

@@ -18,7 +18,7 @@ pub(crate) use removal::Members;
 pub(crate) use role_changes::VoterChange;
 pub(crate) use tolerance::QuorumShortfall;
 
-use super::replica::context::Context;
+use super::context::Context;
 use crate::node::host::Host;
 use quorate_raft::{NodeId, Now, Status};
 use std::cell::OnceCell;

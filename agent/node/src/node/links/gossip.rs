@@ -1,9 +1,9 @@
 //! Connects the gossip core to the node: sends its packets over connections and dispatches its events.
 
 use super::pool::{ConnectionPool, OutgoingMessage};
+use crate::node::context::{Context, Signal};
 use crate::node::host::Host;
 use crate::node::io::{Class, Level, Offence, Output, Topic};
-use crate::node::replica::context::{Context, Signal};
 use quorate_membership::{Event, Input, Output as GossipOutput, ProtocolViolation, is_pure_gossip};
 use quorate_raft::Now;
 use std::net::SocketAddr;

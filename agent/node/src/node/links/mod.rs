@@ -6,10 +6,10 @@ mod pool;
 mod rejected_peers;
 mod views;
 
+use super::context::Context;
 use super::io::{Level, Output, Peer};
 use super::known::KnownPeer;
 use super::message::{PeerMessage, View};
-use super::replica::context::Context;
 use crate::node::host::Host;
 use pool::{ConnectionPool, MESH_MAX};
 use quorate_membership::{Input, State};

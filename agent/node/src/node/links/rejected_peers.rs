@@ -3,10 +3,10 @@
 //! `admission` or the transport decides the rejection itself. Only the transport can detect that two connections use
 //! the same node key.
 
+use crate::node::context::Context;
 use crate::node::denied::Denied;
 use crate::node::host::Host;
 use crate::node::io::Level;
-use crate::node::replica::context::Context;
 use quorate_protocol::diagnosis::without_wipe_advice;
 use quorate_raft::{Mono, Now};
 use std::collections::BTreeMap;

@@ -4,10 +4,10 @@
 //! Most agents of a large cluster are outside the group, so the leader sends a view promptly when it changes and only
 //! rarely otherwise.
 
+use crate::node::context::{Context, Signal};
 use crate::node::host::Host;
 use crate::node::io::{Class, Level};
 use crate::node::message::{PeerMessage, View};
-use crate::node::replica::context::{Context, Signal};
 use quorate_raft::{Mono, NodeId, Now};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! The drained agent's side of a drain: it redirects clients to other agents, and notifies the leader once its own
 //! pending client requests are finished.
 
+use crate::node::context::{Context, Timer};
 use crate::node::host::Host;
 use crate::node::message::LeaderRequest;
-use crate::node::replica::context::{Context, Timer};
 use quorate_membership::State;
 use quorate_raft::{Mono, Now, mutant};
 use std::time::Duration;

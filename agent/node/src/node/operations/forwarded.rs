@@ -4,10 +4,10 @@
 //! change therefore delays a command but never changes its outcome.
 
 use super::pending::unfinished;
+use crate::node::context::{Context, Requester, Signal, Timer};
 use crate::node::failures::{LEADER_TIMEOUT, not_applied};
 use crate::node::host::Host;
 use crate::node::message::{LeaderRequest, LeaderResponse};
-use crate::node::replica::context::{Context, Requester, Signal, Timer};
 use quorate_protocol::api::{Code, Effect, Failure, Operated, ResponseKind, Verb, WriteEffect};
 use quorate_raft::{Mono, Now};
 use std::collections::BTreeMap;

@@ -5,12 +5,12 @@
 //! configuration changes.
 
 use super::validators::leave::may_leave;
+use crate::node::context::{Context, Requester, Signal, Timer, Transfer};
 use crate::node::failures::{departure_cancelled, not_applied};
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::io::{Level, Output};
 use crate::node::message::{LeaderRequest, LeaderResponse};
-use crate::node::replica::context::{Context, Requester, Signal, Timer, Transfer};
 use quorate_membership::Input as Gossip;
 use quorate_protocol::api::{Code, Effect, Failure, ResponseKind};
 use quorate_raft::{Mono, NodeId, Now};

@@ -13,10 +13,10 @@ mod validators;
 pub(crate) use leaving::REMOVED;
 pub(crate) use own_tags::OwnTags;
 
+use super::context::{Context, Requester};
 use super::failures::not_leading;
 use super::group::Group;
 use super::message::{LeaderRequest, LeaderResponse};
-use super::replica::context::{Context, Requester};
 use crate::machine::registry::Command;
 use crate::node::host::Host;
 use draining::Draining;

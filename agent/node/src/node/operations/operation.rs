@@ -1,10 +1,10 @@
 //! An operation that is pending on the leader, and the possible results of validating it.
 
 use crate::machine::registry::Command;
+use crate::node::context::Requester;
 use crate::node::failures::not_applied;
 use crate::node::group::QuorumShortfall;
 use crate::node::message::LeaderResponse;
-use crate::node::replica::context::Requester;
 use quorate_protocol::api::{Code, Failure, Verb};
 use quorate_protocol::topics::TopicOptions;
 use quorate_raft::{Mono, NodeId};

@@ -4,11 +4,11 @@
 //! change is persisted before it is acknowledged, and survives a restart. At startup, however, a key from the flags or
 //! the configuration file overrides the saved value.
 
+use crate::node::context::{Context, Requester, Timer};
 use crate::node::failures::not_applied;
 use crate::node::host::Host;
 use crate::node::io::{Class, Level, Output, Reply};
 use crate::node::message::{LeaderRequest, LeaderResponse, PeerMessage};
-use crate::node::replica::context::{Context, Requester, Timer};
 use quorate_protocol::api::{Code, Effect, Failure, TagsChange, TagsOf};
 use quorate_protocol::limits::{check_tags, printable};
 use quorate_raft::{Mono, Now};

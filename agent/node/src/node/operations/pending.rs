@@ -9,6 +9,7 @@ use super::validators::{drain, forget, leave, remove, roles, settings, topics};
 use crate::machine::catalog::Phase;
 use crate::machine::catalog_command::CatalogCommand;
 use crate::machine::registry::Command;
+use crate::node::context::{Context, Requester, Signal, Timer, Transfer};
 use crate::node::failures::{
     REJOIN_HINT, departure_cancelled, not_applied, not_committed, not_leading, still_pending, unknown_outcome,
 };
@@ -16,7 +17,6 @@ use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::level;
 use crate::node::message::LeaderResponse;
-use crate::node::replica::context::{Context, Requester, Signal, Timer, Transfer};
 use crate::node::report;
 use quorate_protocol::api::{Code, Effect, Failure, Operated, Verb};
 use quorate_protocol::limits::printable;

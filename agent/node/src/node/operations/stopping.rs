@@ -3,10 +3,10 @@
 //! A shutdown has a time limit: it lasts only as long as the agent needs to find out that no other voter can take over
 //! as leader.
 
+use crate::node::context::{Context, Signal, Timer, Transfer};
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::io::Level;
-use crate::node::replica::context::{Context, Signal, Timer, Transfer};
 use quorate_raft::{Mono, Now};
 use std::time::Duration;
 

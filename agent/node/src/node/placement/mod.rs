@@ -22,9 +22,9 @@ mod tests;
 pub(super) use initial::{Candidate, capacity, place};
 pub(super) use survey::{has_space, is_full, may_take};
 
+use super::context::Context;
 use super::group::Group;
 use super::host::Host;
-use super::replica::context::Context;
 use crate::machine::catalog_command::{CatalogCommand, TargetChange};
 use crate::machine::registry::Command;
 use adoption::Adoptions;

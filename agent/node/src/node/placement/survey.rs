@@ -2,8 +2,8 @@
 
 use super::layout::{Agent, Availability, Layout, Shard};
 use crate::machine::catalog;
+use crate::node::context::REPLICA_SLOT_BYTES;
 use crate::node::group::Group;
-use crate::node::replica::context::REPLICA_SLOT_BYTES;
 use quorate_protocol::topics::{HOLDERS_MAX, ReplicaProblemKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

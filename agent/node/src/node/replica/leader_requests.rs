@@ -1,6 +1,6 @@
 //! Pending requests other than appends: linearizable reads, waits for an offset, and requests forwarded to the leader.
 
-use super::context::{Context, Requester, Timer};
+use crate::node::context::{Context, Requester, Timer};
 use crate::node::failures::{QUERY_BEFORE_RETRY, not_applied, not_leading, unknown_outcome};
 use crate::node::host::Host;
 use crate::node::io::Class;

@@ -5,7 +5,6 @@
 //!
 //! | component | responsibility |
 //! |---|---|
-//! | `context` | the state that the components share: Raft, the state machines, timers, outputs |
 //! | `log` | entries and their bytes: replication, applying, checkpoints, repair, trimming |
 //! | `appends` | appends that are not committed or answered yet |
 //! | `keys` | reads and writes of the key-value store |
@@ -15,12 +14,12 @@
 
 pub(super) mod appends;
 mod commands;
-pub(super) mod context;
 pub(crate) mod keys;
 pub(super) mod latency;
 mod leader_requests;
 pub(super) mod leadership;
 pub(super) mod log;
+pub(super) mod raft_handle;
 pub(super) mod recent_events;
 mod requests;
 mod route;
@@ -30,22 +29,23 @@ mod unreachable;
 mod verdict;
 
 use super::boots::Boots;
+use super::context::{
+    Applied, ClockWatch, Clocks, Context, Counters, DiskUsage, Effects, LeaderState, LeaseClock, LogLimiter,
+    ShardIdentity, Timers,
+};
 use super::host::Host;
 use super::options::Boot;
 use crate::checkpoint::{Checkpoint, Written};
 use crate::machine::{internal_command, registry};
 use appends::Appends;
 use commands::Commands;
-use context::{
-    Applied, Clocks, Context, Counters, DiskUsage, Effects, LeaderState, LeaseClock, LogLimiter, RaftHandle,
-    ShardIdentity, Timers,
-};
 use keys::{KeyRequests, Proposal as KeysProposal};
 use leader_requests::LeaderRequests;
 use leadership::Leadership;
 use log::Log;
 use quorate_raft::wal::EntryKind;
 use quorate_raft::{HardState, Input, LogIndex, Mono, NodeId, Now, Raft, Saved, Ticket};
+use raft_handle::RaftHandle;
 use recent_events::RecentEvents;
 use std::collections::BTreeSet;
 use tolerance::Tolerance;
@@ -91,7 +91,7 @@ impl Replica {
             boots: Boots::on_disk(&boot),
             clocks: Clocks::new(options.raft.election_timeout_max),
             disk: DiskUsage::default(),
-            clock_watch: context::ClockWatch::default(),
+            clock_watch: ClockWatch::default(),
             lease_clock: LeaseClock::default(),
             leases: Default::default(),
             awaiting_snapshot: Default::default(),

@@ -3,11 +3,11 @@
 use super::Replica;
 use super::appends::PEER_REQUEST_TIMEOUT_MAX;
 use super::commands::Request as Command;
-use super::context::Requester;
 use super::shares::level_for;
 use crate::checkpoint::Checkpoint;
 use crate::machine::State;
 use crate::machine::streams::StreamsQuery;
+use crate::node::context::Requester;
 use crate::node::failures::not_applied;
 use crate::node::host::Host;
 use crate::node::io::{Reply, RequestBody};

@@ -1,10 +1,10 @@
 //! Routes the results of disk operations, peer messages and signals to the components of a replica.
 
 use super::Replica;
-use super::context::Signal;
-use super::context::SnapshotSpace;
 use super::leadership::Leadership;
 use super::leadership::RoleChange;
+use crate::node::context::Signal;
+use crate::node::context::SnapshotSpace;
 use crate::node::host::Host;
 use crate::node::io::Input;
 use crate::node::message::{PeerMessage, RaftMessage};

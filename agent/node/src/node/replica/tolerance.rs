@@ -5,8 +5,8 @@
 //! status.
 
 use super::unreachable::UnreachableVoters;
+use crate::node::context::Context;
 use crate::node::group::Group;
-use crate::node::replica::context::Context;
 use quorate_raft::{LogIndex, Mono, NodeId, Now};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -3,12 +3,12 @@
 //! Gossip reaches a voter through other members, so it lists such a voter as alive. Only the leader can observe the
 //! failure, and it therefore reports these voters to the others for as long as the failure lasts.
 
+use crate::node::context::Context;
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::io::Class;
 use crate::node::level::LEVEL_UNREACHABLE_VOTERS;
 use crate::node::message::{MISSED_MAX, PeerMessage};
-use crate::node::replica::context::Context;
 use crate::node::state_message::StateMessage;
 use quorate_raft::{Mono, NodeId, Now};
 use std::collections::BTreeSet;

@@ -3,9 +3,9 @@
 
 use super::parts::ReportSources;
 use super::status::{disk_health, status};
+use crate::node::context;
 use crate::node::denied::Denied;
 use crate::node::group::Group;
-use crate::node::replica::context;
 use crate::node::replica::recent_events::RecentEvents;
 use crate::node::replica::tolerance::Tolerance;
 use quorate_protocol::api::Status;

@@ -1,7 +1,7 @@
 //! Reports the size of the key-value store, and the problems of keys and locks.
 
 use super::parts::ReportSources;
-use crate::node::replica::context::Context;
+use crate::node::context::Context;
 use crate::node::replica::keys;
 use quorate_protocol::api::KeyMetrics;
 use quorate_protocol::kv::Usage;

@@ -2,10 +2,10 @@
 //!
 //! A voter counts as reachable only if this agent is connected to it, regardless of gossip.
 
+use crate::node::context::Context;
 use crate::node::denied::Denied;
 use crate::node::host::Host;
 use crate::node::links::Links;
-use crate::node::replica::context::Context;
 use quorate_membership::State;
 use quorate_protocol::diagnosis::Cause;
 use quorate_raft::Now;

@@ -2,8 +2,8 @@
 
 use super::parts::ReportSources;
 use super::problems::is_permanently_removed;
+use crate::node::context::Context;
 use crate::node::host::Host;
-use crate::node::replica::context::Context;
 use quorate_protocol::api::Member;
 use quorate_raft::NodeId;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,10 +1,10 @@
 //! The node components from which reports are built.
 
+use crate::node::context::Context;
 use crate::node::formation::Formation;
 use crate::node::host::Host;
 use crate::node::links::Links;
 use crate::node::replica::appends::Appends;
-use crate::node::replica::context::Context;
 use crate::node::replica::leadership::Leadership;
 use crate::node::replica::log::Log;
 use quorate_raft::Now;

@@ -2,11 +2,11 @@
 
 use super::leaderless::leaderless;
 use super::parts::ReportSources;
+use crate::node::context::Context;
 use crate::node::formation::WaitReason;
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::operations::REMOVED;
-use crate::node::replica::context::Context;
 use crate::node::replica::tolerance::Tolerance;
 use quorate_membership::{HEALTH_MAX, State};
 use quorate_protocol::api::log_id;

@@ -2,10 +2,10 @@
 
 use crate::machine::hidden::Hidden;
 use crate::node::admission::{Gate, NameReservation};
+use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::{Output, Published};
 use crate::node::replica::Replica;
-use crate::node::replica::context::Context;
 use quorate_membership::State;
 use quorate_raft::{LogIndex, Now, mutant};
 use std::net::SocketAddr;

@@ -3,9 +3,9 @@
 use super::members::role_of;
 use super::parts::ReportSources;
 use super::problems::{is_permanently_removed, problems};
+use crate::node::context::Context;
 use crate::node::group::Group;
 use crate::node::host::Host;
-use crate::node::replica::context::Context;
 use crate::node::replica::log::Log;
 use crate::node::replica::tolerance::Tolerance;
 use quorate_protocol::api::{DiskHealth, QueueLoad, ScrubState, Status};

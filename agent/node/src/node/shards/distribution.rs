@@ -5,10 +5,10 @@
 //! agent without replicas also routes by a catalog that only the leader announces, but does not store it.
 
 use crate::machine::catalog::Catalog;
+use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::Class;
 use crate::node::message::PeerMessage;
-use crate::node::replica::context::Context;
 use crate::node::shard_message::{CatalogDigest, ShardsMessage};
 use crate::node::stored_catalog::StoredCatalog;
 use quorate_protocol::topics::LEVEL_TOPICS;

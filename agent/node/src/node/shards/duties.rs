@@ -3,11 +3,11 @@
 
 use super::moves::{self, ProgressMeter, Step};
 use crate::machine::registry::Command;
+use crate::node::context::{Signal, Transfer};
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::io::Level;
 use crate::node::replica::Replica;
-use crate::node::replica::context::{Signal, Transfer};
 use quorate_raft::{LogIndex, Mono, NodeId, Now, Term, mutant};
 use std::time::Duration;
 

@@ -22,12 +22,12 @@ mod reporting;
 mod store;
 mod window;
 
+use super::context::{Context, LOG_REPEAT_INTERVAL, ShardIdentity};
 use super::failures::not_applied;
 use super::host::Host;
 use super::io::{Class, Input, Level, Output, Request};
 use super::message::PeerMessage;
 use super::replica::Replica;
-use super::replica::context::{Context, LOG_REPEAT_INTERVAL, ShardIdentity};
 use super::report;
 use super::shard_io::{CatalogFile, OpenedShard, Routes, ShardBoot, ShardInput, ShardKey, ShardOutput};
 use super::shard_message::{ReplicaReport, ShardsMessage};

@@ -2,13 +2,13 @@
 
 use super::duties::Duties;
 use super::moves;
+use crate::node::context::{Requester, ShardIdentity, Signal};
 use crate::node::failures::not_leading;
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::io::{Output, Request, RequestBody};
 use crate::node::message::PeerMessage;
 use crate::node::replica::Replica;
-use crate::node::replica::context::{Requester, ShardIdentity, Signal};
 use crate::node::report::Publisher;
 use crate::node::shard_io::{OpenedShard, ShardKey};
 use crate::node::shard_message::LedShard;

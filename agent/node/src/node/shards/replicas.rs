@@ -6,10 +6,10 @@
 use super::distribution::send;
 use super::open_shard::{Closing, OpenShard};
 use super::window::SharedWindow;
+use crate::node::context::{Context, Signal};
 use crate::node::host::Host;
 use crate::node::io::{Class, LogReset, Output};
 use crate::node::message::PeerMessage;
-use crate::node::replica::context::{Context, Signal};
 use crate::node::shard_io::ShardKey;
 use crate::node::shard_message::ShardsMessage;
 use quorate_raft::{Mono, Now, mutant};

@@ -3,9 +3,9 @@
 //! Apart from a rare repetition, a report is sent only when it has changed: at once for a new leader or problem, and with a delay for new offsets.
 
 use super::distribution::{recipients, send};
+use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::Class;
-use crate::node::replica::context::Context;
 use crate::node::shard_message::{LedShard, ReplicaReport, ShardsMessage};
 use quorate_protocol::limits::printable;
 use quorate_protocol::topics::SHARD_REPLICAS_MAX_CEILING;

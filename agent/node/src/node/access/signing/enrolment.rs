@@ -4,11 +4,11 @@
 use super::keyring::Keyring;
 use crate::machine::access::{AccessChange, AccessCommand, AccessTable, Credential, Detail, Issue, Rejection};
 use crate::node::access::verdict::{rejected, unix_time};
+use crate::node::context::{Context, Requester, Timer};
 use crate::node::failures::{not_applied, not_leading, unknown_outcome};
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::message::LeaderResponse;
-use crate::node::replica::context::{Context, Requester, Timer};
 use crate::node::signing_io::{Certified, EnrolCall, Secret, Signer};
 use quorate_protocol::access::{CredentialId, Owner, OwnerRole};
 use quorate_protocol::api::{Code, Failure};

@@ -3,9 +3,9 @@
 use super::keyring::{Keyring, send};
 use super::recipient::Recipient;
 use crate::machine::access::{AccessTable, Authority};
+use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::Level;
-use crate::node::replica::context::Context;
 use crate::node::signing_io::{KeyMessage, Signer, SigningKey};
 use quorate_raft::{Mono, Now};
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! The signing keys that this agent has, and the state of their file.
 
 use crate::machine::access::Authority;
+use crate::node::context::Context;
 use crate::node::io::{Class, Level, Output};
 use crate::node::message::PeerMessage;
-use crate::node::replica::context::Context;
 use crate::node::signing_io::{KeyMessage, Secret, SigningKey};
 use quorate_protocol::access::CredentialId;
 use quorate_raft::Mono;

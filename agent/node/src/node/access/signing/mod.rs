@@ -20,9 +20,9 @@ mod rotation;
 
 use super::verdict::change;
 use crate::machine::access::{AccessChange, AccessCommand, AccessTable};
+use crate::node::context::{Context, KeyCopies, Requester};
 use crate::node::group::Group;
 use crate::node::host::Host;
-use crate::node::replica::context::{Context, KeyCopies, Requester};
 use crate::node::signing_io::{Certified, EnrolCall, InitialAuthority, KeyMessage, Signer, SigningBoot};
 use enrolment::Enrolments;
 use exchange::Exchange;

@@ -4,10 +4,10 @@
 //! has the node key. The key that the peer has proved on its connection must be listed.
 
 use crate::machine::access::AccessTable;
+use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::Output;
 use crate::node::message::PeerMessage;
-use crate::node::replica::context::Context;
 use crate::node::signing_io::KeyMessage;
 use quorate_protocol::access::{CredentialId, Owner, OwnerRole};
 use quorate_raft::Now;

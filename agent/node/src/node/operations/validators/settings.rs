@@ -3,11 +3,11 @@
 use super::super::operation::OperationVerdict;
 use crate::machine::registry::Command;
 use crate::machine::settings::{AllSettings, LEVEL_URGENT, URGENT_KEY};
+use crate::node::context::Context;
 use crate::node::failures::not_applied;
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::message::LeaderResponse;
-use crate::node::replica::context::Context;
 use quorate_protocol::api::{AutopilotResponse, Code, Failure};
 
 /// Builds the response that lists all current settings.

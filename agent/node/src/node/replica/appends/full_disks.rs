@@ -5,9 +5,9 @@
 
 use super::pending::Pending;
 use super::validate::Verdict;
+use crate::node::context::Context;
 use crate::node::group::Group;
 use crate::node::host::Host;
-use crate::node::replica::context::Context;
 use quorate_raft::wal::ENTRY_HEADER_BYTES;
 use quorate_raft::{NodeId, Now};
 use std::collections::BTreeSet;

@@ -12,10 +12,10 @@ mod shares;
 mod unapplied;
 mod validate;
 
-use super::context::{Context, Timer};
 use super::latency::Latency;
 use super::shares::level_for;
 use super::verdict::Verdict;
+use crate::node::context::{Context, Timer};
 use crate::node::failures::{LEADER_TIMEOUT, not_applied};
 use crate::node::host::Host;
 use crate::node::io::{Class, Output, Reply};

@@ -2,7 +2,7 @@
 
 use super::batch::Write;
 use crate::machine::internal_command::MachineCommand;
-use crate::node::replica::context::Context;
+use crate::node::context::Context;
 use quorate_protocol::api::Protocol;
 use quorate_protocol::codec;
 use quorate_protocol::kv::locks::{LockAction, LockCommand, LockName, LockProtocol};

@@ -26,11 +26,11 @@ mod workers;
 pub(super) use batch::Batch;
 pub(crate) use request::Request;
 
-use super::context::{Context, Requester, Timer};
 use super::log::RetentionChange;
 use super::shares::{Scope, Share};
 use super::verdict::Verdict;
 use crate::machine::teams::TeamCounts;
+use crate::node::context::{Context, Requester, Timer};
 use crate::node::failures::{not_applied, not_leading};
 use crate::node::host::Host;
 use crate::node::message::LeaderResponse;

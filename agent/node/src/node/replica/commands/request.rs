@@ -3,11 +3,11 @@
 use super::batch::Write;
 use super::validator::Validator;
 use super::{consumers, machines, producers, retention};
+use crate::node::context::Context;
 use crate::node::failures::{QUERY_BEFORE_RETRY, not_applied, not_committed, unknown_outcome};
 use crate::node::host::Host;
 use crate::node::level::LEVEL_DEDUP;
 use crate::node::message::{LeaderRequest, LeaderResponse};
-use crate::node::replica::context::Context;
 use crate::node::replica::shares::{Share, level_for};
 use crate::node::replica::verdict::Verdict;
 use quorate_protocol::api::progress::ProducerLookup;

@@ -3,8 +3,8 @@
 use super::shares::CommandShares;
 use crate::machine::command::StateView;
 use crate::machine::consumers::Consumer;
+use crate::node::context::Context;
 use crate::node::host::Host;
-use crate::node::replica::context::Context;
 use quorate_raft::Now;
 use std::cell::{OnceCell, RefCell};
 

@@ -1,7 +1,7 @@
 //! Builds one entry of key writes, and records its effects for the validation of later writes.
 
 use crate::machine::keys::{Version, qualified};
-use crate::node::replica::context::Context;
+use crate::node::context::Context;
 use bytes::{Bytes, BytesMut};
 use quorate_protocol::kv::request::Outcome;
 use quorate_protocol::record::dedup_header::{DedupHeader, DedupSource, join_with_dedup_header};

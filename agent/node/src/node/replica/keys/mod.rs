@@ -18,8 +18,8 @@ mod writes;
 pub(crate) use reads::usage;
 pub(super) use writes::Proposal;
 
-use super::context::{Context, Requester};
 use super::shares::level_for;
+use crate::node::context::{Context, Requester};
 use crate::node::failures::{not_applied, not_leading};
 use crate::node::host::Host;
 use crate::node::message::LeaderResponse;

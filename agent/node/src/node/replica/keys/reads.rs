@@ -2,9 +2,9 @@
 
 use super::responses::{Caller, VALUE_OVERHEAD_BYTES, key_value, too_large};
 use crate::machine::keys::{Version, qualified};
+use crate::node::context::{Context, Requester};
 use crate::node::failures::not_applied;
 use crate::node::message::LeaderResponse;
-use crate::node::replica::context::{Context, Requester};
 use quorate_protocol::api::{Code, Effect, Failure, ReadLevel};
 use quorate_protocol::fields;
 use quorate_protocol::kv::request::{Body, Query};

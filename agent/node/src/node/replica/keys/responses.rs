@@ -1,8 +1,8 @@
 //! Encodes the responses to requests for keys.
 
 use crate::machine::keys::Version;
+use crate::node::context::{Context, Requester};
 use crate::node::message::LeaderResponse;
-use crate::node::replica::context::{Context, Requester};
 use bytes::Bytes;
 use quorate_protocol::api::Failure;
 use quorate_protocol::codec;

@@ -11,9 +11,9 @@
 //! - The agent's state machines have halted, its log is corrupt, its disk is full, it is drained, or it keeps failing
 //!   and recovering.
 
+use crate::node::context::{Context, Transfer, format_skew, is_skewed};
 use crate::node::group::Group;
 use crate::node::host::Host;
-use crate::node::replica::context::{Context, Transfer, format_skew, is_skewed};
 use quorate_protocol::diagnosis::Cause;
 use quorate_raft::{Input, LogIndex, Mono, Now, mutant};
 use std::time::Duration;

@@ -3,10 +3,10 @@
 //! Operations that keep the group alive are never rejected: votes, heartbeats, reads and configuration changes
 //! continue.
 
+use crate::node::context::Context;
 use crate::node::failures::not_applied;
 use crate::node::group::Group;
 use crate::node::host::Host;
-use crate::node::replica::context::Context;
 use quorate_protocol::api::{Code, Failure};
 use quorate_raft::{NodeId, Now};
 use std::collections::BTreeSet;

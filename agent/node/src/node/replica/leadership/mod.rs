@@ -6,7 +6,7 @@ mod snapshot_space;
 mod stalled_commits;
 mod transfer;
 
-use super::context::{Context, Requester, SnapshotSpace, Transfer};
+use crate::node::context::{Context, Requester, SnapshotSpace, Transfer};
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::io::{Level, Topic};

@@ -2,10 +2,10 @@
 //!
 //! The leader must know this before it proposes an entry. An entry that does not fit would block the trim behind it.
 
+use crate::node::context::{Context, SnapshotSpace};
 use crate::node::host::Host;
 use crate::node::io::Class;
 use crate::node::message::PeerMessage;
-use crate::node::replica::context::{Context, SnapshotSpace};
 use crate::node::state_message::StateMessage;
 use quorate_raft::{LogIndex, Mono, Now};
 use std::time::Duration;

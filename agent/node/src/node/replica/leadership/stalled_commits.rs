@@ -8,11 +8,11 @@
 //! When commits stall, the leader therefore asks the voters with full disks to accept the entries that they lack. These
 //! entries fit into the reserved space, because the `appends` module limits the amount of uncommitted records.
 
+use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::Class;
 use crate::node::level::LEVEL_CHECKPOINT_MARKERS;
 use crate::node::message::PeerMessage;
-use crate::node::replica::context::Context;
 use crate::node::state_message::StateMessage;
 use quorate_raft::{LogIndex, Mono, Now};
 use std::time::Duration;

@@ -3,13 +3,13 @@
 //!
 //! A transfer takes at most an election timeout, plus the time for a few writes if disks or links are slow.
 
+use crate::node::context::{Context, Requester, Timer, Transfer};
 use crate::node::failures::{not_applied, not_leading};
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::io::Level;
 use crate::node::message::LeaderResponse;
 use crate::node::replica::appends::notify_forwarders;
-use crate::node::replica::context::{Context, Requester, Timer, Transfer};
 use quorate_protocol::api::{Code, Effect, Failure};
 use quorate_raft::{Input, Mono, NodeId, Now, Outcome, Reject, Ticket};
 use std::time::Duration;

@@ -5,9 +5,9 @@
 //! from the leader and stops applying.
 
 use super::tail_cache::TailCache;
+use crate::node::context::{Context, Signal};
 use crate::node::host::Host;
 use crate::node::io::{FetchFor, Level, Output};
-use crate::node::replica::context::{Context, Signal};
 use quorate_protocol::record::kv_codec::is_kv_batch;
 use quorate_raft::wal::{ENTRY_HEADER_BYTES, Entry, EntryKind};
 use quorate_raft::{LogIndex, Mono, Now, mutant};

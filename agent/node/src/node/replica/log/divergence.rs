@@ -9,10 +9,10 @@
 //! Raft, and its readers move elsewhere. If a group has only two voters and they disagree, neither can be proven right,
 //! so both report the problem and an operator decides. A single member's report never halts a node.
 
+use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::{Class, Level};
 use crate::node::message::{ChainPoint, PeerMessage};
-use crate::node::replica::context::Context;
 use quorate_raft::wal::EntryHeader;
 use quorate_raft::{LogIndex, Mono, Now, Term};
 use std::collections::{BTreeMap, VecDeque};

@@ -5,8 +5,8 @@
 //! reads the entries between two markers. The result is kept only in memory, so a new leader repeats the reads.
 
 use crate::machine::retention::{AGE_CUTOFF_SPEED_MAX, TrimPoint};
+use crate::node::context::Context;
 use crate::node::io::{FetchFor, Output};
-use crate::node::replica::context::Context;
 use quorate_raft::wal::{Entry, EntryHeader};
 use quorate_raft::{LogIndex, Mono, Now, Wall};
 use std::collections::VecDeque;

@@ -3,8 +3,8 @@
 //! The timeout gives a leader time to be heard, and a new log has none. The initial member with the lowest id therefore
 //! campaigns once, as soon as it can win. If it does not, the election timers of all members still run.
 
+use crate::node::context::Context;
 use crate::node::host::Host;
-use crate::node::replica::context::Context;
 use quorate_raft::{LogIndex, NodeId, Now, Term};
 
 /// Tracks whether this node has yet to start the first election.

@@ -4,8 +4,8 @@
 //!
 //! Even when a holder is ignored, no more records are deleted than the policy allows.
 
+use crate::node::context::Context;
 use crate::node::host::Host;
-use crate::node::replica::context::Context;
 use quorate_protocol::fields;
 use quorate_protocol::retention::{Holder, HolderKind, RetentionStatus};
 use quorate_protocol::unlisted_variant;

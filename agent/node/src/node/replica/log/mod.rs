@@ -19,11 +19,11 @@ mod tail_cache;
 mod trimming;
 mod writes;
 
-use super::context::Context;
 use crate::bootstrap::Proposal;
 use crate::checkpoint::{Checkpoint, Loaded, Written};
 use crate::machine::internal_command::{self, InternalCommand};
 use crate::machine::log::LogMachine;
+use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::{Level, RepairFailed};
 use crate::node::message::{ChainPoint, RaftMessage, RepairResponse};

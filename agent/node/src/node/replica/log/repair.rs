@@ -9,11 +9,11 @@
 //! fail, the repair retries with backoff, or immediately when a missing member connects. If the connection drops,
 //! another member continues. After a restart, the range (at most one segment) starts over.
 
+use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::{Class, Level, Offence, Output, RepairFailed};
 use crate::node::message::{PeerMessage, RepairResponse};
 use crate::node::options::configuration_of;
-use crate::node::replica::context::Context;
 use quorate_protocol::api::DamagedEntries;
 use quorate_protocol::diagnosis::Cause;
 use quorate_raft::wal::{DamagedRange, Entry, Repaired};

@@ -3,11 +3,11 @@
 //! The recipient validates the entries.
 
 use super::repair::Repair;
+use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::{Class, FetchFor, Output};
 use crate::node::level::LEVEL_CHECKPOINT_MARKERS;
 use crate::node::message::{PeerMessage, RepairResponse};
-use crate::node::replica::context::Context;
 use quorate_raft::wal::Entry;
 use quorate_raft::{LogIndex, NodeId, Now};
 use std::collections::BTreeMap;

@@ -14,11 +14,11 @@
 use super::snapshots::{SILENCE_TIMEOUT, send_state_message};
 use crate::checkpoint::seed;
 use crate::machine::retention::TrimPoint;
+use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::{Class, Level, LogReset, Output};
 use crate::node::level::LEVEL_CHECKPOINT_MARKERS;
 use crate::node::message::PeerMessage;
-use crate::node::replica::context::Context;
 use crate::node::state_message::{LogStart, StateMessage};
 use quorate_raft::{LogIndex, Mono, NodeId, Now, mutant};
 use std::collections::{BTreeMap, BTreeSet};

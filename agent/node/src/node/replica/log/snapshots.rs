@@ -8,11 +8,11 @@
 
 use super::state_hashes::{Report, Reports, StateHashes};
 use crate::checkpoint::{Checkpoint, FILE_BYTES_MAX};
+use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::{Class, Garbage, Level, Output};
 use crate::node::level::LEVEL_CHECKPOINT_MARKERS;
 use crate::node::message::PeerMessage;
-use crate::node::replica::context::Context;
 use crate::node::state_message::{SNAPSHOT_CHUNK_BYTES_MAX, StateHash, StateMessage};
 use quorate_raft::{LogIndex, Mono, NodeId, Now, mutant};
 use std::collections::{BTreeMap, BTreeSet};

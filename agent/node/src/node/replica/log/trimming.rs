@@ -5,9 +5,9 @@
 
 use super::holders::{holders, is_overridden};
 use crate::machine::retention::TrimPoint;
+use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::{Level, Output};
-use crate::node::replica::context::Context;
 use quorate_protocol::retention::HolderKind;
 use quorate_raft::wal::Start;
 use quorate_raft::{Input, LogIndex, Mono, NodeId, Now, mutant};

@@ -1,4 +1,4 @@
-//! The state that the components of one replica share: the Raft core, the applied state, timers and pending outputs.
+//! The state of one log that the node's components share: the Raft core, the applied state, timers and pending outputs.
 //!
 //! This module makes no decisions. Each component keeps its private state to itself. State that other components need
 //! is stored here, and is written only by the component that owns it.
@@ -16,7 +16,6 @@ pub(crate) mod leases;
 mod log_limiter;
 mod names;
 mod outgoing;
-mod raft_handle;
 mod shard;
 mod time;
 mod timers;
@@ -28,7 +27,6 @@ pub(crate) use disk_usage::{DiskUsage, REPLICA_SLOT_BYTES, SnapshotSpace};
 pub(crate) use effects::{Effects, Requester, Signal, Transfer};
 pub(crate) use lease_clock::LeaseClock;
 pub(crate) use log_limiter::{LOG_REPEAT_INTERVAL, LogLimiter};
-pub(crate) use raft_handle::RaftHandle;
 pub(crate) use shard::ShardIdentity;
 pub(crate) use timers::{Timer, Timers};
 
@@ -42,6 +40,7 @@ use crate::node::boots::Boots;
 use crate::node::failures::not_applied;
 use crate::node::host::Host;
 use crate::node::message::View;
+use crate::node::replica::raft_handle::RaftHandle;
 use quorate_protocol::api::{Code, Failure};
 use quorate_protocol::codec;
 use quorate_protocol::kv::locks::LockName;

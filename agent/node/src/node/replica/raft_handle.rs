@@ -8,25 +8,25 @@ use std::ops::Deref;
 pub(crate) struct RaftHandle(Raft);
 
 impl RaftHandle {
-    pub(in crate::node::replica) fn new(raft: Raft) -> Self {
+    pub(super) fn new(raft: Raft) -> Self {
         Self(raft)
     }
 
     #[inline]
-    pub(in crate::node::replica) fn handle(&mut self, now: Now, input: Input) {
+    pub(super) fn handle(&mut self, now: Now, input: Input) {
         self.0.handle(now, input);
     }
 
     #[inline]
-    pub(in crate::node::replica) fn poll_output(&mut self) -> Option<Output> {
+    pub(super) fn poll_output(&mut self) -> Option<Output> {
         self.0.poll_output()
     }
 
-    pub(in crate::node::replica) fn expire_election_timer(&mut self, now: Now) {
+    pub(super) fn expire_election_timer(&mut self, now: Now) {
         self.0.expire_election_timer(now);
     }
 
-    pub(in crate::node::replica) fn share_send_window(&mut self, peer: NodeId, bytes: u64) -> bool {
+    pub(super) fn share_send_window(&mut self, peer: NodeId, bytes: u64) -> bool {
         self.0.share_send_window(peer, bytes)
     }
 }
