@@ -15,6 +15,9 @@ pub(crate) fn not_applied(code: Code, what: impl Into<String>, hint: impl Into<S
     Failure { code, effect: Effect::NotApplied, what: what.into(), hint: hint.into() }
 }
 
+/// The hint for an idempotent command that has an unknown outcome.
+pub(crate) const REPEAT_HINT: &str = "repeat the command: that is safe, even if the first one was carried out";
+
 /// The hint for a command that is not idempotent and has an unknown outcome.
 pub(crate) const QUERY_BEFORE_RETRY: &str = "query the state before you repeat the command";
 

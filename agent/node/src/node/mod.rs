@@ -12,6 +12,7 @@
 //! | `links` | connections, gossip, rejected agents, and reports on the Raft group for agents outside it |
 //! | `broadcast` | broadcast of events, queries, key-value facts and services |
 //! | `formation` | bootstrapping a log, or finding the one to join |
+//! | `queue` | the leader's queue of pending requests, of which `operations` and `access` have instances |
 //! | `operations` | drain, promote, remove, leave, and the other operations on members |
 //! | `autopilot` | membership changes by the leader, one step at a time |
 //! | `access` | the access table: this agent's copy, requests to change it, and its distribution; the signing key |
@@ -40,6 +41,7 @@ mod message;
 mod operations;
 mod options;
 mod placement;
+mod queue;
 mod replica;
 mod report;
 mod route;

@@ -163,10 +163,10 @@ impl Access {
         let requester = cx.state.access.authority().and_then(|open| self.requests.rotation_requester(open.generation));
         // The rotation comes first, so that requests with a forged certificate cannot delay it.
         let own = self.signing.as_mut().and_then(|signing| signing.next_change(host, cx, now, requester));
-        let (change, why) = own
-            .or_else(|| self.requests.next_change())
-            .or_else(|| self.departures.next_change(&Group::new(host, cx, now)))
-            .or_else(|| self.signing.as_mut()?.next_enrolment())?;
-        Some((Command::Access(Box::new(change)), why))
+        let command = |(change, why)| (Command::Access(Box::new(change)), why);
+        own.map(command)
+            .or_else(|| self.requests.next_command())
+            .or_else(|| self.departures.next_change(&Group::new(host, cx, now)).map(command))
+            .or_else(|| self.signing.as_mut()?.next_enrolment())
     }
 }

@@ -1,6 +1,6 @@
 //! Validates revocations, which also remove a revoked agent, and revokes the keys of agents that have departed.
 
-use super::verdict::{Pending, Verdict, change, rejected, unix_time};
+use super::verdict::{Pending, Verdict, change, rejected, unix_time, write};
 use crate::machine::access::{AccessChange, AccessCommand, AccessTable, Credential, Rejection, Revocation};
 use crate::node::failures::not_applied;
 use crate::node::group::Group;
@@ -21,12 +21,12 @@ const DEPARTURE_GRACE: Duration = Duration::from_secs(3);
 pub(super) fn revoke(group: &Group<'_>, pending: &Pending, target: &RevokeTarget) -> Verdict {
     let table = &group.state.access;
     // After the revocation is applied, the name may be given to a new key, which this request must not revoke.
-    if pending.applied.is_some() {
+    if pending.request.applied.is_some() {
         return applied(group, target);
     }
     let agent = agent_of(group, target);
     let command = AccessCommand::Revoke { target: target.clone(), agent: agent.clone() };
-    let change = change(group, &pending.caller, command);
+    let change = change(group, &pending.request.caller, command);
     match table.check(&change) {
         Err(Rejection::Unknown) => {
             let what = format!("the cluster knows no key or token of {}", describe(target));
@@ -37,7 +37,7 @@ pub(super) fn revoke(group: &Group<'_>, pending: &Pending, target: &RevokeTarget
         Ok(_) => {
             let cut_off = agent.or_else(|| leaving_voter_of(group, target));
             cut_off.and_then(|(node, name)| obstacle(group, pending, node, &name)).unwrap_or_else(|| {
-                Verdict::Write(change, format!("revoking {}, as {} asked", describe(target), pending.caller))
+                write(change, format!("revoking {}, as {} asked", describe(target), pending.request.caller))
             })
         }
     }
@@ -114,7 +114,7 @@ fn applied(group: &Group<'_>, target: &RevokeTarget) -> Verdict {
     let closes = table.revocations_of(target).filter_map(|it| it.closes).max();
     let ban = if let RevokeTarget::Name(name) = target { table.ban(name).and_then(|row| row.info(now)) } else { None };
     let revoked = ban.into_iter().chain(table.revocations_of(target).map(Revocation::info));
-    Verdict::Applied(AccessResponse::Revoked(
+    Verdict::Done(AccessResponse::Revoked(
         fields::Revoked {
             revoked: revoked.take(LISTED_MAX).collect(),
             confirmed: Vec::new(),

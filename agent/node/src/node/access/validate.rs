@@ -1,7 +1,7 @@
 //! Validates the requests about tokens and grants, and answers queries.
 
 use super::revocation;
-use super::verdict::{Pending, Verdict, change, rejected, unix_time};
+use super::verdict::{Pending, Request, Verdict, change, rejected, unix_time, write};
 use crate::machine::access::{AccessCommand, Rejection, Row};
 use crate::node::failures::not_leading;
 use crate::node::group::Group;
@@ -16,12 +16,13 @@ const PAGE_BYTES: usize = 128 << 10;
 const ROW_BYTES: usize = 512;
 
 pub(super) fn validate(group: &Group<'_>, pending: &Pending) -> Verdict {
-    match &pending.request {
+    let request = &pending.request;
+    match &request.kind {
         AccessRequest::List { after } => Verdict::Done(AccessResponse::List(list(group, after.as_ref()))),
         AccessRequest::Authority => Verdict::Done(AccessResponse::Authority(authority(group))),
         AccessRequest::Share => Verdict::Done(AccessResponse::Share(group.state.access.team_share_percent())),
-        &AccessRequest::SetShare(percent) => set_share(group, pending, percent),
-        AccessRequest::CreateToken(token) => create_token(group, pending, token),
+        &AccessRequest::SetShare(percent) => set_share(group, request, percent),
+        AccessRequest::CreateToken(token) => create_token(group, request, token),
         AccessRequest::Revoke(target) => revocation::revoke(group, pending, target),
         AccessRequest::Rotate { generation } => rotate(group, *generation),
         AccessRequest::ApiCertificate(_) => Verdict::Refused(not_leading()),
@@ -71,39 +72,40 @@ fn rotate(group: &Group<'_>, generation: u32) -> Verdict {
     match authority(group) {
         None => Verdict::Refused(rejected(&Rejection::OutsideAuthority)),
         Some(open) if open.generation < generation => Verdict::Refused(rejected(&Rejection::OtherAuthority)),
-        Some(open) if open.generation == generation => Verdict::Rotate,
-        open => Verdict::Applied(AccessResponse::Authority(open)),
+        Some(open) if open.generation == generation => Verdict::Delegated,
+        open => Verdict::Done(AccessResponse::Authority(open)),
     }
 }
 
-fn create_token(group: &Group<'_>, pending: &Pending, token: &NewToken) -> Verdict {
-    let (table, change) = (&group.state.access, change(group, &pending.caller, AccessCommand::AddToken(token.clone())));
+fn create_token(group: &Group<'_>, request: &Request, token: &NewToken) -> Verdict {
+    let (table, change) = (&group.state.access, change(group, &request.caller, AccessCommand::AddToken(token.clone())));
     match (table.check(&change), table.credential(&token.id)) {
         (Err(rejection), _) => Verdict::Refused(rejected(&rejection)),
-        (Ok(_), Some(listed)) => Verdict::Applied(AccessResponse::Token { expires: listed.expires }),
+        (Ok(_), Some(listed)) => Verdict::Done(AccessResponse::Token { expires: listed.expires }),
         // It has expired while the response waited for confirmations. Adding it again would restore its uses.
-        (Ok(_), None) if pending.applied.is_some() => Verdict::Refused(rejected(&Rejection::Expired)),
-        (Ok(_), None) => Verdict::Write(change, format!("adding the token {}, as {} asked", token.id, pending.caller)),
+        (Ok(_), None) if request.applied.is_some() => Verdict::Refused(rejected(&Rejection::Expired)),
+        (Ok(_), None) => write(change, format!("adding the token {}, as {} asked", token.id, request.caller)),
     }
 }
 
 fn grant(group: &Group<'_>, pending: &Pending, command: AccessCommand, what: String) -> Verdict {
-    let change = change(group, &pending.caller, command);
+    let request = &pending.request;
+    let change = change(group, &request.caller, command);
     match group.state.access.check(&change) {
         Err(rejection) => Verdict::Refused(rejected(&rejection)),
-        Ok(true) if pending.applied.is_none() => Verdict::Write(change, format!("{what}, as {} asked", pending.caller)),
-        Ok(_) => Verdict::Applied(AccessResponse::Granted { has_changed: pending.is_proposed }),
+        Ok(true) if request.applied.is_none() => write(change, format!("{what}, as {} asked", request.caller)),
+        Ok(_) => Verdict::Done(AccessResponse::Granted { has_changed: pending.is_proposed }),
     }
 }
 
-fn set_share(group: &Group<'_>, pending: &Pending, percent: u8) -> Verdict {
-    let change = change(group, &pending.caller, AccessCommand::SetShare(percent));
+fn set_share(group: &Group<'_>, request: &Request, percent: u8) -> Verdict {
+    let change = change(group, &request.caller, AccessCommand::SetShare(percent));
     match group.state.access.check(&change) {
         Err(rejection) => Verdict::Refused(rejected(&rejection)),
-        Ok(true) if pending.applied.is_none() => {
-            Verdict::Write(change, format!("setting the share of each team to {percent}%, as {} asked", pending.caller))
+        Ok(true) if request.applied.is_none() => {
+            write(change, format!("setting the share of each team to {percent}%, as {} asked", request.caller))
         }
-        Ok(_) => Verdict::Applied(AccessResponse::Share(percent)),
+        Ok(_) => Verdict::Done(AccessResponse::Share(percent)),
     }
 }
 

@@ -1,50 +1,32 @@
-//! A request that is pending on the leader, and the results of validating it.
+//! A request about the access table that is pending on the leader, and the parts of its verdict.
 
 use crate::machine::access::{AccessChange, AccessCommand, Rejection};
-use crate::node::context::Requester;
+use crate::machine::registry::Command;
 use crate::node::failures::not_applied;
 use crate::node::group::Group;
+use crate::node::queue;
 use quorate_protocol::access::{AccessRequest, AccessResponse};
 use quorate_protocol::api::{Code, Failure};
 use quorate_raft::Mono;
 
-/// A request that the leader has not answered yet.
+pub(super) type Pending = queue::Pending<Request>;
+pub(super) type Verdict = queue::Verdict<AccessResponse>;
+
+/// A request about the access table, and its progress.
 #[derive(Debug)]
-pub(super) struct Pending {
-    pub(super) requester: Requester,
-    pub(super) since: Mono,
-    pub(super) deadline: Mono,
+pub(super) struct Request {
+    pub(super) kind: AccessRequest,
     /// The name of the client or agent that sent it.
     pub(super) caller: String,
-    pub(super) request: AccessRequest,
-    /// Whether its command may have been written to the log.
-    pub(super) is_proposed: bool,
-    /// Whether this leader has tried to transfer leadership for it.
-    pub(super) has_transferred: bool,
     /// The version of the table in which the leader first found it applied, and when.
     pub(super) applied: Option<(u64, Mono)>,
     /// For a revocation, the number of credentials that it covers in that version.
     pub(super) revoked_count: usize,
-    /// What it waited for at its last validation. Completes the phrase "waiting for".
-    pub(super) waiting_for: String,
 }
 
-/// The result of validating a request against the applied state.
-#[derive(Debug)]
-pub(super) enum Verdict {
-    /// The response can be sent.
-    Done(AccessResponse),
-    /// The table has the requested change. The response is sent once the other agents have it too.
-    Applied(AccessResponse),
-    Refused(Failure),
-    /// This change must be proposed. The string describes it for operators.
-    Write(AccessChange, String),
-    /// The open authority must be rotated.
-    Rotate,
-    /// Leadership must be transferred to another voter first.
-    TransferFirst,
-    /// The string completes the phrase "waiting for".
-    Wait(String),
+/// Returns the verdict that `change` must be proposed. `why` describes it for operators.
+pub(super) fn write<R>(change: AccessChange, why: String) -> queue::Verdict<R> {
+    queue::Verdict::Write(Command::Access(Box::new(change)), why)
 }
 
 /// Returns the leader's time in Unix seconds.

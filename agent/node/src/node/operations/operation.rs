@@ -1,32 +1,20 @@
-//! An operation that is pending on the leader, and the possible results of validating it.
+//! An operation that is pending on the leader, and the shorthands with which validators build their verdicts.
 
-use crate::machine::registry::Command;
-use crate::node::context::Requester;
 use crate::node::failures::not_applied;
 use crate::node::group::QuorumShortfall;
 use crate::node::message::LeaderResponse;
-use quorate_protocol::api::{Code, Failure, Verb};
+use crate::node::queue::Verdict;
+use quorate_protocol::api::{Code, Verb};
 use quorate_protocol::topics::TopicOptions;
-use quorate_raft::{Mono, NodeId};
+use quorate_raft::NodeId;
 use std::collections::BTreeSet;
 
-/// A request from an operator, client or leaving agent that the leader has not answered yet.
+/// A request from an operator, client or leaving agent.
 #[derive(Debug)]
-pub(super) struct PendingOperation {
-    pub(super) requester: Requester,
-    pub(super) since: Mono,
-    pub(super) deadline: Mono,
+pub(super) struct Operation {
     pub(super) kind: OperationKind,
     /// The voters at the time of the request.
     pub(super) voters_before: BTreeSet<NodeId>,
-    /// Whether this operation's command may have been written to the log.
-    pub(super) is_proposed: bool,
-    /// Whether this leader has already tried to transfer leadership for this operation.
-    pub(super) has_transferred: bool,
-    /// The member registry command to propose, with a description for operators, if the last validation produced one.
-    pub(super) command: Option<(Command, String)>,
-    /// A description of what the operation was waiting for at its last validation.
-    pub(super) waiting_for: String,
 }
 
 /// The kind and arguments of a pending operation.
@@ -46,22 +34,7 @@ pub(super) enum OperationKind {
     DeleteTopic { name: String, first_shard: u32 },
 }
 
-/// The result of validating a pending operation against the current state.
-#[derive(Debug)]
-pub(super) enum OperationVerdict {
-    /// The operation is complete.
-    Done(LeaderResponse),
-    /// The operation is rejected.
-    Refused(Failure),
-    /// The operation needs this member registry command to be proposed. The string describes the command for operators.
-    Write(Command, String),
-    /// Leadership must be transferred to another voter first.
-    TransferFirst,
-    /// The operation must wait. The string completes the phrase "waiting for".
-    Wait(String),
-}
-
-impl OperationVerdict {
+impl Verdict {
     /// Rejects an operation that would endanger the Raft group.
     pub(super) fn refused(what: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::Refused(not_applied(Code::Refused, what, hint))
@@ -78,7 +51,7 @@ impl OperationVerdict {
     }
 }
 
-impl From<QuorumShortfall> for OperationVerdict {
+impl From<QuorumShortfall> for Verdict {
     fn from(short: QuorumShortfall) -> Self {
         match short {
             QuorumShortfall::Wait(what) => Self::Wait(what),

@@ -4,62 +4,55 @@
 //! manages the Raft group's membership, then executes that command even if the leader changes. The requester gets a
 //! response once the operation is complete.
 
-use super::operation::{OperationKind, OperationVerdict, PendingOperation};
+use super::operation::{Operation, OperationKind};
 use super::validators::{drain, forget, leave, remove, roles, settings, topics};
 use crate::machine::catalog::Phase;
-use crate::machine::catalog_command::CatalogCommand;
 use crate::machine::registry::Command;
-use crate::node::context::{Context, Requester, Signal, Timer, Transfer};
+use crate::node::context::{Context, Requester, Timer};
 use crate::node::failures::{
-    REJOIN_HINT, departure_cancelled, not_applied, not_committed, not_leading, still_pending, unknown_outcome,
+    REJOIN_HINT, REPEAT_HINT, departure_cancelled, not_applied, not_committed, not_leading, still_pending,
+    unknown_outcome,
 };
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::level;
 use crate::node::message::LeaderResponse;
+use crate::node::queue::{Pending, Queue, Verdict};
 use crate::node::report;
 use quorate_protocol::api::{Code, Effect, Failure, Operated, Verb};
 use quorate_protocol::limits::printable;
 use quorate_protocol::topics::{LEVEL_TOPICS, TopicRequest};
 use quorate_raft::{Mono, NodeId, Now};
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 /// The maximum number of pending operations on the leader. Leave requests are exempt.
 const PENDING_MAX: usize = 64;
-/// The maximum time for which the leader keeps an operation pending.
-const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// The maximum number of settings that one request may change.
 const SET_MAX: usize = 64;
+
+type PendingOperation = Pending<Operation>;
 
 /// The operations that are pending on this leader.
 #[derive(Debug, Default)]
 pub(crate) struct PendingOperations {
-    all: Vec<PendingOperation>,
+    queue: Queue<Operation>,
     /// The drained agents that have finished all their client requests.
     idle_nodes: BTreeSet<u64>,
 }
 
 impl PendingOperations {
-    fn add(&mut self, cx: &mut Context, now: Now, requester: Requester, deadline: Mono, kind: OperationKind) {
-        if self.all.len() >= PENDING_MAX && !matches!(kind, OperationKind::Leave { .. }) {
-            return cx.respond(
-                requester,
-                Err(not_applied(Code::Busy, "too many operator commands are pending at the leader", "retry later")),
-            );
-        }
-        self.all.push(PendingOperation {
-            requester,
-            since: now.mono,
-            deadline: deadline.min(now.mono.after(TIMEOUT_MAX)),
-            kind,
-            voters_before: cx.raft.configuration().voters.clone(),
-            is_proposed: false,
-            has_transferred: false,
-            command: None,
-            waiting_for: String::new(),
+    fn add(&mut self, cx: &mut Context, now: Now, from: (Requester, Mono), kind: Result<OperationKind, Failure>) {
+        self.queue.add(cx, now, from, |queue, cx| {
+            let kind = kind?;
+            if queue.len() >= PENDING_MAX && !matches!(kind, OperationKind::Leave { .. }) {
+                return Err(not_applied(
+                    Code::Busy,
+                    "too many operator commands are pending at the leader",
+                    "retry later",
+                ));
+            }
+            Ok(Operation { kind, voters_before: cx.raft.configuration().voters.clone() })
         });
-        cx.request_tick(now);
     }
 
     /// Queues an operator's command that changes an agent's role. `node` is the node id to which the forwarding agent
@@ -69,59 +62,46 @@ impl PendingOperations {
         host: &Host,
         cx: &mut Context,
         now: Now,
-        (requester, deadline): (Requester, Mono),
+        from: (Requester, Mono),
         (name, node): (String, Option<u64>),
         verb: Verb,
     ) {
         let checked =
             cx.needs_level(host, level::LEVEL_OPERATE).and_then(|()| resolve_target(host, cx, &name, node, &verb));
-        match checked {
-            Ok(node) => {
-                if matches!(verb, Verb::Undrain) && cx.state.catalog.content().retiring.contains_key(&node) {
-                    self.cancel_departure(cx, node);
-                }
-                self.add(cx, now, requester, deadline, OperationKind::Operate { name, node, verb });
-            }
-            Err(failure) => cx.respond(requester, Err(failure)),
+        if let (Ok(node), Verb::Undrain) = (&checked, &verb)
+            && cx.state.catalog.content().retiring.contains_key(node)
+        {
+            self.cancel_departure(cx, *node);
         }
+        self.add(cx, now, from, checked.map(|node| OperationKind::Operate { name, node, verb }));
     }
 
     /// Fails the pending `remove` and `leave` of `node`, which would otherwise start again.
     fn cancel_departure(&mut self, cx: &mut Context, node: u64) {
-        let is_departure = |operation: &mut PendingOperation| match operation.kind {
+        self.queue.answer(cx, |_, operation| match operation.request.kind {
             OperationKind::Leave { node: it } | OperationKind::Operate { node: it, verb: Verb::Remove { .. }, .. } => {
-                it == node
+                (it == node).then(|| Err(departure_cancelled()))
             }
-            _ => false,
-        };
-        for operation in self.all.extract_if(.., is_departure) {
-            cx.respond(operation.requester, Err(departure_cancelled()));
-        }
+            _ => None,
+        });
     }
 
     /// Queues an agent's request to leave. A leaving agent retries repeatedly, so the new request replaces any earlier
     /// one from the same agent.
-    pub(super) fn leave(&mut self, cx: &mut Context, now: Now, (requester, deadline): (Requester, Mono), node: u64) {
-        self.all.retain(|operation| !matches!(operation.kind, OperationKind::Leave { node: other } if other == node));
-        self.add(cx, now, requester, deadline, OperationKind::Leave { node });
+    pub(super) fn leave(&mut self, cx: &mut Context, now: Now, from: (Requester, Mono), node: u64) {
+        self.queue.discard(|it| matches!(it.kind, OperationKind::Leave { node: other } if other == node));
+        self.add(cx, now, from, Ok(OperationKind::Leave { node }));
     }
 
     /// Queues an operator's request to permanently remove all failed nodes with this name.
-    pub(super) fn forget(
-        &mut self,
-        host: &Host,
-        cx: &mut Context,
-        now: Now,
-        (requester, deadline): (Requester, Mono),
-        name: String,
-    ) {
+    pub(super) fn forget(&mut self, host: &Host, cx: &mut Context, now: Now, from: (Requester, Mono), name: String) {
         let group = Group::new(host, cx, now);
         let nodes = forget::nodes_named(&group, &name);
         if nodes.is_empty() {
             let answer = forget::forgotten(&group, &name);
-            return cx.respond(requester, answer);
+            return cx.respond(from.0, answer);
         }
-        self.add(cx, now, requester, deadline, OperationKind::Forget { name, nodes });
+        self.add(cx, now, from, Ok(OperationKind::Forget { name, nodes }));
     }
 
     /// Queues a change of autopilot settings, or returns the current settings if `set` is empty.
@@ -130,12 +110,12 @@ impl PendingOperations {
         host: &Host,
         cx: &mut Context,
         now: Now,
-        (requester, deadline): (Requester, Mono),
+        from: (Requester, Mono),
         set: Vec<(String, String)>,
     ) {
         if set.is_empty() {
             let answer = settings::answer(host, cx);
-            return cx.respond(requester, Ok(answer));
+            return cx.respond(from.0, Ok(answer));
         }
         let checked = match cx.needs_level(host, level::LEVEL_SETTINGS) {
             Ok(()) if set.len() > SET_MAX => {
@@ -144,10 +124,7 @@ impl PendingOperations {
             Ok(()) => settings::with_changes(host, cx, &set).map(drop),
             Err(failure) => Err(failure),
         };
-        match checked {
-            Ok(()) => self.add(cx, now, requester, deadline, OperationKind::Configure { set }),
-            Err(failure) => cx.respond(requester, Err(failure)),
-        }
+        self.add(cx, now, from, checked.map(|()| OperationKind::Configure { set }));
     }
 
     /// Queues the creation or deletion of a topic, or lists topics at once.
@@ -156,13 +133,13 @@ impl PendingOperations {
         host: &Host,
         cx: &mut Context,
         now: Now,
-        (requester, deadline): (Requester, Mono),
+        from: (Requester, Mono),
         request: TopicRequest,
     ) {
         let kind = match request {
             TopicRequest::List { filter, .. } => {
                 let listed = report::topics(host, cx.state.catalog.content(), &filter);
-                return cx.respond(requester, listed.map(LeaderResponse::from));
+                return cx.respond(from.0, listed.map(LeaderResponse::from));
             }
             TopicRequest::Create { name, options, nonce } => {
                 let checked = options.check(&name).and_then(|()| cx.needs_level(host, LEVEL_TOPICS));
@@ -170,10 +147,7 @@ impl PendingOperations {
             }
             TopicRequest::Delete { name, first_shard } => Ok(OperationKind::DeleteTopic { name, first_shard }),
         };
-        match kind {
-            Ok(kind) => self.add(cx, now, requester, deadline, kind),
-            Err(failure) => cx.respond(requester, Err(failure)),
-        }
+        self.add(cx, now, from, kind);
     }
 
     /// Records that a drained agent has finished all its client requests.
@@ -186,64 +160,35 @@ impl PendingOperations {
     /// Validates all pending operations, and answers those that are complete, rejected or timed out.
     pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) {
         self.idle_nodes.retain(|node| cx.state.registry.is_draining(*node));
-        if self.all.is_empty() {
+        if self.queue.is_empty() {
             return;
         }
         if !cx.raft.is_leader() {
             return self.leadership_lost(host, cx);
         }
         let is_ready = cx.is_ready_leader() && cx.is_applied();
-        let verdict: Vec<Option<OperationVerdict>> = {
+        let verdicts: Vec<Verdict> = {
             let group = Group::new(host, cx, now);
-            (0..self.all.len()).map(|at| is_ready.then(|| self.validate(&group, at))).collect()
+            (0..self.queue.len()).filter(|_| is_ready).map(|at| self.validate(&group, at)).collect()
         };
-        for (mut operation, verdict) in std::mem::take(&mut self.all).into_iter().zip(verdict) {
-            operation.command = None;
-            let end = match verdict {
-                Some(OperationVerdict::Done(answer)) => Some(Ok(answer)),
-                // Fail the operation only if its command has not been proposed. A command in the log cannot be
-                // withdrawn, and is executed once that is safe.
-                Some(OperationVerdict::Refused(failure)) if !operation.is_proposed => Some(Err(failure)),
-                Some(OperationVerdict::Refused(failure)) => {
-                    operation.waiting_for = failure.what;
-                    None
-                }
-                Some(OperationVerdict::TransferFirst) => {
-                    operation.has_transferred = true;
-                    cx.signal(Signal::Transfer(Transfer::Operator));
-                    None
-                }
-                Some(OperationVerdict::Wait(what)) => {
-                    operation.waiting_for = what;
-                    None
-                }
-                Some(OperationVerdict::Write(command, why)) => {
-                    operation.command = Some((command, why));
-                    None
-                }
-                None => None,
-            };
-            match end.or_else(|| (operation.deadline <= now.mono).then(|| Err(timeout_failure(cx, &operation)))) {
-                Some(result) => cx.respond(operation.requester, result),
-                None => self.all.push(operation),
-            }
-        }
-        cx.timers.rearm(Timer::Operations, self.all.iter().map(|operation| operation.deadline).min());
+        let mut verdicts = verdicts.into_iter();
+        let advance = |cx: &mut Context, operation: &mut PendingOperation| match verdicts.next()? {
+            // A command in the log cannot be withdrawn, and is executed once that is safe.
+            Verdict::Refused(failure) if operation.is_proposed => operation.follow(cx, Verdict::Wait(failure.what)),
+            verdict => operation.follow(cx, verdict),
+        };
+        self.queue.tick(cx, (now, Timer::Operations), advance, timeout_failure);
     }
 
     /// Returns the next member registry command to propose, with a description for operators.
     pub(super) fn next_command(&mut self) -> Option<(Command, String)> {
-        let operation = self.all.iter_mut().find(|operation| operation.command.is_some())?;
-        // Enabling topics only prepares a creation, which can still be refused afterwards.
-        operation.is_proposed |= !matches!(operation.command, Some((Command::Catalog(CatalogCommand::Enable), _)));
-        operation.waiting_for = "most voters to write it to their disks".into();
-        operation.command.take()
+        self.queue.next_command()
     }
 
-    fn validate(&self, group: &Group<'_>, at: usize) -> OperationVerdict {
-        let operation = &self.all[at];
-        let (name, node, verb) = match &operation.kind {
-            OperationKind::Leave { node } => return leave::leave(group, *node, &leaving(&self.all[..at])),
+    fn validate(&self, group: &Group<'_>, at: usize) -> Verdict {
+        let operation = &self.queue[at];
+        let (name, node, verb) = match &operation.request.kind {
+            OperationKind::Leave { node } => return leave::leave(group, *node, &leaving(&self.queue[..at])),
             OperationKind::Forget { name, nodes } => return forget::forget(group, name, nodes),
             OperationKind::Configure { set } => return settings::configure(group, set),
             OperationKind::CreateTopic { name, options, nonce } => {
@@ -256,7 +201,7 @@ impl PendingOperations {
         // since the request arrived, or be known to be unreachable.
         let removes_vote = matches!(verb, Verb::Drain | Verb::Remove { .. } | Verb::Demote { .. });
         if removes_vote && !operation.is_proposed && !group.is_health_known_since(operation.since) {
-            return OperationVerdict::wait("the voters to respond");
+            return Verdict::wait("the voters to respond");
         }
         let done = || LeaderResponse::Operated(operated(group, operation, name, node));
         let (target, has_transferred) = ((name, node), operation.has_transferred);
@@ -274,7 +219,7 @@ impl PendingOperations {
 
     /// Returns the nodes that have requested to leave through this leader.
     pub(super) fn leaving(&self) -> BTreeSet<NodeId> {
-        leaving(&self.all)
+        leaving(&self.queue)
     }
 
     /// Answers all pending operations after this node has lost leadership. The next leader executes the commands that
@@ -282,40 +227,30 @@ impl PendingOperations {
     pub(super) fn leadership_lost(&mut self, host: &Host, cx: &mut Context) {
         self.idle_nodes.clear();
         let has_left = cx.is_out_of_group(host) && cx.state.registry.has_departed(host.me.get());
-        for operation in std::mem::take(&mut self.all) {
-            let failure = match operation.kind {
-                OperationKind::Leave { .. } if operation.requester == Requester::Leave && has_left => {
-                    cx.respond(operation.requester, Ok(LeaderResponse::Removed));
-                    continue;
-                }
-                OperationKind::Operate { .. } if operation.is_proposed => {
-                    Failure { effect: Effect::Unknown, ..not_leading() }
-                }
-                OperationKind::CreateTopic { .. } | OperationKind::DeleteTopic { .. } if operation.is_proposed => {
-                    let what = "the main log lost its leader before the command was finished".into();
-                    let hint = "repeat the command: that is safe, even if the first one was carried out".into();
-                    Failure { effect: Effect::Unknown, what, hint, ..not_leading() }
-                }
-                OperationKind::Leave { .. }
-                | OperationKind::Operate { .. }
-                | OperationKind::CreateTopic { .. }
-                | OperationKind::DeleteTopic { .. } => not_leading(),
-                OperationKind::Forget { .. } => unknown_outcome(
-                    "the leader changed before the command was finished",
-                    "repeat the command: that is safe, even if the first one was carried out",
-                ),
-                OperationKind::Configure { .. } => unknown_outcome(
-                    "the leader changed before the settings were committed",
-                    "check them with `quorate autopilot config`, and set them again if needed",
-                ),
-            };
-            cx.respond(operation.requester, Err(failure));
-        }
+        self.queue.answer(cx, |_, operation| match operation.request.kind {
+            OperationKind::Leave { .. } if operation.requester == Requester::Leave && has_left => {
+                Some(Ok(LeaderResponse::Removed))
+            }
+            OperationKind::Forget { .. } => {
+                Some(Err(unknown_outcome("the leader changed before the command was finished", REPEAT_HINT)))
+            }
+            OperationKind::Configure { .. } => Some(Err(unknown_outcome(
+                "the leader changed before the settings were committed",
+                "check them with `quorate autopilot config`, and set them again if needed",
+            ))),
+            _ => None,
+        });
+        self.queue.leadership_lost(cx, |operation| match operation.kind {
+            OperationKind::CreateTopic { .. } | OperationKind::DeleteTopic { .. } => {
+                unknown_outcome("the main log lost its leader before the command was finished", REPEAT_HINT)
+            }
+            _ => Failure { effect: Effect::Unknown, ..not_leading() },
+        });
     }
 }
 
 fn leaving(operations: &[PendingOperation]) -> BTreeSet<NodeId> {
-    let node = |operation: &PendingOperation| match operation.kind {
+    let node = |operation: &PendingOperation| match operation.request.kind {
         OperationKind::Leave { node } => NodeId::new(node),
         _ => None,
     };
@@ -346,9 +281,9 @@ fn resolve_target(host: &Host, cx: &Context, name: &str, expected: Option<u64>, 
 
 /// Builds the operator's response for a completed operation: the target agent's new role, and the resulting voters.
 fn operated(group: &Group<'_>, operation: &PendingOperation, name: &str, node: u64) -> Operated {
-    let voters = &group.status().configuration.voters;
-    let has_lost_vote = NodeId::new(node).is_some_and(|n| operation.voters_before.contains(&n) && !voters.contains(&n));
-    let successor = voters.iter().find(|v| !operation.voters_before.contains(v)).filter(|_| has_lost_vote);
+    let (voters, before) = (&group.status().configuration.voters, &operation.request.voters_before);
+    let has_lost_vote = NodeId::new(node).is_some_and(|n| before.contains(&n) && !voters.contains(&n));
+    let successor = voters.iter().find(|v| !before.contains(v)).filter(|_| has_lost_vote);
     Operated {
         name: name.to_owned(),
         node,
@@ -363,7 +298,7 @@ fn operated(group: &Group<'_>, operation: &PendingOperation, name: &str, node: u
 }
 
 fn timeout_failure(cx: &Context, operation: &PendingOperation) -> Failure {
-    let name = match &operation.kind {
+    let name = match &operation.request.kind {
         OperationKind::Operate { name, .. } => name,
         OperationKind::CreateTopic { name, .. } | OperationKind::DeleteTopic { name, .. } => {
             return topic_timeout(cx, operation, name);
@@ -378,7 +313,7 @@ fn timeout_failure(cx: &Context, operation: &PendingOperation) -> Failure {
         waits => format!("still waiting for {waits}"),
     };
     // An earlier request may have begun a removal, which continues once the agent's replicas have moved.
-    let is_retiring = matches!(&operation.kind, OperationKind::Operate { node, verb: Verb::Remove { .. }, .. }
+    let is_retiring = matches!(&operation.request.kind, OperationKind::Operate { node, verb: Verb::Remove { .. }, .. }
         if cx.state.catalog.content().retiring.contains_key(node));
     if operation.is_proposed || is_retiring {
         unfinished(name, &what)

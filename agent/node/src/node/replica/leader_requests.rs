@@ -1,7 +1,7 @@
 //! Pending requests other than appends: linearizable reads, waits for an offset, and requests forwarded to the leader.
 
 use crate::node::context::{Context, Requester, Timer};
-use crate::node::failures::{QUERY_BEFORE_RETRY, not_applied, not_leading, unknown_outcome};
+use crate::node::failures::{QUERY_BEFORE_RETRY, REPEAT_HINT, not_applied, not_leading, unknown_outcome};
 use crate::node::host::Host;
 use crate::node::io::Class;
 use crate::node::message::{LeaderRequest, LeaderResponse, PeerMessage};
@@ -348,7 +348,7 @@ impl LeaderRequests {
     fn fail_with_timeout(&mut self, host: &Host, cx: &mut Context, pending: PendingRequest) {
         let changes = matches!(pending.requester, Requester::Operator(_) | Requester::RetriedCommand(_));
         let (effect, hint) = match changes {
-            true => (Effect::Unknown, "repeat the command: that is safe, even if the first one was carried out"),
+            true => (Effect::Unknown, REPEAT_HINT),
             false => (Effect::None, "retry when `quorate status` shows a leader"),
         };
         let failure = Failure { code: Code::NoQuorum, effect, what: cx.why_no_leader(host), hint: hint.into() };

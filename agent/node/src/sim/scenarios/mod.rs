@@ -1,6 +1,7 @@
 //! Scenario tests: each sets up a simulated cluster, injects specific faults and checks the result. No random faults
 //! are injected.
 
+mod access_requests;
 mod appends;
 mod bootstrap_expect;
 mod catch_up;

@@ -3,12 +3,14 @@
 
 use super::keyring::Keyring;
 use crate::machine::access::{AccessChange, AccessCommand, AccessTable, Credential, Detail, Issue, Rejection};
-use crate::node::access::verdict::{rejected, unix_time};
+use crate::machine::registry::Command;
+use crate::node::access::verdict::{rejected, unix_time, write};
 use crate::node::context::{Context, Requester, Timer};
-use crate::node::failures::{not_applied, not_leading, unknown_outcome};
+use crate::node::failures::{not_applied, unknown_outcome};
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::message::LeaderResponse;
+use crate::node::queue::{Pending, Queue, Verdict};
 use crate::node::signing_io::{Certified, EnrolCall, Secret, Signer};
 use quorate_protocol::access::{CredentialId, Owner, OwnerRole};
 use quorate_protocol::api::{Code, Failure};
@@ -16,7 +18,6 @@ use quorate_protocol::codec;
 use quorate_protocol::limits::printable;
 use quorate_raft::{Mono, NodeId, Now};
 use serde_bytes::ByteBuf;
-use std::collections::VecDeque;
 use std::time::Duration;
 
 const PENDING_MAX: usize = 1_024;
@@ -33,28 +34,17 @@ const NEW_TOKEN_HINT: &str = "ask an admin for a new token: `quorate token creat
 /// The pending requests, oldest first. Only the first is validated and proposed.
 #[derive(Debug, Default)]
 pub(super) struct Enrolments {
-    queue: VecDeque<Enrolment>,
-    /// The change that the first request needs according to the last tick, with a description for operators.
-    next: Option<(AccessChange, String)>,
+    queue: Queue<Enrolment>,
 }
 
 #[derive(Debug)]
 struct Enrolment {
-    requester: Requester,
-    deadline: Mono,
     call: EnrolCall,
     /// The key in the CSR.
     key: CredentialId,
     /// The time of its first validation, in Unix seconds. With a later one, the applied command would again change the
     /// table.
     time: Option<i64>,
-    /// Whether its command may have been written to the log.
-    is_proposed: bool,
-}
-
-enum Verdict {
-    Done(Result<Certified, Failure>),
-    Write(AccessChange, String),
 }
 
 impl Enrolments {
@@ -63,116 +53,89 @@ impl Enrolments {
         cx: &mut Context,
         now: Now,
         signer: &dyn Signer,
-        (requester, deadline): (Requester, Mono),
+        from: (Requester, Mono),
         call: EnrolCall,
     ) {
-        match self.admit(cx, signer, &call) {
-            Ok(key) => {
-                self.queue.push_back(Enrolment { requester, deadline, call, key, time: None, is_proposed: false });
-                cx.request_tick(now);
+        self.queue.add(cx, now, from, |queue, cx| {
+            if cx.state.access.authority().is_none() {
+                return Err(rejected(&Rejection::OutsideAuthority));
             }
-            Err(failure) => cx.respond(requester, Err(failure)),
-        }
-    }
-
-    fn admit(&self, cx: &Context, signer: &dyn Signer, call: &EnrolCall) -> Result<CredentialId, Failure> {
-        if !cx.is_ready_leader() {
-            return Err(not_leading());
-        }
-        if cx.state.access.authority().is_none() {
-            return Err(rejected(&Rejection::OutsideAuthority));
-        }
-        let with_proof = self.queue.iter().filter(|other| other.call.proof == call.proof).count();
-        let max = if cx.state.access.is_for_agent(&call.proof) { PENDING_MAX } else { PENDING_FOR_CLIENTS_MAX };
-        if self.queue.len() >= max || with_proof >= PENDING_PER_PROOF_MAX {
-            return Err(not_applied(Code::Busy, "too many requests to join or renew are pending", "retry later"));
-        }
-        if call.agent_name.as_ref().is_some_and(|name| name.len() > NAME_BYTES_MAX) {
-            return Err(not_applied(Code::Invalid, "the name of the agent is too long", "choose another with --name"));
-        }
-        signer.requested_key(&call.csr).map_err(|why| not_applied(Code::Invalid, why, ""))
+            let with_proof = queue.iter().filter(|other| other.request.call.proof == call.proof).count();
+            let max = if cx.state.access.is_for_agent(&call.proof) { PENDING_MAX } else { PENDING_FOR_CLIENTS_MAX };
+            if queue.len() >= max || with_proof >= PENDING_PER_PROOF_MAX {
+                return Err(not_applied(Code::Busy, "too many requests to join or renew are pending", "retry later"));
+            }
+            if call.agent_name.as_ref().is_some_and(|name| name.len() > NAME_BYTES_MAX) {
+                return Err(not_applied(
+                    Code::Invalid,
+                    "the name of the agent is too long",
+                    "choose another with --name",
+                ));
+            }
+            let key = signer.requested_key(&call.csr).map_err(|why| not_applied(Code::Invalid, why, ""))?;
+            Ok(Enrolment { call, key, time: None })
+        });
     }
 
     /// Answers the requests that are complete, refused or late, up to the first that needs an entry.
     pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now, (keyring, signer): (&Keyring, &dyn Signer)) {
-        self.next = None;
         if self.queue.is_empty() {
             return;
         }
+        let unknown = || unknown_outcome("the new key was not committed in time", "retry");
+        if !cx.raft.is_leader() {
+            return self.queue.leadership_lost(cx, |_| unknown());
+        }
         let secret = cx.state.access.authority().and_then(|open| keyring.secret_of(open));
-        if let Some(secret) = secret.filter(|_| cx.is_ready_leader() && cx.is_applied()) {
-            self.validate_first(host, cx, now, (secret, signer));
+        let (mut is_due, mut validations) = (cx.is_ready_leader() && cx.is_applied(), 0);
+        let advance = |cx: &mut Context, pending: &mut Pending<Enrolment>| {
+            let secret = secret.filter(|_| is_due && validations < VALIDATIONS_MAX)?;
+            let verdict = pending.request.validate(&Group::new(host, cx, now), (secret, signer));
+            let result = pending.follow(cx, verdict);
+            (is_due, validations) = (result.is_some(), validations + 1);
+            Some(result?.map(|it| LeaderResponse::Machine(codec::encode_named(&it))))
+        };
+        self.queue.tick(cx, (now, Timer::Access), advance, |_, pending| match secret {
+            _ if pending.is_proposed => unknown(),
+            Some(_) => not_applied(Code::Busy, "earlier changes took too long", "retry later"),
+            None => not_applied(Code::Unavailable, "the leader does not have the signing key", "see the leader's log"),
+        });
+        if is_due && validations == VALIDATIONS_MAX {
+            cx.timers.rearm(Timer::Access, Some(now.mono));
         }
-        let is_leader = cx.raft.is_leader();
-        for (at, enrolment) in std::mem::take(&mut self.queue).into_iter().enumerate() {
-            if is_leader && enrolment.deadline > now.mono {
-                self.queue.push_back(enrolment);
-                continue;
-            }
-            self.next.take_if(|_| at == 0);
-            let failure = match is_leader {
-                _ if enrolment.is_proposed => unknown_outcome("the new key was not committed in time", "retry"),
-                false => not_leading(),
-                true if secret.is_some() => not_applied(Code::Busy, "earlier changes took too long", "retry later"),
-                true => {
-                    not_applied(Code::Unavailable, "the leader does not have the signing key", "see the leader's log")
-                }
-            };
-            cx.respond(enrolment.requester, Err(failure));
-        }
-        cx.timers.rearm(Timer::Access, self.queue.iter().map(|enrolment| enrolment.deadline).min());
     }
 
-    fn validate_first(&mut self, host: &Host, cx: &mut Context, now: Now, keys: (&Secret, &dyn Signer)) {
-        for _ in 0..VALIDATIONS_MAX {
-            let Some(first) = self.queue.front_mut() else { return };
-            let verdict = first.validate(&Group::new(host, cx, now), keys);
-            match verdict {
-                Verdict::Write(change, why) => return self.next = Some((change, why)),
-                Verdict::Done(result) => {
-                    cx.respond(first.requester, result.map(|it| LeaderResponse::Machine(codec::encode_named(&it))));
-                    self.queue.pop_front();
-                }
-            }
-        }
-        cx.timers.rearm(Timer::Access, Some(now.mono));
-    }
-
-    pub(super) fn next_change(&mut self) -> Option<(AccessChange, String)> {
-        let next = self.next.take()?;
-        self.queue.front_mut()?.is_proposed = true;
-        Some(next)
+    pub(super) fn next_command(&mut self) -> Option<(Command, String)> {
+        self.queue.next_command()
     }
 }
 
 impl Enrolment {
-    fn validate(&mut self, group: &Group<'_>, keys: (&Secret, &dyn Signer)) -> Verdict {
+    fn validate(&mut self, group: &Group<'_>, keys: (&Secret, &dyn Signer)) -> Verdict<Certified> {
         let (table, time) = (&group.state.access, *self.time.get_or_insert_with(|| unix_time(group)));
         let change = |command| AccessChange { by: group.host.options.name.clone(), now: time, command };
         let (proof, name) = (self.call.proof, self.call.agent_name.clone().unwrap_or_default());
         let origin = table.credential(&proof);
         if let Some(Err(failure)) = origin.map(|origin| self.check_kind(table, origin)) {
-            return Verdict::Done(Err(failure));
+            return Verdict::Refused(failure);
         }
         let issue = change(AccessCommand::Issue(Issue { proof, key: self.key, name }));
         match (table.check(&issue), origin) {
-            (Ok(false), _) => Verdict::Done(self.sign(table, keys, time)),
+            (Ok(false), _) => self.sign(table, keys, time).map_or_else(Verdict::Refused, Verdict::Done),
             (Ok(true), Some(origin)) => match self.describe(group, origin, time) {
-                Ok(why) => Verdict::Write(issue, why),
-                Err(failure) => Verdict::Done(Err(failure)),
+                Ok(why) => write(issue, why),
+                Err(failure) => Verdict::Refused(failure),
             },
             // A late duplicate of the renewal itself is no sign of a copied key.
             (Err(Rejection::AlreadyRenewed), Some(origin)) if origin.successor().is_some_and(|it| it != self.key) => {
                 let (reused, name) = (change(AccessCommand::Reused(proof)), &origin.owner.name);
                 match table.check(&reused) {
-                    Ok(true) => {
-                        Verdict::Write(reused, format!("recording a second renewal of the key {proof} of {name}"))
-                    }
-                    _ => Verdict::Done(Err(self.refusal(table, &Rejection::AlreadyRenewed))),
+                    Ok(true) => write(reused, format!("recording a second renewal of the key {proof} of {name}")),
+                    _ => Verdict::Refused(self.refusal(table, &Rejection::AlreadyRenewed)),
                 }
             }
-            (Ok(true), None) => Verdict::Done(Err(self.refusal(table, &Rejection::Unknown))),
-            (Err(rejection), _) => Verdict::Done(Err(self.refusal(table, &rejection))),
+            (Ok(true), None) => Verdict::Refused(self.refusal(table, &Rejection::Unknown)),
+            (Err(rejection), _) => Verdict::Refused(self.refusal(table, &rejection)),
         }
     }
 

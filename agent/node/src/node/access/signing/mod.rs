@@ -20,6 +20,7 @@ mod rotation;
 
 use super::verdict::change;
 use crate::machine::access::{AccessChange, AccessCommand, AccessTable};
+use crate::machine::registry::Command;
 use crate::node::context::{Context, KeyCopies, Requester};
 use crate::node::group::Group;
 use crate::node::host::Host;
@@ -160,9 +161,9 @@ impl Signing {
         rotation.next_change(&group, holders).or_else(|| holders::next_change(&group))
     }
 
-    /// Returns the change that the oldest request for a certificate needs, with a description for operators.
-    pub(super) fn next_enrolment(&mut self) -> Option<(AccessChange, String)> {
-        self.enrolments.next_change()
+    /// Returns the command that the oldest request for a certificate needs, with a description for operators.
+    pub(super) fn next_enrolment(&mut self) -> Option<(Command, String)> {
+        self.enrolments.next_command()
     }
 
     /// Returns whether this agent has created an authority that `table` does not list yet.

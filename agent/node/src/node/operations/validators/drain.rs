@@ -4,12 +4,12 @@
 //! A drain never reduces fault tolerance. A drained voter loses its vote in only two cases: a standby learner replaces
 //! it, or the number of voters is even and the group tolerates as many failures without that voter.
 
-use super::super::operation::OperationVerdict;
 use super::{holders, not_admitted};
 use crate::machine::catalog_command::CatalogCommand;
 use crate::machine::registry::Command;
 use crate::node::group::Group;
 use crate::node::message::LeaderResponse;
+use crate::node::queue::Verdict;
 use quorate_protocol::limits::printable;
 use quorate_raft::{NodeId, mutant};
 
@@ -20,7 +20,7 @@ pub(in super::super) fn drain(
     (name, node): (&str, u64),
     is_idle: bool,
     done: impl FnOnce() -> LeaderResponse,
-) -> OperationVerdict {
+) -> Verdict {
     let registry = &group.state.registry;
     let Some(id) = NodeId::new(node).filter(|_| registry.node(node).is_some()) else {
         return not_admitted(group, name, node);
@@ -31,31 +31,31 @@ pub(in super::super) fn drain(
     let is_settled = group.status().configuration_committed && group.status().configuration.outgoing.is_empty();
     let name = printable(name);
     if !is_settled || group.demote_drained(id).is_some() {
-        OperationVerdict::wait("another agent to get its vote")
+        Verdict::wait("another agent to get its vote")
     } else if id == group.host.me {
-        OperationVerdict::wait("another voter to become the leader")
+        Verdict::wait("another voter to become the leader")
     } else if let Some(wait) = holders::await_handover(group, node) {
         wait
     } else if is_idle || !group.host.peers.is_up(node) {
-        OperationVerdict::Done(done())
+        Verdict::Done(done())
     } else if group.is_full(id) {
         // An agent learns that it is drained from a log entry, which it cannot accept while its disk is full.
-        OperationVerdict::Wait(format!("{name} to receive the command: its disk is full; free space there first"))
+        Verdict::Wait(format!("{name} to receive the command: its disk is full; free space there first"))
     } else {
-        OperationVerdict::Wait(format!("{name} to finish the requests of its clients"))
+        Verdict::Wait(format!("{name} to finish the requests of its clients"))
     }
 }
 
 /// Starts a drain if the Raft group would keep its quorum with the agent `id` stopped. The check is skipped if that
 /// agent is already unresponsive.
-fn begin(group: &Group<'_>, name: &str, id: NodeId) -> OperationVerdict {
+fn begin(group: &Group<'_>, name: &str, id: NodeId) -> Verdict {
     let name = printable(name);
     let configuration = &group.status().configuration;
     let voters = group.demote_drained(id).map_or_else(|| configuration.voters.clone(), |change| change.voters);
     if configuration.voters.contains(&id) && group.is_healthy(id) && !mutant!(DrainsTheQuorum) {
         if voters.len() == 1 && voters.contains(&id) {
             let what = format!("{name} is the only voter, and no other agent has the complete log");
-            return OperationVerdict::refused(what, "add an agent, or wait until one has caught up");
+            return Verdict::refused(what, "add an agent, or wait until one has caught up");
         }
         if let Some(short) =
             group.quorum_shortfall(&voters, id, &format!("without {name} the cluster would have no quorum"))
@@ -66,10 +66,7 @@ fn begin(group: &Group<'_>, name: &str, id: NodeId) -> OperationVerdict {
     if let Some(refusal) = holders::refuse_drain(group, id.get()) {
         return refusal;
     }
-    OperationVerdict::Write(
-        Command::Drain { node: id.get(), on: true },
-        format!("draining {name}, as an operator asked"),
-    )
+    Verdict::Write(Command::Drain { node: id.get(), on: true }, format!("draining {name}, as an operator asked"))
 }
 
 /// Ends a drain, and cancels a `remove` or `leave` that still waits for replicas to move.
@@ -77,14 +74,14 @@ pub(in super::super) fn undrain(
     group: &Group<'_>,
     (name, node): (&str, u64),
     done: impl FnOnce() -> LeaderResponse,
-) -> OperationVerdict {
+) -> Verdict {
     if group.state.catalog.content().retiring.contains_key(&node) {
         let why = format!("{} stays in the cluster, as an operator asked", printable(name));
-        return OperationVerdict::Write(Command::Catalog(CatalogCommand::Retire { node, departure: None }), why);
+        return Verdict::Write(Command::Catalog(CatalogCommand::Retire { node, departure: None }), why);
     }
     if !group.state.registry.is_draining(node) {
-        return OperationVerdict::Done(done());
+        return Verdict::Done(done());
     }
     let why = format!("{} is no longer drained, as an operator asked", printable(name));
-    OperationVerdict::Write(Command::Drain { node, on: false }, why)
+    Verdict::Write(Command::Drain { node, on: false }, why)
 }

@@ -1,10 +1,10 @@
 //! Validates the `forget` command, with which an operator permanently removes all failed nodes with a given name. The
 //! command is rejected for a live agent.
 
-use super::super::operation::OperationVerdict;
 use crate::machine::registry::Command;
 use crate::node::group::Group;
 use crate::node::message::LeaderResponse;
+use crate::node::queue::Verdict;
 use quorate_membership::State;
 use quorate_protocol::api::Failure;
 use quorate_protocol::limits::printable;
@@ -40,15 +40,15 @@ pub(in super::super) fn forgotten(group: &Group<'_>, name: &str) -> Result<Leade
     }
 }
 
-pub(in super::super) fn forget(group: &Group<'_>, name: &str, nodes: &BTreeSet<u64>) -> OperationVerdict {
+pub(in super::super) fn forget(group: &Group<'_>, name: &str, nodes: &BTreeSet<u64>) -> Verdict {
     let registry = &group.state.registry;
     let next = nodes.iter().copied().find(|node| !registry.is_forgotten(*node));
     let Some(next) = next else {
         let is_inside = nodes.iter().any(|node| group.is_in_configuration(*node));
         return match forgotten(group, name) {
-            Ok(answer) if !is_inside && group.status().configuration_committed => OperationVerdict::Done(answer),
-            Ok(_) => OperationVerdict::wait("the change to be safe"),
-            Err(failure) => OperationVerdict::Refused(failure),
+            Ok(answer) if !is_inside && group.status().configuration_committed => Verdict::Done(answer),
+            Ok(_) => Verdict::wait("the change to be safe"),
+            Err(failure) => Verdict::Refused(failure),
         };
     };
     let left = nodes.iter().copied().filter(|node| !registry.is_forgotten(*node));
@@ -56,27 +56,24 @@ pub(in super::super) fn forget(group: &Group<'_>, name: &str, nodes: &BTreeSet<u
         return verdict;
     }
     if let Some((why, hint)) = left.clone().find_map(|node| why_unsafe_without(group, node)) {
-        return OperationVerdict::refused(
-            format!("the cluster would not be safe without {}: {why}", printable(name)),
-            hint,
-        );
+        return Verdict::refused(format!("the cluster would not be safe without {}: {why}", printable(name)), hint);
     }
     if let Some(refusal) = left.clone().find_map(|node| super::holders::refuse_loss(group, node)) {
         return refusal;
     }
     let why = "removing a failed agent, as an operator asked".into();
-    OperationVerdict::Write(Command::Forget { node: next, name: name.to_owned() }, why)
+    Verdict::Write(Command::Forget { node: next, name: name.to_owned() }, why)
 }
 
-fn why_alive(group: &Group<'_>, name: &str, node: u64) -> Option<OperationVerdict> {
+fn why_alive(group: &Group<'_>, name: &str, node: u64) -> Option<Verdict> {
     let name = printable(name);
     let state = group.host.members.member(node).map(|m| m.state);
     if node == group.host.me.get() || group.host.peers.is_up(node) || state == Some(State::Alive) {
-        return Some(OperationVerdict::refused(format!("{name} is alive"), "use `quorate leave` on that agent"));
+        return Some(Verdict::refused(format!("{name} is alive"), "use `quorate leave` on that agent"));
     }
     if let Some(state @ (State::Suspect | State::Leaving)) = state {
         let hint = "wait until `quorate members` calls it failed";
-        return Some(OperationVerdict::refused(format!("{name} is {state}, not failed"), hint));
+        return Some(Verdict::refused(format!("{name} is {state}, not failed"), hint));
     }
     let silent = NodeId::new(node).map_or(SILENCE, |id| group.silent_for(id));
     (silent < SILENCE).then(|| {
@@ -84,7 +81,7 @@ fn why_alive(group: &Group<'_>, name: &str, node: u64) -> Option<OperationVerdic
         let what = format!(
             "{name} may still be alive: the leader has watched it for only {known} s, and {required} s without an answer are needed"
         );
-        OperationVerdict::refused(what, "ask again in a few seconds")
+        Verdict::refused(what, "ask again in a few seconds")
     })
 }
 

@@ -1,16 +1,16 @@
 //! Checks operations on an agent against the shards of which it holds replicas.
 
-use super::super::operation::OperationVerdict;
 use crate::machine::catalog::Shard;
 use crate::machine::catalog_command::{CatalogCommand, Departure};
 use crate::machine::registry::Command;
 use crate::node::group::Group;
 use crate::node::placement;
+use crate::node::queue::Verdict;
 
 /// Returns what must happen before `node` departs, or `None` if it may depart now.
 ///
 /// The replicas of a running agent move first. Those of an agent that is down are replaced afterwards.
-pub(super) fn before_departure(group: &Group<'_>, node: u64, departure: Departure) -> Option<OperationVerdict> {
+pub(super) fn before_departure(group: &Group<'_>, node: u64, departure: Departure) -> Option<Verdict> {
     let catalog = group.state.catalog.content();
     let has_replica = |(_, shard): &(u32, &Shard)| shard.holders.contains(&node) || shard.former.contains(&node);
     let replicas = catalog.live_shards().filter(has_replica).count();
@@ -27,15 +27,15 @@ pub(super) fn before_departure(group: &Group<'_>, node: u64, departure: Departur
     let replicas = if replicas == 1 { "1 replica".into() } else { format!("{replicas} replicas") };
     let refusal = catalog.held_by(node).find_map(|(number, shard)| refuse_move(group, node, number, shard));
     Some(match refusal {
-        Some(OperationVerdict::Refused(failure)) if is_retiring => {
-            OperationVerdict::Wait(format!("{replicas} to move away from {name}; {}", failure.what))
+        Some(Verdict::Refused(failure)) if is_retiring => {
+            Verdict::Wait(format!("{replicas} to move away from {name}; {}", failure.what))
         }
         Some(refusal) => refusal,
         None if is_retiring => {
             let obstacle = absent_taker(group, node).unwrap_or_default();
-            OperationVerdict::Wait(format!("{replicas} to move away from {name}{obstacle}"))
+            Verdict::Wait(format!("{replicas} to move away from {name}{obstacle}"))
         }
-        None => OperationVerdict::Write(
+        None => Verdict::Write(
             Command::Catalog(CatalogCommand::Retire { node, departure: Some(departure) }),
             format!("moving {replicas} away from {name} before it departs"),
         ),
@@ -63,7 +63,7 @@ fn takers(group: &Group<'_>, shard: &Shard) -> impl Iterator<Item = u64> {
 }
 
 /// Refuses if the replica of `node` can neither move nor be dropped without the shard losing its majority.
-fn refuse_move(group: &Group<'_>, node: u64, number: u32, shard: &Shard) -> Option<OperationVerdict> {
+fn refuse_move(group: &Group<'_>, node: u64, number: u32, shard: &Shard) -> Option<Verdict> {
     let (catalog, voters) = (group.state.catalog.content(), voters(group, shard));
     // A full disk accepts the entries of a move.
     let can_commit = |other: &&u64| responds(group, shard, **other) || placement::is_full(group, shard, **other);
@@ -87,11 +87,11 @@ fn refuse_move(group: &Group<'_>, node: u64, number: u32, shard: &Shard) -> Opti
         ),
     };
     let what = format!("without {name}, shard {number} of {topic} would have no majority: {why}");
-    Some(OperationVerdict::refused(what, hint))
+    Some(Verdict::refused(what, hint))
 }
 
 /// Refuses to abandon the replicas on `node`, which is down, if a shard needs its vote to elect a leader again.
-pub(super) fn refuse_loss(group: &Group<'_>, node: u64) -> Option<OperationVerdict> {
+pub(super) fn refuse_loss(group: &Group<'_>, node: u64) -> Option<Verdict> {
     let catalog = group.state.catalog.content();
     let (number, _) = catalog.held_by(node).find(|(_, shard)| {
         let voters = voters(group, shard);
@@ -99,7 +99,7 @@ pub(super) fn refuse_loss(group: &Group<'_>, node: u64) -> Option<OperationVerdi
         voters.contains(&node) && responding.count() * 2 <= voters.len() && !is_beyond_repair(group, &voters)
     })?;
     let (name, (topic, _)) = (group.name_of(node), catalog.topic_of(number)?);
-    Some(OperationVerdict::refused(
+    Some(Verdict::refused(
         format!("shard {number} of {topic} has no majority without {name}, so its replica cannot be replaced"),
         recovery_hint(number),
     ))
@@ -127,7 +127,7 @@ fn voters(group: &Group<'_>, shard: &Shard) -> Vec<u64> {
 }
 
 /// Refuses to drain `node` if a shard that has a majority with it would have none without it and the drained agents.
-pub(super) fn refuse_drain(group: &Group<'_>, node: u64) -> Option<OperationVerdict> {
+pub(super) fn refuse_drain(group: &Group<'_>, node: u64) -> Option<Verdict> {
     let catalog = group.state.catalog.content();
     let is_usable = |shard, node| responds(group, shard, node) && !group.state.registry.is_draining(node);
     // During a move, the shard needs a majority of its voters and of its target.
@@ -150,10 +150,7 @@ pub(super) fn refuse_drain(group: &Group<'_>, node: u64) -> Option<OperationVerd
         let why = format!("its replicas on {} are down, drained, full or behind", unusable.join(" and "));
         (why, format!("restore those first; `quorate topic show {topic}` shows the state"))
     };
-    Some(OperationVerdict::refused(
-        format!("without {name}, shard {number} of {topic} would have no quorum: {why}"),
-        hint,
-    ))
+    Some(Verdict::refused(format!("without {name}, shard {number} of {topic} would have no quorum: {why}"), hint))
 }
 
 /// Returns whether the replica on `node` helps `shard` to commit.
@@ -165,7 +162,7 @@ fn responds(group: &Group<'_>, shard: &Shard, node: u64) -> bool {
 }
 
 /// Waits while the drained agent `node` leads a shard.
-pub(super) fn await_handover(group: &Group<'_>, node: u64) -> Option<OperationVerdict> {
+pub(super) fn await_handover(group: &Group<'_>, node: u64) -> Option<Verdict> {
     let led = group.host.shards.reports.get(&node).map(|report| report.led.len()).filter(|led| *led > 0)?;
-    Some(OperationVerdict::Wait(format!("{} to hand over the leadership of {led} shards", group.name_of(node))))
+    Some(Verdict::Wait(format!("{} to hand over the leadership of {led} shards", group.name_of(node))))
 }

@@ -1,27 +1,27 @@
 //! Validates an agent's request to leave permanently. The departure is recorded first, and executed as soon as that is
 //! safe.
 
-use super::super::operation::OperationVerdict;
 use super::holders;
 use crate::machine::catalog_command::Departure;
 use crate::machine::registry::Command;
 use crate::node::failures::not_applied;
 use crate::node::group::Group;
 use crate::node::message::LeaderResponse;
+use crate::node::queue::Verdict;
 use quorate_protocol::api::{Code, Failure};
 use quorate_raft::NodeId;
 use std::collections::BTreeSet;
 
 /// Validates a leave request and tracks its progress. `others` are the nodes that requested to leave earlier.
-pub(in super::super) fn leave(group: &Group<'_>, node: u64, others: &BTreeSet<NodeId>) -> OperationVerdict {
+pub(in super::super) fn leave(group: &Group<'_>, node: u64, others: &BTreeSet<NodeId>) -> Verdict {
     if group.state.registry.has_departed(node) {
         let is_done = !group.is_in_configuration(node) && group.status().configuration_committed;
-        return OperationVerdict::done_if(is_done, || LeaderResponse::Removed, "the change to be safe");
+        return Verdict::done_if(is_done, || LeaderResponse::Removed, "the change to be safe");
     }
     if let Err(failure) = may_leave(group, node, others) {
-        return OperationVerdict::Refused(failure);
+        return Verdict::Refused(failure);
     }
-    let depart = || OperationVerdict::Write(Command::Depart { node }, format!("{} asks to leave", group.name_of(node)));
+    let depart = || Verdict::Write(Command::Depart { node }, format!("{} asks to leave", group.name_of(node)));
     holders::before_departure(group, node, Departure::Leave).unwrap_or_else(depart)
 }
 

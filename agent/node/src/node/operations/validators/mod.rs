@@ -14,16 +14,16 @@ pub(super) mod roles;
 pub(super) mod settings;
 pub(super) mod topics;
 
-use super::operation::OperationVerdict;
 use crate::node::group::Group;
+use crate::node::queue::Verdict;
 use quorate_protocol::limits::printable;
 
 /// Rejects an operation on an agent that no leader has admitted yet.
-fn not_admitted(group: &Group<'_>, name: &str, node: u64) -> OperationVerdict {
+fn not_admitted(group: &Group<'_>, name: &str, node: u64) -> Verdict {
     let name = printable(name);
     let what = match group.leading.not_admitted.get(&node) {
         Some(why) => format!("{name} is not admitted: {why}"),
         None => format!("{name} is not a member of the log yet"),
     };
-    OperationVerdict::refused(what, "wait until `quorate members` shows it as voter or learner")
+    Verdict::refused(what, "wait until `quorate members` shows it as voter or learner")
 }

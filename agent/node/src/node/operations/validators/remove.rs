@@ -2,12 +2,12 @@
 //!
 //! The last voter is never removed, nor is a voter without which the group would lose its quorum.
 
-use super::super::operation::OperationVerdict;
 use super::holders;
 use crate::machine::catalog_command::Departure;
 use crate::machine::registry::Command;
 use crate::node::group::Group;
 use crate::node::message::LeaderResponse;
+use crate::node::queue::Verdict;
 use quorate_protocol::api::Failure;
 use quorate_protocol::limits::printable;
 use quorate_raft::{NodeId, mutant};
@@ -20,15 +20,15 @@ pub(in super::super) fn remove(
     replace_with: Option<&str>,
     has_transferred: bool,
     done: impl FnOnce() -> LeaderResponse,
-) -> OperationVerdict {
+) -> Verdict {
     let configuration = &group.status().configuration;
     let id = NodeId::new(node);
     if group.state.registry.is_removed(node) {
         let is_inside = id.is_some_and(|id| configuration.is_member(id) || configuration.outgoing.contains(&id));
         return match (is_inside, group.status().configuration_committed && configuration.outgoing.is_empty()) {
-            (false, true) => OperationVerdict::Done(done()),
-            (false, false) => OperationVerdict::wait("its removal to be committed"),
-            (true, _) => OperationVerdict::wait("the change to be safe"),
+            (false, true) => Verdict::Done(done()),
+            (false, false) => Verdict::wait("its removal to be committed"),
+            (true, _) => Verdict::wait("the change to be safe"),
         };
     }
     let shown = printable(name);
@@ -37,7 +37,7 @@ pub(in super::super) fn remove(
         (None, _) => None,
         (Some(_), None) => {
             let what = format!("{shown} has no vote that another agent could get");
-            return OperationVerdict::refused(what, "remove it without --replace-with");
+            return Verdict::refused(what, "remove it without --replace-with");
         }
         (Some(successor), Some(id)) => match replacement(group, id, successor) {
             Ok(successor) => Some(successor),
@@ -53,55 +53,52 @@ pub(in super::super) fn remove(
     }
     let leads = votes == Some(group.host.me) && !mutant!(RemovesTheQuorum);
     if leads && !has_transferred && group.successor().is_some() {
-        return OperationVerdict::TransferFirst;
+        return Verdict::TransferFirst;
     }
     let to = successor.map(|h| format!(" and giving its vote to {}", group.name_of(h.get()))).unwrap_or_default();
     let why = format!("removing {shown}{to}, as an operator asked");
-    OperationVerdict::Write(Command::Remove { node, name: name.to_owned(), heir: successor.map(NodeId::get) }, why)
+    Verdict::Write(Command::Remove { node, name: name.to_owned(), heir: successor.map(NodeId::get) }, why)
 }
 
 /// Returns the learner that replaces the removed voter, once it is ready for promotion.
-fn replacement(group: &Group<'_>, id: NodeId, name: &str) -> Result<NodeId, OperationVerdict> {
+fn replacement(group: &Group<'_>, id: NodeId, name: &str) -> Result<NodeId, Verdict> {
     let shown = printable(name);
     let configuration = &group.status().configuration;
     let registry = &group.state.registry;
     let node = group.node_named(group.host, name).filter(|node| !registry.has_departed(*node));
     let Some(successor) = node.and_then(NodeId::new) else {
-        return Err(OperationVerdict::Refused(group.unknown_name(group.host, name)));
+        return Err(Verdict::Refused(group.unknown_name(group.host, name)));
     };
     if successor == id {
-        return Err(OperationVerdict::refused(format!("{shown} cannot replace itself"), "name another agent"));
+        return Err(Verdict::refused(format!("{shown} cannot replace itself"), "name another agent"));
     }
     if configuration.voters.contains(&successor) {
         let what = format!("{shown} has a vote already");
-        return Err(OperationVerdict::refused(what, "name a learner, or remove without --replace-with"));
+        return Err(Verdict::refused(what, "name a learner, or remove without --replace-with"));
     }
     if registry.is_draining(successor.get()) {
-        return Err(OperationVerdict::refused(
-            format!("{shown} is drained"),
-            format!("`quorate drain --undo {shown}` first"),
-        ));
+        return Err(Verdict::refused(format!("{shown} is drained"), format!("`quorate drain --undo {shown}` first")));
     }
     if !group.is_present(successor.get()) {
         let state = group.host.members.member(successor.get()).map_or("unknown".into(), |m| m.state.to_string());
-        return Err(OperationVerdict::refused(format!("{shown} is {state}"), "start it, or name another learner"));
+        return Err(Verdict::refused(format!("{shown} is {state}"), "start it, or name another learner"));
     }
     if !configuration.learners.contains(&successor) {
         let replicas_max = group.host.options.replicas_max;
         if configuration.members().len() >= replicas_max {
             let what =
                 format!("{shown} has no copy of the log, and {replicas_max} agents have one, which is the limit");
-            return Err(OperationVerdict::refused(what, "remove a learner first"));
+            return Err(Verdict::refused(what, "remove a learner first"));
         }
-        return Err(OperationVerdict::Wait(format!("{shown} to become a learner")));
+        return Err(Verdict::Wait(format!("{shown} to become a learner")));
     }
     if !group.is_caught_up(successor) {
-        return Err(OperationVerdict::Wait(group.describe_lag(successor)));
+        return Err(Verdict::Wait(group.describe_lag(successor)));
     }
     Ok(successor)
 }
 
-fn why_not(group: &Group<'_>, id: NodeId, successor: Option<NodeId>) -> Option<OperationVerdict> {
+fn why_not(group: &Group<'_>, id: NodeId, successor: Option<NodeId>) -> Option<Verdict> {
     let name = group.name_of(id.get());
     let mut voters = group.status().configuration.voters.clone();
     voters.remove(&id);
@@ -112,13 +109,13 @@ fn why_not(group: &Group<'_>, id: NodeId, successor: Option<NodeId>) -> Option<O
             Some(standby) => format!("give its vote to {standby}: `quorate remove {name} --replace-with {standby}`"),
             None => "add an agent first, and wait until it has caught up".into(),
         };
-        return Some(OperationVerdict::refused(format!("{name} is the last voter"), hint));
+        return Some(Verdict::refused(format!("{name} is the last voter"), hint));
     }
     let short = group.quorum_shortfall(&voters, id, &format!("the cluster would not be safe without {name}"))?;
     Some(match (short.into(), standby.filter(|_| successor.is_none())) {
-        (OperationVerdict::Refused(failure), Some(standby)) => {
+        (Verdict::Refused(failure), Some(standby)) => {
             let hint = format!("{}; or `quorate remove {name} --replace-with {standby}`", failure.hint);
-            OperationVerdict::Refused(Failure { hint, ..failure })
+            Verdict::Refused(Failure { hint, ..failure })
         }
         (verdict, _) => verdict,
     })

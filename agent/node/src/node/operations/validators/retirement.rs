@@ -1,11 +1,11 @@
 //! Completes a `remove` or `leave` once the agent's replicas have moved. Its request may have timed out long before.
 
-use super::super::operation::OperationVerdict;
 use super::{leave, remove};
 use crate::machine::catalog_command::Departure;
 use crate::machine::registry::Command;
 use crate::node::group::Group;
 use crate::node::message::LeaderResponse;
+use crate::node::queue::Verdict;
 use std::collections::BTreeSet;
 
 /// Returns the command with which an agent that has released all its replicas departs, if that is safe now.
@@ -19,10 +19,10 @@ pub(in super::super) fn next_departure(group: &Group<'_>) -> Option<(Command, St
             Departure::Leave => leave::leave(group, node, &BTreeSet::new()),
             // The named successor may have failed or become a voter meanwhile.
             Departure::Remove { replace_with } => match remove(replace_with.as_deref()) {
-                OperationVerdict::Refused(_) => remove(None),
+                Verdict::Refused(_) => remove(None),
                 verdict => verdict,
             },
         };
-        if let OperationVerdict::Write(command, why) = verdict { Some((command, why)) } else { None }
+        if let Verdict::Write(command, why) = verdict { Some((command, why)) } else { None }
     })
 }

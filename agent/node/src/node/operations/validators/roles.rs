@@ -4,11 +4,11 @@
 //! The number of voters becomes even only if the operator allows it, and a majority of the voters must always be
 //! responsive.
 
-use super::super::operation::OperationVerdict;
 use super::not_admitted;
 use crate::machine::registry::{Command, PinnedRole};
 use crate::node::group::Group;
 use crate::node::message::LeaderResponse;
+use crate::node::queue::Verdict;
 use quorate_protocol::limits::printable;
 use quorate_raft::{NodeId, mutant};
 use std::collections::BTreeSet;
@@ -18,7 +18,7 @@ pub(in super::super) fn promote(
     (name, node): (&str, u64),
     allow_even: bool,
     done: impl FnOnce() -> LeaderResponse,
-) -> OperationVerdict {
+) -> Verdict {
     let configuration = &group.status().configuration;
     let Some(id) = NodeId::new(node).filter(|n| configuration.is_member(*n)) else {
         return not_in_group(group, name, node);
@@ -28,24 +28,22 @@ pub(in super::super) fn promote(
     let pinned = group.state.registry.pinned(node);
     let is_pinned = matches!(pinned, Some(PinnedRole::Voter { .. }));
     if is_pinned && votes {
-        return OperationVerdict::done_if(group.status().configuration_committed, done, "its vote to be committed");
+        return Verdict::done_if(group.status().configuration_committed, done, "its vote to be committed");
     }
     let role = PinnedRole::Voter { even: allow_even || mutant!(PromotesToEven) };
-    let pin = OperationVerdict::Write(
-        Command::Pin { node, seat: Some(role) },
-        format!("promoting {name}, as an operator asked"),
-    );
+    let pin =
+        Verdict::Write(Command::Pin { node, seat: Some(role) }, format!("promoting {name}, as an operator asked"));
     if votes {
         return pin;
     }
     if group.state.registry.is_draining(node) {
-        return OperationVerdict::refused(format!("{name} is drained"), format!("`quorate drain --undo {name}` first"));
+        return Verdict::refused(format!("{name} is drained"), format!("`quorate drain --undo {name}` first"));
     }
     let count = configuration.voters.len() + 1;
     if count > group.host.options.voters_target {
         let what =
             format!("the cluster already has {} voters, as many as `voters_target` allows", configuration.voters.len());
-        return OperationVerdict::refused(what, "demote or remove another voter first, or raise `voters_target`");
+        return Verdict::refused(what, "demote or remove another voter first, or raise `voters_target`");
     }
     if count.is_multiple_of(2) && !allow_even && !mutant!(PromotesToEven) {
         let what = format!(
@@ -58,18 +56,18 @@ pub(in super::super) fn promote(
         } else {
             "add another agent, then both are promoted together; to allow an even number, use --allow-even"
         };
-        return OperationVerdict::refused(what, hint);
+        return Verdict::refused(what, hint);
     }
     if !group.is_caught_up(id) {
-        return OperationVerdict::Wait(group.describe_lag(id));
+        return Verdict::Wait(group.describe_lag(id));
     }
     if is_pinned && is_written(pinned, allow_even) {
-        return OperationVerdict::wait("its vote");
+        return Verdict::wait("its vote");
     }
     let voters: BTreeSet<NodeId> = configuration.voters.iter().copied().chain([id]).collect();
     if !group.is_healthy_majority(&voters) {
         let what = format!("a majority of the {count} voters would be unreachable");
-        return OperationVerdict::refused(what, "start the others first; `quorate members` shows which");
+        return Verdict::refused(what, "start the others first; `quorate members` shows which");
     }
     pin
 }
@@ -80,7 +78,7 @@ pub(in super::super) fn demote(
     allow_even: bool,
     has_transferred: bool,
     done: impl FnOnce() -> LeaderResponse,
-) -> OperationVerdict {
+) -> Verdict {
     let configuration = &group.status().configuration;
     let Some(id) = NodeId::new(node).filter(|n| configuration.is_member(*n)) else {
         return not_in_group(group, name, node);
@@ -90,11 +88,11 @@ pub(in super::super) fn demote(
     let pinned = group.state.registry.pinned(node);
     let is_pinned = matches!(pinned, Some(PinnedRole::Learner { .. }));
     if is_pinned && !votes {
-        return OperationVerdict::done_if(group.status().configuration_committed, done, "that to be committed");
+        return Verdict::done_if(group.status().configuration_committed, done, "that to be committed");
     }
     let role = PinnedRole::Learner { even: allow_even || mutant!(DemotesToEven) };
     let why = format!("demoting {name}, as an operator asked");
-    let pin = OperationVerdict::Write(Command::Pin { node, seat: Some(role) }, why);
+    let pin = Verdict::Write(Command::Pin { node, seat: Some(role) }, why);
     if !votes {
         return pin;
     }
@@ -102,10 +100,10 @@ pub(in super::super) fn demote(
     let standby = group.standby_for(id);
     if count == 1 && standby.is_none() {
         let what = format!("{name} is the last voter");
-        return OperationVerdict::refused(what, "add an agent first, and wait until it has caught up");
+        return Verdict::refused(what, "add an agent first, and wait until it has caught up");
     }
     if is_pinned && is_written(pinned, allow_even) {
-        return OperationVerdict::wait("its vote to be removed");
+        return Verdict::wait("its vote to be removed");
     }
     if standby.is_none() && count % 2 == 1 && !allow_even && !mutant!(DemotesToEven) {
         let (tolerated, then) = ((count - 1) / 2, (count - 2) / 2);
@@ -114,7 +112,7 @@ pub(in super::super) fn demote(
             count - 1,
             if then == 1 { "1 failure".into() } else { format!("{then} failures") }
         );
-        return OperationVerdict::refused(what, "add an agent first; to allow an even number, use --allow-even");
+        return Verdict::refused(what, "add an agent first; to allow an even number, use --allow-even");
     }
     if !mutant!(DemotesTheQuorum) {
         let rest = configuration.voters.iter().copied().filter(|v| *v != id);
@@ -125,7 +123,7 @@ pub(in super::super) fn demote(
         }
     }
     if id == group.host.me && !has_transferred && group.successor().is_some() {
-        return OperationVerdict::TransferFirst;
+        return Verdict::TransferFirst;
     }
     pin
 }
@@ -134,21 +132,21 @@ pub(in super::super) fn unpin(
     group: &Group<'_>,
     (name, node): (&str, u64),
     done: impl FnOnce() -> LeaderResponse,
-) -> OperationVerdict {
+) -> Verdict {
     if group.state.registry.pinned(node).is_none() {
-        return OperationVerdict::Done(done());
+        return Verdict::Done(done());
     }
     let why = format!("the autopilot decides again whether {} votes", printable(name));
-    OperationVerdict::Write(Command::Pin { node, seat: None }, why)
+    Verdict::Write(Command::Pin { node, seat: None }, why)
 }
 
-fn not_in_group(group: &Group<'_>, name: &str, node: u64) -> OperationVerdict {
+fn not_in_group(group: &Group<'_>, name: &str, node: u64) -> Verdict {
     if group.state.registry.node(node).is_none() {
         return not_admitted(group, name, node);
     }
     let what = format!("{} has no copy of the log: it is neither voter nor learner", printable(name));
     let hint = "wait until it has joined; if the cluster is full, remove another agent";
-    OperationVerdict::refused(what, hint)
+    Verdict::refused(what, hint)
 }
 
 /// Returns whether the member registry already stores a pin (a role fixed by an operator) that satisfies this request.

@@ -1,6 +1,5 @@
 //! Validates an operator's change to the cluster-wide autopilot settings.
 
-use super::super::operation::OperationVerdict;
 use crate::machine::registry::Command;
 use crate::machine::settings::{AllSettings, LEVEL_URGENT, URGENT_KEY};
 use crate::node::context::Context;
@@ -8,6 +7,7 @@ use crate::node::failures::not_applied;
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::message::LeaderResponse;
+use crate::node::queue::Verdict;
 use quorate_protocol::api::{AutopilotResponse, Code, Failure};
 
 /// Builds the response that lists all current settings.
@@ -32,14 +32,14 @@ pub(in super::super) fn with_changes(
     Ok(settings)
 }
 
-pub(in super::super) fn configure(group: &Group<'_>, set: &[(String, String)]) -> OperationVerdict {
+pub(in super::super) fn configure(group: &Group<'_>, set: &[(String, String)]) -> Verdict {
     let updated = match with_changes(group.host, group, set) {
         Ok(updated) => updated,
-        Err(failure) => return OperationVerdict::Refused(failure),
+        Err(failure) => return Verdict::Refused(failure),
     };
     let current = group.all_settings(group.host);
     if updated == current {
-        return OperationVerdict::Done(answer(group.host, group));
+        return Verdict::Done(answer(group.host, group));
     }
     let is_changed = |key: &str| set.iter().any(|(k, _)| k == key);
     let changed = updated.pairs().into_iter().filter(|(key, _)| is_changed(key));
@@ -49,5 +49,5 @@ pub(in super::super) fn configure(group: &Group<'_>, set: &[(String, String)]) -
         Some(replace_urgent_after_ms) => Command::ConfigureUrgent { settings: updated.base, replace_urgent_after_ms },
         None => Command::Configure(updated.base),
     };
-    OperationVerdict::Write(command, why)
+    Verdict::Write(command, why)
 }

@@ -1,12 +1,12 @@
 //! Validates the creation and deletion of topics.
 
-use super::super::operation::OperationVerdict;
 use crate::machine::catalog::{Phase, Topic};
 use crate::machine::catalog_command::CatalogCommand;
 use crate::machine::registry::Command;
 use crate::node::failures::not_applied;
 use crate::node::group::Group;
 use crate::node::placement::{self, Candidate};
+use crate::node::queue::Verdict;
 use crate::node::report;
 use quorate_protocol::api::Code;
 use quorate_protocol::limits::printable;
@@ -22,12 +22,12 @@ const TOMBSTONES_MAX: usize = 1_024;
 /// The maximum number of agents that an error names.
 const NAMED_MAX: usize = 5;
 
-fn write(command: CatalogCommand, why: String) -> OperationVerdict {
-    OperationVerdict::Write(Command::Catalog(command), why)
+fn write(command: CatalogCommand, why: String) -> Verdict {
+    Verdict::Write(Command::Catalog(command), why)
 }
 
-fn conflict(what: String, hint: impl Into<String>) -> OperationVerdict {
-    OperationVerdict::Refused(not_applied(Code::Conflict, what, hint))
+fn conflict(what: String, hint: impl Into<String>) -> Verdict {
+    Verdict::Refused(not_applied(Code::Conflict, what, hint))
 }
 
 /// Validates the creation of a topic and tracks its progress. The request arrived at `since`.
@@ -35,7 +35,7 @@ pub(in super::super) fn create(
     group: &Group<'_>,
     (name, options, nonce): (&str, TopicOptions, [u8; 16]),
     since: Mono,
-) -> OperationVerdict {
+) -> Verdict {
     let catalog = group.state.catalog.content();
     if let Some(topic) = catalog.topics.get(name) {
         return existing(group, name, topic, options, nonce);
@@ -46,12 +46,12 @@ pub(in super::super) fn create(
     let live = catalog.live_shards().count();
     if live + options.shards as usize > CLUSTER_SHARDS_MAX as usize {
         let what = format!("the cluster has {live} shards, and can have at most {CLUSTER_SHARDS_MAX}");
-        return OperationVerdict::refused(what, "choose fewer shards, or delete a topic");
+        return Verdict::refused(what, "choose fewer shards, or delete a topic");
     }
     if catalog.shards.len() - live >= TOMBSTONES_MAX {
         let holders = catalog.shards.values().filter(|shard| shard.is_deleted).flat_map(|shard| &shard.holders);
         let what = format!("too many deleted shards still have replicas on {}", names(group, holders));
-        return OperationVerdict::refused(what, "start those agents, or remove them with `quorate remove`");
+        return Verdict::refused(what, "start those agents, or remove them with `quorate remove`");
     }
     let has_not_reported = |node: &u64| {
         let is_ours = !group.is_of_another_log(group.host, *node) && !group.state.registry.has_departed(*node);
@@ -60,7 +60,7 @@ pub(in super::super) fn create(
     };
     let mut connected = group.host.peers.up().map(|peer| peer.node).chain([group.host.me.get()]);
     if group.now.mono.since(since) < REPORT_TIMEOUT && connected.any(|node| has_not_reported(&node)) {
-        return OperationVerdict::wait("the agents to report their capacity");
+        return Verdict::wait("the agents to report their capacity");
     }
     let placement = match place(group, options) {
         Ok(placement) => placement,
@@ -71,7 +71,7 @@ pub(in super::super) fn create(
     write(CatalogCommand::Create { name, replicas, nonce, record_bytes_max, placement }, why)
 }
 
-fn existing(group: &Group<'_>, name: &str, topic: &Topic, options: TopicOptions, nonce: [u8; 16]) -> OperationVerdict {
+fn existing(group: &Group<'_>, name: &str, topic: &Topic, options: TopicOptions, nonce: [u8; 16]) -> Verdict {
     let catalog = group.state.catalog.content();
     if topic.phase == Phase::Deleting {
         let what = format!("the topic {name} is being deleted, which waits for {}", unconfirmed(group, topic));
@@ -87,21 +87,21 @@ fn existing(group: &Group<'_>, name: &str, topic: &Topic, options: TopicOptions,
     if topic.phase == Phase::Creating {
         let shards = catalog.shards.range(topic.shards()).map(|(_, shard)| shard);
         let holders = shards.filter(|shard| group.host.shards.leader_of(shard).is_none()).flat_map(|it| &it.holders);
-        return OperationVerdict::Wait(format!("the shards on {} to elect their leaders", names(group, holders)));
+        return Verdict::Wait(format!("the shards on {} to elect their leaders", names(group, holders)));
     }
     match report::topics(group.host, catalog, &TopicFilter::Name(name.to_owned())) {
         Ok(listed) if listed.topics.iter().any(|topic| topic.state == TopicState::Restoring) => conflict(
             format!("the topic {name} exists, but has shards of which no agent has a replica"),
             "see `quorate explain E0176`, or choose another name",
         ),
-        Ok(listed) => OperationVerdict::Done(TopicResponse { is_created: topic.nonce == nonce, ..listed }.into()),
-        Err(failure) => OperationVerdict::Refused(failure),
+        Ok(listed) => Verdict::Done(TopicResponse { is_created: topic.nonce == nonce, ..listed }.into()),
+        Err(failure) => Verdict::Refused(failure),
     }
 }
 
 /// Chooses the holders. A shard gets fewer replicas than requested only if the cluster has too few agents, not if some
 /// are unavailable at this moment.
-fn place(group: &Group<'_>, options: TopicOptions) -> Result<Vec<Vec<u64>>, OperationVerdict> {
+fn place(group: &Group<'_>, options: TopicOptions) -> Result<Vec<Vec<u64>>, Verdict> {
     let (mut candidates, mut obstacles) = (Vec::new(), Vec::new());
     let holds_none = |node: &u64| group.host.shards.reports.get(node).is_some_and(|report| report.replicas_max == 0);
     for node in group.state.registry.nodes().map(|registration| registration.node).filter(|node| !holds_none(node)) {
@@ -113,7 +113,7 @@ fn place(group: &Group<'_>, options: TopicOptions) -> Result<Vec<Vec<u64>>, Oper
     let replicas = match (candidates.len() + obstacles.len()).min(options.replicas as usize) {
         0 => {
             let hint = "start an agent with a higher `shard_replicas_max`";
-            return Err(OperationVerdict::refused("no agent holds shards: all have `shard_replicas_max = 0`", hint));
+            return Err(Verdict::refused("no agent holds shards: all have `shard_replicas_max = 0`", hint));
         }
         // Four voters tolerate no more failures than three.
         4 => 3,
@@ -130,7 +130,7 @@ fn place(group: &Group<'_>, options: TopicOptions) -> Result<Vec<Vec<u64>>, Oper
             obstacles.join(", ")
         );
         let hint = "start or add agents, choose fewer shards, raise `shard_replicas_max` and `ulimit -Hn`, or free disk space";
-        OperationVerdict::refused(what, hint)
+        Verdict::refused(what, hint)
     })
 }
 
@@ -171,17 +171,17 @@ fn limit_holders(candidates: &mut Vec<Candidate>) {
 }
 
 /// Validates the deletion of a topic and tracks its progress.
-pub(in super::super) fn delete(group: &Group<'_>, name: &str, first_shard: u32) -> OperationVerdict {
+pub(in super::super) fn delete(group: &Group<'_>, name: &str, first_shard: u32) -> Verdict {
     let catalog = group.state.catalog.content();
-    let done = || OperationVerdict::Done(TopicResponse { version: catalog.version, ..Default::default() }.into());
+    let done = || Verdict::Done(TopicResponse { version: catalog.version, ..Default::default() }.into());
     match catalog.topics.get(name).filter(|topic| topic.first_shard == first_shard) {
         None if (1..=catalog.last_shard).contains(&first_shard) && catalog.topic_of(first_shard).is_none() => done(),
-        None => OperationVerdict::Refused(report::unknown_topic(catalog, name)),
+        None => Verdict::Refused(report::unknown_topic(catalog, name)),
         Some(topic) if topic.phase != Phase::Deleting => {
             write(CatalogCommand::Delete { first_shard }, format!("deleting the topic {}", printable(name)))
         }
         Some(_) if mutant!(DeleteReportedEarly) => done(),
-        Some(topic) => OperationVerdict::Wait(format!("{} to delete their replicas", unconfirmed(group, topic))),
+        Some(topic) => Verdict::Wait(format!("{} to delete their replicas", unconfirmed(group, topic))),
     }
 }
 
