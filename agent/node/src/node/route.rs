@@ -63,6 +63,9 @@ impl Node {
             | Signal::Transfer(_)
             | Signal::TransferToOneOf(..)
             | Signal::Checkpoint { .. } => self.replica.handle_signal(host, now, signal),
+            Signal::AccessConfirmation { ticket, is_confirmed } => {
+                self.access.on_confirmation(cx, now, ticket, is_confirmed);
+            }
             Signal::JoinedLog => self.formation.joined_log(),
             Signal::RequestLeader { requester, deadline, request } => {
                 self.route_to_leader(now, requester, deadline, request)

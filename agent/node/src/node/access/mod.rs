@@ -77,6 +77,14 @@ impl Access {
         self.wake_requests(cx, now);
     }
 
+    /// Records whether a quorum has confirmed this leader. If not, the next periodic tick tries again.
+    pub(crate) fn on_confirmation(&mut self, cx: &mut Context, now: Now, ticket: u64, is_confirmed: bool) {
+        self.requests.on_confirmation(ticket, is_confirmed);
+        if is_confirmed {
+            self.wake_requests(cx, now);
+        }
+    }
+
     fn wake_requests(&self, cx: &mut Context, now: Now) {
         if !self.requests.is_empty() {
             cx.request_tick(now);

@@ -12,10 +12,11 @@ use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::message::LeaderResponse;
 use crate::node::queue::Queue;
+use crate::node::replica::confirmations::{Confirmation, Waiter};
 use quorate_protocol::access::{AccessCall, AccessRequest, AccessResponse, LEVEL_ACCESS, Revoked};
 use quorate_protocol::api::{Code, Failure, WriteEffect};
 use quorate_protocol::codec;
-use quorate_raft::{Mono, NodeId, Now};
+use quorate_raft::{Mono, Now};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -51,7 +52,8 @@ impl Requests {
             if !kind.is_query() {
                 cx.needs_level(host, LEVEL_ACCESS)?;
             }
-            Ok(Request { kind, caller: call.caller, applied: None, revoked_count: 0 })
+            let confirmation = Confirmation::NotRequested;
+            Ok(Request { kind, caller: call.caller, confirmation, applied: None, revoked_count: 0 })
         });
         // A revocation does not wait behind other requests.
         self.queue.sort_by_key(|it| !is_revocation(&it.request.kind));
@@ -72,6 +74,11 @@ impl Requests {
             let unknown = |_: &_| unknown_outcome("the leader changed before the request was finished", REPEAT_HINT);
             return self.queue.leadership_lost(cx, unknown);
         }
+        let mut round = None;
+        for pending in self.queue.iter_mut().filter(|it| it.request.confirmation == Confirmation::NotRequested) {
+            let ticket = *round.get_or_insert_with(|| cx.confirm_leader(now, Waiter::Access));
+            pending.request.confirmation = Confirmation::Requested { ticket };
+        }
         let (is_ready, mut has_command) = (cx.is_ready_leader() && cx.is_applied() && !is_init_due, false);
         let advance_if_due = |cx: &mut Context, pending: &mut Pending| {
             // Validation takes time in proportion to the table, so it stops at the first request that needs an entry.
@@ -83,6 +90,10 @@ impl Requests {
         self.queue.tick(cx, (now, Timer::Access), advance_if_due, |_, pending| timed_out(pending));
         let waits = self.queue.iter().filter_map(|it| Some(it.request.applied?.1.after(CONFIRMATION_TIMEOUT)));
         cx.timers.rearm(Timer::Access, waits.filter(|at| *at > now.mono).min());
+    }
+
+    pub(super) fn on_confirmation(&mut self, ticket: u64, is_confirmed: bool) {
+        self.queue.iter_mut().for_each(|it| it.request.confirmation.end(ticket, is_confirmed));
     }
 
     /// Returns the name of a caller that waits for the rotation of the authority with this generation.
@@ -119,12 +130,9 @@ fn advance(
         Err(failure) if pending.is_proposed => Err(WriteEffect::Unknown.report(failure)),
         Err(failure) => Err(failure),
     };
-    // Without a commit, only the voters' responses show that no other leader has changed the table.
-    let group = Group::new(host, cx, now);
-    let voters = &group.status().configuration.voters;
-    let has_responded = |voter: &&NodeId| **voter == host.me || group.has_responded_since(**voter, pending.since);
+    // Another leader may have changed the table before the request arrived.
     pending.waiting_for = "the voters to respond".into();
-    (voters.iter().filter(has_responded).count() > voters.len() / 2).then_some(result)
+    (pending.request.confirmation == Confirmation::Confirmed).then_some(result)
 }
 
 /// Returns the response to an applied change, once the connected agents have confirmed it or the wait is over.

@@ -5,6 +5,7 @@ use crate::machine::registry::Command;
 use crate::node::failures::not_applied;
 use crate::node::group::Group;
 use crate::node::queue;
+use crate::node::replica::confirmations::Confirmation;
 use quorate_protocol::access::{AccessRequest, AccessResponse};
 use quorate_protocol::api::{Code, Failure};
 use quorate_raft::Mono;
@@ -18,6 +19,7 @@ pub(super) struct Request {
     pub(super) kind: AccessRequest,
     /// The name of the client or agent that sent it.
     pub(super) caller: String,
+    pub(super) confirmation: Confirmation,
     /// The version of the table in which the leader first found it applied, and when.
     pub(super) applied: Option<(u64, Mono)>,
     /// For a revocation, the number of credentials that it covers in that version.

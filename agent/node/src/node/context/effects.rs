@@ -68,6 +68,8 @@ pub(crate) enum Signal {
     Ended { ticket: u64, outcome: Outcome },
     /// A linearizable read is confirmed. It can be answered once the entry `index` is applied.
     ReadReady { ticket: u64, index: LogIndex },
+    /// A confirmation of the leader that `access` requested has ended.
+    AccessConfirmation { ticket: u64, is_confirmed: bool },
     /// The term, leader or role has changed.
     RoleChanged,
     /// This agent is outside the Raft group and has learned of a new leader.

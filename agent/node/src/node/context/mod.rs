@@ -40,6 +40,7 @@ use crate::node::boots::Boots;
 use crate::node::failures::not_applied;
 use crate::node::host::Host;
 use crate::node::message::View;
+use crate::node::replica::confirmations::Confirmations;
 use crate::node::replica::raft_handle::RaftHandle;
 use quorate_protocol::api::{Code, Failure};
 use quorate_protocol::codec;
@@ -54,6 +55,7 @@ use std::time::Duration;
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) raft: RaftHandle,
+    pub(crate) confirmations: Confirmations,
     /// The shard that this log is, or `None` for the main log.
     pub(crate) shard: Option<ShardIdentity>,
     /// Whether this is a replica of a shard that is not a member yet, or no longer.

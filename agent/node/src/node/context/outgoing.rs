@@ -6,6 +6,7 @@ use super::log_limiter::LOG_REPEAT_INTERVAL;
 use crate::node::host::Host;
 use crate::node::io::{Class, Level, Offence, Output, Reply, Topic};
 use crate::node::message::{LeaderRequest, LeaderResponse, PeerMessage};
+use crate::node::replica::confirmations::Waiter;
 use quorate_protocol::api::{Failure, ResponseKind};
 use quorate_protocol::events::Event;
 use quorate_raft::Now;
@@ -27,6 +28,13 @@ impl Context {
     pub(crate) fn token(&mut self) -> u64 {
         self.effects.tokens = self.effects.tokens.wrapping_add(1);
         self.effects.tokens
+    }
+
+    /// Starts a confirmation of the leader by a quorum, and returns the ticket under which `waiter` gets the outcome.
+    pub(crate) fn confirm_leader(&mut self, now: Now, waiter: Waiter) -> u64 {
+        let ticket = self.token();
+        self.confirmations.start(&mut self.raft, now, ticket, waiter);
+        ticket
     }
 
     pub(crate) fn send(&mut self, node: u64, class: Class, message: PeerMessage) {

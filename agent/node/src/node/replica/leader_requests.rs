@@ -1,12 +1,13 @@
 //! Pending requests other than appends: linearizable reads, waits for an offset, and requests forwarded to the leader.
 
+use super::confirmations::Waiter;
 use crate::node::context::{Context, Requester, Timer};
 use crate::node::failures::{QUERY_BEFORE_RETRY, REPEAT_HINT, not_applied, not_leading, unknown_outcome};
 use crate::node::host::Host;
 use crate::node::io::Class;
 use crate::node::message::{LeaderRequest, LeaderResponse, PeerMessage};
 use quorate_protocol::api::{Code, ConsumerRequest, Effect, Failure, ResponseKind, RetentionRequest};
-use quorate_raft::{Input, LogIndex, Mono, Now, Ticket, mutant};
+use quorate_raft::{LogIndex, Mono, Now, mutant};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -72,11 +73,8 @@ impl RequestClass {
 pub(crate) struct LeaderRequests {
     /// The reads that cannot start because no leader is known.
     leaderless: Vec<PendingRequest>,
-    /// The reads that the Raft core is confirming, by ticket.
+    /// The reads that wait for a confirmation of the leader, by its ticket.
     reading: BTreeMap<u64, PendingRequest>,
-    /// The linearizable reads that a quorum has confirmed. Each is keyed by the log index that must be applied before
-    /// the read is answered.
-    applying: BTreeMap<LogIndex, Vec<PendingRequest>>,
     /// The requests that wait for an offset to become readable, by that offset.
     awaiting: BTreeMap<u64, Vec<PendingRequest>>,
     /// The requests forwarded to a leader, by request id.
@@ -130,9 +128,8 @@ impl LeaderRequests {
     fn begin_read(&mut self, host: &Host, cx: &mut Context, now: Now, pending: PendingRequest) {
         let in_raft = cx.in_raft(host);
         if in_raft && cx.raft.leader().is_some() {
-            let ticket = cx.token();
-            self.reading.insert(ticket, pending);
-            return cx.raft.handle(now, Input::Read { ticket: Ticket(ticket) });
+            self.reading.insert(cx.confirm_leader(now, Waiter::Read), pending);
+            return;
         }
         match cx.reachable_leader(host).filter(|_| !in_raft) {
             Some(leader) => self.send(cx, now, leader, pending, LeaderRequest::Barrier),
@@ -140,38 +137,29 @@ impl LeaderRequests {
         }
     }
 
-    /// Handles a read that the Raft core has confirmed with the read index `index`. The read is answered once the entry
-    /// at `index` is applied.
-    pub(crate) fn read_ready(&mut self, host: &Host, cx: &mut Context, ticket: u64, index: LogIndex) {
-        let Some(pending) = self.reading.remove(&ticket) else { return };
-        if cx.disk.is_low() && index > cx.raft.last().index {
-            // This agent cannot receive the entry that the read must observe until disk space is freed, so redirect the
-            // client to another agent.
-            return self.fail_as_lagging(host, cx, pending);
-        }
-        self.applying.entry(index).or_default().push(pending);
-        self.applied(host, cx);
-    }
-
-    /// Handles a read that the Raft core rejected because there is no leader. It is retried until its deadline.
-    pub(crate) fn read_refused(&mut self, ticket: u64) {
-        self.leaderless.extend(self.reading.remove(&ticket));
-    }
-
-    /// Completes the linearizable reads, and the requests waiting for an offset, that the applied state now satisfies.
-    pub(crate) fn applied(&mut self, host: &Host, cx: &mut Context) {
-        let next = cx.state.log.next_offset();
-        while let Some(entry) = self.applying.first_entry()
-            && (*entry.key() <= cx.applied.index || mutant!(ReadBeforeApplied))
+    /// Redirects a read to another agent if this one cannot receive the entry at `index` until disk space is freed.
+    pub(crate) fn check_read_index(&mut self, host: &Host, cx: &mut Context, ticket: u64, index: LogIndex) {
+        if cx.disk.is_low()
+            && index > cx.raft.last().index
+            && let Some(pending) = self.reading.remove(&ticket)
         {
-            for pending in entry.remove() {
-                self.complete(cx, pending, Ok(LeaderResponse::Readable { next }));
-            }
+            cx.confirmations.remove(ticket);
+            self.fail_as_lagging(host, cx, pending);
         }
-        self.complete_awaits(host, cx);
     }
 
-    fn complete_awaits(&mut self, host: &Host, cx: &mut Context) {
+    /// Answers a confirmed read. A read that Raft has rejected is retried until its deadline.
+    pub(crate) fn on_confirmation(&mut self, cx: &mut Context, ticket: u64, is_confirmed: bool) {
+        let Some(pending) = self.reading.remove(&ticket) else { return };
+        if is_confirmed {
+            self.complete(cx, pending, Ok(LeaderResponse::Readable { next: cx.state.log.next_offset() }));
+        } else {
+            self.leaderless.push(pending);
+        }
+    }
+
+    /// Completes the requests whose offset has become readable.
+    pub(crate) fn complete_awaits(&mut self, host: &Host, cx: &mut Context) {
         let next = readable(host, cx);
         while let Some(entry) = self.awaiting.first_entry()
             && *entry.key() <= next
@@ -300,27 +288,29 @@ impl LeaderRequests {
                 self.begin_read(host, cx, now, pending)
             }
         }
+        let reads: Vec<_> =
+            self.reading.iter().filter(|(_, it)| is_late(it)).map(|(ticket, it)| (*ticket, *it)).collect();
+        for (ticket, pending) in reads {
+            self.reading.remove(&ticket);
+            match cx.confirmations.remove(ticket) {
+                Some((_, true)) => self.fail_as_lagging(host, cx, pending),
+                _ => self.fail_with_timeout(host, cx, pending),
+            }
+        }
         let mut late: Vec<PendingRequest> = Vec::new();
         let mut take = |pending: &PendingRequest| {
             late.extend(is_late(pending).then_some(*pending));
             !is_late(pending)
         };
-        self.reading.retain(|_, pending| take(pending));
         self.forwarded.retain(|_, forwarded| take(&forwarded.pending));
         self.awaiting.values_mut().for_each(|waiting| waiting.retain(&mut take));
         self.awaiting.retain(|_, waiting| !waiting.is_empty());
         late.into_iter().for_each(|pending| self.fail_with_timeout(host, cx, pending));
-        let mut behind: Vec<PendingRequest> = Vec::new();
-        for waiting in self.applying.values_mut() {
-            behind.extend(waiting.extract_if(.., |pending| is_late(pending)));
-        }
-        self.applying.retain(|_, waiting| !waiting.is_empty());
-        behind.into_iter().for_each(|pending| self.fail_as_lagging(host, cx, pending));
         cx.timers.rearm(Timer::LeaderRequests, self.next_deadline());
     }
 
     fn next_deadline(&self) -> Option<Mono> {
-        let deep = self.applying.values().chain(self.awaiting.values()).flatten();
+        let deep = self.awaiting.values().flatten();
         let forwarded_requests = self.forwarded.values().map(|forwarded| &forwarded.pending);
         let all = self.leaderless.iter().chain(deep).chain(forwarded_requests).chain(self.reading.values());
         all.map(|pending| pending.deadline)

@@ -9,11 +9,13 @@
 //! | `appends` | appends that are not committed or answered yet |
 //! | `keys` | reads and writes of the key-value store |
 //! | `commands` | all other requests that change or query the replicated state |
+//! | `confirmations` | the requests that wait for a quorum to confirm the leader |
 //! | `leader_requests` | linearizable reads, and requests that were forwarded to the leader |
 //! | `leadership` | whether this agent is fit to lead, and leadership transfers |
 
 pub(super) mod appends;
 mod commands;
+pub(super) mod confirmations;
 pub(crate) mod keys;
 pub(super) mod latency;
 mod leader_requests;
@@ -79,6 +81,7 @@ impl Replica {
         let (options, (shard, seed)) = (&host.options, shard.unzip());
         let cx = Context {
             raft: RaftHandle::new(restore_raft(host, &boot, seed, now)),
+            confirmations: Default::default(),
             shard,
             is_outside_shard: false,
             log_id: boot.meta.log_id,

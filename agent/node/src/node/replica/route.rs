@@ -1,6 +1,7 @@
 //! Routes the results of disk operations, peer messages and signals to the components of a replica.
 
 use super::Replica;
+use super::confirmations::Waiter;
 use super::leadership::Leadership;
 use super::leadership::RoleChange;
 use crate::node::context::Signal;
@@ -153,12 +154,29 @@ impl Replica {
     }
 
     fn handle_read_ready(&mut self, host: &Host, now: Now, ticket: u64, index: LogIndex) {
-        let cx = &mut self.cx;
-        if !self.appends.read_ready(cx, ticket)
-            && !self.keys.writes.confirmed(cx, ticket, true)
-            && !self.commands.confirmed(cx, now, ticket, Some(index))
+        self.leader_requests.check_read_index(host, &mut self.cx, ticket, index);
+        self.cx.confirmations.on_read_index(ticket, index);
+        self.end_applied_confirmations(now);
+    }
+
+    #[inline]
+    fn end_applied_confirmations(&mut self, now: Now) {
+        while let Some((ticket, waiter, is_confirmed)) =
+            self.cx.confirmations.next_applied(&self.cx.raft, self.cx.applied.index)
         {
-            self.leader_requests.read_ready(host, cx, ticket, index);
+            self.end_confirmation(now, ticket, waiter, is_confirmed);
+        }
+    }
+
+    /// Passes the outcome of a confirmation of the leader to the component that waits for it.
+    fn end_confirmation(&mut self, now: Now, ticket: u64, waiter: Waiter, is_confirmed: bool) {
+        let cx = &mut self.cx;
+        match waiter {
+            Waiter::Read => self.leader_requests.on_confirmation(cx, ticket, is_confirmed),
+            Waiter::Append => self.appends.on_confirmation(cx, now, ticket, is_confirmed),
+            Waiter::KeyWrites(_) => self.keys.writes.on_confirmation(cx, ticket, is_confirmed),
+            Waiter::Command(id) => self.commands.on_confirmation(cx, now, (id, ticket), is_confirmed),
+            Waiter::Access => cx.signal(Signal::AccessConfirmation { ticket, is_confirmed }),
         }
     }
 
@@ -175,18 +193,16 @@ impl Replica {
         if self.leadership.on_outcome(host, cx, now, ticket, outcome) {
             // The leadership transfer has ended, so retry the appends that were held back during it.
             self.appends.retry(host, cx, now);
-        } else if !self.appends.read_refused(cx, now, ticket)
-            && !self.keys.writes.confirmed(cx, ticket, false)
-            && !self.commands.confirmed(cx, now, ticket, None)
-        {
-            self.leader_requests.read_refused(ticket);
+        } else if let Some((waiter, _)) = cx.confirmations.remove(ticket) {
+            self.end_confirmation(now, ticket, waiter, false);
         }
     }
 
     /// Completes the requests that were waiting for the entries just applied.
     #[inline]
     pub(crate) fn handle_applied(&mut self, host: &Host, now: Now) {
-        self.leader_requests.applied(host, &mut self.cx);
+        self.end_applied_confirmations(now);
+        self.leader_requests.complete_awaits(host, &mut self.cx);
         self.appends.applied(host, &mut self.cx, now);
         self.keys.writes.applied(&mut self.cx);
         self.commands.applied(&mut self.cx, now);

@@ -32,3 +32,19 @@ fn change_that_times_out_as_not_applied_is_not_proposed_for_the_next_request() {
     assert_eq!(w.access_result(timely), Ok(()));
     assert_eq!(w.checker.access_table().rows_after(None).count(), 1);
 }
+
+/// Responses to earlier heartbeats do not show that no other leader was elected before the request arrived.
+#[test]
+fn query_is_not_confirmed_by_responses_that_were_in_flight() {
+    let mut w = World::formed(3);
+    let leader = w.leader().unwrap();
+    let query = w.begin_access(leader, &AccessRequest::Share, 5 * SECOND);
+    assert_eq!(w.access_result(query), Ok(()));
+    // The followers respond to the heartbeats of this read after 20 ms, and receive nothing that is sent later.
+    (w.network.delay_us_min, w.network.delay_us_max) = (20 * MS, 20 * MS);
+    w.send_request(None, leader, OperationKind::Read, 5 * SECOND);
+    w.run_to(w.at + 30 * MS);
+    w.network.cut.extend((0..3).filter(|agent| *agent != leader).map(|agent| (leader, agent)));
+    let query = w.begin_access(leader, &AccessRequest::Share, 5 * SECOND);
+    assert_eq!(w.access_result(query), Err((Code::NoQuorum, Effect::NotApplied)));
+}

@@ -12,6 +12,7 @@ mod shares;
 mod unapplied;
 mod validate;
 
+use super::confirmations::Waiter;
 use super::latency::Latency;
 use super::shares::level_for;
 use super::verdict::Verdict;
@@ -26,7 +27,7 @@ use pending::{Origin, Part, Pending, PendingOptions, check_options};
 use quorate_protocol::api::{Append, AppendOptions, AppendStages, Appended, Code, Effect, Failure, Histogram};
 use quorate_protocol::record;
 use quorate_raft::wal::EntryHeader;
-use quorate_raft::{Input, LogIndex, Mono, Now, Outcome, Reject, SendLimits, Ticket, mutant};
+use quorate_raft::{LogIndex, Mono, Now, Outcome, Reject, SendLimits, mutant};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use unapplied::DedupKey;
@@ -95,8 +96,8 @@ pub(crate) struct Appends {
     proposed: BTreeMap<u64, Proposed>,
     /// The forwarded appends, by request id.
     forwarded: BTreeMap<u64, Forwarded>,
-    /// The appends whose result, usually a rejection, is held back until a linearizable read confirms that this agent
-    /// is still the leader. Keyed by the read's ticket.
+    /// The appends whose result, usually a rejection, is held back until a quorum confirms that this agent is still the
+    /// leader. Keyed by the confirmation's ticket.
     refused: BTreeMap<u64, (Pending, Result<Appended, Failure>)>,
     /// The leader that announced a leadership transfer, and the deadline for its responses.
     transferring: Option<(u64, Mono)>,
@@ -340,9 +341,7 @@ impl Appends {
                 Verdict::Done(appended) => respond(cx, pending.origin, Ok(appended)),
                 Verdict::Refused(failure) => fail(cx, &pending, failure),
                 Verdict::IfLeading(result) => {
-                    let ticket = cx.token();
-                    self.refused.insert(ticket, (pending, result));
-                    cx.raft.handle(now, Input::Read { ticket: Ticket(ticket) });
+                    self.refused.insert(cx.confirm_leader(now, Waiter::Append), (pending, result));
                 }
             }
         }
@@ -367,24 +366,14 @@ impl Appends {
         None
     }
 
-    /// Handles a linearizable read that has confirmed this agent's leadership: sends the result that was held back for
-    /// the waiting append. Returns whether `ticket` belonged to an append.
-    pub(crate) fn read_ready(&mut self, cx: &mut Context, ticket: u64) -> bool {
-        let Some((pending, result)) = self.refused.remove(&ticket) else { return false };
+    /// Sends a result that was held back. If the leader was not confirmed, requeues the append to be validated again.
+    pub(crate) fn on_confirmation(&mut self, cx: &mut Context, now: Now, ticket: u64, is_confirmed: bool) {
+        let Some((pending, result)) = self.refused.remove(&ticket) else { return };
         match result {
+            _ if !is_confirmed => self.wait(cx, now.mono.after(RETRY_AFTER), pending),
             Ok(appended) => respond(cx, pending.origin, Ok(appended)),
             Err(failure) => fail(cx, &pending, failure),
         }
-        true
-    }
-
-    /// Handles a leadership check (a linearizable read) that failed because this agent is no longer the leader. The
-    /// append that waited for the check is requeued, so that the next leader validates it. Returns whether `ticket`
-    /// belonged to an append.
-    pub(crate) fn read_refused(&mut self, cx: &mut Context, now: Now, ticket: u64) -> bool {
-        let Some((pending, _)) = self.refused.remove(&ticket) else { return false };
-        self.wait(cx, now.mono.after(RETRY_AFTER), pending);
-        true
     }
 
     /// Records that an internal command was proposed at `index`. The command may change which client owns a producer or

@@ -26,6 +26,7 @@ mod workers;
 pub(super) use batch::Batch;
 pub(crate) use request::Request;
 
+use super::confirmations::{Confirmation, Waiter};
 use super::log::RetentionChange;
 use super::shares::{Scope, Share};
 use super::verdict::Verdict;
@@ -36,7 +37,7 @@ use crate::node::host::Host;
 use crate::node::message::LeaderResponse;
 use batch::{CommandId, Write};
 use quorate_protocol::api::{Code, Failure, PARTIAL_TRIM, RetentionRequest, WorkerRequest, WriteEffect};
-use quorate_raft::{Input, LogIndex, Mono, Now, Position, Ticket};
+use quorate_raft::{LogIndex, Mono, Now, Position};
 use request::Queue;
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -66,17 +67,6 @@ struct Pending {
     waits_at: Cell<Option<u128>>,
 }
 
-/// Whether a quorum has confirmed, since the command arrived, that this agent is still the leader (Raft dissertation
-/// §6.4).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Confirmation {
-    NotRequested,
-    Requested,
-    /// A quorum has confirmed the leadership with this read index. The state is current once the entry at that index is
-    /// applied.
-    At(LogIndex),
-}
-
 /// The next step for one command.
 enum Step {
     Reply(Result<LeaderResponse, Failure>),
@@ -103,9 +93,6 @@ pub(crate) struct Commands {
     /// How many of those come from each team.
     team_lengths: [TeamCounts; Queue::COUNT],
     next_id: CommandId,
-    /// The commands that wait for the Raft core to confirm this agent's leadership, by the ticket of the read-index
-    /// request.
-    confirmations: BTreeMap<u64, CommandId>,
     in_flight: Option<InFlight>,
     /// The trim or retention policy change that the last tick found ready to write. It goes into the next checkpoint
     /// marker, an entry at which all members save a checkpoint.
@@ -292,27 +279,16 @@ impl Commands {
 
     fn confirm(&mut self, cx: &mut Context, now: Now, id: CommandId) {
         let Some(pending) = self.pending.get_mut(&id) else { return };
-        pending.confirmation = Confirmation::Requested;
-        let ticket = cx.token();
-        self.confirmations.insert(ticket, id);
-        cx.raft.handle(now, Input::Read { ticket: Ticket(ticket) });
+        pending.confirmation = Confirmation::Requested { ticket: cx.confirm_leader(now, Waiter::Command(id.0)) };
     }
 
-    /// Handles the result of a read-index request, which checks that this agent is still the leader. `index` is the
-    /// read index if a quorum confirmed that, and `None` if Raft rejected the request. Returns whether `ticket` belongs
-    /// to a command.
-    pub(super) fn confirmed(&mut self, cx: &mut Context, now: Now, ticket: u64, index: Option<LogIndex>) -> bool {
-        let Some(id) = self.confirmations.remove(&ticket) else { return false };
-        match (self.pending.get_mut(&id), index) {
-            (Some(pending), Some(index)) => {
-                pending.confirmation = Confirmation::At(index);
-                cx.timers.wake(Timer::Commands, now.mono);
-            }
-            // The next tick tries again.
-            (Some(pending), None) => pending.confirmation = Confirmation::NotRequested,
-            (None, _) => {}
+    /// Records whether a quorum has confirmed this leader for the command `id`. If not, the next tick tries again.
+    pub(super) fn on_confirmation(&mut self, cx: &mut Context, now: Now, (id, ticket): (u64, u64), is_confirmed: bool) {
+        let Some(pending) = self.pending.get_mut(&CommandId(id)) else { return };
+        pending.confirmation.end(ticket, is_confirmed);
+        if is_confirmed {
+            cx.timers.wake(Timer::Commands, now.mono);
         }
-        true
     }
 
     /// Fails all queued commands after this agent has lost leadership. The next leader may still commit those that were
@@ -352,7 +328,7 @@ impl Pending {
     }
 
     fn timed_out(&self, host: &Host, cx: &Context) -> Failure {
-        if matches!((&self.request, self.confirmation), (Request::Machine(query), Confirmation::At(_)) if query.is_query)
+        if matches!((&self.request, self.confirmation), (Request::Machine(query), Confirmation::Confirmed) if query.is_query)
         {
             return not_applied(Code::Late, "the awaited change did not happen in time", "retry");
         }
@@ -365,11 +341,9 @@ impl Pending {
             // During a leadership transfer, a command that was never written can safely go to the next leader.
             return if self.entry.is_none() { Step::Reply(Err(not_leading())) } else { Step::Wait };
         }
-        let is_confirmed = match self.confirmation {
-            Confirmation::NotRequested => false,
-            Confirmation::At(index) if index <= cx.applied.index => true,
-            Confirmation::Requested | Confirmation::At(_) => return Step::Wait,
-        };
+        if matches!(self.confirmation, Confirmation::Requested { .. }) {
+            return Step::Wait;
+        }
         let generation = self.request.query_generation(cx);
         if generation.is_some() && generation == self.waits_at.get() {
             return Step::Wait;
@@ -381,7 +355,7 @@ impl Pending {
             // command would not remove that entry from the log.
             _ if is_in_flight => Step::Wait,
             Verdict::Refused(failure) => Step::Reply(Err(failure)),
-            Verdict::IfLeading(result) if is_confirmed => Step::Reply(result),
+            Verdict::IfLeading(result) if self.confirmation == Confirmation::Confirmed => Step::Reply(result),
             Verdict::IfLeading(_) => Step::Confirm,
             Verdict::Write(write) => Step::Write(write),
             Verdict::Wait => {

@@ -12,12 +12,13 @@ use super::validate::{Validator, Verdict};
 use crate::node::context::{Context, Timer};
 use crate::node::failures::{not_applied, not_committed, not_leading, unknown_outcome};
 use crate::node::host::Host;
+use crate::node::replica::confirmations::Waiter;
 use bytes::BytesMut;
 use quorate_protocol::api::{Code, Failure};
 use quorate_protocol::kv::request::{Body, Mutation, Write};
 use quorate_protocol::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
 use quorate_protocol::record::kv::Kind;
-use quorate_raft::{Input, LogIndex, Mono, Now, Ticket, mutant};
+use quorate_raft::{LogIndex, Mono, Now, mutant};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The maximum number and total size of the writes that wait for an entry.
@@ -93,15 +94,6 @@ pub(crate) struct Receipt {
     entry: Unapplied,
 }
 
-/// Responses that wrote nothing and had no entry to wait for.
-#[derive(Debug)]
-struct Unconfirmed {
-    /// The last entry that the responses depend on.
-    index: LogIndex,
-    is_confirmed: bool,
-    answers: Vec<Answer>,
-}
-
 /// The pending key writes. Empty unless this agent leads.
 #[derive(Debug, Default)]
 pub(crate) struct Writes {
@@ -111,8 +103,8 @@ pub(crate) struct Writes {
     /// The size of the writes in `queue` and `deferred`.
     queued_bytes: usize,
     unapplied: VecDeque<Unapplied>,
-    /// The responses that wait for a leadership check, by the ticket of the read-index request.
-    unconfirmed: BTreeMap<u64, Unconfirmed>,
+    /// The responses that wrote nothing and had no entry to wait for, by the ticket of their confirmation.
+    unconfirmed: BTreeMap<u64, Vec<Answer>>,
     /// Whether to search for expired keys before the next entry.
     is_expiry_due: bool,
     shares: KeyShares,
@@ -270,32 +262,15 @@ impl Writes {
     fn confirm(&mut self, cx: &mut Context, now: Now, answers: Vec<Answer>) {
         if !answers.is_empty() {
             // Appends in flight count too, because a response names the revision after them.
-            let (ticket, index) = (cx.token(), cx.raft.last().index);
-            self.unconfirmed.insert(ticket, Unconfirmed { index, is_confirmed: false, answers });
-            cx.raft.handle(now, Input::Read { ticket: Ticket(ticket) });
+            self.unconfirmed.insert(cx.confirm_leader(now, Waiter::KeyWrites(cx.raft.last().index)), answers);
         }
     }
 
-    /// Handles the result of a leadership check. Returns whether `ticket` belongs to key writes.
-    pub(crate) fn confirmed(&mut self, cx: &mut Context, ticket: u64, is_leader: bool) -> bool {
-        let Some(unconfirmed) = self.unconfirmed.get_mut(&ticket) else { return false };
-        unconfirmed.is_confirmed = is_leader;
-        if !is_leader {
-            unconfirmed.answers.drain(..).for_each(|answer| answer.caller.fail(cx, not_leading()));
-            self.unconfirmed.remove(&ticket);
+    /// Sends the responses that were held back, or fails their writes if this leader was not confirmed.
+    pub(crate) fn on_confirmation(&mut self, cx: &mut Context, ticket: u64, is_confirmed: bool) {
+        for Answer { caller, body, .. } in self.unconfirmed.remove(&ticket).unwrap_or_default() {
+            if is_confirmed { caller.respond(cx, body, false) } else { caller.fail(cx, not_leading()) }
         }
-        self.answer_confirmed(cx);
-        true
-    }
-
-    fn answer_confirmed(&mut self, cx: &mut Context) {
-        self.unconfirmed.retain(|_, group| {
-            let is_due = group.is_confirmed && group.index <= cx.applied.index;
-            if is_due {
-                group.answers.drain(..).for_each(|answer| answer.caller.respond(cx, answer.body, false));
-            }
-            !is_due
-        });
     }
 
     /// Records the index and first offset at which a proposal was appended, or fails its writes if it was rejected.
@@ -322,7 +297,6 @@ impl Writes {
                 caller.respond(cx, body, is_written);
             }
         }
-        self.answer_confirmed(cx);
         self.deferred.drain(..).rev().for_each(|queued| self.queue.push_front(queued));
     }
 
@@ -354,7 +328,7 @@ impl Writes {
     fn next_deadline(&self) -> Option<Mono> {
         let queued = self.queue.iter().chain(&self.deferred).map(|queued| queued.caller);
         let unapplied = self.unapplied.iter().flat_map(|entry| &entry.answers);
-        let answers = unapplied.chain(self.unconfirmed.values().flat_map(|group| &group.answers));
+        let answers = unapplied.chain(self.unconfirmed.values().flatten());
         queued.chain(answers.map(|answer| answer.caller)).map(|caller| caller.deadline).min()
     }
 
@@ -370,7 +344,7 @@ impl Writes {
         self.queue.retain(&mut keeps);
         self.deferred.retain(&mut keeps);
         let unapplied = self.unapplied.iter_mut().map(|entry| &mut entry.answers);
-        for answers in unapplied.chain(self.unconfirmed.values_mut().map(|group| &mut group.answers)) {
+        for answers in unapplied.chain(self.unconfirmed.values_mut()) {
             for answer in answers.extract_if(.., |answer| selects(answer.caller.deadline)) {
                 answer.caller.fail(cx, if answer.is_written { written } else { unwritten }.clone());
             }
