@@ -53,6 +53,15 @@ pub(crate) fn wait_until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> 
     }
 }
 
+/// Like [`wait_until`], for a `step` that itself makes the progress, such as an append. It does not back off.
+#[track_caller]
+pub(crate) fn repeat_until<T>(what: &str, step: impl FnMut() -> Option<T>) -> T {
+    let Some(value) = poll_until(WAIT_TIMEOUT, POLL_INTERVAL, step) else {
+        panic!("timed out after {WAIT_TIMEOUT:?} waiting for: {what}");
+    };
+    value
+}
+
 /// Sleeps between two polls of a wait that began at `started`. Many polls start a process, so long waits poll less often.
 fn back_off(started: Instant) {
     thread::sleep((started.elapsed() / 8).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX));

@@ -55,9 +55,9 @@ fn log_level_aliases_are_accepted_and_typos_rejected() {
         let agent = dev_agent(&cluster, "a", &["--data", data, "--log", level]);
         cluster.spawn("a", agent).unwrap();
         // The warning about the directory's permissions shows that warnings are logged.
+        cluster.stop("a");
         let warned = cluster.log("a").lines().filter(|line| line.contains(" WARN ") && line.contains("0755")).count();
         assert_eq!(warned, i + 1, "--log {level}: {}", cluster.log("a"));
-        cluster.stop("a");
     }
     // An empty level, as from `--log "$LEVEL"` with the variable unset, must not hide warnings.
     let agent = dev_agent(&cluster, "a", &["--data", data, "--log", ""]);

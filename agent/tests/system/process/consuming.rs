@@ -1,7 +1,7 @@
 //! Tests consumers: named readers whose positions are stored in the log. No record is skipped when the program that
 //! owns a consumer stops, crashes or is replaced.
 
-use crate::harness::cluster::{Cluster, wait_until};
+use crate::harness::cluster::{Cluster, repeat_until, wait_until};
 use crate::harness::program::Program;
 use quorate::api::{AppendOptions, Commit, Idempotency};
 use quorate::client::{Client, ClientError, Start, TailFrom};
@@ -363,7 +363,7 @@ fn slow_consumer_delays_retention_up_to_twice_the_limit() {
     assert!(cluster.run_via("n1", &["status"]).ok().contains("held by   the consumer slow (from offset 10)"));
     let (mut was_warned, mut held) = (false, 0);
     cluster.block_on(client.keep(RetentionRequest::Keep(Policy::new(None, None, Some(MAX_RECORDS))))).unwrap();
-    let first = wait_until("the oldest records go", || {
+    let first = repeat_until("the oldest records go", || {
         cluster.block_on(client.append(&[Record::of("more")])).unwrap();
         let diagnostics = cluster.block_on(client.facts(false)).unwrap().own;
         was_warned |= diagnostics.problems.iter().any(|problem| problem.code.as_deref() == Some("E0164"));

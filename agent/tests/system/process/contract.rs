@@ -1,6 +1,6 @@
 //! Tests the command line against real agents: exit codes, JSON schemas and local agent discovery.
 
-use crate::harness::cluster::{Cluster, wait_until};
+use crate::harness::cluster::{Cluster, repeat_until, wait_until};
 use crate::harness::output::CommandOutput;
 use crate::harness::program::Program;
 use quorate_certs::Role;
@@ -311,7 +311,7 @@ fn tail_in_follow_mode_survives_leader_change_without_gaps_or_duplicates() {
     let stop = std::thread::scope(|scope| {
         let codes: Vec<_> = tails.into_iter().map(|tail| scope.spawn(|| tail.close())).collect();
         let name = cluster.running()[0].clone();
-        wait_until("every follower has ended", || {
+        repeat_until("every follower has ended", || {
             let output = CommandOutput::run(&mut cluster.command_via(&name, &certs, &["append", "one more"]));
             assert_eq!(output.code, 0, "{}", output.err);
             codes.iter().all(|code| code.is_finished()).then_some(())

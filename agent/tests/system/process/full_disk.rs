@@ -3,7 +3,7 @@
 //! freed.
 #![cfg(target_os = "linux")]
 
-use crate::harness::cluster::{Cluster, wait_until};
+use crate::harness::cluster::{Cluster, repeat_until, wait_until};
 use crate::harness::small_disk::{DISK_BYTES, NO_DISK, SmallDisk, start};
 use crate::process::history::{self, Load};
 use std::process::Command;
@@ -107,7 +107,7 @@ fn file_size_limit_is_treated_as_full_disk() {
     cluster.wait_group(1, 0);
     let value = "x".repeat(100 << 10);
     let mut acked = 0;
-    let refused = wait_until("the limit is met", || {
+    let refused = repeat_until("the limit is met", || {
         let output = cluster.run_via("n1", &["append", &value, "--timeout", "5s"]);
         match output.code {
             0 => acked += 1,

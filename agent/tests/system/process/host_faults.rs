@@ -3,7 +3,7 @@
 //! request.
 #![cfg(target_os = "linux")]
 
-use crate::harness::cluster::{Cluster, wait_until};
+use crate::harness::cluster::{Cluster, repeat_until, wait_until};
 use crate::harness::output::CommandOutput;
 use crate::harness::program::Program;
 use crate::process::shim::{self, NO_SHIM};
@@ -115,7 +115,7 @@ fn file_size_limit_rejects_appends_without_killing_agent() {
     cluster.wait_group(1, 0);
     let value = "x".repeat(100_000);
     // As on any full disk, the first append that does not fit waits for space.
-    let refused = wait_until("appends are refused", || {
+    let refused = repeat_until("appends are refused", || {
         let output = cluster.run_via("n1", &["append", &value, "--timeout", "1s"]);
         (output.code == 6).then_some(output)
     });

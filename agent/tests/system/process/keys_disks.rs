@@ -1,7 +1,7 @@
 //! Tests keys and locks on a file system that is really full.
 #![cfg(target_os = "linux")]
 
-use crate::harness::cluster::{Cluster, wait_until};
+use crate::harness::cluster::{Cluster, repeat_until, wait_until};
 use crate::harness::small_disk::{DISK_BYTES, NO_DISK, SmallDisk, start};
 use crate::process::doctor_report::{finding, json};
 use crate::process::keys_state::{local_keys, put_large, store};
@@ -30,7 +30,7 @@ fn full_disk_freezes_keys_and_locks_until_a_trim_frees_space() {
     let (renewed, released) =
         cluster.block_on(async { (kv.lock("renewed", ttl).await.unwrap(), kv.lock("released", ttl).await.unwrap()) });
     let record = Record::of("x".repeat(500 << 10));
-    wait_until("the disk is full", || {
+    repeat_until("the disk is full", || {
         lacks_space(&cluster.block_on(client.append(std::slice::from_ref(&record)))).then_some(())
     });
 
@@ -75,7 +75,7 @@ fn keys_that_fill_the_disks_can_be_deleted() {
     cluster.wait_group(3, 0);
     let (kv, value) = (store(&cluster, "n1"), bytes::Bytes::from(vec![7; 500 << 10]));
     let mut count = 0;
-    wait_until("the disks are full", || {
+    repeat_until("the disks are full", || {
         count += 1;
         lacks_space(&cluster.block_on(kv.put(format!("large/{count}"), value.clone()))).then_some(())
     });

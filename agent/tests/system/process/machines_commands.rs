@@ -1,6 +1,6 @@
 //! Tests `quorate machine`, the commands for pins, and how `status`, `doctor` and the metrics report both.
 
-use crate::harness::cluster::{Cluster, wait_until};
+use crate::harness::cluster::{Cluster, repeat_until, wait_until};
 use crate::harness::machines::{Sum, add, diverge, info, open, total};
 use crate::process::doctor_report::{finding, json, wait_any_finding};
 use crate::process::keys_reports::{metrics, value};
@@ -133,7 +133,7 @@ fn doctor_reports_a_pin_that_blocks_retention_unless_it_moves() {
 
     // The replica writes its snapshot while the doctor waits. A busy machine may delay it, so this step is repeated.
     let _replica = open(&cluster, &client, "ledger");
-    wait_until("the doctor waits for the snapshot", || {
+    repeat_until("the doctor waits for the snapshot", || {
         cluster.block_on(client.append(&vec![Record::of("x".repeat(100)); 10])).unwrap();
         let was_blocked = info(&cluster, &client, "ledger").blocks_retention;
         let report = doctor(&cluster, "10s").1;

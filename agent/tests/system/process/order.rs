@@ -184,8 +184,8 @@ fn append_ignores_closed_stdout_but_reports_write_error_on_full_device() {
 #[cfg(target_os = "linux")]
 #[test]
 fn failure_to_print_offsets_exits_with_7_for_a_log_and_a_topic() {
-    let cluster = Cluster::of(1);
-    cluster.run_via("n1", &["topic", "create", "orders", "--shards", "2", "--replicas", "1"]).ok();
+    let cluster = Cluster::of(3);
+    crate::topics::fixture::create_topic(&cluster, "orders", 2);
     let certs = cluster.client_certs("admin", Role::Admin);
     for target in ["--stream", "--topic"] {
         for ends_input in [true, false] {

@@ -7,7 +7,7 @@ mod keyed_load;
 mod spread;
 
 mod bound_stream;
-mod fixture;
+pub(crate) mod fixture;
 
 mod binding;
 mod commands;

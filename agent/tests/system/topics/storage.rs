@@ -1,6 +1,6 @@
 //! Tests of the folders of shards and of the catalog file: restarts, crashes, damage and full disks.
 
-use crate::harness::cluster::{Cluster, wait_until};
+use crate::harness::cluster::{Cluster, repeat_until, wait_until};
 use crate::topics::bound_stream::Connection;
 use crate::topics::fixture::{append, cluster_of, create_topic, shard_client, shard_folders, values, wait_for_level};
 use quorate::api::{Code, RetentionRequest};
@@ -222,7 +222,7 @@ fn topic_that_fills_the_disk_can_be_deleted() {
     wait_for_level(&cluster);
     let shard = create_topic(&cluster, "orders", 1).shards.remove(0);
     let (log, records) = (shard_client(&cluster, "n1", shard.shard), [Record::of(vec![7; 256 << 10])]);
-    let refusal = wait_until("the disk is full", || cluster.block_on(log.append(&records)).err());
+    let refusal = repeat_until("the disk is full", || cluster.block_on(log.append(&records)).err());
     assert!(matches!(&refusal, ClientError::Failed(failure) if failure.code == Code::NoSpace), "{refusal:?}");
 
     let client = cluster.client("n1");
