@@ -332,7 +332,7 @@ impl EntryTail {
 
     /// Makes a tail that has just returned an error read again, from `offset` or else from its position.
     pub(super) fn restart(&mut self, offset: Option<u64>) {
-        debug_assert!(self.ready.is_empty() && self.source.is_none(), "an error follows all items, and disconnects");
+        assert!(self.ready.is_empty() && self.source.is_none(), "an error follows all items, and disconnects");
         (self.begin, self.next, self.ended) = (offset.or(self.begin), offset.or(self.next), false);
         self.reset_retries();
     }

@@ -102,7 +102,7 @@ impl Cluster {
     /// Starts `agents` for the first time, and waits for each to publish its address in the descriptor file by which
     /// local commands find it. An agent binds port 0, so its address is not known in advance.
     async fn start(&mut self, agents: Range<usize>, timeout: Duration) -> Result<(), CliError> {
-        debug_assert_eq!(agents.start, self.addrs.len(), "agents start in the order of their indexes");
+        assert_eq!(agents.start, self.addrs.len(), "agents start in the order of their indexes");
         agents.clone().try_for_each(|i| self.spawn(i))?;
         for i in agents {
             let (deadline, pid) = (Instant::now() + timeout, self.agents[i].process.as_ref().map(Process::pid));

@@ -35,7 +35,7 @@ impl Recorder {
     /// Records an append of the records numbered `values`, which was sent at `asked` and has just ended.
     pub(crate) fn append(&self, values: Vec<u64>, asked: Duration, outcome: Outcome) {
         let append = Append { values, span: Span { asked, ended: self.now() }, outcome };
-        debug_assert!(asked <= append.span.ended, "all times come from one clock");
+        assert!(asked <= append.span.ended, "all times come from one clock");
         self.acked.fetch_add(append.is_acked().into(), Ordering::Relaxed);
         lock(&self.history).appends.push(append);
     }

@@ -112,7 +112,7 @@ impl Tails {
                 Poll::Pending => self.logs[log].task = Some(self.reads.spawn(read).id()),
             }
         }
-        debug_assert!(self.reads.len() + self.arrived.len() <= self.logs.len(), "a log has one read or batch at most");
+        assert!(self.reads.len() + self.arrived.len() <= self.logs.len(), "a log has one read or batch at most");
         if self.arrived.is_empty()
             && let Some(joined) = ready!(self.reads.poll_join_next(context))
         {
