@@ -6,10 +6,10 @@
 #[path = "../../src/cli/tools/launcher/mod.rs"]
 pub(crate) mod launcher;
 
+use super::child::{kill_and_wait, listening_addr, send_signal};
 use super::output::CommandOutput;
 use super::program::{MAX_LIFETIME, spawn_in_own_group};
 use launcher::certificates::Issuer;
-use launcher::child::{kill_and_wait, listening_addr, send_signal};
 use launcher::command::{ANY_PORT, add_agent_args, isolated, redirect_output, set_runtime_dir};
 use launcher::logs::last_lines;
 use launcher::wait::{expected_voters, poll_until};

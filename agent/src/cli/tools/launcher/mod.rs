@@ -6,7 +6,6 @@
 #![allow(dead_code, reason = "each crate that includes the launcher uses a different part of it")]
 
 pub(crate) mod certificates;
-pub(crate) mod child;
 pub(crate) mod command;
 pub(crate) mod layout;
 pub(crate) mod logs;
