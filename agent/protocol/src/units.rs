@@ -1,6 +1,6 @@
 //! Formats sizes and durations for people.
 //!
-//! The formats differ because the output of released commands must not change. New text uses [`bytes`] and
+//! The formats differ because the output of released commands must not change. New text uses [`bytes()`] and
 //! [`format_duration`]. The syntax of durations in flags and settings is in [`duration`](crate::duration).
 
 use std::time::Duration;
