@@ -13,6 +13,8 @@ const ROUND_TRIP_MAX: Duration = Duration::from_millis(750);
 pub(crate) const WRITE_MAX: Duration = Duration::from_secs(5);
 /// With each faster write, the peak falls by one part in this many.
 const PEAK_DECAY: u32 = 8;
+/// How long after the last measured write the peak counts as recent. An idle log has no writes that would lower it.
+const PEAK_LIFETIME: Duration = Duration::from_secs(30);
 
 /// The delays of one peer, measured with one append at a time.
 #[derive(Clone, Copy, Debug, Default)]
@@ -22,6 +24,8 @@ pub(crate) struct PeerDelays {
     round_trip: Duration,
     /// The longest recent time until the peer confirmed that a sample was durable.
     pub(crate) write_peak: Duration,
+    /// When `write_peak` was last updated.
+    measured_at: Option<Mono>,
 }
 
 /// An append whose acknowledgements are timed.
@@ -51,9 +55,14 @@ impl PeerDelays {
             self.round_trip = excess.min(ROUND_TRIP_MAX);
         }
         if sample.last <= matched {
-            self.sample = None;
+            (self.sample, self.measured_at) = (None, Some(now));
             self.write_peak = excess.min(WRITE_MAX).max(self.write_peak - self.write_peak / PEAK_DECAY);
         }
+    }
+
+    /// Returns the peak of the write time, or zero if no write was measured within [`PEAK_LIFETIME`].
+    pub(crate) fn recent_write_peak(&self, now: Mono) -> Duration {
+        self.measured_at.filter(|at| now.since(*at) < PEAK_LIFETIME).map_or(Duration::ZERO, |_| self.write_peak)
     }
 
     /// Returns how long the append that is being timed has waited to become durable.
@@ -70,5 +79,20 @@ impl PeerDelays {
     /// retransmission of a lost packet.
     pub(crate) fn round_trip(&self) -> Duration {
         self.round_trip
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_slow_write_stops_counting_as_recent_on_an_idle_log() {
+        let (mut delays, sent, slow) = (PeerDelays::default(), Mono::default(), Duration::from_millis(400));
+        let acked = sent.after(slow);
+        delays.on_sent(sent, LogIndex(1));
+        delays.on_ack(acked, LogIndex(1), LogIndex(1), Duration::ZERO);
+        assert_eq!(delays.recent_write_peak(acked.after(PEAK_LIFETIME / 2)), slow);
+        assert_eq!(delays.recent_write_peak(acked.after(PEAK_LIFETIME)), Duration::ZERO);
     }
 }

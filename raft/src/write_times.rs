@@ -23,7 +23,7 @@ impl Raft {
     #[must_use]
     pub fn has_slow_disk(&self, peer: NodeId) -> bool {
         let delays = self.delays_of(peer);
-        delays.write_peak.max(delays.pending_write(self.now)) > self.disk_stall_limit(peer) / 2
+        delays.recent_write_peak(self.now).max(delays.pending_write(self.now)) > self.disk_stall_limit(peer) / 2
     }
 
     /// Returns the extra time that each step of a leadership transfer to `successor` needs. The longest step stores a
