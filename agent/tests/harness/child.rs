@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::{Child, Command, ExitStatus};
 use std::{fs, io};
 
-/// The fields that the harness reads from an agent's descriptor file. An agent writes that file to tell local commands
-/// how to reach it.
+/// The fields that the harness reads from an agent's descriptor file. An agent publishes its address in that file
+/// for local commands.
 #[derive(Deserialize)]
 struct Published {
     pid: u32,
