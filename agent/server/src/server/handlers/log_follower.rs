@@ -12,7 +12,7 @@ use crate::server::handlers::DispatchHandle;
 use crate::server::rpc::context::{Context, TimedEvent, stopped};
 use crate::server::rpc::tail;
 use crate::server::wall_clock::now_us;
-use quorate_protocol::api::{Code, Start, TailFrom};
+use quorate_protocol::api::{Code, RequestKind, ResponseKind, Start, TailFrom};
 use quorate_protocol::events::{EVENTS_STREAM, Event};
 use quorate_protocol::fields;
 use quorate_protocol::log;
@@ -212,6 +212,15 @@ impl RecordFollower {
             Err(error) => return failed(error.to_string()),
         };
         self.next = self.position(subscription);
+        if self.next.is_none() && subscription.has_handlers {
+            // A fixed start lets the handlers continue without a gap at another replica, or in this agent's own log.
+            let Some(Response::Answer(ResponseKind::Readable { next })) =
+                self.context.request(RequestKind::Barrier, CONNECT_TIMEOUT).await
+            else {
+                return failed("the end of the log is not known".into());
+            };
+            self.next = Some(next);
+        }
         let start = match self.next {
             Some(_) if std::mem::take(&mut self.is_behind_trim) => Start::First,
             Some(next) => Start::Offset(next),
@@ -222,10 +231,13 @@ impl RecordFollower {
         if let Err(error) = stream.send(Request::Tail(from).encode(0)).await {
             return failed(error.to_string());
         }
-        let mut stop = self.context.stop.clone();
+        let (mut stop, mut published) = (self.context.stop.clone(), self.context.published.clone());
         loop {
+            let gets_log = async { published.wait_for(|published| published.has_log).await.is_ok() };
             let frame = tokio::select! {
                 frame = stream.recv() => frame,
+                // The position can be saved only with the id of this agent's log.
+                true = gets_log, if self.next.is_some() => return FollowExit::Changed,
                 _ = self.handlers.changed() => return FollowExit::Changed,
                 () = self.context.watchers_changed.notified() => return FollowExit::Changed,
                 () = stopped(&mut stop) => return FollowExit::Stopped,
