@@ -62,7 +62,7 @@ impl Dialler {
         };
         let quinn = udp.and_then(|udp| quinn::Endpoint::new_with_abstract_socket(config, None, udp, runtime));
         let quinn = quinn.map_err(|source| BindError::Io { addr: any, source })?;
-        Ok(Self::new(quinn, tuning::dialling_rpc(limits)?, Scopes::default()))
+        Ok(Self::new(quinn, tuning::dialling_rpc(limits, tuning::RpcOrigin::Client)?, Scopes::default()))
     }
 
     /// Returns a dialler for the same socket with other transport settings.

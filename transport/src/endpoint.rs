@@ -94,7 +94,11 @@ impl Endpoint {
         let inner = Arc::new(Inner {
             peer_dialler: Dialler::new(quinn.clone(), tuning::dialling_peer(&limits)?, scopes.clone()),
             bulk_dialler: Dialler::new(quinn.clone(), tuning::dialling_bulk(&limits)?, scopes.clone()),
-            rpc_dialler: Dialler::new(quinn.clone(), tuning::dialling_rpc(&limits)?, scopes.clone()),
+            rpc_dialler: Dialler::new(
+                quinn.clone(),
+                tuning::dialling_rpc(&limits, tuning::RpcOrigin::Agent)?,
+                scopes.clone(),
+            ),
             scopes,
             cluster: identity.cluster(),
             admission: Admission::new(&limits),

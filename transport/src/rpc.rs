@@ -416,8 +416,9 @@ impl RpcClient {
     /// Use this for traffic that can saturate an agent's link, so that it does not delay the agent's heartbeats.
     #[must_use]
     pub fn with_short_queue(self) -> Self {
+        let origin = if self.owns_port { tuning::RpcOrigin::Client } else { tuning::RpcOrigin::Agent };
         // The same limits were accepted when this client was created.
-        let Ok(transport) = tuning::dialling_rpc_with_short_queue(&self.limits) else { return self };
+        let Ok(transport) = tuning::dialling_rpc_with_short_queue(&self.limits, origin) else { return self };
         Self { dialler: self.dialler.with_transport(transport), ..self }
     }
 

@@ -136,21 +136,36 @@ pub(crate) fn dialling_bulk(limits: &Limits) -> Result<Arc<TransportConfig>, Bin
     Ok(Arc::new(config))
 }
 
+/// The kind of program that opens an RPC connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RpcOrigin {
+    /// An agent relays the streams of others, so the connection's window bounds its memory.
+    Agent,
+    /// Only the windows of its streams limit a client, so that a stream which it does not read delays no other.
+    Client,
+}
+
 /// Returns the transport settings for outgoing RPC connections. Keep-alives prevent a client that tails an idle log
 /// from timing out.
-pub(crate) fn dialling_rpc(limits: &Limits) -> Result<Arc<TransportConfig>, BindError> {
-    rpc(limits).map(Arc::new)
+pub(crate) fn dialling_rpc(limits: &Limits, origin: RpcOrigin) -> Result<Arc<TransportConfig>, BindError> {
+    rpc(limits, origin).map(Arc::new)
 }
 
 /// Returns the transport settings for outgoing RPC connections that keep the queue in front of the agent short.
-pub(crate) fn dialling_rpc_with_short_queue(limits: &Limits) -> Result<Arc<TransportConfig>, BindError> {
-    let mut config = rpc(limits)?;
+pub(crate) fn dialling_rpc_with_short_queue(
+    limits: &Limits,
+    origin: RpcOrigin,
+) -> Result<Arc<TransportConfig>, BindError> {
+    let mut config = rpc(limits, origin)?;
     config.congestion_controller_factory(Arc::new(ShortQueueFactory));
     Ok(Arc::new(config))
 }
 
-fn rpc(limits: &Limits) -> Result<TransportConfig, BindError> {
+fn rpc(limits: &Limits, origin: RpcOrigin) -> Result<TransportConfig, BindError> {
     let mut config = common(limits, false);
+    if origin == RpcOrigin::Client {
+        config.receive_window(VarInt::MAX);
+    }
     config
         .max_idle_timeout(Some(idle(limits.rpc_idle)?))
         .keep_alive_interval(Some(limits.rpc_idle / 3))

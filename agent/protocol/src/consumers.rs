@@ -3,10 +3,24 @@
 //! A consumer has one owner at a time. Each owner gets a fencing token that is larger than those of all previous
 //! owners.
 
+use crate::limits::Illegal;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// The maximum number of consumers in one response.
 pub const CONSUMERS_PAGE_MAX: usize = 500;
+/// The duration of a lease, unless its owner has chosen another.
+pub const LEASE_DEFAULT: Duration = Duration::from_secs(10);
+/// The feature level that introduced [`ConsumerRequest::OpenWithLease`].
+pub const LEVEL_LEASES: u32 = 10;
+
+/// Validates the duration of a lease.
+pub fn check_lease(lease: Duration) -> Result<(), Illegal> {
+    if (Duration::from_secs(2)..=Duration::from_secs(3600)).contains(&lease) {
+        return Ok(());
+    }
+    Err(Illegal { what: "lease", shown: String::new(), why: "use 2 seconds to 1 hour".into() })
+}
 
 /// A consumer position to commit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,18 +104,66 @@ pub enum ConsumerRequest {
         /// The consumer's name.
         name: String,
     },
+    /// Like [`Open`](Self::Open), with a lease of another duration than 10 s.
+    #[doc(hidden)]
+    OpenWithLease {
+        name: String,
+        stream: Option<String>,
+        begin: Option<u64>,
+        claim: u64,
+        takes_over: bool,
+        holds_back: bool,
+        number: u64,
+        who: String,
+        lease_ms: u32,
+    },
 }
 
 impl ConsumerRequest {
+    /// Gives a request to open a consumer the duration `lease`, which must be valid.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_lease(self, lease: Duration) -> Self {
+        match self {
+            Self::Open { name, stream, begin, claim, takes_over, holds_back, number, who }
+                if lease != LEASE_DEFAULT =>
+            {
+                let lease_ms = lease.as_millis() as u32;
+                Self::OpenWithLease { name, stream, begin, claim, takes_over, holds_back, number, who, lease_ms }
+            }
+            other => other,
+        }
+    }
+
+    /// Returns the duration of the lease, if this request opens a consumer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lease(&self) -> Option<Duration> {
+        match self {
+            Self::Open { .. } => Some(LEASE_DEFAULT),
+            Self::OpenWithLease { lease_ms, .. } => Some(Duration::from_millis((*lease_ms).into())),
+            _ => None,
+        }
+    }
+
+    /// Returns the feature level that the request needs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn level(&self) -> u32 {
+        if matches!(self, Self::OpenWithLease { .. }) { LEVEL_LEASES } else { 4 }
+    }
+
     /// Returns the name of the consumer that the request targets, or `None` for a list request.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
         match self {
             Self::List { .. } => None,
             Self::Commit { commit, .. } => Some(&commit.consumer),
-            Self::Open { name, .. } | Self::Seek { name, .. } | Self::Move { name, .. } | Self::Drop { name } => {
-                Some(name)
-            }
+            Self::Open { name, .. }
+            | Self::OpenWithLease { name, .. }
+            | Self::Seek { name, .. }
+            | Self::Move { name, .. }
+            | Self::Drop { name } => Some(name),
         }
     }
 }

@@ -100,7 +100,7 @@ fields! {
     events::SeenFrom { name: String, small: f64, large: f64 }
     events::SeenTo { name: String, rtt_ms: Option<f64> }
     events::UserEvent { name: String, payload: Vec<u8>, ltime: u64, from: String, coalesce: bool, offset: Option<u64> }
-    kv::Change { kind: ChangeKind, key: String, value: Bytes, revision: u64 }
+    kv::Change { kind: ChangeKind, key: String, value: Bytes, revision: u64, is_last: bool }
     kv::Compared { holds: bool, current: Option<crate::kv::KeyValue> }
     kv::Deleted { count: u64, revision: u64 }
     kv::KeyValue { key: String, value: Bytes, revision: u64, ttl: Option<Duration> }

@@ -146,6 +146,25 @@ pub fn encode_batch<'a>(records: impl ExactSizeIterator<Item = &'a Record> + Clo
     Ok(out.freeze())
 }
 
+/// Adds `record`, which must have passed [`Record::check`], to `batch`, which may be empty. Fails like [`encode_batch`].
+#[doc(hidden)]
+pub fn add_to_batch(batch: &mut BytesMut, record: &Record) -> Result<(), Malformed> {
+    let count = count(batch).unwrap_or(0) + 1;
+    if count as usize > BATCH_RECORDS_MAX {
+        return Err(Malformed::Count);
+    }
+    if batch.len().max(BATCH_HEADER_BYTES) + record.encoded_len() > BATCH_BYTES_MAX {
+        return Err(Malformed::Length);
+    }
+    if batch.is_empty() {
+        batch.reserve(BATCH_HEADER_BYTES + record.encoded_len());
+        batch.put_slice(&[VERSION, 0, 0, 0, 0, 0, 0, 0]);
+    }
+    batch[4..BATCH_HEADER_BYTES].copy_from_slice(&count.to_le_bytes());
+    record.encode(batch);
+    Ok(())
+}
+
 /// A borrowed view of one record in a batch, with only the fields that the log needs decoded.
 #[derive(Clone, Copy, Debug)]
 pub struct Outline<'a> {
@@ -270,7 +289,7 @@ fn text(bytes: &[u8]) -> Result<&str, Malformed> {
     std::str::from_utf8(bytes).map_err(|_| Malformed::Text)
 }
 
-impl Outline<'_> {
+impl<'b> Outline<'b> {
     /// Returns the record's stream sequence number, which is zero until the leader sets it.
     #[must_use]
     pub fn seq(&self) -> u64 {
@@ -298,7 +317,7 @@ impl Outline<'_> {
     }
 
     /// Returns the key, without decoding the other fields.
-    pub fn key(&self) -> Result<&str, Malformed> {
+    pub fn key(&self) -> Result<&'b str, Malformed> {
         let start = self.lens[0];
         text(self.body.get(start..start + self.lens[1]).ok_or(Malformed::Length)?)
     }

@@ -4,10 +4,11 @@ use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
 use clap::Args;
-use quorate_certs::{ApiToken, KeyHash};
+use quorate_certs::{ApiToken, KeyHash, Role};
 use quorate_client::client::Client;
 use quorate_protocol::diagnosis::AuthorityKind;
-use quorate_server::gateway::backend::{Backend, Readiness, Refusal};
+use quorate_protocol::limits::RECORD_BYTES_MAX_CEILING;
+use quorate_server::gateway::backend::{Backend, Probe, Refusal};
 use quorate_server::gateway::caller::Caller;
 use quorate_server::gateway::listener::{self, Listener};
 use quorate_server::gateway::quota::Quotas;
@@ -15,11 +16,15 @@ use quorate_transport::Limits;
 use quorate_transport::rpc::RpcClient;
 use serde::Serialize;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 
 /// Far more than a few browser tabs use, and far below the usual limit on open files.
 const CONNECTIONS_MAX: usize = 128;
+/// How long a health probe waits for the agent.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Arguments of `quorate console`.
 #[derive(Debug, Args)]
@@ -66,8 +71,23 @@ impl Backend for SingleCaller {
         RpcClient::new(&*self.client.identity()?, env!("CARGO_PKG_VERSION"), 0, Limits::default()).ok()
     }
 
-    fn readiness(&self) -> Readiness {
-        Readiness::Ready
+    fn probe(&self, probe: Probe) -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
+        let client = self.client.with_timeout(PROBE_TIMEOUT);
+        Box::pin(async move {
+            match probe {
+                Probe::Alive => true,
+                Probe::Reads => client.status().await.is_ok(),
+                Probe::Writes => client.barrier().await.is_ok(),
+            }
+        })
+    }
+
+    fn why_reads_are_refused(&self) -> Option<&'static str> {
+        None
+    }
+
+    fn record_bytes_max(&self) -> usize {
+        RECORD_BYTES_MAX_CEILING
     }
 }
 
@@ -81,7 +101,8 @@ pub(crate) async fn run(global: &Global, args: &ConsoleArgs, ui: &Ui) -> Result<
     let token = ApiToken::generate().map_err(|error| CliError::from_parts(Exit::Error, error.what_and_next()))?;
     let url = format!("http://{}/console#token={}", listener.local_addr(), token.reveal());
     let name = client.identity().map(|identity| identity.principal().name().to_string()).unwrap_or_default();
-    let caller = Arc::new(Caller::new(name.clone(), client.clone(), Quotas::default().of(&name)));
+    let role = client.identity().map_or(Role::Admin, |identity| identity.principal().role());
+    let caller = Arc::new(Caller::new(name.clone(), role, client.clone(), Quotas::default().of(&name)));
     if ui.is_json() { ui.json(&ConsoleObject { v: 1, url: &url }) } else { ui.line(&url) }?;
     ui.flush()?;
     ui.note("open this URL in a browser on this machine; end with Ctrl-C");

@@ -52,7 +52,7 @@ async fn open_and_consume(client: &Client, args: &ConsumeArgs, ui: &Ui) -> Resul
         let existing = client.consumer_info(&args.name).await.map_err(|error| consumer_error(error, false))?;
         check_dead_letter(args, existing.and_then(|info| info.stream).as_deref())?;
     }
-    let mut builder = client.consumer(&args.name);
+    let mut builder = client.consumer(&args.name).lease(args.lease);
     if let Some(stream) = &args.stream {
         builder = builder.stream(stream);
     }

@@ -194,7 +194,7 @@ fn not_found(client: &Client, name: &str, flags: &str) -> CliError {
 async fn skip(client: &Client, name: &str, count: u64, yes: bool, ui: &Ui) -> Result<(), CliError> {
     let shown = printable(name);
     let owned = || {
-        let hint = "stop that program first; if it was killed, wait for ten seconds";
+        let hint = "stop that program first; if it was killed, wait until its lease ends, or use `quorate consume NAME --take-over`";
         CliError::new(Exit::Conflict, format!("another program owns the consumer {shown}"), hint)
     };
     if get_consumer(client, name).await?.is_owned {

@@ -34,7 +34,11 @@ pub(crate) async fn run(global: &Global, args: EventArgs, ui: &Ui) -> Result<(),
         let offset = ui
             .record_write(client.durable_event(&args.name, &payload).await.map_err(|error| find::error(error, true)))?;
         client.close().await;
-        return if ui.is_json() { ui.json(&DurableObject { v: 1, offset }) } else { ui.line(&offset.to_string()) };
+        return if ui.is_json() {
+            ui.json(&DurableObject { v: 1, offset, deduped: None })
+        } else {
+            ui.line(&offset.to_string())
+        };
     }
     let ltime =
         ui.record_write(client.event(&args.name, &payload, args.coalesce).await.map_err(find::idempotent_error))?;

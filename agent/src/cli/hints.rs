@@ -4,9 +4,9 @@
 //! hint such as "run `quorate log trim`" would delete records of the wrong log.
 
 /// The commands that concern one log, and so accept `--shard`.
-const LOG_COMMANDS: [&str; 18] = [
+const LOG_COMMANDS: [&str; 19] = [
     "append", "backup", "consume", "consumer", "export", "import", "kv", "lock", "locks", "log", "machine", "recover",
-    "status", "stream", "tail", "transfer", "verify", "view",
+    "status", "stream", "tail", "transfer", "unlock", "verify", "view",
 ];
 
 /// Returns `text` with `--shard` added to each command in backticks that concerns one log and selects none yet.

@@ -85,6 +85,7 @@ mod top;
 mod topic;
 mod transfer;
 mod trim;
+mod unlock;
 mod unquoted;
 mod verify;
 mod view;
@@ -170,6 +171,8 @@ enum Command {
     Lock(lock::LockArgs),
     /// List the locks that are held
     Locks(locks::LocksArgs),
+    /// Take a lock from its holder, such as a dead one with a long time to live
+    Unlock(unlock::UnlockArgs),
     /// List, inspect or drop state machines, and resolve a divergence of their replicas
     Machine(machine::MachineArgs),
     /// Broadcast an event to all members; their handlers run, and `watch` shows it
@@ -348,6 +351,7 @@ fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
                 Command::Topic(command) => topic::run(&global, &command, ui).await,
                 Command::Kv(args) => kv::run(&global, args, ui).await,
                 Command::Locks(args) => locks::run(&global, &args, ui).await,
+                Command::Unlock(args) => unlock::run(&global, &args, ui).await,
                 Command::Machine(args) => machine::run(&global, &args, ui).await,
                 Command::Event(args) => event::run(&global, args, ui).await,
                 Command::Query(args) => query::run(&global, args, ui).await,
@@ -539,6 +543,7 @@ mod tests {
                 "kv",
                 "lock",
                 "locks",
+                "unlock",
                 "machine",
                 "event",
                 "query",

@@ -44,7 +44,7 @@ impl Client {
         }
     }
 
-    async fn call_machine<T: DeserializeOwned>(
+    pub(super) async fn call_machine<T: DeserializeOwned>(
         &self,
         request: MachineRequest,
         level: u32,

@@ -69,7 +69,7 @@ pub use group::SHARD_PAUSE;
 pub use group::{Worker, WorkerGroup};
 pub use identity_files::IdentityFiles;
 pub use item::Item;
-pub use kv::Changes;
+pub use kv::{Changes, Deduplicated};
 pub use kv::{KeyWatch, Kv, ListBuilder, PutBuilder, Txn};
 pub use lock::{Acquire, LockFailure};
 pub use lock::{Lock, LockBuilder};

@@ -122,6 +122,11 @@ impl Tail {
         self.reader.as_ref().is_some_and(|reader| !reader.ready.is_empty())
     }
 
+    /// Returns the next record if it is buffered, without taking it.
+    pub(super) fn peek(&self) -> Option<&Item> {
+        self.reader.as_ref()?.ready.front()
+    }
+
     /// Returns the next record if it is buffered.
     pub(super) fn take_ready(&mut self) -> Option<Item> {
         self.reader.as_mut()?.ready.pop_front()

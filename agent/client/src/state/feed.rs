@@ -6,11 +6,8 @@ use quorate_protocol::log;
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-/// How long a tail stays open while the replica takes no records. The unread data of a few such tails fills the
-/// flow-control window of their connection, which blocks all other tails and responses on it.
-const STALL_MAX: Duration = Duration::from_millis(200);
 /// The interval at which the reader checks why no records arrive.
 const TROUBLE_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -53,36 +50,32 @@ impl Feed {
 async fn read(
     client: Client,
     stream: String,
-    mut offset: u64,
+    offset: u64,
     batches: mpsc::Sender<Batch>,
     trouble: watch::Sender<Option<ClientError>>,
 ) {
-    loop {
-        let (start, stream) = (Start::Offset(offset), Some(stream.clone()));
-        let mut tail = client.tail(TailFrom { start, follow: true, stream, ..TailFrom::default() }).persistent();
-        let current_trouble = tail.trouble_reporter();
-        let report = async {
-            loop {
-                sleep(TROUBLE_INTERVAL).await;
-                trouble.send_replace(current_trouble());
-            }
-        };
-        let last = tokio::select! {
-            last = forward(&mut tail, &batches) => last,
-            never = report => never,
-        };
-        offset = tail.position().unwrap_or(offset);
-        drop(tail);
-        trouble.send_replace(None);
-        let has_failed = last.is_err();
-        if batches.send(last).await.is_err() || has_failed {
-            return;
+    let (start, stream) = (Start::Offset(offset), Some(stream));
+    let mut tail = client.tail(TailFrom { start, follow: true, stream, ..TailFrom::default() }).persistent();
+    let current_trouble = tail.trouble_reporter();
+    let report = async {
+        loop {
+            sleep(TROUBLE_INTERVAL).await;
+            trouble.send_replace(current_trouble());
         }
+    };
+    let result = tokio::select! {
+        result = forward(&mut tail, &batches) => result,
+        never = report => never,
+    };
+    drop(tail);
+    trouble.send_replace(None);
+    if let Err(error) = result {
+        let _ = batches.send(Err(error)).await;
     }
 }
 
-/// Sends the tail's records to the replica. Returns a permanent error, or a batch that the replica did not take in time.
-async fn forward(tail: &mut Tail, batches: &mpsc::Sender<Batch>) -> Batch {
+/// Sends the tail's records to the replica, until that has ended or the tail has a permanent error.
+async fn forward(tail: &mut Tail, batches: &mpsc::Sender<Batch>) -> Result<(), ClientError> {
     let (mut batch, mut last_error) = (Vec::new(), None);
     loop {
         match tail.next().await {
@@ -95,9 +88,8 @@ async fn forward(tail: &mut Tail, batches: &mpsc::Sender<Batch>) -> Batch {
             Some(Err(error)) => return Err(error),
             None => return Err(last_error.unwrap_or(ClientError::Protocol { why: "the agent ended the tail".into() })),
         }
-        if !tail.is_ready() && !batch.is_empty() {
-            let Ok(Ok(permit)) = timeout(STALL_MAX, batches.reserve()).await else { return Ok(batch) };
-            permit.send(Ok(std::mem::take(&mut batch)));
+        if !tail.is_ready() && !batch.is_empty() && batches.send(Ok(std::mem::take(&mut batch))).await.is_err() {
+            return Ok(());
         }
     }
 }

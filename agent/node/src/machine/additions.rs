@@ -17,6 +17,8 @@ enum Item {
     Span(Span),
     /// The feature level of the log, in a state whose registry lists a lower one.
     Level(u32),
+    /// A consumer's id, and the duration of its lease in microseconds.
+    ConsumerLease(u128, u64),
 }
 
 /// Writes the section, unless it is empty.
@@ -24,7 +26,8 @@ pub(super) fn save<S: Sections>(state: &State, to: &mut S) -> Result<(), S::Erro
     let setting = state.registry.replace_urgent_after_ms.map(Item::ReplaceUrgentAfterMs);
     let spans = state.keep.timeline.spans().iter().copied().map(Item::Span);
     let level = state.registry.unlisted_level.map(Item::Level);
-    let items: Vec<Item> = setting.into_iter().chain(spans).chain(level).collect();
+    let leases = state.consumers.chosen_leases().map(|(id, lease_us)| Item::ConsumerLease(id, lease_us));
+    let items: Vec<Item> = setting.into_iter().chain(spans).chain(level).chain(leases).collect();
     if !items.is_empty() {
         to.section(SECTION, items.len())?;
     }
@@ -37,6 +40,7 @@ pub(super) fn load(state: &mut State, item: &[u8]) -> Option<()> {
         Item::ReplaceUrgentAfterMs(ms) => state.registry.replace_urgent_after_ms = Some(ms),
         Item::Span(span) => state.keep.timeline.load(span)?,
         Item::Level(level) => state.registry.command(Command::RaiseLevel { level }),
+        Item::ConsumerLease(id, lease_us) => state.consumers.load_lease(id, lease_us)?,
     }
     Some(())
 }

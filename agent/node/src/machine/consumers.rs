@@ -8,7 +8,7 @@ use super::log::LogMachine;
 use super::teams::TeamCounts;
 use super::traits::{ApplyContext, Machine};
 use quorate_protocol::codec;
-use quorate_protocol::consumers::{Commit, ConsumerRequest};
+use quorate_protocol::consumers::{Commit, ConsumerRequest, LEASE_DEFAULT};
 use quorate_protocol::record::{self, dedup_header::ConsumerCommit};
 use quorate_protocol::unlisted_variant;
 use quorate_raft::mutant;
@@ -17,9 +17,9 @@ use serde::{Deserialize, Serialize};
 
 /// The maximum number of consumers.
 pub const CONSUMERS_MAX: usize = 16_384;
-/// The duration of a consumer lease, in microseconds. The lease runs only while the log has a leader. A client that
-/// does not renew its lease in time loses ownership of the consumer.
-pub(crate) const LEASE_US: u64 = 10_000_000;
+/// The default duration of a consumer lease, in microseconds. The lease runs only while the log has a leader. A client
+/// that does not renew its lease in time loses ownership of the consumer.
+const LEASE_US: u64 = LEASE_DEFAULT.as_micros() as u64;
 
 /// The replicated state of one consumer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,9 +46,16 @@ pub(crate) struct Consumer {
     /// The certificate name of the most recent owner.
     #[serde(default)]
     pub(crate) owner: Box<str>,
+    /// The duration of the lease in microseconds, unless it is the default. It is stored in the section of `additions`.
+    #[serde(skip)]
+    chosen_lease_us: Option<u64>,
 }
 
 impl Consumer {
+    pub(crate) fn lease_us(&self) -> u64 {
+        self.chosen_lease_us.unwrap_or(LEASE_US)
+    }
+
     /// Returns whether the consumer has processed all records available to it.
     pub(crate) fn is_idle(&self, log: &LogMachine) -> bool {
         self.stream.as_ref().map_or(self.position >= log.next_offset(), |stream| log.ends_before(stream, self.position))
@@ -117,6 +124,16 @@ impl Consumers {
         self.all.iter().map(|(_, consumer)| consumer).filter(|consumer| !consumer.name.is_empty())
     }
 
+    /// Returns the id and the duration in microseconds of each lease that does not have the default one.
+    pub(super) fn chosen_leases(&self) -> impl Iterator<Item = (u128, u64)> {
+        self.all.iter().filter_map(|(id, consumer)| Some((*id, consumer.chosen_lease_us?)))
+    }
+
+    /// Loads one of the [`chosen_leases`](Self::chosen_leases). Returns `None` if there is no such consumer.
+    pub(super) fn load_lease(&mut self, id: u128, lease_us: u64) -> Option<()> {
+        self.all.get_mut(&id).map(|consumer| consumer.chosen_lease_us = Some(lease_us))
+    }
+
     /// Returns the consumers that retention waits for. A consumer whose stream has no new records is excluded, however
     /// old its offset is.
     pub(crate) fn blocking_retention<'a>(&'a self, log: &'a LogMachine) -> impl Iterator<Item = &'a Consumer> {
@@ -133,7 +150,8 @@ impl Consumers {
     #[doc(hidden)]
     pub fn invalidate_tokens(&mut self) {
         for (id, consumer) in self.all.clone().iter() {
-            self.all.set::<u128>(*id, Consumer { token: 0, claim: 0, until_us: 0, ..consumer.clone() });
+            let unowned = Consumer { token: 0, claim: 0, until_us: 0, chosen_lease_us: None, ..consumer.clone() };
+            self.all.set::<u128>(*id, unowned);
         }
     }
 
@@ -148,9 +166,11 @@ impl Consumers {
     /// earlier request in the same entry may since have made this request invalid. In that case this request has no
     /// effect.
     fn command(&mut self, command: ConsumerRequest, time: i64, lease_clock_us: u64) {
+        let chosen_lease_us = command.lease().map(|lease| lease.as_micros() as u64).filter(|us| *us != LEASE_US);
         #[deny(clippy::wildcard_enum_match_arm)]
         match command {
-            ConsumerRequest::Open { name, stream, begin, claim, holds_back, number, who, .. } => {
+            ConsumerRequest::Open { name, stream, begin, claim, holds_back, number, who, .. }
+            | ConsumerRequest::OpenWithLease { name, stream, begin, claim, holds_back, number, who, .. } => {
                 let id = id_of(&name);
                 let before = self.get(id).cloned();
                 // The leader may propose a request again before it has applied the first copy.
@@ -158,17 +178,29 @@ impl Consumers {
                 if is_duplicate || before.is_none() && self.len() >= CONSUMERS_MAX {
                     return;
                 }
-                let (token, until_us) = (self.new_token(time), lease_clock_us + LEASE_US);
+                let (token, until_us) = (self.new_token(time), lease_clock_us + chosen_lease_us.unwrap_or(LEASE_US));
                 let (name, stream, owner) = (name.into(), stream.map(Into::into), who.into());
                 let owned = match before {
                     Some(before) if !before.name.is_empty() => {
                         let holds_back = holds_back || before.holds_back;
-                        Consumer { token, claim, until_us, holds_back, owner, ..before }
+                        Consumer { token, claim, until_us, holds_back, owner, chosen_lease_us, ..before }
                     }
                     before => {
                         let (position, number) = before
                             .map_or((begin.unwrap_or(0), number), |recorded| (recorded.position, recorded.number));
-                        Consumer { id, name, stream, position, number, token, claim, until_us, holds_back, owner }
+                        Consumer {
+                            id,
+                            name,
+                            stream,
+                            position,
+                            number,
+                            token,
+                            claim,
+                            until_us,
+                            holds_back,
+                            owner,
+                            chosen_lease_us,
+                        }
                     }
                 };
                 self.put(owned);
@@ -191,7 +223,8 @@ impl Consumers {
                 if self.get(id).is_some_and(|consumer| consumer.token == token) {
                     let token = self.new_token(time);
                     if let Some(consumer) = self.all.get_mut(&id) {
-                        (consumer.token, consumer.claim, consumer.until_us) = (token, claim, lease_clock_us + LEASE_US);
+                        (consumer.token, consumer.claim) = (token, claim);
+                        consumer.until_us = lease_clock_us + consumer.lease_us();
                         (consumer.position, consumer.number) = (position, number);
                     }
                 }
@@ -207,7 +240,7 @@ impl Consumers {
         if self.commit(consumer_commit)
             && let Some(consumer) = self.all.get_mut(&consumer_commit.id)
         {
-            consumer.until_us = if releases { 0 } else { lease_clock_us + LEASE_US };
+            consumer.until_us = if releases { 0 } else { lease_clock_us + consumer.lease_us() };
         }
     }
 

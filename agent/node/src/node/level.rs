@@ -14,7 +14,7 @@
 //! | 7 | users' state machines: their reserved streams and snapshots, and pins that limit trims |
 //! | 8 | topics: commands for the catalog. Its files, frames and threads exist only after the first `topic create` |
 //! | 9 | the access table: its commands, its checkpoint section, and its distribution to all agents |
-//! | 10 | retention by age measures elapsed time; the autopilot setting `replace_urgent_after` |
+//! | 10 | retention by age measures elapsed time; the autopilot setting `replace_urgent_after`; consumers' leases of other durations |
 //!
 //! Version 0.1.0 was released at level 2 and again at level 4; version 0.1.1 at level 9. Version 0.1.2 supports level 10.
 //! A new log still starts at level 1, so that every cluster exercises the upgrade path.

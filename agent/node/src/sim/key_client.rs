@@ -145,7 +145,7 @@ impl KeyClient {
             13 | 14 => {
                 let repeated = self.with_id.take().filter(|_| self.random.chance(500));
                 let (key, mutation) = repeated.unwrap_or_else(|| {
-                    let id = IdempotencyKey { client: "sim".into(), id: number.to_string() };
+                    let id = IdempotencyKey { client: "sim".into(), id: number.to_string(), is_strict: false };
                     (id, self.transaction(Vec::new(), number, key))
                 });
                 (id, self.with_id) = (Some(key.clone()), Some((key, mutation.clone())));

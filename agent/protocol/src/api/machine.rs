@@ -46,6 +46,10 @@ pub struct MachineRequest {
     /// The memory to reserve for the response, if it is less than the maximum.
     #[serde(default)]
     response_bytes_max: Option<u32>,
+    /// Whether an admin sends the command in no client's name. The agent clears this and `client` before it passes the
+    /// command on, so the leader need not know the field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub overrides_owner: bool,
 }
 
 impl MachineRequest {
@@ -64,11 +68,12 @@ impl MachineRequest {
             body: crate::codec::encode_named(command),
             client: String::new(),
             response_bytes_max: None,
+            overrides_owner: false,
         }
     }
 
     pub fn query<P: Protocol>(query: &P::Query) -> Self {
         let (body, response_bytes_max) = (crate::codec::encode_named(query), Some(P::response_bytes_max(query) as u32));
-        Self { machine: P::ID, is_query: true, body, client: String::new(), response_bytes_max }
+        Self { machine: P::ID, is_query: true, body, client: String::new(), response_bytes_max, overrides_owner: false }
     }
 }

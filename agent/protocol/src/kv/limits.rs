@@ -34,6 +34,10 @@ pub const LOCK_LEASES_MAX: u64 = 16_384;
 
 /// The feature level that introduced keys and locks.
 pub const LEVEL_KEYS: u32 = 6;
+/// The feature level of agents that can decode a strict idempotency key.
+pub const LEVEL_STRICT_IDS: u32 = 10;
+/// The feature level of agents through which an admin can end the lock of another client.
+pub const LEVEL_UNLOCK: u32 = 10;
 
 /// Validates the name of a store: 1 to 64 characters from `A-Z a-z 0-9 . _ : / -`.
 pub fn check_store(store: &str) -> Result<(), Illegal> {
@@ -55,6 +59,22 @@ pub fn check_key(key: &str) -> Result<(), Illegal> {
 /// Validates a prefix of keys. Unlike a key, it may be empty.
 pub fn check_prefix(prefix: &str) -> Result<(), Illegal> {
     check_record_key(prefix).map_err(|illegal| Illegal { what: "prefix", ..illegal })
+}
+
+/// Validates the numbers of a transaction's comparisons and operations.
+pub fn check_txn_counts(compares: usize, operations: usize) -> Result<(), Illegal> {
+    for (what, count) in [("comparisons", compares), ("operations", operations)] {
+        if count > TXN_OPERATIONS_MAX {
+            let why = format!("at most {TXN_OPERATIONS_MAX} {what}, this has {count}; split it");
+            return Err(out_of_range("transaction", why));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether a write of keys is illegal only because it is too large.
+pub fn is_too_large(illegal: &Illegal) -> bool {
+    matches!(illegal.what, "transaction" | "value")
 }
 
 /// Returns the error for a quantity that is outside its limits.

@@ -2,7 +2,7 @@
 
 use super::binary;
 use super::limits::{
-    TOTAL_BYTES_MAX, TXN_BYTES_MAX, TXN_OPERATIONS_MAX, VALUE_BYTES_MAX, check_key, check_prefix, check_store,
+    TOTAL_BYTES_MAX, TXN_BYTES_MAX, VALUE_BYTES_MAX, check_key, check_prefix, check_store, check_txn_counts,
     out_of_range,
 };
 use super::types::{Compare, Compared, KeyValue, OperationResult, Page, Usage};
@@ -69,6 +69,10 @@ pub struct IdempotencyKey {
     /// The client's name. The agent fills it in from the certificate.
     pub client: String,
     pub id: String,
+    /// Whether a used id is answered with [`Body::Repeated`] or [`Body::IdReused`]. It is set only for an agent that
+    /// supports [`LEVEL_STRICT_IDS`](super::LEVEL_STRICT_IDS), because older ones cannot decode it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_strict: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,6 +138,10 @@ pub enum Body {
     },
     /// A write with this idempotency key has succeeded, and its outcome is the `result` record at this offset.
     StoredAt(u64),
+    /// A write with this strict idempotency key has succeeded, and its last record has this revision.
+    Repeated(u64),
+    /// This strict idempotency key belongs to a write with other keys or operations. Nothing was written.
+    IdReused,
 }
 
 /// The result of a write. It is also the value of a `result` record, so its encoding is a stored format.
@@ -170,6 +178,18 @@ impl KeysRequest {
         if let Action::Write(write) = &self.action { &write.client } else { "" }
     }
 
+    /// Makes the request decodable for an agent below [`LEVEL_STRICT_IDS`](super::LEVEL_STRICT_IDS).
+    pub fn relax_id(&mut self) {
+        if let Action::Write(Write { id: Some(id), .. }) = &mut self.action {
+            id.is_strict = false;
+        }
+    }
+
+    /// Returns whether the request deletes a prefix with an idempotency key, which older leaders consider invalid.
+    pub fn has_id_for_prefix(&self) -> bool {
+        matches!(self.action, Action::Write(Write { id: Some(_), mutation: Mutation::DeletePrefix(_), .. }))
+    }
+
     pub fn is_read(&self) -> bool {
         matches!(self.action, Action::Read(..))
     }
@@ -180,8 +200,13 @@ impl Write {
         if let Some(IdempotencyKey { id, .. }) = &self.id {
             check_id("id", id)?;
             // The id is written to the log, which the role `read` must not cause.
-            if !matches!(&self.mutation, Mutation::Txn(txn) if !txn.is_read_only()) {
-                return Err(out_of_range("id", "only a write with a put or a delete of a key can have one".into()));
+            let changes_keys = match &self.mutation {
+                Mutation::Txn(txn) => !txn.is_read_only(),
+                Mutation::DeletePrefix(_) => true,
+                Mutation::SetLimit { .. } => false,
+            };
+            if !changes_keys {
+                return Err(out_of_range("id", "only a write with a put or a delete can have one".into()));
             }
         }
         match &self.mutation {
@@ -200,13 +225,9 @@ impl Write {
 }
 
 impl Txn {
-    fn check(&self, value_bytes_max: usize) -> Result<(), Illegal> {
-        for (what, count) in [("comparisons", self.compares.len()), ("operations", self.operations.len())] {
-            if count > TXN_OPERATIONS_MAX {
-                let why = format!("at most {TXN_OPERATIONS_MAX} {what}, this has {count}; split it");
-                return Err(out_of_range("transaction", why));
-            }
-        }
+    #[doc(hidden)]
+    pub fn check(&self, value_bytes_max: usize) -> Result<(), Illegal> {
+        check_txn_counts(self.compares.len(), self.operations.len())?;
         for compare in &self.compares {
             match compare {
                 Compare::Revision { key, .. } | Compare::Value { key, .. } | Compare::Absent { key } => check_key(key)?,

@@ -155,6 +155,9 @@ pub struct Change {
     pub value: Bytes,
     /// The revision of the change.
     pub revision: u64,
+    /// Whether a copy of the watched keys is consistent after this change. It is `false` if more changes of the same
+    /// transaction may follow, and for existing keys until the copy is complete.
+    pub is_last: bool,
 }
 
 /// The kinds of [`Change`].

@@ -56,7 +56,7 @@ pub struct DedupHeader {
     pub commit: Option<ConsumerCommit>,
     /// How far the producer has read its input. Ignored unless `key` is a producer.
     pub progress: Option<Progress>,
-    /// The number of records in the append.
+    /// The number of records in the append. For a write of keys, its fingerprint, or 1 if that is unknown.
     pub count: u32,
     /// When the append was written, in seconds on a clock that advances only while the log has a leader (the lease
     /// clock).

@@ -24,6 +24,8 @@ pub const RESULT_STREAM: &str = "$txn/";
 
 /// The header that names the offset of the stream's previous record.
 pub const AFTER: &str = "after";
+/// The header of the last record of a client's write.
+pub const WRITE: &str = "write";
 
 /// The type of a record of the key-value store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -56,6 +58,13 @@ impl Kind {
         let all = [Self::Put, Self::Delete, Self::Expire, Self::DeletePrefix, Self::Result, Self::Limit];
         all.into_iter().find(|kind| kind.name() == name)
     }
+}
+
+/// Returns whether a store has no change from the offset `position` up to its record `stored` at `offset`.
+pub fn follows_directly(position: u64, offset: u64, stored: &super::Stored) -> bool {
+    let named = stored.record.headers.iter().find(|(name, _)| name == AFTER);
+    let previous = named.map_or(offset.checked_sub(1), |(_, offset)| offset.parse().ok());
+    stored.seq == 1 || previous.is_some_and(|previous| previous < position)
 }
 
 /// Returns whether a record with this type and key changes any key that starts with `prefix`.

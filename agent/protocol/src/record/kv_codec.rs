@@ -1,11 +1,10 @@
 //! Encodes and decodes the records of the key-value store, whose format [`kv`](super::kv) describes.
 
-use super::kv::{AFTER, Kind, RESULT_STREAM, STORE_STREAM};
+use super::kv::{AFTER, Kind, RESULT_STREAM, STORE_STREAM, WRITE};
 use super::{BATCH_HEADER_BYTES, Malformed, Outline, RECORD_HEADER_BYTES, VERSION};
 use bytes::{BufMut, BytesMut};
 
 const LIMIT_STREAM: &str = "$kv";
-const WRITE: &str = "write";
 const TTL: &str = "ttl";
 const REVISION: &str = "revision";
 

@@ -4,6 +4,7 @@ use super::caller::Caller;
 use crate::accept::EvictionGuard;
 use quorate_protocol::diagnosis::AuthorityKind;
 use quorate_transport::rpc::RpcClient;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +14,14 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns the caller that has the bearer token `token`, or that has none. It is asked for each request.
     fn authenticate(&self, token: Option<&str>) -> Result<Arc<Caller>, Refusal>;
 
-    fn readiness(&self) -> Readiness;
+    /// Returns whether `probe` passes.
+    fn probe(&self, probe: Probe) -> Pin<Box<dyn Future<Output = bool> + Send + '_>>;
+
+    /// Returns why reads are refused at once, if they are.
+    fn why_reads_are_refused(&self) -> Option<&'static str>;
+
+    /// Returns the size of the largest value of a record that may be accepted.
+    fn record_bytes_max(&self) -> usize;
 
     /// Returns who issues the cluster's certificates. This must not need a leader, because the doctor's advice depends
     /// on it.
@@ -33,15 +41,13 @@ pub enum Refusal {
     Unavailable(String),
 }
 
-/// Whether reads can be served, or else why not.
+/// The question of a health probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(hidden)]
-pub enum Readiness {
-    Ready,
-    /// Reads wait.
-    Starting(&'static str),
-    /// Reads are refused.
-    Leaving(&'static str),
+pub enum Probe {
+    Alive,
+    Reads,
+    Writes,
 }
 
 /// Whether a request on a connection has had a valid token, which protects the connection from eviction. The listener

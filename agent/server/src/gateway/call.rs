@@ -1,17 +1,18 @@
 //! The head of an authenticated request, as a handler gets it.
 
-use super::backend::{Backend, Readiness};
-use super::body::{self, BodyRead, Payload};
+use super::backend::Backend;
+use super::body::{self, BodyRead, Limit, Payload};
 use super::caller::Caller;
 use super::logs::Logs;
-use super::problem::{Problem, ProblemCode};
+use super::problem::{Problem, ProblemCode, ROLE_HINT};
 use super::query::{DurationParam, Query};
 use axum::body::Body;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName};
+use axum::http::{HeaderMap, HeaderName, StatusCode};
 use futures_util::future::BoxFuture;
-use quorate_client::client::{Client, Member, TIMEOUT_DEFAULT, new_nonce};
+use quorate_certs::Role;
+use quorate_client::client::{Client, Deduplicated, Member, TIMEOUT_DEFAULT, new_nonce};
 use quorate_protocol::diagnosis::AuthorityKind;
 use quorate_protocol::limits::check_id;
 use serde::Deserialize;
@@ -50,8 +51,8 @@ pub(super) struct CommonParams {
 #[into_params(parameter_in = Header)]
 #[expect(dead_code, reason = "it only describes the header")]
 pub(super) struct IdempotencyHeader {
-    /// A request that is repeated with the same key is applied once, and gets the first answer. A request that opens
-    /// or acquires something is recognized only until another client has done so.
+    /// A request that is repeated with the same key is applied once, and gets the first answer. Each request needs a key
+    /// of its own. One that opens or acquires something is recognized only until another client has done so.
     #[param(rename = "Idempotency-Key", nullable = false, min_length = 1)]
     key: Option<String>,
 }
@@ -106,10 +107,39 @@ impl<P> Call<P> {
     }
 
     /// Returns the number by which the leader recognizes a repeated request to open or acquire something. It is random
-    /// if there is no idempotency key.
-    pub(super) fn claim(&self) -> Result<u64, Problem> {
+    /// if there is no idempotency key. Requests with different `value`s are different contenders.
+    pub(super) fn claim(&self, value: &str) -> Result<u64, Problem> {
         let Some(key) = self.idempotency_key()? else { return new_nonce().map_err(Problem::of_read) };
-        Ok(xxhash_rust::xxh3::xxh3_64(format!("{}\0{key}", self.caller.name).as_bytes()).max(1))
+        let separator = if value.is_empty() { "" } else { "\0" };
+        Ok(xxhash_rust::xxh3::xxh3_64(format!("{}\0{key}{separator}{value}", self.caller.name).as_bytes()).max(1))
+    }
+
+    /// Returns the result of a write of keys and, if the request has an idempotency key, whether it is a repetition.
+    pub(super) fn deduplicated<T>(&self, written: Deduplicated<T>) -> Result<(T, Option<bool>), Problem> {
+        match written {
+            Deduplicated::Applied(result) => Ok((result, self.headers.contains_key(IDEMPOTENCY_KEY).then_some(false))),
+            Deduplicated::Repeated(result) | Deduplicated::RepeatedInPart(result) => Ok((result, Some(true))),
+            Deduplicated::Reused => {
+                let what = "the Idempotency-Key belongs to a write with other keys or operations";
+                let problem = Problem::usage(what, "give each write a key of its own");
+                Err(problem.with_status(StatusCode::UNPROCESSABLE_ENTITY))
+            }
+        }
+    }
+
+    /// Fails if the caller lacks `role`. The agent checks that too, but only once the body has been read.
+    pub(super) fn require(&self, role: Role) -> Result<(), Problem> {
+        if self.caller.role >= role {
+            return Ok(());
+        }
+        let what = format!("{} may not do this: the role {role} is needed", self.caller.name);
+        Err(Problem::new(ProblemCode::NotAuthorised, what, ROLE_HINT))
+    }
+
+    /// Returns the limit of a record's value.
+    pub(super) fn value_limit(&self) -> Limit {
+        let hint = "split it, or store it elsewhere and append a reference";
+        Limit { what: "a value", bytes: self.backend.record_bytes_max(), hint }
     }
 
     pub(super) fn authority_kind(&self) -> AuthorityKind {
@@ -136,10 +166,7 @@ impl<P> Call<P> {
 }
 
 fn check_serves_reads(backend: &dyn Backend) -> Result<(), Problem> {
-    match backend.readiness() {
-        Readiness::Leaving(why) => Err(Problem::unreachable(why)),
-        Readiness::Ready | Readiness::Starting(_) => Ok(()),
-    }
+    backend.why_reads_are_refused().map_or(Ok(()), |why| Err(Problem::unreachable(why)))
 }
 
 impl<P: Sync> Call<P> {
@@ -156,8 +183,8 @@ impl<P: Sync> Call<P> {
     }
 
     /// Reads the request's body. It counts against the caller's quota until the result is dropped.
-    pub(super) async fn body(&self, body: Body) -> Result<Payload, Problem> {
-        let payload = body::read(body, &self.headers, &self.caller.quota, self.client.timeout()).await?;
+    pub(super) async fn body(&self, body: Body, limit: Limit) -> Result<Payload, Problem> {
+        let payload = body::read(body, limit, &self.headers, &self.caller.quota, self.client.timeout()).await?;
         self.body_read.iter().for_each(BodyRead::set);
         Ok(payload)
     }

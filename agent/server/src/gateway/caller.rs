@@ -3,6 +3,7 @@
 use super::lags::LagCache;
 use super::logs::TopicCache;
 use super::quota::Quota;
+use quorate_certs::Role;
 use quorate_client::client::Client;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -11,6 +12,7 @@ use tokio::sync::watch;
 pub struct Caller {
     /// `NAME`, or `TEAM/NAME`.
     pub(super) name: String,
+    pub(super) role: Role,
     pub(super) client: Client,
     pub(super) quota: Arc<Quota>,
     pub(super) topics: TopicCache,
@@ -21,9 +23,9 @@ pub struct Caller {
 
 impl Caller {
     #[doc(hidden)]
-    pub fn new(name: String, client: Client, quota: Arc<Quota>) -> Self {
+    pub fn new(name: String, role: Role, client: Client, quota: Arc<Quota>) -> Self {
         let (topics, lags) = Default::default();
-        Self { name, client, quota, topics, lags, end: watch::Sender::new(None) }
+        Self { name, role, client, quota, topics, lags, end: watch::Sender::new(None) }
     }
 
     /// Ends the caller's streams and waiting requests, because its token is no longer valid.

@@ -5,6 +5,7 @@
 //! tag      = 16 hex digits, the hash of the logs' ids
 //! stream   = the name in hex, if one whole stream is read
 //! position = offset [ "s" next sequence number ] [ "u" end of the range ] [ "f" consumer's fencing token ]
+//!            [ "l" consumer's lease in milliseconds, unless it is the default ]
 //! ```
 
 use super::problem::{Problem, ProblemCode};
@@ -65,6 +66,8 @@ pub(super) struct Position {
     pub(super) until: Option<u64>,
     /// The fencing token of the consumer in this log.
     pub(super) fence: Option<u64>,
+    /// The duration of the consumer's lease, unless it is the default.
+    pub(super) lease_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,8 +107,8 @@ impl Cursor {
                 Some((rest, number)) => number.parse().ok().inspect(|_| text = rest).map(Some),
                 None => Some(None),
             };
-            let (fence, until, next_seq) = (suffix('f')?, suffix('u')?, suffix('s')?);
-            Some(Position { next: text.parse().ok()?, next_seq, until, fence })
+            let (lease_ms, fence, until, next_seq) = (suffix('l')?, suffix('f')?, suffix('u')?, suffix('s')?);
+            Some(Position { next: text.parse().ok()?, next_seq, until, fence, lease_ms })
         };
         Some(Self {
             tag: tag.parse().ok()?,
@@ -130,9 +133,9 @@ impl fmt::Display for Cursor {
         if let Some(stream) = &self.stream {
             write!(f, ".{}", hex::encode(stream))?;
         }
-        for Position { next, next_seq, until, fence } in &self.positions {
+        for Position { next, next_seq, until, fence, lease_ms } in &self.positions {
             write!(f, "-{next}")?;
-            for (letter, number) in [('s', next_seq), ('u', until), ('f', fence)] {
+            for (letter, number) in [('s', next_seq), ('u', until), ('f', fence), ('l', lease_ms)] {
                 number.map_or(Ok(()), |number| write!(f, "{letter}{number}"))?;
             }
         }
@@ -146,10 +149,11 @@ mod tests {
 
     #[test]
     fn stored_cursors_keep_their_meaning() {
-        let text = format!("{}.612f62-7s3f9-0u12", LogTag::of(&["ab", "cd"]));
+        let text = format!("{}.612f62-7s3f9-0u12-1f2l3000", LogTag::of(&["ab", "cd"]));
         let positions = vec![
-            Position { next: 7, next_seq: Some(3), until: None, fence: Some(9) },
+            Position { next: 7, next_seq: Some(3), until: None, fence: Some(9), lease_ms: None },
             Position { until: Some(12), ..Position::default() },
+            Position { next: 1, fence: Some(2), lease_ms: Some(3000), ..Position::default() },
         ];
         let cursor = Cursor { tag: LogTag(0x6497_a96f_53a8_9890), stream: Some("a/b".into()), positions };
         assert_eq!((Cursor::parse(&text).unwrap(), cursor.to_string()), (cursor, text));

@@ -8,6 +8,7 @@
 //! | `backend`, `caller` | what serves the requests of each caller, and its limits |
 //! | `call`, `query`, `body`, `preconditions` | the parts of a request |
 //! | `routes`, `openapi` | the operations and their description |
+//! | `probes` | the health probes |
 //! | `reader`, `cursor`, `sse` | reading logs in pages and as events |
 //! | `problem`, `response`, `reserved` | responses |
 
@@ -24,6 +25,7 @@ mod logs;
 pub mod openapi;
 mod page;
 mod preconditions;
+mod probes;
 mod problem;
 mod query;
 pub mod quota;
@@ -34,14 +36,15 @@ mod routes;
 mod selection;
 mod sse;
 
-use axum::extract::{Request, State};
+use axum::body::HttpBody;
+use axum::extract::Request;
 use axum::http::header::{self, HeaderName, HeaderValue};
-use axum::http::{Method, StatusCode, Uri};
+use axum::http::{Method, StatusCode, Uri, Version};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use axum::{Router, middleware};
-use backend::{Backend, Readiness};
+use backend::Backend;
 use problem::Problem;
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,9 +61,10 @@ pub fn router(backend: Arc<dyn Backend>, origins: &[String], stop: watch::Receiv
     let gate = Arc::new(auth::Gate { backend: Arc::clone(&backend), origins: origins.clone(), stop });
     let document = async || ([(header::CONTENT_TYPE, response::JSON)], openapi::document());
     let router = Router::from(routes::all())
+        .route_layer(middleware::from_fn(refuse_unexpected_json))
         .route_layer(middleware::from_fn_with_state(gate, auth::serve_authenticated))
         .route("/v1/openapi.json", get(document))
-        .route("/readyz", get(readiness).with_state(backend))
+        .merge(probes::routes(&backend))
         .route("/", get(async || Redirect::temporary("console")))
         .merge(console::routes())
         .method_not_allowed_fallback(method_not_allowed)
@@ -80,22 +84,32 @@ fn cors(origins: Vec<HeaderValue>) -> CorsLayer {
         .max_age(PREFLIGHT_MAX_AGE)
 }
 
-/// Adds the headers of all responses.
+/// Refuses a JSON object that a route would ignore. Its members are most likely meant as parameters.
+async fn refuse_unexpected_json(mut request: Request, next: Next) -> Result<Response, Problem> {
+    let is_unexpected = !request.body().is_end_stream() && !openapi::takes_body(request.method(), request.uri().path());
+    if is_unexpected && body::starts_with_member(request.body_mut()).await {
+        let hint = "send the members as query parameters; /v1/openapi.json describes them";
+        return Err(Problem::usage("this route takes no body", hint));
+    }
+    Ok(next.run(request).await)
+}
+
+/// Refuses a request without a host (RFC 9112, section 3.2), and adds the headers of all responses.
 async fn complete_response(request: Request, next: Next) -> Response {
     const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
-    let mut response = body::close_if_unread(request, next).await;
+    // The health checks of some load balancers name no host.
+    let needs_host = request.version() == Version::HTTP_11 && !probes::is_probe(request.uri().path());
+    let mut response = if needs_host && !request.headers().contains_key(header::HOST) {
+        let problem = Problem::usage("the request has no header Host", "add it, as HTTP/1.1 requires");
+        ([(header::CONNECTION, "close")], problem).into_response()
+    } else {
+        body::close_if_unread(request, next).await
+    };
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(RESOURCE_POLICY, HeaderValue::from_static("same-origin"));
     response
-}
-
-async fn readiness(State(backend): State<Arc<dyn Backend>>) -> Response {
-    match backend.readiness() {
-        Readiness::Ready => "ready\n".into_response(),
-        Readiness::Starting(why) | Readiness::Leaving(why) => Problem::unreachable(why).into_response(),
-    }
 }
 
 async fn unknown_route(uri: Uri) -> Problem {

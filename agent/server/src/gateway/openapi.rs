@@ -3,14 +3,15 @@
 use super::call::CommonParams;
 use super::problem::{PROBLEM_JSON, ProblemCode, ProblemObject};
 use super::routes;
+use axum::http::Method;
 use std::sync::LazyLock;
-use utoipa::openapi::path::Operation;
+use utoipa::openapi::path::{Operation, PathItem};
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa::openapi::{Content, Ref, RefOr, Response, ResponseBuilder};
 use utoipa::{IntoParams, OpenApi};
 
 /// The statuses of problems, with their names in the document and their meanings.
-const PROBLEMS: [(&str, &str, &str); 12] = [
+const PROBLEMS: [(&str, &str, &str); 13] = [
     ("400", "Usage", "The request is invalid."),
     ("401", "Unauthenticated", "The token is missing, unknown, expired or revoked."),
     ("403", "Forbidden", "The token's role or team does not allow the request."),
@@ -18,6 +19,7 @@ const PROBLEMS: [(&str, &str, &str); 12] = [
     ("409", "Conflict", "A condition has failed, another client has taken over, or the cluster refuses the request."),
     ("410", "Gone", "The records were deleted, or the cursor is from another log."),
     ("413", "TooLarge", "The body is too large."),
+    ("422", "KeyReused", "The Idempotency-Key belongs to a write of other keys. Nothing was changed."),
     ("429", "Busy", "A limit is reached. Retry later."),
     ("500", "Internal", "Data is corrupt, or the agent has failed."),
     ("503", "Unavailable", "There is no quorum, or this agent cannot serve now."),
@@ -25,7 +27,7 @@ const PROBLEMS: [(&str, &str, &str); 12] = [
     ("507", "NoSpace", "The disks are nearly full. Nothing was changed."),
 ];
 /// The statuses that only writes have.
-const OF_WRITES: [&str; 2] = ["413", "504"];
+const OF_WRITES: [&str; 3] = ["413", "422", "504"];
 
 #[derive(OpenApi)]
 #[openapi(
@@ -34,6 +36,18 @@ const OF_WRITES: [&str; 2] = ["413", "504"];
     security(("token" = []))
 )]
 struct Head;
+
+/// Returns whether the route reads the body of a request.
+pub(super) fn takes_body(method: &Method, path: &str) -> bool {
+    static WITH_BODY: LazyLock<Vec<(Method, String)>> = LazyLock::new(|| {
+        let with_body = |(path, item): (String, PathItem)| {
+            let writes = [(Method::POST, item.post), (Method::PUT, item.put)].into_iter();
+            writes.filter_map(move |(method, operation)| operation?.request_body.map(|_| (method, path.clone())))
+        };
+        routes::all().into_openapi().paths.paths.into_iter().flat_map(with_body).collect()
+    });
+    WITH_BODY.iter().any(|route| route.0 == method && route.1 == path)
+}
 
 /// Returns the document as JSON.
 pub fn document() -> &'static str {

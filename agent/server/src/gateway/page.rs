@@ -11,7 +11,7 @@ use crate::json::record::{RecordObject, Values};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 use utoipa::{IntoParams, ToSchema};
@@ -30,11 +30,22 @@ const RESERVATION_BYTES: usize = 64 << 10;
 #[expect(dead_code, reason = "a page is written record by record, and this only describes it")]
 pub(super) struct PageObject<'a> {
     v: u32,
-    records: Vec<RecordObject<'a>>,
+    records: Vec<PageRecord<'a>>,
     /// Continues after this page.
     cursor: String,
     /// Whether the page has reached the end. A short or empty page alone does not mean that.
     at_end: bool,
+}
+
+/// A record of a page.
+#[derive(Serialize, ToSchema)]
+struct PageRecord<'a> {
+    #[serde(flatten)]
+    record: RecordObject<'a>,
+    /// In a consumer's page: the cursor after this record.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    cursor: Option<String>,
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -43,7 +54,7 @@ pub(super) struct PageParams {
     /// The maximum number of records.
     #[param(minimum = 1, maximum = 10_000, default = 100)]
     limit: Option<u32>,
-    /// How long to wait for a record if there is none: at most 60s, and for a consumer 5s.
+    /// How long to wait for a record if there is none: at most 60s, and for a consumer half of its lease.
     #[param(inline)]
     wait: Option<DurationParam>,
 }
@@ -54,6 +65,8 @@ pub(super) struct Page<'a> {
     timeout: Duration,
     wait: Duration,
     values: Values,
+    /// Whether each record has the cursor after it.
+    pub(super) has_cursors: bool,
     /// The number of records that may still be added.
     remaining: u32,
     records: u32,
@@ -88,7 +101,17 @@ impl PageParams {
         }
         let (wait, values) = (DurationParam::wait(self.wait, wait_max)?, values.unwrap_or_default());
         let json = ReservedBytes { bytes: br#"{"v":1,"records":["#.to_vec(), reserved: 0, permits: Vec::new() };
-        Ok(Page { quota, timeout, wait, values, remaining, records: 0, json, _reader: quota.reader()? })
+        Ok(Page {
+            quota,
+            timeout,
+            wait,
+            values,
+            has_cursors: false,
+            remaining,
+            records: 0,
+            json,
+            _reader: quota.reader()?,
+        })
     }
 }
 
@@ -155,7 +178,9 @@ impl Page<'_> {
             let ReservedBytes { bytes, reserved, permits } = &mut self.json;
             let before = bytes.len();
             bytes.extend((self.records > 0).then_some(b','));
-            let written = serde_json::to_writer(&mut *bytes, &RecordObject::new(item, self.values));
+            let cursor = self.has_cursors.then(|| reader.cursor_after_next()).flatten().map(|it| it.to_string());
+            let record = PageRecord { record: RecordObject::new(item, self.values), cursor };
+            let written = serde_json::to_writer(&mut *bytes, &record);
             written.map_err(|error| Problem::new(ProblemCode::Error, error.to_string(), "report this as a bug"))?;
             if bytes.len() > *reserved {
                 let more = (bytes.len() - *reserved).next_multiple_of(RESERVATION_BYTES);

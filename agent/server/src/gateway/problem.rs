@@ -5,6 +5,7 @@ use crate::config::token::without_tokens;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_client::client::{ClientError, Code, Conflict, Effect, Failure};
+use quorate_protocol::kv::is_too_large;
 use quorate_protocol::limits::Illegal;
 use quorate_protocol::unlisted_variant;
 use serde::Serialize;
@@ -13,6 +14,7 @@ use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 pub(super) const PROBLEM_JSON: &str = "application/problem+json";
+pub(super) const ROLE_HINT: &str = "use a token whose role allows it; `quorate token create api` creates one";
 
 /// The machine-readable cause of a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -147,6 +149,11 @@ impl Problem {
         Self::new(ProblemCode::Trimmed, what, hint).with("first", &first)
     }
 
+    /// Converts the reason why a write of keys is not valid.
+    pub(super) fn of_illegal_write(illegal: Illegal) -> Self {
+        if is_too_large(&illegal) { Self::too_large(illegal.to_string(), "split it") } else { illegal.into() }
+    }
+
     /// Converts the error of a request that changes nothing.
     pub(super) fn of_read(error: ClientError) -> Self {
         #[deny(clippy::wildcard_enum_match_arm)]
@@ -171,9 +178,7 @@ impl Problem {
         };
         let [what, hint] = error.what_and_next();
         let hint = match code {
-            ProblemCode::NotAuthorised if hint.contains("certificate") => {
-                "use a token whose role allows it; `quorate token create api` creates one".into()
-            }
+            ProblemCode::NotAuthorised if hint.contains("certificate") => ROLE_HINT.into(),
             _ if hint.is_empty() => "correct the request".into(),
             _ => hint,
         };

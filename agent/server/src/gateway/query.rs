@@ -33,7 +33,8 @@ impl TryFrom<String> for DurationParam {
 impl DurationParam {
     /// Returns the value of the parameter `wait`, which is zero by default and at most `max`.
     pub(super) fn wait(wait: Option<Self>, max: Duration) -> Result<Duration, Problem> {
-        let too_long = || Problem::usage(format!("wait is at most {} s", max.as_secs()), "repeat the request instead");
+        let too_long =
+            || Problem::usage(format!("wait is at most {} s", max.as_secs_f64()), "repeat the request instead");
         Some(wait.unwrap_or_default().0).filter(|wait| *wait <= max).ok_or_else(too_long)
     }
 }

@@ -50,6 +50,12 @@ impl Reader {
         self.batch.items.as_slice().first()
     }
 
+    /// Returns the cursor behind the next record.
+    pub(super) fn cursor_after_next(&self) -> Option<Cursor> {
+        let mut cursor = self.cursor.clone();
+        self.peek().map(|item| cursor.pass(self.indexes[self.batch.log], item)).map(|()| cursor)
+    }
+
     /// Passes the next record and the cursor behind it to `accept`, and takes the record if that returns `true`.
     pub(super) fn offer(&mut self, accept: impl FnOnce(&Item, &Cursor) -> bool) -> bool {
         let Some(item) = self.batch.items.as_slice().first() else { return false };

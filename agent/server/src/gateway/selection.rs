@@ -176,7 +176,7 @@ impl Selection {
         let numbers: Vec<_> =
             self.logs.iter().zip(&starts).map(|(log, next)| self.next_seq(log, *next, quota)).collect();
         let numbers = try_join_all(numbers).await.map_err(Problem::of_read)?;
-        let position = |(next, next_seq)| Position { next, next_seq, until, fence: None };
+        let position = |(next, next_seq)| Position { next, next_seq, until, ..Position::default() };
         let positions = starts.into_iter().zip(numbers).map(position).collect();
         let cursor = Cursor { tag, stream: self.whole_stream().map(str::to_owned), positions };
         Ok(Located { selection: self, cursor, ends })

@@ -12,8 +12,9 @@ use axum::http::{HeaderName, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::Serialize;
+use serde_json::ser::Formatter;
 use std::convert::Infallible;
-use std::io::Write;
+use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -32,6 +33,26 @@ const STALL_TIMEOUT: Duration = Duration::from_millis(100);
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the event `problem` waits for a slow client.
 const PROBLEM_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Writes JSON without the characters at which some line readers split, such as U+2028. They occur only in strings.
+struct OneLine;
+
+impl Formatter for OneLine {
+    fn write_string_fragment<W: ?Sized + Write>(&mut self, writer: &mut W, text: &str) -> io::Result<()> {
+        let mut written = 0;
+        if !text.is_ascii() {
+            for (at, found) in text.char_indices().filter(|(_, it)| matches!(it, '\u{85}' | '\u{2028}' | '\u{2029}')) {
+                write!(writer, "{}\\u{:04x}", &text[written..at], u32::from(found))?;
+                written = at + found.len_utf8();
+            }
+        }
+        writer.write_all(&text.as_bytes()[written..])
+    }
+
+    fn write_raw_fragment<W: ?Sized + Write>(&mut self, writer: &mut W, json: &str) -> io::Result<()> {
+        self.write_string_fragment(writer, json)
+    }
+}
 
 /// Buffers events, and sends them to the client.
 pub(super) struct Sink {
@@ -52,9 +73,9 @@ impl Sink {
     /// Buffers an unnamed event that may be large, unless the caller has no memory for it. After `false`, call
     /// [`flush`](Self::flush), which waits for that memory, and then offer the event again.
     #[must_use]
-    pub(super) fn try_event(&mut self, id: &Cursor, data: &impl Serialize) -> bool {
+    pub(super) fn try_event(&mut self, id: Option<&Cursor>, data: &impl Serialize) -> bool {
         let before = self.buffer.len();
-        self.event(None, Some(id), data);
+        self.event(None, id, data);
         let size = self.buffer.len();
         if size <= self.reserved.as_ref().map_or(0, |(_, bytes)| *bytes).max(UNCOUNTED_BYTES_MAX) {
             return true;
@@ -75,7 +96,7 @@ impl Sink {
         let _ = name.map(|name| writeln!(self.buffer, "event: {name}"));
         let _ = id.map(|id| writeln!(self.buffer, "id: {id}"));
         self.buffer.extend(b"data: ");
-        let _ = serde_json::to_writer(&mut self.buffer, data);
+        let _ = data.serialize(&mut serde_json::Serializer::with_formatter(&mut self.buffer, OneLine));
         self.buffer.extend(b"\n\n");
     }
 

@@ -21,4 +21,8 @@ pub struct DurableObject {
     pub v: u32,
     /// The event's offset in the main log.
     pub offset: u64,
+    /// With an idempotency key: whether this is the result of an earlier request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub deduped: Option<bool>,
 }

@@ -1,8 +1,8 @@
-//! Decodes the parts that transactions and dumps of keys share: strict objects, values and times to live.
+//! Decodes the parts that transactions and dumps of keys share: strict objects, bounded arrays, values and times to live.
 
 use quorate_protocol::codec::from_base64;
 use serde::de::value::MapAccessDeserializer;
-use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
+use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 use std::fmt;
 use std::marker::PhantomData;
@@ -64,4 +64,44 @@ pub fn json_error(error: &serde_json::Error) -> String {
     let (text, position) = (error.to_string(), format!(" at line {} column {}", error.line(), error.column()));
     let why: String = text.strip_suffix(&position).unwrap_or(&text).chars().take(CHARS_MAX).collect();
     format!("line {}, column {}: {why}", error.line(), error.column())
+}
+
+/// A JSON array of which only the first `N` elements are kept, so that a longer one takes no more memory.
+pub(crate) struct Bounded<T, const N: usize> {
+    pub(crate) kept: Vec<T>,
+    /// The number of all elements.
+    pub(crate) len: usize,
+}
+
+impl<T, const N: usize> Default for Bounded<T, N> {
+    fn default() -> Self {
+        Self { kept: Vec::new(), len: 0 }
+    }
+}
+
+impl<'de, T: Deserialize<'de>, const N: usize> Deserialize<'de> for Bounded<T, N> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_seq(Self::default())
+    }
+}
+
+impl<'de, T: Deserialize<'de>, const N: usize> Visitor<'de> for Bounded<T, N> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a sequence")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut elements: A) -> Result<Self, A::Error> {
+        while self.kept.len() < N
+            && let Some(element) = elements.next_element()?
+        {
+            self.kept.push(element);
+        }
+        self.len = self.kept.len();
+        while self.len >= N && elements.next_element::<IgnoredAny>()?.is_some() {
+            self.len += 1;
+        }
+        Ok(self)
+    }
 }

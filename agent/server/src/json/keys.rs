@@ -43,6 +43,10 @@ pub struct WrittenObject<'a> {
     pub key: &'a str,
     /// The key's new revision.
     pub revision: u64,
+    /// With an idempotency key: whether this is the result of an earlier request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub deduped: Option<bool>,
 }
 
 /// The result of a delete.
@@ -50,8 +54,10 @@ pub struct WrittenObject<'a> {
 #[doc(hidden)]
 pub struct DeletedObject {
     pub v: u32,
-    /// The number of deleted keys.
-    pub deleted: u64,
+    /// The number of deleted keys. Absent if the repeated deletion of a prefix has a team's token, or comes after a trim.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub deleted: Option<u64>,
     /// The revision of the deletion. If nothing was deleted, the newest revision that the request saw.
     pub revision: u64,
 }
@@ -71,16 +77,18 @@ pub struct ChangeObject<'a> {
     expired: bool,
     /// The revision from which a new watch continues after this change. Null while existing keys remain to be reported.
     next_revision: Option<u64>,
+    /// Whether a copy of the watched keys is consistent after this change.
+    is_last: bool,
 }
 
 #[doc(hidden)]
 impl<'a> ChangeObject<'a> {
     pub fn new(change: &'a Change, next_revision: Option<u64>, values: Values) -> Self {
-        let Change { kind, key, value, revision, .. } = change;
+        let Change { kind, key, value, revision, is_last, .. } = change;
         let deleted = *kind != ChangeKind::Put;
         let value = if deleted { ValueField::null() } else { ValueField::new(value, values) };
         let (prefix, expired) = (*kind == ChangeKind::DeletePrefix, *kind == ChangeKind::Expire);
-        Self { v: 1, key, value, revision: *revision, deleted, prefix, expired, next_revision }
+        Self { v: 1, key, value, revision: *revision, deleted, prefix, expired, next_revision, is_last: *is_last }
     }
 }
 

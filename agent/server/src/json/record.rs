@@ -169,19 +169,57 @@ impl<'a> RecordObject<'a> {
     }
 }
 
-/// Returns the value as raw JSON if every JSON parser would decode it without loss. That holds for objects, arrays,
-/// `true`, `false`, `null`, and numbers that print back unchanged.
+/// Returns the value as raw JSON if every JSON parser would decode it without loss. That holds for `true`,
+/// `false`, `null`, numbers that print back unchanged, and objects and arrays within the limits of [`is_portable`].
 ///
 /// Any other value is treated as text. For example, `1234e56` may be a hash, and the quotes in `"quoted"` are part of
 /// the value.
 fn json(text: &str) -> Option<&RawValue> {
     let is_json = match text.trim_ascii_start().as_bytes().first()? {
-        b'{' | b'[' => true,
+        b'{' | b'[' => is_portable(text),
         b't' | b'f' | b'n' => matches!(text, "true" | "false" | "null"),
         b'-' | b'0'..=b'9' => round_trips(text),
         _ => false,
     };
     if is_json { serde_json::from_str(text).ok() } else { None }
+}
+
+/// Returns whether common parsers accept `json`, if it is valid, as a part of a page. Some fail on deep nesting, on a
+/// number that overflows a 64-bit float, or on half of a surrogate pair.
+fn is_portable(json: &str) -> bool {
+    /// jq has room for 128 nested objects, and serde_json for 128 of any kind.
+    const DEPTH_MAX: usize = 120;
+    let (bytes, mut at, mut depth) = (json.as_bytes(), 0, 0_usize);
+    let run = |from: usize, is_part: fn(&u8) -> bool| from + bytes[from..].iter().take_while(|it| is_part(it)).count();
+    let unit = |at: usize| u16::from_str_radix(json.get(at..at + 6)?.strip_prefix("\\u")?, 16).ok();
+    while let Some(byte) = bytes.get(at) {
+        at += 1;
+        match byte {
+            b'{' | b'[' if depth == DEPTH_MAX => return false,
+            b'{' | b'[' => depth += 1,
+            b'}' | b']' => depth = depth.saturating_sub(1),
+            b'"' => loop {
+                at = run(at, |byte| !matches!(byte, b'"' | b'\\'));
+                match (bytes.get(at), unit(at)) {
+                    (Some(b'"'), _) => break at += 1,
+                    (_, Some(0xd800..=0xdbff)) if matches!(unit(at + 6), Some(0xdc00..=0xdfff)) => at += 12,
+                    (_, Some(0xd800..=0xdfff)) | (None, _) => return false,
+                    _ => at = (at + 2).min(bytes.len()),
+                }
+            },
+            b'0'..=b'9' => {
+                let (start, end) =
+                    (at - 1, run(at, |byte| matches!(byte, b'0'..=b'9' | b'.' | b'e' | b'E' | b'+' | b'-')));
+                let may_overflow = end - start > f64::MAX_10_EXP as usize || json[start..end].contains(['e', 'E']);
+                if may_overflow && !json[start..end].parse().is_ok_and(f64::is_finite) {
+                    return false;
+                }
+                at = end;
+            }
+            _ => {}
+        }
+    }
+    true
 }
 
 /// Joins JSON into one line. Raw line breaks can only occur outside strings, where they are insignificant.
@@ -305,6 +343,24 @@ mod tests {
         for text in ["true", "false", "null", "{\"a\":1,\"a\":2}", "[1.0, -0]", "{}\r"] {
             assert!(json(text).is_some_and(|raw| raw.get() == text.trim_end()), "{text} is JSON");
         }
+    }
+
+    #[test]
+    fn json_that_some_parser_refuses_is_text() {
+        let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
+        let number = |digits| format!("[{}]", "9".repeat(digits));
+        for text in
+            [&nested(121), &number(309), "[1e999]", "{\"a\":-2E+400}", r#"["\ud800"]"#, r#"{"\\\udc00\ud800":1}"#]
+        {
+            assert!(json(text).is_none(), "{text} is text");
+        }
+        let brackets = format!("[\"\\\"{}\",[],[]]", "[".repeat(200));
+        for text in
+            [&nested(120), &number(308), &brackets, "[1e308,1e-999,true]", r#"["\ud83d\ude00\\ud800","é1e999"]"#]
+        {
+            assert!(json(text).is_some(), "{text} is JSON");
+        }
+        bolero::check!().with_type::<String>().for_each(|text| _ = json(&format!("[\"{text}")));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Decodes JSON objects in the format of `quorate export` into records.
 
+use super::key_input::Bounded;
 use quorate_protocol::codec::from_base64;
 use quorate_protocol::limits::{HEADERS_MAX, RECORD_BYTES_MAX_CEILING, STREAM_DEFAULT, is_reserved_stream};
 use quorate_protocol::record::Record;
@@ -13,6 +14,9 @@ use std::fmt;
 /// all of these fields, it came from an export, and they are dropped silently. If it has only some, dropping them
 /// causes a warning, because `time` or `offset` is real data in another program's JSON.
 const REASSIGNED: [&str; 7] = ["offset", "shard", "term", "time", "lamport", "seq", "producer"];
+
+/// The number of unknown fields whose names are kept, and of headers that are decoded. Repeated headers count.
+const NAMES_MAX: usize = 1024;
 
 /// A decoded line.
 #[derive(Debug, PartialEq)]
@@ -29,11 +33,11 @@ pub fn decode(line: &[u8]) -> Result<Decoded, String> {
         // serde sees only this line, so its "line 1" would be misleading.
         error.to_string().replace(" at line 1 column ", " at column ")
     })?;
-    to_record(fields, STREAM_DEFAULT)
+    to_record(fields, STREAM_DEFAULT, RECORD_BYTES_MAX_CEILING)
 }
 
 /// Decodes and validates the objects in `text`, with or without line breaks between them. Each result comes with the
-/// position at which its object starts. Records without a stream get `stream`.
+/// position at which its object starts. Records without a stream get `stream`. The size of values is not checked.
 pub(crate) fn decode_all<'a>(
     text: &'a [u8],
     stream: &'a str,
@@ -42,11 +46,11 @@ pub(crate) fn decode_all<'a>(
     std::iter::from_fn(move || {
         let start = text.len() - text[objects.byte_offset()..].trim_ascii_start().len();
         let fields = objects.next()?.map_err(|error| error.to_string());
-        Some((start, fields.and_then(|fields| to_record(fields, stream))))
+        Some((start, fields.and_then(|fields| to_record(fields, stream, usize::MAX))))
     })
 }
 
-fn to_record(fields: Fields<'_>, stream: &str) -> Result<Decoded, String> {
+fn to_record(fields: Fields<'_>, stream: &str, value_max: usize) -> Result<Decoded, String> {
     let value = match (fields.value, fields.value_b64.flatten()) {
         (Some(value), None) if value.get().starts_with('"') => {
             serde_json::from_str::<String>(value.get()).map_err(|error| error.to_string())?.into_bytes()
@@ -71,7 +75,7 @@ fn to_record(fields: Fields<'_>, stream: &str) -> Result<Decoded, String> {
         stream: fields.stream.flatten().unwrap_or_else(|| stream.into()),
         key: fields.key.flatten().unwrap_or_default(),
         kind: fields.kind.flatten().unwrap_or_default(),
-        headers: fields.headers_all.flatten().unwrap_or_else(|| by_name.clone()),
+        headers: fields.headers_all.flatten().map_or_else(|| by_name.clone(), |all| all.kept),
         correlation: fields.correlation.flatten().unwrap_or_default(),
         causation: fields.causation.flatten().unwrap_or_default(),
         value: value.into(),
@@ -80,7 +84,7 @@ fn to_record(fields: Fields<'_>, stream: &str) -> Result<Decoded, String> {
     if is_reserved_stream(&record.stream) {
         return Ok(Decoded { record, dropped });
     }
-    record.check(RECORD_BYTES_MAX_CEILING).map_err(|illegal| illegal.to_string())?;
+    record.check(value_max).map_err(|illegal| illegal.to_string())?;
     if record.headers.len() >= HEADERS_MAX {
         return Err(format!("it has {HEADERS_MAX} headers, and an import needs one for itself"));
     }
@@ -100,7 +104,7 @@ struct Fields<'a> {
     headers: Option<Option<Pairs>>,
     /// All headers in their original order. An export writes this field if a header name repeats or the headers are not
     /// in alphabetical order.
-    headers_all: Option<Option<Vec<(String, String)>>>,
+    headers_all: Option<Option<Bounded<(String, String), NAMES_MAX>>>,
     correlation: Option<Option<String>>,
     causation: Option<Option<String>>,
     /// The raw JSON value. A JSON `null` counts as a value.
@@ -143,7 +147,8 @@ impl<'de> Visitor<'de> for Fields<'de> {
                     map.next_value::<IgnoredAny>()?;
                     match REASSIGNED.iter().position(|known| *known == other) {
                         Some(at) => self.reassigned[at] = true,
-                        None => self.unknown.push(other.to_owned()),
+                        None if self.unknown.len() < NAMES_MAX => self.unknown.push(other.to_owned()),
+                        None => {}
                     }
                     false
                 }
@@ -175,6 +180,9 @@ impl<'de> Visitor<'de> for Pairs {
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
         while let Some(entry) = map.next_entry()? {
+            if self.0.len() == NAMES_MAX {
+                return Err(de::Error::custom(format_args!("it has more than {HEADERS_MAX} headers")));
+            }
             self.0.push(entry);
         }
         Ok(self)

@@ -27,6 +27,10 @@ pub struct TopicRow<'a> {
     pub state: TopicState,
     /// The size of one replica of each shard that has a leader.
     pub bytes: u64,
+    /// The shards without a leader, whose sizes are unknown.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub(crate) uncounted_shards: Vec<u32>,
     /// The number of shards that move.
     pub moving: usize,
 }
@@ -147,6 +151,7 @@ impl<'a> TopicRow<'a> {
             replicas: topic.replicas,
             state: topic.state,
             bytes: topic.shards.iter().fold(0, |sum, shard| shard.bytes.saturating_add(sum)),
+            uncounted_shards: topic.shards.iter().filter(|it| it.leader.is_none()).map(|it| it.shard).collect(),
             moving: topic.shards.iter().filter(|shard| shard.moving.is_some()).count(),
         }
     }

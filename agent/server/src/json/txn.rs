@@ -20,39 +20,41 @@ pub struct TxnObject<'a> {
     results: Vec<ResultObject<'a>>,
     /// One result for each comparison, if the transaction failed.
     pub(crate) compared: Vec<ComparedObject<'a>>,
+    /// With an idempotency key: whether this is the result of an earlier request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub(crate) deduped: Option<bool>,
 }
 
 #[derive(Serialize, ToSchema)]
 #[serde(untagged)]
 enum ResultObject<'a> {
-    Put {
-        put: &'a str,
-        revision: u64,
-    },
-    Delete {
-        delete: &'a str,
-        revision: Option<u64>,
-    },
-    Get {
-        get: &'a str,
-        #[serde(flatten)]
-        current: CurrentFields<'a>,
-    },
+    Put { put: &'a str, revision: u64 },
+    Delete { delete: &'a str, revision: Option<u64> },
+    Get(ReadObject<'a>),
+}
+
+// Some generators of clients cannot flatten a field inside a variant, so such variants are structs.
+#[derive(Serialize, ToSchema)]
+struct ReadObject<'a> {
+    get: &'a str,
+    #[serde(flatten)]
+    current: CurrentFields<'a>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(crate) struct ComparedKeyObject<'a> {
+    key: &'a str,
+    holds: bool,
+    #[serde(flatten)]
+    current: CurrentFields<'a>,
 }
 
 #[derive(Serialize, ToSchema)]
 #[serde(untagged)]
 pub(crate) enum ComparedObject<'a> {
-    Key {
-        key: &'a str,
-        holds: bool,
-        #[serde(flatten)]
-        current: CurrentFields<'a>,
-    },
-    Lock {
-        lock: &'a str,
-        holds: bool,
-    },
+    Key(ComparedKeyObject<'a>),
+    Lock { lock: &'a str, holds: bool },
 }
 
 /// The state of a key. All fields are `null` if it does not exist.
@@ -82,19 +84,19 @@ impl<'a> TxnObject<'a> {
         let results = txn.operations.iter().zip(&result.results).map(|((key, _), result)| match result {
             OperationResult::Put(revision) => ResultObject::Put { put: key, revision: *revision },
             OperationResult::Delete(revision) => ResultObject::Delete { delete: key, revision: *revision },
-            OperationResult::Get(entry) => ResultObject::Get { get: key, current: current(entry) },
+            OperationResult::Get(entry) => ResultObject::Get(ReadObject { get: key, current: current(entry) }),
             _ => unlisted_variant(),
         });
         let compared = txn.compares.iter().zip(&result.compared).map(|(compare, compared)| match compare {
             Compare::Held { lock, .. } => ComparedObject::Lock { lock, holds: compared.holds },
-            _ => ComparedObject::Key {
+            _ => ComparedObject::Key(ComparedKeyObject {
                 key: subject(compare),
                 holds: compared.holds,
                 current: current(&compared.current),
-            },
+            }),
         });
         let TxnResult { succeeded, revision, .. } = *result;
-        Self { v: 1, succeeded, revision, results: results.collect(), compared: compared.collect() }
+        Self { v: 1, succeeded, revision, results: results.collect(), compared: compared.collect(), deduped: None }
     }
 }
 

@@ -1,10 +1,12 @@
 //! Decodes a transaction of keys.
 
-use super::key_input::{self, Object, parse_ttl, present};
+use super::key_input::{self, Bounded, Object, parse_ttl, present};
 use bytes::Bytes;
 use quorate_client::client::{Kv, Txn};
-use quorate_protocol::kv::Compare;
+use quorate_protocol::kv::{Compare, TXN_OPERATIONS_MAX, check_txn_counts};
+use quorate_protocol::limits::Illegal;
 use serde::Deserialize;
+use serde::de::{Deserializer, Error as _};
 use serde_json::value::RawValue;
 use std::time::Duration;
 use utoipa::ToSchema;
@@ -13,13 +15,13 @@ use utoipa::ToSchema;
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = Transaction, examples(json!({"when": [{"key": "a", "absent": true}], "then": [{"put": "a", "value": "x"}]})))]
-pub(crate) struct TxnFields {
-    #[serde(default)]
-    #[schema(value_type = Vec<CompareFields>, max_items = 128)]
-    when: Vec<Object<CompareFields>>,
-    #[serde(default)]
-    #[schema(value_type = Vec<OperationFields>, max_items = 128)]
-    then: Vec<Object<OperationFields>>,
+pub(crate) struct TxnFields<'a> {
+    #[serde(default, borrow)]
+    #[schema(value_type = Vec<CompareFields<'a>>, max_items = 128)]
+    when: Bounded<Object<CompareFields<'a>>, TXN_OPERATIONS_MAX>,
+    #[serde(default, borrow)]
+    #[schema(value_type = Vec<OperationFields<'a>>, max_items = 128)]
+    then: Bounded<Object<OperationFields<'a>>, TXN_OPERATIONS_MAX>,
 }
 
 /// A comparison: `key` with one of `revision`, `value`, `value_b64` and `absent`, or `lock` with its fencing `token`.
@@ -29,16 +31,16 @@ pub(crate) struct TxnFields {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = Comparison)]
-struct CompareFields {
+struct CompareFields<'a> {
     #[serde(default, deserialize_with = "present")]
     #[schema(value_type = String, required = false)]
     key: Option<String>,
     #[serde(default, deserialize_with = "present")]
     #[schema(value_type = u64, required = false)]
     revision: Option<Integer>,
-    #[serde(default, deserialize_with = "present")]
+    #[serde(default, borrow, deserialize_with = "present")]
     #[schema(value_type = serde_json::Value, required = false)]
-    value: Option<Box<RawValue>>,
+    value: Option<&'a RawValue>,
     #[serde(default, deserialize_with = "present")]
     #[schema(value_type = String, required = false)]
     value_b64: Option<String>,
@@ -58,29 +60,38 @@ struct CompareFields {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = Operation)]
-struct OperationFields {
+struct OperationFields<'a> {
     put: Option<String>,
     delete: Option<String>,
     get: Option<String>,
-    #[serde(default, deserialize_with = "present")]
+    #[serde(default, borrow, deserialize_with = "present")]
     #[schema(value_type = serde_json::Value, required = false)]
-    value: Option<Box<RawValue>>,
+    value: Option<&'a RawValue>,
     value_b64: Option<String>,
     ttl: Option<String>,
 }
 
 /// A revision or token. It may be quoted, because scripts get it as text.
-#[derive(Deserialize)]
-#[serde(try_from = "serde_json::Value")]
 struct Integer(u64);
 
-impl TryFrom<serde_json::Value> for Integer {
-    type Error = String;
-
-    fn try_from(json: serde_json::Value) -> Result<Self, String> {
-        let number = json.as_u64().or_else(|| json.as_str()?.parse().ok());
-        number.map(Self).ok_or_else(|| format!("expected a non-negative integer, found {json}"))
+impl<'de> Deserialize<'de> for Integer {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let json = <&RawValue>::deserialize(from)?.get();
+        json.trim_matches('"').parse().map(Self).map_err(|_| {
+            let start: String = json.chars().take(100).collect();
+            D::Error::custom(format_args!("expected a non-negative integer, found {start}"))
+        })
     }
+}
+
+/// The reason why a transaction cannot be decoded.
+#[derive(Debug, thiserror::Error)]
+#[doc(hidden)]
+pub enum InvalidTxn {
+    #[error("{0}")]
+    Malformed(String),
+    #[error("{}", .0.why)]
+    TooLarge(Illegal),
 }
 
 #[derive(Debug, PartialEq)]
@@ -101,9 +112,9 @@ pub struct Transaction {
     pub operations: Vec<(String, Action)>,
 }
 
-impl CompareFields {
+impl CompareFields<'_> {
     fn check(self) -> Result<Compare, String> {
-        let value = key_input::value(self.value.as_deref(), self.value_b64.as_deref())?;
+        let value = key_input::value(self.value, self.value_b64.as_deref())?;
         match (self.key, self.revision, value, self.absent, self.lock, self.token) {
             (Some(key), Some(Integer(revision)), None, None, None, None) => Ok(Compare::revision(key, revision)),
             (Some(key), None, Some(value), None, None, None) => Ok(Compare::value(key, value)),
@@ -116,9 +127,9 @@ impl CompareFields {
     }
 }
 
-impl OperationFields {
+impl OperationFields<'_> {
     fn check(self) -> Result<(String, Action), String> {
-        let value = key_input::value(self.value.as_deref(), self.value_b64.as_deref())?;
+        let value = key_input::value(self.value, self.value_b64.as_deref())?;
         let ttl = self.ttl.as_deref().map(parse_ttl).transpose().map_err(|why| format!("`ttl`: {why}"))?;
         match (self.put, self.delete, self.get, value, ttl) {
             (Some(key), None, None, Some(value), ttl) => Ok((key, Action::Put(value.into(), ttl))),
@@ -143,17 +154,20 @@ impl Transaction {
 }
 
 /// Decodes a transaction. `source` names the input in the error, which describes why it is invalid.
-pub fn parse(json: &[u8], source: &str) -> Result<Transaction, String> {
+pub fn parse(json: &[u8], source: &str) -> Result<Transaction, InvalidTxn> {
+    use InvalidTxn::{Malformed, TooLarge};
     let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
     if json.trim_ascii().is_empty() {
-        return Err(format!("{source} is empty"));
+        return Err(Malformed(format!("{source} is empty")));
     }
     let Object(TxnFields { when, then }) =
-        serde_json::from_slice(json).map_err(|error| key_input::json_error(&error))?;
-    if when.is_empty() && then.is_empty() {
-        return Err("it has no comparison and no operation".into());
+        serde_json::from_slice(json).map_err(|error| Malformed(key_input::json_error(&error)))?;
+    if when.len == 0 && then.len == 0 {
+        return Err(Malformed("it has no comparison and no operation".into()));
     }
-    let compares = (1..).zip(when).map(|(n, Object(it))| it.check().map_err(|why| format!("comparison {n}: {why}")));
-    let operations = (1..).zip(then).map(|(n, Object(it))| it.check().map_err(|why| format!("operation {n}: {why}")));
-    Ok(Transaction { compares: compares.collect::<Result<_, _>>()?, operations: operations.collect::<Result<_, _>>()? })
+    check_txn_counts(when.len, then.len).map_err(TooLarge)?;
+    let compares = (1..).zip(when.kept).map(|(n, it)| it.0.check().map_err(|why| format!("comparison {n}: {why}")));
+    let operations = (1..).zip(then.kept).map(|(n, it)| it.0.check().map_err(|why| format!("operation {n}: {why}")));
+    let compares = compares.collect::<Result<_, _>>().map_err(Malformed)?;
+    Ok(Transaction { compares, operations: operations.collect::<Result<_, _>>().map_err(Malformed)? })
 }

@@ -6,7 +6,9 @@ use crate::cli::spread::SpreadArg;
 use crate::cli::target::Target;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use quorate_protocol::consumers::check_lease;
 use quorate_protocol::offsets::{self, LogPosition};
+use std::time::Duration;
 
 /// Arguments of `quorate consume`.
 #[derive(Debug, Args)]
@@ -43,6 +45,9 @@ pub(crate) struct ConsumeArgs {
     /// Take over the consumer immediately, instead of waiting for its current owner to stop
     #[arg(long, env = "QUORATE_TAKE_OVER", hide_env = true, value_parser = switch())]
     pub(super) take_over: bool,
+    /// How long this program keeps the consumer if it stops renewing the lease; 2s to 1h. In a group, it is at least 10s
+    #[arg(long, env = "QUORATE_LEASE", hide_env = true, value_name = "SPAN", default_value = "10s", value_parser = parse_lease)]
+    pub(super) lease: Duration,
     #[command(flatten)]
     pub(super) spread: SpreadArg,
     #[command(flatten)]
@@ -52,6 +57,11 @@ pub(crate) struct ConsumeArgs {
 pub(in crate::cli) fn parse_start(text: &str) -> Result<LogPosition, String> {
     let start = offsets::parse(text, now()).map_err(|error| error.to_string())?;
     if start.until.is_some() { Err("give the first record, not a range".into()) } else { Ok(start) }
+}
+
+fn parse_lease(text: &str) -> Result<Duration, String> {
+    let lease = quorate_protocol::duration::parse(text).map_err(|error| error.to_string())?;
+    check_lease(lease).map(|()| lease).map_err(|illegal| illegal.why)
 }
 
 /// Rejects a dead-letter stream that is the same as `reads`, the stream that the consumer reads.

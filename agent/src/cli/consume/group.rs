@@ -50,7 +50,7 @@ pub(super) async fn run(shards: &Shards, args: &ConsumeArgs, ui: &Ui) -> Result<
 }
 
 async fn join(shards: &Shards, args: &ConsumeArgs) -> Result<Worker, CliError> {
-    let mut group = shards.topic().group(&args.name);
+    let mut group = shards.topic().group(&args.name).lease(args.lease);
     if let Some(stream) = &args.stream {
         group = group.stream(stream);
     }

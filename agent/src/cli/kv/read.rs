@@ -124,7 +124,7 @@ async fn print_json(mut pages: Pages<'_>, keys_only: bool, ui: &Ui) -> Result<()
         more = page.more;
     }
     let next = first_next_revision.unwrap_or_default();
-    let revision = next.saturating_sub(1);
+    let revision = serde_json::json!(next.checked_sub(1));
     ui.data(format!("],\"revision\":{revision},\"next_revision\":{next},\"more\":{more}}}\n").as_bytes())
 }
 

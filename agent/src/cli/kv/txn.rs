@@ -118,7 +118,7 @@ mod tests {
             (r#"{"then":[{"put":"a","value":1,"ttl":"0s"}]}"#, "cannot be zero"),
             (r#"{"then":[{"put":"a","value":1,"value_b64":""}]}"#, "both"),
         ] {
-            let error = parse(json.as_bytes(), "stdin").unwrap_err();
+            let error = parse(json.as_bytes(), "stdin").unwrap_err().to_string();
             assert!(error.contains(why), "{json}: {error}");
         }
     }

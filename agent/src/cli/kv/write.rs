@@ -100,7 +100,7 @@ async fn write(
         ui.warn("skipped", "a put with this id is already in the log; nothing was written");
     }
     let printed = if ui.is_json() {
-        ui.json(&WrittenObject { v: 1, key: &key, revision })
+        ui.json(&WrittenObject { v: 1, key: &key, revision, deduped: has_id.then_some(revision < end) })
     } else {
         ui.line(&revision.to_string())
     };
@@ -123,7 +123,7 @@ pub(super) async fn delete(target: Target<'_>, args: &DeleteArgs, ui: &Ui) -> Re
     });
     let Deleted { count, revision, .. } = deleted.await?;
     if ui.is_json() {
-        return report_committed(ui.json(&DeletedObject { v: 1, deleted: count, revision }), ui);
+        return report_committed(ui.json(&DeletedObject { v: 1, deleted: Some(count), revision }), ui);
     }
     if args.prefix.is_some() || count == 0 {
         ui.note(&format!("deleted {}", keys(count)));

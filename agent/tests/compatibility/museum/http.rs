@@ -50,8 +50,16 @@ fn routes(_: &mut Cluster, program: &Program) -> BTreeSet<String> {
             all.extend(statuses.map(|status| format!("{method} {path} {status}")));
         }
     }
-    for (name, schema) in document["components"]["schemas"].as_object().unwrap() {
+    let schemas = &document["components"]["schemas"];
+    for (name, schema) in schemas.as_object().unwrap() {
         collect_fields(name, schema, &mut all);
+        // A variant may have a schema of its own.
+        let variants = schema["oneOf"].as_array().into_iter().flatten().filter_map(|variant| variant["$ref"].as_str());
+        variants.for_each(|path| collect_fields(name, &schemas[path.rsplit('/').next().unwrap()], &mut all));
+    }
+    // A correction: the revision of an empty log is null.
+    if all.contains(r#"KeyPageObject.revision ["integer","null"]"#) {
+        all.insert(r#"KeyPageObject.revision "integer""#.into());
     }
     all
 }

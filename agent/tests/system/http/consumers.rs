@@ -74,3 +74,26 @@ fn consumer_resumes_at_its_commit_on_any_agent() {
     seen.sort_unstable();
     assert_eq!(seen, (0..30).collect::<Vec<_>>());
 }
+
+#[test]
+fn owner_chooses_its_lease_and_commits_a_part_of_a_page() {
+    let cluster = cluster_of(1);
+    let api = Api::at(&cluster, "n1", &token(&cluster, "app", &["--role", "append"]));
+    append_numbers(&api, "stream=jobs", 0..5);
+    let open = |query: &str| api.post(&format!("/v1/consumers/open?name=c&stream=jobs&offset=start&{query}"), "");
+    for lease in ["lease=1s", "lease=2h"] {
+        open(lease).problem(400, "usage");
+    }
+    let first = open("lease=1h").ok();
+    let page = commit(&api, "poll?name=c&wait=60", &first, &first).ok();
+    let second_record = &page["records"][1];
+    assert_eq!(commit(&api, "renew?name=c", &first, second_record).ok()["cursor"], second_record["cursor"]);
+    assert_eq!(api.get("/v1/records").ok()["records"][0].get("cursor"), None);
+
+    let second = open("take_over=true&lease=2s").ok();
+    commit(&api, "renew?name=c", &first, &page).problem(409, "fenced");
+    commit(&api, "poll?name=c&wait=2", &second, &second).problem(400, "usage");
+    // This wait is shorter than the default lease.
+    let third = open("wait=9").ok();
+    assert_eq!(numbers_of(&commit(&api, "poll?name=c", &third, &third).ok()), [2, 3, 4]);
+}

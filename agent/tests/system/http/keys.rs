@@ -153,10 +153,14 @@ fn repeated_write_gets_the_first_answer_from_any_agent_and_after_a_restart() {
             delete(api, "later", &[("Idempotency-Key", "nothing")]).ok(),
             txn(api, &[("Idempotency-Key", "moves")], &moves).ok(),
             txn(api, &[("Idempotency-Key", "reads")], &reads).ok(),
+            api.send("DELETE", "/v1/kv?prefix=a", &[("Idempotency-Key", "prefix")], b"").ok(),
         ]
     };
-    let first = write_all(&api);
-    assert_eq!((&first[1]["deleted"], &first[2]["deleted"]), (&json!(1), &json!(0)));
+    let mut first = write_all(&api);
+    for result in &mut first {
+        assert_eq!(std::mem::replace(&mut result["deduped"], json!(true)), false);
+    }
+    assert_eq!([1, 2, 5].map(|at| &first[at]["deleted"]), [1, 0, 1]);
     assert_eq!(first[4]["results"][0]["value"], 1);
     for key in ["k", "later", "a"] {
         put(&api, key, &[], "kept").ok();
@@ -173,6 +177,18 @@ fn repeated_write_gets_the_first_answer_from_any_agent_and_after_a_restart() {
     let api = Api::at(&cluster, "n3", &token);
     wait_until("the agent serves keys", || (api.get("/v1/kv/list").status == 200).then_some(()));
     assert_eq!(write_all(&api), first);
+    let id = |id| [("Idempotency-Key", id)];
+    for reused in [
+        put(&api, "a", &id("swap"), "x"),
+        put(&api, "k&store=other", &id("swap"), "x"),
+        delete(&api, "k", &id("swap")),
+        delete(&api, "k", &id("nothing")),
+        txn(&api, &id("moves"), &json!({"then": [{"put": "a", "value": 1}]})),
+        api.send("DELETE", "/v1/kv?prefix=l", &id("prefix"), b""),
+    ] {
+        assert_eq!(reused.problem(422, "usage")["outcome"], "not_applied");
+    }
+    assert_eq!(put(&api, "k", &id("swap"), "another value").ok(), first[0]);
     for key in ["k", "later", "a"] {
         assert_eq!(value_of(&api, key).unwrap(), "kept");
     }
@@ -240,6 +256,59 @@ fn watch_continues_a_list_and_resumes_at_another_agent() {
     assert_eq!(next(), json!(["a", true, false, true]));
     assert_eq!(next_change(&mut fresh).data["key"], "app/brief");
     api.events("/v1/kv/watch?cursor=7", &[]).unwrap_err().problem(400, "usage");
+}
+
+#[test]
+fn watch_starts_with_the_existing_keys_and_marks_consistent_states() {
+    let cluster = cluster_of(1);
+    let api = writer(&cluster, "n1", "red/app");
+    assert_eq!(api.get("/v1/kv/list").ok()["revision"], Value::Null);
+    let puts = |keys: &[&str]| {
+        txn(&api, &[], &json!({"then": keys.iter().map(|key| json!({"put": key, "value": 1})).collect::<Vec<_>>()}))
+            .ok();
+    };
+    puts(&["red/in/b", "red/in/a", "red/out"]);
+    let path = "/v1/kv/watch?prefix=red/in/&initial=true";
+    let mut events = api.events(path, &[]).unwrap();
+    let summary = |event: &Event| json!([event.data["key"], event.data["is_last"], event.id.is_some()]);
+    assert_eq!(summary(&events.next().unwrap()), json!(["red/in/a", false, false]));
+    let last_existing = events.next().unwrap();
+    assert_eq!(summary(&last_existing), json!(["red/in/b", true, true]));
+    assert_eq!(events.next().unwrap().name.as_deref(), Some("position"));
+
+    // This transaction ends outside the prefix.
+    puts(&["red/in/a", "red/in/c", "red/out"]);
+    assert_eq!(api.send("DELETE", "/v1/kv?prefix=red/in/", &[], b"").ok()["deleted"], 3);
+    let resumed = api.events(path, &[("Last-Event-ID", &last_existing.id.unwrap())]).unwrap();
+    for mut events in [events, resumed] {
+        let changes = [(); 3].map(|()| summary(&next_change(&mut events)));
+        assert_eq!(
+            json!(changes),
+            json!([["red/in/a", false, true], ["red/in/c", true, true], ["red/in/", true, true]])
+        );
+    }
+    for query in ["", "prefix=", "key=red/out&prefix=red/", "prefix=red/&all=true"] {
+        api.send("DELETE", &format!("/v1/kv?{query}"), &[], b"").problem(400, "usage");
+    }
+    api.send("DELETE", "/v1/kv?prefix=red/", &[("If-Match", "*")], b"").problem(400, "usage");
+    api.send("DELETE", "/v1/kv?all=true", &[], b"").problem(403, "not_authorised");
+    assert_eq!(writer(&cluster, "n1", "app").send("DELETE", "/v1/kv?all=true", &[], b"").ok()["deleted"], 1);
+}
+
+#[test]
+fn team_watch_passes_a_trim_only_if_it_has_missed_no_change() {
+    let cluster = cluster_of(1);
+    let (all, red) = (writer(&cluster, "n1", "app"), writer(&cluster, "n1", "red/app"));
+    let watch = |cursor: &str| red.events("/v1/kv/watch?prefix=red/", &[("Last-Event-ID", cursor)]);
+    let behind = cursor_of(&red, "");
+    put(&red, "red/a", &[], "1").ok();
+    let current = cursor_of(&red, "");
+    trim_before(&cluster, all.post("/v1/records", "other").ok()["last"].as_u64().unwrap() + 1);
+    // The team may not read the oldest remaining change, which alone proves that it has missed none.
+    put(&all, "blue/a", &[], "2").ok();
+    put(&red, "red/b", &[], "3").ok();
+    assert_eq!(next_change(&mut watch(&current).unwrap()).data["key"], "red/b");
+    watch(&behind).unwrap_err().problem(410, "trimmed");
 }
 
 #[test]
@@ -329,6 +398,8 @@ fn team_reaches_only_its_own_keys() {
     let again = take();
     assert_eq!((&again["revision"], &again["results"]), (&first["revision"], &json!([])));
     assert_eq!(value_of(&red, "red/a").unwrap(), "kept");
+    let clear = || red.send("DELETE", "/v1/kv?prefix=red/", &[("Idempotency-Key", "2")], b"").ok()["deleted"].clone();
+    assert_eq!([clear(), clear()], [json!(1), Value::Null]);
 }
 
 #[test]

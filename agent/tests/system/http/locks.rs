@@ -55,7 +55,8 @@ fn any_agent_renews_and_releases_a_lock_by_its_fence() {
     cluster.kill(&leader);
     let api = Api::at(&cluster, &cluster.leader_other_than(&leader), first.token.as_ref().unwrap());
 
-    assert_eq!(fence_of(&acquire(&api, "name=job&ttl=1h", Some("run-1"))), fence);
+    assert_eq!(fence_of(&acquire(&api, "name=job&ttl=1h&value=10.0.0.1", Some("run-1"))), fence);
+    acquire(&api, "name=job&value=10.0.0.2", Some("run-1")).problem(409, "conflict");
     for key in [None, Some("run-2")] {
         assert_eq!(acquire(&api, "name=job", key).problem(409, "conflict")["outcome"], "not_applied");
     }

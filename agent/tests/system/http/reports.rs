@@ -254,7 +254,7 @@ fn sent_events_reach_the_watchers_of_other_agents() {
 
     let durable = || sender.send("POST", "/v1/events?name=deploy&durable=true", &[("Idempotency-Key", "k")], b"\xff");
     let sent = durable().ok();
-    assert_eq!(durable().ok(), sent);
+    assert_eq!(durable().ok(), json!({"v": 1, "offset": sent["offset"], "deduped": true}));
     let event = next().unwrap();
     assert_eq!((&event["offset"], &event["payload_b64"]), (&sent["offset"], &json!("/w==")));
     sender.post("/v1/records?stream=orders", "paid").ok();

@@ -22,7 +22,17 @@ fn invalid_requests_get_a_problem() {
     let token = token(&cluster, "app", &APPEND);
     let api = Api::at(&cluster, "n1", &token);
     let anonymous = Api::new(api.addr, None);
-    assert_eq!(anonymous.get("/readyz").status, 200);
+    for probe in ["/livez", "/readyz", "/writez"] {
+        assert!(first_line(&api, &format!("GET {probe} HTTP/1.1")).0.contains("200"));
+    }
+    assert!(first_line(&api, "GET /v1/openapi.json HTTP/1.1").0.contains("400"));
+    assert!(first_line(&api, "GET /v1/openapi.json HTTP/1.0").0.contains("200"));
+    api.send("PUT", "/v1/kv?key=a", &[("Content-Range", "bytes 1-1/2")], b"x").problem(400, "usage");
+    let open_producer = |body| Api::new(api.addr, Some(&token)).post("/v1/producers/open?name=p", body);
+    open_producer("\u{feff} {\n \"key\": 1}").problem(400, "usage");
+    for body in ["{}", " { } ", "null", "text"] {
+        open_producer(body).ok();
+    }
     assert_eq!(anonymous.get("/v1/openapi.json").ok()["openapi"], "3.1.0");
     let refused = anonymous.get(&format!("/v1/records?token={token}"));
     refused.problem(401, "not_authorised");
@@ -61,14 +71,65 @@ fn invalid_requests_get_a_problem() {
     assert_eq!(api.get("/v1/records").ok()["records"], serde_json::json!([]));
 }
 
-/// Sends the head of an append that announces `length` bytes, and returns the first line of the response.
-fn announce(api: &Api, length: usize) -> (String, TcpStream) {
+/// Sends the head of a request, and returns the first line of the response.
+fn first_line(api: &Api, head: &str) -> (String, TcpStream) {
     let mut socket = TcpStream::connect(api.addr).unwrap();
-    let head = format!("Authorization: Bearer {}\r\nContent-Length: {length}", api.token.as_ref().unwrap());
-    write!(socket, "POST /v1/records HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\n{head}\r\n\r\n").unwrap();
+    write!(socket, "{head}\r\n\r\n").unwrap();
     let mut line = String::new();
     BufReader::new(&socket).read_line(&mut line).unwrap();
     (line, socket)
+}
+
+/// Sends the head of `request`, which announces a body of `length` bytes.
+fn announce_to(api: &Api, request: &str, length: usize) -> (String, TcpStream) {
+    let head = format!("Authorization: Bearer {}\r\nContent-Length: {length}", api.token.as_ref().unwrap());
+    first_line(api, &format!("{request} HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\n{head}"))
+}
+
+fn announce(api: &Api, length: usize) -> (String, TcpStream) {
+    announce_to(api, "POST /v1/records/batch", length)
+}
+
+#[test]
+fn roles_and_limits_are_checked_before_the_work() {
+    let cluster = cluster_of(1);
+    let [admin, reader] = ["admin", "read"]
+        .map(|role| Api::at(&cluster, "n1", &token(&cluster, &format!("app-{role}"), &["--role", role])));
+    for (request, limit) in [
+        ("POST /v1/records", 1 << 20),
+        ("POST /v1/records/batch", 8 << 20),
+        ("PUT /v1/kv?key=a", 512 << 10),
+        ("POST /v1/events?name=a", 64 << 10),
+    ] {
+        assert!(announce_to(&admin, request, limit).0.contains("100 Continue"), "{request}");
+        assert!(announce_to(&admin, request, limit + 1).0.contains("413"), "{request}");
+        assert!(announce_to(&reader, request, 1).0.contains("403"), "{request}");
+    }
+    let large = "x".repeat(500 << 10);
+    let transaction = |operation: &str, count| format!(r#"{{"then":[{}]}}"#, vec![operation; count].join(","));
+    for (path, body, limit) in [
+        ("records/batch", format!(r#"{{"value":"{large}{large}{large}"}}"#), "1048576"),
+        ("records/batch", format!(r#"{{"value":"{large}"}}"#).repeat(9), "4259904"),
+        ("records/batch", r#"{"value":1}"#.repeat(16_385), "16384"),
+        ("kv/txn", transaction("{}", 100_000), "128 operations, this has 100000"),
+        ("kv/txn", transaction(&format!(r#"{{"put":"a","value":"{large}{large}"}}"#), 1), "524288"),
+        ("kv/txn", transaction(&format!(r#"{{"put":"a","value":"{large}"}}"#), 9), "4194304"),
+    ] {
+        let problem = admin.post(&format!("/v1/{path}"), body).problem(413, "usage");
+        assert!(problem["detail"].as_str().unwrap().contains(limit), "{problem}");
+    }
+    assert_eq!(admin.get("/v1/records").ok()["records"], serde_json::json!([]));
+}
+
+#[test]
+fn events_have_no_character_at_which_a_line_reader_splits() {
+    let cluster = cluster_of(1);
+    let api = Api::at(&cluster, "n1", &token(&cluster, "app", &APPEND));
+    for value in ["a\u{2028}b\u{85}é", "[\"\u{2029}\"]"] {
+        api.post("/v1/records", value).ok();
+    }
+    let events = api.get("/v1/records/follow?offset=0:2").text();
+    assert!(events.contains(r#""a\u2028b\u0085é""#) && events.contains(r#"["\u2029"]"#), "{events}");
 }
 
 #[test]
@@ -143,7 +204,7 @@ fn dev_agent_refuses_other_sites() {
 
 #[test]
 fn console_command_serves_the_api_with_its_own_token() {
-    let cluster = Cluster::of(1);
+    let mut cluster = Cluster::of(1);
     let name = &cluster.running()[0];
     let (printed, certs) = (cluster.path("url"), cluster.client_certs("viewer", quorate_certs::Role::Read));
     let mut command = cluster.command_via(name, &certs, &["console"]);
@@ -157,4 +218,8 @@ fn console_command_serves_the_api_with_its_own_token() {
     api.post("/v1/records", "x").problem(403, "not_authorised");
     Api::new(api.addr, None).get("/v1/records").problem(401, "not_authorised");
     assert_eq!(Api::new(api.addr, None).get("/console").status, 200);
+    assert_eq!(api.get("/readyz").status, 200);
+    cluster.kill(name);
+    api.get("/readyz").problem(503, "unreachable");
+    assert_eq!(api.get("/livez").status, 200);
 }

@@ -81,6 +81,7 @@ pub(crate) const WAVES: [&[Row]; 6] = [
         row("kv limit 100MiB", KEYS, "limit of keys"),
         row("lock held --ttl 1h --no-wait -- true", MACHINE, "lock held"),
         row("lock awaited --ttl 1h --wait-max 4s -- true", MACHINE, "lock awaited"),
+        row("unlock unlocked --yes", MACHINE, "lock unlocked").after(&["POST /v1/locks/acquire?name=unlocked&ttl=1h"]),
         row("consume new -o 10 -n 1 --until-end", "begin: Some", "consumer new"),
         row("consumer seek sought 15 --yes", "Seek", "consumer sought").after(&["consume sought -o 10 -n 1"]),
         row("consumer skip skipped --yes", "releases: true", "consumer skipped").after(&["consume skipped -o 10 -n 1"]),
@@ -113,6 +114,9 @@ pub(crate) const WAVES: [&[Row]; 6] = [
         row("POST /v1/consumers/open?name=opened&offset=10", "begin: Some", "consumer opened"),
         row("POST /v1/consumers/poll?name=polled&{granted}", "Commit", "consumer polled")
             .after(&["POST /v1/consumers/open?name=polled&offset=10", "POST /v1/consumers/poll?name=polled&{granted}"]),
+        row("POST /v1/consumers/renew?name=renewed&{granted}", "Commit", "consumer renewed")
+            .after(&["POST /v1/consumers/open?name=renewed&offset=10", "POST /v1/consumers/poll?name=renewed&{granted}"]),
+        row("DELETE /v1/kv?prefix=http-prefix", KEYS, "key http-prefix").after(&["kv put http-prefix 1"]),
         row("POST /v1/consumers/close?name=closed&{granted}", "Commit", "consumer closed")
             .after(&["POST /v1/consumers/open?name=closed&offset=10", "POST /v1/consumers/poll?name=closed&{granted}"]),
         row("POST /v1/consumers/seek?name=http-sought&offset=15", "Seek", "consumer http-sought")

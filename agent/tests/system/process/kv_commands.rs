@@ -64,7 +64,9 @@ fn conditional_writes_report_the_current_revision(cluster: &Cluster) {
 
     let first = run("kv put b x --id once --ttl 1h --format json").json();
     let repeated = run("kv put b y --id once --format json");
-    assert_eq!((repeated.json(), repeated.err.contains("nothing was written")), (first.clone(), true));
+    let expected = |deduped| json!({"v": 1, "key": "b", "revision": first["revision"], "deduped": deduped});
+    assert_eq!([&first, &repeated.json()], [&expected(false), &expected(true)]);
+    assert!(repeated.err.contains("nothing was written"));
     let b = run("kv get b --format json").json();
     assert_eq!((&b["value"], &b["revision"]), (&json!("x"), &first["revision"]));
     assert!((1..=3600).contains(&b["ttl_s"].as_u64().unwrap()), "{b}");

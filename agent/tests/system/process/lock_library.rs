@@ -127,3 +127,57 @@ fn holder_and_queue_survive_the_loss_of_the_leader() {
         assert!(waiting.await.unwrap().unwrap().token() > token);
     });
 }
+
+#[test]
+fn waiter_that_is_gone_leaves_the_queue_and_one_that_gets_the_lock_has_its_full_time() {
+    let cluster = Cluster::of(1);
+    let identity = Identity::load(&cluster.client_certs("paused", Role::Append)).unwrap();
+    let options = ConnectOptions::new([cluster.addr("n1").to_string()], identity);
+    let kv = cluster.client("n1").kv("default");
+    let (_held, released) =
+        cluster.block_on(async { (kv.lock("held", HOUR).await.unwrap(), kv.lock("granted", HOUR).await.unwrap()) });
+    // The tasks of this runtime run only inside `block_on`.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let granted = runtime.block_on(async {
+        let paused = Client::connect(options).await.unwrap().kv("default");
+        let granted = tokio::spawn(paused.lock_builder("granted", HOUR).acquire());
+        wait_for_waiters(&paused, "granted", 1).await;
+        released.release().await.unwrap();
+        let granted = granted.await.unwrap().unwrap();
+        tokio::spawn(paused.lock_builder("held", HOUR).acquire());
+        wait_for_waiters(&paused, "held", 1).await;
+        granted
+    });
+    cluster.block_on(wait_for_waiters(&kv, "held", 0));
+    assert_eq!(cluster.block_on(kv.holder("granted")).unwrap().unwrap().token, granted.token());
+}
+
+#[test]
+fn admin_ends_one_holder_and_the_first_waiter_follows() {
+    let cluster = Cluster::of(3);
+    let certs = cluster.client_certs("app", Role::Append);
+    let options = ConnectOptions::new([cluster.addr("n1").to_string()], Identity::load(&certs).unwrap());
+    let kv = cluster.block_on(Client::connect(options)).unwrap().kv("default");
+    let unlock = |args: &[&str]| cluster.run_via("n2", &[&["unlock", "job", "--format", "json"], args].concat());
+    unlock(&[]).json_error(8);
+    let (lock, waiter) = cluster.block_on(async {
+        let lock = kv.lock("job", Duration::from_secs(20)).await.unwrap();
+        let waiter = tokio::spawn(kv.lock_builder("job", HOUR).acquire());
+        wait_for_waiters(&kv, "job", 1).await;
+        assert!(kv.unlock("job", lock.token()).await.unwrap_err().to_string().contains("role admin"));
+        (lock, waiter)
+    });
+    for (args, released) in [(&["--dry-run"][..], false), (&[], true)] {
+        let expected =
+            serde_json::json!({"v": 1, "name": "job", "holder": "app", "token": lock.token(), "released": released});
+        assert_eq!(unlock(args).json(), expected);
+    }
+    let admin = cluster.client("n3").kv("default");
+    cluster.block_on(async {
+        let next = waiter.await.unwrap().unwrap();
+        assert!(!kv.txn().when([lock.held()]).put("k", "v").commit().await.unwrap().succeeded);
+        assert!(!admin.unlock("job", lock.token()).await.unwrap());
+        assert!(lock.lost().await.to_string().contains("admin"));
+        assert_eq!(kv.holder("job").await.unwrap().unwrap().token, next.token());
+    });
+}

@@ -2,7 +2,8 @@
 
 use crate::harness::cluster::WAIT_TIMEOUT;
 use crate::state::fixture::{Command::Add, NAME, open, raw, start};
-use quorate::client::ReadLevel;
+use quorate::client::{ReadLevel, TailFrom};
+use quorate::record::Record;
 use quorate::state::{Context, Error, StateMachine, StopReason};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -97,6 +98,25 @@ fn status_includes_a_command_when_its_submit_returns() {
                 }
             });
             calls.join_all().await;
+        }
+    });
+}
+
+#[test]
+fn unread_tails_do_not_stall_a_replica() {
+    let (cluster, client) = start();
+    cluster.block_on(async {
+        let large = [Record { stream: "files".into(), ..Record::of("x".repeat(500_000)) }];
+        for _ in 0..10 {
+            client.append(&large).await.unwrap();
+        }
+        let (machine, mut tails) = (open(&client).await, Vec::new());
+        // Together, their windows are larger than that of an agent's connection.
+        for _ in 0..12 {
+            let mut tail = client.tail(TailFrom { stream: Some("files".into()), follow: true, ..TailFrom::default() });
+            tail.next().await.unwrap().unwrap();
+            tails.push(tail);
+            machine.submit(&Add(1)).await.unwrap();
         }
     });
 }

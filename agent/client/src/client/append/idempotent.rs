@@ -94,15 +94,41 @@ impl Client {
     ) -> Result<Appended, ClientError> {
         let deadline = Instant::now() + bounded(timeout);
         let batch = encode(records, self.value_max(records).await)?;
-        if options.once.is_some() {
-            return self.append_with_options(&options, &batch, records.len(), deadline, WriteEffect::NotApplied).await;
+        self.append_encoded_on(&options, &batch, records.len(), deadline).await
+    }
+
+    /// Appends an encoded and validated batch of `records` records, like [`append_on`](Self::append_on) or, without
+    /// options, like [`append`](Self::append).
+    #[doc(hidden)]
+    pub async fn append_batch(
+        &self,
+        options: &AppendOptions,
+        batch: &Bytes,
+        records: usize,
+    ) -> Result<Appended, ClientError> {
+        let deadline = Instant::now() + self.timeout;
+        if *options == AppendOptions::default() {
+            return self.append_encoded(batch, records, deadline).await;
         }
-        match self.append_with_generated_key(&options, &batch, records.len(), deadline).await {
+        self.append_encoded_on(options, batch, records, deadline).await
+    }
+
+    async fn append_encoded_on(
+        &self,
+        options: &AppendOptions,
+        batch: &Bytes,
+        records: usize,
+        deadline: Instant,
+    ) -> Result<Appended, ClientError> {
+        if options.once.is_some() {
+            return self.append_with_options(options, batch, records, deadline, WriteEffect::NotApplied).await;
+        }
+        match self.append_with_generated_key(options, batch, records, deadline).await {
             // The log refused the generated idempotency key, so append without a key. This append must not be resent
             // after an unknown outcome. If the first attempt was committed, the retry could fail its preconditions
             // because of that attempt.
             Err(error) if should_retry_without_key(&error) => {
-                self.append_with_options(&options, &batch, records.len(), deadline, WriteEffect::NotApplied).await
+                self.append_with_options(options, batch, records, deadline, WriteEffect::NotApplied).await
             }
             result => result,
         }

@@ -23,7 +23,7 @@ use tokio::task::JoinHandle;
 /// [`done`](Self::done) or [`commit`](Self::commit).
 ///
 /// Dropping a consumer commits the records marked as done and releases the lease in the background; [`Client::close`]
-/// waits briefly for that. If the runtime shuts down first, the lease expires after ten seconds. Use
+/// waits briefly for that. If the runtime shuts down first, the lease expires on its own. Use
 /// [`close`](Self::close) to get the result.
 #[derive(Debug)]
 pub struct Consumer {
@@ -103,8 +103,8 @@ impl Consumer {
     /// After [`ClientError::Fenced`], [`ClientError::Expired`], the removal of a grant that the consumer needs, or the
     /// closing of the client, the lease is permanently lost.
     ///
-    /// [`ClientError::Unknown`] means that no lease renewal was confirmed for eight seconds. If other clients can still
-    /// use the cluster, the lease is about to expire. The client detects this case locally, without a response from any
+    /// [`ClientError::Unknown`] means that no renewal was confirmed for four fifths of the lease. If other clients can
+    /// still use the cluster, the lease is about to expire. The client detects this case locally, without a response from any
     /// agent. The consumer keeps retrying, and remains usable unless another program opens it in the meantime.
     ///
     /// # Cancel safety

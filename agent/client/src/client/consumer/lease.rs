@@ -15,14 +15,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// The interval between renewals while there is nothing to commit.
-const RENEW_INTERVAL: Duration = Duration::from_secs(3);
-/// How long the lease is certain to remain valid after a confirmed renewal, measured from when the renewal was sent.
-/// A full lease lasts ten seconds, but a renewal does not always extend it. While at least eight seconds are left, the
-/// leader confirms a renewal without writing an extension to the log.
-const VALID_FOR: Duration = Duration::from_secs(8);
-/// How long the renewal task keeps trying to release the lease of a dropped consumer. The lease expires on its own
-/// within that time anyway.
+/// The minimum interval between the commits that no caller awaits.
+const COMMIT_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the renewal task keeps trying to release the lease of a dropped consumer.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay after a failed attempt.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -40,6 +35,8 @@ pub(super) struct Lease {
 struct DesiredState {
     /// The position after the last processed record.
     done: Cursor,
+    /// The highest position whose commit a caller awaits.
+    awaited: u64,
     /// The most recent request to move the consumer's position, if any.
     seek: Option<Seek>,
     /// Set to make the renewal task release the lease. [`Client::close`] waits until the task has dropped this guard.
@@ -63,10 +60,25 @@ struct LeaseStatus {
     committed: u64,
     /// The time at which the last confirmed renewal was sent.
     renewed: Instant,
+    /// How long the lease lasts without a renewal.
+    duration: Duration,
     /// The error of the last attempt, if it failed.
     last_error: Option<ClientError>,
     /// Set once the lease has ended: `Ok` if it was released, or the reason why it was lost.
     end: Option<Result<(), ClientError>>,
+}
+
+impl LeaseStatus {
+    /// Returns when the next renewal is due if there is nothing to commit.
+    fn renew_at(&self) -> Instant {
+        self.renewed + self.duration * 3 / 10
+    }
+
+    /// Returns until when the lease is certain to be valid. While four fifths of it are left, the leader confirms a
+    /// renewal without extending it.
+    fn valid_until(&self) -> Instant {
+        self.renewed + self.duration * 4 / 5
+    }
 }
 
 /// A handle for observing the state of a lease.
@@ -76,15 +88,16 @@ pub(super) struct LeaseWatcher(watch::Receiver<LeaseStatus>);
 impl Lease {
     /// Spawns the task that renews a granted lease. `info` is the leader's response, and `requested` is when the
     /// request was first sent.
-    pub(super) fn start(client: Client, info: &ConsumerInfo, requested: Instant) -> Self {
+    pub(super) fn start(client: Client, info: &ConsumerInfo, requested: Instant, duration: Duration) -> Self {
         let start = Cursor::of(info);
-        let (desired, desired_rx) = watch::channel(DesiredState { done: start, seek: None, release: None });
+        let (desired, desired_rx) = watch::channel(DesiredState { done: start, awaited: 0, seek: None, release: None });
         let (status_tx, status) = watch::channel(LeaseStatus {
             token: info.token,
             start,
             seek: None,
             committed: start.position,
             renewed: requested,
+            duration,
             last_error: None,
             end: None,
         });
@@ -124,13 +137,14 @@ impl Lease {
     /// Schedules a seek, which replaces any commit that was not sent yet.
     pub(super) fn seek(&self, to: Cursor) -> Result<(), ClientError> {
         let seek = Some(Seek { claim: new_nonce()?, to });
-        self.desired.send_modify(|desired| (desired.seek, desired.done) = (seek, to));
+        self.desired.send_modify(|desired| (desired.seek, desired.done, desired.awaited) = (seek, to, 0));
         Ok(())
     }
 
     /// Waits until the leader has confirmed the latest seek, and a position of at least `position`.
     pub(super) async fn committed(&self, position: u64) -> Result<(), ClientError> {
         let seek = self.last_seek();
+        self.desired.send_modify(|desired| desired.awaited = desired.awaited.max(position));
         self.confirmed(|status| status.seek == seek && status.committed >= position).await
     }
 
@@ -139,7 +153,7 @@ impl Lease {
     /// the lease may be close to expiry.
     pub(super) async fn renewed(&self) -> Result<(), ClientError> {
         let now = Instant::now();
-        self.confirmed(|status| status.renewed + RENEW_INTERVAL > now).await
+        self.confirmed(|status| status.renew_at() > now).await
     }
 
     /// Commits the processed position and releases the lease.
@@ -181,7 +195,7 @@ impl LeaseWatcher {
 
     /// Returns whether the last confirmed renewal is so recent that the lease cannot have expired.
     pub(super) fn is_certain(&self) -> bool {
-        self.0.borrow().renewed + VALID_FOR > Instant::now()
+        self.0.borrow().valid_until() > Instant::now()
     }
 
     /// Waits until the lease is permanently lost, and returns the reason.
@@ -198,7 +212,7 @@ impl LeaseWatcher {
     pub(super) async fn in_doubt(&self) -> ClientError {
         let expired = async {
             loop {
-                let until = self.0.borrow().renewed + VALID_FOR;
+                let until = self.0.borrow().valid_until();
                 if until <= Instant::now() {
                     return self
                         .unconfirmed("the lease was not renewed in time, so another program may own the consumer");
@@ -265,19 +279,25 @@ impl Renewer {
     async fn maintain(&mut self) -> Result<(), ClientError> {
         // The effect of the unconfirmed attempts to move the position.
         let mut effect = WriteEffect::NotApplied;
+        let mut commit_at = Instant::now();
         loop {
-            let DesiredState { done, seek, release } = self.desired_rx.borrow_and_update().clone();
-            let LeaseStatus { token, seek: confirmed, committed, renewed, .. } = *self.status_tx.borrow();
-            let (releases, now) = (release.is_some(), Instant::now());
+            let DesiredState { done, awaited, seek, release } = self.desired_rx.borrow_and_update().clone();
+            let LeaseStatus { token, seek: confirmed, committed, .. } = *self.status_tx.borrow();
+            let (releases, now, renew_at) = (release.is_some(), Instant::now(), self.status_tx.borrow().renew_at());
+            let due_at = match done.position > committed {
+                true if awaited > committed => now,
+                true => commit_at.min(renew_at),
+                false => renew_at,
+            };
             if let Some(seek) = seek.filter(|seek| Some(*seek) != confirmed) {
                 self.move_to(token, seek).await?;
-            } else if releases || done.position > committed || now >= renewed + RENEW_INTERVAL {
+            } else if releases || now >= due_at {
                 let request = ConsumerRequest::Commit { commit: done.commit(&self.name, token), releases };
                 if done.position <= committed {
                     effect = WriteEffect::NotApplied;
                 }
                 if self.attempt(&request, &mut effect).await?.is_some() {
-                    effect = WriteEffect::NotApplied;
+                    (effect, commit_at) = (WriteEffect::NotApplied, now + COMMIT_INTERVAL);
                     self.status_tx.send_modify(|status| (status.committed, status.renewed) = (done.position, now));
                     if releases {
                         return Ok(());
@@ -286,7 +306,7 @@ impl Renewer {
             } else {
                 // Ignore a closed channel. The channel closes when the owner's handle is dropped, and the drop also
                 // schedules the release of the lease. The next iteration sends that release.
-                let _ = tokio::time::timeout_at(renewed + RENEW_INTERVAL, self.desired_rx.changed()).await;
+                let _ = tokio::time::timeout_at(due_at, self.desired_rx.changed()).await;
             }
         }
     }
@@ -315,7 +335,8 @@ impl Renewer {
         request: &ConsumerRequest,
         effect: &mut WriteEffect,
     ) -> Result<Option<Vec<ConsumerInfo>>, ClientError> {
-        let result = self.client.consumer_request_once(request, effect).await.map_err(to_owner_error);
+        let duration = self.status_tx.borrow().duration;
+        let result = self.client.consumer_request_once(request, duration, effect).await.map_err(to_owner_error);
         self.status_tx.send_modify(|status| status.last_error = result.as_ref().err().cloned());
         match result {
             Ok(response) => Ok(Some(response)),

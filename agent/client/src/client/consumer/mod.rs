@@ -14,6 +14,7 @@ use super::{Client, unexpected};
 use crate::client::nonce::new_nonce;
 use lease::Lease;
 use quorate_protocol::api::{CONSUMERS_PAGE_MAX, Code, ConsumerInfo, ConsumerRequest, Failure, Start, WriteEffect};
+use quorate_protocol::consumers::{LEASE_DEFAULT, check_lease};
 use reader::resolve_cursor;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -31,6 +32,7 @@ pub struct Consume {
     stream: Option<String>,
     begin: Option<Start>,
     holds_back: bool,
+    lease: Duration,
 }
 
 /// Selects how opening a consumer behaves if another program already owns that consumer.
@@ -44,7 +46,14 @@ enum IfOwned {
 impl Client {
     /// Returns a builder that opens the consumer `name`.
     pub fn consumer(&self, name: &str) -> Consume {
-        Consume { client: self.clone(), name: name.into(), stream: None, begin: None, holds_back: false }
+        Consume {
+            client: self.clone(),
+            name: name.into(),
+            stream: None,
+            begin: None,
+            holds_back: false,
+            lease: LEASE_DEFAULT,
+        }
     }
 
     /// Returns all consumers, ordered by name.
@@ -132,6 +141,13 @@ impl Consume {
         Self { holds_back: true, ..self }
     }
 
+    /// Sets how long this owner keeps the consumer without a renewal: 2 s to 1 h, and 10 s by default. A short lease
+    /// speeds up the failover from a killed program, and a long one outlasts pauses. Needs feature level 10.
+    pub fn lease(self, lease: Duration) -> Self {
+        // The log stores whole milliseconds.
+        Self { lease: lease - Duration::from_nanos((lease.subsec_nanos() % 1_000_000).into()), ..self }
+    }
+
     /// Opens the consumer at its committed position, waiting until it has no other owner.
     ///
     /// # Cancel safety
@@ -179,7 +195,7 @@ impl Consume {
         let info = self.request_lease(new_nonce()?, if_owned, is_awaited).await?;
         let log_id = self.client.log_id().await.map_err(|error| error.after(WriteEffect::Applied))?;
         let client = self.client.of_log(&log_id);
-        let lease = Lease::start(client.clone(), &info, requested);
+        let lease = Lease::start(client.clone(), &info, requested, self.lease);
         // Ignore a failed lease renewal here, because the first call on the consumer reports the failure again.
         let _ = lease.renewed().await;
         Ok(Consumer::new(client, info, lease))
@@ -204,7 +220,8 @@ impl Consume {
         if_owned: IfOwned,
         is_awaited: impl Fn() -> bool,
     ) -> Result<ConsumerInfo, ClientError> {
-        let Self { client, name, stream, mut begin, holds_back } = self.clone();
+        let Self { client, name, stream, mut begin, holds_back, lease } = self.clone();
+        check_lease(lease).map_err(|illegal| ClientError::Invalid { why: illegal.to_string() })?;
         let waits = matches!(if_owned, IfOwned::Wait | IfOwned::TakeOver);
         let (mut start, mut is_standby) = (None::<Cursor>, false);
         let mut effect = WriteEffect::NotApplied;
@@ -219,7 +236,7 @@ impl Consume {
                 holds_back,
                 who: String::new(),
             };
-            let result = client.consumer_request(request).await;
+            let result = client.consumer_request(request.with_lease(lease)).await;
             if let Err(error) = &result {
                 effect.raise(error.effect().into());
             }

@@ -7,11 +7,11 @@ use crate::client::level::RequiredLevel;
 use crate::client::retries::Retries;
 use crate::client::{Client, unexpected};
 use quorate_protocol::api::{Code, ConsumerInfo, ConsumerRequest, Failure, RequestKind, WriteEffect};
+use quorate_protocol::consumers::LEVEL_LEASES;
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::time::Duration;
 use tokio::time::Instant;
 
-const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: 4, what: "have consumers" };
 /// How long a consumer request waits for one agent before the next is tried. It is short enough for a consumer's owner
 /// to try two partitioned agents and still renew its lease in time.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -23,7 +23,7 @@ impl Client {
         let is_read = matches!(request, ConsumerRequest::List { .. });
         let mut retries =
             Retries::repeatable(is_read, Instant::now() + self.timeout).with_attempt_timeout(ATTEMPT_TIMEOUT);
-        if matches!(request, ConsumerRequest::Open { .. }) {
+        if request.lease().is_some() {
             retries = retries.ending_when_late();
         }
         let mut effect = WriteEffect::NotApplied;
@@ -31,13 +31,15 @@ impl Client {
     }
 
     /// Sends a consumer's write through one agent, and raises `effect` by that of the failed attempts. If that agent
-    /// cannot reach the leader, the next request goes to another agent.
+    /// cannot reach the leader within a fifth of `lease`, the next request goes to another agent.
     pub(super) async fn consumer_request_once(
         &self,
         request: &ConsumerRequest,
+        lease: Duration,
         effect: &mut WriteEffect,
     ) -> Result<Vec<ConsumerInfo>, ClientError> {
-        let retries = self.for_one_agent(Retries::idempotent(Instant::now() + self.timeout), ATTEMPT_TIMEOUT).await?;
+        let attempt = (lease / 5).min(ATTEMPT_TIMEOUT);
+        let retries = self.for_one_agent(Retries::idempotent(Instant::now() + self.timeout), attempt).await?;
         self.send_to_consumers(request, retries, effect).await
     }
 
@@ -50,7 +52,8 @@ impl Client {
         let frame = |id: u64, timeout_ms: u32, _| {
             Request::Ask(RequestKind::Consume { ask: request.clone(), timeout_ms }).encode(id)
         };
-        let mut retries = retries.at_level(REQUIRED_LEVEL);
+        let what = if request.level() == LEVEL_LEASES { "set the lease of a consumer" } else { "have consumers" };
+        let mut retries = retries.at_level(RequiredLevel { level: request.level().into(), what });
         let result = self.retry(&mut retries, frame).await;
         effect.raise(retries.effect);
         match result? {

@@ -28,6 +28,7 @@ pub(super) struct Settings {
     pub(super) stream: Option<String>,
     pub(super) begin: Option<Start>,
     pub(super) holds_back: bool,
+    pub(super) lease: Duration,
     pub(super) until_end: bool,
 }
 
@@ -42,7 +43,7 @@ pub(super) struct Prepared {
 
 impl Settings {
     fn consumer(&self, shard: &Client) -> Consume {
-        let mut builder = shard.consumer(&self.name);
+        let mut builder = shard.consumer(&self.name).lease(self.lease);
         if let Some(stream) = &self.stream {
             builder = builder.stream(stream);
         }

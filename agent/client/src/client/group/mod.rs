@@ -14,6 +14,7 @@ use super::nonce::new_nonce;
 use super::topic::{ShardError, Topic};
 use member::{Member, Settings};
 use quorate_protocol::api::Start;
+use quorate_protocol::consumers::LEASE_DEFAULT;
 use quorate_protocol::duration::DURATION_MAX;
 use slot::Slot;
 use std::sync::Arc;
@@ -37,7 +38,14 @@ impl Topic {
     /// Returns a builder that joins the worker group `name`. The group stores its positions in a consumer of that name
     /// in each shard.
     pub fn group(&self, name: &str) -> WorkerGroup {
-        let settings = Settings { name: name.into(), stream: None, begin: None, holds_back: false, until_end: false };
+        let settings = Settings {
+            name: name.into(),
+            stream: None,
+            begin: None,
+            holds_back: false,
+            lease: LEASE_DEFAULT,
+            until_end: false,
+        };
         WorkerGroup { topic: self.clone(), settings }
     }
 }
@@ -59,6 +67,13 @@ impl WorkerGroup {
     /// [`Consume::hold_back`](super::Consume::hold_back) does.
     pub fn hold_back(mut self) -> Self {
         self.settings.holds_back = true;
+        self
+    }
+
+    /// Sets how long this worker keeps its shards without a renewal, as [`Consume::lease`](super::Consume::lease) does.
+    /// A silent worker remains in its group for 10 s, so a shorter lease does not speed up a failover.
+    pub fn lease(mut self, lease: Duration) -> Self {
+        self.settings.lease = lease;
         self
     }
 

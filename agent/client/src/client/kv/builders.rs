@@ -1,5 +1,6 @@
 //! Builders for puts, lists and transactions.
 
+use super::once::{Deduplicated, WriteId};
 use crate::client::error::ClientError;
 use crate::client::{Client, unexpected};
 use bytes::Bytes;
@@ -7,6 +8,7 @@ use quorate_protocol::api::ReadLevel;
 use quorate_protocol::fields;
 use quorate_protocol::kv::request::{self, Body, Mutation, Operation, Outcome, Query};
 use quorate_protocol::kv::{Compare, OperationResult, PAGE_KEYS_MAX, Page, TxnResult};
+use quorate_protocol::limits::Illegal;
 use std::time::Duration;
 
 /// Converts a time to live to milliseconds, rounding up.
@@ -75,16 +77,27 @@ impl<'a> PutBuilder<'a> {
     ///
     /// # Cancel safety
     /// If the future is dropped, the write may still be committed. With an [`id`](Self::id), it is safe to send it again.
-    pub async fn send(self) -> Result<u64, ClientError> {
-        let Self { client, store, key, value, ttl, condition, id } = self;
+    pub async fn send(mut self) -> Result<u64, ClientError> {
+        let id = self.id.take().map(WriteId::Lenient);
+        self.write(id).await?.result()
+    }
+
+    /// Like [`send`](Self::send), with the strict idempotency key `id`.
+    #[doc(hidden)]
+    pub async fn send_once(self, id: Option<String>) -> Result<Deduplicated<u64>, ClientError> {
+        self.write(id.map(WriteId::Strict)).await
+    }
+
+    async fn write(self, id: Option<WriteId>) -> Result<Deduplicated<u64>, ClientError> {
+        let Self { client, store, key, value, ttl, condition, .. } = self;
         let compared_key = condition.as_ref().map(|_| key.clone()).unwrap_or_default();
         let operations = vec![Operation::Put { key, value, ttl_ms: ttl.map(millis) }];
         let txn = request::Txn { compares: condition.into_iter().collect(), operations, returns_values: false };
-        match client.write_keys(store, Mutation::Txn(txn), id).await? {
+        client.write_keys(store, Mutation::Txn(txn), id).await?.and_then(|outcome| match outcome {
             // A put gets results only if another kind of write has used its id.
             Outcome::Written { revision, .. } | Outcome::Results { revision, .. } => Ok(revision),
             outcome => Err(key_conflict(compared_key, &outcome)),
-        }
+        })
     }
 }
 
@@ -164,19 +177,17 @@ pub struct Txn<'a> {
     client: &'a Client,
     store: &'a str,
     txn: request::Txn,
-    id: Option<String>,
 }
 
 impl<'a> Txn<'a> {
     pub(super) fn new(client: &'a Client, store: &'a str) -> Self {
-        Self { client, store, txn: request::Txn { returns_values: true, ..Default::default() }, id: None }
+        Self { client, store, txn: request::Txn { returns_values: true, ..Default::default() } }
     }
 
-    /// Sets an idempotency key, unless the operations so far only read. If a write with this key has succeeded, nothing is
-    /// written and its result is returned.
+    /// Validates the transaction for a cluster whose values have at most `value_bytes_max` bytes.
     #[doc(hidden)]
-    pub fn id(self, id: Option<String>) -> Self {
-        Self { id: id.filter(|_| !self.txn.is_read_only()), ..self }
+    pub fn check(&self, value_bytes_max: usize) -> Result<(), Illegal> {
+        self.txn.check(value_bytes_max)
     }
 
     /// Adds comparisons.
@@ -215,25 +226,38 @@ impl<'a> Txn<'a> {
     /// # Cancel safety
     /// If the future is dropped, the transaction may still be committed.
     pub async fn commit(self) -> Result<TxnResult, ClientError> {
+        self.commit_once(None).await?.result()
+    }
+
+    /// Like [`commit`](Self::commit), with the strict idempotency key `id` unless the operations only read.
+    #[doc(hidden)]
+    pub async fn commit_once(self, id: Option<String>) -> Result<Deduplicated<TxnResult>, ClientError> {
+        let id = id.filter(|_| !self.txn.is_read_only()).map(WriteId::Strict);
         let deletes: Vec<bool> = self.txn.operations.iter().map(|op| matches!(op, Operation::Delete(_))).collect();
         let has_reads = self.txn.operations.iter().any(|op| matches!(op, Operation::Get(_)));
-        let (revision, results) = match self.client.write_keys(self.store, Mutation::Txn(self.txn), self.id).await? {
-            // Another transaction has used the id.
-            Outcome::Written { revision, .. } if has_reads => (revision, Vec::new()),
-            Outcome::Written { revision, .. } => {
-                let first = revision.saturating_add(1).saturating_sub(deletes.len() as u64);
-                let result = |(offset, is_delete)| match is_delete {
-                    true => OperationResult::Delete(Some(offset)),
-                    false => OperationResult::Put(offset),
-                };
-                (revision, (first..=revision).zip(deletes).map(result).collect())
-            }
-            Outcome::Results { revision, results } => (revision, results),
-            Outcome::Conflict { revision, compared } => {
-                return Ok(fields::TxnResult { succeeded: false, revision, results: Vec::new(), compared }.build());
-            }
-            Outcome::Refused(failure) => return Err(ClientError::Failed(failure)),
-        };
-        Ok(fields::TxnResult { succeeded: true, revision, results, compared: Vec::new() }.build())
+        let outcome = self.client.write_keys(self.store, Mutation::Txn(self.txn), id).await?;
+        outcome.and_then(|outcome| txn_result(outcome, deletes, has_reads))
     }
+}
+
+/// Converts the outcome of a transaction. `deletes` says for each operation whether it is a delete.
+fn txn_result(outcome: Outcome, deletes: Vec<bool>, has_reads: bool) -> Result<TxnResult, ClientError> {
+    let (revision, results) = match outcome {
+        // Another transaction has used the id.
+        Outcome::Written { revision, .. } if has_reads => (revision, Vec::new()),
+        Outcome::Written { revision, .. } => {
+            let first = revision.saturating_add(1).saturating_sub(deletes.len() as u64);
+            let result = |(offset, is_delete)| match is_delete {
+                true => OperationResult::Delete(Some(offset)),
+                false => OperationResult::Put(offset),
+            };
+            (revision, (first..=revision).zip(deletes).map(result).collect())
+        }
+        Outcome::Results { revision, results } => (revision, results),
+        Outcome::Conflict { revision, compared } => {
+            return Ok(fields::TxnResult { succeeded: false, revision, results: Vec::new(), compared }.build());
+        }
+        Outcome::Refused(failure) => return Err(ClientError::Failed(failure)),
+    };
+    Ok(fields::TxnResult { succeeded: true, revision, results, compared: Vec::new() }.build())
 }

@@ -1,6 +1,7 @@
 //! The handle of one store, with its reads and single writes.
 
 use super::builders::{ListBuilder, PutBuilder, Txn, key_conflict};
+use super::once::{Deduplicated, WriteId};
 use super::watch::KeyWatch;
 use crate::client::error::ClientError;
 use crate::client::lock::{self, Lock, LockBuilder};
@@ -142,7 +143,7 @@ impl Kv {
     /// # Cancel safety
     /// If the future is dropped, the deletion may still be committed.
     pub async fn delete(&self, key: impl Into<String>) -> Result<Deleted, ClientError> {
-        self.delete_key(key.into(), None, None).await
+        self.delete_once(key.into(), None, None).await?.result()
     }
 
     /// Deletes `key` if it has `revision`.
@@ -154,24 +155,25 @@ impl Kv {
     /// If the future is dropped, the deletion may still be committed.
     pub async fn delete_if_revision(&self, key: impl Into<String>, revision: u64) -> Result<Deleted, ClientError> {
         let key = key.into();
-        self.delete_key(key.clone(), Some(Compare::revision(key, revision)), None).await
+        self.delete_once(key.clone(), Some(Compare::revision(key, revision)), None).await?.result()
     }
 
-    /// Deletes `key` if `condition` is true, and at most once for the idempotency key `id`.
+    /// Deletes `key` if `condition` is true, and at most once for the strict idempotency key `id`.
     #[doc(hidden)]
-    pub async fn delete_key(
+    pub async fn delete_once(
         &self,
         key: String,
         condition: Option<Compare>,
         id: Option<String>,
-    ) -> Result<Deleted, ClientError> {
+    ) -> Result<Deduplicated<Deleted>, ClientError> {
         let compares = condition.into_iter().collect();
         let txn = request::Txn { compares, operations: vec![Operation::Delete(key.clone())], returns_values: false };
-        match self.client.write_keys(&self.store, Mutation::Txn(txn), id).await? {
+        let outcome = self.client.write_keys(&self.store, Mutation::Txn(txn), id.map(WriteId::Strict)).await?;
+        outcome.and_then(|outcome| match outcome {
             Outcome::Written { revision, .. } => Ok(fields::Deleted { count: 1, revision }.build()),
             Outcome::Results { revision, .. } => Ok(fields::Deleted { count: 0, revision }.build()),
             outcome => Err(key_conflict(key, &outcome)),
-        }
+        })
     }
 
     /// Atomically deletes all keys that start with `prefix`. An empty prefix deletes every key of the store.
@@ -179,11 +181,22 @@ impl Kv {
     /// # Cancel safety
     /// If the future is dropped, the deletion may still be committed.
     pub async fn delete_prefix(&self, prefix: impl Into<String>) -> Result<Deleted, ClientError> {
-        match self.client.write_keys(&self.store, Mutation::DeletePrefix(prefix.into()), None).await? {
+        self.delete_prefix_once(prefix.into(), None).await?.result()
+    }
+
+    /// Like [`delete_prefix`](Self::delete_prefix), with the strict idempotency key `id`.
+    #[doc(hidden)]
+    pub async fn delete_prefix_once(
+        &self,
+        prefix: String,
+        id: Option<String>,
+    ) -> Result<Deduplicated<Deleted>, ClientError> {
+        let outcome = self.client.write_keys(&self.store, Mutation::DeletePrefix(prefix), id.map(WriteId::Strict));
+        outcome.await?.and_then(|outcome| match outcome {
             Outcome::Written { revision, deleted } => Ok(fields::Deleted { count: deleted, revision }.build()),
             Outcome::Results { revision, .. } => Ok(fields::Deleted { count: 0, revision }.build()),
             _ => Err(unexpected("delete")),
-        }
+        })
     }
 
     /// Returns all keys that start with `prefix`, as one page.
@@ -249,8 +262,8 @@ impl Kv {
     /// Waits for the lock `name`. Waiters get it in the order of their arrival.
     ///
     /// The client renews the lock in the background. If it stops, the lock expires after `ttl` (1 s to 24 h). Once the
-    /// client is in the queue, it waits without a timeout, also while the cluster is unavailable. A lock is not
-    /// reentrant: a second call of the same client waits for the first.
+    /// client is in the queue, it waits without a timeout, also while the cluster is unavailable. A waiter that is silent
+    /// for 10 s loses its place. A lock is not reentrant: a second call of the same client waits for the first.
     ///
     /// # Errors
     /// If the client cannot join the queue within its timeout, the outcome may be unknown. The lock may then be granted to
@@ -298,6 +311,17 @@ impl Kv {
     #[doc(hidden)]
     pub fn manual_lock(&self, name: &str) -> lock::ManualLock {
         lock::ManualLock::new(self.client.clone(), self.lock_name(name))
+    }
+
+    /// Takes the lock `name` from the holder with the fencing token `token`, and grants it to the first waiter. Returns
+    /// `false` if it is not held with that token any more. Needs the role `admin`.
+    ///
+    /// The holder notices only at its next renewal, so until then only the fencing token protects against it.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the lock may still be released. It is safe to retry.
+    pub async fn unlock(&self, name: &str, token: u64) -> Result<bool, ClientError> {
+        lock::unlock(&self.client, self.lock_name(name), token).await
     }
 
     /// Returns the holder of the lock `name`, or `None` if the lock is free.

@@ -1,5 +1,6 @@
 //! Sends requests for keys, and retries them through other agents until their outcome is known.
 
+use super::once::{Deduplicated, WriteId};
 use crate::client::error::ClientError;
 use crate::client::level::RequiredLevel;
 use crate::client::retries::Retries;
@@ -10,13 +11,14 @@ use quorate_protocol::codec;
 use quorate_protocol::kv::request::{
     Action, Body, IdempotencyKey, KeysRequest, KeysResponse, Mutation, Outcome, Query, Write,
 };
-use quorate_protocol::kv::{LEVEL_KEYS, VALUE_BYTES_MAX};
+use quorate_protocol::kv::{LEVEL_KEYS, LEVEL_STRICT_IDS, VALUE_BYTES_MAX};
 use quorate_protocol::record::kv::RESULT_STREAM;
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_KEYS as u64, what: "serve keys" };
+const STRICT_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_STRICT_IDS as u64, what: "check idempotency keys" };
 /// The memory to reserve for a page of keys.
 const PAGE_BYTES: u32 = 1 << 20;
 /// A write that the log has refused as too old starts again only if this much time remains for its response.
@@ -42,7 +44,8 @@ impl Client {
         };
         let mut request = KeysRequest { store: store.into(), response_bytes_max, action: Action::Read(level, query) };
         check(&request)?;
-        let mut retries = Retries::read(deadline).with_short_attempts().expecting(Expectation::Repeatable);
+        let mut retries =
+            Retries::read(deadline).with_short_attempts().expecting(Expectation::Repeatable).at_level(REQUIRED_LEVEL);
         loop {
             match self.send_keys(&mut retries, |_| request.clone()).await? {
                 // Leave room for the value to grow meanwhile.
@@ -57,12 +60,17 @@ impl Client {
         &self,
         store: &str,
         mutation: Mutation,
-        id: Option<String>,
-    ) -> Result<Outcome, ClientError> {
+        id: Option<WriteId>,
+    ) -> Result<Deduplicated<Outcome>, ClientError> {
         let (session, deadline) = (&self.shared.writes, Instant::now() + self.timeout);
         let returns_values = matches!(&mutation, Mutation::Txn(txn) if txn.returns_values);
         let is_read_only = matches!(&mutation, Mutation::Txn(txn) if txn.is_read_only());
-        let id = id.map(|id| IdempotencyKey { client: String::new(), id });
+        let id = match id {
+            None => None,
+            Some(WriteId::Lenient(id)) => Some((id, false)),
+            Some(WriteId::Strict(id)) => Some((id, self.session(deadline).await?.level() >= LEVEL_STRICT_IDS.into())),
+        };
+        let id = id.map(|(id, is_strict)| IdempotencyKey { client: String::new(), id, is_strict });
         let write = Write {
             session: session.id(),
             seq: 0,
@@ -74,9 +82,10 @@ impl Client {
             client: String::new(),
         };
         let response_bytes_max = if returns_values { session.response_bytes() } else { 2 << 10 };
+        let level = if write.id.as_ref().is_some_and(|id| id.is_strict) { STRICT_LEVEL } else { REQUIRED_LEVEL };
         let mut request = KeysRequest { store: store.into(), response_bytes_max, action: Action::Write(write) };
         check(&request)?;
-        let mut retries = Retries::repeatable(is_read_only, deadline).with_short_attempts();
+        let mut retries = Retries::repeatable(is_read_only, deadline).with_short_attempts().at_level(level);
         loop {
             let Some(sent_after) = session.recent_index() else {
                 // Boxed, so that the future of each write stays small.
@@ -95,7 +104,11 @@ impl Client {
                 };
                 match self.send_keys(&mut retries, attempt).await {
                     Ok(Body::Outcome(Outcome::Refused(failure))) => return Err(ClientError::Failed(failure)),
-                    Ok(Body::Outcome(outcome)) => return Ok(outcome),
+                    Ok(Body::Outcome(outcome)) => return Ok(Deduplicated::Applied(outcome)),
+                    Ok(Body::Repeated(revision)) => {
+                        return Ok(Deduplicated::Repeated(Outcome::Written { revision, deleted: 0 }));
+                    }
+                    Ok(Body::IdReused) => return Ok(Deduplicated::Reused),
                     Ok(Body::TooLarge { bytes, is_committed }) => {
                         if is_committed {
                             retries.effect.raise(WriteEffect::Applied);
@@ -130,14 +143,16 @@ impl Client {
 
     /// Reads the outcome of an earlier write from its `result` record. The outcome has no results if that record is
     /// trimmed, or if the client is a team's member, because the stream has the results of all teams.
-    async fn stored_outcome(&self, store: &str, offset: u64) -> Result<Outcome, ClientError> {
+    async fn stored_outcome(&self, store: &str, offset: u64) -> Result<Deduplicated<Outcome>, ClientError> {
         let without_results = Outcome::Results { revision: offset.saturating_sub(1), results: Vec::new() };
         let (start, until, read) = (Start::Offset(offset), Some(offset + 1), ReadLevel::After(offset));
         let stream = Some(format!("{RESULT_STREAM}{store}"));
         match self.tail(TailFrom { start, until, stream, read, ..TailFrom::default() }).next().await {
-            Some(Ok(item)) => codec::decode(&item.stored.record.value, "outcome").map_err(|_| unexpected("write")),
+            Some(Ok(item)) => codec::decode(&item.stored.record.value, "outcome")
+                .map(Deduplicated::Repeated)
+                .map_err(|_| unexpected("write")),
             Some(Err(error)) if error.is_temporary() => Err(error),
-            Some(Err(_)) | None => Ok(without_results),
+            Some(Err(_)) | None => Ok(Deduplicated::RepeatedInPart(without_results)),
         }
     }
 
@@ -150,7 +165,6 @@ impl Client {
         let frame = |id, timeout_ms, effect| {
             Request::Ask(RequestKind::Keys { request: Box::new(request(effect)), timeout_ms }).encode(id)
         };
-        *retries = retries.at_level(REQUIRED_LEVEL);
         let Response::Machine(encoded) = self.retry(retries, frame).await? else {
             return Err(unexpected("keys"));
         };

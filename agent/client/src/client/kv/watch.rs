@@ -1,16 +1,14 @@
 //! Watches keys by following the stream of their store.
 
-use super::builders::ListBuilder;
+use super::listing::Watched;
 use crate::client::error::ClientError;
 use crate::client::retry_state::TailRetryState;
-use crate::client::{Client, Item, Tail, unexpected};
+use crate::client::{Client, Tail, unexpected};
 use futures_core::Stream;
-use quorate_protocol::api::{Code, Effect, Failure, ReadLevel, Start, TailFrom};
-use quorate_protocol::fields;
+use quorate_protocol::api::{Code, Effect, Failure, ReadLevel, Start};
 use quorate_protocol::kv::request::{Body, Query};
-use quorate_protocol::kv::{Change, ChangeKind, KeyValue, check_prefix};
-use quorate_protocol::record::kv::{AFTER, Kind, STORE_STREAM, affects};
-use std::collections::VecDeque;
+use quorate_protocol::kv::{Change, check_prefix};
+use quorate_protocol::record::kv::{STORE_STREAM, follows_directly};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -64,10 +62,10 @@ impl KeyWatch {
             Some(Start::End) | None => Start::Offset(end),
             Some(start) => start,
         };
-        let listing = start.is_none().then(|| Listing { end, keys: VecDeque::new(), after: None, more: true });
-        let tail = open_tail(&client, store, &prefix, from);
+        let watched = Watched::new(client, store.into(), prefix, start.is_none().then_some(end));
+        let tail = watched.tail(from, None).persistent();
         let retry_state = tail.retry_state();
-        let reader = Reader { client, store: store.into(), prefix, listing, tail };
+        let reader = Reader { watched, tail };
         Ok(Self { position: reader.position(), reader: Some(Box::new(reader)), pending: None, retry_state })
     }
 
@@ -81,10 +79,7 @@ impl KeyWatch {
     /// Returns `true` if more changes have already arrived, so that the caller can process them together.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.reader.as_ref().is_some_and(|reader| match &reader.listing {
-            Some(listing) => !listing.keys.is_empty(),
-            None => reader.tail.is_ready(),
-        })
+        self.reader.as_ref().is_some_and(|reader| reader.watched.existing().is_some() || reader.tail.is_ready())
     }
 
     /// Returns the reason why no changes can currently arrive, if there is one: for example, no agent is reachable, or
@@ -128,40 +123,15 @@ impl Stream for KeyWatch {
     }
 }
 
-/// The existing keys that a watch still has to report.
-struct Listing {
-    /// The revision at which the tail starts. Keys that were written since then are left to it, so that the revisions
-    /// of each key only grow.
-    end: u64,
-    keys: VecDeque<KeyValue>,
-    after: Option<String>,
-    more: bool,
-}
-
 /// Reads the existing keys, then the changes. Its futures are never dropped halfway.
 struct Reader {
-    client: Client,
-    store: String,
-    prefix: String,
-    listing: Option<Listing>,
+    watched: Watched,
     tail: Tail,
-}
-
-fn open_tail(client: &Client, store: &str, prefix: &str, start: Start) -> Tail {
-    changes_from(client, store, prefix, start).persistent()
-}
-
-/// Returns a tail of the records that may change keys with `prefix`.
-pub(super) fn changes_from(client: &Client, store: &str, prefix: &str, start: Start) -> Tail {
-    let from = TailFrom { start, follow: true, stream: Some(format!("{STORE_STREAM}{store}")), ..TailFrom::default() };
-    let key_prefix = (!prefix.is_empty()).then(|| prefix.to_owned());
-    client.tail_only(from, fields::RecordFilter { key_prefix, ..Default::default() }.build())
 }
 
 impl Reader {
     fn position(&self) -> Option<u64> {
-        let is_listing = self.listing.as_ref().is_some_and(|listing| listing.more || !listing.keys.is_empty());
-        self.tail.position().filter(|_| !is_listing)
+        self.tail.position().filter(|position| self.watched.can_resume_at(*position))
     }
 
     async fn next(&mut self) -> Result<Change, ClientError> {
@@ -170,7 +140,7 @@ impl Reader {
                 Ok(Some(change)) => return Ok(change),
                 Ok(None) => {}
                 Err(error) if error.is_temporary() => {
-                    self.client.shared.closing.error().map_or(Ok(()), Err)?;
+                    self.watched.client.shared.closing.error().map_or(Ok(()), Err)?;
                     sleep(RETRY_PAUSE).await;
                 }
                 Err(error) => return Err(error),
@@ -179,64 +149,43 @@ impl Reader {
     }
 
     async fn step(&mut self) -> Result<Option<Change>, ClientError> {
-        if let Some(listing) = &mut self.listing {
-            if let Some(KeyValue { key, value, revision, .. }) = listing.keys.pop_front() {
-                return Ok(Some(fields::Change { kind: ChangeKind::Put, key, value, revision }.build()));
-            }
-            if listing.more {
-                let list = ListBuilder::new(&self.client, &self.store, ReadLevel::Linear, self.prefix.clone());
-                let list = listing.after.iter().fold(list, ListBuilder::after).not_before(listing.end);
-                let page = list.page().await?;
-                (listing.after, listing.more) = (page.keys.last().map(|last| last.key.clone()), page.more);
-                listing.keys.extend(page.keys.into_iter().filter(|key| key.revision < listing.end));
-                return Ok(None);
-            }
-            self.listing = None;
+        if let Some(existing) = self.watched.existing() {
+            self.watched.pass_existing();
+            return Ok(Some(existing));
+        }
+        if self.watched.is_listing() {
+            return self.watched.list().await.map(|()| None);
         }
         match self.tail.next().await.ok_or_else(|| unexpected("watch"))? {
-            Ok(item) => Ok(change_of(item, &self.prefix)),
-            Err(error) if self.client.is_trim(&error) => self.skip_trimmed().await.map(|()| None),
+            Ok(item) => Ok(self.watched.change_of(item, &self.tail)),
+            Err(error) if self.watched.client.is_trim(&error) => self.skip_trimmed().await.map(|()| None),
             Err(error) => Err(error),
         }
     }
 
     async fn skip_trimmed(&mut self) -> Result<(), ClientError> {
         // Without a new start the tail fails again, which repeats the search.
-        if let Some(start) = start_after_trim(&self.client, &self.store, self.tail.position().unwrap_or(0)).await? {
-            self.tail = open_tail(&self.client, &self.store, &self.prefix, Start::Offset(start));
+        if let Some(start) = start_after_trim(&self.watched, self.tail.position().unwrap_or(0)).await? {
+            self.tail = self.watched.tail(Start::Offset(start), None).persistent();
         }
         Ok(())
     }
 }
 
-/// Returns where a watch at `position` continues after a trim, or `None` if another trim has overtaken the search.
+/// Returns where a watch at `position` continues after its tail has failed at a trim, or `None` if another trim has
+/// overtaken the search. Fails if the trim has deleted a change of the store that the watch has not passed.
 ///
-/// Fails if the trim has deleted a change of the store that the watch has not passed. The store's oldest remaining record
-/// shows that, because it names its predecessor.
-pub(super) async fn start_after_trim(client: &Client, store: &str, position: u64) -> Result<Option<u64>, ClientError> {
+/// Agents from version 0.1.2 on make this check themselves, with the records of all teams.
+pub(super) async fn start_after_trim(
+    Watched { client, store, .. }: &Watched,
+    position: u64,
+) -> Result<Option<u64>, ClientError> {
     let oldest = match client.oldest_in(&format!("{STORE_STREAM}{store}")).await {
         Err(error) if client.is_trim(&error) => return Ok(None),
         oldest => oldest?,
     };
-    let has_no_gap = |item: &Item| {
-        let named = item.stored.record.headers.iter().find(|(name, _)| name == AFTER);
-        let previous = named.map_or(item.offset.checked_sub(1), |(_, offset)| offset.parse().ok());
-        item.stored.seq == 1 || previous.is_some_and(|previous| previous < position)
-    };
-    match oldest.filter(has_no_gap) {
+    match oldest.filter(|item| follows_directly(position, item.offset, &item.stored)) {
         Some(item) => Ok(Some(item.offset.max(position))),
         None => Err(ClientError::Trimmed { position, first: client.status().await?.first }),
     }
-}
-
-pub(super) fn change_of(item: Item, prefix: &str) -> Option<Change> {
-    let record = Some(item.stored.record).filter(|record| affects(&record.kind, &record.key, prefix))?;
-    let kind = match Kind::named(&record.kind)? {
-        Kind::Put => ChangeKind::Put,
-        Kind::Delete => ChangeKind::Delete,
-        Kind::Expire => ChangeKind::Expire,
-        Kind::DeletePrefix => ChangeKind::DeletePrefix,
-        Kind::Result | Kind::Limit => return None,
-    };
-    Some(fields::Change { kind, key: record.key, value: record.value, revision: item.offset }.build())
 }

@@ -50,7 +50,10 @@ impl LockBuilder {
 
     async fn start(self) -> Result<Option<Lock>, ClientError> {
         let (Self { client, options }, id) = (self, new_nonce()?);
-        options.acquire(id).check().map_err(|illegal| ClientError::Invalid { why: illegal.to_string() })?;
+        options
+            .acquire(id, options.ttl)
+            .check()
+            .map_err(|illegal| ClientError::Invalid { why: illegal.to_string() })?;
         let ((grant_tx, grant), (release_tx, release)) = (oneshot::channel(), oneshot::channel());
         tokio::spawn(Lease::new(client.clone(), options.clone(), id).run(grant_tx, release));
         let releaser = Releaser { client, request: Some(release_tx) };
@@ -157,7 +160,8 @@ impl Lock {
     /// Waits until the lock is lost, and returns [`ClientError::LockLost`].
     ///
     /// That happens when no renewal has been committed for four fifths of the time to live, by this machine's clock. It
-    /// needs no response from the cluster, and happens before another client can be granted the lock.
+    /// needs no response from the cluster, and happens before another client can be granted the lock. Only after
+    /// [`Kv::unlock`](crate::client::Kv::unlock) does it come late: at the next renewal.
     ///
     /// # Cancel safety
     /// This method is cancel safe.

@@ -24,6 +24,8 @@ pub(super) const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 pub(super) const POLL_MIN: Duration = Duration::from_millis(250);
 /// The delay after a failed request.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The longest time to live of a lease in the queue. It bounds how long a waiter that has gone blocks the lock.
+pub(super) const QUEUED_TTL_MAX: Duration = Duration::from_secs(10);
 
 /// What a lease requests.
 #[derive(Clone, Debug)]
@@ -35,10 +37,20 @@ pub(super) struct LeaseOptions {
 }
 
 impl LeaseOptions {
-    pub(super) fn acquire(&self, lease: u64) -> LockCommand {
-        let ttl_ms = u64::try_from(self.ttl.as_millis()).unwrap_or(u64::MAX);
-        let action = LockAction::Acquire { ttl_ms, value: self.value.clone(), waits: self.waits };
+    /// Returns the command that takes the lock or joins its queue, for the time to live `ttl`.
+    pub(super) fn acquire(&self, lease: u64, ttl: Duration) -> LockCommand {
+        let action = LockAction::Acquire { ttl_ms: millis(ttl), value: self.value.clone(), waits: self.waits };
         LockCommand { lock: self.lock.clone(), lease, action }
+    }
+
+    /// Returns the time to live until the lock is granted.
+    fn queued_ttl(&self) -> Duration {
+        if self.waits { self.ttl.min(QUEUED_TTL_MAX) } else { self.ttl }
+    }
+
+    /// Returns the renewal of a holder. It names the time to live, because a delayed `Acquire` resets the stored one.
+    fn renewal(&self, token: u64) -> LockAction {
+        LockAction::RenewHeld { token, ttl_ms: Some(millis(self.ttl)) }
     }
 
     /// Returns for how long after sending a renewal the holder considers the lock its own. The rest of the time to live
@@ -140,7 +152,7 @@ impl Lease {
 
     /// Sends one command. If it renews the lease, records when it was first sent.
     async fn submit(&mut self, action: Option<LockAction>, mut retries: Retries) -> Result<Submitted, ClientError> {
-        let acquire = self.options.acquire(self.id);
+        let acquire = self.options.acquire(self.id, self.options.queued_ttl());
         let command = LockCommand { action: action.unwrap_or(acquire.action), ..acquire };
         // Set beforehand, because this future may be dropped.
         let (before, sent) = (std::mem::replace(&mut self.effect, WriteEffect::Unknown), clock::now());
@@ -159,9 +171,9 @@ impl Lease {
     }
 
     /// Renews the lease through one agent.
-    async fn renew(&mut self, deadline: Instant) -> Result<Submitted, ClientError> {
+    async fn renew(&mut self, token: u64, deadline: Instant) -> Result<Submitted, ClientError> {
         let retries = self.client.for_one_agent(Retries::idempotent(deadline), self.options.attempt_timeout()).await?;
-        self.submit(Some(LockAction::Renew), retries).await
+        self.submit(Some(self.options.renewal(token)), retries).await
     }
 
     /// Returns the fencing token once the lease holds the lock, or `None` if the lock is held and it does not wait.
@@ -169,10 +181,15 @@ impl Lease {
         let timeout = self.client.timeout;
         // Only joining the queue has a deadline.
         let mut deadline = Some(Instant::now() + timeout);
+        // The token of a grant whose lease must be extended before it is used.
+        let mut granted = None;
         loop {
             let retries = self.retries(deadline.unwrap_or(Instant::now() + timeout));
-            let mut state = match self.submit(None, retries).await {
+            let renewal = granted.map(|token| self.options.renewal(token));
+            let mut state = match self.submit(renewal, retries).await {
                 Ok(Ok(state)) => state,
+                // The lease has ended between its grant and its extension.
+                Ok(Err(LockError::NotHeld)) => LeaseState::Ended,
                 Ok(Err(LockError::Held)) => return Ok(None),
                 Ok(Err(error)) => return Err(refusal(error).after(self.effect)),
                 Err(error) if deadline.is_none() && error.is_transient() => {
@@ -185,11 +202,15 @@ impl Lease {
             if state == LeaseState::Waiting {
                 state = self.await_grant().await;
             }
-            // A lease that is old by now, because this process was paused, is renewed before it is used.
-            if let LeaseState::Holding { token } = state
-                && clock::now() < self.renewed + self.options.ttl / 2
-            {
-                return Ok(Some(token));
+            let has_full_ttl = granted.is_some() || self.options.queued_ttl() == self.options.ttl;
+            granted = match state {
+                LeaseState::Holding { token } => Some(token),
+                LeaseState::Renewed { .. } => granted,
+                LeaseState::Waiting | LeaseState::Ended => None,
+            };
+            // A lease that is old by now, because this process was paused, is renewed too.
+            if granted.is_some() && has_full_ttl && clock::now() < self.renewed + self.options.ttl / 2 {
+                return Ok(granted);
             }
         }
     }
@@ -197,7 +218,7 @@ impl Lease {
     /// Waits until the lease is no longer waiting, or until its next renewal is due.
     async fn await_grant(&self) -> LeaseState {
         let query = LockQuery::AwaitGrant { lock: self.options.lock.clone(), lease: self.id };
-        let renew_at = self.renewed + self.options.renew_after();
+        let renew_at = self.renewed + self.options.queued_ttl() / 4;
         loop {
             let left = renew_at.saturating_sub(clock::now()).clamp(POLL_MIN, ATTEMPT_TIMEOUT_MAX);
             match self.client.await_machine::<LockProtocol>(&query, left).await {
@@ -218,9 +239,11 @@ impl Lease {
             clock::sleep_until(self.renewed + self.options.renew_after()).await;
             let valid_until = self.renewed + self.options.valid_for();
             let left = valid_until.checked_sub(clock::now())?;
-            match self.renew(Instant::now() + left).await {
-                Ok(Ok(LeaseState::Holding { token: current })) if current == token => was_refused = false,
-                Ok(_) => return Some("it has expired, or the log was restored from a backup".into()),
+            match self.renew(token, Instant::now() + left).await {
+                Ok(Ok(_)) => was_refused = false,
+                Ok(Err(_)) => {
+                    return Some("it has expired, an admin has ended it, or the log was restored from a backup".into());
+                }
                 Err(error) => {
                     // The last attempt often has too little time left, and its timeout must not hide a refusal.
                     if !(was_refused && error.is_temporary()) {
@@ -253,7 +276,7 @@ impl Lease {
             return Ok(());
         }
         self.client.shared.closing.error().map_or(Ok(()), Err)?;
-        let release = LockCommand { action: LockAction::Release, ..self.options.acquire(self.id) };
+        let release = LockCommand { lock: self.options.lock.clone(), lease: self.id, action: LockAction::Release };
         let mut retries = self.retries(deadline);
         let result = self.client.submit::<LockProtocol>(&release, &mut retries).await;
         result.map(drop).map_err(|error| error.after(retries.effect))
@@ -261,6 +284,10 @@ impl Lease {
 }
 
 type Submitted = Result<LeaseState, LockError>;
+
+pub(super) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
 
 pub(super) fn refusal(error: LockError) -> ClientError {
     let LockError::Invalid(why) = error else {

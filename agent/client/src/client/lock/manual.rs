@@ -1,7 +1,7 @@
 //! Locks without a background task. The holder renews and releases one by its fencing token, through any client with
 //! the same name.
 
-use super::lease::{ATTEMPT_TIMEOUT_MAX, POLL_MIN, RETRY_PAUSE, refusal};
+use super::lease::{ATTEMPT_TIMEOUT_MAX, POLL_MIN, QUEUED_TTL_MAX, RETRY_PAUSE, millis, refusal};
 use crate::client::error::ClientError;
 use crate::client::nonce::new_nonce;
 use crate::client::retries::Retries;
@@ -17,9 +17,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 /// Bounds the claimed leases that keep their place in a queue although their caller has gone. Each takes a task.
 static ABANDONED: Semaphore = Semaphore::const_new(4_096);
-
-/// The longest time to live of a lease in the queue. It bounds how long a waiter blocks the lock after its agent has gone.
-const QUEUED_TTL_MAX: Duration = Duration::from_secs(10);
 
 /// A request for a lock.
 #[derive(Debug)]
@@ -219,8 +216,4 @@ impl Drop for Candidate {
             let _ = request.submit(lease, action).await;
         });
     }
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

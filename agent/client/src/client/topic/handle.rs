@@ -205,7 +205,13 @@ impl Topic {
     /// Returns the shard of the records' keys, or `None` if no record has a key.
     #[doc(hidden)]
     pub fn of_records(&self, records: &[Record]) -> Result<Option<&Client>, ClientError> {
-        let mut keys = records.iter().map(|record| record.key.as_str()).filter(|key| !key.is_empty());
+        self.of_keys(&mut records.iter().map(|record| record.key.as_str()))
+    }
+
+    /// Returns the one shard of `keys`, or `None` if all are empty.
+    #[doc(hidden)]
+    pub fn of_keys(&self, keys: &mut dyn Iterator<Item = &str>) -> Result<Option<&Client>, ClientError> {
+        let mut keys = keys.filter(|key| !key.is_empty());
         let Some(first) = keys.next() else { return Ok(None) };
         let index = self.index_of(first.as_bytes());
         let Some(other) = keys.find(|key| self.index_of(key.as_bytes()) != index) else {

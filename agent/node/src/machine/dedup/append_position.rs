@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct AppendPosition {
     /// The offset of the append's first record.
     pub(crate) first: u64,
-    /// The number of records in the append.
+    /// The number of records in the append. For a write of keys, its fingerprint.
     pub(crate) count: u32,
     pub(crate) term: u64,
     pub(crate) time: i64,

@@ -34,11 +34,11 @@ impl Counters {
         let keys = &mut self.keys;
         match body {
             Body::Value(_) | Body::Page(_) => keys.reads += 1,
-            Body::Outcome(Outcome::Written { .. } | Outcome::Results { .. }) | Body::StoredAt(_) => {
-                keys.writes_acked += 1
-            }
+            Body::Outcome(Outcome::Written { .. } | Outcome::Results { .. })
+            | Body::StoredAt(_)
+            | Body::Repeated(_) => keys.writes_acked += 1,
             Body::Outcome(Outcome::Conflict { .. }) => keys.writes_conflicting += 1,
-            Body::Outcome(Outcome::Refused(_)) | Body::Forgotten => keys.writes_refused += 1,
+            Body::Outcome(Outcome::Refused(_)) | Body::Forgotten | Body::IdReused => keys.writes_refused += 1,
             Body::Usage(_) | Body::TooLarge { .. } => {}
         }
     }

@@ -1,11 +1,14 @@
 //! What the leader knows about locks and times to live, beyond the applied state.
 
 use super::Context;
-use quorate_raft::mutant;
+use quorate_raft::{Mono, mutant};
+use std::time::Duration;
 
 /// A new leader delays the expiry of consumers' leases and of keys by up to this long, in microseconds of the lease
 /// clock, so that their owners have time to reach it.
 const GRACE_US: u64 = 3_000_000;
+/// The longest time for which the expiry of keys is delayed after the disks were full.
+const REFRESH_TIME_MAX: Duration = Duration::from_secs(300);
 
 /// Whether a lock is held with a given token at the end of the leader's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +27,16 @@ impl Context {
         }
     }
 
+    /// Measures for how long full disks prevent the refresh of keys, so that their owners get as much time afterwards.
+    /// Followers measure it too, because one of them may lead by then.
+    pub(crate) fn observe_space(&mut self, now: Mono) {
+        let is_full = self.disk.is_low() || self.leading.no_space.is_some();
+        let (before, was_full) = std::mem::replace(&mut self.leases.space_observed, (now, is_full));
+        let (time, elapsed) = (self.leases.refresh_time, now.since(before));
+        self.leases.refresh_time =
+            if was_full { (time + elapsed).min(REFRESH_TIME_MAX) } else { time.saturating_sub(elapsed) };
+    }
+
     /// Returns for how long this agent has served as the leader, in microseconds.
     pub(crate) fn led_for_us(&self) -> u64 {
         let (term, began_us) = self.leases.began;
@@ -38,7 +51,7 @@ impl Context {
 
     /// Returns the latest deadline of the keys to delete, or `None` if this agent cannot write expiries now.
     pub(crate) fn expiry_cutoff_us(&self) -> Option<u64> {
-        self.can_write_expiries().then(|| self.overdue_us())
+        (self.can_write_expiries() && self.leases.refresh_time.is_zero()).then(|| self.overdue_us())
     }
 
     /// Returns whether this agent leads and the disks have space. The reserve of a full disk is needed for a trim.

@@ -173,6 +173,10 @@ pub(crate) struct Leases {
     began: (Term, u64),
     /// The last entry of commands that this agent has proposed, and the locks whose holders that entry may change.
     pub(crate) releasing: Option<(Position, Vec<LockName>)>,
+    /// For how long no key expires once the disks have space.
+    refresh_time: Duration,
+    /// The time of the last tick, and whether the disks were full then.
+    space_observed: (Mono, bool),
 }
 
 /// How long a member counts as damaged after its last repair request.

@@ -209,6 +209,7 @@ impl Replica {
         self.recent.draining(now.mono, &cx.all_draining(host));
         cx.lease_clock.tick(now.mono, cx.is_ready_leader());
         cx.observe_leadership();
+        cx.observe_space(now.mono);
         self.tolerance.tick(cx, now);
         self.tolerance.unreachable.tick(host, cx, now);
     }

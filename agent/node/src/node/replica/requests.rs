@@ -16,8 +16,8 @@ use crate::node::message::{LeaderRequest, LeaderResponse};
 use quorate_protocol::access::LEVEL_ACCESS;
 use quorate_protocol::api::progress::LEVEL_PROGRESS;
 use quorate_protocol::api::{Code, Effect, Failure, RequestKind, WorkerRequest};
-use quorate_protocol::kv::LEVEL_KEYS;
 use quorate_protocol::kv::request::KeysRequest;
+use quorate_protocol::kv::{LEVEL_KEYS, LEVEL_STRICT_IDS};
 use quorate_protocol::topics::LEVEL_TOPICS;
 use quorate_raft::{Mono, Now};
 use std::time::Duration;
@@ -154,7 +154,10 @@ impl Replica {
     fn request_keys(&mut self, host: &Host, now: Now, requester: (Requester, Mono), request: Box<KeysRequest>) {
         let has_state = self.has_valid_state() && self.cx.in_raft(host);
         let cx = &mut self.cx;
-        if let Some(request) = self.keys.accept(host, cx, now, requester, request, has_state) {
+        if let Some(mut request) = self.keys.accept(host, cx, now, requester, request, has_state) {
+            if cx.reachable_leader(host).is_some_and(|leader| host.supports(leader) < Some(LEVEL_STRICT_IDS)) {
+                request.relax_id();
+            }
             self.forward(host, now, requester, LeaderRequest::Keys(request));
         }
     }
@@ -196,7 +199,8 @@ fn required_level(request: &LeaderRequest) -> Option<u32> {
     match request {
         LeaderRequest::Keep(request) => Some(request.level()),
         LeaderRequest::Open(opening) => Some(level_for(&opening.who, LEVEL_DEDUP)),
-        LeaderRequest::Consume(_) => Some(LEVEL_DEDUP),
+        LeaderRequest::Consume(request) => Some(request.level()),
+        LeaderRequest::Keys(request) if request.has_id_for_prefix() => Some(LEVEL_STRICT_IDS),
         LeaderRequest::Keys(request) => Some(level_for(request.writer(), LEVEL_KEYS)),
         LeaderRequest::Workers(WorkerRequest::Heartbeat { client, .. }) => Some(level_for(client, LEVEL_TOPICS)),
         LeaderRequest::Topics(_) | LeaderRequest::Workers(_) => Some(LEVEL_TOPICS),

@@ -223,7 +223,9 @@ pub(super) fn normalized(mut body: Body) -> Body {
         | Body::Usage(_)
         | Body::Forgotten
         | Body::TooLarge { .. }
-        | Body::StoredAt(_) => Vec::new(),
+        | Body::StoredAt(_)
+        | Body::Repeated(_)
+        | Body::IdReused => Vec::new(),
     };
     values.into_iter().for_each(|value| value.ttl = value.ttl.map(|_| Duration::ZERO));
     body

@@ -48,7 +48,7 @@ fn paused_consumer_owner_is_fenced_after_lease_expires() {
     assert_eq!(w.acquire(0, NAME).at, 6);
 }
 
-/// An offset commit that is still waiting in the leader's batch is not acknowledged, and the next leader accepts a
+/// An offset commit that is not durable yet is not acknowledged, and the next leader accepts a
 /// retry.
 #[test]
 fn batched_offset_commit_is_not_acknowledged_if_leader_dies() {
@@ -56,6 +56,9 @@ fn batched_offset_commit_is_not_acknowledged_if_leader_dies() {
     let leader = w.leader().unwrap();
     let agent = (leader + 1) % 3;
     let consumer = w.acquire(agent, NAME);
+    for agent in 0..3 {
+        w.act(&Action::SlowDisk { agent, sync_us: 100 * MS, for_us: SECOND });
+    }
     let (committed, batched) = (w.checker.committed_len(), w.send_request(None, agent, commit(consumer), 5 * SECOND));
     w.run_to(w.at + 20 * MS);
     assert!(!w.is_finished(batched.unwrap()) && w.checker.committed_len() == committed);
@@ -206,7 +209,7 @@ fn retention_on_full_disks_waits_longer_for_backup_than_for_consumer() {
 }
 
 #[test]
-fn commits_of_10000_consumers_are_batched_into_10_entries_per_second() {
+fn commits_of_10000_consumers_share_a_bounded_number_of_entries() {
     let mut w = World::formed(1);
     let names = (0..10_000).map(Name::Consumer);
     let opening: Vec<_> = names.map(|name| (name, w.send_request(None, 0, open(name), 5 * SECOND))).collect();
@@ -225,6 +228,26 @@ fn commits_of_10000_consumers_are_batched_into_10_entries_per_second() {
     let log = &w.machines[0].process.as_ref().unwrap().main.entries[before as usize..];
     let entries = log.iter().filter(|entry| entry.header().kind == quorate_raft::wal::EntryKind::Normal).count();
     println!("figure: {commits} commits of one second in {entries} entries");
-    // One second contains ten batch intervals. That allows 11 entries, if one is written at each end of the second.
-    assert!(commits == 100_000 && entries <= 11);
+    // The token bucket holds 200 entries, and gains 200 in the second.
+    assert!(commits == 100_000 && entries <= 401);
+}
+
+#[test]
+fn commits_are_proposed_at_once_until_the_token_bucket_is_empty() {
+    let mut w = World::formed(1);
+    let consumer = w.acquire(0, NAME);
+    w.run_to(w.at + SECOND);
+    let mut commit_all = |positions: std::ops::Range<u64>| {
+        let start = w.at;
+        for at in positions {
+            let pending = w.send_request(None, 0, commit(Owned { at, ..consumer }), SECOND);
+            while !w.is_finished(pending.unwrap()) {
+                w.run_to(w.at + MS / 10);
+            }
+            w.wait_for_response(pending).unwrap();
+        }
+        w.at - start
+    };
+    assert!(commit_all(0..10) < 100 * MS);
+    assert!(commit_all(10..1_010) >= 3_950 * MS);
 }

@@ -156,6 +156,19 @@ fn key_expires_although_the_leader_changes_every_second() {
 }
 
 #[test]
+fn key_outlasts_the_time_in_which_full_disks_refuse_its_refresh() {
+    let mut w = World::formed(3);
+    w.write_ok(0, set("k", Some(5_000)));
+    for agent in 0..3 {
+        w.act(&Action::FullDisk { agent, free: 32 << 10, for_us: 20 * SECOND });
+    }
+    w.run_to(w.at + 30 * SECOND);
+    w.append_ok(0);
+    assert!(w.get_key(1, "k").is_some());
+    w.wait_for("the key expires", 30 * SECOND, |w| w.checker.expiring_keys() == 0);
+}
+
+#[test]
 fn key_that_is_being_rewritten_at_its_deadline_does_not_expire() {
     let mut w = World::formed(3);
     w.run_to(w.at + 20 * SECOND);

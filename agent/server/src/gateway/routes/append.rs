@@ -1,5 +1,6 @@
 //! Appends records, and opens producers.
 
+use crate::gateway::body::{JSON_LIMIT, Limit, RawBody};
 use crate::gateway::call::{Call, IdempotencyHeader};
 use crate::gateway::logs::{Logs, TargetParams};
 use crate::gateway::preconditions::refuse_all;
@@ -9,12 +10,12 @@ use crate::gateway::response::Json;
 use crate::json::record_input::{Decoded, decode_all};
 use crate::json::time::time;
 use axum::body::Body;
+use bytes::{Bytes, BytesMut};
+use quorate_certs::Role;
 use quorate_client::client::{AppendOptions, Appended, Client, ClientError, Expect, Idempotency};
 use quorate_protocol::kv::{STORE_DEFAULT, check_store};
-use quorate_protocol::limits::{
-    BATCH_RECORDS_MAX, RECORD_BYTES_MAX_CEILING, STREAM_DEFAULT, check_id, check_stream, shown,
-};
-use quorate_protocol::record::Record;
+use quorate_protocol::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, STREAM_DEFAULT, check_id, check_stream, shown};
+use quorate_protocol::record::{self, Record, add_to_batch, encode_batch, outlines};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
@@ -94,7 +95,7 @@ struct AppendedObject {
 #[utoipa::path(
     post, path = "/v1/records", tag = "records", operation_id = "append_record",
     params(RecordParams, OptionParams, TargetParams, IdempotencyHeader),
-    request_body(content = Option<String>, content_type = "application/octet-stream", description = "The value."),
+    request_body(content = inline(RawBody), content_type = "application/octet-stream", description = "The value."),
     responses((status = OK, description = "The record is durable on a quorum.", body = AppendedObject))
 )]
 async fn append(
@@ -102,7 +103,7 @@ async fn append(
     body: Body,
 ) -> Result<Json<AppendedObject>, Problem> {
     let (RecordParams { stream, key, r#type, header, correlation }, options, target) = &call.params;
-    let mut record = Record {
+    let record = Record {
         stream: stream.as_deref().unwrap_or(STREAM_DEFAULT).into(),
         key: key.clone().unwrap_or_default(),
         kind: r#type.clone().unwrap_or_default(),
@@ -111,9 +112,11 @@ async fn append(
         ..Record::default()
     };
     record.check(0).map_err(|why| Problem::usage(why.to_string(), "correct the request"))?;
-    let payload = call.body(body).await?;
-    record.value = payload.bytes.clone();
-    send(&call, &[record], options, target).await
+    call.require(Role::Append)?;
+    let mut payload = call.body(body, call.value_limit()).await?;
+    let batch = encode_batch([&Record { value: payload.take(), ..record }].into_iter())
+        .map_err(|_| call.value_limit().exceeded())?;
+    send(&call, &batch, options, target).await
 }
 
 /// Appends several records, all or none.
@@ -123,7 +126,10 @@ async fn append(
 #[utoipa::path(
     post, path = "/v1/records/batch", tag = "records", operation_id = "append_batch",
     params(BatchParams, OptionParams, TargetParams, IdempotencyHeader),
-    request_body(content = String, content_type = "application/x-ndjson", example = "{\"value\":1}\n{\"value\":2}\n"),
+    request_body(content(
+        (String = "application/x-ndjson", example = "{\"value\":1}\n{\"value\":2}\n"),
+        (inline(RawBody) = "application/octet-stream"),
+    )),
     responses((status = OK, description = "The records are durable on a quorum.", body = AppendedObject))
 )]
 async fn append_batch(
@@ -133,41 +139,54 @@ async fn append_batch(
     let (BatchParams { stream }, options, target) = &call.params;
     let stream = stream.as_deref().unwrap_or(STREAM_DEFAULT);
     check_stream(stream)?;
-    let payload = call.body(body).await?;
-    send(&call, &decode_batch(&payload.bytes, stream)?, options, target).await
+    call.require(Role::Append)?;
+    let mut payload = call.body(body, JSON_LIMIT).await?;
+    let batch = to_batch(&payload.take(), stream, call.value_limit())?;
+    send(&call, &batch, options, target).await
 }
 
-fn decode_batch(body: &[u8], stream: &str) -> Result<Vec<Record>, Problem> {
+/// Converts the body to the log's format, one record at a time.
+fn to_batch(body: &[u8], stream: &str, value_limit: Limit) -> Result<Bytes, Problem> {
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     if body.trim_ascii_start().starts_with(b"[") {
         return Err(Problem::usage("the batch is a JSON array", "send one object on each line, without brackets"));
     }
-    let mut records = Vec::new();
-    for (start, decoded) in decode_all(body, stream) {
-        if records.len() == BATCH_RECORDS_MAX {
-            return Err(Problem::too_large(format!("a batch has at most {BATCH_RECORDS_MAX} records"), "split it"));
-        }
+    let mut batch = BytesMut::new();
+    for (number, (start, decoded)) in (1..).zip(decode_all(body, stream)) {
+        let locate = |problem: Problem| {
+            let line = 1 + body[..start].iter().filter(|byte| **byte == b'\n').count();
+            problem.with("line", &line).with("record", &number)
+        };
         let checked = decoded.and_then(|Decoded { record, dropped }| match dropped.first() {
             Some(field) => Err(format!("its field {} would be lost; put your data into `value`", shown(field))),
-            None => record.check(RECORD_BYTES_MAX_CEILING).map(|()| record).map_err(|why| why.to_string()),
+            None => record.check(usize::MAX).map(|()| record).map_err(|why| why.to_string()),
         });
-        let number = records.len() + 1;
-        records.push(checked.map_err(|why| {
-            let line = 1 + body[..start].iter().filter(|byte| **byte == b'\n').count();
+        let record = checked.map_err(|why| {
             let why: String = why.chars().take(400).collect();
-            let problem =
-                Problem::usage(format!("record {number} is invalid ({why})"), "correct it; none was appended");
-            problem.with("line", &line).with("record", &number)
-        })?);
+            locate(Problem::usage(format!("record {number} is invalid ({why})"), "correct it; none was appended"))
+        })?;
+        if record.value.len() > value_limit.bytes {
+            return Err(locate(value_limit.exceeded()));
+        }
+        add_to_batch(&mut batch, &record).map_err(|_| {
+            let what =
+                format!("a batch has at most {BATCH_RECORDS_MAX} records, and {BATCH_BYTES_MAX} bytes in the log");
+            locate(Problem::too_large(what, "split it"))
+        })?;
     }
-    if records.is_empty() {
+    if batch.is_empty() {
         return Err(Problem::usage("the batch is empty", "send one object on each line, such as {\"value\":1}"));
     }
-    Ok(records)
+    Ok(batch.freeze())
+}
+
+/// Returns the stream and the key of each record of a valid batch.
+fn streams_and_keys(batch: &[u8]) -> impl Iterator<Item = (&str, &str)> {
+    outlines(batch).into_iter().flatten().flatten().map(|record| (record.stream, record.key().unwrap_or_default()))
 }
 
 impl OptionParams {
-    fn resolve(&self, id: Option<&str>, first: &Record) -> Result<AppendOptions, Problem> {
+    fn resolve(&self, id: Option<&str>, (stream, key): (&str, &str)) -> Result<AppendOptions, Problem> {
         let usage = |what| Err(Problem::usage(what, "correct the request"));
         let once = match (&self.producer, self.fence, self.at) {
             (None, None, None) => id.map(|id| Idempotency::Id { id: id.into(), is_brief: false }),
@@ -178,12 +197,13 @@ impl OptionParams {
             }
             _ => return usage("producer, fence and at need each other"),
         };
-        let (stream, key) = (|| first.stream.clone(), || first.key.clone());
         let mut expect = Vec::from_iter(self.expect_next.map(Expect::Next));
-        expect.extend(self.expect_stream_next.map(|number| Expect::NextIn { stream: stream(), number }));
+        expect.extend(self.expect_stream_next.map(|number| Expect::NextIn { stream: stream.into(), number }));
         match self.expect_key_untouched_since {
-            Some(_) if first.key.is_empty() => return usage("expect_key_untouched_since needs a key"),
-            since => expect.extend(since.map(|since| Expect::Untouched { stream: stream(), key: key(), since })),
+            Some(_) if key.is_empty() => return usage("expect_key_untouched_since needs a key"),
+            since => {
+                expect.extend(since.map(|since| Expect::Untouched { stream: stream.into(), key: key.into(), since }))
+            }
         }
         match (&self.lock, self.lock_fence, &self.store) {
             (None, None, None) => {}
@@ -198,25 +218,17 @@ impl OptionParams {
     }
 }
 
-/// Appends `records`, of which there is at least one.
+/// Appends a valid batch.
 async fn send<P: Sync>(
     call: &Call<P>,
-    records: &[Record],
+    batch: &Bytes,
     options: &OptionParams,
     target: &TargetParams,
 ) -> Result<Json<AppendedObject>, Problem> {
     refuse_all(call, "conditions are parameters, such as expect_stream_next")?;
-    let options = options.resolve(call.idempotency_key()?, &records[0])?;
-    let log = choose_log(call.logs(target.topic.as_deref(), target.shard).await?, records, &options)?;
-    let value_max = log.value_max(records).await;
-    if let Some(record) = records.iter().find(|record| record.value.len() > value_max) {
-        let what = format!("a value has {} bytes, and the cluster allows {value_max}", record.value.len());
-        return Err(Problem::too_large(what, "split it, or store it elsewhere and append a reference"));
-    }
-    let appended = match options == AppendOptions::default() {
-        true => log.append(records).await,
-        false => log.append_on(options, records).await,
-    };
+    let options = options.resolve(call.idempotency_key()?, streams_and_keys(batch).next().unwrap_or_default())?;
+    let log = choose_log(call.logs(target.topic.as_deref(), target.shard).await?, batch, &options)?;
+    let appended = log.append_batch(&options, batch, record::count(batch).unwrap_or(0) as usize).await;
     let Appended { first, last, term, time: micros, deduped, .. } = appended.map_err(|error| match error {
         ClientError::Expired { .. } if log.shard_number() > 0 => {
             let shard = log.shard_number();
@@ -229,12 +241,13 @@ async fn send<P: Sync>(
 }
 
 /// Chooses a topic's shard by the keys, or else so that a repeated request gets the same one.
-fn choose_log(logs: Logs, records: &[Record], options: &AppendOptions) -> Result<Client, Problem> {
+fn choose_log(logs: Logs, batch: &[u8], options: &AppendOptions) -> Result<Client, Problem> {
     let (topic, timeout) = match logs {
         Logs::One(log) => return Ok(log),
         Logs::Topic(topic, timeout) => (topic, timeout),
     };
-    let shard = match (topic.of_records(records).map_err(Problem::of_read)?, &options.once) {
+    let of_keys = topic.of_keys(&mut streams_and_keys(batch).map(|(_, key)| key)).map_err(Problem::of_read)?;
+    let shard = match (of_keys, &options.once) {
         (Some(shard), _) => shard,
         (None, _) if !options.expect.is_empty() && topic.shards().len() > 1 => {
             return Err(Problem::usage("a condition concerns one shard of a topic", "add a key, or shard"));
@@ -278,6 +291,6 @@ async fn open_producer(call: Call<(ProducerParams, TargetParams)>) -> Result<Jso
     let (ProducerParams { name, key }, target) = &call.params;
     check_id("producer name", name)?;
     let log = call.logs(target.topic.as_deref(), target.shard).await?.of_key(key.as_ref().unwrap_or(name));
-    let opened = log.open_producer(name, call.claim()?).await.map_err(Problem::of_idempotent_write)?;
+    let opened = log.open_producer(name, call.claim("")?).await.map_err(Problem::of_idempotent_write)?;
     Ok(Json(OpenedProducerObject { v: 1, fence: opened.token, appended: opened.appended, shard: log.shard_number() }))
 }

@@ -16,6 +16,7 @@ use axum::response::Response;
 use futures_util::future::{join_all, try_join_all};
 use quorate_client::client::{Client, ClientError, Code, ConsumerInfo, RecordFilter};
 use quorate_protocol::api::{Commit, ReadLevel, Start, TailFrom};
+use quorate_protocol::consumers::{LEASE_DEFAULT, check_lease};
 use quorate_protocol::limits::{check_id, check_readable_stream, shown};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -24,15 +25,11 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-const OPEN_WAIT_MAX: Duration = Duration::from_secs(60);
-/// Half of the lease, so that the client has the other half for its records.
-const POLL_WAIT_MAX: Duration = Duration::from_secs(5);
-/// A lease that took longer than this to acquire is renewed before it is returned.
-const RENEW_AFTER: Duration = Duration::from_secs(1);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 pub(super) fn routes() -> OpenApiRouter {
     let owner = OpenApiRouter::new().routes(routes!(open)).routes(routes!(poll)).routes(routes!(close));
-    owner.routes(routes!(seek)).routes(routes!(delete))
+    owner.routes(routes!(renew)).routes(routes!(seek)).routes(routes!(delete))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -56,6 +53,9 @@ struct OpenParams {
     /// How long to wait for another owner to release the consumer: at most 60s.
     #[param(inline)]
     wait: Option<DurationParam>,
+    /// How long the caller keeps the consumer without a request: 2s to 1h, and 10s by default.
+    #[param(inline)]
+    lease: Option<DurationParam>,
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -63,7 +63,7 @@ struct OpenParams {
 struct OwnerParams {
     /// The fencing token from `open`.
     fence: u64,
-    /// The cursor from `open`, or from the last page that was processed. It is committed.
+    /// The cursor from `open`, or of the last page or record that was processed. It is committed.
     cursor: String,
 }
 
@@ -120,16 +120,18 @@ fn parse_start(offset: &str, logs: usize) -> Result<Start, Problem> {
     check_position(position, logs).map(|()| position.start)
 }
 
-/// Opens a consumer, and acquires its lease of 10 s.
+/// Opens a consumer, and acquires its lease.
 #[utoipa::path(
     post, path = "/v1/consumers/open", tag = "consumers", operation_id = "open_consumer",
     params(NameParams, OpenParams, TargetParams, IdempotencyHeader),
     responses((status = OK, description = "The caller owns the consumer.", body = OpenedConsumerObject))
 )]
 async fn open(call: Call<(NameParams, OpenParams, TargetParams)>) -> Result<Json<OpenedConsumerObject>, Problem> {
-    let (NameParams { name }, OpenParams { stream, offset, take_over, hold_back, wait }, target) = &call.params;
+    let (NameParams { name }, OpenParams { stream, offset, take_over, hold_back, wait, lease }, target) = &call.params;
     stream.as_deref().map_or(Ok(()), check_readable_stream)?;
-    let (wait, claim, started) = (DurationParam::wait(*wait, OPEN_WAIT_MAX)?, call.claim()?, Instant::now());
+    let (wait, claim, started) = (DurationParam::wait(*wait, WAIT_MAX)?, call.claim("")?, Instant::now());
+    let lease = lease.map_or(LEASE_DEFAULT, |lease| lease.0);
+    check_lease(lease)?;
     let (tag, logs) = logs_of(&call, name, target).await?;
     let (start, takes_over) =
         (offset.as_ref().map(|it| parse_start(it, logs.len())).transpose()?, *take_over == Some(true));
@@ -141,7 +143,7 @@ async fn open(call: Call<(NameParams, OpenParams, TargetParams)>) -> Result<Json
         }
     }
     let open_in = |log: &Client| {
-        let consume = stream.iter().fold(log.consumer(name), |consume, stream| consume.stream(stream));
+        let consume = stream.iter().fold(log.consumer(name).lease(lease), |consume, stream| consume.stream(stream));
         let consume = start.into_iter().fold(consume, |consume, start| consume.begin(start));
         let consume = if *hold_back == Some(true) { consume.hold_back() } else { consume };
         consume.open_unmanaged(claim, takes_over, started + wait)
@@ -163,8 +165,11 @@ async fn open(call: Call<(NameParams, OpenParams, TargetParams)>) -> Result<Json
             return Err(open_problem(error, name, is_partial));
         }
     };
-    let cursor = Cursor { tag, stream: infos[0].stream.clone(), positions: infos.iter().map(position_of).collect() };
-    if started.elapsed() > RENEW_AFTER {
+    let lease_ms = (lease != LEASE_DEFAULT).then_some(lease.as_millis() as u64);
+    let positions = infos.iter().map(|info| Position { lease_ms, ..position_of(info) }).collect();
+    let cursor = Cursor { tag, stream: infos[0].stream.clone(), positions };
+    // The lease may have begun long before this response.
+    if started.elapsed() > lease / 10 {
         commit(&logs, name, &cursor, false).await.map_err(Problem::in_doubt)?;
     }
     Ok(Json(OpenedConsumerObject { v: 1, fence: infos[0].token, cursor: cursor.to_string() }))
@@ -188,7 +193,7 @@ async fn check_start(log: &Client, start: Option<Start>) -> Result<(), Problem> 
 }
 
 fn owned(name: &str) -> Problem {
-    let hint = "add wait or take_over; the lease of a dead client ends after 10 s";
+    let hint = "add wait or take_over; a dead client owns it until its lease ends";
     Problem::conflict(format!("another client owns the consumer {}", shown(name)), hint)
 }
 
@@ -205,7 +210,7 @@ fn open_problem(error: ClientError, name: &str, is_partial: bool) -> Problem {
 }
 
 fn position_of(info: &ConsumerInfo) -> Position {
-    Position { next: info.position, next_seq: info.number, until: None, fence: Some(info.token) }
+    Position { next: info.position, next_seq: info.number, fence: Some(info.token), ..Position::default() }
 }
 
 fn commit_of(name: &str, at: Position) -> Commit {
@@ -249,7 +254,8 @@ fn all_applied(results: Vec<Result<(), ClientError>>) -> Result<(), Problem> {
 
 /// Commits a cursor, renews the lease, and reads the next page.
 ///
-/// Process the records, and poll again with the page's cursor within 10 s. A repeated poll returns the same records.
+/// Process the records, and poll again with the page's cursor before the lease ends. If they take longer, renew it with
+/// the cursor of the last processed record. A repeated poll returns the same records.
 #[utoipa::path(
     post, path = "/v1/consumers/poll", tag = "consumers", operation_id = "poll_consumer",
     params(NameParams, OwnerParams, PageParams, ValuesParams, TargetParams),
@@ -259,7 +265,11 @@ async fn poll(
     call: Call<(NameParams, OwnerParams, PageParams, ValuesParams, TargetParams)>,
 ) -> Result<Response, Problem> {
     let (NameParams { name }, owner, page, ValuesParams { values }, target) = &call.params;
-    let page = page.start((&call.caller.quota, call.client.timeout()), POLL_WAIT_MAX, *values)?;
+    let lease_ms = Cursor::parse(&owner.cursor)?.positions.first().and_then(|position| position.lease_ms);
+    // The client needs the other half of the lease for its records.
+    let wait_max = lease_ms.map_or(LEASE_DEFAULT, Duration::from_millis) / 2;
+    let mut page = page.start((&call.caller.quota, call.client.timeout()), wait_max.min(WAIT_MAX), *values)?;
+    page.has_cursors = true;
     call.check_serves_reads()?;
     let (tag, logs) = logs_of(&call, name, target).await?;
     let cursor = owner.cursor(tag, logs.len())?;
@@ -273,6 +283,30 @@ async fn poll(
     })
 }
 
+/// Commits a cursor and renews the lease, without reading.
+#[utoipa::path(
+    post, path = "/v1/consumers/renew", tag = "consumers", operation_id = "renew_consumer",
+    params(NameParams, OwnerParams, TargetParams),
+    responses((status = OK, description = "The caller still owns the consumer.", body = OpenedConsumerObject))
+)]
+async fn renew(call: Call<(NameParams, OwnerParams, TargetParams)>) -> Result<Json<OpenedConsumerObject>, Problem> {
+    commit_requested(&call, false).await?;
+    let OwnerParams { fence, cursor } = call.params.1;
+    Ok(Json(OpenedConsumerObject { v: 1, fence, cursor }))
+}
+
+/// Commits the request's cursor, and returns its logs.
+async fn commit_requested(
+    call: &Call<(NameParams, OwnerParams, TargetParams)>,
+    releases: bool,
+) -> Result<Vec<Client>, Problem> {
+    let (NameParams { name }, owner, target) = &call.params;
+    let (tag, logs) = logs_of(call, name, target).await?;
+    let cursor = owner.cursor(tag, logs.len())?;
+    locate(&logs, &cursor).await?;
+    commit(&logs, name, &cursor, releases).await.map(|()| logs)
+}
+
 /// Commits a cursor, and releases the lease.
 #[utoipa::path(
     post, path = "/v1/consumers/close", tag = "consumers", operation_id = "close_consumer",
@@ -280,12 +314,8 @@ async fn poll(
     responses((status = OK, description = "The consumer has no owner.", body = ChangedConsumersObject))
 )]
 async fn close(call: Call<(NameParams, OwnerParams, TargetParams)>) -> Result<Json<ChangedConsumersObject>, Problem> {
-    let (NameParams { name }, owner, target) = &call.params;
-    let (tag, logs) = logs_of(&call, name, target).await?;
-    let cursor = owner.cursor(tag, logs.len())?;
-    locate(&logs, &cursor).await?;
-    commit(&logs, name, &cursor, true).await?;
-    state_of(&logs, name).await.map(Json).map_err(|error| Problem::unknown(error.what()))
+    let logs = commit_requested(&call, true).await?;
+    state_of(&logs, &call.params.0.name).await.map(Json).map_err(|error| Problem::unknown(error.what()))
 }
 
 /// Moves a consumer that has no owner.
@@ -322,7 +352,7 @@ async fn unowned(logs: Vec<Client>, name: &str) -> Result<Vec<Client>, Problem> 
     let infos = try_join_all(logs.iter().map(|log| log.consumer_info(name)).collect::<Vec<_>>()).await;
     let infos = infos.map_err(Problem::of_read)?;
     if infos.iter().flatten().any(|info| info.is_owned) {
-        return Err(owned(name).with_hint("close it first; the lease of a dead client ends after 10 s"));
+        return Err(owned(name).with_hint("close it first; a dead client owns it until its lease ends"));
     }
     let logs: Vec<Client> = logs.into_iter().zip(infos).filter_map(|(log, info)| info.map(|_| log)).collect();
     if logs.is_empty() {

@@ -1,5 +1,6 @@
 //! The routes that send an event to all members, and that stream the events which this agent observes.
 
+use crate::gateway::body::{Limit, RawBody};
 use crate::gateway::call::{Call, IdempotencyHeader};
 use crate::gateway::problem::Problem;
 use crate::gateway::response::Json;
@@ -8,7 +9,8 @@ use crate::json::event::{DurableObject, SentObject};
 use crate::json::time::now;
 use axum::body::Body;
 use axum::response::Response;
-use quorate_client::client::{Watch, durable_event_record};
+use quorate_certs::Role;
+use quorate_client::client::{Appended, Watch, durable_event_record};
 use quorate_protocol::events::{self, Event, EventObject, Filter, PAYLOAD_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
@@ -21,6 +23,11 @@ use utoipa_axum::routes;
 const BUFFERED_MAX: usize = 1;
 /// The maximum number of `record:STREAM` filters. Each is a reader of the log.
 const STREAMS_MAX: usize = 16;
+const PAYLOAD_LIMIT: Limit = Limit {
+    what: "the payload of an event",
+    bytes: PAYLOAD_BYTES_MAX,
+    hint: "put large data into the log: POST /v1/records",
+};
 
 pub(super) fn routes() -> OpenApiRouter {
     OpenApiRouter::new().routes(routes!(watch, send))
@@ -110,7 +117,7 @@ enum EventReceipt {
 /// Sends an event to all members. This needs the role `admin`, because agents run their handlers for it.
 #[utoipa::path(
     post, path = "/v1/events", tag = "events", operation_id = "send_event", params(SendParams, IdempotencyHeader),
-    request_body(description = "The payload, up to 64 KiB.", content_type = "application/octet-stream"),
+    request_body(content = inline(RawBody), description = "The payload, up to 64 KiB.", content_type = "application/octet-stream"),
     responses((status = OK, description = "The event is sent.", body = EventReceipt))
 )]
 async fn send(call: Call<SendParams>, body: Body) -> Result<Json<EventReceipt>, Problem> {
@@ -123,11 +130,10 @@ async fn send(call: Call<SendParams>, body: Body) -> Result<Json<EventReceipt>, 
         let what = "only a durable event can have an Idempotency-Key";
         return Err(Problem::usage(what, "add durable=true, or leave out the header"));
     }
-    let payload = call.body(body).await?;
-    events::check(name, &payload.bytes).map_err(|why| match payload.bytes.len() > PAYLOAD_BYTES_MAX {
-        true => Problem::too_large(format!("the event {why}"), "put large data into the log: POST /v1/records"),
-        false => Problem::usage(format!("the event {why}"), "choose a short name, such as deploy"),
-    })?;
+    events::check(name, &[])
+        .map_err(|why| Problem::usage(format!("the event {why}"), "choose a short name, such as deploy"))?;
+    call.require(Role::Admin)?;
+    let payload = call.body(body, PAYLOAD_LIMIT).await?;
     if !durable {
         let ltime = call.client.event(name, &payload.bytes, coalesce).await.map_err(Problem::of_idempotent_write)?;
         return Ok(Json(EventReceipt::Sent(SentObject { v: 1, ltime })));
@@ -137,5 +143,6 @@ async fn send(call: Call<SendParams>, body: Body) -> Result<Json<EventReceipt>, 
         Some(id) => call.client.append_once(id, &records).await,
         None => call.client.append(&records).await,
     };
-    Ok(Json(EventReceipt::Durable(DurableObject { v: 1, offset: appended.map_err(Problem::of_write)?.first })))
+    let Appended { first: offset, deduped, .. } = appended.map_err(Problem::of_write)?;
+    Ok(Json(EventReceipt::Durable(DurableObject { v: 1, offset, deduped: id.map(|_| deduped) })))
 }

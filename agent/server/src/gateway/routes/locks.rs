@@ -108,8 +108,8 @@ struct LocksPageObject<'a> {
 /// Acquires a lock.
 ///
 /// If it is still held after `wait`, the response is the problem `conflict`. Waiters get the lock in the order of their
-/// arrival. While the lock is held, a repetition with the same `Idempotency-Key` renews it and gets the same fence, so
-/// each contender needs a key of its own.
+/// arrival. While the lock is held, a repetition with the same `Idempotency-Key` and `value` renews it and gets the same
+/// fence, so contenders must differ in one of them.
 #[utoipa::path(
     post, path = "/v1/locks/acquire", tag = "locks", operation_id = "acquire_lock",
     params(NameParams, AcquireParams, StoreParams, IdempotencyHeader),
@@ -119,8 +119,9 @@ async fn acquire(call: Call<(NameParams, AcquireParams, StoreParams)>) -> Result
     let (NameParams { name }, AcquireParams { ttl, wait, value }, store) = &call.params;
     preconditions::refuse_all(&call, NO_CONDITIONS_HINT)?;
     let (ttl, wait) = (ttl.map_or(TTL_DEFAULT, |ttl| ttl.0), DurationParam::wait(*wait, WAIT_MAX)?);
-    let claim = call.idempotency_key()?.map(|_| call.claim()).transpose()?;
-    let request = Acquire { ttl, value: value.clone().unwrap_or_default().into(), wait, claim };
+    let value = value.clone().unwrap_or_default();
+    let claim = call.idempotency_key()?.map(|_| call.claim(&value)).transpose()?;
+    let request = Acquire { ttl, value: value.into(), wait, claim };
     let acquired = store.open(&call.client)?.manual_lock(name).acquire(request).await;
     let fence = acquired.map_err(|failure| problem_of(failure, name))?;
     Ok(Json(HeldObject { v: 1, fence, ttl_s: ttl.as_secs() }))

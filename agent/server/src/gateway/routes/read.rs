@@ -135,7 +135,9 @@ impl Follower {
                 Ok(Err(problem)) => return Err(problem),
                 Ok(Ok(true)) | Err(_) => {}
             }
-            while !sink.is_full() && reader.offer(|item, id| sink.try_event(id, &RecordObject::new(item, *values))) {}
+            while !sink.is_full()
+                && reader.offer(|item, id| sink.try_event(Some(id), &RecordObject::new(item, *values)))
+            {}
             if Instant::now() >= *position_at {
                 *position_at = Instant::now() + POSITION_INTERVAL;
                 sink.position(reader.cursor());

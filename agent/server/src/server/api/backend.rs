@@ -1,12 +1,14 @@
 //! Authenticates the callers of the HTTP API against the access table, and gives each a client in this process.
 
 use super::token;
-use crate::gateway::backend::{Backend, Readiness, Refusal};
+use crate::gateway::backend::{Backend, Probe, Refusal};
 use crate::gateway::caller::Caller;
 use crate::gateway::quota::Quotas;
+use crate::server::endpoints::health::{self, Health};
 use crate::server::rpc::caller::Caller as RpcCaller;
 use crate::server::rpc::context::Context;
 use crate::server::rpc::local::LocalConnection;
+use futures_util::future::BoxFuture;
 use quorate_certs::{ApiToken, ClusterId, Date, Principal, Role};
 use quorate_client::client::Client;
 use quorate_protocol::access::CredentialId;
@@ -23,6 +25,8 @@ const DEV_NAME: &str = "dev";
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a caller without requests keeps its client.
 const UNUSED_MAX: Duration = Duration::from_secs(600);
+/// The number of probes that may wait for a quorum at a time.
+const PROBES_WAITING_MAX: usize = 32;
 const NEW_TOKEN_HINT: &str = "send `Authorization: Bearer TOKEN` with a token from `quorate token create api`";
 
 /// The callers by the ids of their tokens, each with the time of its last request.
@@ -30,6 +34,7 @@ type Callers = Arc<Mutex<BTreeMap<Option<CredentialId>, (Arc<Caller>, std::time:
 
 pub(in crate::server) struct AgentBackend {
     context: Context,
+    health: Health,
     welcome: RpcWelcome,
     rpc: RpcClient,
     cluster: ClusterId,
@@ -44,6 +49,7 @@ impl AgentBackend {
         // The log id may change, so clients must ask for it.
         let welcome = RpcWelcome { log_id: None, ..endpoint.rpc_welcome() };
         Self {
+            health: Health::new(context.clone(), PROBES_WAITING_MAX),
             context,
             welcome,
             rpc: endpoint.rpc_client(),
@@ -61,13 +67,13 @@ impl AgentBackend {
             *used_at = std::time::Instant::now();
             return Ok(Arc::clone(caller));
         }
-        let name = principal.name().to_string();
+        let (name, role) = (principal.name().to_string(), principal.role());
         let (context, welcome) = (self.context.clone(), self.welcome.clone());
         // Streams that are relayed for one caller share a connection. Those of QUIC clients count up from zero.
         let connection_id = xxhash_rust::xxh3::xxh3_64(name.as_bytes()) | 1 << 63;
         let connection = LocalConnection { caller: RpcCaller::new(principal, id, connection_id), context, welcome };
         let client = Client::local(Arc::new(connection)).map_err(|error| Refusal::Unavailable(error.what()))?;
-        let caller = Arc::new(Caller::new(name.clone(), client, self.quotas.of(&name)));
+        let caller = Arc::new(Caller::new(name.clone(), role, client, self.quotas.of(&name)));
         callers.insert(id, (Arc::clone(&caller), std::time::Instant::now()));
         if let Some(token) = token {
             tokio::spawn(supervise(token, self.cluster, self.context.clone(), Arc::clone(&self.callers)));
@@ -100,15 +106,22 @@ impl Backend for AgentBackend {
         Some(self.rpc.clone())
     }
 
-    fn readiness(&self) -> Readiness {
-        let published = self.context.published.borrow();
-        let is_current = if published.has_log { published.current } else { !published.replicas.is_empty() };
-        match () {
-            () if published.stopping => Readiness::Leaving("this agent is stopping"),
-            () if published.drained => Readiness::Leaving("this agent is drained"),
-            () if is_current => Readiness::Ready,
-            () => Readiness::Starting("this agent has not heard from a leader since it started"),
-        }
+    fn probe(&self, probe: Probe) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            match probe {
+                Probe::Alive => self.health.is_alive().await.is_ok(),
+                Probe::Reads => self.health.serves_reads().await.is_ok(),
+                Probe::Writes => self.health.accepts_writes().await.is_ok(),
+            }
+        })
+    }
+
+    fn why_reads_are_refused(&self) -> Option<&'static str> {
+        health::why_reads_are_refused(&self.context.published.borrow())
+    }
+
+    fn record_bytes_max(&self) -> usize {
+        self.context.published.borrow().record_bytes_max
     }
 }
 

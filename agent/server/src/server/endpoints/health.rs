@@ -4,6 +4,7 @@
 use super::coalesced::Coalesced;
 use crate::server::rpc::context::Context;
 use crate::server::rpc::diagnostics::leader_status::LeaderStatusCache;
+use quorate_node::node::Published;
 use quorate_protocol::api::{Failure, RequestKind, ResponseKind, Status};
 use quorate_protocol::wire::rpc::Response;
 use std::sync::Arc;
@@ -21,14 +22,24 @@ const OVERFLOW_VERDICT_AGE: Duration = Duration::from_secs(3);
 const OVERFLOW_WAIT: Duration = Duration::from_millis(100);
 
 /// The result of a health probe, with an explanation for both success and failure.
-pub(super) type Verdict = Result<String, String>;
+pub(in crate::server) type Verdict = Result<String, String>;
+
+/// Returns why this agent refuses all reads, if it does.
+pub(in crate::server) fn why_reads_are_refused(published: &Published) -> Option<&'static str> {
+    match () {
+        () if published.stopping => Some("this agent is stopping"),
+        () if published.drained => Some("this agent is drained; `quorate drain --undo` ends that"),
+        () => None,
+    }
+}
 
 /// Answers the health probes. Concurrent probes share their requests to the node.
-pub(super) struct Health {
+pub(in crate::server) struct Health {
     context: Context,
     leader_status: LeaderStatusCache,
     status: Coalesced<Option<Arc<Status>>>,
     writable: Coalesced<Verdict>,
+    keeps_up: Coalesced<Verdict>,
     /// Limits the number of probes that wait for a quorum.
     waiting: Semaphore,
 }
@@ -36,12 +47,13 @@ pub(super) struct Health {
 impl Health {
     /// Creates the probe handler. At most `waiting_max` probes wait for a quorum at once; further ones get the latest
     /// cached result.
-    pub(super) fn new(context: Context, waiting_max: usize) -> Self {
+    pub(in crate::server) fn new(context: Context, waiting_max: usize) -> Self {
         Self {
             context,
             leader_status: LeaderStatusCache::default(),
             status: Coalesced::default(),
             writable: Coalesced::default(),
+            keeps_up: Coalesced::default(),
             waiting: Semaphore::new(waiting_max),
         }
     }
@@ -57,7 +69,7 @@ impl Health {
     }
 
     /// Liveness probe: checks that the node responds. If it does not, a restart may help.
-    pub(super) async fn is_alive(&self) -> Verdict {
+    pub(in crate::server) async fn is_alive(&self) -> Verdict {
         match self.status().await {
             Some(status) => Ok(format!("agent {} runs", status.name)),
             None => Err(format!("the agent has not answered for {} s", REQUEST_TIMEOUT.as_secs())),
@@ -65,15 +77,15 @@ impl Health {
     }
 
     /// Readiness probe: checks that this agent can serve reads.
-    pub(super) async fn serves_reads(&self) -> Verdict {
+    pub(in crate::server) async fn serves_reads(&self) -> Verdict {
         let published = self.context.published.borrow().clone();
-        if published.stopping {
-            return Err("this agent is stopping".into());
-        }
-        if published.drained {
-            return Err("this agent is drained; `quorate drain --undo` ends that".into());
+        if let Some(why) = why_reads_are_refused(&published) {
+            return Err(why.into());
         }
         if published.has_log && published.current {
+            if published.is_short {
+                self.ask_quorum(&self.keeps_up, self.confirm_reads()).await?;
+            }
             return Ok(format!("records before offset {} can be read here", published.readable));
         }
         if !published.has_log && !published.replicas.is_empty() {
@@ -85,16 +97,31 @@ impl Health {
 
     /// Write probe: checks that appends through this agent can succeed, which requires a quorum and free disk space on
     /// the leader.
-    pub(super) async fn accepts_writes(&self) -> Verdict {
-        let verdict = self.writable.fresh(self.confirm_writes());
+    pub(in crate::server) async fn accepts_writes(&self) -> Verdict {
+        self.ask_quorum(&self.writable, self.confirm_writes()).await
+    }
+
+    /// Returns the result of `check`, which may wait for a quorum, or of a concurrent one.
+    async fn ask_quorum(&self, shared: &Coalesced<Verdict>, check: impl Future<Output = Verdict>) -> Verdict {
+        let verdict = shared.fresh(check);
         if let Ok(_waiting) = self.waiting.try_acquire() {
             return verdict.await;
         }
-        if let Some(latest) = self.writable.recent(OVERFLOW_VERDICT_AGE) {
+        if let Some(latest) = shared.recent(OVERFLOW_VERDICT_AGE) {
             return latest;
         }
         let overloaded = |_| Err("too many requests are waiting for a quorum; retry later".into());
         timeout(OVERFLOW_WAIT, verdict).await.unwrap_or_else(overloaded)
+    }
+
+    /// Fails if this agent is behind its leader. Without a leader, it has all that it can know to be committed.
+    async fn confirm_reads(&self) -> Verdict {
+        let barrier = self.context.request(RequestKind::Barrier, REQUEST_TIMEOUT).await;
+        let is_current = matches!(barrier, Some(Response::Answer(ResponseKind::Readable { .. })));
+        if is_current || self.status().await.is_some_and(|status| status.leader.is_none()) {
+            return Ok(String::new());
+        }
+        Err("the disk of this agent is nearly full, so it lacks the newest records".into())
     }
 
     async fn confirm_writes(&self) -> Verdict {

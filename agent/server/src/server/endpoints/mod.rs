@@ -3,7 +3,7 @@
 mod coalesced;
 mod connections;
 mod dns;
-mod health;
+pub(super) mod health;
 mod http;
 mod metrics;
 

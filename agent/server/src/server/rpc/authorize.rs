@@ -136,6 +136,7 @@ fn requirements<'a>(caller: &Caller, request: &'a Request) -> Result<(Role, Targ
             }
             RequestKind::Consume { ask, .. } => (Role::Append, Target::Consumers(ask)),
             RequestKind::Open { .. } | RequestKind::Producers { .. } => (Role::Append, Target::Producers),
+            RequestKind::Machine { request, .. } if request.overrides_owner => (Role::Admin, Target::AllData),
             RequestKind::Machine { request, .. } if request.is_query => (Role::Read, Target::Machine(request)),
             RequestKind::Machine { request, .. } => (Role::Append, Target::Machine(request)),
             RequestKind::Keys { request, .. } => (role_for_keys(&request.action), Target::Keys(request)),
@@ -242,7 +243,7 @@ fn check_consumer(rights: &Rights, request: &ConsumerRequest) -> Result<Verdict,
     #[deny(clippy::wildcard_enum_match_arm)]
     match request {
         ConsumerRequest::List { from } => Ok(filtered(rights, List::Consumers { from: from.clone() })),
-        ConsumerRequest::Open { name, stream, .. } => {
+        ConsumerRequest::Open { name, stream, .. } | ConsumerRequest::OpenWithLease { name, stream, .. } => {
             let verdict = change_consumer(rights, name, None)?;
             stream.iter().try_for_each(|stream| require(rights, Right::Read, Namespace::Streams, stream))?;
             Ok(verdict)
@@ -269,7 +270,10 @@ pub(super) fn authorize_consumer(
 ) -> Result<(), Failure> {
     let unnamed = match request {
         Request::Ask(RequestKind::Consume {
-            ask: ConsumerRequest::Open { stream: stream @ None, begin, .. }, ..
+            ask:
+                ConsumerRequest::Open { stream: stream @ None, begin, .. }
+                | ConsumerRequest::OpenWithLease { stream: stream @ None, begin, .. },
+            ..
         }) => Some((stream, *begin)),
         _ => None,
     };

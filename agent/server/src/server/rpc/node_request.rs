@@ -5,10 +5,14 @@ use quorate_node::machine::dedup::hash_of;
 use quorate_node::node::RequestBody;
 use quorate_protocol::api::progress::ProducerLookup;
 use quorate_protocol::api::{
-    Append, Code, ConsumerRequest, Effect, Failure, OpenProducerRequest, RequestKind, WorkerRequest,
+    Append, Code, ConsumerRequest, Effect, Failure, MachineRequest, OpenProducerRequest, Protocol, RequestKind,
+    WorkerRequest,
 };
+use quorate_protocol::kv::locks::{LockAction, LockCommand, LockProtocol};
 use quorate_protocol::kv::request::Action;
+use quorate_protocol::limits::shown;
 use quorate_protocol::wire::rpc::Request;
+use quorate_protocol::{codec, log};
 use std::time::Duration;
 
 /// Timeout for requests that do not specify their own.
@@ -41,12 +45,31 @@ pub(super) fn to_node_request(caller: &Caller, request: Request) -> Result<Reque
             if caller.team().is_some() {
                 scope_session(&caller.name, &mut ask);
             }
+            if let RequestKind::Machine { request, .. } = &mut ask
+                && request.overrides_owner
+            {
+                override_owner(caller, request)?;
+            }
             Ok(RequestBody::Ask(ask))
         }
         Request::Tail(_) | Request::TailWithProgress(_) | Request::Records(..) | Request::Bind(_) => {
             Err(needs_own_stream("this request"))
         }
     }
+}
+
+/// Logs an admin's request to end the lock of another client, and gives it the form of an expiry, which names no client.
+fn override_owner(admin: &Caller, request: &mut MachineRequest) -> Result<(), Failure> {
+    let is_lock_command = request.machine == LockProtocol::ID && !request.is_query;
+    let command = codec::decode(&request.body, "command").ok().filter(|_| is_lock_command);
+    let Some(LockCommand { lock, action: LockAction::ReleaseHeld { token }, .. }) = command else {
+        let what = "only the release of a lock can override its owner".into();
+        return Err(Failure { code: Code::Invalid, effect: Effect::NotApplied, what, hint: String::new() });
+    };
+    let (name, store) = (shown(&lock.name), shown(&lock.store));
+    log::info!("{} asks to end the lock {name} with the token {token} in the store {store}", admin.description);
+    (request.client, request.overrides_owner) = (String::new(), false);
+    Ok(())
 }
 
 /// Gives the key writes of the client `name` sessions of their own. The records of a store show the sessions of their
@@ -75,7 +98,10 @@ fn client_name(request: &mut RequestKind) -> Option<&mut String> {
     match request {
         RequestKind::Open { opening: OpenProducerRequest { who, .. }, .. }
         | RequestKind::Producers { lookup: ProducerLookup { who, .. }, .. }
-        | RequestKind::Consume { ask: ConsumerRequest::Open { who, .. }, .. } => Some(who),
+        | RequestKind::Consume {
+            ask: ConsumerRequest::Open { who, .. } | ConsumerRequest::OpenWithLease { who, .. },
+            ..
+        } => Some(who),
         RequestKind::Access { call, .. } => Some(&mut call.caller),
         RequestKind::Machine { request, .. } => Some(&mut request.client),
         RequestKind::Keys { request, .. } => match &mut request.action {

@@ -19,8 +19,9 @@ use quorate_node::node::Published;
 use quorate_protocol::api::{
     Code, Effect, Failure, ReadLevel, RecordFilter, RequestKind, ResponseKind, Start, StreamsRequest, TailFrom,
 };
-use quorate_protocol::record::kv::STORE_STREAM;
+use quorate_protocol::record::kv::{STORE_STREAM, follows_directly};
 use quorate_protocol::topics::Bind;
+use quorate_protocol::wire::found::decode_found;
 use quorate_protocol::wire::rpc::{Request, Response};
 use quorate_raft::wal::{self, Entry};
 use quorate_raft::{LogIndex, Wall};
@@ -250,7 +251,8 @@ async fn run(
         if next < published.first && cached.is_none() {
             // The check below may return an error, so first send the records that were already read.
             let _ = send_pending(id, send, &mut pending_frame).await;
-            if !has_ended_before(context, from.stream.as_deref(), next).await {
+            let stream = from.stream.as_deref();
+            if !has_ended_before(context, stream, next).await && !keeps_all_changes(context, stream, next).await {
                 return Err(trimmed(next, published.first));
             }
             (next, search) = (published.first, new_search(context));
@@ -314,6 +316,27 @@ pub(in crate::server) async fn has_ended_before(context: &Context, stream: Optio
         Some(Response::Streams(page)) => page.iter().all(|info| info.name != stream || info.ends_before(offset)),
         _ => false,
     }
+}
+
+/// Returns whether `stream` is that of a store, and the trims have deleted none of its records from the offset `position`
+/// on. A client cannot find this out if it may read only some of the keys.
+async fn keeps_all_changes(context: &Context, stream: Option<&str>, position: u64) -> bool {
+    let Some(stream) = stream.filter(|stream| stream.starts_with(STORE_STREAM)) else { return false };
+    let from = TailFrom { stream: Some(stream.into()), ..TailFrom::default() };
+    let mut search = Box::new(TailScan::new(&from, Some(Box::default()), context.disk.streams()));
+    let published = Arc::clone(&context.published.borrow());
+    let mut next = published.first;
+    while next < published.readable {
+        let stepped = step(context, search, next..published.readable, Arc::clone(&published), None).await;
+        let Ok((scan, Some(ScanStep { response: Response::Found { records, .. }, next: after, .. }))) = stepped else {
+            return false;
+        };
+        if let Some((at, oldest)) = decode_found(records).unwrap_or_default().first() {
+            return follows_directly(position, at.offset, oldest);
+        }
+        (search, next) = (scan, after);
+    }
+    false
 }
 
 /// Sends the pending frame, if any. Fails if the client has disconnected.

@@ -100,7 +100,7 @@ const LEVEL_9: [&str; 19] = [
     "SetShare",
 ];
 /// Enum variants that no release knows. They need feature level 10.
-const LEVEL_10: [&str; 2] = ["ConfigureUrgent", "Unreachable"];
+const LEVEL_10: [&str; 3] = ["ConfigureUrgent", "OpenWithLease", "Unreachable"];
 
 /// One line of a fixture file: the kind of frame, its bytes, and what the released version decoded from them.
 struct ReleasedFrame {

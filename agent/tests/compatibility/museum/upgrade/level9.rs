@@ -47,13 +47,16 @@ fn keys_locks_topics_and_access_work_throughout_upgrade_from_level_9() {
     old.run(&cluster, "n1", &["topic", "create", "t", "--shards", "3", "--timeout", "60s"]).ok();
     round(&cluster, 0, "n1", &old, &new);
     let [backup, restored] = ["backup", "restored"].map(|name| cluster.path(name).to_str().unwrap().to_owned());
+    let with_lease = ["consume", "leased", "-o", "start", "-n", "1", "--lease", "1h", "--timeout", "60s"];
     for (n, name) in names.into_iter().enumerate() {
+        assert_eq!(new.run(&cluster, "n1", &with_lease).code, 10);
         replace(&mut cluster, name, &new, &[]);
         let (writer, reader) = if n.is_multiple_of(2) { (&new, &old) } else { (&old, &new) };
         round(&cluster, n + 1, name, writer, reader);
     }
     wait_until("the level is raised", || (level(&cluster) == u64::from(FEATURE_LEVEL)).then_some(()));
     round(&cluster, 4, "n2", &old, &old);
+    new.run(&cluster, "n1", &with_lease).ok();
 
     old.run(&cluster, "n1", &["backup", &backup, "--all", "--timeout", "60s"]).ok();
     let restored = cluster.run(&["restore", &backup, "--data", &restored, "--format", "json"]).json();

@@ -113,9 +113,9 @@ impl Batch {
         &self.machine_commands
     }
 
-    /// Whether this batch contains a command of a consumer.
-    pub(super) fn has_consumers(&self) -> bool {
-        !self.commits.is_empty() || self.commands.keys().any(|object| matches!(object, Object::Consumer(_)))
+    /// Whether this batch may give a consumer a new owner.
+    pub(super) fn changes_consumers(&self) -> bool {
+        self.commands.keys().any(|object| matches!(object, Object::Consumer(_)))
     }
 
     /// Whether this batch may give a producer or a consumer a new owner.

@@ -2,12 +2,13 @@
 
 use super::batch::{Object, Write};
 use super::validator::Validator;
-use crate::machine::consumers::{CONSUMERS_MAX, Consumer, LEASE_US, id_of};
+use crate::machine::consumers::{CONSUMERS_MAX, Consumer, id_of};
 use crate::machine::internal_command::{Committed, InternalCommand};
 use crate::node::context::Context;
 use crate::node::failures::not_applied;
 use crate::node::replica::verdict::Verdict;
 use quorate_protocol::api::{CONSUMERS_PAGE_MAX, Code, Commit, ConsumerInfo, ConsumerRequest, Effect, Failure};
+use quorate_protocol::consumers::check_lease;
 use quorate_protocol::fields;
 use quorate_protocol::limits::{check_id, check_readable_stream, printable};
 use quorate_protocol::record::dedup_header::ConsumerCommit;
@@ -22,21 +23,31 @@ pub(super) fn precheck(
     if let ConsumerRequest::List { from } = request {
         return Ok(Some(page(validator, from)));
     }
-    let stream = if let ConsumerRequest::Open { stream, .. } = request { stream.as_deref() } else { None };
+    let stream = match request {
+        ConsumerRequest::Open { stream, .. } | ConsumerRequest::OpenWithLease { stream, .. } => stream.as_deref(),
+        _ => None,
+    };
     check_id("consumer name", request.name().unwrap_or_default())
         .and_then(|()| stream.map_or(Ok(()), check_readable_stream))
+        .and_then(|()| request.lease().map_or(Ok(()), check_lease))
         .map_err(|error| not_applied(Code::Invalid, error.to_string(), "correct it"))?;
     Ok(None)
 }
 
+/// Returns whether `request` commits a position that the consumer has not reached.
+pub(super) fn advances(cx: &Context, request: &ConsumerRequest) -> bool {
+    let ConsumerRequest::Commit { commit, .. } = request else { return false };
+    cx.state.consumers.named(&commit.consumer).is_some_and(|consumer| consumer.position < commit.position)
+}
+
 /// Validates a consumer request against the applied state. `is_proposed` means that the request has already been
-/// written to the log once.
+/// written to the log once. `arrived_us` is the lease clock at its arrival.
 pub(super) fn validate(
     validator: &Validator<'_>,
     request: &ConsumerRequest,
-    is_proposed: bool,
+    (is_proposed, arrived_us): (bool, u64),
 ) -> Verdict<Vec<ConsumerInfo>, Write> {
-    match check(validator, request) {
+    match check(validator, request, arrived_us) {
         // Reject new consumer updates while disks are nearly full. Lease renewals would otherwise use up the reserved
         // space that a trim needs.
         Verdict::Write(()) if validator.cx.leading.no_space.is_some() && !is_proposed => {
@@ -67,7 +78,10 @@ fn to_write(cx: &Context, request: &ConsumerRequest) -> Write {
 /// number. The client cannot supply that number, because no record carries it yet.
 fn with_stream_number(cx: &Context, id: u128, mut request: ConsumerRequest) -> ConsumerRequest {
     let (stream, position, number) = match &mut request {
-        ConsumerRequest::Open { stream, begin: Some(position), number, .. } => (stream.as_deref(), *position, number),
+        ConsumerRequest::Open { stream, begin: Some(position), number, .. }
+        | ConsumerRequest::OpenWithLease { stream, begin: Some(position), number, .. } => {
+            (stream.as_deref(), *position, number)
+        }
         ConsumerRequest::Seek { position, number, .. } | ConsumerRequest::Move { position, number, .. } => {
             (cx.state.consumers.get(id).and_then(|consumer| consumer.stream.as_deref()), *position, number)
         }
@@ -120,7 +134,7 @@ fn info(validator: &Validator<'_>, consumer: &Consumer) -> ConsumerInfo {
 }
 
 /// Checks `request` against the consumer's current owner and position.
-fn check(validator: &Validator<'_>, request: &ConsumerRequest) -> Verdict<Vec<ConsumerInfo>> {
+fn check(validator: &Validator<'_>, request: &ConsumerRequest, arrived_us: u64) -> Verdict<Vec<ConsumerInfo>> {
     let cx = validator.cx;
     let all = &cx.state.consumers;
     let unknown = |name: &str| {
@@ -129,7 +143,7 @@ fn check(validator: &Validator<'_>, request: &ConsumerRequest) -> Verdict<Vec<Co
     };
     let owned = |name: &str| {
         let what = format!("another client owns the consumer {}", printable(name));
-        Verdict::Refused(not_applied(Code::Conflict, what, "stop that program, and wait for ten seconds"))
+        Verdict::Refused(not_applied(Code::Conflict, what, "stop that program, and wait until its lease has ended"))
     };
     let taken = |name: &str| {
         let what = format!("another client has taken over the consumer {}", printable(name));
@@ -143,13 +157,14 @@ fn check(validator: &Validator<'_>, request: &ConsumerRequest) -> Verdict<Vec<Co
     match request {
         // Not reached: a `List` request is answered before it is queued.
         ConsumerRequest::List { .. } => Verdict::Done(Vec::new()),
-        ConsumerRequest::Open { name, stream, begin, claim, takes_over, .. } => match all.named(name) {
-            Some(consumer) if consumer.claim == *claim => Verdict::Done(vec![info(validator, consumer)]),
+        ConsumerRequest::Open { name, stream, begin, claim, takes_over, .. }
+        | ConsumerRequest::OpenWithLease { name, stream, begin, claim, takes_over, .. } => match all.named(name) {
             Some(consumer) if stream.is_some() && stream.as_deref() != consumer.stream.as_deref() => {
                 let reads = consumer.stream.as_deref().map_or("all records".into(), |s| format!("the stream {s}"));
                 let what = format!("the consumer {} reads {reads}", printable(name));
                 Verdict::Refused(not_applied(Code::Conflict, what, "use another name for another stream"))
             }
+            Some(consumer) if consumer.claim == *claim => Verdict::Done(vec![info(validator, consumer)]),
             Some(consumer) if validator.is_owned(consumer) && !takes_over => Verdict::Wait,
             None if all.has_offset(name) => Verdict::Write(()),
             None if begin.is_none() => unknown(name),
@@ -168,9 +183,9 @@ fn check(validator: &Validator<'_>, request: &ConsumerRequest) -> Verdict<Vec<Co
                 // and this node does not know yet that it was deposed.
                 Some(consumer) if consumer.token < *token => Verdict::Wait,
                 Some(consumer) => {
-                    // Skip the write if the consumer's lease was renewed so recently that at least 80% of it remains.
-                    // Clients assume after each response that this much of the lease is left.
-                    let is_renewed = consumer.until_us >= cx.lease_clock.us() + LEASE_US * 4 / 5;
+                    // Skip the write if at least 80% of the lease remained when the request arrived. Clients assume
+                    // that they own the consumer for that long after they have sent it.
+                    let is_renewed = consumer.until_us >= arrived_us + consumer.lease_us() * 4 / 5;
                     let is_done = consumer.position >= *position
                         && if *releases { !validator.is_owned(consumer) } else { is_renewed };
                     if is_done { Verdict::Done(Vec::new()) } else { Verdict::Write(()) }
@@ -204,7 +219,7 @@ fn check(validator: &Validator<'_>, request: &ConsumerRequest) -> Verdict<Vec<Co
 
 pub(super) fn timed_out(request: &ConsumerRequest) -> Failure {
     let hint = "retry: the request is idempotent";
-    if let ConsumerRequest::Open { name, .. } = request {
+    if let ConsumerRequest::Open { name, .. } | ConsumerRequest::OpenWithLease { name, .. } = request {
         return not_applied(Code::Late, format!("another client owns the consumer {}", printable(name)), hint);
     }
     let what = "a majority of voters did not write the request in time";

@@ -45,11 +45,15 @@ use std::time::Duration;
 use validator::Validator;
 use workers::WorkerGroups;
 
-/// Minimum interval between two batches of consumer commands. Thousands of consumers then cost ten entries a second.
+/// Minimum interval between two batches of consumer commands, except commits that advance a position. Thousands of idle
+/// consumers then cost ten entries a second.
 const CONSUMER_INTERVAL: Duration = Duration::from_millis(100);
-/// Minimum gap between applying one batch of consumer commands and proposing the next. Such a batch may change
-/// ownership, and producers cannot append while an ownership change is in flight. Without this gap, producers would
-/// starve.
+/// Commits that advance a position are proposed at once, within a token bucket. It gains one entry in this time, and
+/// holds those of [`COMMIT_BURST`].
+const COMMIT_INTERVAL: Duration = Duration::from_millis(5);
+const COMMIT_BURST: Duration = Duration::from_secs(1);
+/// Minimum gap between applying a batch that changes the owners of consumers and proposing the next. Producers cannot
+/// append while such a batch is in flight, so they would starve without this gap.
 const CONSUMER_GAP: Duration = Duration::from_millis(20);
 /// Upper bound on the time that a command stays queued.
 const TIMEOUT_MAX: Duration = Duration::from_secs(600);
@@ -60,6 +64,8 @@ struct Pending {
     request: Request,
     requester: Requester,
     deadline: Mono,
+    /// The lease clock when the command arrived.
+    arrived_us: u64,
     confirmation: Confirmation,
     /// The most recent entry that this command was written to.
     entry: Option<LogIndex>,
@@ -79,7 +85,7 @@ enum Step {
 #[derive(Debug)]
 struct InFlight {
     position: Position,
-    has_consumers: bool,
+    changes_consumers: bool,
     /// The commands that get their result from a state machine, in the order of the entry.
     awaiting_results: Vec<CommandId>,
 }
@@ -98,6 +104,8 @@ pub(crate) struct Commands {
     /// marker, an entry at which all members save a checkpoint.
     marker: Option<(CommandId, RetentionChange)>,
     consumers_not_before: Mono,
+    /// The time at which the token bucket of commits is full again.
+    commits_refilled_at: Mono,
     /// The lease clock in this term's last batch.
     clock_written_us: Option<u64>,
     workers: WorkerGroups,
@@ -130,13 +138,20 @@ impl Commands {
         let id = self.new_id();
         let deadline = deadline.min(now.mono.after(TIMEOUT_MAX));
         let (confirmation, waits_at) = (Confirmation::NotRequested, Cell::new(None));
-        self.pending.insert(id, Pending { request, requester, deadline, confirmation, entry: None, waits_at });
+        let (arrived_us, advances_consumer) = (cx.lease_clock.us(), request.advances_consumer(cx));
+        let pending = Pending { request, requester, deadline, arrived_us, confirmation, entry: None, waits_at };
+        self.pending.insert(id, pending);
         match queue {
             Queue::Queries => {
                 self.confirm(cx, now, id);
                 cx.timers.wake(Timer::Commands, deadline);
             }
-            Queue::Consumers => cx.timers.wake(Timer::Commands, self.consumers_not_before.max(now.mono).min(deadline)),
+            Queue::Consumers => {
+                let due = if advances_consumer { self.commits_not_before() } else { self.consumers_not_before };
+                // A tick validates the whole queue. While a batch is in flight, it proposes nothing, so many share one.
+                let earliest = if self.in_flight.is_some() { now.mono.after(COMMIT_INTERVAL) } else { now.mono };
+                cx.timers.wake(Timer::Commands, due.max(earliest).min(deadline));
+            }
             Queue::Producers | Queue::Retention | Queue::Machines => cx.request_tick(now),
         }
     }
@@ -163,6 +178,7 @@ impl Commands {
         self.workers.expire(cx.lease_clock.us());
         let (mut batch, mut replies, mut unconfirmed) = (Batch::default(), Vec::new(), Vec::new());
         let consumers_are_due = now.mono >= self.consumers_not_before;
+        let (commits_are_due, mut has_commits) = (now.mono >= self.commits_not_before(), false);
         let validator = Validator::new(host, cx, now);
         // A hold is a request to protect records from deletion. This is the lowest offset that any unfinished hold
         // earlier in the queue is about to protect.
@@ -182,13 +198,20 @@ impl Commands {
                 // A trim or policy change that no pending hold blocks goes into a checkpoint marker entry. That entry
                 // does not wait for the batch in flight, because full disks may accept the batch only after a trim.
                 Step::Write(Write::Marker(change)) => self.marker = self.marker.or(Some((id, change))),
-                Step::Write(write) if self.in_flight.is_none() && (consumers_are_due || !is_consumer) => {
+                Step::Write(_) if self.in_flight.is_some() => {}
+                Step::Write(write) if commits_are_due && pending.request.advances_consumer(cx) => {
+                    has_commits |= batch.add(id, write);
+                }
+                Step::Write(write) if consumers_are_due || !is_consumer => {
                     if batch.add(id, write) && is_consumer {
                         self.consumers_not_before = now.mono.after(CONSUMER_INTERVAL);
                     }
                 }
                 Step::Write(_) | Step::Wait => {}
             }
+        }
+        if has_commits {
+            self.commits_refilled_at = self.commits_refilled_at.max(now.mono).after(COMMIT_INTERVAL);
         }
         // Expiries come last, so that a renewal in the same batch still counts.
         self.add_own_commands(cx, &mut batch);
@@ -211,6 +234,11 @@ impl Commands {
         }
     }
 
+    /// Returns the time from which the token bucket of commits allows another entry.
+    fn commits_not_before(&self) -> Mono {
+        Mono(0).after(self.commits_refilled_at.since(Mono(0).after(COMMIT_BURST)))
+    }
+
     fn new_id(&mut self) -> CommandId {
         self.next_id.0 += 1;
         self.next_id
@@ -222,8 +250,8 @@ impl Commands {
             // Only the deadline needs a timer, because applying the batch triggers the next tick anyway.
             return Some(deadline);
         }
-        let not_before = self.consumers_not_before;
-        Some(deadline.min(if not_before > now { not_before } else { now.after(CONSUMER_INTERVAL) }))
+        let due = [self.consumers_not_before, self.commits_not_before()].into_iter().filter(|due| *due > now).min();
+        Some(deadline.min(due.unwrap_or(now.after(CONSUMER_INTERVAL))))
     }
 
     /// Records that `batch` is in the leader's log at `position`.
@@ -232,13 +260,13 @@ impl Commands {
         self.clock_written_us = Some(cx.lease_clock.us());
         let releasing = batch.machine_commands().iter().filter_map(|command| leases::released_by(cx, command));
         cx.leases.releasing = Some((position, releasing.collect()));
-        // The only commands without a client are the leader's expiries.
-        let expiries = batch.machine_commands().iter().filter(|command| command.client.is_empty()).count();
-        cx.counts.keys.expired_leases += expiries as u64;
-        let has_consumers = batch.has_consumers();
+        let changes_consumers = batch.changes_consumers();
         let (ids, awaiting_results) = batch.into_ids();
+        // The only commands that no client has requested are the leader's expiries.
+        let expiries = awaiting_results.iter().filter(|id| !self.pending.contains_key(id)).count();
+        cx.counts.keys.expired_leases += expiries as u64;
         ids.into_iter().for_each(|id| self.written(id, position.index));
-        self.in_flight = Some(InFlight { position, has_consumers, awaiting_results });
+        self.in_flight = Some(InFlight { position, changes_consumers, awaiting_results });
     }
 
     /// Returns the trim or retention policy change that is waiting to be written in the next checkpoint marker, an
@@ -271,7 +299,7 @@ impl Commands {
         for (id, (_, result)) in batch.awaiting_results.into_iter().zip(results) {
             self.reply(cx, id, Ok(LeaderResponse::Machine(result)));
         }
-        if batch.has_consumers {
+        if batch.changes_consumers {
             self.consumers_not_before = self.consumers_not_before.max(now.mono.after(CONSUMER_GAP));
         }
         cx.timers.wake(Timer::Commands, now.mono);
@@ -349,7 +377,7 @@ impl Pending {
             return Step::Wait;
         }
         let is_in_flight = self.entry.is_some_and(|index| index > cx.applied.index);
-        match self.request.validate(validator, self.entry.is_some()) {
+        match self.request.validate(validator, self.entry.is_some(), self.arrived_us) {
             Verdict::Done(response) => Step::Reply(Ok(response)),
             // While the command's entry is in the log but not applied, wait regardless of the verdict. Rejecting the
             // command would not remove that entry from the log.

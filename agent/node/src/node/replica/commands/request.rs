@@ -96,7 +96,7 @@ impl Request {
     /// Returns the name of the client, or the empty string if this kind of request does not carry it.
     pub(super) fn client(&self) -> &str {
         match self {
-            Self::Consumer(ConsumerRequest::Open { who, .. })
+            Self::Consumer(ConsumerRequest::Open { who, .. } | ConsumerRequest::OpenWithLease { who, .. })
             | Self::OpenProducer(OpenProducerRequest { who, .. })
             | Self::LookUpProducers(ProducerLookup { who, .. })
             | Self::Machine(MachineRequest { client: who, .. }) => who,
@@ -108,6 +108,11 @@ impl Request {
     /// protects.
     pub(super) fn hold_from(&self) -> Option<u64> {
         if let Self::Retention(RetentionRequest::Hold { from, .. }) = self { Some(*from) } else { None }
+    }
+
+    /// Returns whether this request commits a position that its consumer has not reached.
+    pub(super) fn advances_consumer(&self, cx: &Context) -> bool {
+        matches!(self, Self::Consumer(request) if consumers::advances(cx, request))
     }
 
     /// If this is a query for a state machine, returns that machine's generation.
@@ -122,7 +127,7 @@ impl Request {
         let require_level = |level| validator.cx.needs_level(validator.host, level);
         match self {
             Self::Consumer(request) => {
-                require_level(LEVEL_DEDUP)?;
+                require_level(request.level())?;
                 Ok(consumers::precheck(validator, request)?.map(LeaderResponse::Consumers))
             }
             Self::OpenProducer(opening) => {
@@ -137,15 +142,22 @@ impl Request {
     }
 
     /// Validates the request against the applied state. `is_proposed` means that the request has already been written
-    /// to the log once.
-    pub(super) fn validate(&self, validator: &Validator<'_>, is_proposed: bool) -> Verdict<LeaderResponse, Write> {
-        let verdict = self.validate_for_any_client(validator, is_proposed);
+    /// to the log once. `arrived_us` is the lease clock at its arrival.
+    pub(super) fn validate(
+        &self,
+        validator: &Validator<'_>,
+        is_proposed: bool,
+        arrived_us: u64,
+    ) -> Verdict<LeaderResponse, Write> {
+        let verdict = self.validate_for_any_client(validator, is_proposed, arrived_us);
         let (Verdict::Write(_), Some(share)) = (&verdict, Share::of(validator.host, self.client())) else {
             return verdict;
         };
         let (cx, mut shares) = (validator.cx, validator.shares.borrow_mut());
         let admitted = match self {
-            Self::Consumer(ConsumerRequest::Open { name, .. }) => shares.open_consumer(&cx.state, &share, name),
+            Self::Consumer(ConsumerRequest::Open { name, .. } | ConsumerRequest::OpenWithLease { name, .. }) => {
+                shares.open_consumer(&cx.state, &share, name)
+            }
             Self::OpenProducer(opening) => {
                 shares.open_producer(&cx.state, &share, opening, (cx.lease_clock.us() / 1_000_000) as u32)
             }
@@ -155,10 +167,15 @@ impl Request {
         admitted.map_or_else(Verdict::from, |()| verdict)
     }
 
-    fn validate_for_any_client(&self, validator: &Validator<'_>, is_proposed: bool) -> Verdict<LeaderResponse, Write> {
+    fn validate_for_any_client(
+        &self,
+        validator: &Validator<'_>,
+        is_proposed: bool,
+        arrived_us: u64,
+    ) -> Verdict<LeaderResponse, Write> {
         match self {
             Self::Consumer(request) => {
-                consumers::validate(validator, request, is_proposed).map(LeaderResponse::Consumers)
+                consumers::validate(validator, request, (is_proposed, arrived_us)).map(LeaderResponse::Consumers)
             }
             Self::OpenProducer(opening) => producers::validate(validator, opening).map(LeaderResponse::Opened),
             Self::LookUpProducers(lookup) => {
@@ -178,7 +195,7 @@ impl Request {
                 let hint = "retry when `quorate status` shows a leader";
                 return Failure { effect: Effect::None, ..not_applied(Code::NoQuorum, cx.why_no_leader(host), hint) };
             }
-            Self::Consumer(ConsumerRequest::Open { .. }) if is_proposed => "the lease of the consumer",
+            Self::Consumer(request) if is_proposed && request.lease().is_some() => "the lease of the consumer",
             Self::Consumer(request) => return consumers::timed_out(request),
             Self::OpenProducer(_) => "the registration of the producer",
             Self::Retention(RetentionRequest::Trim { .. }) => "the trim",

@@ -153,8 +153,15 @@ pub(super) struct Plan<'a> {
     pub(super) growth: i64,
     /// `None` for an expiry.
     pub(super) write: Option<WriteId>,
-    /// The hash of the idempotency key, and the lease clock in seconds.
-    pub(super) id: Option<(u128, u32)>,
+    pub(super) id: Option<UsedId>,
+}
+
+/// The idempotency key that a write uses up.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct UsedId {
+    pub(super) hash: u128,
+    pub(super) fingerprint: u32,
+    pub(super) lease_clock_s: u32,
 }
 
 impl Plan<'_> {
@@ -220,13 +227,13 @@ impl Draft {
         }
     }
 
-    fn encode(&mut self, record: KvRecord<'_>, id: Option<(u128, u32)>) {
+    fn encode(&mut self, record: KvRecord<'_>, id: Option<UsedId>) {
         self.records += 1;
-        let Some((id, lease_clock_s)) = id else { return record.encode(&mut self.payload) };
+        let Some(UsedId { hash: id, fingerprint, lease_clock_s }) = id else { return record.encode(&mut self.payload) };
         self.effects.ids.insert(id);
         let (mut alone, key) = (BytesMut::new(), DedupSource::Id { id, is_brief: false });
         record.encode(&mut alone);
-        let header = DedupHeader { key, commit: None, progress: None, count: 1, lease_clock_s };
+        let header = DedupHeader { key, commit: None, progress: None, count: fingerprint, lease_clock_s };
         join_with_dedup_header(&mut self.payload, &alone, &header).expect("the leader has encoded both batches");
     }
 }

@@ -1,6 +1,6 @@
 //! Refuses the writes that exceed their team's share of keys, ids, stores or results, or use up the reserved streams.
 
-use super::draft::{Change, Charge, Effects, Plan, Speculation};
+use super::draft::{Change, Charge, Effects, Plan, Speculation, UsedId};
 use crate::machine::keys::{Version, result_bytes};
 use crate::machine::teams::Prefixes;
 use crate::node::failures::not_applied;
@@ -145,7 +145,7 @@ impl KeyShares {
         state: &Speculation<'s, I>,
         plan: &Plan<'_>,
     ) -> Result<(), Failure> {
-        let Some((id, now_s)) = plan.id else { return Ok(()) };
+        let Some(UsedId { hash: id, lease_clock_s: now_s, .. }) = plan.id else { return Ok(()) };
         let dedup = &state.cx.state.once;
         let (table, window) = (dedup.ids.table(false), (now_s, dedup.memory.id_s));
         if self.ids.has_capacity(share, (table, id), window, state.ids(), |hashes| state.ids_within(hashes)) {

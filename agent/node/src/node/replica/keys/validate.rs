@@ -1,8 +1,8 @@
 //! Validates a write against the applied state and the entries in flight, and computes its records and outcome.
 
-use super::draft::{Change, Effects, Plan, Speculation};
+use super::draft::{Change, Effects, Plan, Speculation, UsedId};
 use super::responses::{VALUE_OVERHEAD_BYTES, key_value, too_large};
-use crate::machine::dedup::hash_of;
+use crate::machine::dedup::{AppendPosition, hash_of};
 use crate::machine::keys::{Lookup, Version, WriteResult};
 use crate::node::context::leases::LockStatus;
 use crate::node::failures::not_applied;
@@ -33,7 +33,7 @@ pub(super) struct Validator<'s, I> {
 
 impl<'s, I: Iterator<Item = &'s Effects> + Clone> Validator<'s, I> {
     pub(super) fn validate<'w: 's>(&self, store: &'w str, write: &'w Write) -> Verdict<'w> {
-        let id = write.id.as_ref().map(IdHashes::of);
+        let id = write.id.as_ref().map(|key| IdHashes::of(key, store, &write.mutation));
         if let Some(verdict) = self.check_session(write).or_else(|| self.check_id(id?)) {
             return verdict;
         }
@@ -46,13 +46,13 @@ impl<'s, I: Iterator<Item = &'s Effects> + Clone> Validator<'s, I> {
             return Verdict::Done(body);
         }
         // The id of a delete that finds no key is stored too. Otherwise a repetition could delete a newer key.
-        let id = id.and_then(|id| id.for_outcome(&outcome));
+        // Members advance their lease clocks to its time, so that must not be ahead of the leader's last tick.
+        let id = id.and_then(|id| id.for_outcome(&outcome, (self.state.cx.lease_clock.us() / 1_000_000) as u32));
         if plan.changes.is_empty() && id.is_none() && (!write.is_retry || mutant!(KeyRefusalNotCommitted)) {
             return Verdict::IfLeading(Ok(Body::Outcome(outcome)));
         }
-        // Members advance their lease clocks to this value, so it must not be ahead of the leader's last tick.
-        plan.id = id.map(|id| (id, (self.state.cx.lease_clock.us() / 1_000_000) as u32));
-        if !matches!(outcome, Outcome::Written { .. }) {
+        plan.id = id;
+        if !matches!(outcome, Outcome::Written { deleted, .. } if deleted == 0 || id.is_none()) {
             // This also commits the refusal of a retry. Otherwise the first attempt, if it is only delayed, could still
             // be applied after the client has seen the refusal.
             plan.store_outcome(&outcome);
@@ -86,11 +86,14 @@ impl<'s, I: Iterator<Item = &'s Effects> + Clone> Validator<'s, I> {
     /// Returns a verdict if a write with this idempotency key is in the log, or if the key cannot be stored.
     fn check_id<'w>(&self, id: IdHashes) -> Option<Verdict<'w>> {
         let dedup = &self.state.cx.state.once;
-        if let Some(first) = dedup.ids.get(id.written) {
-            return Some(Verdict::Done(Body::Outcome(Outcome::Written { revision: first.first, deleted: 0 })));
-        }
-        if let Some(result) = dedup.ids.get(id.stored) {
-            return Some(Verdict::Done(Body::StoredAt(result.first)));
+        let repetition = match (dedup.ids.get(id.written), dedup.ids.get(id.stored)) {
+            (Some(first), _) | (_, Some(first)) if id.is_strict && !id.may_repeat(first) => Some(Body::IdReused),
+            (Some(last), _) if id.is_strict => Some(Body::Repeated(last.first)),
+            (Some(last), _) => Some(Body::Outcome(Outcome::Written { revision: last.first, deleted: 0 })),
+            (None, result) => result.map(|result| Body::StoredAt(result.first)),
+        };
+        if let Some(body) = repetition {
+            return Some(Verdict::Done(body));
         }
         if self.state.has_id(id.written) || self.state.has_id(id.stored) {
             return Some(Verdict::Wait);
@@ -249,22 +252,51 @@ struct IdHashes {
     written: u128,
     /// The last record stores the outcome.
     stored: u128,
+    fingerprint: u32,
+    is_strict: bool,
+}
+
+/// The fingerprint of the writes that leaders before version 0.1.2 have stored.
+const FINGERPRINT_UNKNOWN: u32 = 1;
+
+/// Hashes the store, and the kind and key of each operation. It omits values, times to live and comparisons, because a
+/// compare-and-swap loop changes them under one id. The result is stored, so this function never changes.
+fn fingerprint(store: &str, mutation: &Mutation) -> u32 {
+    let mut text = String::new();
+    let mut add = |kind: &str, key: &str| text.extend([kind, key, "\0"]);
+    match mutation {
+        Mutation::Txn(txn) => txn.operations.iter().for_each(|operation| match operation {
+            Operation::Put { key, .. } => add("p", key),
+            Operation::Delete(key) => add("d", key),
+            Operation::Get(key) => add("g", key),
+        }),
+        Mutation::DeletePrefix(prefix) => add("x", prefix),
+        Mutation::SetLimit { .. } => {}
+    }
+    (hash_of(store, &text) as u32).max(FINGERPRINT_UNKNOWN + 1)
 }
 
 impl IdHashes {
     /// No id of an append contains a control character, so these never collide with one.
-    fn of(key: &IdempotencyKey) -> Self {
+    fn of(key: &IdempotencyKey, store: &str, mutation: &Mutation) -> Self {
         let hash = |kind: char| hash_of(&key.client, &format!("{kind}{}", key.id));
-        Self { written: hash('\u{1}'), stored: hash('\u{2}') }
+        let (fingerprint, is_strict) = (fingerprint(store, mutation), key.is_strict);
+        Self { written: hash('\u{1}'), stored: hash('\u{2}'), fingerprint, is_strict }
     }
 
-    /// Returns the hash to store with `outcome`. A write that has failed does not use up its id.
-    fn for_outcome(self, outcome: &Outcome) -> Option<u128> {
-        match outcome {
-            Outcome::Written { .. } => Some(self.written),
-            Outcome::Results { .. } => Some(self.stored),
-            Outcome::Conflict { .. } | Outcome::Refused(_) => None,
-        }
+    /// Returns whether this write may be a repetition of the one that has used its id.
+    fn may_repeat(self, first: &AppendPosition) -> bool {
+        [self.fingerprint, FINGERPRINT_UNKNOWN].contains(&first.count)
+    }
+
+    /// Returns the id to store with `outcome`. A write that has failed does not use up its id.
+    fn for_outcome(self, outcome: &Outcome, lease_clock_s: u32) -> Option<UsedId> {
+        let hash = match outcome {
+            Outcome::Written { deleted: 0, .. } => self.written,
+            Outcome::Written { .. } | Outcome::Results { .. } => self.stored,
+            Outcome::Conflict { .. } | Outcome::Refused(_) => return None,
+        };
+        Some(UsedId { hash, fingerprint: self.fingerprint, lease_clock_s })
     }
 }
 
@@ -297,5 +329,34 @@ impl ValueReader {
         })?;
         self.response_bytes += bytes + VALUE_OVERHEAD_BYTES;
         Ok(self.too_large().is_none().then(|| key_value(version, self.clock_us)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fingerprint_is_pinned_and_covers_only_store_kinds_and_keys() {
+        let put =
+            |key: &str, value: &'static str| Operation::Put { key: key.into(), value: value.into(), ttl_ms: None };
+        let of = |store, compares, operations| {
+            fingerprint(store, &Mutation::Txn(Txn { compares, operations, returns_values: false }))
+        };
+        let first = of("default", Vec::new(), vec![put("a", "1"), Operation::Get("b".into())]);
+        assert_eq!(first, 0xd9b3_5bd3);
+        assert_eq!(first, of("default", vec![Compare::absent("a")], vec![put("a", "2"), Operation::Get("b".into())]));
+        assert_ne!(first, of("other", Vec::new(), vec![put("a", "1"), Operation::Get("b".into())]));
+        assert_ne!(first, of("default", Vec::new(), vec![put("a", "1"), Operation::Delete("b".into())]));
+        assert_ne!(first, of("default", Vec::new(), vec![put("agb", "1")]));
+    }
+
+    #[test]
+    fn id_without_a_fingerprint_matches_every_write() {
+        let key = IdempotencyKey { client: "app".into(), id: "1".into(), is_strict: true };
+        let id = IdHashes::of(&key, "default", &Mutation::DeletePrefix("a/".into()));
+        let stored = |count| AppendPosition { first: 7, count, term: 1, time: 0, lamport: 0 };
+        assert!(id.may_repeat(&stored(1)) && id.may_repeat(&stored(id.fingerprint)));
+        assert!(!id.may_repeat(&stored(id.fingerprint ^ 2)));
     }
 }

@@ -48,8 +48,9 @@ struct ListParams {
 struct KeyPageObject<'a> {
     v: u32,
     keys: Vec<TaggedKeyObject<'a>>,
-    /// The newest revision that the page reflects.
-    revision: u64,
+    /// The newest revision that the page reflects. Null if the log is empty.
+    #[schema(required = true)]
+    revision: Option<u64>,
     /// The offset of the log's next record when the page was read.
     next_revision: u64,
     /// Whether more keys follow.
@@ -90,7 +91,7 @@ async fn list(call: Call<(ListParams, StoreParams)>) -> Result<Response, Problem
             key: KeyObject::listed(entry, values),
             etag: ETag { log, revision: entry.revision },
         });
-        let (revision, next_revision, more) = (page.revision(), page.next_revision, page.more);
+        let (revision, next_revision, more) = (page.next_revision.checked_sub(1), page.next_revision, page.more);
         let cursor = Cursor::at(log, next_revision).to_string();
         let object = KeyPageObject { v: 1, keys: keys.collect(), revision, next_revision, more, cursor };
         Ok(((), reserved::json(&object)?))

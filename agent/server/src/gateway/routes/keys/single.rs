@@ -1,5 +1,6 @@
-//! Reads, writes and deletes one key.
+//! Reads and writes one key, and deletes a key or a prefix.
 
+use crate::gateway::body::{Limit, RawBody};
 use crate::gateway::call::{Call, IdempotencyHeader};
 use crate::gateway::cursor::LogTag;
 use crate::gateway::preconditions::{self, ETag, Preconditions};
@@ -13,7 +14,8 @@ use axum::body::Body;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use quorate_client::client::{ClientError, PutBuilder};
+use quorate_certs::Role;
+use quorate_client::client::{ClientError, Deduplicated};
 use quorate_protocol::kv::{Compare, Deleted, VALUE_BYTES_MAX, check_key};
 use quorate_protocol::limits::shown;
 use serde::{Deserialize, Serialize};
@@ -22,6 +24,8 @@ use tokio::time::Instant;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
+
+const VALUE_LIMIT: Limit = Limit { what: "a value", bytes: VALUE_BYTES_MAX, hint: "split it over several keys" };
 
 pub(super) fn routes() -> OpenApiRouter {
     OpenApiRouter::new().routes(routes!(get, put, delete))
@@ -50,6 +54,18 @@ struct PutParams {
     ttl: Option<DurationParam>,
 }
 
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct DeleteParams {
+    /// The key.
+    #[param(min_length = 1, max_length = 1024)]
+    key: Option<String>,
+    /// Atomically deletes all keys that start with this prefix, which must not be empty.
+    prefix: Option<String>,
+    /// Deletes all keys of the store.
+    all: Option<bool>,
+}
+
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
 #[expect(dead_code, reason = "it only describes the headers")]
@@ -62,18 +78,21 @@ struct ConditionHeaders {
     if_none_match: Option<String>,
 }
 
-/// A value: any bytes.
-#[derive(ToSchema)]
-#[schema(value_type = String, format = Binary)]
-#[expect(dead_code, reason = "it only describes a body")]
-struct Value(Vec<u8>);
-
-/// The result of deleting one key.
+/// The result of deleting a key or a prefix.
 #[derive(Serialize, ToSchema)]
 struct KeyDeletedObject<'a> {
     #[serde(flatten)]
     result: DeletedObject,
-    key: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    key: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    prefix: Option<&'a str>,
+    /// With an `Idempotency-Key`: whether this is the result of an earlier request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    deduped: Option<bool>,
 }
 
 /// Reads the value of a key.
@@ -81,7 +100,7 @@ struct KeyDeletedObject<'a> {
     get, path = "/v1/kv", tag = "keys", operation_id = "get_key",
     params(KeyParams, StoreParams, GetParams, ConditionHeaders),
     responses(
-        (status = OK, description = "The value.", body = inline(Value), content_type = "application/octet-stream",
+        (status = OK, description = "The value.", body = inline(RawBody), content_type = "application/octet-stream",
             headers(("ETag" = String, description = "Identifies this revision of the key."))),
         (status = NOT_MODIFIED, description = "The key still has an ETag of `If-None-Match`."),
         (status = PRECONDITION_FAILED, description = "`If-Match` has failed.", body = ProblemObject,
@@ -121,7 +140,7 @@ async fn get(call: Call<(KeyParams, StoreParams, GetParams)>) -> Result<Response
 #[utoipa::path(
     put, path = "/v1/kv", tag = "keys", operation_id = "put_key",
     params(KeyParams, StoreParams, PutParams, ConditionHeaders, IdempotencyHeader),
-    request_body(content = Option<String>, content_type = "application/octet-stream", description = "At most 512 KiB."),
+    request_body(content = inline(RawBody), content_type = "application/octet-stream", description = "At most 512 KiB."),
     responses(
         (status = OK, description = "The write is durable on a quorum.", body = WrittenObject,
             headers(("ETag" = String, description = "Identifies this revision of the key."))),
@@ -132,42 +151,61 @@ async fn get(call: Call<(KeyParams, StoreParams, GetParams)>) -> Result<Response
 async fn put(call: Call<(KeyParams, StoreParams, PutParams)>, body: Body) -> Result<Response, Problem> {
     let (KeyParams { key }, store, PutParams { ttl }) = &call.params;
     check_key(key)?;
-    let payload = call.body(body).await?;
-    if payload.bytes.len() > VALUE_BYTES_MAX {
-        let what = format!("a value has at most {VALUE_BYTES_MAX} bytes, this has {}", payload.bytes.len());
-        return Err(Problem::too_large(what, "split it over several keys"));
+    if call.headers.contains_key(header::CONTENT_RANGE) {
+        return Err(Problem::usage("a part of a value cannot be written", "send all of it, without Content-Range"));
     }
+    call.require(Role::Append)?;
+    let limit = Limit { bytes: VALUE_BYTES_MAX.min(call.value_limit().bytes), ..VALUE_LIMIT };
+    let payload = call.body(body, limit).await?;
     let (log, client) = bind(&call).await?;
-    let kv = store.open(&client)?;
+    let (kv, id) = (store.open(&client)?, call.idempotency_key()?.map(str::to_owned));
     let put = ttl.iter().fold(kv.put_builder(key, payload.bytes.clone()), |put, ttl| put.ttl(ttl.0));
-    let put = call.idempotency_key()?.into_iter().fold(put, PutBuilder::id);
-    let send = |condition| put.clone().condition(condition).send();
-    let revision = write_if(&Preconditions::of_write(&call, log)?, (log, key), client.timeout(), send).await?;
+    let send = |condition| put.clone().condition(condition).send_once(id.clone());
+    let written = write_if(&Preconditions::of_write(&call, log)?, (log, key), client.timeout(), send).await?;
+    let (revision, deduped) = call.deduplicated(written)?;
     let tagged = [(header::ETAG, ETag { log, revision }.to_string())];
-    Ok((tagged, Json(WrittenObject { v: 1, key, revision })).into_response())
+    Ok((tagged, Json(WrittenObject { v: 1, key, revision, deduped })).into_response())
 }
 
-/// Deletes a key.
+/// Deletes a key, or all keys with a prefix.
 ///
-/// Without a condition, it is no error if the key does not exist.
+/// Without a condition, it is no error if there is no such key.
 #[utoipa::path(
     delete, path = "/v1/kv", tag = "keys", operation_id = "delete_key",
-    params(KeyParams, StoreParams, ConditionHeaders, IdempotencyHeader),
+    params(DeleteParams, StoreParams, ConditionHeaders, IdempotencyHeader),
     responses(
-        (status = OK, description = "The key does not exist any more.", body = KeyDeletedObject),
+        (status = OK, description = "The keys do not exist any more.", body = KeyDeletedObject),
         (status = PRECONDITION_FAILED, description = "A condition has failed. `revision` and `etag` are the current ones.",
             body = ProblemObject, content_type = "application/problem+json"),
     )
 )]
-async fn delete(call: Call<(KeyParams, StoreParams)>) -> Result<Response, Problem> {
-    let (KeyParams { key }, store) = &call.params;
-    check_key(key)?;
-    let (log, client) = bind(&call).await?;
-    let (kv, id) = (store.open(&client)?, call.idempotency_key()?.map(str::to_owned));
-    let send = |condition| kv.delete_key(key.clone(), condition, id.clone());
-    let Deleted { count, revision, .. } =
-        write_if(&Preconditions::of_write(&call, log)?, (log, key), client.timeout(), send).await?;
-    Ok(Json(KeyDeletedObject { result: DeletedObject { v: 1, deleted: count, revision }, key }).into_response())
+async fn delete(call: Call<(DeleteParams, StoreParams)>) -> Result<Response, Problem> {
+    let (DeleteParams { key, prefix, all }, store) = &call.params;
+    let id = call.idempotency_key()?.map(str::to_owned);
+    let (key, prefix) = (key.as_deref(), prefix.as_deref());
+    let deleted = match (key, prefix, *all == Some(true)) {
+        (Some(key), None, false) => {
+            check_key(key)?;
+            let (log, client) = bind(&call).await?;
+            let kv = store.open(&client)?;
+            let send = |condition| kv.delete_once(key.into(), condition, id.clone());
+            write_if(&Preconditions::of_write(&call, log)?, (log, key), client.timeout(), send).await?
+        }
+        // An empty prefix is most likely a variable that is not set.
+        (None, Some(""), false) => {
+            return Err(Problem::usage("an empty prefix deletes all keys", "add all=true if you intend that"));
+        }
+        (None, Some(_), false) | (None, None | Some(""), true) => {
+            preconditions::refuse_all(&call, "a prefix is deleted without conditions")?;
+            let kv = store.open(&call.client)?;
+            kv.delete_prefix_once(prefix.unwrap_or_default().into(), id).await.map_err(Problem::of_write)?
+        }
+        _ => return Err(Problem::usage("the request needs one of the parameters key, prefix and all", "give one")),
+    };
+    let is_counted = key.is_some() || !matches!(deleted, Deduplicated::RepeatedInPart(_));
+    let (Deleted { count, revision, .. }, deduped) = call.deduplicated(deleted)?;
+    let result = DeletedObject { v: 1, deleted: is_counted.then_some(count), revision };
+    Ok(Json(KeyDeletedObject { result, key, prefix, deduped }).into_response())
 }
 
 /// Makes `send` write `key` in a state that satisfies `conditions`.

@@ -1,5 +1,6 @@
 //! Runs transactions.
 
+use crate::gateway::body::JSON_LIMIT;
 use crate::gateway::call::{Call, IdempotencyHeader};
 use crate::gateway::problem::Problem;
 use crate::gateway::response::Json;
@@ -7,7 +8,7 @@ use crate::gateway::routes::store::StoreParams;
 use crate::gateway::{preconditions, reserved};
 use crate::json::record::Values;
 use crate::json::txn::{TxnObject, why_failed};
-use crate::json::txn_input::{self, Action, TxnFields};
+use crate::json::txn_input::{self, Action, InvalidTxn, TxnFields};
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use quorate_protocol::kv::{Compare, TXN_BYTES_MAX, VALUE_BYTES_MAX};
@@ -44,17 +45,23 @@ async fn commit(call: Call<(StoreParams, TxnParams)>, body: Body) -> Result<Resp
     let (store, TxnParams { values }) = &call.params;
     let (kv, id) = (store.open(&call.client)?, call.idempotency_key()?.map(str::to_owned));
     preconditions::refuse_all(&call, "put the conditions into the transaction's `when`")?;
-    let payload = call.body(body).await?;
-    let txn = txn_input::parse(&payload.bytes, "the body").map_err(|why| {
-        Problem::usage(format!("the transaction is not valid ({why})"), "`quorate kv txn --help` has an example")
+    let mut payload = call.body(body, JSON_LIMIT).await?;
+    let txn = txn_input::parse(&payload.take(), "the body").map_err(|error| match error {
+        InvalidTxn::TooLarge(illegal) => Problem::of_illegal_write(illegal),
+        InvalidTxn::Malformed(why) => {
+            Problem::usage(format!("the transaction is not valid ({why})"), "`quorate kv txn --help` has an example")
+        }
     })?;
+    let request = txn.request(&kv);
+    request.check(VALUE_BYTES_MAX.min(call.value_limit().bytes)).map_err(Problem::of_illegal_write)?;
     // A write cannot be repeated if its response finds no memory, so that is reserved beforehand.
     let compared = txn.compares.iter().filter(|compare| !matches!(compare, Compare::Held { .. })).count();
     let returned = compared + txn.operations.iter().filter(|(_, action)| *action == Action::Get).count();
     let bytes = (returned * VALUE_BYTES_MAX).min(TXN_BYTES_MAX);
     let permit = call.caller.quota.pages.acquire(bytes, call.client.timeout()).await?;
-    let result = txn.request(&kv).id(id).commit().await.map_err(Problem::of_write)?;
-    let object = TxnObject::new(&txn, &result, values.unwrap_or_default());
+    let (result, deduped) = call.deduplicated(request.commit_once(id).await.map_err(Problem::of_write)?)?;
+    let mut object = TxnObject::new(&txn, &result, values.unwrap_or_default());
+    object.deduped = deduped;
     let response = if result.succeeded {
         Json(object).into_response()
     } else {

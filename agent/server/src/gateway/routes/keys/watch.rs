@@ -31,15 +31,17 @@ struct WatchParams {
     prefix: Option<String>,
     /// Continues after an event, or after the first page of a list. By default, only new changes are sent.
     cursor: Option<String>,
+    /// Starts with the existing keys, unless `Last-Event-ID` resumes the watch. They come before the first `position`.
+    initial: Option<bool>,
     #[param(inline)]
     values: Option<Values>,
 }
 
 /// Watches keys as Server-Sent Events.
 ///
-/// A change is an unnamed event whose `id` is a cursor, with `key`, `value`, `revision`, `deleted`, `expired` and
-/// `prefix`, which means that all keys that start with `key` were deleted. The event `position` comes first and every
-/// 15 s. An error is the event `problem`, after which the stream ends.
+/// A change is an unnamed event whose `id` is a cursor, with `key`, `value`, `revision`, `deleted`, `expired`, `prefix`,
+/// which means that all keys that start with `key` were deleted, and `is_last`, which marks a consistent state. The event
+/// `position` comes first and every 15 s. An error is the event `problem`, after which the stream ends.
 #[utoipa::path(
     get, path = "/v1/kv/watch", tag = "keys", operation_id = "watch_keys",
     params(
@@ -55,7 +57,10 @@ async fn watch(call: Call<(WatchParams, StoreParams)>) -> Response {
 
 /// Finds the start, and all errors that can still be the status of the response.
 async fn open(call: &Call<(WatchParams, StoreParams)>) -> Result<(LogTag, Changes), Problem> {
-    let (WatchParams { prefix, cursor, .. }, store) = &call.params;
+    let (WatchParams { prefix, cursor, initial, .. }, store) = &call.params;
+    if *initial == Some(true) && cursor.is_some() {
+        return Err(Problem::usage("a watch with initial starts at the current state", "leave out initial or cursor"));
+    }
     let resume = call.header(&LAST_EVENT_ID)?.filter(|id| !id.is_empty());
     let cursor = resume.or(cursor.as_deref()).map(Cursor::parse).transpose()?;
     call.check_serves_reads()?;
@@ -64,6 +69,7 @@ async fn open(call: &Call<(WatchParams, StoreParams)>) -> Result<(LogTag, Change
     // The list needs the same rights as the watch, and makes an agent that is behind catch up.
     let (kv, prefix) = (store.open(&client)?, prefix.clone().unwrap_or_default());
     let end = kv.list_builder(&prefix).keys_only().limit(1).page().await.map_err(Problem::of_read)?.next_revision;
+    let lists = *initial == Some(true) && cursor.is_none();
     let start = cursor.and_then(|cursor| cursor.positions.first().map(|position| position.next)).unwrap_or(end);
     if start > end {
         return Err(Problem::usage(
@@ -71,7 +77,7 @@ async fn open(call: &Call<(WatchParams, StoreParams)>) -> Result<(LogTag, Change
             "pass a response's cursor back unchanged",
         ));
     }
-    let mut changes = Changes::new(client.with_timeout(OUTAGE_TIMEOUT), kv.store().into(), prefix, start);
+    let mut changes = Changes::new(client.with_timeout(OUTAGE_TIMEOUT), kv.store().into(), prefix, start, lists);
     changes.skip_trimmed().await.map_err(problem_of)?;
     Ok((log, changes))
 }
@@ -79,9 +85,9 @@ async fn open(call: &Call<(WatchParams, StoreParams)>) -> Result<(LogTag, Change
 async fn send_changes(log: LogTag, mut changes: Changes, values: Values, mut sink: Sink) -> Result<(), Problem> {
     let mut position_at = Instant::now();
     loop {
-        if Instant::now() >= position_at {
+        if let Some(position) = changes.position().filter(|_| Instant::now() >= position_at) {
             position_at = Instant::now() + POSITION_INTERVAL;
-            sink.position(&Cursor::at(log, changes.position()));
+            sink.position(&Cursor::at(log, position));
         }
         if (sink.is_full() || !changes.is_ready()) && !sink.try_flush().await {
             // The watch of a stalled client holds no records in memory.
@@ -91,7 +97,8 @@ async fn send_changes(log: LogTag, mut changes: Changes, values: Values, mut sin
         let limit = position_at.saturating_duration_since(Instant::now()).min(OUTAGE_TIMEOUT);
         if let Some(change) = changes.next(limit).await.map_err(problem_of)? {
             let next = changes.position();
-            if !sink.try_event(&Cursor::at(log, next), &ChangeObject::new(&change, Some(next), values)) {
+            let id = next.map(|next| Cursor::at(log, next));
+            if !sink.try_event(id.as_ref(), &ChangeObject::new(&change, next, values)) {
                 changes.pause_before(change);
                 sink.flush().await?;
             }

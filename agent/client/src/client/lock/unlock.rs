@@ -1,0 +1,25 @@
+//! Ends the lock of another client.
+
+use super::lease::refusal;
+use crate::client::Client;
+use crate::client::error::ClientError;
+use crate::client::retries::Retries;
+use quorate_protocol::api::MachineRequest;
+use quorate_protocol::kv::LEVEL_UNLOCK;
+use quorate_protocol::kv::locks::{LeaseState, LockAction, LockCommand, LockError, LockName, LockProtocol};
+use tokio::time::Instant;
+
+/// Returns whether this call has ended the lease, or may have done so in an attempt without a response.
+pub(in crate::client) async fn unlock(client: &Client, lock: LockName, token: u64) -> Result<bool, ClientError> {
+    lock.check().map_err(|illegal| ClientError::Invalid { why: illegal.to_string() })?;
+    let command = LockCommand { lock, lease: 0, action: LockAction::ReleaseHeld { token } };
+    let mut request = MachineRequest::command::<LockProtocol>(&command);
+    request.overrides_owner = true;
+    let mut retries = Retries::idempotent(Instant::now() + client.timeout).with_short_attempts();
+    let result = client.call_machine::<Result<LeaseState, LockError>>(request, LEVEL_UNLOCK, &mut retries).await;
+    match result.map_err(|error| error.after(retries.effect))? {
+        Ok(_) => Ok(true),
+        Err(LockError::NotHeld) => Ok(retries.effect.is_possible()),
+        Err(error) => Err(refusal(error).after(retries.effect)),
+    }
+}
