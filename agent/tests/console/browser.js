@@ -48,7 +48,7 @@ export async function openTab(browser) {
     await page.route(/\/console(\/.*)?$/, async (route) => {
       const { origin, pathname } = new URL(route.request().url());
       const policy = (await fetch(`${origin}/console`)).headers.get("content-security-policy") ?? "";
-      const path = join(ASSETS, pathname.split("/")[2] || "index.html");
+      const path = join(ASSETS, pathname.match(/[^/]+\.\w+$/)?.[0] ?? "index.html");
       await route.fulfill({ path, headers: { "content-security-policy": policy } });
     });
   }

@@ -1,8 +1,9 @@
 // Tests the console's pages in Chromium against real agents.
 
 import assert from "node:assert/strict";
+import { createServer, request } from "node:http";
 import { after, before, test } from "node:test";
-import { Cluster, append, until } from "./agents.js";
+import { Cluster, append, listen, until } from "./agents.js";
 import { launch, openTab } from "./browser.js";
 
 /** @import { TestContext } from "node:test" */
@@ -258,6 +259,53 @@ test("the keyboard reaches everything, and updates leave focus and selection alo
       await keyboard.press(String(i + 1));
       await page.locator("h1:focus", { hasText: title }).waitFor();
     }
+  });
+});
+
+test("the console works below the path prefix of a proxy", async (t) => {
+  const proxy = createServer(({ url = "", headers }, response) => {
+    if (!url.startsWith("/ops/quorate/")) return void response.writeHead(404).end();
+    const relay = (/** @type {import("node:http").IncomingMessage} */ answer) =>
+      answer.pipe(response.writeHead(answer.statusCode ?? 502, answer.headers));
+    request(agent.origin + url.slice("/ops/quorate".length), { headers }, relay).end();
+  });
+  t.after(() => proxy.close().closeAllConnections());
+  const origin = await listen(proxy);
+  for (const path of ["", "console/"]) await visit(`${origin}/ops/quorate/${path}`, (page) => sees(page, "n3", "table"));
+});
+
+test("totals cover all pages of streams, and consumers all logs", async () => {
+  const streams = Array.from({ length: 250 }, (_, i) => ({ stream: `many/${1000 + i}`, value: "x" }));
+  await append(agent, "many", streams);
+  await cluster.run(agent, "append", "x", "--topic", "clicks");
+  await cluster.run(agent, "consume", "in-topic", "--topic", "clicks", "-o", "start", "--until-end");
+  await cluster.run(agent, "consume", "in-main", "-o", "-1", "-n", "1");
+  await visit(`${agent.origin}/console#streams?prefix=many/`, async (page) => {
+    await sees(page, "in 250 streams");
+    await until("appends to the last page have a rate", async () => {
+      await append(agent, "many", streams.slice(-10));
+      return /^[1-9].*\/s$/.test(await page.locator(".trend strong").first().innerText());
+    });
+    await go(page, "consumers");
+    for (const text of ["in-main", "in-topic", "clicks, shard 2"]) await sees(page, text, "table");
+  });
+});
+
+test("keys are shown as folders, in the store that is chosen", async () => {
+  const numbered = Array.from({ length: 60 }, (_, i) => 100 + i);
+  const keys = ["a", ...numbered.flatMap((i) => [`big/${i}`, `z${i}`]), "big/deep/1", "big/deep/2", "only/one"];
+  const body = JSON.stringify({ then: keys.map((put) => ({ put, value: "v" })) });
+  assert((await fetch(`${agent.origin}/v1/kv/txn?store=files`, { method: "POST", body })).ok);
+  await visit(`${agent.origin}/console#keys`, async (page) => {
+    const names = () => page.locator("section:last-child td.name").allTextContents();
+    await page.locator("select[name=store]").selectOption("files");
+    await sees(page, "1 folder and 49 keys on this page");
+    assert.deepEqual((await names()).slice(0, 4), ["a", "big/", "only/one", "z100"]);
+    await page.getByRole("link", { name: "big/" }).click();
+    await sees(page, "50 keys on this page");
+    await page.getByRole("link", { name: "Next page" }).click();
+    await sees(page, "1 folder and 10 keys");
+    assert.deepEqual((await names()).slice(-2), ["159", "deep/"]);
   });
 });
 

@@ -82,7 +82,7 @@ declare namespace Api {
     holds_bytes: number;
   }
 
-  interface TopicRow { name: string; state: string; shards: number[]; replicas: number; bytes: number; moving: number }
+  interface TopicRow { name: string; state: string; shards: number[]; replicas: number; bytes: number; uncounted_shards?: number[]; moving: number }
 
   interface Move { from: string[]; to: string[]; percent: number; stalled_secs: number }
 

@@ -6,6 +6,7 @@
 use axum::Router;
 use axum::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY};
 use axum::routing::{MethodRouter, get};
+use bytes::Bytes;
 
 /// Allows the console's own files and requests to its own origin, and nothing else. Without a Trusted Types policy, the
 /// browser refuses to parse a string as markup, so text from the cluster cannot become an element.
@@ -13,7 +14,8 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; c
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";
 
-const PAGE: &[u8] = include_bytes!("assets/index.html");
+/// Its addresses are relative to `/console`, so that it works below the path prefix of a proxy.
+const PAGE: &str = include_str!("assets/index.html");
 
 /// Pairs each file name with the contents of that file in `assets/`.
 macro_rules! assets {
@@ -33,6 +35,7 @@ const ASSETS: &[(&str, &[u8])] = assets![
     "doctor.js",
     "dom.js",
     "feed.js",
+    "folders.js",
     "format.js",
     "icon.svg",
     "keys.js",
@@ -50,12 +53,15 @@ const ASSETS: &[(&str, &[u8])] = assets![
 
 /// Returns the routes of the page and its files.
 pub(super) fn routes() -> Router {
-    let page = file("index.html", PAGE);
-    let router = Router::new().route("/console", page.clone()).route("/console/", page);
-    ASSETS.iter().fold(router, |router, &(name, bytes)| router.route(&format!("/console/{name}"), file(name, bytes)))
+    let router = Router::new()
+        .route("/console", file("index.html", PAGE.into()))
+        .route("/console/", file("index.html", PAGE.replace("\"console/", "\"").into()));
+    ASSETS
+        .iter()
+        .fold(router, |router, &(name, bytes)| router.route(&format!("/console/{name}"), file(name, bytes.into())))
 }
 
-fn file(name: &str, bytes: &'static [u8]) -> MethodRouter {
+fn file(name: &str, bytes: Bytes) -> MethodRouter {
     let content_type = match name.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",

@@ -52,7 +52,7 @@ export class Problem extends Error {
 async function request(path, params, signal, headers = {}) {
   const token = sessionStorage.getItem(TOKEN);
   if (token) headers.Authorization = `Bearer ${token}`;
-  const response = await fetch(`/v1/${path}${query(params)}`, { headers, signal });
+  const response = await fetch(new URL(`../v1/${path}${query(params)}`, import.meta.url), { headers, signal });
   if (response.ok) return response;
   // A proxy's error is not the agent's JSON.
   const body = await response.json().catch(() => ({}));

@@ -13,6 +13,14 @@ const ESCAPES = { "\t": "\\t", "\n": "\\n", "\r": "\\r" };
  */
 export const printable = (text) => text.replace(CONTROL, (c) => ESCAPES[c] ?? `\\u{${c.codePointAt(0)?.toString(16)}}`);
 
+const UTF8 = new TextEncoder();
+
+/**
+ * Compares names by their bytes, as the API sorts them.
+ * @type {(a: string, b: string) => number}
+ */
+export const compare = (a, b) => indexedDB.cmp(UTF8.encode(a), UTF8.encode(b));
+
 /** @type {(text: string, length: number) => string} */
 export const shorten = (text, length) => (text.length > length ? `${text.slice(0, length - 1)}…` : text);
 

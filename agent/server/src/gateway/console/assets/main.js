@@ -38,7 +38,7 @@ let opened = new AbortController();
 /** @param {string} selector */
 const find = (selector) => /** @type {HTMLElement | null} */ (document.querySelector(selector));
 
-const brand = h("div.brand", {}, h("img", { src: "/console/icon.svg", alt: "" }), "Quorate");
+const brand = h("div.brand", {}, h("img", { src: import.meta.resolve("./icon.svg"), alt: "" }), "Quorate");
 
 function start() {
   // `quorate console` prints a link with a token, which must not stay in the address bar.

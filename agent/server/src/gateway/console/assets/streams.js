@@ -9,6 +9,9 @@ import { href } from "./screen.js";
 import { topicMenu } from "./topics.js";
 import { card, empty, field, filters, loaded, pager, sparkline, table, trend } from "./widgets.js";
 
+/** The largest page of the API. */
+const COUNTED_MAX = 10_000;
+
 /** @type {import("./screen.js").Page} */
 export function streamsPage({ topic, prefix, after }, signal) {
   const topics = topicMenu(signal);
@@ -17,13 +20,16 @@ export function streamsPage({ topic, prefix, after }, signal) {
   const listing = poll(signal, 1500, async () => {
     const page = await get("streams", { topic, prefix, after, limit: 100 }, signal);
     const streams = [...Map.groupBy(page.streams, (stream) => stream.name).values()].map((parts) => parts.reduce(merge));
+    // The totals cover all pages.
+    const all = page.more || after ? await get("streams", { topic, prefix, limit: COUNTED_MAX }, signal, 10) : page;
     rates.retain(streams.map((stream) => stream.name));
     // A shard that returns would look like a burst of records.
-    const total = (/** @type {number} */ n) => (page.failed?.length ? null : n);
+    const total = (/** @type {number} */ n) => (page.failed?.length || all.failed?.length ? null : n);
     for (const { name, last } of streams) rates.get(name).addTotal(total(last));
-    records.addTotal(total(streams.reduce((sum, it) => sum + it.last, 0)));
-    written.addTotal(total(streams.reduce((sum, it) => sum + it.bytes, 0)));
-    return { ...page, streams };
+    records.addTotal(total(all.streams.reduce((sum, it) => sum + it.last, 0)));
+    written.addTotal(total(all.streams.reduce((sum, it) => sum + it.bytes, 0)));
+    const counted = plural(new Set(all.streams.map((it) => it.name)).size, "stream");
+    return { ...page, streams, counted: all.more ? `the first ${counted}` : counted };
   });
 
   /** @param {Api.Stream[]} streams */
@@ -43,9 +49,9 @@ export function streamsPage({ topic, prefix, after }, signal) {
   return () => [
     filters(topics(), field("prefix", "Prefix", "all streams", true)),
     !!listing.data?.streams.length && h("div.pair", { class: listing.problem && "stale" },
-      trend("Records", rate(records.latest), "in the streams below", records),
+      trend("Records", rate(records.latest), `in ${listing.data.counted}`, records),
       trend("Throughput", throughput(written.latest), `peak ${throughput(written.peak)}`, written)),
-    card(topic ? `Streams of ${topic}` : "Streams of the main log", listing.data && plural(listing.data.streams.length, "stream"),
+    card(topic ? `Streams of ${topic}` : "Streams of the main log", listing.data?.counted,
       loaded(listing, (page) => [page.streams.length ? streamTable(page.streams) : none, pager(page, page.streams.at(-1)?.name)])),
   ];
 }

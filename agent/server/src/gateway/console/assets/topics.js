@@ -26,12 +26,12 @@ function pollTopics(signal, ms) {
 }
 
 /**
- * Returns the view of a menu that chooses between the main log and the topics.
+ * Returns the view of a menu that chooses a topic, or else `none`.
  * @param {AbortSignal} signal
  */
-export function topicMenu(signal) {
+export function topicMenu(signal, none = "Main log") {
   const topics = pollTopics(signal, 10_000);
-  return () => menu("topic", "Topic", "Main log", topics.data?.map((topic) => topic.name) ?? []);
+  return () => menu("topic", "Topic", none, topics.data?.map((topic) => topic.name) ?? []);
 }
 
 /** @type {import("./screen.js").Page} */
@@ -54,7 +54,7 @@ export function topicsPage(params, signal) {
       ["State", (it) => badge(it.state)],
       ["Shards", (it) => it.shards.length, "number"],
       ["Replicas", (it) => it.replicas, "number"],
-      ["Size", (it) => bytes(it.bytes), "number"],
+      ["Size", size, "number"],
       ["Moving", (it) => (it.moving ? plural(it.moving, "shard") : NONE), "number"],
     ], rows, (it) => it.name);
 
@@ -68,7 +68,7 @@ export function topicsPage(params, signal) {
       ["Tolerates", (it) => (it.leader ? it.tolerates : NONE), "number"],
       ["Rate", (it) => sparkline(rates.get(it.log_id), rate(rates.get(it.log_id).latest)), "number"],
       ["Records", (it) => count(it.next === null ? null : it.next - (it.first ?? 0)), "number"],
-      ["Size", (it) => bytes(it.bytes), "number"],
+      ["Size", (it) => (it.bytes === null ? "unknown" : bytes(it.bytes)), "number"],
     ], shards, (it) => it.shard);
 
   const none = empty("No topics", "A topic spreads records over several logs: `quorate topic create NAME --shards 4`");
@@ -81,6 +81,12 @@ export function topicsPage(params, signal) {
       topic && card(`Shards of ${topic}`, links, loaded(detail, shardTable)),
     ];
   };
+}
+
+/** @param {Api.TopicRow} topic */
+function size({ shards, bytes: counted, uncounted_shards: { length: uncounted } = [] }) {
+  if (uncounted === 0) return bytes(counted);
+  return uncounted === shards.length ? "unknown" : `at least ${bytes(counted)}`;
 }
 
 /** @type {(shard: Api.Shard, alive: string[]) => import("./dom.js").Child} */
