@@ -4,18 +4,20 @@ import argparse
 import time
 from collections.abc import Callable
 
-from . import faults, lint, manual, schema
+from . import faults, generated, lint, manual, proxies, schema
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog=".ci/http")
     parser.add_argument("program")
     parser.add_argument("--full", action="store_true", help="run the long forms of schema and faults")
-    parser.add_argument("checks", nargs="*", metavar="CHECK", help="lint, manual, schema or faults")
+    parser.add_argument("checks", nargs="*", metavar="CHECK", help="lint, manual, proxies, generated, schema or faults")
     args = parser.parse_intermixed_args()
     checks: dict[str, Callable[[], None]] = {
         "lint": lint.check,
         "manual": lambda: manual.check(args.program),
+        "proxies": lambda: proxies.check(args.program),
+        "generated": generated.check,
         "schema": lambda: schema.check(args.full),
         "faults": lambda: faults.check(faults.FULL if args.full else faults.SHORT),
     }

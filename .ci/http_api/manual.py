@@ -15,6 +15,7 @@ from local_agents import ROOT, Fleet, wait_for
 
 from .browser import Browser
 
+UNSHARE = ["unshare", "--net", *([] if os.geteuid() == 0 else ["--map-root-user"])]
 PAGE_PORT = 8000
 NGINX = """
 daemon off; pid nginx.pid; error_log stderr; user root;
@@ -22,7 +23,7 @@ events {}
 http {
     access_log off;
     client_body_temp_path body; proxy_temp_path proxy; fastcgi_temp_path f; uwsgi_temp_path u; scgi_temp_path s;
-    server { listen 127.0.0.1:8080; LOCATION }
+    RECIPE
 }
 """
 DEV_SETUP = """
@@ -47,6 +48,7 @@ class Case:
 QUICK_START = Case("sh", "quorate agent --dev --api", r'"first":0.*"at_end":true.*data: ?{.*"total":42', endless=True)
 TLS_SETUP = Case("sh", "quorate agent --init", r'"leader":"n1"')
 PROXY = Case("nginx", "proxy_pass", "")
+BALANCER = Case("haproxy", "backend", "")
 CASES = [
     Case("sh", "Idempotency-Key: order-17", r'"deduped":false.*"deduped":true'),
     Case("sh", "/v1/producers/open", r'"first":1,"last":2'),
@@ -71,6 +73,12 @@ def code_of(case: Case, page: str = "docs/http.md") -> str:
     if len(found) != 1:
         raise SystemExit(f"{page} has {len(found)} blocks with {case.marker!r}")
     return found[0]
+
+
+def start_nginx(fleet: Fleet, recipe: str) -> None:
+    Path(fleet.home, "nginx.conf").write_text(NGINX.replace("RECIPE", recipe))
+    fleet.run("nginx", ["nginx", "-e", "stderr", "-p", fleet.home, "-c", "nginx.conf"])
+    wait_for("nginx listens", Path(fleet.home, "nginx.pid").exists)
 
 
 class Terminal:
@@ -143,9 +151,9 @@ class Terminal:
         self.browser.close()
 
     def start_nginx(self) -> None:
-        Path(self.fleet.home, "nginx.conf").write_text(NGINX.replace("LOCATION", code_of(PROXY)))
-        self.fleet.run("nginx", ["nginx", "-e", "stderr", "-p", self.fleet.home, "-c", "nginx.conf"])
-        wait_for("nginx listens", Path(self.fleet.home, "nginx.pid").exists)
+        """Adapts the recipe to the one development agent, which serves plain HTTP."""
+        recipe = re.sub(r"10\.73\.0\.\d", "127.0.0.1", code_of(PROXY)).replace("https:", "http:")
+        start_nginx(self.fleet, re.sub(r"proxy_ssl_.*", "", recipe))
         self.environment["API_URL"] = "http://localhost:8080"
 
     def run_examples(self) -> None:
@@ -177,13 +185,12 @@ def run_inside(way: str) -> None:
 
 
 def check(program: str) -> None:
-    tested = [code_of(case) for case in (QUICK_START, TLS_SETUP, PROXY, *CASES)]
+    tested = [code_of(case) for case in (QUICK_START, TLS_SETUP, PROXY, BALANCER, *CASES)]
     for language, code in blocks("docs/http.md"):
         if language not in ("json", "text") and code not in tested:
             raise SystemExit(f"add a case to {__file__} for this block:\n{code}")
-    unshare = ["unshare", "--net", *([] if os.geteuid() == 0 else ["--map-root-user"])]
     ways = ["README.md", "docs/http.md", "plain", "tls", "nginx"]
-    runs = {way: subprocess.Popen([*unshare, sys.executable, "-m", __name__, program, way]) for way in ways}
+    runs = {way: subprocess.Popen([*UNSHARE, sys.executable, "-m", __name__, program, way]) for way in ways}
     if failed := [way for way, run in runs.items() if run.wait()]:
         raise SystemExit(f"the manual's blocks failed: {', '.join(failed)}")
 

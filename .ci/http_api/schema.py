@@ -64,6 +64,7 @@ def narrow(document: Any) -> None:
             content = operation.get("requestBody", {}).get("content", {})
             if "application/x-ndjson" in content:
                 content["text/plain"] = content.pop("application/x-ndjson")
+                del content["application/octet-stream"]
                 content["application/json"] = {"schema": RECORD}
 
 

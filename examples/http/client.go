@@ -34,6 +34,8 @@ const (
 	// Longer than an agent holds a request: 10 s for `timeout`, plus 5 s for `wait`.
 	attemptTimeout = 20 * time.Second
 	retryTimeout   = 2 * time.Minute
+	// Well within a consumer's lease, which is 10 s by default.
+	renewInterval = 2 * time.Second
 )
 
 // Problem is an error response.
@@ -170,7 +172,7 @@ func (c *Client) Load(stream, producer string, lines *bufio.Scanner) (uint64, er
 }
 
 // Consume passes each record to handle at least once, in order, until ctx ends.
-// A page must be handled within the lease of 10 s.
+// If one can take over 5 s, open the consumer with a longer `lease`.
 func (c *Client) Consume(ctx context.Context, stream, name string, handle func(json.RawMessage) error) error {
 	for ctx.Err() == nil {
 		err := c.own(ctx, stream, name, handle)
@@ -206,6 +208,7 @@ func (c *Client) own(ctx context.Context, stream, name string, handle func(json.
 			Cursor  string
 		}
 		// A poll commits the cursor that it sends, so the cursor advances only after the page is handled.
+		renewed := time.Now()
 		if err := c.post("/consumers/poll", params, nil, "", &page); err != nil {
 			return err
 		}
@@ -213,11 +216,27 @@ func (c *Client) own(ctx context.Context, stream, name string, handle func(json.
 			if err := handle(record); err != nil {
 				return err
 			}
+			if time.Since(renewed) > renewInterval {
+				renewed = time.Now()
+				if err := c.renew(name, opened.Fence, record); err != nil {
+					return err
+				}
+			}
 		}
 		params.Set("cursor", page.Cursor)
 	}
 	params.Del("wait")
 	return c.post("/consumers/close", params, nil, "", &struct{}{})
+}
+
+// renew commits the position after record, and renews the lease.
+func (c *Client) renew(name string, fence uint64, record json.RawMessage) error {
+	var handled struct{ Cursor string }
+	if err := json.Unmarshal(record, &handled); err != nil {
+		return err
+	}
+	params := url.Values{"name": {name}, "fence": {fmt.Sprint(fence)}, "cursor": {handled.Cursor}}
+	return c.post("/consumers/renew", params, nil, "", &struct{}{})
 }
 
 func run(args []string) error {

@@ -31,6 +31,8 @@ BATCH_RECORDS = 100
 # Longer than an agent holds a request: 10 s for `timeout`, plus 5 s for `wait`.
 ATTEMPT_SECONDS = 20
 RETRY_SECONDS = 120
+# Well within a consumer's lease, which is 10 s by default.
+RENEW_SECONDS = 2
 
 
 class Problem(Exception):
@@ -107,7 +109,7 @@ def load(client: Client, stream: str, producer: str, values: Iterable[str]) -> i
 
 
 def consume(client: Client, stream: str, name: str, handle: Callable[[Json], None], stop: threading.Event) -> None:
-    """Passes each record to `handle` at least once, in order. A page must be handled within the lease of 10 s."""
+    """Passes each record to `handle` at least once, in order. If one can take over 5 s, set a longer `lease`."""
     while not stop.is_set():
         try:
             params = {"name": name, "stream": stream, "offset": "start", "wait": "5s"}
@@ -115,9 +117,14 @@ def consume(client: Client, stream: str, name: str, handle: Callable[[Json], Non
             position = {"name": name, "fence": opened["fence"], "cursor": opened["cursor"]}
             while not stop.is_set():
                 # A poll commits the cursor that it sends, so the cursor advances only after the page is handled.
+                renewed = time.monotonic()
                 page = client.post("/consumers/poll", position | {"wait": "2s"})
                 for record in page["records"]:
+                    cursor = record.pop("cursor")
                     handle(record)
+                    if time.monotonic() > renewed + RENEW_SECONDS:
+                        renewed = time.monotonic()
+                        client.post("/consumers/renew", position | {"cursor": cursor})
                 position["cursor"] = page["cursor"]
             client.post("/consumers/close", position)
         except Problem as problem:
