@@ -57,6 +57,9 @@ pub(crate) struct Session {
     task: OnceLock<AbortHandle>,
 }
 
+// Public streams and connections hold a session, and were released as unwind safe. Its changing state is behind mutexes.
+impl std::panic::RefUnwindSafe for Session {}
+
 impl Sessions {
     pub(crate) fn new(identity: &Identity, policy: Option<Arc<dyn Policy>>) -> Result<Arc<Self>, CertsError> {
         let credentials = Credentials::new(identity)?.with_policy(policy.clone());
