@@ -128,7 +128,10 @@ fn events_have_no_character_at_which_a_line_reader_splits() {
     for value in ["a\u{2028}b\u{85}é", "[\"\u{2029}\"]"] {
         api.post("/v1/records", value).ok();
     }
-    let events = api.get("/v1/records/follow?offset=0:2").text();
+    let (mut socket, token) = (TcpStream::connect(api.addr).unwrap(), api.token.unwrap());
+    write!(socket, "GET /v1/records/follow?offset=start HTTP/1.0\r\nAuthorization: Bearer {token}\r\n\r\n").unwrap();
+    let lines = BufReader::new(socket).lines().map(Result::unwrap);
+    let events: String = lines.filter(|line| line.contains("\"value\"")).take(2).collect();
     assert!(events.contains(r#""a\u2028b\u0085é""#) && events.contains(r#"["\u2029"]"#), "{events}");
 }
 
