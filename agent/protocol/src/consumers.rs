@@ -12,9 +12,11 @@ pub const CONSUMERS_PAGE_MAX: usize = 500;
 /// The duration of a lease, unless its owner has chosen another.
 pub const LEASE_DEFAULT: Duration = Duration::from_secs(10);
 /// The feature level that introduced [`ConsumerRequest::OpenWithLease`].
+#[doc(hidden)]
 pub const LEVEL_LEASES: u32 = 10;
 
 /// Validates the duration of a lease.
+#[doc(hidden)]
 pub fn check_lease(lease: Duration) -> Result<(), Illegal> {
     if (Duration::from_secs(2)..=Duration::from_secs(3600)).contains(&lease) {
         return Ok(());

@@ -35,8 +35,10 @@ pub const LOCK_LEASES_MAX: u64 = 16_384;
 /// The feature level that introduced keys and locks.
 pub const LEVEL_KEYS: u32 = 6;
 /// The feature level of agents that can decode a strict idempotency key.
+#[doc(hidden)]
 pub const LEVEL_STRICT_IDS: u32 = 10;
 /// The feature level of agents through which an admin can end the lock of another client.
+#[doc(hidden)]
 pub const LEVEL_UNLOCK: u32 = 10;
 
 /// Validates the name of a store: 1 to 64 characters from `A-Z a-z 0-9 . _ : / -`.
@@ -62,6 +64,7 @@ pub fn check_prefix(prefix: &str) -> Result<(), Illegal> {
 }
 
 /// Validates the numbers of a transaction's comparisons and operations.
+#[doc(hidden)]
 pub fn check_txn_counts(compares: usize, operations: usize) -> Result<(), Illegal> {
     for (what, count) in [("comparisons", compares), ("operations", operations)] {
         if count > TXN_OPERATIONS_MAX {
@@ -73,6 +76,7 @@ pub fn check_txn_counts(compares: usize, operations: usize) -> Result<(), Illega
 }
 
 /// Returns whether a write of keys is illegal only because it is too large.
+#[doc(hidden)]
 pub fn is_too_large(illegal: &Illegal) -> bool {
     matches!(illegal.what, "transaction" | "value")
 }
