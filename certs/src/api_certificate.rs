@@ -7,6 +7,7 @@ use std::sync::Arc;
 use rustls::ServerConfig;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls_pki_types::CertificateDer;
+use webpki::EndEntityCert;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::api_subject::ApiSubject;
@@ -89,6 +90,12 @@ impl ApiCertificate {
     /// Returns the owner and the addresses, if Quorate has issued the certificate for the HTTP API.
     pub fn subject(&self) -> Option<ApiSubject> {
         ApiSubject::from_der(&self.leaf)
+    }
+
+    /// Returns whether the certificate has a DNS name. Those that version 0.1.1 has issued for IP addresses have none.
+    #[doc(hidden)]
+    pub fn has_dns_name(&self) -> bool {
+        EndEntityCert::try_from(&self.leaf).is_ok_and(|leaf| leaf.valid_dns_names().next().is_some())
     }
 
     /// Returns the cluster whose own authority is named as the issuer.

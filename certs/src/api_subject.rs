@@ -16,6 +16,9 @@ use crate::{AgentName, Authority, CertsError, Issued, Validity};
 
 /// OpenSSL accepts the common name as a host name if a certificate has no DNS name. The spaces prevent that.
 const COMMON_NAME: &str = "Quorate HTTP API";
+/// The start of the DNS name in a certificate that has only IP addresses. Without a DNS name, GnuTLS compares the common
+/// name with the authority's name constraint.
+const PLACEHOLDER: &str = "no-host-name.api.";
 
 /// An address under which clients reach the HTTP API.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,7 +61,9 @@ impl ApiSubject {
             }
             _ => None,
         };
-        let hosts = parsed.subject_alternative_name().ok()??.value.general_names.iter().map(host);
+        let hosts = parsed.subject_alternative_name().ok()??.value.general_names.iter();
+        let hosts =
+            hosts.filter(|name| !matches!(name, GeneralName::DNSName(name) if name.starts_with(PLACEHOLDER))).map(host);
         Some(Self { name, hosts: hosts.collect::<Option<_>>()? })
     }
 
@@ -78,6 +83,9 @@ impl ApiSubject {
                     SanType::DnsName(ia5(&lowercase)?)
                 }
             });
+        }
+        if self.hosts.iter().all(|host| matches!(host, ApiHost::Ip(_))) {
+            params.subject_alt_names.push(SanType::DnsName(ia5(&format!("{PLACEHOLDER}{zone}"))?));
         }
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

@@ -84,7 +84,7 @@ pub(crate) fn issuers(leaf: &CertificateDer<'_>, others: &[CertificateDer<'_>], 
 }
 
 /// Whether `upper` may be the issuer of `lower`, based on their names and, if both have one, their key identifiers.
-fn may_have_issued(upper: &X509Certificate<'_>, lower: &X509Certificate<'_>) -> bool {
+pub(crate) fn may_have_issued(upper: &X509Certificate<'_>, lower: &X509Certificate<'_>) -> bool {
     let subject_key_id = upper.iter_extensions().find_map(|extension| match extension.parsed_extension() {
         ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0),
         _ => None,

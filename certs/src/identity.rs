@@ -15,6 +15,7 @@ use crate::anchors::Anchors;
 use crate::authority::BACKDATE_SECONDS;
 use crate::certificates::{dates, fingerprint, issuers, own_authority_cluster};
 use crate::pem::{certificates, keys, malformed};
+use crate::portability::objection;
 use crate::{
     CertsError, ClusterId, Date, ExpiryWarning, Issued, KeyHash, Principal, Refusal, Subject, files, provider,
     warns_from,
@@ -39,6 +40,8 @@ pub struct Identity {
     fingerprint: [u8; 32],
     chain: Vec<CertificateDer<'static>>,
     anchors: Anchors,
+    /// Why other TLS libraries refuse the chain, if they do.
+    objection: Option<&'static str>,
     key: PrivateKeyDer<'static>,
 }
 
@@ -183,7 +186,20 @@ impl Identity {
         let leaf_validity = dates(&parsed);
         let issuer_validity = anchors.chain_validity(leaf, &chain[1..], now);
         let fingerprint = fingerprint(leaf);
-        Ok(Self { principal, key_hash, is_renewable, leaf_validity, issuer_validity, fingerprint, chain, anchors, key })
+        let objection =
+            objection(&chain, &certificates(&paths.ca, ca)?, principal.is_agent()).filter(|_| !is_renewable);
+        Ok(Self {
+            principal,
+            key_hash,
+            is_renewable,
+            leaf_validity,
+            issuer_validity,
+            fingerprint,
+            chain,
+            anchors,
+            objection,
+            key,
+        })
     }
 
     /// Verifies that the chain leads to a trusted CA and allows client authentication, and for an agent also server
@@ -254,6 +270,12 @@ impl Identity {
         let authority = issuer_expiry == Some(not_after);
         let (principal, is_renewable) = (self.principal.clone(), self.is_renewable);
         Some(ExpiryWarning { subject: self.subject().clone(), authority, not_after, now, principal, is_renewable })
+    }
+
+    /// Returns a warning if OpenSSL would refuse the chain for TLS. An agent does not create a data directory with it.
+    pub fn tls_objection(&self) -> Option<String> {
+        let owner = &self.principal;
+        self.objection.map(|why| format!("other TLS libraries refuse the certificate of {owner} ({why})"))
     }
 
     /// Returns the SHA-256 hash of the certificate.

@@ -218,6 +218,8 @@ fn verify_identity(dir: &Path, authority: Option<&[u8]>, findings: &mut Vec<Find
                 )
             } else if let Some(ending) = identity.ends_soon(Date::now()) {
                 (Severity::Warning, format!("{ending}; {}", ending.next()))
+            } else if let Some(objection) = identity.tls_objection() {
+                (Severity::Warning, format!("{objection}, and so does a new agent; use an authority for TLS"))
             } else {
                 (Severity::Good, format!("{subject} of cluster {} until {}", identity.cluster(), identity.not_after()))
             }

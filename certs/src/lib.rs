@@ -65,6 +65,7 @@ mod own_authority;
 mod peer;
 mod pem;
 mod policy;
+mod portability;
 mod principal;
 mod proof;
 mod provider;
@@ -97,6 +98,8 @@ pub use policy::{KeyStatus, Policy};
 pub use principal::{Principal, PrincipalError};
 pub use provider::provider;
 pub use refusal::Refusal;
+#[doc(hidden)]
+pub use renewal::owners_in;
 pub use subject::{Subject, SubjectError, Who};
 pub use tls::{Tls, client_config, server_config};
 pub use token::{ApiToken, JoinToken, TokenError};

@@ -97,6 +97,12 @@ fn principal_in(dir: &Path) -> Result<Principal, CertsError> {
     })
 }
 
+/// Returns the owners of the identities in `out`, if `quorate certs issue` has written any there.
+#[doc(hidden)]
+pub fn owners_in(out: &Path) -> Vec<Principal> {
+    identities(out).iter().filter_map(|dir| principal_in(dir).ok()).collect()
+}
+
 /// Returns the identity directories in `out` and in the directories of its teams, sorted by name.
 pub(crate) fn identities(out: &Path) -> Vec<PathBuf> {
     let is_member = |dir: &PathBuf| principal_in(dir).is_ok_and(|owner| out.join(owner.name()) == *dir);

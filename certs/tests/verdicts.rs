@@ -1,5 +1,5 @@
 //! Checks that Quorate accepts and rejects the same test certificates as OpenSSL, except for listed exceptions that
-//! each have a reason.
+//! each have a reason. GnuTLS must accept the agents' certificates that both accept, with listed exceptions too.
 //!
 //! `zoo/make.py` generates the corpus of certificates with OpenSSL. `zoo/animals/verdicts` holds OpenSSL's verdicts,
 //! `zoo/ours` holds Quorate's, and `zoo/exceptions` lists where they differ and why. `QUORATE_ZOO` selects another
@@ -29,9 +29,12 @@ const ALPN: &[u8] = b"zoo/1";
 const DNS: &str = "agent.5a005a005a005a005a005a005a005a00.quorate.internal";
 
 /// A test certificate, read from one line of `animals/verdicts`. The line holds three verdicts from OpenSSL: whether a
-/// server may use the certificate, whether a client may use it, and whether its key is acceptable.
+/// server may use the certificate, whether a client may use it, and whether its key is acceptable. A fourth
+/// says whether GnuTLS accepts it from a server.
+#[derive(Default)]
 struct CertCase {
     name: String,
+    is_accepted_by_gnutls: bool,
     openssl: [String; 3],
 }
 
@@ -40,7 +43,10 @@ struct CertCase {
 struct OurVerdicts {
     server: Result<(), String>,
     client: Result<(), String>,
+    /// The verdict of an agent with a new data directory.
     load: Result<(), String>,
+    /// Whether only such an agent rejects it.
+    is_tolerated: bool,
 }
 
 fn corpus_dir() -> PathBuf {
@@ -57,8 +63,12 @@ fn cases() -> Vec<CertCase> {
         .lines()
         .map(|line| {
             let words: Vec<&str> = line.split('\t').collect();
-            let [name, server, client, key] = words[..] else { panic!("{line}") };
-            CertCase { name: name.into(), openssl: [server, client, key].map(str::to_owned) }
+            let [name, server, client, key, gnutls] = words[..] else { panic!("{line}") };
+            CertCase {
+                name: name.into(),
+                is_accepted_by_gnutls: gnutls == "ok",
+                openssl: [server, client, key].map(str::to_owned),
+            }
         })
         .collect();
     assert!(cases.len() >= 100, "{} animals", cases.len());
@@ -205,7 +215,7 @@ impl ServerCertVerifier for AcceptAnyServer {
 /// Computes our verdicts and the `verify` finding for every test certificate.
 fn evaluate_all() -> Vec<(CertCase, OurVerdicts, Finding)> {
     let dir = tempfile::tempdir().unwrap();
-    let good = CertCase { name: "good".into(), openssl: Default::default() };
+    let good = CertCase { name: "good".into(), ..CertCase::default() };
     let plain = |text: String| text.replace(&format!("{}/", dir.path().display()), "");
     cases()
         .into_iter()
@@ -216,10 +226,13 @@ fn evaluate_all() -> Vec<(CertCase, OurVerdicts, Finding)> {
             // `inspect` must not panic on any input.
             let _ = inspect(&at.join("cert.pem")).map(|result| result.subject);
             let _ = inspect(&at.join("ca.pem"));
-            let load = Identity::load(&at).map(drop).map_err(|error| plain(strip_current_time(&error.to_string())));
+            let objection = Identity::load(&at).map(|identity| identity.tls_objection());
+            let is_tolerated = matches!(objection, Ok(Some(_)));
+            let load = objection.map_err(|error| plain(strip_current_time(&error.to_string())));
+            let load = load.and_then(|objection| objection.map_or(Ok(()), Err));
             let short = |result: Result<(), String>| result.map_err(|why| why.replace("/ca.pem", "ca.pem"));
             let (server, client) = (case.as_server(&good, |tls| tls), case.as_client(&good, |tls| tls));
-            let result = OurVerdicts { server: short(server), client: short(client), load };
+            let result = OurVerdicts { server: short(server), client: short(client), load, is_tolerated };
             (case, result, findings.swap_remove(0))
         })
         .collect()
@@ -251,11 +264,15 @@ fn certificate_validation_matches_openssl_except_listed_cases() {
         {
             let explained = reasons.remove(&(case.name.clone(), context.to_owned())).is_some();
             // A difference from OpenSSL must be listed as an exception. Even then, a handshake must never accept what
-            // OpenSSL rejects. Only the loading of local files may be more lenient.
-            if (ours != theirs) != explained || (ours && !theirs && context != "load") {
+            // OpenSSL rejects, unless a new data directory rejects it too. The loading of local files may be more lenient.
+            if (ours != theirs) != explained || (ours && !theirs && context != "load" && !result.is_tolerated) {
                 let is = if explained { "listed, and differs no more" } else { "differs" };
                 unexplained.push(format!("{}\t{context}\t{is}: openssl {:?}, we {result:?}", case.name, case.openssl));
             }
+        }
+        let differs = result.load.is_ok() && case.openssl_accepts()[0] && !case.is_accepted_by_gnutls;
+        if differs != reasons.remove(&(case.name.clone(), "gnutls".to_owned())).is_some() {
+            unexplained.push(format!("{}\tgnutls\tdiffers: {differs}", case.name));
         }
     }
     unexplained.extend(reasons.keys().map(|(name, context)| format!("{name}\t{context}\tlisted, and not in the zoo")));
@@ -286,7 +303,7 @@ impl Policy for EmptyTable {
 /// Agents always verify under a policy, which the recorded verdicts do not.
 #[test]
 fn empty_access_table_changes_no_verdict() {
-    let good = CertCase { name: "good".into(), openssl: Default::default() };
+    let good = CertCase { name: "good".into(), ..CertCase::default() };
     for case in cases() {
         let verdicts = |adjust: fn(Tls) -> Tls| [case.as_server(&good, adjust), case.as_client(&good, adjust)];
         assert_eq!(verdicts(|tls| tls.with_policy(Arc::new(EmptyTable))), verdicts(|tls| tls), "{}", case.name);
@@ -305,8 +322,14 @@ fn certificate_rejection_messages_match_golden_file() {
             case.name
         );
         assert!([&server, &client, &load].iter().all(|result| result.len() < 400), "{}", case.name);
-        // `verify` must report an error exactly when an agent would fail to load the identity at startup.
-        assert_eq!(finding.severity == Severity::Error, result.load.is_err(), "{}: {finding:?}", case.name);
+        // `verify` must report an error exactly when every agent would fail to load the identity at startup.
+        assert_eq!(
+            finding.severity == Severity::Error,
+            result.load.is_err() && !result.is_tolerated,
+            "{}: {finding:?}",
+            case.name
+        );
+        assert!(!result.is_tolerated || finding.severity == Severity::Warning, "{}: {finding:?}", case.name);
         text.push_str(&format!("{}\n  as server  {server}\n  as client  {client}\n  at start   {load}\n", case.name));
     }
     let path = corpus_dir().join("ours");

@@ -6,7 +6,8 @@
 
 An animal NAME is `NAME.cert.pem`, with `NAME.ca.pem` and `NAME.key.pem` where they differ from `good.ca.pem` and
 `good.key.pem`. All dates are fixed: 2020 to 2120, and in 2019 or 2119 where they are to be wrong. Keys, serial numbers and
-so all bytes are new each time; the verdicts are not. A verdict is three words: as a server, as a client, the key.
+so all bytes are new each time; the verdicts are not. A verdict is four words: openssl's as a server, as a client and on the
+key, and that of GnuTLS as a server.
 """
 
 import base64
@@ -186,6 +187,7 @@ def fill(k):
     signatures(k)
     chains(k)
     roots(k)
+    other_purposes(k)
     files(k, root)
 
 
@@ -392,6 +394,35 @@ def roots(k):
     k.add("root-two-by-expired", k.leaf(issuer=old_issuer), ca=good + old)
 
 
+def other_purposes(k):
+    """Chains that openssl refuses for TLS and webpki accepts, and their healthy relatives."""
+
+    def by(name, more=(), leaf=(), reissued=None):
+        pem, issuer = k.authority(lines=[*CA, *more])
+        lines = without(LEAF, *(line.split("=")[0] for line in leaf)) + BOTH + list(leaf)
+        if reissued is not None:
+            pem, _ = k.authority(lines=reissued, key=issuer[1])
+        k.add(name, k.leaf(lines, issuer=issuer), ca=pem, key=read(k.leaf_key))
+
+    by("purpose-root-tls", BOTH)
+    by("purpose-root-code", ["extendedKeyUsage=codeSigning"])
+    by("purpose-root-any", ["extendedKeyUsage=anyExtendedKeyUsage"])
+    by("purpose-root-server-only", ["extendedKeyUsage=serverAuth"])
+    by("purpose-root-client-only", ["extendedKeyUsage=clientAuth"])
+    by("purpose-netscape-tls", leaf=["nsCertType=client,server"])
+    by("purpose-netscape-email", leaf=["nsCertType=email"])
+    by("issuer-critical-access", ["authorityInfoAccess=critical,OCSP;URI:http://ocsp.invalid/"])
+    by("issuer-reissued", reissued=CA)
+    by("issuer-other-key-id", reissued=[*CA[:2], "subjectKeyIdentifier=01:02:03:04"])
+    by("issuer-same-serial", leaf=["authorityKeyIdentifier=keyid,issuer:always"])
+    by("issuer-other-serial", leaf=["authorityKeyIdentifier=keyid,issuer:always"], reissued=CA)
+    pem, root = k.authority("Zoo root", [*CA, "extendedKeyUsage=codeSigning"])
+    key = k.key()
+    between = k.sign(key, "Zoo intermediate 1", [*CA, "authorityKeyIdentifier=keyid"], root)
+    leaf = k.leaf(issuer=(k.file(between), key))
+    k.add("purpose-root-code-bundled", leaf, ca=between + pem, key=read(k.leaf_key))
+
+
 def files(k, root):
     good = k.leaf()
     k.add("file-crlf", good.replace("\n", "\r\n"))
@@ -438,7 +469,13 @@ def verdict(out, name):
             common += ["-untrusted", cert]
     server = verified(*common, "-purpose", "sslserver", "-verify_hostname", DNS, cert)
     client = verified(*common, "-purpose", "sslclient", cert)
-    return server, client, key_verdict(cert, key)
+    return server, client, key_verdict(cert, key), gnutls_verdict(cert, ca)
+
+
+def gnutls_verdict(cert, ca):
+    purpose = ["--verify-purpose", "1.3.6.1.5.5.7.3.1", "--verify-hostname", DNS]
+    command = ["certtool", "--verify", "--load-ca-certificate", ca, "--infile", cert, *purpose]
+    return "refused" if subprocess.run(command, capture_output=True, check=False).returncode else "ok"
 
 
 def verified(*args):
@@ -460,7 +497,7 @@ def key_verdict(cert, key):
 
 
 def show(verdicts):
-    return "".join(f"{name}\t{server}\t{client}\t{key}\n" for name, (server, client, key) in verdicts.items())
+    return "".join("\t".join((name, *words)) + "\n" for name, words in verdicts.items())
 
 
 def main():
