@@ -449,6 +449,10 @@ mutants! {
     RotatedWithoutMajority,
     /// Revoking an agent that holds the signing key causes no rotation.
     RevokedHolderNotRotated,
+    /// A credential is removed as soon as the leader's clock shows that it has expired.
+    ExpiredCredentialsRemoved,
+    /// Revoking a key spares the keys that it was renewed from or to.
+    RenewalsNotRevoked,
 
     // Deliberate bugs in the bootstrap protocol (`agent/node/src/bootstrap`).
     /// A node sends its vote for a proposal to bootstrap the cluster before that vote is durable.

@@ -59,7 +59,7 @@ fields! {
     }
     access::Revoked {
         revoked: Vec<crate::access::CredentialInfo>, confirmed: Vec<String>, silent: Vec<String>, rotated: bool,
-        is_rotation_due: bool,
+        is_rotation_due: bool, covers_renewals: bool,
         made: Vec<crate::access::CredentialInfo>,
     }
     api::Counts {

@@ -53,7 +53,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Determines the addresses and identity to connect with, from `--addr`, `--agent` or the descriptor files that local
 /// agents publish. Waits for an agent that is still starting.
 pub(crate) fn route(global: &Global, target: AgentTarget) -> Result<Route, CliError> {
-    let to = |addrs, certs: &Path| Ok(Route { addrs, certs: certs.to_owned(), identity: load(certs)? });
+    let to =
+        |addrs: Vec<String>, certs: &Path| Ok(Route { identity: load(certs, &addrs)?, addrs, certs: certs.to_owned() });
     let addrs = global.addrs();
     if target == AgentTarget::One && addrs.len() > 1 {
         let what = format!("this command needs one agent, but --addr names {} ({})", addrs.len(), addrs.join(", "));
@@ -82,9 +83,10 @@ pub(crate) fn route(global: &Global, target: AgentTarget) -> Result<Route, CliEr
                     "fix the problem shown in its log, or wait longer with --timeout",
                 ));
             }
+            let local: Vec<_> = found.alive.iter().map(|agent| agent.addr.clone()).collect();
             let explicit_identity = certs.as_ref().filter(|_| !found.alive.is_empty());
             let explicit_identity =
-                explicit_identity.map(|certs| Ok::<_, CliError>((certs.clone(), load(certs)?))).transpose()?;
+                explicit_identity.map(|certs| Ok::<_, CliError>((certs.clone(), load(certs, &local)?))).transpose()?;
             if let Some((_, identity)) = &explicit_identity {
                 filter_by_cluster(&mut found.alive, &identity.cluster().to_string());
             }
@@ -168,9 +170,9 @@ fn client_for_route(
     Ok(renewal::start(client, &certs))
 }
 
-fn load(certs: &Path) -> Result<Identity, CliError> {
+fn load(certs: &Path, addrs: &[String]) -> Result<Identity, CliError> {
     reject_wrong_certs_path(certs)?;
-    Identity::load(certs).map_err(|e| identity_error(&e))
+    renewal::load(certs, addrs).map_err(|e| identity_error(&e))
 }
 
 /// Tries `agents` in order, and loads the first identity (certificate and key) that is readable. Agents may use
@@ -178,7 +180,7 @@ fn load(certs: &Path) -> Result<Identity, CliError> {
 fn load_any(agents: &[Descriptor]) -> Result<(PathBuf, Identity), CliError> {
     let mut last = None;
     for agent in agents {
-        match Identity::load(&agent.certs) {
+        match renewal::load(&agent.certs, &[]) {
             Ok(identity) => return Ok((agent.certs.clone(), identity)),
             Err(error) => last = Some(error),
         }

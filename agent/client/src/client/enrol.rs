@@ -9,13 +9,17 @@ use quorate_certs::{CertsError, Date, Identity, IdentityDir, Issued, Joiner, Ref
 use quorate_protocol::api::WriteEffect;
 use quorate_protocol::api::{Code, Effect, Failure};
 use quorate_protocol::limits::{printable, shown};
+use quorate_protocol::log;
 use quorate_protocol::wire::enrol::{self, EnrolRequest, Enrolled};
 use quorate_transport::{DialError, join};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
+/// The timeout for one attempt to renew a client's certificate.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after which the next agent is asked while earlier requests are still pending.
 const STAGGER: Duration = Duration::from_millis(500);
 /// The delay between two passes over all addresses.
@@ -251,6 +255,39 @@ impl Enrolment<'_> {
             best = Some(more_informative(best, error));
         }
     }
+}
+
+/// Renews a client's `identity` in `dir`, unless another process is doing so or has done so.
+#[doc(hidden)]
+pub async fn renew(dir: &Path, identity: &Identity, addrs: &[String]) -> Result<(), EnrolError> {
+    let is_unchanged = || Identity::load_for_renewal(dir).map(|stored| stored.fingerprint() == identity.fingerprint());
+    // Check before locking too, which would create a directory that was removed.
+    if !is_unchanged().map_err(EnrolError::Files)? {
+        return Ok(());
+    }
+    let Some(locked) = IdentityDir::try_lock(dir).map_err(EnrolError::Files)? else { return Ok(()) };
+    if is_unchanged().map_err(EnrolError::Files)? {
+        let joiner = Joiner::for_renewal(identity, None).map_err(EnrolError::Files)?;
+        let enrolment = Enrolment { dir: Arc::new(locked), joiner, agent_name: None, addrs };
+        let renewed = enrolment.attempt(Instant::now() + ATTEMPT_TIMEOUT).await?;
+        log::info!("the certificate of {} was renewed until {}", renewed.principal(), renewed.not_after());
+    }
+    Ok(())
+}
+
+/// Runs `future` on a thread of its own. The caller may be inside a runtime, where no other runtime can be started.
+pub fn block_on<T: Send>(future: impl Future<Output = T> + Send) -> std::io::Result<T> {
+    let run = || {
+        let runtime = quorate_transport::runtime()?;
+        let output = runtime.block_on(future);
+        // Don't wait for a DNS lookup that is blocked on an unresponsive name server.
+        runtime.shutdown_background();
+        Ok(output)
+    };
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, run)?;
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }
 
 fn more_informative(known: Option<EnrolError>, new: EnrolError) -> EnrolError {

@@ -17,6 +17,7 @@ use quorate_protocol::record::Record;
 use quorate_protocol::services::Service;
 use quorate_protocol::shared_facts::Fact;
 use quorate_protocol::wire::rpc::{Request, Response};
+use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::sync::mpsc;
@@ -242,7 +243,14 @@ impl Client {
     pub async fn monitor(&self, level: &str) -> Result<Monitor, ClientError> {
         let deadline = Instant::now() + self.timeout;
         let (recv, send) = self.subscribe(RequestKind::Monitor { level: level.to_owned() }, deadline).await?;
-        Ok(Monitor { recv, _send: send, missed: 0 })
+        let (client, level, identity) = (AssertUnwindSafe(self.clone()), level.to_owned(), self.fingerprint());
+        Ok(Monitor { recv, _send: send, missed: 0, client, level, identity })
+    }
+
+    /// Returns the fingerprint of the certificate for new connections.
+    fn fingerprint(&self) -> Option<[u8; 32]> {
+        self.shared.reload_if_expired();
+        self.shared.identity().map(|identity| identity.fingerprint())
     }
 
     /// Opens a dedicated stream and sends the request on it.
@@ -403,6 +411,10 @@ pub struct Monitor {
     recv: RecvHalf,
     _send: SendHalf,
     missed: u64,
+    client: AssertUnwindSafe<Client>,
+    level: String,
+    /// The fingerprint of the certificate with which the client has subscribed.
+    identity: Option<[u8; 32]>,
 }
 
 impl std::fmt::Debug for Monitor {
@@ -414,14 +426,21 @@ impl std::fmt::Debug for Monitor {
 impl Monitor {
     /// Returns the next log line. Fails if the connection to the agent is lost.
     ///
+    /// The agent closes the connection when the client's certificate expires. If that was renewed, the monitor subscribes
+    /// again, and misses the lines in between.
+    ///
     /// # Cancel safety
     /// This method is cancel safe: if the future is dropped, no line is lost.
     pub async fn next(&mut self) -> Result<LogLine, ClientError> {
         loop {
-            match next(&mut self.recv, None).await? {
-                Notification::Line(line) => return Ok(line),
-                Notification::LinesMissed(count) => self.missed += count,
-                _ => return Err(unexpected("monitor")),
+            match next(&mut self.recv, None).await {
+                Ok(Notification::Line(line)) => return Ok(line),
+                Ok(Notification::LinesMissed(count)) => self.missed += count,
+                Ok(_) => return Err(unexpected("monitor")),
+                Err(_) if self.client.fingerprint() != self.identity => {
+                    *self = Self { missed: self.missed, ..self.client.monitor(&self.level).await? };
+                }
+                Err(error) => return Err(error),
             }
         }
     }

@@ -1,17 +1,15 @@
 //! Renews a client's certificate in its directory, and adopts the renewals of other processes.
 
-use super::enrol::{EnrolError, Enrolment, retry_pause, time_until};
+use super::enrol::{EnrolError, renew, retry_pause, time_until};
 use super::identity_files::IdentityFiles;
 use super::{Client, Shared};
-use quorate_certs::{Date, Identity, IdentityDir, Joiner};
+use quorate_certs::{Date, Identity};
 use quorate_protocol::log;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The timeout for one attempt to renew.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The bounds of the interval at which the files are read again. The clock may jump, so even a distant renewal is polled.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(500);
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(60);
@@ -105,7 +103,10 @@ impl Renewer {
         let Some(due) = identity.renews_at().filter(|_| !identity.principal().is_agent()) else {
             return Some(poll_interval);
         };
-        if Date::now() < due && self.files.state().outdated != Some(identity.fingerprint()) {
+        // A certificate that is not valid yet was issued while the clocks were ahead.
+        if (identity.not_before()..due).contains(&Date::now())
+            && self.files.state().outdated != Some(identity.fingerprint())
+        {
             (self.attempts, self.next_attempt) = (0, Instant::now());
             self.files.state().warning = None;
             return Some(poll_interval.min(time_until(due)));
@@ -140,21 +141,4 @@ impl Renewer {
         }
         state.warning = warning;
     }
-}
-
-/// Renews `identity` in `dir`, unless another process is doing so or has done so.
-async fn renew(dir: &Path, identity: &Identity, addrs: &[String]) -> Result<(), EnrolError> {
-    let is_unchanged = || Identity::load_for_renewal(dir).map(|stored| stored.fingerprint() == identity.fingerprint());
-    // Check before locking too, which would create a directory that was removed.
-    if !is_unchanged().map_err(EnrolError::Files)? {
-        return Ok(());
-    }
-    let Some(locked) = IdentityDir::try_lock(dir).map_err(EnrolError::Files)? else { return Ok(()) };
-    if is_unchanged().map_err(EnrolError::Files)? {
-        let joiner = Joiner::for_renewal(identity, None).map_err(EnrolError::Files)?;
-        let enrolment = Enrolment { dir: Arc::new(locked), joiner, agent_name: None, addrs };
-        let renewed = enrolment.attempt(Instant::now() + ATTEMPT_TIMEOUT).await?;
-        log::info!("the certificate of {} was renewed until {}", renewed.principal(), renewed.not_after());
-    }
-    Ok(())
 }

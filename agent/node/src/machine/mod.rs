@@ -239,7 +239,7 @@ impl State {
         if entry.header().kind == EntryKind::Registry {
             let command =
                 quorate_protocol::codec::decode(&entry.payload(), "control entry").map_err(|why| why.to_string())?;
-            self.access.apply_registry_command(entry.header().time, &command);
+            self.access.apply_registry_command(entry.header().time, at.level, &command);
             let command = if let registry::Command::Catalog(command) = command { Some(command) } else { None };
             self.catalog.apply_registry_entry(&self.registry, entry.header().time, command);
         }

@@ -1,7 +1,7 @@
 //! Generates plans with an own authority: three to seven agents that join with tokens, renew, and are revoked.
 //!
-//! They have the usual faults, except corrupted or copied disks and clocks that are wrong by more than a minute. A
-//! leader with such a clock postpones rotations on purpose.
+//! They have the usual faults, except corrupted or copied disks. A clock that is wrong by more than a minute is corrected
+//! before the fault phase ends, because a leader with such a clock postpones rotations on purpose.
 
 use super::fault_schedule::{self, FaultPhase, downtime};
 use super::generate;
@@ -12,6 +12,8 @@ use super::topic_plan::{damages_disk, ends_fault};
 /// The minimum and maximum duration of the fault phase.
 const DURATION_US: (u64, u64) = (14 * SECOND, 26 * SECOND);
 const SKEW_MAX_US: i64 = 60 * SECOND as i64;
+/// The error of a clock that is corrected later: 100 days, which is longer than any credential is valid.
+const CLOCK_ERROR_US: i64 = 100 * 86_400 * SECOND as i64;
 
 pub(super) fn draw(seed: u64) -> Plan {
     let mut random = Random::of(seed, "access", 0);
@@ -41,6 +43,7 @@ pub(super) fn draw(seed: u64) -> Plan {
     steps.extend(fault_schedule::operators(&mut random, &phase, n));
     steps.extend(fault_schedule::retention(&mut random, &phase, n));
     steps.extend(access_faults(&mut random, &phase, n));
+    steps.extend(wrong_clocks(&mut Random::of(seed, "access clocks", 0), &phase, n));
     steps.sort_by_key(|step| step.at_us);
     // An agent that is wiped or has departed has no certificate until the leader admits it again, so it cannot introduce
     // agents that have moved.
@@ -59,6 +62,20 @@ fn removes_agent(action: &Action) -> bool {
 
 fn is_allowed(action: &Action) -> bool {
     !damages_disk(action) && !matches!(action, Action::Clock { by_us, .. } if by_us.abs() > SKEW_MAX_US)
+}
+
+/// In half of the runs, sets the clocks of one, two or all agents far ahead or behind for a few seconds.
+fn wrong_clocks(random: &mut Random, phase: &FaultPhase, n: usize) -> Vec<Step> {
+    let (count, first) = (random.pick(&[0, 0, 0, 1, 2, n]).unwrap_or(0), random_index(random, n));
+    let by_us = if random.chance(500) { CLOCK_ERROR_US } else { -CLOCK_ERROR_US };
+    let from_us = random.between(4 * SECOND, phase.calm_at_us - 6 * SECOND);
+    let mut steps = Vec::new();
+    for agent in (first..first + count).map(|at| at % n) {
+        let until_us = from_us + random.between(2 * SECOND, 5 * SECOND);
+        steps.push(Step { at_us: from_us, action: Action::Clock { agent, by_us } });
+        steps.push(Step { at_us: until_us, action: Action::Clock { agent, by_us: -by_us } });
+    }
+    steps
 }
 
 fn access_faults(random: &mut Random, phase: &FaultPhase, n: usize) -> Vec<Step> {

@@ -227,6 +227,8 @@ invariants! {
     Deterministic = "deterministic",
     /// No assertion in the agent's own code fails.
     OwnAssertion = "own-assertion",
+    /// An issued key stays listed until it is revoked, whatever the clocks show. Its renewals are revoked with it.
+    KeyRevocable = "key-revocable",
 }
 
 impl fmt::Display for Invariant {

@@ -214,6 +214,8 @@ pub fn harness(mutant: Mutant) -> Harness {
         | Mutant::RemovedRowsNotSent
         | Mutant::TokenUseNotCounted
         | Mutant::KeyRenewedTwice
+        | Mutant::ExpiredCredentialsRemoved
+        | Mutant::RenewalsNotRevoked
         | Mutant::RotatedWithoutMajority
         | Mutant::RevokedHolderNotRotated => Harness::Access,
         Mutant::ElectionIgnoresSyncs | Mutant::NoElectionBackoff | Mutant::LeaderIgnoresRoundTrip => Harness::Slow,

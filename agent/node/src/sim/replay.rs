@@ -97,7 +97,7 @@ impl ReplayState {
     }
 
     fn apply_registry_command(&mut self, command: Command, time: Wall) {
-        self.access.apply_registry_command(time, &command);
+        self.access.apply_registry_command(time, self.registry.level(), &command);
         let change = if let Command::Catalog(change) = &command { Some(change.clone()) } else { None };
         match command {
             Command::Register(registration) => self.register(registration),

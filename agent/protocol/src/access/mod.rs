@@ -16,7 +16,10 @@ pub use request::{AuthorityInfo, RevokeTarget, Revoked};
 
 /// The feature level that introduces the access table.
 pub const LEVEL_ACCESS: u32 = 9;
-/// The maximum number of credentials and grants. A key that has been renewed does not count.
+/// The feature level from which the table keeps expired credentials, and the revocation of a key covers its renewals.
+#[doc(hidden)]
+pub const LEVEL_RENEWAL_CHAINS: u32 = 10;
+/// The maximum number of credentials and grants. Keys that have been renewed and expired credentials do not count.
 pub const ROWS_MAX: usize = 16_384;
 /// The maximum number of revoked credentials and banned names. Revocations of expired credentials do not count.
 pub const REVOCATIONS_MAX: usize = 16_384;

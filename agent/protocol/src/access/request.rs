@@ -107,9 +107,9 @@ pub enum RevokeTarget {
     /// All keys and tokens of `NAME` or `TEAM/NAME`, and the unused join tokens that it created. With an outside
     /// authority, all certificates with this name.
     Name(String),
-    /// The credential whose id starts with these bytes.
+    /// The credential whose id starts with these bytes. A key is revoked with its [renewals](Revoked::covers_renewals).
     Id(#[serde(with = "serde_bytes")] [u8; 8]),
-    /// The key of a certificate, whether or not the cluster issued it.
+    /// The key of a certificate, whether or not the cluster issued it, with its [renewals](Revoked::covers_renewals).
     Key {
         /// The hash of the key.
         id: CredentialId,
@@ -204,7 +204,11 @@ pub struct Revoked {
     pub rotated: bool,
     /// Whether that rotation is still pending. It continues by itself.
     pub is_rotation_due: bool,
-    /// The credentials that the revoked name created, or the revoked credential was exchanged for, and that remain
-    /// valid. At most 1,000 are listed.
+    /// The credentials that the revoked name created, or the revoked credential was exchanged for or renewed from, and
+    /// that remain valid. At most 1,000 are listed.
     pub made: Vec<CredentialInfo>,
+    /// Whether a key was named, and all keys that it was renewed from or to are revoked with it. That needs feature
+    /// level 10, and a key that the cluster's own authority still lists.
+    #[serde(default)]
+    pub covers_renewals: bool,
 }

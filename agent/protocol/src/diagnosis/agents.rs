@@ -333,6 +333,7 @@ pub(super) fn add_reported_problems(view: &CaseView<'_>, out: &mut Vec<Finding>)
                 Cause::ForeignToken => finding
                     .next(format!("if {about} is in the right cluster, restart it without the token"))
                     .next(format!("otherwise start {about} with the token and a new, empty --data; keep its old directory, which may have the only copy of its records")),
+                Cause::CertificateNotForTls => finding.next("replace it with a certificate of an authority for TLS"),
                 Cause::KeyReused => {
                     finding.next("revoke the name, and give each copy a new token: `quorate revoke NAME`")
                 }

@@ -209,6 +209,8 @@ causes! {
     SigningKeyMissing = 185, Error, "the leader has no signing key";
     /// An agent's join token was created in another cluster than its data directory.
     ForeignToken = 187, Error, "an agent has a token of another cluster";
+    /// An agent's certificate chain is accepted here, but OpenSSL refuses it for TLS.
+    CertificateNotForTls = 188, Warning, "a certificate or its authority is not meant for TLS";
     /// The agent reports a problem that has no dedicated code.
     Reported = 190, Warning, "an agent reports a problem";
 }

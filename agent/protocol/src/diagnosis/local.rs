@@ -68,7 +68,21 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
     if view.own.is_some() {
         return;
     }
+    // Until it is renewed, the agent opens no port, and locks its directory only during each attempt.
+    let is_expired = local.certificate.as_ref().is_some_and(|it| it.not_after < view.case.now_us / 1_000_000);
+    let awaits_renewal = is_expired && view.has_own_authority;
+    let with_renewal = |finding: Finding| {
+        finding
+            .evidence("its certificate has expired; unless the agent has the signing key, it listens only once a leader has renewed that")
+            .next("start the voters, and check that they have a leader; the agent then renews its certificate by itself")
+            .next("if their addresses have changed, start the agent with --join and one of them")
+    };
     match (&local.holder, local.locked) {
+        (None, true) if awaits_renewal => {
+            let title = format!("{agent} waits for a new certificate");
+            out.push(with_renewal(Finding::new(Cause::CertificateExpired, agent.clone(), title)));
+        }
+        (_, false) if awaits_renewal => out.push(with_renewal(agent_down(view))),
         (Some((name, pid, addr)), true) => out.push(silent(view, name, *pid, addr)),
         (None, true) => {
             let finding = Finding::new(Cause::DirectoryInUse, data.clone(), format!("another process uses {data}"));

@@ -106,6 +106,24 @@ fn joiner() -> AgentDiagnostics {
 }
 
 #[test]
+fn revoked_certificate_of_an_agent_that_has_left_is_no_finding() {
+    let revoked = || trouble("not_trusted", "revoked");
+    for (state, is_reported) in [("left", false), ("failed", true)] {
+        for evidence in ["connection", "dial", "knock"] {
+            let causes = causes_after(|f| {
+                let trouble = (evidence == "connection").then(revoked);
+                f.members.push(MemberDiagnostics { state: state.into(), connected: false, trouble, ..member(4) });
+                let dial = FailedJoin { seed: "10.0.0.4:7373".into(), trouble: revoked(), ..FailedJoin::default() };
+                f.dials.extend((evidence == "dial").then_some(dial));
+                let knock = FailedInbound { from: "10.0.0.4".into(), trouble: revoked(), count: 1, ago_ms: 0 };
+                f.knocks.extend((evidence == "knock").then_some(knock));
+            });
+            assert_eq!(causes.contains(&Cause::CertificateRevoked), is_reported, "{state}, {evidence}: {causes:?}");
+        }
+    }
+}
+
+#[test]
 fn healthy_voter_has_no_findings() {
     let diagnosis = diagnose(&case(healthy(), vec![]));
     assert!(diagnosis.is_healthy(), "{diagnosis:?}");

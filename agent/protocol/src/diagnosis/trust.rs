@@ -152,15 +152,20 @@ fn check_expires_soon(
 
 /// Checks one agent's outgoing and incoming connection failures for certificate errors.
 fn check_connections(view: &CaseView<'_>, diagnostics: &AgentDiagnostics, out: &mut Vec<Finding>) {
-    for member in &diagnostics.members {
+    // An agent that has left loses its certificate, and its last connections end with that reason.
+    let has_left = |member: &MemberDiagnostics| member.state == "left" && !member.connected;
+    for member in diagnostics.members.iter().filter(|member| !has_left(member)) {
         let Some(trouble) = &member.trouble else { continue };
         check_rejection(view, diagnostics, (&member.addr, Some(member)), trouble, out);
     }
     for dial in &diagnostics.dials {
         // A complete cluster stops dialing its join addresses, so no success would clear the failure.
         if dial.ago_ms <= SEED_REPORT_MS || diagnostics.raft.leader.is_none() {
-            let member = diagnostics.members.iter().find(|m| !m.connected && m.addr == dial.seed);
-            check_rejection(view, diagnostics, (&dial.seed, member), &dial.trouble, out);
+            let at_seed = || diagnostics.members.iter().filter(|m| m.addr == dial.seed);
+            let is_revoked = dial.trouble.word == "not_trusted" && dial.trouble.detail == "revoked";
+            if !at_seed().any(|m| m.connected || is_revoked && has_left(m)) {
+                check_rejection(view, diagnostics, (&dial.seed, at_seed().next()), &dial.trouble, out);
+            }
         }
     }
     for attempt in &diagnostics.knocks {
@@ -175,8 +180,11 @@ fn check_connections(view: &CaseView<'_>, diagnostics: &AgentDiagnostics, out: &
             !m.connected
                 && m.addr.rsplit_once(':').is_some_and(|(host, _)| host.trim_matches(['[', ']']) == attempt.from)
         };
+        if cause == Cause::CertificateRevoked && diagnostics.members.iter().filter(known).any(has_left) {
+            continue;
+        }
         // If exactly one unreachable member has this address, that member probably made the failed connection attempts.
-        let mut likely = diagnostics.members.iter().filter(known);
+        let mut likely = diagnostics.members.iter().filter(known).filter(|member| !has_left(member));
         let source = likely.next().filter(|_| likely.next().is_none());
         let about = source.map_or_else(|| attempt.from.clone(), |m| m.name.clone());
         // The connection attempts may come from a client with a bad certificate. Such a client does not affect the
@@ -319,7 +327,10 @@ fn add_remedies(view: &CaseView<'_>, finding: Finding, cause: Cause, name: &str,
             .next("see who revoked it: `quorate access list`")
             .next(format!("stop {name}, or give it a new identity: `quorate explain {}`", cause.code())),
         Cause::CertificateExpired if is_managed => {
-            finding.next(format!("{name} renews it by itself once it reaches a leader: its log says why it has not"))
+            let finding = finding.next(format!(
+                "an agent renews it by itself once it reaches a leader: the log of {name} says why it has not"
+            ));
+            if is_address { finding.next("a client needs `quorate login` with a new token") } else { finding }
         }
         // The agent reports the expiry of its own certificate as an overdue renewal, so this is that of the authority.
         Cause::CertificateEndsSoon if is_managed => finding.next("replace the authority: `quorate ca rotate`"),

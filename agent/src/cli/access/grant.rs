@@ -1,8 +1,9 @@
 //! `quorate grant`: gives a team access to names outside its own prefix, or removes that access.
 
+use super::names::KnownNames;
 use super::rows::{GrantObject, grants_table};
 use crate::cli::Global;
-use crate::cli::find::{self, AgentTarget};
+use crate::cli::find::{self, AgentTarget, Route};
 use crate::cli::output::{CliError, Exit, Ui};
 use clap::{ArgGroup, Args, ValueEnum};
 use quorate_client::client::Client;
@@ -83,8 +84,8 @@ impl GrantArgs {
 /// Adds or removes the grant, and prints all grants of its team.
 pub(crate) async fn run(global: &Global, args: &GrantArgs, ui: &Ui) -> Result<(), CliError> {
     let grant = args.grant()?;
-    let client = find::client(global, AgentTarget::Any)?;
-    let result = change(&client, &grant, args.remove, ui).await;
+    let (route, client) = (find::route(global, AgentTarget::Any)?, find::client(global, AgentTarget::Any)?);
+    let result = change((&client, &route), &grant, args.remove, ui).await;
     client.close().await;
     let (changed, remaining) = result?;
     let grants: Vec<_> = remaining.iter().map(GrantObject::of).collect();
@@ -109,10 +110,19 @@ pub(crate) async fn run(global: &Global, args: &GrantArgs, ui: &Ui) -> Result<()
 }
 
 /// Returns whether the request changed anything, and the team's grants after it.
-async fn change(client: &Client, grant: &Grant, is_removal: bool, ui: &Ui) -> Result<(bool, Vec<Grant>), CliError> {
+async fn change(
+    (client, route): (&Client, &Route),
+    grant: &Grant,
+    is_removal: bool,
+    ui: &Ui,
+) -> Result<(bool, Vec<Grant>), CliError> {
     let changed = if is_removal { client.remove_grant(grant).await } else { client.grant(grant).await };
     let changed = ui.record_write(changed.map_err(find::idempotent_error))?;
     let listed = client.access_list().await.map_err(|error| find::error(error, false))?;
+    if !(is_removal && changed) {
+        let doubt = KnownNames::collect(client, &listed, route).await.doubt_about_team(&grant.team);
+        doubt.inspect(|doubt| ui.warn("unknown_name", &doubt.to_string()));
+    }
     Ok((changed, listed.grants.into_iter().filter(|other| other.team == grant.team).collect()))
 }
 

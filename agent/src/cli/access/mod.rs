@@ -3,6 +3,7 @@
 pub(super) mod authority;
 pub(super) mod grant;
 mod list;
+mod names;
 pub(super) mod revoke;
 mod rows;
 mod share;

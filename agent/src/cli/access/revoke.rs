@@ -1,7 +1,8 @@
 //! `quorate revoke`: permanently revokes a name, a key or a token, and reports which agents have confirmed that.
 
+use super::names::KnownNames;
 use super::rows::{CredentialObject, credentials_table};
-use crate::cli::find::{self, AgentTarget};
+use crate::cli::find::{self, AgentTarget, Route};
 use crate::cli::output::{CliError, Exit, Outcome, Ui};
 use crate::cli::{Global, confirm};
 use clap::{ArgGroup, Args};
@@ -13,10 +14,13 @@ use quorate_protocol::access::{
 use quorate_protocol::api::{Code, Effect, Failure};
 use quorate_protocol::fields;
 use quorate_protocol::limits::printable;
-use quorate_protocol::spelling;
 use quorate_protocol::unlisted_variant;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// How long a command that asks no question waits for the list, which it needs only for warnings.
+const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Arguments of `quorate revoke`.
 #[derive(Debug, Args)]
@@ -29,10 +33,10 @@ pub(crate) struct RevokeArgs {
     /// Revoke all keys and tokens of this agent or client, and the unused join tokens that it created
     #[arg(group = "target", value_name = "NAME")]
     name: Option<String>,
-    /// Revoke one key or token, by the id that `quorate access list` shows
+    /// Revoke one token, or one key with its renewals, by the id that `quorate access list` shows
     #[arg(long, group = "target", value_name = "ID")]
     id: Option<String>,
-    /// Revoke the key of this certificate: a file, or a directory with cert.pem
+    /// Revoke the key of this certificate with its renewals: a file, or a directory with cert.pem
     #[arg(long, group = "target", value_name = "FILE")]
     cert: Option<PathBuf>,
     /// Do not ask for confirmation
@@ -90,51 +94,83 @@ fn key_of(path: &Path, identity: &Identity) -> Result<RevokeTarget, CliError> {
 }
 
 pub(crate) async fn run(global: &Global, args: &RevokeArgs, ui: &Ui) -> Result<(), CliError> {
-    let identity = find::route(global, AgentTarget::Any)?.identity;
-    let target = args.target(&identity)?;
+    let route = find::route(global, AgentTarget::Any)?;
+    let target = args.target(&route.identity)?;
     let client = find::client(global, AgentTarget::Any)?;
-    let revoked = revoke(&client, &target, &identity, args.yes, ui).await;
+    let revoked = revoke(&client, &target, &route, args.yes, ui).await;
     client.close().await;
-    print(&ui.record_write(revoked)?, ui)
+    let revoked = ui.record_write(revoked)?;
+    print(&revoked, ui)?;
+    let key = revoked.revoked.iter().find(|info| info.kind == CredentialKind::Key);
+    if let Some(key) = key.filter(|_| !is_name(&target) && !revoked.covers_renewals) {
+        let what =
+            format!("this may not cover the keys that were renewed from it; `quorate revoke {}` covers all", key.name);
+        ui.warn("renewals_not_covered", &printable(&what));
+    }
+    Ok(())
 }
 
 async fn revoke(
     client: &Client,
     target: &RevokeTarget,
-    identity: &Identity,
+    route: &Route,
     yes: bool,
     ui: &Ui,
 ) -> Result<Revoked, CliError> {
-    let is_own = is_identity(target, identity);
-    let mut listed = Vec::new();
-    if is_own || confirm::would_prompt(yes) {
-        let read = client.access_list().await;
-        listed = read.map_err(|error| find::error(error, false).outcome(Outcome::NotApplied))?.credentials;
-        listed.retain(|info| info.state != CredentialState::Revoked && is_affected(target, info));
-        let is_outside = identity.renews_at().is_none();
-        // Otherwise there is nothing to confirm: the target is unknown, or revoked already.
-        if !listed.is_empty() || matches!(target, RevokeTarget::Key { .. }) || is_outside && is_name(target) {
-            let what = describe(client, target, &listed, (is_own, is_outside)).await;
-            let table = (!listed.is_empty()).then(|| credentials_table(&CredentialObject::sorted(&listed)));
-            let details: Vec<String> = table.iter().flat_map(|table| table.lines()).map(str::to_owned).collect();
-            confirm::deletion_with_details(&details, &what, yes, ui)?;
-        }
+    let (is_own, is_outside) = (is_identity(target, &route.identity), route.identity.renews_at().is_none());
+    // The command's own key may be a renewal of the one that is named.
+    let own_name = route.identity.principal().name();
+    let may_be_own =
+        is_own || !is_outside && matches!(target, RevokeTarget::Key { owner, .. } if owner.name == own_name);
+    let read = async {
+        let list = client.access_list().await?;
+        let known = KnownNames::collect(client, &list, route).await;
+        Ok((
+            list.credentials,
+            if let RevokeTarget::Name(name) = target { known.doubt_about_client(name) } else { None },
+        ))
+    };
+    let (mut listed, doubt) = match may_be_own || confirm::would_prompt(yes) {
+        true => read.await.map_err(|error| find::error(error, false).outcome(Outcome::NotApplied))?,
+        // A busy leader serves revocations first, so the list must not delay one for long.
+        false => tokio::time::timeout(LIST_TIMEOUT, read).await.ok().and_then(Result::ok).unwrap_or_default(),
+    };
+    listed.retain(|info| info.state != CredentialState::Revoked && is_affected(target, info));
+    let may_be_own = may_be_own || listed.iter().any(|info| info.name == own_name);
+    // An unlisted name has nothing to lose under an own authority. An unlisted key may have expired after a renewal.
+    if !listed.is_empty() || !is_name(target) || is_outside {
+        let what = describe(client, target, &listed, (is_own, may_be_own, is_outside));
+        let what = if confirm::would_prompt(yes) { what.await } else { String::new() };
+        let table = (!listed.is_empty()).then(|| credentials_table(&CredentialObject::sorted(&listed)));
+        let rows = table.iter().flat_map(|table| table.lines()).map(str::to_owned);
+        let details: Vec<String> = rows.chain(doubt.iter().map(ToString::to_string)).collect();
+        confirm::deletion_with_details(&details, &what, yes, ui)?;
     }
     match client.revoke(target).await {
-        Ok(revoked) => Ok(revoked),
+        Ok(revoked) => {
+            // The list omits expired keys and tokens.
+            let was_known = revoked.revoked.iter().any(|info| info.kind != CredentialKind::Name);
+            doubt
+                .filter(|doubt| doubt.is_team || !was_known)
+                .inspect(|doubt| ui.warn("unknown_name", &doubt.to_string()));
+            Ok(revoked)
+        }
         // The agents have accepted this identity a moment ago, and close its connection before they respond.
         Err(
             ClientError::NotAuthorised { .. }
             | ClientError::Failed(Failure { code: Code::NotAuthorised, effect: Effect::Unknown, .. }),
-        ) if is_own => {
+        ) if may_be_own => {
             let what = "this command's own certificate is revoked, so it cannot see which agents have confirmed that";
             ui.warn("unconfirmed", &format!("{what}; to see them, repeat it with another certificate"));
             listed.iter_mut().for_each(|info| info.state = CredentialState::Revoked);
-            let (confirmed, silent, made) = Default::default();
-            Ok(fields::Revoked { revoked: listed, confirmed, silent, rotated: false, is_rotation_due: false, made }
+            let (confirmed, silent, made, rotated, is_rotation_due, covers_renewals) = Default::default();
+            Ok(fields::Revoked { revoked: listed, confirmed, silent, rotated, is_rotation_due, made, covers_renewals }
                 .build())
         }
-        Err(error) => Err(explain(client, target, find::idempotent_error(error)).await),
+        Err(error) => Err(match (find::idempotent_error(error), doubt.and_then(|doubt| doubt.hint)) {
+            (error, Some(hint)) if error.exit == Exit::NotFound => CliError { hint, ..error },
+            (error, _) => error,
+        }),
     }
 }
 
@@ -170,22 +206,28 @@ async fn describe(
     client: &Client,
     target: &RevokeTarget,
     listed: &[CredentialInfo],
-    (is_own, is_outside): (bool, bool),
+    (is_own, may_be_own, is_outside): (bool, bool, bool),
 ) -> String {
     #[deny(clippy::wildcard_enum_match_arm)]
     let (mut what, agent) = match target {
         RevokeTarget::Name(name) if is_outside => (format!("every certificate and token of {name}"), Some(name)),
         RevokeTarget::Name(name) => (name.clone(), Some(name)),
         RevokeTarget::Key { id, owner, .. } => {
-            (format!("the key {id} of {}", owner.name), owner.is_agent().then_some(&owner.name))
+            (format!("the key {id} of {}", owner.name), (owner.is_agent() && !is_outside).then_some(&owner.name))
         }
         RevokeTarget::Id(short) => {
-            let is_agent = |info: &&CredentialInfo| info.role == Some(OwnerRole::Agent);
-            let current = listed.iter().filter(is_agent).find(|info| info.state != CredentialState::Renewed);
-            (hex::encode(short), current.map(|info| &info.name))
+            let of_agent = listed.iter().find(|info| info.role == Some(OwnerRole::Agent));
+            (hex::encode(short), of_agent.map(|info| &info.name))
         }
         _ => unlisted_variant(),
     };
+    let has_renewals = !is_name(target) && !is_outside && listed.iter().all(|info| info.kind == CredentialKind::Key);
+    if has_renewals {
+        what += " with its renewals";
+        if listed.is_empty() && matches!(target, RevokeTarget::Id(_)) {
+            what += "; it is not listed, but if it is an expired key of an agent, that agent is removed";
+        }
+    }
     let members = client.members().await.unwrap_or_default();
     if let Some(member) = members.iter().find(|member| Some(&member.name) == agent) {
         what += &format!(", and removes the agent {} from the cluster", member.name);
@@ -195,18 +237,10 @@ async fn describe(
     }
     if is_own {
         what += "; this command itself uses that certificate";
+    } else if may_be_own && has_renewals {
+        what += "; this command itself may use one of them";
     }
     format!("this permanently revokes {what}")
-}
-
-/// Adds a hint to the error for an unknown target.
-async fn explain(client: &Client, target: &RevokeTarget, error: CliError) -> CliError {
-    let (Exit::NotFound, RevokeTarget::Name(name)) = (error.exit, target) else { return error };
-    let listed = client.access_list().await.map(|listed| listed.credentials).unwrap_or_default();
-    match spelling::nearest(name, listed.iter().map(|info| info.name.as_str()).filter(|known| !known.is_empty())) {
-        Some(nearest) => CliError { hint: format!("did you mean {nearest}?"), ..error },
-        None => error,
-    }
 }
 
 fn print(result: &Revoked, ui: &Ui) -> Result<(), CliError> {
@@ -225,9 +259,7 @@ fn print(result: &Revoked, ui: &Ui) -> Result<(), CliError> {
             ui.line("the authority is rotated, because the agent held its key; join tokens are void")?;
         }
         if !made.is_empty() {
-            ui.line(
-                "\nthese were created with what is revoked, and stay valid; revoke those that you do not recognise:",
-            )?;
+            ui.line("\nthese stem from what is revoked, and stay valid; revoke those that you do not recognise:")?;
             ui.line(&credentials_table(&made))?;
         }
     }

@@ -16,7 +16,7 @@ pub(crate) enum AccessCommand {
 
 pub(crate) async fn run(global: &Global, command: &AccessCommand, ui: &Ui) -> Result<(), CliError> {
     match command {
-        AccessCommand::List => list::run(global, ui).await,
+        AccessCommand::List => list::run(global, false, ui).await,
         AccessCommand::Share(args) => share::run(global, args, ui).await,
     }
 }

@@ -28,6 +28,8 @@ pub(crate) enum TokenCommand {
     /// Create a token and print it; it cannot be shown again
     #[command(subcommand)]
     Create(TokenKind),
+    /// List the tokens that have not expired, and the revoked ones, without their secrets
+    List,
 }
 
 /// The kinds of token that `quorate token create` can create.
@@ -109,7 +111,8 @@ impl JoinArgs {
     }
 }
 
-pub(crate) async fn run(global: &Global, TokenCommand::Create(kind): &TokenCommand, ui: &Ui) -> Result<(), CliError> {
+pub(crate) async fn run(global: &Global, command: &TokenCommand, ui: &Ui) -> Result<(), CliError> {
+    let TokenCommand::Create(kind) = command else { return super::list::run(global, true, ui).await };
     let (options, arguments) = match kind {
         TokenKind::Agent(join) => {
             (join.limit(JoinTokenOptions::agent()), "agent --data /var/lib/quorate --join".into())

@@ -8,10 +8,10 @@ use quorate_certs::{Date, Validity, inspect, warns_from};
 use std::ffi::OsStr;
 use std::path::Path;
 
-/// Renews the identity in `certs` if it has expired or expires soon.
+/// Renews the identity in `certs` if it has expired, expires soon, or was issued by a clock that was ahead.
 pub(super) fn renew_if_expiring(certs: &Path) -> Result<(), CliError> {
     let Ok(certificate) = inspect(certs) else { return Ok(()) };
-    if Date::now() < warns_from(certificate.not_before, certificate.not_after) {
+    if (certificate.not_before..warns_from(certificate.not_before, certificate.not_after)).contains(&Date::now()) {
         return Ok(());
     }
     let ours = inspect(&authority_home()?.join(AUTHORITY));

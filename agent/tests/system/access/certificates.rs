@@ -1,7 +1,10 @@
 //! Tests certificates of an outside authority: those of teams, and those of revoked agents.
 
 use crate::harness::cluster::{Cluster, wait_until};
+use crate::harness::output::CommandOutput;
 use quorate::access::RevokeTarget;
+use quorate_certs::Role;
+use std::fs;
 use std::net::UdpSocket;
 
 #[test]
@@ -58,4 +61,30 @@ fn revoked_agent_exits_and_its_certificate_is_refused_without_retries() {
     // After a restart the agent has no connection to lose, and learns the reason from its failed handshakes.
     cluster.spawn_without_waiting(&revoked, cluster.agent_command(&revoked, "127.0.0.1:0", &[]));
     assert_eq!(cluster.wait_exit(&revoked), 78);
+}
+
+/// Both roots have the same name and key, so they differ only in their purpose.
+#[test]
+fn root_that_is_not_for_tls_is_refused_only_for_a_new_data_directory() {
+    let mut cluster = Cluster::of(1);
+    cluster.stop("n1");
+    cluster.authority().save(&cluster.path("authority")).unwrap();
+    let key = rcgen::KeyPair::from_pem(&fs::read_to_string(cluster.path("authority/ca.key")).unwrap()).unwrap();
+    let mut root = rcgen::CertificateParams::default();
+    root.distinguished_name = rcgen::DistinguishedName::new();
+    root.distinguished_name.push(rcgen::DnType::CommonName, format!("Quorate CA {}", cluster.id()));
+    root.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    root.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::CodeSigning];
+    let app = cluster.client_certs("app", Role::Read);
+    for dir in [&cluster.certs("n1"), &cluster.certs("n2"), &app] {
+        fs::write(dir.join("ca.pem"), root.self_signed(&key).unwrap().pem()).unwrap();
+    }
+
+    cluster.restart("n1", &[]);
+    cluster.wait_status("n1", "the problem", |status| status.codes.contains(&Some("E0188".into())));
+    let output = cluster.run_via_as("n1", &app, &["members"]);
+    assert!(output.ok().contains("n1") && output.err.contains("lacks serverAuth or clientAuth"), "{}", output.err);
+    let refused = CommandOutput::run(&mut cluster.agent_command("n2", "127.0.0.1:0", &["--bootstrap"]));
+    assert!(refused.code == 78 && refused.err.contains("a new data directory"), "{}", refused.err);
+    assert!(!cluster.data("n2").exists());
 }

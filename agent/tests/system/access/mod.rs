@@ -2,11 +2,13 @@
 
 mod authority;
 mod certificates;
+mod clocks;
 mod commands;
 mod departures;
 mod init_safeguards;
 mod joining;
 mod mistakes;
+mod naming;
 mod operations;
 mod released;
 mod renewal;

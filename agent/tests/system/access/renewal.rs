@@ -1,5 +1,6 @@
 //! Tests the renewal of agents' and clients' certificates: under load, after a crash, and with wrong clocks.
 
+use crate::access::clocks::{faketime, shift_clock};
 use crate::harness::cluster::wait_until;
 use crate::harness::output::CommandOutput;
 use crate::harness::own::{LARGE, OwnCluster, agents_without_log, released_programs};
@@ -18,11 +19,11 @@ use std::time::{Duration, Instant};
 const FOLLOW: [&str; 6] = ["tail", "-f", "-o", "0", "--format", "json"];
 const FILES: [&str; 3] = ["ca.pem", "cert.pem", "key.pem"];
 
-fn client(name: &str) -> JoinTokenOptions {
+pub(super) fn client(name: &str) -> JoinTokenOptions {
     JoinTokenOptions::client(Owner::new(name, OwnerRole::Append))
 }
 
-fn key_in(dir: &Path) -> KeyHash {
+pub(super) fn key_in(dir: &Path) -> KeyHash {
     Identity::load_for_renewal(dir).unwrap().key_hash()
 }
 
@@ -30,14 +31,14 @@ fn contents(dir: &Path) -> [Vec<u8>; 3] {
     FILES.map(|name| fs::read(dir.join(name)).unwrap())
 }
 
-fn copy(from: &Path, to: &Path) {
+pub(super) fn copy(from: &Path, to: &Path) {
     fs::create_dir(to).unwrap();
     FILES.iter().for_each(|name| _ = fs::copy(from.join(name), to.join(name)).unwrap());
 }
 
 /// Rotates the authority, and waits until all running agents have renewed.
 #[track_caller]
-fn rotate_and_renew_agents(cluster: &OwnCluster) {
+pub(super) fn rotate_and_renew_agents(cluster: &OwnCluster) {
     let generation = usize::try_from(cluster.rotate()).unwrap();
     for name in cluster.running() {
         let has_all_links = |identity: Identity| identity.chain().len() >= generation;
@@ -49,29 +50,12 @@ fn rotate_and_renew_agents(cluster: &OwnCluster) {
 
 /// Runs commands with `certs` until one has renewed its key.
 #[track_caller]
-fn renew_by_command(cluster: &OwnCluster, certs: &Path) -> KeyHash {
+pub(super) fn renew_by_command(cluster: &OwnCluster, certs: &Path) -> KeyHash {
     let old = key_in(certs);
     wait_until("a command renews the certificate", || {
         cluster.run_via_as("n1", certs, &["members"]).ok();
         Some(key_in(certs)).filter(|key| *key != old)
     })
-}
-
-/// Returns libfaketime, or `None` if the test must be skipped.
-fn faketime() -> Option<PathBuf> {
-    let dirs = fs::read_dir("/usr/lib").into_iter().flatten().flatten().map(|entry| entry.path());
-    let library = dirs.map(|dir| dir.join("faketime/libfaketimeMT.so.1")).find(|library| library.exists());
-    if library.is_none() {
-        assert!(std::env::var_os("QUORATE_REQUIRE_FAKETIME").is_none(), "install the package libfaketime");
-        println!("skipped: there is no libfaketime");
-    }
-    library
-}
-
-fn shift_clock(command: &mut Command, library: &Path, offset: &str) {
-    command.env("LD_PRELOAD", library).env("FAKETIME", offset).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
-    // Waits for a monotonic deadline must not be adjusted either.
-    command.env("FAKETIME_FORCE_MONOTONIC_FIX", "0").env("FAKETIME_DISABLE_SHM", "1");
 }
 
 #[test]
@@ -292,6 +276,7 @@ fn running_commands_outlive_their_first_certificates() {
             Background::start(&cluster, "own", cluster.command_via("n1", &app, &FOLLOW)),
             Background::start(&cluster, "borrowed", cluster.command(&FOLLOW)),
         ];
+        let mut monitor = Background::start(&cluster, "monitor", cluster.command(&["monitor"]));
         wait_until("both certificates have expired", || {
             (Date::now() > first.not_after().plus_seconds(1)).then_some(())
         });
@@ -303,6 +288,14 @@ fn running_commands_outlive_their_first_certificates() {
                 has_record(tail).then_some(true).or(tail.child.try_wait().unwrap().map(|_| false))
             })
         }) && key_in(&app) != first.key_hash()
+            && wait_until("the monitor ends or continues", || {
+                cluster.run_via(
+                    "n1",
+                    &["grant", &format!("round-{round}"), "read", "--lock", &Date::now().unix().to_string()],
+                );
+                let has_line = fs::read_to_string(&monitor.out).unwrap().contains(&format!("round-{round}"));
+                has_line.then_some(true).or(monitor.child.try_wait().unwrap().map(|_| false))
+            })
     };
     assert!((0..3).any(attempt));
 }

@@ -310,6 +310,8 @@ fn certs_verify_prints_one_line_per_corpus_certificate() {
         if good {
             assert_eq!((output.code, output.err.as_str()), (0, ""), "{name}");
             assert!(output.out.starts_with("ok "), "{name}: {}", output.out);
+        } else if start.contains("other TLS libraries refuse") {
+            assert!(output.code == 0 && output.out.starts_with("warning "), "{name}: {}", output.out);
         } else {
             assert!(output.out.starts_with("error "), "{name}: {}", output.out);
             assert_eq!(output.code, 9, "{name}");

@@ -147,7 +147,7 @@ pub(crate) const WAVES: [&[Row]; 6] = [
 /// The commands that change nothing in a running cluster.
 #[rustfmt::skip]
 pub(crate) const READS: &[&str] = &[
-    "access list", "autopilot explain", "autopilot state", "ca show", "consumer list", "consumer show", "doctor", "export",
+    "access list", "token list", "autopilot explain", "autopilot state", "ca show", "consumer list", "consumer show", "doctor", "export",
     "facts get", "kv export", "kv get", "kv list", "kv watch", "locks", "log pins", "machine list", "machine show",
     "members", "monitor", "query", "reachability", "rtt", "services", "status", "stream list", "tail", "top", "topic list",
     "topic show", "watch",

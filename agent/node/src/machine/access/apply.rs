@@ -1,16 +1,15 @@
 //! Validates and applies the commands of the access table.
 
 use super::delta::Delta;
-use super::rows::{Credential, Detail, IssuedKey, Revocation, Row};
+use super::rows::{Credential, Detail, IssuedKey, Row};
 use super::table::AccessTable;
 use crate::machine::access_command::{AccessChange, AccessCommand, Authority, Issue, Rejection};
 use crate::machine::registry::Command;
 use quorate_protocol::access::{
-    CredentialId, CredentialKind, NewToken, Owner, OwnerRole, REVOCATIONS_MAX, ROWS_MAX, RevokeTarget, RowKey,
+    CredentialId, CredentialKind, LEVEL_RENEWAL_CHAINS, NewToken, Owner, OwnerRole, ROWS_MAX, RowKey,
     TEAM_SHARE_PERCENT_DEFAULT,
 };
 use quorate_protocol::codec;
-use quorate_protocol::unlisted_variant;
 use quorate_raft::{Wall, mutant};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -22,15 +21,15 @@ const TOKEN_TTL_SECS: RangeInclusive<u64> = 1..=TEN_YEARS_SECS;
 const CERT_TTL_SECS: RangeInclusive<u64> = 10..=TEN_YEARS_SECS;
 
 impl AccessTable {
-    /// Returns whether `change` would change the table, or why it cannot be applied.
-    pub(crate) fn check(&self, change: &AccessChange) -> Result<bool, Rejection> {
-        self.after(change).map(|next| next.is_some())
+    /// Returns whether `change` would change the table at the feature level `level`, or why it cannot be applied.
+    pub(crate) fn check(&self, change: &AccessChange, level: u32) -> Result<bool, Rejection> {
+        self.after(change, level).map(|next| next.is_some())
     }
 
-    /// Applies the command of a registry entry. `time` is that of the entry.
-    pub fn apply_registry_command(&mut self, time: Wall, command: &Command) {
+    /// Applies the command of a registry entry. `time` is that of the entry, and `level` the log's feature level.
+    pub fn apply_registry_command(&mut self, time: Wall, level: u32, command: &Command) {
         match command {
-            Command::Access(change) => self.apply_change(time, change),
+            Command::Access(change) => self.apply_change(time, level, change),
             Command::Register(registration) => self.apply_registration(time, &registration.name, registration.node),
             Command::Depart { node } | Command::Forget { node, .. } | Command::Remove { node, .. } => {
                 self.apply_departure(time, *node);
@@ -40,8 +39,8 @@ impl AccessTable {
     }
 
     /// Applies a committed change, unless it is rejected.
-    pub(super) fn apply_change(&mut self, time: Wall, change: &AccessChange) {
-        if let Ok(Some(next)) = self.after(change) {
+    pub(super) fn apply_change(&mut self, time: Wall, level: u32, change: &AccessChange) {
+        if let Ok(Some(next)) = self.after(change, level) {
             *self = next;
             self.raise_version(time);
         }
@@ -74,9 +73,9 @@ impl AccessTable {
     }
 
     /// Returns the table after `change`, or `None` if that has no effect.
-    fn after(&self, change: &AccessChange) -> Result<Option<Self>, Rejection> {
+    fn after(&self, change: &AccessChange, level: u32) -> Result<Option<Self>, Rejection> {
         let mut next = self.clone();
-        next.execute(change)?;
+        next.execute(change, level)?;
         if next == *self {
             return Ok(None);
         }
@@ -84,15 +83,18 @@ impl AccessTable {
         if matches!(change.command, AccessCommand::Import { .. }) {
             return Ok(Some(next));
         }
-        next.remove_expired(change.now);
-        if next.row_count() > ROWS_MAX.max(self.row_count()) {
+        // The clock may be wrong. A certificate whose row is gone would work again later, and no name would revoke it.
+        let keeps_expired = level >= LEVEL_RENEWAL_CHAINS && !mutant!(ExpiredCredentialsRemoved);
+        next.remove_expired(change.now, if keeps_expired { ROWS_MAX } else { 0 });
+        let rows_before = self.row_count(if keeps_expired { change.now } else { i64::MIN });
+        if next.row_count(change.now) > ROWS_MAX.max(rows_before) {
             return Err(Rejection::Full);
         }
         next.limit_revocations(change.now)?;
         Ok(Some(next))
     }
 
-    fn execute(&mut self, AccessChange { by, now, command }: &AccessChange) -> Result<(), Rejection> {
+    fn execute(&mut self, AccessChange { by, now, command }: &AccessChange, level: u32) -> Result<(), Rejection> {
         match command {
             AccessCommand::Init { authority, cert_ttl_secs, node, key, expires } => {
                 if self.authority().is_some() {
@@ -108,7 +110,7 @@ impl AccessTable {
                 self.add(Credential { id: *key, owner, by: by.clone(), created: *now, expires: *expires, detail });
             }
             AccessCommand::AddToken(token) => self.add_token(token, by, *now)?,
-            AccessCommand::Issue(issue) => self.issue(issue, *now)?,
+            AccessCommand::Issue(issue) => self.issue(issue, *now, level)?,
             AccessCommand::Reused(id) => {
                 // The mark must outlive the copied key, so it is set on the successors too.
                 let mut next = Some(*id);
@@ -117,7 +119,7 @@ impl AccessTable {
                     next = self.credential(&id).and_then(Credential::successor);
                 }
             }
-            AccessCommand::Revoke { target, .. } => self.revoke(target, by)?,
+            AccessCommand::Revoke { target, .. } => self.revoke(target, by, level)?,
             AccessCommand::Retire { node } => {
                 self.head_mut().departed.remove(node);
                 self.revoke_all(by, |it| it.key().is_some_and(|key| key.node == Some(*node)));
@@ -190,13 +192,13 @@ impl AccessTable {
         Ok(())
     }
 
-    fn issue(&mut self, Issue { proof, key, name }: &Issue, now: i64) -> Result<(), Rejection> {
+    fn issue(&mut self, Issue { proof, key, name }: &Issue, now: i64, level: u32) -> Result<(), Rejection> {
         let generation = self.authority().ok_or(Rejection::OutsideAuthority)?.generation;
         if self.revocation(proof).is_some() || self.revocation(key).is_some() {
             return Err(Rejection::Revoked);
         }
         let origin = self.credential(proof).ok_or(Rejection::Unknown)?.clone();
-        if origin.expires < now && !origin.is_agent_key() {
+        if self.has_expired(&origin, now) {
             return Err(Rejection::Expired);
         }
         if origin.key().and_then(|it| it.node).is_some_and(|node| self.head().departed.contains(&node)) {
@@ -233,7 +235,12 @@ impl AccessTable {
                 (origin.owner.clone(), IssuedKey { generation, origin: Some(*proof), ..present.clone() })
             }
         };
-        let expires = later(now, issued.cert_ttl_secs);
+        let mut expires = later(now, issued.cert_ttl_secs);
+        // The clock has gone back. If it is behind, the certificate may have expired once it is corrected, and the client
+        // must still be able to renew it. Later renewals inherit nothing, because the clock may have been ahead instead.
+        if level >= LEVEL_RENEWAL_CHAINS && now < origin.created && origin.key().is_some() && !owner.is_agent() {
+            expires = expires.max(origin.expires);
+        }
         self.add(Credential { id: *key, owner, by: origin.by, created: now, expires, detail: Detail::Key(issued) });
         Ok(())
     }
@@ -250,71 +257,6 @@ impl AccessTable {
         let expires = later(now, key.cert_ttl_secs);
         (listed.created, listed.expires) = (listed.created.min(now), listed.expires.max(expires));
         Ok(())
-    }
-
-    fn revoke(&mut self, target: &RevokeTarget, by: &str) -> Result<(), Rejection> {
-        target.check().map_err(Rejection::Invalid)?;
-        #[deny(clippy::wildcard_enum_match_arm)]
-        match target {
-            RevokeTarget::Name(name) => {
-                self.revoke_all(by, |it| it.owner.name == *name);
-                for id in self.ids(|it| it.by == *name && matches!(it.detail, Detail::JoinToken { uses_left: 1.., .. }))
-                {
-                    self.revoke_one(&id, by, Some(name.clone()));
-                }
-                if self.authority().is_none() && self.ban(name).is_none() {
-                    self.insert(Row::Ban { name: name.clone(), by: by.into() });
-                }
-            }
-            RevokeTarget::Id(short) => self.revoke_all(by, |it| it.id.short() == *short),
-            RevokeTarget::Key { id, owner, expires } => {
-                self.revoke_one(id, by, None);
-                if self.revocation(id).is_none() {
-                    let (id, kind, owner, by) = (*id, CredentialKind::Key, owner.clone(), by.into());
-                    let revocation = Revocation { id, kind, owner, expires: *expires, by, creator: None, closes: None };
-                    self.insert(Row::Revocation(revocation));
-                }
-            }
-            _ => unlisted_variant(),
-        }
-        let revoked: Vec<Revocation> = self.revocations_of(target).cloned().collect();
-        let is_banned = matches!(target, RevokeTarget::Name(name) if self.ban(name).is_some());
-        if revoked.is_empty() && !is_banned {
-            return Err(Rejection::Unknown);
-        }
-        let closes = self.authority().map(|authority| authority.generation);
-        for revocation in revoked.into_iter().filter(|it| it.owner.is_agent() && it.closes.is_none()) {
-            if self.head().holders.values().any(|holder| *holder == revocation.owner.name) {
-                self.head_mut().is_rotation_due = !mutant!(RevokedHolderNotRotated);
-                self.insert(Row::Revocation(Revocation { closes, ..revocation }));
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns the revocations that `target` refers to.
-    #[deny(clippy::wildcard_enum_match_arm)]
-    pub(crate) fn revocations_of<'a>(&'a self, target: &'a RevokeTarget) -> impl Iterator<Item = &'a Revocation> {
-        self.revocations().filter(move |it| match target {
-            RevokeTarget::Name(name) => it.owner.name == *name || it.creator.as_ref() == Some(name),
-            RevokeTarget::Id(short) => it.id.short() == *short,
-            RevokeTarget::Key { id, .. } => it.id == *id,
-            _ => unlisted_variant(),
-        })
-    }
-
-    pub(super) fn revoke_all(&mut self, by: &str, selects: impl Fn(&Credential) -> bool) {
-        for id in self.ids(selects) {
-            self.revoke_one(&id, by, None);
-        }
-    }
-
-    fn revoke_one(&mut self, id: &CredentialId, by: &str, creator: Option<String>) {
-        let Some(it) = self.credential(id) else { return };
-        let (kind, owner, expires) = (it.kind(), it.owner.clone(), it.expires);
-        self.remove(&RowKey::Credential(*id));
-        let revocation = Revocation { id: *id, kind, owner, expires, by: by.into(), creator, closes: None };
-        self.insert(Row::Revocation(revocation));
     }
 
     fn rotate(&mut self, authority: &Authority, holders: &BTreeMap<u64, String>) -> Result<(), Rejection> {
@@ -339,36 +281,21 @@ impl AccessTable {
         Ok(())
     }
 
-    /// Removes the expired credentials, except an agent's two newest keys. It needs the older one if it never received
-    /// the certificate for the newer.
-    fn remove_expired(&mut self, now: i64) {
-        let is_needed = |it: &Credential| {
-            let is_newest = |id| self.credential(&id).is_some_and(|next| next.successor().is_none());
-            it.is_agent_key() && it.successor().is_none_or(is_newest)
-        };
-        for id in self.ids(|it| it.expires < now && !is_needed(it)) {
-            self.remove(&RowKey::Credential(id));
+    /// Removes the expired credentials that exceed `kept_max`, earliest expiry first.
+    fn remove_expired(&mut self, now: i64, kept_max: usize) {
+        let expired = self.credentials().filter(|it| self.has_expired(it, now));
+        let mut expired: Vec<_> = expired.map(|it| (it.expires, it.id)).collect();
+        let excess = expired.len().saturating_sub(kept_max);
+        if excess > 0 {
+            expired.select_nth_unstable(excess - 1);
+            expired[..excess].iter().for_each(|(_, id)| self.remove(&RowKey::Credential(*id)));
         }
     }
 
-    /// Removes as many revocations of expired credentials as the limit requires, oldest first.
-    fn limit_revocations(&mut self, now: i64) -> Result<(), Rejection> {
-        let excess = (self.revocations().count() + self.ban_count()).saturating_sub(REVOCATIONS_MAX);
-        if excess == 0 {
-            return Ok(());
-        }
-        let mut expired: Vec<_> =
-            self.revocations().filter(|it| it.expires < now).map(|it| (it.expires, it.id)).collect();
-        expired.sort_unstable();
-        for (_, id) in expired.get(..excess).ok_or(Rejection::TooManyRevocations)? {
-            self.remove(&RowKey::Revocation(*id));
-        }
-        Ok(())
-    }
-
-    /// Returns the number of rows that count against [`ROWS_MAX`]. A renewal does not raise it.
-    fn row_count(&self) -> usize {
-        self.grant_count() + self.credentials().filter(|it| it.successor().is_none()).count()
+    /// Returns the number of rows that count against [`ROWS_MAX`] at the time `now`. A renewal does not raise it.
+    fn row_count(&self, now: i64) -> usize {
+        let is_counted = |it: &&Credential| it.successor().is_none() && !self.has_expired(it, now);
+        self.grant_count() + self.credentials().filter(is_counted).count()
     }
 
     pub(super) fn ids(&self, selects: impl Fn(&Credential) -> bool) -> Vec<CredentialId> {

@@ -6,12 +6,13 @@
 mod apply;
 mod delta;
 mod handover;
+mod revoke;
 mod rows;
 mod table;
 
 pub use super::access_command::{AccessChange, AccessCommand, Authority, Issue, Rejection};
 pub use delta::Delta;
-pub use rows::{Credential, Detail, Revocation, Row};
+pub use rows::{Credential, Detail, IssuedKey, Revocation, Row};
 pub use table::AccessTable;
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ pub struct Credential {
     /// The name that created the token. A key inherits it from its token or predecessor.
     pub by: String,
     pub created: i64,
-    /// The last second of validity. For a key, that of its latest certificate.
+    /// The last second of validity. For a key, no earlier than that of any of its certificates.
     pub expires: i64,
     pub detail: Detail,
 }
@@ -54,6 +54,7 @@ pub enum Detail {
 pub struct IssuedKey {
     /// The generation of the authority that signed the latest certificate.
     pub generation: u32,
+    /// How long each certificate for this key is valid.
     pub cert_ttl_secs: u64,
     /// The join token or the previous key. `None` for the key of the first agent.
     pub(crate) origin: Option<CredentialId>,
@@ -130,6 +131,9 @@ pub struct Revocation {
     pub creator: Option<String>,
     /// The generation of the authority that must be closed, because the owner held its key.
     pub closes: Option<u32>,
+    /// For a key that was revoked with all its renewals, an id that their revocations have in common.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chain: Option<CredentialId>,
 }
 
 impl Revocation {

@@ -84,8 +84,16 @@ impl AccessTable {
     }
 
     /// Returns whether `proof` may open a connection to join or renew. The leader decides about the request itself.
-    pub fn may_enrol(&self, proof: &CredentialId) -> bool {
-        self.credential(proof).is_some_and(|it| it.detail != super::rows::Detail::ApiToken)
+    pub fn may_enrol(&self, proof: &CredentialId, now: i64) -> bool {
+        self.credential(proof)
+            .is_some_and(|it| it.detail != super::rows::Detail::ApiToken && !self.has_expired(it, now))
+    }
+
+    /// Returns whether `credential` is of no more use at the time `now`. An agent can renew with its two newest keys at
+    /// any time. It needs the older one if it never received the certificate for the newer.
+    pub fn has_expired(&self, credential: &Credential, now: i64) -> bool {
+        let is_newest = |id| self.credential(&id).is_some_and(|next| next.successor().is_none());
+        credential.expires < now && !(credential.is_agent_key() && credential.successor().is_none_or(is_newest))
     }
 
     /// Returns whether `proof` is the key of an agent, or a join token for agents.

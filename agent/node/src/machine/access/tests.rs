@@ -1,12 +1,12 @@
 //! Tests of the access table.
 
-use super::{AccessTable, Delta, Row};
+use super::{AccessTable, Credential, Delta, Detail, Row};
 use crate::machine::access_command::{AccessChange, AccessCommand, Authority, Issue, Rejection};
 use crate::machine::traits::Machine;
 use proptest::prelude::*;
 use quorate_protocol::access::{
-    AccessRequest, CredentialId, Grant, JoinTerms, NewToken, Owner, OwnerRole, REVOCATIONS_MAX, ROWS_MAX, Resource,
-    RevokeTarget, Right,
+    AccessRequest, CredentialId, Grant, JoinTerms, LEVEL_ACCESS, LEVEL_RENEWAL_CHAINS, NewToken, Owner, OwnerRole,
+    REVOCATIONS_MAX, ROWS_MAX, Resource, RevokeTarget, Right, RowKey,
 };
 use quorate_protocol::codec;
 use quorate_raft::Wall;
@@ -23,9 +23,13 @@ fn authority(generation: u32) -> Authority {
 }
 
 fn run(table: &mut AccessTable, now: i64, command: AccessCommand) -> Result<bool, Rejection> {
+    run_at_level(table, LEVEL_RENEWAL_CHAINS, now, command)
+}
+
+fn run_at_level(table: &mut AccessTable, level: u32, now: i64, command: AccessCommand) -> Result<bool, Rejection> {
     let (change, before) = (AccessChange { by: "a".into(), now, command }, table.clone());
-    let result = table.check(&change);
-    table.apply_change(Wall(0), &change);
+    let result = table.check(&change, level);
+    table.apply_change(Wall(0), level, &change);
     assert_eq!(table.version() > before.version(), result == Ok(true));
     assert_eq!(Delta::between(&before, table).apply_to(&before).as_ref(), Some(&*table));
     result
@@ -98,9 +102,114 @@ fn key_is_renewed_once_and_only_an_agent_renews_after_expiry() {
     assert_eq!(run(&mut table, TTL / 2, issue(3, 4, "")), Ok(true));
     assert_eq!(run(&mut table, TTL / 2, issue(3, 5, "")), Err(Rejection::AlreadyRenewed));
     assert_eq!(run(&mut table, 9 * TTL, issue(4, 5, "")), Err(Rejection::Expired));
-    assert_eq!(run(&mut table, 9 * TTL, issue(1, 6, "")), Ok(true));
+    assert_eq!(run_at_level(&mut table, LEVEL_ACCESS, 9 * TTL, issue(1, 6, "")), Ok(true));
     assert_eq!(table.credentials().map(|it| it.id).collect::<Vec<_>>(), [id(1), id(6)], "expired rows are removed");
     assert_eq!(run(&mut table, 99 * TTL, issue(1, 6, "")), Ok(true), "the first certificate never arrived");
+}
+
+/// Returns a table in which the client `app` has logged in twice with the token 2. The key 3 was renewed to 4 and 5, and the
+/// key 6 was never renewed.
+fn renewed_twice() -> AccessTable {
+    let mut table = initialized();
+    let logins = [join_token(2, "app", OwnerRole::Read, 2), issue(2, 3, ""), issue(2, 6, "")].map(|it| (0, it));
+    for (now, command) in logins.into_iter().chain([(TTL / 3, issue(3, 4, "")), (2 * TTL / 3, issue(4, 5, ""))]) {
+        assert_eq!(run(&mut table, now, command), Ok(true));
+    }
+    table
+}
+
+fn revoke_id(number: u8) -> AccessCommand {
+    AccessCommand::Revoke { target: RevokeTarget::Id(id(number).short()), agent: None }
+}
+
+fn revoked(table: &AccessTable) -> Vec<u8> {
+    table.revocations().map(|it| it.id.0[0]).collect()
+}
+
+#[test]
+fn revoking_any_key_of_a_chain_revokes_the_chain_but_no_other_login() {
+    for number in 3..=5 {
+        let key = RevokeTarget::Key { id: id(number), owner: Owner::new("app", OwnerRole::Read), expires: 0 };
+        for target in [RevokeTarget::Id(id(number).short()), key] {
+            let (mut table, command) = (renewed_twice(), AccessCommand::Revoke { target: target.clone(), agent: None });
+            assert_eq!(run(&mut table, 9 * TTL, command.clone()), Ok(true));
+            assert_eq!((revoked(&table), table.revocations_of(&target).count()), (vec![3, 4, 5], 3));
+            assert_eq!(run(&mut table, 9 * TTL, command), Ok(false));
+            assert_eq!(run(&mut table, 9 * TTL, revoke_id(4)), Ok(false));
+        }
+    }
+    let mut table = renewed_twice();
+    run(&mut table, 0, revoke_id(2)).unwrap();
+    assert_eq!(revoked(&table), [2], "a token is no key");
+    run(&mut table, 0, revoke_id(6)).unwrap();
+    assert_eq!(revoked(&table), [2, 6]);
+}
+
+#[test]
+fn chain_is_followed_across_a_key_that_an_earlier_level_has_revoked() {
+    for number in 3..=5 {
+        let mut table = renewed_twice();
+        run_at_level(&mut table, LEVEL_ACCESS, TTL - 1, revoke_id(4)).unwrap();
+        assert_eq!((revoked(&table), table.revocation(&id(4)).unwrap().chain), (vec![4], None));
+        assert_eq!(run(&mut table, TTL - 1, revoke_id(number)), Ok(true));
+        assert_eq!(revoked(&table), [3, 4, 5]);
+    }
+}
+
+#[test]
+fn credentials_outlast_a_clock_that_is_ahead_and_cannot_be_used_meanwhile() {
+    let (mut table, later) = (renewed_twice(), 100 * TTL);
+    for (from, to) in [(1, 7), (7, 8)] {
+        assert_eq!(run(&mut table, later, issue(from, to, "")), Ok(true));
+    }
+    let usable = |now| [1, 2, 5, 7].map(|number| table.may_enrol(&id(number), now));
+    assert_eq!((usable(later), usable(0)), ([false, false, false, true], [true; 4]));
+    assert!(!table.is_listed(&id(5), &Owner::new("app", OwnerRole::Read), later));
+    for proof in [1, 2, 5] {
+        assert_eq!(run(&mut table, later, issue(proof, 9, "")), Err(Rejection::Expired));
+    }
+    assert_eq!(run(&mut table, 0, revoke("app")), Ok(true));
+    assert_eq!(revoked(&table), [2, 3, 4, 5, 6]);
+}
+
+#[test]
+fn client_renews_a_certificate_from_a_clock_that_was_behind() {
+    let mut table = renewed_twice();
+    assert_eq!(run(&mut table, -100 * TTL, issue(6, 7, "")), Ok(true));
+    assert_eq!(run(&mut table, TTL + 1, issue(7, 8, "")), Err(Rejection::Expired), "its predecessor has expired too");
+    assert_eq!(run(&mut table, TTL, issue(7, 8, "")), Ok(true));
+}
+
+#[test]
+fn expiry_from_a_clock_that_was_ahead_passes_to_one_renewal_only() {
+    let mut table = initialized();
+    let ahead = [join_token(2, "app", OwnerRole::Read, 1), issue(2, 3, "")].map(|it| (100 * TTL, it));
+    for (now, command) in ahead.into_iter().chain([(0, issue(3, 4, "")), (TTL / 2, issue(4, 5, ""))]) {
+        assert_eq!(run(&mut table, now, command), Ok(true));
+    }
+    assert_eq!(run(&mut table, 2 * TTL, issue(5, 6, "")), Err(Rejection::Expired));
+}
+
+#[test]
+fn chain_is_followed_across_a_key_whose_row_is_gone() {
+    let mut table = renewed_twice();
+    table.remove(&RowKey::Credential(id(4)));
+    assert_eq!(run(&mut table, 0, revoke_id(3)), Ok(true));
+    assert_eq!(revoked(&table), [3, 5]);
+}
+
+#[test]
+fn expired_credentials_have_a_limit_of_their_own() {
+    let mut table = initialized();
+    let token = |number: usize| {
+        let id = CredentialId(std::array::from_fn(|at| (number >> (at % 4 * 8)) as u8 ^ at as u8));
+        let (owner, expires) = (Owner::new("web", OwnerRole::Read), -(number as i64) - 1);
+        Credential { id, owner, by: "a".into(), created: 0, expires, detail: Detail::ApiToken }
+    };
+    (0..ROWS_MAX + 2).for_each(|number| table.add(token(number)));
+    assert_eq!(run(&mut table, 0, join_token(2, "app", OwnerRole::Read, 1)), Ok(true));
+    let is_kept = |number| table.credential(&token(number).id).is_some();
+    assert_eq!([0, ROWS_MAX - 1, ROWS_MAX, ROWS_MAX + 1].map(is_kept), [true, true, false, false]);
 }
 
 #[test]
@@ -190,7 +299,7 @@ fn fuzzed_requests_commands_and_tables_are_applied_or_rejected() {
         let _ = codec::decode::<AccessRequest>(&bytes, "");
         let mut table = AccessTable::decode(&bytes).unwrap_or_else(|_| table.clone());
         for change in changes.iter().chain([&bytes]).filter_map(|bytes| codec::decode(bytes, "").ok()) {
-            table.apply_change(Wall(0), &change);
+            table.apply_change(Wall(0), LEVEL_ACCESS + u32::from(*which % 2), &change);
         }
         assert_eq!(AccessTable::decode(&table.encode()), Ok(table));
     });

@@ -184,3 +184,39 @@ impl LocalCopy {
         cx.send(leader, Class::Peer, PeerMessage::Access(Box::new(report)));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::access::{Credential, Detail, IssuedKey, Revocation, Row};
+    use quorate_protocol::access::{
+        CredentialId, CredentialKind, Grant, Owner, OwnerRole, REVOCATIONS_MAX, ROWS_MAX, Resource, Right,
+    };
+
+    /// The table has the most grants, expired keys and revocations, each with the longest names.
+    #[test]
+    fn largest_table_fits_into_a_delta() {
+        let (id, label) = (CredentialId([255; 32]), "x".repeat(63));
+        let (by, max) = (format!("{label}/{label}"), Some(id));
+        let owner = Owner::new(&by, OwnerRole::Append);
+        let size = |row: Row| codec::encode_named(&row).len();
+        let grants = (0..).map(|len| Grant::new(&label, Right::Write, Resource::Key, "x".repeat(len)).in_store(&label));
+        let grant = grants.take_while(|grant| grant.check().is_ok()).last().unwrap();
+        let (cert_ttl_secs, node, expires) = (u64::MAX, Some(u64::MAX), i64::MAX);
+        let key = IssuedKey { generation: u32::MAX, cert_ttl_secs, origin: max, successor: max, is_reused: true, node };
+        let key = Credential {
+            id,
+            owner: owner.clone(),
+            by: by.clone(),
+            created: expires,
+            expires,
+            detail: Detail::Key(key),
+        };
+        let (kind, creator) = (CredentialKind::JoinToken, Some(by.clone()));
+        let revocation =
+            Revocation { id, kind, owner, expires, by: by.clone(), creator, closes: Some(u32::MAX), chain: max };
+        let total = ROWS_MAX * (size(Row::Grant { grant, by }) + size(Row::Credential(key)))
+            + REVOCATIONS_MAX * size(Row::Revocation(revocation));
+        assert!(total < DELTA_BYTES_MAX, "{total}");
+    }
+}

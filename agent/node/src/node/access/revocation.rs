@@ -1,6 +1,6 @@
 //! Validates revocations, which also remove a revoked agent, and revokes the keys of agents that have departed.
 
-use super::verdict::{Pending, Verdict, change, rejected, unix_time, write};
+use super::verdict::{Pending, Verdict, change, check, rejected, unix_time, write};
 use crate::machine::access::{AccessChange, AccessCommand, AccessTable, Credential, Rejection, Revocation};
 use crate::node::failures::not_applied;
 use crate::node::group::Group;
@@ -10,16 +10,19 @@ use quorate_protocol::fields;
 use quorate_protocol::limits::printable;
 use quorate_protocol::unlisted_variant;
 use quorate_raft::{Mono, NodeId};
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The maximum length of each list of credentials in a response.
 const LISTED_MAX: usize = 1_000;
 /// How long a departed agent that is still connected may take to learn of its removal, and to announce it by gossip.
 const DEPARTURE_GRACE: Duration = Duration::from_secs(3);
+/// Below feature level 10, a clock that was ahead may have removed the row of a certificate that is still valid.
+const UNKNOWN_HINT: &str = "`quorate access list` shows the names and ids; if an own authority has issued a certificate \
+                            that is not listed and still connects, `quorate ca rotate` locks it out";
 
 pub(super) fn revoke(group: &Group<'_>, pending: &Pending, target: &RevokeTarget) -> Verdict {
-    let table = &group.state.access;
     // After the revocation is applied, the name may be given to a new key, which this request must not revoke.
     if pending.request.applied.is_some() {
         return applied(group, target);
@@ -27,10 +30,10 @@ pub(super) fn revoke(group: &Group<'_>, pending: &Pending, target: &RevokeTarget
     let agent = agent_of(group, target);
     let command = AccessCommand::Revoke { target: target.clone(), agent: agent.clone() };
     let change = change(group, &pending.request.caller, command);
-    match table.check(&change) {
+    match check(group, &change) {
         Err(Rejection::Unknown) => {
             let what = format!("the cluster knows no key or token of {}", describe(target));
-            Verdict::Refused(not_applied(Code::NotFound, what, "`quorate access list` shows the names and ids"))
+            Verdict::Refused(not_applied(Code::NotFound, what, UNKNOWN_HINT))
         }
         Err(rejection) => Verdict::Refused(rejected(&rejection)),
         Ok(false) if agent.is_none() => applied(group, target),
@@ -57,16 +60,13 @@ fn describe(target: &RevokeTarget) -> String {
 ///
 /// With an outside authority, the cluster does not know which key an agent uses. Revoking one key then removes no member.
 fn agent_name(group: &Group<'_>, target: &RevokeTarget) -> Option<String> {
-    let table = &group.state.access;
-    let newest_of_agent =
-        |it: &Credential| (it.is_agent_key() && it.successor().is_none()).then(|| it.owner.name.clone());
-    #[deny(clippy::wildcard_enum_match_arm)]
-    match target {
-        RevokeTarget::Name(name) => Some(name.clone()),
-        RevokeTarget::Id(short) => table.credentials_with(*short).find_map(newest_of_agent),
-        RevokeTarget::Key { id, .. } => table.credential(id).and_then(newest_of_agent),
-        _ => unlisted_variant(),
+    if let RevokeTarget::Name(name) = target {
+        return Some(name.clone());
     }
+    let table = &group.state.access;
+    let covered = table.covered_by(target, group.state.registry.level());
+    let mut keys = covered.iter().filter_map(|id| table.credential(id));
+    keys.find(|it| it.is_agent_key() && it.successor().is_none()).map(|it| it.owner.name.clone())
 }
 
 /// Returns the registered member that `target` belongs to, with its name.
@@ -113,7 +113,11 @@ fn applied(group: &Group<'_>, target: &RevokeTarget) -> Verdict {
     let open = table.authority().map(|authority| authority.generation);
     let closes = table.revocations_of(target).filter_map(|it| it.closes).max();
     let ban = if let RevokeTarget::Name(name) = target { table.ban(name).and_then(|row| row.info(now)) } else { None };
-    let revoked = ban.into_iter().chain(table.revocations_of(target).map(Revocation::info));
+    let mut rows: Vec<_> = table.revocations_of(target).collect();
+    // A long chain of expired keys must not displace the valid ones from the response.
+    rows.sort_by_key(|it| Reverse(it.expires));
+    let covers_renewals = !matches!(target, RevokeTarget::Name(_)) && rows.iter().any(|it| it.chain.is_some());
+    let revoked = ban.into_iter().chain(rows.into_iter().map(Revocation::info));
     Verdict::Done(AccessResponse::Revoked(
         fields::Revoked {
             revoked: revoked.take(LISTED_MAX).collect(),
@@ -121,7 +125,9 @@ fn applied(group: &Group<'_>, target: &RevokeTarget) -> Verdict {
             silent: Vec::new(),
             rotated: closes.is_some() && closes < open,
             is_rotation_due: closes.is_some() && closes == open,
+            covers_renewals,
             made: made_by(table, target)
+                .into_iter()
                 .filter(|it| it.expires >= now)
                 .map(|it| it.info(now))
                 .take(LISTED_MAX)
@@ -131,17 +137,18 @@ fn applied(group: &Group<'_>, target: &RevokeTarget) -> Verdict {
     ))
 }
 
-fn made_by<'a>(table: &'a AccessTable, target: &'a RevokeTarget) -> impl Iterator<Item = &'a Credential> {
-    table.credentials().filter(move |it| {
-        let origin = it.key().and_then(|key| key.origin);
-        #[deny(clippy::wildcard_enum_match_arm)]
-        match target {
-            RevokeTarget::Name(name) => it.by == *name && it.successor().is_none() && !it.is_used_up(),
-            RevokeTarget::Id(short) => origin.is_some_and(|origin| origin.short() == *short),
-            RevokeTarget::Key { id, .. } => origin == Some(*id),
-            _ => unlisted_variant(),
-        }
-    })
+/// Returns the credentials that are not revoked, but stem from `target` or precede it.
+fn made_by<'a>(table: &'a AccessTable, target: &RevokeTarget) -> Vec<&'a Credential> {
+    if let RevokeTarget::Name(name) = target {
+        return table
+            .credentials()
+            .filter(|it| it.by == *name && it.successor().is_none() && !it.is_used_up())
+            .collect();
+    }
+    let mut ids: BTreeSet<_> = table.revocations_of(target).map(|it| it.id).collect();
+    let is_exchanged = |it: &&Credential| it.key().and_then(|key| key.origin).is_some_and(|id| ids.contains(&id));
+    ids.extend(table.credentials().filter(is_exchanged).map(|it| it.id).collect::<Vec<_>>());
+    table.with_renewals(ids).iter().filter_map(|id| table.credential(id)).collect()
 }
 
 /// Revokes the keys of the agents that have left or were removed, once the Raft group no longer needs them.
@@ -163,7 +170,7 @@ impl Departures {
             }
             let change = change(group, &group.host.options.name, AccessCommand::Retire { node });
             let why = format!("revoking the keys of {}, which is no longer a member", group.name_of(node));
-            (table.check(&change) == Ok(true)).then_some((change, why))
+            (check(group, &change) == Ok(true)).then_some((change, why))
         })
     }
 }

@@ -1,7 +1,7 @@
 //! Validates the requests about tokens and grants, and answers queries.
 
 use super::revocation;
-use super::verdict::{Pending, Request, Verdict, change, rejected, unix_time, write};
+use super::verdict::{Pending, Request, Verdict, change, check, rejected, unix_time, write};
 use crate::machine::access::{AccessCommand, Rejection, Row};
 use crate::node::failures::not_leading;
 use crate::node::group::Group;
@@ -36,6 +36,9 @@ pub(super) fn validate(group: &Group<'_>, pending: &Pending) -> Verdict {
 fn list(group: &Group<'_>, after: Option<&RowKey>) -> ListPage {
     let (mut page, mut bytes, now) = (ListPage::default(), 0, unix_time(group));
     for row in group.state.access.rows_after(after) {
+        if matches!(&row, Row::Credential(it) if group.state.access.has_expired(it, now)) {
+            continue;
+        }
         bytes += ROW_BYTES;
         page.credentials.extend(row.info(now));
         if let Row::Grant { grant, .. } = &row {
@@ -79,7 +82,7 @@ fn rotate(group: &Group<'_>, generation: u32) -> Verdict {
 
 fn create_token(group: &Group<'_>, request: &Request, token: &NewToken) -> Verdict {
     let (table, change) = (&group.state.access, change(group, &request.caller, AccessCommand::AddToken(token.clone())));
-    match (table.check(&change), table.credential(&token.id)) {
+    match (check(group, &change), table.credential(&token.id)) {
         (Err(rejection), _) => Verdict::Refused(rejected(&rejection)),
         (Ok(_), Some(listed)) => Verdict::Done(AccessResponse::Token { expires: listed.expires }),
         // It has expired while the response waited for confirmations. Adding it again would restore its uses.
@@ -91,7 +94,7 @@ fn create_token(group: &Group<'_>, request: &Request, token: &NewToken) -> Verdi
 fn grant(group: &Group<'_>, pending: &Pending, command: AccessCommand, what: String) -> Verdict {
     let request = &pending.request;
     let change = change(group, &request.caller, command);
-    match group.state.access.check(&change) {
+    match check(group, &change) {
         Err(rejection) => Verdict::Refused(rejected(&rejection)),
         Ok(true) if request.applied.is_none() => write(change, format!("{what}, as {} asked", request.caller)),
         Ok(_) => Verdict::Done(AccessResponse::Granted { has_changed: pending.is_proposed }),
@@ -100,7 +103,7 @@ fn grant(group: &Group<'_>, pending: &Pending, command: AccessCommand, what: Str
 
 fn set_share(group: &Group<'_>, request: &Request, percent: u8) -> Verdict {
     let change = change(group, &request.caller, AccessCommand::SetShare(percent));
-    match group.state.access.check(&change) {
+    match check(group, &change) {
         Err(rejection) => Verdict::Refused(rejected(&rejection)),
         Ok(true) if request.applied.is_none() => {
             write(change, format!("setting the share of each team to {percent}%, as {} asked", request.caller))

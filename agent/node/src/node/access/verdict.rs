@@ -40,6 +40,11 @@ pub(super) fn change(group: &Group<'_>, by: &str, command: AccessCommand) -> Acc
     AccessChange { by: by.to_owned(), now: unix_time(group), command }
 }
 
+/// Returns whether `change` would change the applied table, or why it cannot be applied.
+pub(super) fn check(group: &Group<'_>, change: &AccessChange) -> Result<bool, Rejection> {
+    group.state.access.check(change, group.state.registry.level())
+}
+
 /// Returns the error for a rejected command.
 pub(super) fn rejected(rejection: &Rejection) -> Failure {
     let (code, hint) = match rejection {

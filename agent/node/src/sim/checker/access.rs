@@ -4,7 +4,7 @@
 
 use super::InvariantChecker;
 use super::access_observations::Shown;
-use crate::machine::access::AccessTable;
+use crate::machine::access::{AccessTable, IssuedKey};
 use crate::machine::registry::Command;
 use crate::node::AccessFile;
 use crate::sim::access_files;
@@ -13,7 +13,7 @@ use crate::sim::counters::Counters;
 use crate::sim::fake_signer::Certificate;
 use crate::sim::invariant::Invariant;
 use crate::sim::machine::Machine;
-use quorate_protocol::access::CredentialId;
+use quorate_protocol::access::{CredentialId, LEVEL_RENEWAL_CHAINS};
 use quorate_protocol::codec;
 use quorate_raft::NodeId;
 use quorate_raft::wal::{Entry, EntryKind};
@@ -38,7 +38,15 @@ impl InvariantChecker {
         let (access, header) = (&mut self.access, entry.header());
         let command = (header.kind == EntryKind::Registry).then(|| codec::decode(&entry.payload(), "registry").ok());
         let Some(command) = command.flatten() else { return };
-        access.table.apply_registry_command(header.time, &command);
+        if let Command::RaiseLevel { level } = command {
+            access.level = access.level.max(level);
+        }
+        let before = access.table.clone();
+        access.table.apply_registry_command(header.time, access.level, &command);
+        if access.level >= LEVEL_RENEWAL_CHAINS {
+            self.check_removed_credentials(&before);
+        }
+        let access = &mut self.access;
         access.versions.insert(access.table.version(), access.table.clone());
         if let Command::Access(change) = &command
             && let Some((node, _)) = change.removed_agent()
@@ -51,6 +59,25 @@ impl InvariantChecker {
         if access.authorities.insert(open.generation, open.key).is_none() && open.generation > 1 {
             access.rotations.push((header.index.0, open.key));
             access.counters.count(if open.link.is_empty() { "rotations without a link" } else { "rotations" });
+        }
+    }
+
+    /// Checks that each key that the table has lost since `before` is revoked, together with its renewals. No run has
+    /// enough expired keys to reach the limit.
+    fn check_removed_credentials(&mut self, before: &AccessTable) {
+        let table = self.access.table.clone();
+        for id in before.credentials().filter(|it| it.key().is_some()).map(|it| it.id) {
+            if table.credential(&id).is_some() {
+                continue;
+            }
+            self.check(table.revocation(&id).is_some(), Invariant::KeyRevocable, || {
+                format!("the key {id} is neither listed nor revoked any more")
+            });
+            let is_adjacent = |key: &IssuedKey| key.origin == Some(id) || key.successor == Some(id);
+            let survivor = table.credentials().find(|it| it.key().is_some_and(is_adjacent));
+            self.check(survivor.is_none(), Invariant::KeyRevocable, || {
+                format!("the key {id} is revoked, but not its renewal {survivor:?}")
+            });
         }
     }
 

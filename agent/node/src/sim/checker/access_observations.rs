@@ -18,6 +18,8 @@ pub(super) struct AccessObservations {
     /// The committed table, and all its earlier versions.
     pub(super) table: AccessTable,
     pub(super) versions: BTreeMap<u64, AccessTable>,
+    /// The committed feature level.
+    pub(super) level: u32,
     /// What has not been checked yet, and when it was shown. An agent acts on an entry before it reports it as applied.
     pub(super) unchecked: Vec<(u64, Shown)>,
     /// Each key that the table has ever listed, with each authority under which it did.

@@ -74,3 +74,13 @@ pub(in crate::diagnosis) const ForeignToken: Page = Page {
     ],
     avoid: "Do not delete the old data directory before you have checked its records: it may have the only copy.",
 };
+
+pub(in crate::diagnosis) const CertificateNotForTls: Page = Page {
+    meaning: "The agent's certificate works, but OpenSSL would refuse its chain for TLS. Usually the authority is meant for another purpose, such as signing code. An agent that has a log keeps running with it, but one with a new data directory does not start.",
+    detection: "The extended key usage of an authority lacks serverAuth or clientAuth, an authority has a misplaced critical extension, a certificate names another key identifier or serial number than its issuer has, or its Netscape certificate type excludes TLS.",
+    steps: &[
+        "See the rule that is violated: `quorate certs verify DIR`.",
+        "Add an authority for TLS to ca.pem on all agents and clients, replace their certificates, and then remove the old authority. SIGHUP applies each step.",
+    ],
+    avoid: "Do not replace ca.pem and the certificate of an agent in one step: the other agents would refuse it.",
+};

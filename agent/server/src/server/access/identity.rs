@@ -5,7 +5,7 @@
 //! the token.
 
 use super::existing_cluster;
-use super::identity_renewal::{known_addrs, renewal_request, sign_own_certificate};
+use super::identity_renewal::{ClockWait, known_addrs, renewal_request, sign_own_certificate};
 use super::signing_key;
 use crate::config::issued::dir_to_enrol;
 use crate::config::token::TokenSource;
@@ -16,17 +16,15 @@ use crate::server::error::Error;
 use quorate_certs::{
     AgentName, CertsError, ClusterId, Date, Identity, IdentityDir, Issued, Joiner, OwnAuthority, Subject, Validity,
 };
-use quorate_client::client::enrol::{EnrolError, Enrolment};
+use quorate_client::client::enrol::{self, EnrolError, Enrolment};
 use quorate_node::node::AccessFile;
 use quorate_protocol::log;
 use std::path::Path;
-use std::sync::OnceLock;
-use std::time::{Duration, Instant};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 /// How long one start attempt asks the cluster. The caller logs the reason, and tries again.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a certificate must be not valid yet before it is replaced. Until then, NTP may still set the clock.
-const CLOCK_WAIT: Duration = Duration::from_secs(60);
 
 /// A configuration whose certificate is on disk.
 pub struct Prepared {
@@ -196,26 +194,21 @@ fn join(config: &Config, data: &Path, name: &AgentName, token: &TokenSource) -> 
 
 /// Replaces an agent's certificate from the own authority if it has expired, or was issued by a clock that was ahead.
 fn replace_if_invalid(config: &Config, data: &Path, certs: &Path, identity: &Identity) -> Result<(), Error> {
-    /// When this process first found a certificate that is not valid yet.
-    static WAITING_SINCE: OnceLock<Instant> = OnceLock::new();
-    if identity.renews_at().is_none() || !identity.principal().is_agent() {
+    /// Shared by the start attempts of this process.
+    static WAIT: Mutex<ClockWait> = Mutex::new(ClockWait(None));
+    let is_renewable = identity.renews_at().is_some() && identity.principal().is_agent();
+    if !is_renewable || !WAIT.lock().unwrap_or_else(PoisonError::into_inner).must_replace(identity) {
         return Ok(());
     }
-    // A certificate in its last second would expire before it is loaded.
-    if Date::now() >= identity.not_after() {
-        return replace(config, data, certs, identity).map_err(|error| match error {
-            Error::Certs(error) => unusable(error),
-            other => other,
-        });
-    }
-    if Date::now() < identity.not_before()
-        && WAITING_SINCE.get_or_init(Instant::now).elapsed() >= CLOCK_WAIT
-        && let Err(error) = replace(config, data, certs, identity)
-    {
+    match replace(config, data, certs, identity) {
         // The caller goes on waiting for the clock.
-        log::debug!("the certificate is not valid yet, and was not replaced: {error}");
+        Err(error) if Date::now() < identity.not_before() => {
+            log::debug!("the certificate is not valid yet, and was not replaced: {error}");
+            Ok(())
+        }
+        Err(Error::Certs(error)) => Err(unusable(error)),
+        result => result,
     }
-    Ok(())
 }
 
 fn replace(config: &Config, data: &Path, certs: &Path, identity: &Identity) -> Result<(), Error> {
@@ -261,18 +254,6 @@ fn failure(context: &str, error: EnrolError) -> Error {
     }
 }
 
-/// Runs `future` on a thread of its own. The caller may be inside a runtime, where no other runtime can be started.
 fn block_on<T: Send>(future: impl Future<Output = T> + Send) -> Result<T, Error> {
-    let run = || {
-        let runtime = quorate_transport::runtime().map_err(|source| Error::System { what: "a runtime", source })?;
-        let output = runtime.block_on(future);
-        // Don't wait for a DNS lookup that is blocked on an unresponsive name server.
-        runtime.shutdown_background();
-        Ok(output)
-    };
-    std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().spawn_scoped(scope, run);
-        let thread = thread.map_err(|source| Error::System { what: "a thread", source })?;
-        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-    })
+    enrol::block_on(future).map_err(|source| Error::System { what: "a thread", source })
 }

@@ -1,13 +1,13 @@
 //! Renews the certificate of a running agent: after about half of its lifetime, and at once after a rotation.
 //!
 //! A renewal needs a leader, and an election needs valid certificates. So a holder of the signing key whose certificate
-//! expires signs another one for its present key, and renews that as soon as there is a leader.
+//! expires, or is not valid yet, signs another one for its present key, and renews that as soon as there is a leader.
 
 use super::signing_key;
 use crate::server::data_dir::archive::INIT;
 use crate::server::data_dir::{files, gossip_state};
 use crate::server::error::Error;
-use quorate_certs::{Date, Identity, IdentityDir, Issued, Joiner, Validity};
+use quorate_certs::{CertsError, Date, Identity, IdentityDir, Issued, Joiner, Validity};
 use quorate_client::client::enrol::{EnrolError, Enrolment, retry_pause, time_until};
 use quorate_node::machine::access::AccessTable;
 use quorate_protocol::access::CredentialId;
@@ -17,16 +17,31 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The timeout for one attempt to renew.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest interval between two checks. Polling is needed because the clock may be changed or the machine may sleep.
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a certificate must be not valid yet before it is replaced. Until then, NTP may still set the clock.
+const CLOCK_WAIT: Duration = Duration::from_secs(60);
 /// A failure is logged as a warning at most this often.
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 /// A holder signs its own certificate when at most this much of the present one is left, or a fifth of its lifetime.
 const SIGNING_MARGIN_MAX: Duration = Duration::from_secs(120);
+
+/// The time since which a certificate has been not valid yet.
+pub(super) struct ClockWait(pub(super) Option<std::time::Instant>);
+
+impl ClockWait {
+    /// Returns whether `identity` has expired, or has been not valid yet for [`CLOCK_WAIT`].
+    pub(super) fn must_replace(&mut self, identity: &Identity) -> bool {
+        let now = Date::now();
+        self.0 = (now < identity.not_before()).then(|| self.0.unwrap_or_else(std::time::Instant::now));
+        // A certificate in its last second would expire before it is loaded.
+        now >= identity.not_after() || self.0.is_some_and(|since| since.elapsed() >= CLOCK_WAIT)
+    }
+}
 
 /// The task that renews an agent's certificate.
 pub(in crate::server) struct Renewal {
@@ -37,6 +52,8 @@ pub(in crate::server) struct Renewal {
     pub(in crate::server) seeds: Vec<String>,
     pub(in crate::server) table: watch::Receiver<Option<AccessTable>>,
     pub(in crate::server) identity: Arc<Identity>,
+    /// Whether this task has signed the certificate of `identity`.
+    pub(in crate::server) is_self_signed: bool,
     /// Receives each new identity.
     pub(in crate::server) renewed: watch::Sender<Option<Arc<Identity>>>,
 }
@@ -44,8 +61,8 @@ pub(in crate::server) struct Renewal {
 impl Renewal {
     /// Runs until it is aborted. Returns at once if an outside authority has issued the certificate.
     pub(in crate::server) async fn run(mut self) {
-        let (mut attempts, mut warned_at) = (0, None::<Instant>);
-        let mut has_init_marker = true;
+        let (mut attempts, mut warned_at, mut retry_at) = (0, None::<Instant>, Instant::now());
+        let (mut has_init_marker, mut clock_wait) = (true, ClockWait(None));
         loop {
             let table = self.table.borrow_and_update().clone();
             let Some(due) = due_at(&self.identity, table.as_ref()) else { return };
@@ -54,16 +71,23 @@ impl Renewal {
                 let removed = tokio::task::spawn_blocking(move || files::remove(&data, INIT)).await;
                 has_init_marker = !matches!(removed, Ok(Ok(())));
             }
-            if Date::now() < due {
-                (attempts, warned_at) = (0, None);
-                tokio::select! {
-                    changed = self.table.changed() => if changed.is_err() { return },
-                    () = sleep(time_until(due).min(CHECK_INTERVAL)) => {}
+            // If the agent has dated the certificate itself, the clock has been set since.
+            let is_invalid = clock_wait.must_replace(&self.identity) || self.is_self_signed && clock_wait.0.is_some();
+            if !is_invalid && Date::now() < due {
+                (attempts, warned_at, retry_at) = (0, None, Instant::now());
+            }
+            let pause = match is_invalid {
+                true => Duration::ZERO,
+                false => time_until(due).max(retry_at.saturating_duration_since(Instant::now())),
+            };
+            if !pause.is_zero() {
+                if let Ok(Err(_)) = timeout(pause.min(CHECK_INTERVAL), self.table.changed()).await {
+                    return;
                 }
                 continue;
             }
             attempts += 1;
-            let result = self.attempt(table.as_ref()).await;
+            let result = self.attempt(table.as_ref(), is_invalid).await;
             if let Err(why) = &result {
                 let text =
                     format!("the certificate expires at {}, and was not renewed: {why}", self.identity.not_after());
@@ -77,26 +101,31 @@ impl Renewal {
             }
             // By a clock that is far ahead, a new certificate is due at once.
             if result.is_err() || self.identity.renews_at() <= Some(Date::now()) {
-                sleep(retry_pause(&self.identity, attempts)).await;
+                retry_at = Instant::now() + retry_pause(&self.identity, attempts);
+                // An invalid certificate does not wait for `retry_at`.
+                sleep(retry_pause(&self.identity, attempts).min(CHECK_INTERVAL)).await;
             }
         }
     }
 
-    async fn attempt(&mut self, table: Option<&AccessTable>) -> Result<(), String> {
+    async fn attempt(&mut self, table: Option<&AccessTable>, is_invalid: bool) -> Result<(), String> {
         let dir = IdentityDir::try_lock(&self.certs).map_err(|error| error.to_string())?;
         let dir = Arc::new(dir.ok_or("another process has locked its directory")?);
         // An earlier attempt may have failed after it had replaced `cert.pem`.
         if let Some(stored) = Identity::load(&self.certs).ok().filter(|it| it.key_hash() != self.identity.key_hash()) {
-            self.adopt(stored);
+            self.adopt(stored, false);
             return Ok(());
         }
         let margin = (lifetime(&self.identity) / 5).min(SIGNING_MARGIN_MAX);
-        if time_until(self.identity.not_after()) <= margin || table.is_some_and(|table| self.must_sign_again(table)) {
+        let is_ending = is_invalid || time_until(self.identity.not_after()) <= margin;
+        if is_ending || table.is_some_and(|table| self.must_sign_again(table)) {
             let (data, certs, dir) = (self.data.clone(), self.certs.clone(), Arc::clone(&dir));
             let (identity, table) = (Arc::clone(&self.identity), table.cloned());
             let sign = move || sign_own_certificate(&data, (&dir, &certs), &identity, table.as_ref());
             match tokio::task::spawn_blocking(sign).await.map_err(|error| error.to_string())? {
-                Ok(signed) => signed.into_iter().for_each(|signed| self.adopt(signed)),
+                Ok(signed) => signed.into_iter().for_each(|signed| self.adopt(signed, true)),
+                // The clock shows a time before the authority was created.
+                Err(Error::Certs(error @ CertsError::NotYetValid { .. })) => return Err(error.to_string()),
                 Err(error) => log::warn!("the agent cannot sign its own certificate: {error}"),
             }
         }
@@ -107,7 +136,7 @@ impl Renewal {
         let request = renewal_request(dir, &self.identity, table, &addrs).map_err(|error| error.to_string())?;
         let renewed = request.attempt(Instant::now() + timeout).await.map_err(|error| error.to_string())?;
         log::info!("the certificate was renewed until {}", renewed.not_after());
-        self.adopt(renewed);
+        self.adopt(renewed, false);
         Ok(())
     }
 
@@ -122,8 +151,8 @@ impl Renewal {
             && signing_key::load(&self.data, &open.certificate).is_ok_and(|key| key.is_some())
     }
 
-    fn adopt(&mut self, identity: Identity) {
-        self.identity = Arc::new(identity);
+    fn adopt(&mut self, identity: Identity, is_self_signed: bool) {
+        (self.identity, self.is_self_signed) = (Arc::new(identity), is_self_signed);
         self.renewed.send_replace(Some(Arc::clone(&self.identity)));
     }
 }
@@ -199,7 +228,7 @@ pub(super) fn sign_own_certificate(
         chain.insert(0, authority.sign(key.public(), identity.principal(), validity)?);
         let signed = dir.install(&Issued::from_parts(&key, &chain, &certificate))?;
         log::info!(
-            "the certificate was not renewed in time, so this agent has signed one until {}; it is renewed once there is a leader",
+            "the certificate was not valid or not renewed in time, so this agent has signed one until {}; it is renewed once there is a leader",
             signed.not_after()
         );
         return Ok(Some(signed));

@@ -32,7 +32,7 @@ impl Policy for TablePolicy {
         let id = CredentialId(key.to_bytes());
         if self.0.revocation(&id).is_some() {
             KeyStatus::Revoked
-        } else if self.0.may_enrol(&id) {
+        } else if self.0.may_enrol(&id, Date::now().unix()) {
             KeyStatus::Listed
         } else {
             KeyStatus::Unknown

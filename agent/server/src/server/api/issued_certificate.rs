@@ -30,6 +30,9 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The longest interval between two checks of the clock and of the machine's addresses.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The age at which a certificate without a DNS name is replaced, because GnuTLS refuses it. A leader of version 0.1.1
+/// issues only such certificates.
+const WITHOUT_DNS_NAME_SECS: i64 = 15;
 /// Failures are logged as a warning once they have lasted longer than an election, and then at the second interval.
 const WARNING_DELAY: Duration = Duration::from_secs(15);
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
@@ -119,8 +122,9 @@ impl IssuedCertificate {
         let is_usable = not_before <= Date::now()
             && ips.iter().all(|ip| hosts.contains(&ApiHost::Ip(*ip)))
             && table.and_then(AccessTable::authority).is_none_or(|open| present.is_signed_by(&open.certificate));
-        let backdated_end = Validity::starting(not_after, Duration::ZERO).not_before;
-        is_usable.then(|| not_after.plus_seconds((not_before.unix() - backdated_end.unix()) / 2))
+        let lifetime = Validity::starting(not_after, Duration::ZERO).not_before.unix() - not_before.unix();
+        let age_max = if present.has_dns_name() { lifetime / 2 } else { WITHOUT_DNS_NAME_SECS.min(lifetime / 2) };
+        is_usable.then(|| not_after.plus_seconds(age_max - lifetime))
     }
 
     async fn attempt(&mut self, context: &Context, ips: Vec<IpAddr>) -> Result<(), String> {

@@ -66,7 +66,8 @@ mod tests {
 
         table.remove(&RowKey::Credential(id));
         let (kind, by) = (CredentialKind::ApiToken, "root".into());
-        let revocation = Revocation { id, kind, owner: owner.clone(), expires: 100, by, creator: None, closes: None };
+        let revocation =
+            Revocation { id, kind, owner: owner.clone(), expires: 100, by, creator: None, closes: None, chain: None };
         table.insert(Row::Revocation(revocation));
         assert_eq!(at(&table, 100), Err(TokenRefusal::Revoked));
     }

@@ -4,13 +4,13 @@ use super::certificate;
 use super::descriptor;
 use super::local_address;
 use super::supervisor::Supervisor;
-use crate::config::{AgentOptions, GossipProfile};
+use crate::config::{AgentOptions, ConfigError, GossipProfile};
 use crate::server::access::identity_renewal::Renewal;
 use crate::server::access::{Access, policy, signer, signing_key};
 #[cfg(feature = "gateway")]
 use crate::server::api::{ApiPort, CertificateFiles};
 use crate::server::data_dir::DataDir;
-use crate::server::data_dir::archive::INIT;
+use crate::server::data_dir::archive::{INIT, LOG};
 use crate::server::data_dir::catalog_file::CatalogStore;
 use crate::server::data_dir::shard_folders::ShardFolders;
 use crate::server::data_dir::{access_file, keys, log_folder, recovered_shards, rejoin_file};
@@ -145,6 +145,13 @@ impl RunningAgent {
         let mut identities = across_boots.identity.subscribe();
         let identity = identities.borrow_and_update().clone();
         let identity = identity.map_or_else(|| Identity::load(&options.certs).map(Arc::new), Ok)?;
+        if let Some(objection) = identity.tls_objection() {
+            if !options.data.join(LOG).exists() {
+                let next = "issue the certificates with an authority for TLS, such as that of `quorate certs init`";
+                return Err(ConfigError::new(objection, "a new data directory does not accept it", next).into());
+            }
+            log::warn!("{objection}; replace it");
+        }
         let data = DataDir::open(&options.data)?;
         // Check for transient failures before opening the log, because each open increments the node's persistent count
         // of starts (its boot epoch).
@@ -331,6 +338,7 @@ impl RunningAgent {
             seeds: options.join.clone(),
             table: context.access.clone(),
             identity: Arc::clone(&identity),
+            is_self_signed: false,
             renewed: across_boots.identity.clone(),
         };
         let event_loop = EventLoop {
@@ -461,9 +469,9 @@ impl RunningAgent {
 }
 
 #[cfg(not(feature = "gateway"))]
-fn lacks_gateway() -> crate::config::ConfigError {
+fn lacks_gateway() -> ConfigError {
     let why = "this program was built without the HTTP API";
-    crate::config::ConfigError::new("`api` cannot be used", why, "enable the cargo feature `gateway` of quorate")
+    ConfigError::new("`api` cannot be used", why, "enable the cargo feature `gateway` of quorate")
 }
 
 /// Starts the disk threads of the main log.

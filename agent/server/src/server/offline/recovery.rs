@@ -224,7 +224,9 @@ pub fn recover(
     if plan.authority.is_some() {
         // If a crash follows, the next recovery finds this table to be the newest, and it lists the stored keys.
         let mut table = plan.access.clone();
-        commands.iter().for_each(|command| table.apply_registry_command(plan.last.time, command));
+        commands
+            .iter()
+            .for_each(|command| table.apply_registry_command(plan.last.time, plan.registry.level(), command));
         access::store_table(dir.path(), new_id, &table)?;
     }
     dir.finish_recovery(time)
@@ -372,7 +374,7 @@ impl LogScan {
             Control::Configuration(configuration) => self.configuration = configuration.clone(),
             Control::Registry(command) => {
                 self.registry.command(command.clone());
-                self.access.apply_registry_command(header.time, command);
+                self.access.apply_registry_command(header.time, self.registry.level(), command);
                 let change = if let Command::Catalog(change) = command { Some(change.clone()) } else { None };
                 self.catalog.apply_registry_entry(&self.registry, header.time, change);
             }

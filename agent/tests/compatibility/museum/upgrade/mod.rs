@@ -5,6 +5,7 @@ mod features;
 mod keys;
 mod level9;
 mod load;
+mod own_authority;
 mod topics;
 
 use crate::harness::cluster::{Cluster, wait_until};

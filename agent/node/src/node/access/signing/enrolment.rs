@@ -4,7 +4,7 @@
 use super::keyring::Keyring;
 use crate::machine::access::{AccessChange, AccessCommand, AccessTable, Credential, Detail, Issue, Rejection};
 use crate::machine::registry::Command;
-use crate::node::access::verdict::{rejected, unix_time, write};
+use crate::node::access::verdict::{check, rejected, unix_time, write};
 use crate::node::context::{Context, Requester, Timer};
 use crate::node::failures::{not_applied, unknown_outcome};
 use crate::node::group::Group;
@@ -120,7 +120,7 @@ impl Enrolment {
             return Verdict::Refused(failure);
         }
         let issue = change(AccessCommand::Issue(Issue { proof, key: self.key, name }));
-        match (table.check(&issue), origin) {
+        match (check(group, &issue), origin) {
             (Ok(false), _) => self.sign(table, keys, time).map_or_else(Verdict::Refused, Verdict::Done),
             (Ok(true), Some(origin)) => match self.describe(group, origin, time) {
                 Ok(why) => write(issue, why),
@@ -129,7 +129,7 @@ impl Enrolment {
             // A late duplicate of the renewal itself is no sign of a copied key.
             (Err(Rejection::AlreadyRenewed), Some(origin)) if origin.successor().is_some_and(|it| it != self.key) => {
                 let (reused, name) = (change(AccessCommand::Reused(proof)), &origin.owner.name);
-                match table.check(&reused) {
+                match check(group, &reused) {
                     Ok(true) => write(reused, format!("recording a second renewal of the key {proof} of {name}")),
                     _ => Verdict::Refused(self.refusal(table, &Rejection::AlreadyRenewed)),
                 }

@@ -18,7 +18,7 @@ mod keyring;
 mod recipient;
 mod rotation;
 
-use super::verdict::change;
+use super::verdict::{change, check};
 use crate::machine::access::{AccessChange, AccessCommand, AccessTable};
 use crate::machine::registry::Command;
 use crate::node::context::{Context, KeyCopies, Requester};
@@ -185,5 +185,5 @@ fn init(group: &Group<'_>, initial: &InitialAuthority) -> Option<(AccessChange, 
     let InitialAuthority { authority, agent_key: key, expires, cert_ttl_secs } = initial.clone();
     let command = AccessCommand::Init { authority, cert_ttl_secs, node: group.host.me.get(), key, expires };
     let change = change(group, &group.host.options.name, command);
-    (table.check(&change) == Ok(true)).then(|| (change, "recording the cluster's own certificate authority".into()))
+    (check(group, &change) == Ok(true)).then(|| (change, "recording the cluster's own certificate authority".into()))
 }

@@ -9,7 +9,7 @@ use super::holders::{Holders, eligible_name};
 use super::keyring::Keyring;
 use super::recipient::Recipient;
 use crate::machine::access::{AccessChange, AccessCommand, AccessTable, Authority};
-use crate::node::access::verdict::{change, unix_time};
+use crate::node::access::verdict::{change, check, unix_time};
 use crate::node::context::{Context, LOG_REPEAT_INTERVAL};
 use crate::node::group::Group;
 use crate::node::host::Host;
@@ -156,7 +156,7 @@ impl Rotation {
         let why = format!("rotating the certificate authority to generation {}, {reason}{loss}", authority.generation);
         let command = AccessCommand::Rotate { authority: authority.clone(), holders: recipients.clone() };
         let change = change(group, by, command);
-        *is_proposed = group.state.access.check(&change) == Ok(true);
+        *is_proposed = check(group, &change) == Ok(true);
         is_proposed.then_some((change, why))
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::server::access::signing_key;
 use crate::server::data_dir::archive::ACCESS;
+use quorate_certs::Date;
 use quorate_node::machine::access::{AccessTable, Credential};
 use quorate_protocol::diagnosis::Cause;
 use quorate_protocol::diagnostics::Problem;
@@ -33,7 +34,8 @@ pub(super) fn exposed_keys(table: &AccessTable) -> impl Iterator<Item = Problem>
     let departed = head.holders.iter().filter(|(node, _)| !nodes.contains(*node) || head.departed.contains(*node));
     let departed = listed(departed.map(|(_, name)| name.as_str()))
         .map(|names| (Cause::HolderDeparted, format!("the signing key may still be on the former disk of {names}")));
-    let is_reused = |it: &&Credential| it.key().is_some_and(|key| key.is_reused);
+    let is_reused =
+        |it: &&Credential| it.key().is_some_and(|key| key.is_reused) && !table.has_expired(it, Date::now().unix());
     let reused = listed(table.credentials().filter(is_reused).map(|it| it.owner.name.as_str()))
         .map(|names| (Cause::KeyReused, format!("a second renewal was attempted with a key of {names}")));
     departed.into_iter().chain(reused).map(|(cause, text)| Problem { code: Some(cause.code()), text })

@@ -72,10 +72,12 @@ impl DiagnosticsRecorder {
         }
     }
 
-    /// Returns a problem report if the certificate has expired or expires soon.
-    fn expiry_problem(&self) -> Option<Problem> {
+    /// Returns a problem report if the certificate has expired or expires soon, or else if it is not for TLS.
+    fn certificate_problem(&self) -> Option<Problem> {
         let identity = Arc::clone(&self.state().identity.as_ref()?.0);
-        let expiry = identity.ends_soon(Date::now())?;
+        let Some(expiry) = identity.ends_soon(Date::now()) else {
+            return Some(Problem { code: Some(Cause::CertificateNotForTls.code()), text: identity.tls_objection()? });
+        };
         let (cause, text) = if expiry.now > expiry.not_after {
             (Cause::CertificateExpired, expiry.to_string())
         } else if identity.renews_at().is_some() && !expiry.authority {
@@ -119,7 +121,7 @@ impl DiagnosticsRecorder {
         let is_leaderless = status.log_id.is_some() && status.leader.is_none();
         let missing = table.is_none().then(|| access::table_missing(data, is_leaderless)).flatten();
         let foreign = self.token_problem(table, status.leader.is_some());
-        for Problem { code, text } in self.expiry_problem().into_iter().chain(missing).chain(foreign) {
+        for Problem { code, text } in self.certificate_problem().into_iter().chain(missing).chain(foreign) {
             status.codes.resize(status.problems.len(), None);
             status.problems.push(text);
             status.codes.push(code);
@@ -181,7 +183,7 @@ impl DiagnosticsRecorder {
             });
             diagnostics.problems.push(Problem { code: Some(Cause::DiskReadOnly.code()), text });
         }
-        diagnostics.problems.extend(self.expiry_problem());
+        diagnostics.problems.extend(self.certificate_problem());
         diagnostics.problems.extend(self.token_problem(table, diagnostics.raft.leader.is_some()));
         let is_leaderless = diagnostics.log_id.is_some() && diagnostics.raft.leader.is_none();
         match table {
