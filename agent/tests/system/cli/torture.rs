@@ -129,7 +129,8 @@ fn short_torture_run_finds_no_anomalies_and_cleans_up() {
         Ok(minutes) => (getrandom::u32().unwrap(), minutes.parse().unwrap()),
         Err(_) => (4, 0.25_f64),
     };
-    // On a loaded machine, a short run ends before it has reached every fault. An anomaly fails the test in any run.
+    // On a loaded machine, a short run ends before it has reached every fault. Its log may stay below the retention limit,
+    // and its only trim request may fail. An anomaly fails the test in any run.
     let report = loop {
         let args = ["--seed", &seed.to_string(), "--minutes", &minutes.to_string(), "--dir", dir_arg];
         let output =
@@ -143,7 +144,7 @@ fn short_torture_run_finds_no_anomalies_and_cleans_up() {
         let Some(zero) = counts.find(|count| report.pointer(count).unwrap().as_u64().unwrap() == 0) else {
             break report;
         };
-        assert!(minutes < 1.0, "{zero} is 0 in {report}");
+        assert!(minutes < 4.0, "{zero} is 0 in {report}");
         minutes *= 2.0;
     };
     println!("{report}");

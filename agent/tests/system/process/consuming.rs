@@ -181,13 +181,17 @@ fn pipeline_processes_each_record_exactly_once_whatever_dies() {
         round += 1;
     }
     let mut copying = previous_copier;
-    wait_until("all are copied", || {
-        if copying.is_finished() {
-            copying = cluster.spawn_task(copy(cluster.client("n2")));
-        }
-        let consumers = cluster.block_on(client.consumers()).ok()?;
-        consumers.iter().any(|consumer| consumer.name == "copy" && consumer.lag == Some(0)).then_some(())
-    });
+    // Each record takes a commit of its own, so the time for the whole backlog depends on the machine's load.
+    let mut lag = u64::MAX;
+    while lag > 0 {
+        lag = wait_until(&format!("the lag falls from {lag}"), || {
+            if copying.is_finished() {
+                copying = cluster.spawn_task(copy(cluster.client("n2")));
+            }
+            let consumers = cluster.block_on(client.consumers()).ok()?;
+            consumers.iter().find(|consumer| consumer.name == "copy")?.lag.filter(|now| *now <= lag.saturating_sub(100))
+        });
+    }
     copying.abort();
     cluster.block_on(client.barrier()).unwrap();
     let mut tail = client.tail(TailFrom { stream: Some("out".into()), ..TailFrom::default() });
