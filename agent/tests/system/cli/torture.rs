@@ -122,8 +122,9 @@ const COUNTS_OF_FIXED_SEED: [&str; 3] = ["/damages", "/trimmed/records", "/trimm
 /// guarantee is violated, and no files remain. `QUORATE_TORTURE_MINUTES` selects a longer run with a random seed.
 #[test]
 fn short_torture_run_finds_no_anomalies_and_cleans_up() {
-    let dir = tempfile::tempdir().unwrap();
-    let dir_arg = dir.path().to_str().unwrap();
+    // A failed run cannot be repeated exactly, so its logs and data must outlive the test.
+    let dir = tempfile::tempdir().unwrap().keep();
+    let dir_arg = dir.to_str().unwrap();
     let key_history = tempfile::NamedTempFile::new().unwrap();
     let (seed, mut minutes) = match std::env::var("QUORATE_TORTURE_MINUTES") {
         Ok(minutes) => (getrandom::u32().unwrap(), minutes.parse().unwrap()),
@@ -153,7 +154,7 @@ fn short_torture_run_finds_no_anomalies_and_cleans_up() {
     } else {
         println!("not checked with porcupine: a write was trimmed before any client had seen it");
     }
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "the directory is empty again");
+    std::fs::remove_dir(dir).expect("the directory is empty again");
 }
 
 /// Ctrl-C during a run terminates every agent, even a paused one, and removes all temporary files.
