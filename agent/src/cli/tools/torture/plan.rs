@@ -210,7 +210,7 @@ impl FaultKind {
     }
 
     /// Returns whether the fault must run alone, because a concurrent fault would change its meaning.
-    fn is_exclusive(&self) -> bool {
+    pub(super) fn is_exclusive(&self) -> bool {
         matches!(self, Self::Clone(_) | Self::Rollback(_) | Self::DamageAll(_))
     }
 

@@ -34,6 +34,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// If a replica has not recovered after this long, the schedule pauses until it has.
 const PAUSE_SCHEDULE_AFTER: Duration = Duration::from_secs(20);
+/// How long a clone waits for the agents to recover from the previous fault. It is skipped after that.
+const CLONE_DELAY_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of postponed faults. Further ones are skipped.
 const POSTPONED_MAX: usize = 4;
 /// How many times the log is trimmed while an agent is offline. One trim request is not enough, because it may fail
@@ -161,7 +163,8 @@ impl<'a> Nemesis<'a> {
             }
             last_poll = Instant::now();
             let now = began.elapsed().saturating_sub(waited);
-            if let Some(fault) = self.faults.get(next).copied().filter(|fault| fault.at <= now) {
+            let upcoming = self.faults.get(next).copied().filter(|fault| !self.must_wait(fault, now));
+            if let Some(fault) = upcoming.filter(|fault| fault.at <= now) {
                 self.begin(next, fault, now).await?;
                 next += 1;
                 continue;
@@ -183,10 +186,24 @@ impl<'a> Nemesis<'a> {
             }
             progress(self);
             let next_event = self.timers.peek().map(|Reverse((at, _))| *at);
-            let next_event = next_event.into_iter().chain(self.faults.get(next).map(|fault| fault.at)).min();
+            let next_event = next_event.into_iter().chain(upcoming.map(|fault| fault.at)).min();
             let wait = next_event.map_or(POLL_INTERVAL, |at| at.saturating_sub(now)).min(POLL_INTERVAL);
             tokio::time::sleep(wait).await;
         }
+    }
+
+    /// Returns whether `fault` cannot begin yet. The plan lets an exclusive fault run alone, but faults that begin late
+    /// also end late. A clone also waits for the agents to recover from the previous fault.
+    fn must_wait(&self, fault: &ScheduledFault, now: Duration) -> bool {
+        let is_clone = matches!(fault.kind, FaultKind::Clone(_));
+        self.active.keys().any(|number| fault.kind.is_exclusive() || self.faults[*number].kind.is_exclusive())
+            || is_clone && now < fault.at + CLONE_DELAY_MAX && !self.has_settled()
+    }
+
+    /// Returns whether all agents run, know a leader and have caught up.
+    fn has_settled(&self) -> bool {
+        let goal = self.watch.committed().saturating_sub(100);
+        (0..self.fleet.len()).all(|agent| self.watch.problem(agent, goal).is_none())
     }
 
     /// Ends all active faults: the network is restored and every agent runs on its own data directory.
@@ -354,16 +371,10 @@ impl<'a> Nemesis<'a> {
                 Some(_) => Err("another fault controls the agent with the small disk"),
                 None => Err("no small disk can be mounted here"),
             },
-            // Do not start a second process (a clone) from a copy of a lagging agent's data directory. A lagging agent
-            // may restart itself to reset its log. During that restart the clone would take the agent's place in the
-            // cluster, and the original agent would be rejected permanently.
-            FaultKind::Clone(nth) => one(FaultTarget::Nth(nth)).and_then(|agent| {
-                match self.watch.problem(agent, self.watch.committed().saturating_sub(100)) {
-                    None => Ok(agent),
-                    Some(_) => Err("it is catching up"),
-                }
-            }),
-            FaultKind::Rollback(nth) => one(FaultTarget::Nth(nth)),
+            // An agent that meets a clone without being connected to the original rejects the original permanently. So no
+            // agent may be starting, or lag so far that it restarts itself to reset its log.
+            FaultKind::Clone(_) if !self.has_settled() => Err("an agent is starting or catching up"),
+            FaultKind::Clone(nth) | FaultKind::Rollback(nth) => one(FaultTarget::Nth(nth)),
             FaultKind::Transfer => self.watch.leader().ok_or("there is no leader"),
             FaultKind::KillAll | FaultKind::PauseAll if self.free().is_empty() => Err("no agent is free"),
             FaultKind::Partition(
