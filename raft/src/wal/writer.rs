@@ -499,6 +499,29 @@ impl Writer {
         self.switch_segment(prepared).map_err(|error| if error.is_retriable() { error } else { self.fail(error) })
     }
 
+    /// Starts a new segment, unless the active one is smaller than one preallocation or the disk is full.
+    pub(super) fn begin_segment_if_worthwhile(&mut self) -> Result<(), Error> {
+        self.check_alive()?;
+        if self.active.as_ref().is_none_or(|active| active.end < self.options.prepare_bytes) {
+            return Ok(());
+        }
+        match self.begin_segment() {
+            Err(error) if !error.is_retriable() => Err(self.fail(error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Changes [`Options::segment_bytes`], to no less than one preallocation. A lower value also applies to the active
+    /// segment.
+    #[doc(hidden)]
+    pub fn set_segment_bytes(&mut self, bytes: u64) {
+        let segment_bytes = bytes.max(self.options.prepare_bytes);
+        self.options = Options { segment_bytes, ..self.options }.clamped();
+        if let Some(active) = &mut self.active {
+            active.capacity = active.capacity.min(self.options.segment_bytes.max(active.prepared));
+        }
+    }
+
     pub(super) fn active_seq(&self) -> Option<u64> {
         self.active.as_ref().map(|_| self.newest_seq)
     }

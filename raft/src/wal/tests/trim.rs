@@ -1,7 +1,8 @@
 //! Tests for trimming the log, combined with concurrent readers, restarts, crashes and damage.
 
 use super::*;
-use crate::wal::sim::SimDisk;
+use crate::PersistTicket;
+use crate::wal::sim::{Injection, Op, SimDisk};
 
 fn start_of(entry: &Entry) -> Start {
     let head = entry.header();
@@ -299,4 +300,70 @@ fn deleted_segments_shrink_gradually_unless_hard_linked() {
     assert!(second.len().unwrap() <= 1024);
     assert!(std::fs::read(&copy).unwrap() == linked);
     assert_eq!(read_all(&log.reader), entries[36..]);
+}
+
+/// Writes a log with `count` entries in one segment, and queues three more that are to start another.
+fn log_with_queued_segment(disk: &SimDisk, count: usize) -> (Opened, Queue, Vec<Entry>) {
+    create(&disk.attach(), meta()).unwrap();
+    let mut log = open(disk.attach(), Options { segment_bytes: 1 << 20, ..small_options(1) }).unwrap();
+    let entries = chain_of(None, 1, vec![900; count + 3]);
+    log.writer.write(&append(entries[..count].to_vec())).unwrap();
+    log.writer.sync().unwrap();
+    let mut queue = Queue::default();
+    queue.begin_segment();
+    queue.push(PersistTicket(1), append(entries[count..].to_vec()));
+    (log, queue, entries)
+}
+
+/// The trim may end at any entry of the batch, as it does for a checkpoint marker inside a batch.
+#[test]
+fn batch_that_begins_a_segment_lets_a_trim_delete_the_previous_one() {
+    for start in [9, 10, 11] {
+        let disk = SimDisk::new(1);
+        let (mut log, mut queue, entries) = log_with_queued_segment(&disk, 10);
+        assert!(queue.write_group(&mut log.writer).held.is_none());
+        let mut outdated = log.writer.begin(start_of(&entries[start])).unwrap();
+        while outdated.remove_next().unwrap() {}
+        assert!(segments(&disk) == 1 && log.reader.bytes_on_disk() < 12_000, "{:?}", disk.names());
+        assert_eq!(read_all(&log.reader), entries[start + 1..]);
+    }
+}
+
+#[test]
+fn no_segment_is_begun_after_a_small_one_or_without_space() {
+    for (count, fault) in [(0, None), (10, Some(Op::Create)), (10, Some(Op::Write))] {
+        let disk = SimDisk::new(1);
+        let (mut log, mut queue, entries) = log_with_queued_segment(&disk, count);
+        fault.into_iter().for_each(|op| disk.inject(Injection::error(op, "", std::io::ErrorKind::StorageFull)));
+        assert!(queue.write_group(&mut log.writer).held.is_none());
+        assert_eq!((segments(&disk), read_all(&log.reader)), (1, entries));
+    }
+}
+
+#[test]
+fn crash_while_a_segment_is_begun_loses_no_durable_entry() {
+    for steps in 0.. {
+        let disk = SimDisk::new(steps);
+        let (mut log, mut queue, entries) = log_with_queued_segment(&disk, 10);
+        disk.power_off_after(steps);
+        let is_durable = queue.write_group(&mut log.writer).held.is_none() && log.writer.sync().is_ok();
+        drop(log);
+        disk.crash();
+        let found = read_all(&open(disk.attach(), small_options(2)).unwrap().reader);
+        assert!(entries.starts_with(&found) && found.len() >= if is_durable { 13 } else { 10 }, "{steps} steps");
+        if is_durable {
+            return assert_eq!(segments(&disk), 2);
+        }
+    }
+}
+
+#[test]
+fn lower_segment_size_ends_the_active_segment() {
+    let disk = SimDisk::new(1);
+    let (mut log, _, mut entries) = log_with_queued_segment(&disk, 10);
+    log.writer.set_segment_bytes(8192);
+    entries.extend(chain_of(entries.last().map(|e| *e.header()), 1, [900; 30]));
+    entries[10..].iter().for_each(|entry| log.writer.write(&append(vec![entry.clone()])).unwrap());
+    assert!(segments(&disk) > 6, "{:?}", disk.names());
+    assert_eq!(read_all(&log.reader), entries);
 }
