@@ -561,6 +561,9 @@ pub enum Output {
     /// Mark the log on disk so that older releases refuse to open it. Those releases support only feature level 2 (a
     /// cluster-wide format version). The mark must be set before any further write.
     ForbidOlder,
+    /// Start a new segment with the next write, so that a trim can delete everything before it. This is only a hint.
+    #[doc(hidden)]
+    BeginSegment,
     /// Read part of a checkpoint for a snapshot transfer to another member, and respond with `StateRead`.
     ReadState {
         /// The token that identifies the read.
@@ -657,7 +660,7 @@ pub enum Output {
         topic: Topic,
     },
     /// An action on the storage of an open shard: `Write`, `Fetch`, `Repair`, `Checkpoint`, `Begin`, `ForbidOlder`,
-    /// `ReadState`, `CheckState`, `ForgetStates` or `MarkState`; or its `Published` state. Respond with `Input::Shard`.
+    /// `BeginSegment`, `ReadState`, `CheckState`, `ForgetStates` or `MarkState`; or its `Published` state. Respond with `Input::Shard`.
     /// The other outputs of a shard, such as `Send` and `Answer`, are not wrapped.
     #[doc(hidden)]
     Shard {

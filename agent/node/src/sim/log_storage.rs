@@ -38,6 +38,9 @@ impl World {
                 self.push_to_log(at + later, machine, log, LogEvent::TrimLog(start));
             }
             Output::ForbidOlder => self.forbid_older(machine, log),
+            Output::BeginSegment => {
+                self.machines[machine].replica_mut(log).into_iter().for_each(|(_, open)| open.queue.begin_segment());
+            }
             Output::ReadState { token, index, at, bytes_max } => {
                 self.read_state(machine, log, token, (index, at), bytes_max);
             }

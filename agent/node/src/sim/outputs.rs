@@ -25,6 +25,7 @@ impl World {
             | Output::Checkpoint(_)
             | Output::Begin(_)
             | Output::ForbidOlder
+            | Output::BeginSegment
             | Output::ReadState { .. }
             | Output::CheckState { .. }
             | Output::ForgetStates

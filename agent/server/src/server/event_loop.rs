@@ -377,6 +377,7 @@ impl EventLoop {
             | Output::Repair { .. }
             | Output::Begin(_)
             | Output::ForbidOlder
+            | Output::BeginSegment
             | Output::Checkpoint(_)
             | Output::ReadState { .. }
             | Output::CheckState { .. }

@@ -34,6 +34,7 @@ impl Replica {
             Output::Repair { id, entries } => self.disk.repair(id, entries),
             Output::Begin(start) => self.disk.advance_start(start),
             Output::ForbidOlder => self.disk.forbid_older_versions(),
+            Output::BeginSegment => self.disk.begin_segment(),
             Output::Checkpoint(checkpoint) => checkpoints(CheckpointCommand::Save(checkpoint)),
             Output::ReadState { token, index, at, bytes_max } => {
                 checkpoints(CheckpointCommand::Read { token, index, at, bytes_max });

@@ -12,11 +12,13 @@ use super::error::Error;
 use super::replica::{self, Replica};
 use super::rpc::diagnostics::leader_status::LeaderStatusCache;
 use super::rpc::shard_table::{self, LocalShard, Opening, ShardTable};
+use crate::config::ConfigError;
 use quorate_node::node::{Input, OpenedShard, ShardInput, ShardKey, ShardOutput};
 use quorate_protocol::api::Failure;
 use quorate_protocol::log;
 use quorate_protocol::topics::Bind;
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, Once, PoisonError};
 use std::thread::JoinHandle;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -32,6 +34,10 @@ const OPEN_FILES_FOR_SHARDS: u64 = 4096;
 /// A limit of 1,024 then allows the default number of replicas.
 const OPEN_FILES_FOR_AGENT: u64 = 128;
 const OPEN_FILES_PER_REPLICA: u64 = 14;
+/// The open files without which an agent, and each replica that it has, cannot run. An agent whose limit is between these
+/// values and the ones above starts, but takes no further replicas.
+const OPEN_FILES_FOR_AGENT_MIN: u64 = 64;
+const OPEN_FILES_PER_REPLICA_MIN: u64 = 10;
 
 /// A notification from a thread that works on this agent's storage.
 #[derive(Debug)]
@@ -194,6 +200,7 @@ impl Shards {
         // A folder that the catalog lacks may have the seed of an open replica, but another number.
         self.open.get(&key.seed).filter(|open| open.opening.key == key)?;
         let OpenReplica { opening, replica, writer } = self.open.remove(&key.seed)?;
+        self.pace.replicas.store(self.open.len() as u64, Ordering::Relaxed);
         opening.close(why);
         replica.disk.stop();
         self.table.send_modify(|table| drop(table.open.remove(&key)));
@@ -242,6 +249,7 @@ impl Shards {
         let local = LocalShard::new(Arc::clone(&opening), replica.published.subscribe(), disk);
         self.table.send_modify(|table| drop(table.open.insert(key, local)));
         self.open.insert(key.seed, OpenReplica { opening, replica, writer });
+        self.pace.replicas.store(self.open.len() as u64, Ordering::Relaxed);
         Ok(())
     }
 
@@ -290,6 +298,22 @@ pub(super) fn within_open_files(replicas_max: u32, api_files: u64) -> u32 {
     let files = open_files_hard_max().unwrap_or(u64::MAX).saturating_sub(OPEN_FILES_FOR_AGENT + api_files);
     // Zero would mean that the agent only relays, and topics would be created with fewer replicas.
     replicas_max.min(u32::try_from(files / OPEN_FILES_PER_REPLICA).unwrap_or(u32::MAX).max(1))
+}
+
+/// Fails if the hard limit on open files is too low for the `replicas` that the data directory has. A log that cannot
+/// open its next file would terminate the agent.
+pub(super) fn check_open_files(replicas: usize) -> Result<(), ConfigError> {
+    let (replicas, limit) = (replicas as u64, open_files_hard_max().unwrap_or(u64::MAX));
+    let needed = OPEN_FILES_FOR_AGENT_MIN + replicas * OPEN_FILES_PER_REPLICA_MIN;
+    if replicas == 0 || limit >= needed {
+        return Ok(());
+    }
+    let advised = OPEN_FILES_FOR_AGENT + replicas * OPEN_FILES_PER_REPLICA;
+    Err(ConfigError::new(
+        format!("the limit of {limit} open files is too low"),
+        format!("this agent needs at least {needed} for its replicas of shards, of which it has {replicas}"),
+        format!("raise it to {advised} or more: `ulimit -n`, or LimitNOFILE= in a systemd unit"),
+    ))
 }
 
 /// Raises the process's limit on open files, once.

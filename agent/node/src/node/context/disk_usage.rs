@@ -176,9 +176,9 @@ impl DiskUsage {
         self.low(reserve).saturating_add(self.configured(reserve) / 2)
     }
 
-    /// Returns the size of the file system, if known.
-    pub(crate) fn total(&self) -> Option<u64> {
-        self.space.map(|space| space.total)
+    /// Returns the size of the file system, if known. For a shard, it is divided among the replicas.
+    pub(crate) fn even_share(&self) -> Option<u64> {
+        self.space.map(|space| space.total / self.replicas.unwrap_or(1).max(1))
     }
 
     fn free(&self) -> u64 {

@@ -24,20 +24,20 @@ use completion::{Completions, DiskEvent};
 use fatal::fatal;
 use index::StreamIndex;
 use open_log::OpenLog;
-use pace::Throttle;
 use quorate_node::checkpoint::Store;
 use quorate_node::node::{FetchFor, RepairFailed};
 use quorate_protocol::api::ScrubState;
 use quorate_protocol::log;
 use quorate_raft::wal::{
-    Batch, Entry, Error, Proven, Queue, Reader, Repaired, Repairer, Space, Start, WriteBlocked, Writer,
+    Batch, Entry, Error, Options, Proven, Queue, Reader, Repaired, Repairer, Space, Start, WriteBlocked, Writer,
 };
 use quorate_raft::{HardState, PersistTicket};
 use readers::Fetch;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
-use workers::{JobQueue, Workers};
+use workers::{JobQueue, Pace, Workers};
 
 /// Maximum number of writes that share one fsync.
 const GROUP_MAX: usize = 1024;
@@ -59,6 +59,9 @@ const IDLE_SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Smallest change in free space that is reported to the event loop.
 const SPACE_REPORT_THRESHOLD_BYTES: u64 = 1 << 20;
+/// The least number of segments that fit into a replica's even share of the disk. Retention deletes only whole segments,
+/// so the expired records of all shards take at most a sixteenth of the disk.
+const SEGMENTS_PER_REPLICA: u64 = 16;
 
 /// The amount of disk space that is set aside in advance. The space is released when a copy-on-write file system is
 /// full, so that the node can still vote and start. ZFS accepts a write only if about 30 times its size is free,
@@ -85,6 +88,8 @@ enum WriterCommand {
     EndSegment {
         done: mpsc::Sender<Result<(), RepairFailed>>,
     },
+    /// Makes the next write start a segment.
+    BeginSegment,
     /// Installs a repaired segment that has been verified.
     InstallRepair {
         id: u64,
@@ -140,7 +145,7 @@ impl Disk {
             shard,
             queue: Queue::default(),
             log: Arc::clone(&log),
-            syncs: Arc::clone(&workers.pace.throttle),
+            pace: Arc::clone(&workers.pace),
             unsynced: 0,
             removals: workers.removals.clone(),
             retry_at: None,
@@ -212,6 +217,11 @@ impl Disk {
         let _ = self.jobs.send(WriterCommand::AdvanceStart(start));
     }
 
+    /// Queues a command to start a segment with the next write.
+    pub(super) fn begin_segment(&self) {
+        let _ = self.jobs.send(WriterCommand::BeginSegment);
+    }
+
     /// Queues a command to mark the log as unreadable by older versions.
     pub(super) fn forbid_older_versions(&self) {
         let _ = self.jobs.send(WriterCommand::ForbidOlderVersions);
@@ -271,7 +281,7 @@ struct WriterThread {
     shard: Option<u32>,
     queue: Queue,
     log: Arc<OpenLog>,
-    syncs: Arc<Throttle>,
+    pace: Arc<Pace>,
     /// Bytes of entries queued since the last fsync.
     unsynced: u64,
     /// The queue of the thread that removes obsolete log files.
@@ -419,7 +429,7 @@ impl WriterThread {
         if let Err(error) = self.writer.sync() {
             fatal("sync the log", &error);
         }
-        self.syncs.record_sync(started_at, started_at.elapsed(), std::mem::take(&mut self.unsynced));
+        self.pace.throttle.record_sync(started_at, started_at.elapsed(), std::mem::take(&mut self.unsynced));
         self.log.done.send(DiskEvent::Written(newest));
     }
 
@@ -427,6 +437,7 @@ impl WriterThread {
     fn handle_maintenance(&mut self, command: WriterCommand) {
         match command {
             WriterCommand::Write(job) => self.push(job),
+            WriterCommand::BeginSegment => self.queue.begin_segment(),
             WriterCommand::EndSegment { done } => {
                 let ended = self.writer.end_segment();
                 let _ = done.send(ended.map_err(|error| segment_repair::repair_failure(&error)));
@@ -485,7 +496,8 @@ impl WriterThread {
         }
     }
 
-    /// Reports the free disk space to the event loop if it has changed significantly.
+    /// Reports the free disk space to the event loop if it has changed significantly, and adapts the size of a shard's
+    /// segments to the disk.
     fn report_space(&mut self) {
         let waits = self.retry_at.is_some() && self.awaiting_repair_since.is_none();
         let changed = self.reported.is_none_or(|(_, reported)| reported != waits);
@@ -496,6 +508,10 @@ impl WriterThread {
         // Even if the OS does not report free space, a blocked write must still be reported.
         let unknown = Space { free: u64::MAX, total: u64::MAX };
         let space = self.writer.space().unwrap_or(unknown);
+        if self.shard.is_some() {
+            let share = space.total / SEGMENTS_PER_REPLICA / self.pace.replicas.load(Ordering::Relaxed).max(1);
+            self.writer.set_segment_bytes(share.min(Options::default().segment_bytes));
+        }
         let is_significant = |reported: Space| {
             reported.total != space.total || reported.free.abs_diff(space.free) >= SPACE_REPORT_THRESHOLD_BYTES
         };

@@ -8,6 +8,7 @@ use super::pace::{RateLimiter, Throttle};
 use super::readers::{self, PeerReadLimiters};
 use super::{scrubber, segment_removal, thread_priority};
 use std::io;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak, mpsc};
 use std::thread::{self, JoinHandle};
 use tokio::sync::Semaphore;
@@ -15,7 +16,7 @@ use tokio::sync::Semaphore;
 /// Maximum number of concurrent client reads for one set of threads.
 const SEARCHES_MAX: usize = 8;
 
-/// The rate limits of an agent's background I/O.
+/// The limits that all logs of an agent share.
 #[derive(Debug)]
 pub(in crate::server) struct Pace {
     pub(super) throttle: Arc<Throttle>,
@@ -25,6 +26,8 @@ pub(in crate::server) struct Pace {
     snapshots: RateLimiter,
     scrub: RateLimiter,
     pub(super) scrub_rate: u64,
+    /// The number of open replicas of shards, which determines the size of their segments.
+    pub(in crate::server) replicas: AtomicU64,
 }
 
 impl Pace {
@@ -38,6 +41,7 @@ impl Pace {
             snapshots: RateLimiter::new(&throttle, readers::CATCH_UP),
             scrub: RateLimiter::new(&throttle, scrubber::speed(scrub_rate)),
             scrub_rate,
+            replicas: AtomicU64::new(0),
             throttle,
         })
     }

@@ -31,7 +31,7 @@ use crate::server::rpc::diagnostics::facts;
 use crate::server::rpc::diagnostics::leader_status;
 use crate::server::rpc::diagnostics::path_probe;
 use crate::server::rpc::peers::Peers;
-use crate::server::shards::{Shards, StorageEvent, within_open_files};
+use crate::server::shards::{Shards, StorageEvent, check_open_files, within_open_files};
 use quorate_certs::Identity;
 use quorate_node::bootstrap::{Keys, Record};
 use quorate_node::machine::settings::Settings;
@@ -188,6 +188,7 @@ impl RunningAgent {
         let shard_folders = ShardFolders::new(data.path(), identity.cluster().to_bytes(), data.node()?);
         let replicas_max = within_open_files(replicas_max, api_files);
         let folders = shard_folders.recover();
+        check_open_files(folders.len())?;
         let offered = folders.iter().filter_map(|key| Some((*key, recovered_shards::offered_log(data.path(), *key)?)));
         let (offered, set_aside) = (offered.collect(), recovered_shards::list_superseded(data.path()));
         let rejoins = rejoin_file::read(data.path())?;

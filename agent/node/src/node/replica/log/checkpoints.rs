@@ -27,9 +27,11 @@ use std::time::Duration;
 /// checkpoint intervals, a member takes a checkpoint on its own.
 const NO_MARKER_FACTOR: u64 = 4;
 /// A trim frees space only up to a checkpoint, so a small disk needs frequent checkpoints. One is due after the log has
-/// grown by `1 / DISK_SHARE` of the disk's size, or by `DISK_SHARE_BYTES_MIN` bytes if that is more.
+/// grown by `1 / DISK_SHARE` of its part of the disk, or by a minimum if that is more. The minimum of a shard is lower,
+/// because many shards share a disk.
 const DISK_SHARE: u64 = 16;
 const DISK_SHARE_BYTES_MIN: u64 = 4 << 20;
+const SHARD_DISK_SHARE_BYTES_MIN: u64 = 1 << 20;
 /// The number of checkpoint files that are retained.
 const RETAINED_CHECKPOINTS: usize = 2;
 /// Members stagger their saves of the same checkpoint. A member's delay is the duration of its own last save,
@@ -204,7 +206,8 @@ impl Checkpoints {
     /// interval is measured in entries or bytes.
     pub(crate) fn is_due(&self, host: &Host, cx: &Context, times: u64) -> bool {
         let Options { checkpoint_entries, checkpoint_bytes, .. } = &host.options;
-        let of_disk = cx.disk.total().map_or(u64::MAX, |total| (total / DISK_SHARE).max(DISK_SHARE_BYTES_MIN));
+        let least = if cx.shard.is_some() { SHARD_DISK_SHARE_BYTES_MIN } else { DISK_SHARE_BYTES_MIN };
+        let of_disk = cx.disk.even_share().map_or(u64::MAX, |bytes| (bytes / DISK_SHARE).max(least));
         let checkpoint_bytes = of_disk.min(*checkpoint_bytes);
         let is_over = |value: u64, threshold: u64| value >= threshold.saturating_mul(times);
         let enough = is_over(self.entries, *checkpoint_entries) || is_over(self.bytes, checkpoint_bytes);

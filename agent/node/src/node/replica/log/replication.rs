@@ -286,6 +286,9 @@ impl Replication {
             self.has_forbidden_older = true;
             cx.emit(Output::ForbidOlder);
         }
+        if append.iter().any(|entry| needs_new_segment(cx, entry)) {
+            cx.emit(Output::BeginSegment);
+        }
         self.writes.begin(now.mono, persist.ticket, !append.is_empty(), truncate_from.is_some());
         let batch = Batch { hard_state, log_id, suspect, truncate_from, append };
         cx.emit(Output::Write { ticket: persist.ticket, batch });
@@ -482,6 +485,16 @@ fn needs_level_3(entry: &Entry) -> bool {
         ),
         EntryKind::Noop | EntryKind::Founding => false,
     }
+}
+
+/// Returns whether `entry` is a checkpoint marker after which a trim must free all space: the disk is low, or no record
+/// remains. Only whole segments are deleted, and never the one that has the marker.
+fn needs_new_segment(cx: &Context, entry: &Entry) -> bool {
+    let header = entry.header();
+    header.kind == EntryKind::Configuration
+        && CheckpointMarker::of(&entry.payload()).ok().flatten().is_some_and(|marker| {
+            cx.disk.is_low() || marker.first.unwrap_or(cx.state.keep.first()) >= header.base_offset.max(1)
+        })
 }
 
 /// Checks that the message's entries belong to this log, chain to each other, and chain to the preceding local entry.
