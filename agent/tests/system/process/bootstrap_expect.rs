@@ -17,16 +17,16 @@ const NAMES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
 
 /// Returns `n` currently free addresses. If another process takes one before an agent binds it, the agent's start is
 /// retried until the address is free again.
-fn free_addresses(n: usize) -> Vec<SocketAddr> {
+pub(super) fn free_addresses(n: usize) -> Vec<SocketAddr> {
     let sockets: Vec<UdpSocket> = (0..n).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
     sockets.iter().map(|s| s.local_addr().unwrap()).collect()
 }
 
-fn list(addrs: &[SocketAddr]) -> String {
+pub(super) fn list(addrs: &[SocketAddr]) -> String {
     addrs.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
-fn start(cluster: &mut Cluster, name: &str, at: SocketAddr, join: &str, expect: &str) {
+pub(super) fn start(cluster: &mut Cluster, name: &str, at: SocketAddr, join: &str, expect: &str) {
     let data = cluster.data(name);
     cluster.start_as(name, name, &data, &at.to_string(), &["--expect", expect, "--join", join]);
 }

@@ -81,6 +81,7 @@ mod restart;
 mod restore;
 mod restored;
 mod retention;
+mod retention_origins;
 mod sick_disk;
 mod side_ports;
 mod spreading;

@@ -137,14 +137,3 @@ fn trimmed_records_of_partially_trimmed_entry_are_not_returned() {
         assert_eq!(cluster.run_via("n1", &["tail", "-o", start, "--print", "%value"]).ok(), "c", "{start}");
     }
 }
-
-/// A record expires by age even if nothing else is appended.
-#[test]
-fn age_limit_deletes_records_from_idle_log() {
-    let cluster = Cluster::of(1);
-    cluster.run_via("n1", &["log", "keep", "--age", "2s", "--yes"]).ok();
-    let appended = std::time::Instant::now();
-    cluster.run_via("n1", &["append", "for a moment"]).ok();
-    cluster.wait_status("n1", "an empty log", |status| (status.first, status.next) == (1, 1));
-    assert!(appended.elapsed().as_secs() >= 2, "it went before its time");
-}
