@@ -167,6 +167,14 @@ pub struct ShardInfo {
     pub removed: Vec<String>,
 }
 
+impl ShardInfo {
+    /// Returns the number of voters that store new records.
+    #[doc(hidden)]
+    pub fn working(&self) -> usize {
+        self.voters.iter().filter(|agent| !self.impaired.contains(agent) && !self.removed.contains(agent)).count()
+    }
+}
+
 /// A move of a shard's replicas to other agents.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -237,6 +245,28 @@ pub struct TopicResponse {
     pub version: u64,
     /// For a list of all topics, the problems that the responding agent and its peers have with their replicas.
     pub problems: Vec<ReplicaProblem>,
+    /// For a list of all topics, what those agents report about the logs of shards, and the notices of the main log.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reported: Vec<LogProblem>,
+    /// For a list of all topics, the acknowledged appends to the open replicas of each of those agents, by its name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub appends: Vec<(String, u64)>,
+    /// Whether the responding agent was removed from the cluster, and so learns nothing about the shards of others.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_removed: bool,
+}
+
+/// A problem or a notice that an agent reports about a log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct LogProblem {
+    /// The shard's number, or 0 for the main log.
+    pub shard: u32,
+    pub agent: String,
+    /// The error code, such as `E0120`, if the problem has one.
+    pub code: Option<String>,
+    /// Control characters are escaped.
+    pub text: String,
 }
 
 /// A problem with one replica.

@@ -13,6 +13,7 @@ pub(super) mod tally;
 mod topic;
 
 use super::find::{self, AgentTarget};
+use super::left_out::checking_stream;
 use super::output::{CliError, Exit, Outcome, Ui};
 use super::shards::Shards;
 use super::target::{Logs, Target};
@@ -222,7 +223,11 @@ pub(crate) async fn run(global: &Global, mut args: AppendArgs, ui: &Ui) -> Resul
         if args.id.is_some() { find::client_with_ids(global, ui)? } else { find::client(global, AgentTarget::Any)? };
     let format = LineFormat { template: record, key_separator: args.key_separator.clone() };
     match args.target.resolve(&client, ui).await.map_err(|error| error.outcome(Outcome::NotApplied))? {
-        Logs::One(log) => append_to_log(&log, args, values, format, ui).await?,
+        Logs::One(log) => {
+            let (target, stream) = (args.target.clone(), Some(args.stream.clone()).filter(|it| it != STREAM_DEFAULT));
+            checking_stream(&log, (&target, stream.as_deref()), ui, append_to_log(&log, args, values, format, ui))
+                .await?;
+        }
         Logs::Topic(shards) => match choose_shard(&shards, &args, &values)? {
             Some(shard) => append_to_log(&shard, args, values, format, ui).await?,
             None => topic::append(shards.topic(), format, args.id.as_deref(), ui).await?,

@@ -16,6 +16,7 @@ pub(super) use errors::{consumer_error, usage_error};
 
 use super::Global;
 use super::find::{self, AgentTarget};
+use super::left_out::checking_stream;
 use super::output::{CliError, Ui};
 use super::target::Logs;
 use arguments::check_dead_letter;
@@ -40,7 +41,9 @@ pub(crate) async fn run(global: &Global, args: &ConsumeArgs, ui: &Ui) -> Result<
     let command = async |logs| match logs {
         Logs::Topic(shards) if is_group => group::run(&shards, args, ui).await,
         Logs::Topic(shards) => open_and_consume(shards.require_one("a consumer")?, args, ui).await,
-        Logs::One(client) => open_and_consume(&client, args, ui).await,
+        Logs::One(log) => {
+            checking_stream(&log, (&args.target, args.stream.as_deref()), ui, open_and_consume(&log, args, ui)).await
+        }
     };
     args.target.run_with(args.spread.apply(find::client(global, AgentTarget::Any)?), ui, command).await
 }

@@ -6,7 +6,7 @@ use super::output::{CliError, Exit, Ui, bytes, records};
 use super::shards::{PerShard, Shards, number_list, of_shard};
 use super::table::{cell, table};
 use super::target::{Logs, Target};
-use super::{Global, confirm};
+use super::{Global, confirm, left_out, worker_groups};
 use clap::{Args, Subcommand};
 use quorate_client::client::{Client, ClientError, Code, ConsumerInfo};
 use quorate_protocol::api::WriteEffect;
@@ -30,7 +30,7 @@ pub(crate) struct ConsumerArgs {
 
 #[derive(Debug, Subcommand)]
 enum ConsumerCommand {
-    /// List all consumers with their offsets and lag
+    /// List all consumers with their offsets and lag, and the worker groups of all topics
     List,
     /// Show one consumer
     Show {
@@ -79,6 +79,14 @@ enum ConsumerCommand {
 /// Runs a `quorate consumer` subcommand.
 pub(crate) async fn run(global: &Global, args: &ConsumerArgs, ui: &Ui) -> Result<(), CliError> {
     let command = async |logs| match logs {
+        Logs::One(client) if matches!(args.command, ConsumerCommand::List) && args.target.is_default() => {
+            execute(&client, &args.command, ui).await?;
+            if !ui.is_json() {
+                return worker_groups::list(&client, ui).await;
+            }
+            left_out::warn_of_topics(&client, "the list has no worker groups of", "--topic NAME lists them", ui).await;
+            Ok(())
+        }
         Logs::One(client) => execute(&client, &args.command, ui).await,
         Logs::Topic(shards) => execute_on_shards(&shards, &args.command, ui).await,
     };

@@ -229,7 +229,7 @@ async fn request_diagnostics(global: &Global, ui: &Ui) -> Result<(ClusterDiagnos
     )?;
     let mut examination = Examination::read(&client).await.map_err(|e| find::error(e, false));
     if let Ok(examination) = &mut examination {
-        let count = examination.check_log(&client, consumers_timeout, pins_deadline).await;
+        let count = examination.check_logs(&client, consumers_timeout, pins_deadline).await;
         if count > 0 {
             ui.warn(
                 "consumers_unchecked",

@@ -7,11 +7,12 @@ use super::output::{self, CliError, Exit, Ui, now};
 use super::record::RecordObject;
 use super::shards::{Shards, in_shard, of_shard};
 use super::target::{Logs, Target};
-use super::{Global, find, hints};
+use super::{Global, find, left_out};
 use clap::Args;
 use find::AgentTarget;
 use quorate_client::client::last::{self, Newest};
 use quorate_client::client::{Client, ClientError, Item, ReadLevel, RecordFilter, Start, TailFrom};
+use quorate_protocol::hints;
 use quorate_protocol::limits::{Illegal, is_reserved_stream};
 use quorate_protocol::offsets::{self, LogPosition};
 use quorate_protocol::streams::StreamsRequest;
@@ -63,7 +64,13 @@ pub(super) async fn run(global: &Global, args: &ExportArgs, ui: &Ui) -> Result<(
     let client = find::client(global, AgentTarget::Any)?;
     let mut output = Output::create(args, ui)?;
     match args.target.resolve(&client, ui).await? {
-        Logs::One(log) => export_log(&log, &mut output).await?,
+        Logs::One(log) => {
+            let selected = (&args.target, args.stream.as_deref());
+            left_out::checking_stream(&log, selected, ui, export_log(&log, &mut output)).await?;
+            if args.target.is_default() && args.stream.is_none() {
+                left_out::warn_of_topics(&log, "the export has no records of", "--topic NAME exports one", ui).await;
+            }
+        }
         Logs::Topic(mut shards) => {
             shards.select_key(args.key.as_deref(), ui);
             merge::check_range(&shards, &args.range(ReadLevel::Committed))?;

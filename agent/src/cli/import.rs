@@ -15,6 +15,7 @@ use super::append::batches::InputError;
 use super::append::pipeline::{Mode, Pipeline, StopReason};
 use super::append::tally::FailedLog;
 use super::backlog::Backlog;
+use super::left_out::checking_stream;
 use super::machine_streams::MachineStreams;
 use super::output::{CliError, Exit, Outcome, Ui, records, thousands};
 use super::resume::{Prefixes, warn_skipped};
@@ -96,7 +97,9 @@ pub(super) async fn run(global: &Global, args: &ImportArgs, ui: &Ui) -> Result<(
         file.check_values(&selection, value_max).map_err(|error| in_file(&args.file, error))?;
         refuse_reserved_streams(&destination, file, &selection).await?;
     }
-    let Plan { producers, route, has_pieces, imported } = plan::plan(&destination, id, file, &selection).await?;
+    let plan = plan::plan(&destination, id, file, &selection);
+    let Plan { producers, route, has_pieces, imported } =
+        checking_stream(&client, (&args.target, args.stream.as_deref()), ui, plan).await?;
     // Records from earlier imports must be verified before anything is appended. Normally they form a prefix of the
     // file, which the reader thread verifies before it sends anything. If an earlier import covered only one stream,
     // that stream's records are interleaved with new ones, so verify them in a separate pass. The same holds if

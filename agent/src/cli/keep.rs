@@ -7,11 +7,12 @@ use super::output::{CliError, Exit, Outcome, Ui, bytes, thousands};
 use super::shards::{Shards, of_shard};
 use super::table::cell;
 use super::target::{Logs, Target};
-use super::{Global, confirm, hints};
+use super::{Global, confirm, left_out};
 use bytesize::ByteSize;
 use clap::Args;
 use quorate_client::client::{Client, ClientError};
 use quorate_protocol::api::{Policy, RetentionRequest, RetentionStatus};
+use quorate_protocol::hints;
 use quorate_server::json::pins::{self, Pin};
 use serde::Serialize;
 use std::time::Duration;
@@ -146,7 +147,14 @@ impl Retention {
 pub(super) async fn run(global: &Global, args: &RetentionArgs, ui: &Ui) -> Result<(), CliError> {
     let policy = args.policy(ui)?;
     let keep = async |logs| match logs {
-        Logs::One(client) => keep_log(&client, policy, args, ui).await,
+        Logs::One(client) => {
+            keep_log(&client, policy, args, ui).await?;
+            if args.target.is_default() {
+                let next = "each has its own: `quorate log keep --topic NAME`";
+                left_out::warn_of_topics(&client, "the policy does not apply to", next, ui).await;
+            }
+            Ok(())
+        }
         Logs::Topic(shards) => keep_shards(&shards, policy, args, ui).await,
     };
     args.target.run(global, ui, keep).await

@@ -28,7 +28,6 @@ mod find;
 mod forget;
 mod generate;
 mod global;
-mod hints;
 mod import;
 mod inherited;
 #[cfg(unix)]
@@ -37,6 +36,7 @@ mod interrupt;
 mod keep;
 mod kv;
 mod leave;
+mod left_out;
 mod limit_sources;
 #[cfg(unix)]
 mod lock;
@@ -90,6 +90,7 @@ mod unquoted;
 mod verify;
 mod view;
 mod watch;
+mod worker_groups;
 
 use clap::error::ContextValue;
 use clap::parser::ValueSource;

@@ -3,9 +3,9 @@
 //!
 //! Text from remote machines never reaches a terminal unescaped.
 
-use super::hints;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use quorate_protocol::api::WriteEffect;
+use quorate_protocol::hints;
 use quorate_protocol::limits::{is_printable, printable};
 pub(crate) use quorate_protocol::units::bytes;
 use quorate_server::config::token::without_tokens;

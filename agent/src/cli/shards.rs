@@ -1,10 +1,10 @@
 //! Runs a command on several shards of a topic at once, and reports the shards that fail together with the results of
 //! the others.
 
-use super::hints;
 use super::output::{CliError, Exit, Outcome, Ui};
 use super::table::table;
 use quorate_client::client::{Client, Start, Topic};
+use quorate_protocol::hints;
 use quorate_protocol::offsets::LogPosition;
 use serde::Serialize;
 use serde::ser::{SerializeMap, Serializer};

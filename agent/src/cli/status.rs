@@ -10,6 +10,7 @@ use super::output::{CliError, Exit, Ui};
 use super::target::OneLog;
 use super::{pins, shard_moves, switch};
 use clap::Args;
+use quorate_protocol::limits::printable;
 use quorate_server::json::status::Gathered;
 use screen::{Scope, screen};
 
@@ -34,7 +35,7 @@ pub(crate) struct StatusArgs {
 pub(crate) async fn run(global: &Global, args: &StatusArgs, ui: &Ui) -> Result<(), CliError> {
     let client = args.log.connect(global, ui).await?;
     let gathered = Gathered::read(&client, global.timeout / 2).await.map_err(|e| find::error(e, false))?;
-    let Gathered { status, level, held_by, keys, pins, shard, shards } = &gathered;
+    let Gathered { status, level, held_by, keys, pins, shard, shards, notices } = &gathered;
     let shards = shards.as_ref().map_err(|error| find::error(error.clone(), false));
     if let Err(error) = &shards {
         ui.warn("shards_unchecked", &format!("the shards were not checked: {}", error.message));
@@ -45,9 +46,11 @@ pub(crate) async fn run(global: &Global, args: &StatusArgs, ui: &Ui) -> Result<(
         let held = held_by.iter().flatten().map(|holder| format!("held by   {holder}"));
         let moves =
             shards.iter().copied().flat_map(shard_moves::list_moves).map(|moving| format!("moving    {moving}"));
+        let notices = notices.iter().map(|it| format!("notice    {}  [{}]", printable(&it.text), it.code));
         let scope = shard.map_or(Scope::Cluster(gathered.shard_counts()), Scope::Shard);
         for line in screen(status, *level, *keys, scope)
             .into_iter()
+            .chain(notices)
             .chain(moves)
             .chain(held)
             .chain(pins::rows(pins.as_deref().unwrap_or_default()))

@@ -2,6 +2,7 @@
 
 use super::find;
 use super::keep::{age, micros};
+use super::left_out::checking_stream;
 use super::limit_sources::LimitSources;
 use super::output::{self, CliError, Exit, Ui, bytes, thousands};
 use super::shards::Shards;
@@ -131,7 +132,9 @@ pub(crate) async fn run(global: &Global, args: &StreamArgs, ui: &Ui) -> Result<(
     let execute = async |logs| match (&args.command, logs) {
         (StreamCommand::List { prefix }, Logs::One(client)) => list(&client, prefix, ui).await,
         (StreamCommand::List { prefix }, Logs::Topic(shards)) => list_shards(&shards, prefix, ui).await,
-        (StreamCommand::Keep(args), Logs::One(client)) => keep(&client, args, ui).await,
+        (StreamCommand::Keep(policy), Logs::One(client)) => {
+            checking_stream(&client, (&args.target, Some(&policy.stream)), ui, keep(&client, policy, ui)).await
+        }
         (StreamCommand::Keep(args), Logs::Topic(shards)) => keep_shards(&shards, args, ui).await,
     };
     args.target.run(global, ui, execute).await

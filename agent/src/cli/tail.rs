@@ -6,6 +6,7 @@ mod print;
 mod printer;
 
 use super::find::{self, AgentTarget};
+use super::left_out::checking_stream;
 use super::merge::{self, Merge};
 use super::output::{self, CliError, Exit, Ui, now};
 use super::shards::{Shards, of_shard};
@@ -127,7 +128,7 @@ pub(crate) async fn run(global: &Global, args: &TailArgs, ui: &Ui) -> Result<(),
         }
     };
     let result = tokio::select! {
-        result = read => result,
+        result = checking_stream(&client, (&args.target, args.stream.as_deref()), ui, read) => result,
         // Without this branch, a closed stdout would only be noticed when the next record is printed.
         () = ui.stdout_closed() => Ok(()),
     };

@@ -11,6 +11,10 @@ use clap::Args;
 use quorate_client::client::{Client, ClientError};
 use quorate_protocol::spelling;
 use quorate_protocol::topics::{TopicState, check_topic_name};
+use std::time::Duration;
+
+/// How long the error for an unknown topic waits to learn whether a stream has its name.
+const STREAM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The flags of a command that works on one log or on all shards of a topic.
 #[derive(Clone, Debug, Default, Args)]
@@ -51,6 +55,11 @@ pub(super) fn parse_shard(text: &str) -> Result<u32, String> {
 }
 
 impl Target {
+    /// Returns whether the command uses the main log only because no flag selects a log.
+    pub(super) fn is_default(&self) -> bool {
+        self.topic.is_none() && self.shard.is_none()
+    }
+
     /// Looks up the selected logs through `client`, and directs the hints of `ui` to the shard if there is only one.
     /// Sends nothing for the main log.
     pub(super) async fn resolve(&self, client: &Client, ui: &Ui) -> Result<Logs, CliError> {
@@ -138,7 +147,8 @@ async fn topic(client: &Client, name: &str, shard: Option<u32>) -> Result<Shards
     Ok(shards)
 }
 
-/// Converts the error of a request for the topic `name`. If there is no such topic, the hint suggests a similar name.
+/// Converts the error of a request for the topic `name`. If there is no such topic, the hint suggests a stream
+/// of that name, or a similar topic.
 pub(super) async fn lookup_error(client: &Client, name: &str, error: ClientError) -> CliError {
     let error = find::error(error, false);
     if error.exit != Exit::NotFound {
@@ -150,7 +160,11 @@ pub(super) async fn lookup_error(client: &Client, name: &str, error: ClientError
         return error;
     }
     let others = topics.iter().map(|topic| topic.name.as_str()).filter(|known| *known != name);
+    let stream = tokio::time::timeout(STREAM_TIMEOUT, client.stream_info(name)).await;
     let hint = match spelling::nearest(name, others) {
+        _ if matches!(stream, Ok(Ok(Some(_)))) => {
+            format!("the main log has a stream of that name: use --stream {name}")
+        }
         Some(nearest) => format!("did you mean {nearest}?"),
         None => "see `quorate topic list`".into(),
     };

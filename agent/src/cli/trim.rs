@@ -5,10 +5,11 @@ use super::find;
 use super::output::{CliError, Exit, Outcome, Ui, now, records, time};
 use super::shards::{Shards, of_shard};
 use super::target::{Logs, Target};
-use super::{Global, confirm, hints};
+use super::{Global, confirm};
 use clap::Args;
 use quorate_client::client::{Client, ClientError};
 use quorate_protocol::api::{Code, Effect, Failure, RetentionRequest, RetentionStatus, Start};
+use quorate_protocol::hints;
 use quorate_protocol::offsets::{self, LogPosition};
 use serde::Serialize;
 

@@ -2,6 +2,7 @@
 
 use super::find::{self, AgentTarget};
 use super::interrupt::interrupted;
+use super::left_out::checking_stream;
 use super::output::{CliError, Exit, Ui};
 use super::shards::in_shard;
 use super::spread::SpreadArg;
@@ -106,7 +107,10 @@ pub(crate) async fn run(global: &Global, command: &ViewCommand, ui: &Ui) -> Resu
         // The view looks the topic up by itself, so that it waits for an unavailable cluster.
         Target { topic: Some(topic), shard: None } => operate(&client, Some(topic), database, args, ui).await,
         target => match target.resolve(&client, ui).await? {
-            Logs::One(log) => operate(&log, None, database, args, ui).await,
+            Logs::One(log) => {
+                checking_stream(&log, (target, args.stream.as_deref()), ui, operate(&log, None, database, args, ui))
+                    .await
+            }
             Logs::Topic(shards) => operate(shards.require_one("this view")?, None, database, args, ui).await,
         },
     };

@@ -124,7 +124,7 @@ test("markup in every text that users can write is shown as text", async () => {
     };
     /** @type {[string, string[]][]} */
     const expected = [
-      ["cluster", [markup("agent tag")]],
+      ["cluster", [markup("agent tag"), "E0166"]],
       ["streams", ["markup"]],
       ["streams?topic=clicks", ["markup"]],
       ["topics", ["Shards of clicks", "Shard 2"]],
@@ -288,6 +288,12 @@ test("totals cover all pages of streams, and consumers all logs", async () => {
     });
     await go(page, "consumers");
     for (const text of ["in-main", "in-topic", "clicks, shard 2"]) await sees(page, text, "table");
+  });
+  await visit(`${agent.origin}/console`, async (page) => {
+    await until("appends to a topic have a rate", async () => {
+      await cluster.run(agent, "append", "x", "--topic", "clicks");
+      return /[1-9].*\/s$/.test(await page.locator(".trend strong").first().innerText());
+    });
   });
 });
 

@@ -12,6 +12,7 @@ pub(crate) mod own;
 #[cfg(unix)]
 pub(crate) mod postgres_server;
 pub(crate) mod program;
+pub(crate) mod prometheus;
 pub(crate) mod relay;
 pub(crate) mod small_disk;
 pub(crate) mod team_member;

@@ -28,8 +28,13 @@ pub(crate) struct SmallDisk {
 impl SmallDisk {
     /// Mounts a tmpfs on `dir`. Returns `None` if the system does not allow mounting.
     pub(crate) fn on(dir: PathBuf) -> Option<Self> {
+        Self::of_size(dir, DISK_BYTES)
+    }
+
+    /// Like [`Self::on`], with a size in bytes.
+    pub(crate) fn of_size(dir: PathBuf, bytes: u64) -> Option<Self> {
         fs::create_dir_all(&dir).unwrap();
-        let mount = format!("mount -t tmpfs -o size={DISK_BYTES},mode=0700 tmpfs \"$0\"");
+        let mount = format!("mount -t tmpfs -o size={bytes},mode=0700 tmpfs \"$0\"");
         [true, false].into_iter().find_map(|as_root| Self::try_on(&dir, as_root, &mount))
     }
 

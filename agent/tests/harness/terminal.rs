@@ -25,8 +25,7 @@ impl Session {
     /// Starts the shell, whose prompt shows the last exit code. `$PROGRAM` is the `quorate` binary.
     #[track_caller]
     pub(crate) fn start(cluster: &Cluster) -> Self {
-        let dir = cluster.path("session");
-        fs::create_dir(&dir).unwrap();
+        let dir = tempfile::tempdir_in(cluster.path("")).unwrap().keep();
         let mut script = Command::new("script");
         // Reset the signal dispositions: the test runner may ignore signals, and its jobs would inherit that.
         let shell = "stty rows 24 cols 80; tty > tty; ulimit -c 0; PS1='exit=$?;' exec env --default-signal dash -i";
@@ -49,6 +48,24 @@ impl Session {
             let output = fs::read(self.dir.join("screen")).unwrap();
             output[self.seen..].windows(text.len()).position(|window| window == text.as_bytes())
         }) + text.len();
+    }
+
+    /// Returns the text that a full-screen program has drawn. Of the escape sequences, only cursor positions count.
+    pub(crate) fn screen(&self) -> String {
+        let output = String::from_utf8_lossy(&fs::read(self.dir.join("screen")).unwrap()).into_owned();
+        let (mut cells, mut at) = (std::collections::BTreeMap::new(), (0, 0));
+        for piece in output.split("\x1b[").skip(1) {
+            let Some(end) = piece.find(|c: char| c.is_ascii_alphabetic()) else { continue };
+            if let Some((row, column)) = piece[..end].split_once(';').filter(|_| piece[end..].starts_with('H')) {
+                at = (row.parse::<u16>().unwrap(), column.parse::<u16>().unwrap());
+            }
+            for c in piece[end + 1..].chars() {
+                cells.insert(at, c);
+                at.1 += 1;
+            }
+        }
+        let line = |row| (1..=200).map(|column| cells.get(&(row, column)).unwrap_or(&' ')).collect::<String>();
+        (1..=24).map(|row| line(row).trim_end().to_owned()).collect::<Vec<_>>().join("\n")
     }
 
     pub(crate) fn read(&self, file: &str) -> String {

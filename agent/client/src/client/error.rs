@@ -205,7 +205,11 @@ impl ClientError {
 
     /// Returns whether a waiter for a lock or a worker of a group keeps trying. They also outlast a full disk.
     pub(super) fn is_transient(&self) -> bool {
-        self.is_temporary() || matches!(self, Self::Failed(Failure { code: Code::NoSpace, .. }))
+        self.is_temporary() || self.is_no_space()
+    }
+
+    pub(super) fn is_no_space(&self) -> bool {
+        matches!(self, Self::Failed(Failure { code: Code::NoSpace, .. }))
     }
 
     /// Returns `true` if the leader received the request, but the condition that it waited for did not occur in time.

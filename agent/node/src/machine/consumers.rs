@@ -56,6 +56,14 @@ impl Consumer {
         self.chosen_lease_us.unwrap_or(LEASE_US)
     }
 
+    /// Returns the number of records that the consumer has not processed, if it is known.
+    pub(crate) fn lag(&self, log: &LogMachine) -> Option<u64> {
+        match &self.stream {
+            None => Some(log.next_offset().saturating_sub(self.position)),
+            Some(stream) => (self.number > 0).then(|| log.next_in(stream).saturating_sub(self.number)),
+        }
+    }
+
     /// Returns whether the consumer has processed all records available to it.
     pub(crate) fn is_idle(&self, log: &LogMachine) -> bool {
         self.stream.as_ref().map_or(self.position >= log.next_offset(), |stream| log.ends_before(stream, self.position))

@@ -84,7 +84,7 @@ impl LogMachine {
     }
 
     /// Looks up a stream that has records.
-    pub(super) fn stream(&self, name: &str) -> Option<&Stream> {
+    pub(crate) fn stream(&self, name: &str) -> Option<&Stream> {
         self.streams.get(name)
     }
 

@@ -9,7 +9,7 @@ use super::signing_io::SigningInput;
 use super::{Node, report};
 use quorate_protocol::api::{AutopilotRequest, Code, RequestKind, ResponseKind};
 use quorate_protocol::fields;
-use quorate_protocol::topics::{LEVEL_TOPICS, TopicFilter, TopicRequest, TopicState};
+use quorate_protocol::topics::{LEVEL_TOPICS, TopicFilter, TopicRequest, TopicResponse, TopicState};
 use quorate_raft::{Mono, Now};
 
 impl Node {
@@ -332,7 +332,8 @@ impl Node {
             let is_ignorant = !is_found && !catalog.is_enabled() && !cx.raft.is_leader();
             let can_ask = cx.reachable_leader(host).is_some_and(|leader| host.supports(leader) >= Some(LEVEL_TOPICS));
             if !(is_in_doubt && can_ask || is_ignorant) {
-                return self.replica.cx.reply(id, listed.map(Reply::Topics));
+                let is_removed = report::is_permanently_removed(self.parts(now));
+                return self.replica.cx.reply(id, listed.map(|it| Reply::Topics(TopicResponse { is_removed, ..it })));
             }
         }
         self.route_to_leader(now, Requester::Operator(id), deadline, LeaderRequest::Topics(request));

@@ -2,7 +2,7 @@
 //! have been enabled, which requires feature level 8.
 
 use crate::machine::catalog_command::Placement;
-use quorate_protocol::topics::ReplicaProblemKind;
+use quorate_protocol::topics::{LogProblem, ReplicaProblemKind};
 use serde::{Deserialize, Serialize};
 
 /// A message about shards in general.
@@ -57,6 +57,19 @@ pub struct ReplicaReport {
     pub(crate) problems: Vec<FolderProblem>,
     #[serde(default)]
     pub(crate) offers: Vec<OfferedLog>,
+    /// The problems of the open replicas, and the notices of the shards that the agent leads.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) log_problems: Vec<LogProblem>,
+    /// The acknowledged appends of the agent's clients to its open replicas.
+    #[serde(default)]
+    pub(crate) appends: u64,
+}
+
+impl ReplicaReport {
+    /// Returns whether the report concerns other agents than the leader of the main log.
+    pub(crate) fn has_content(&self) -> bool {
+        !self.led.is_empty() || !self.problems.is_empty() || !self.log_problems.is_empty() || self.appends > 0
+    }
 }
 
 /// A log that `recover` or `restore` has made for a shard, and whose only member is the reporting agent.

@@ -1,6 +1,6 @@
 //! A snapshot of one agent's metrics and of the cluster as that agent sees it, for monitoring and `quorate top`.
 
-use super::measures::Histogram;
+use super::measures::{DiskSpace, Histogram};
 use super::members::Member;
 use super::status::Status;
 use crate::kv::Usage;
@@ -45,6 +45,10 @@ pub struct Overview {
     #[serde(skip)]
     #[doc(hidden)]
     pub shards: Vec<ShardMetrics>,
+    /// On the leader, the consumers that lag most, with their lags in records. They stay in the agent's process too.
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub lags: Vec<(String, u64)>,
 }
 
 /// An agent's metrics of its replica of one shard.
@@ -62,6 +66,9 @@ pub struct ShardMetrics {
     pub bytes: u64,
     /// The appends and leader changes since the replica was opened.
     pub counts: Counts,
+    pub space: DiskSpace,
+    /// On the leader, the consumers that lag most, with their lags in records.
+    pub lags: Vec<(String, u64)>,
 }
 
 /// An agent's metrics of state machines and pins.
@@ -134,6 +141,7 @@ impl Overview {
             keys,
             pins: None,
             shards: Vec::new(),
+            lags: Vec::new(),
         }
     }
 }

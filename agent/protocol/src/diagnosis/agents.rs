@@ -6,6 +6,7 @@
 use super::advice::{Directory, replace_if_safe};
 use super::case::CaseView;
 use super::humanize::{count, date, format_duration, format_offset, list, path};
+use super::reported::{cause_of, with_steps};
 use super::{Cause, Finding, Severity};
 use crate::api::log_id;
 use crate::diagnostics::AgentDiagnostics;
@@ -257,7 +258,7 @@ pub(super) fn add_reported_problems(view: &CaseView<'_>, out: &mut Vec<Finding>)
     for (diagnostics, problem) in
         reporters.flat_map(|diagnostics| diagnostics.problems.iter().map(move |problem| (diagnostics, problem)))
     {
-        let cause = problem.code.as_deref().and_then(Cause::of).unwrap_or(Cause::Reported);
+        let cause = cause_of(problem.code.as_deref());
         // Skip the causes listed here. Each has a dedicated rule that evaluates the diagnostics of all agents, rather
         // than the report of a single agent.
         let has_own_rule = matches!(
@@ -308,45 +309,6 @@ pub(super) fn add_reported_problems(view: &CaseView<'_>, out: &mut Vec<Finding>)
         // The problem text says "this agent", so prefix it with the reporter's name.
         let evidence =
             if is_own || is_common { problem.text.clone() } else { format!("{}: {}", diagnostics.name, problem.text) };
-        let finding = Finding::new(cause, about, title).evidence(evidence);
-        out.push(
-            match cause {
-                Cause::LogTimeAhead => finding.next("read by offset, not by time: `quorate tail -o -100`"),
-                Cause::VoterBehind => finding
-                    .next("wait until it has caught up: LAG in `quorate members`, asked of the leader, must fall"),
-                Cause::ConsumerBehind => finding.next("see whether its program runs: `quorate consumer list`"),
-                Cause::ConsumerLostRecords => {
-                    finding.next("to continue without those records: `quorate consumer seek NAME start`")
-                }
-                Cause::KeysNearLimit => finding.next("raise the limit with `quorate kv limit`, or delete keys, which removes them on all agents"),
-                Cause::KeysFrozen => finding.next("free space, or delete old records on all agents: `quorate log trim`"),
-                Cause::ReplicaDiverged => {
-                    finding.next("see the difference and the way out: `quorate machine show NAME`")
-                }
-                Cause::PinBlocksRetention => finding
-                    .next("start a replica of that machine, or the program that owns the pin")
-                    .next("if it is no longer needed: `quorate machine drop NAME` or `quorate log unpin NAME`; retention then deletes its records on all agents"),
-                Cause::HolderDeparted => finding.next("replace the signing key: `quorate ca rotate`"),
-                Cause::SigningKeyMissing => finding
-                    .next("start an agent that has the key: `quorate ca show` lists them")
-                    .next("if the key is lost: `quorate ca rotate`, after which all clients must log in again"),
-                Cause::ForeignToken => finding
-                    .next(format!("if {about} is in the right cluster, restart it without the token"))
-                    .next(format!("otherwise start {about} with the token and a new, empty --data; keep its old directory, which may have the only copy of its records")),
-                Cause::CertificateNotForTls => finding.next("replace it with a certificate of an authority for TLS"),
-                Cause::KeyReused => {
-                    finding.next("revoke the name, and give each copy a new token: `quorate revoke NAME`")
-                }
-                Cause::RenewalOverdue => {
-                    finding.next(format!("read the log of {about}: it says why the renewal fails"))
-                }
-                Cause::AccessTableMissing => {
-                    finding.next(format!("check that {about} reaches a leader: `quorate status`"))
-                }
-                Cause::RecordsOverdue => finding.next("if the clocks are wrong, stop it: `quorate log keep --off`"),
-                _ => finding,
-            }
-            .next(format!("for details: `quorate explain {}`", cause.code())),
-        );
+        out.push(with_steps(Finding::new(cause, about, title).evidence(evidence)));
     }
 }

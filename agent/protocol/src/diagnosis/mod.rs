@@ -24,6 +24,8 @@ mod local;
 mod order;
 mod pages;
 mod quorum;
+#[doc(hidden)]
+pub mod reported;
 mod restored;
 pub mod shards;
 #[cfg(test)]

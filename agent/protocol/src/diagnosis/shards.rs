@@ -1,11 +1,14 @@
-//! Rules for the shards of topics: missing quorums, missing replicas, stuck moves, and problems with their folders.
+//! The list of problems of all shards: missing quorums, missing replicas, stuck moves, problems with their folders, and
+//! what their agents report. `status`, `doctor`, `top`, the metrics and the console all show this list.
 //!
 //! Only a shard that has a leader replaces a replica. The steps of other rules that discard a data directory therefore
 //! get a warning.
 
 use super::humanize::{count, format_duration, list};
+use super::reported::{self, NOTICES, cause_of};
 use super::{Cause, Diagnosis, Finding, order};
-use crate::topics::{ReplicaProblem, ReplicaProblemKind, ShardInfo, TopicInfo, TopicState};
+use crate::diagnostics::Problem;
+use crate::topics::{LogProblem, ReplicaProblem, ReplicaProblemKind, ShardInfo, TopicInfo, TopicResponse, TopicState};
 use std::collections::BTreeSet;
 
 /// The maximum number of shards that one finding describes.
@@ -19,6 +22,12 @@ const STUCK_SECS: u32 = 60;
 pub struct ShardCase {
     pub topics: Vec<TopicInfo>,
     pub problems: Vec<ReplicaProblem>,
+    /// What agents report about the logs of shards, and the notices of the main log.
+    pub reported: Vec<LogProblem>,
+    /// The acknowledged appends to the shards of each agent, by its name.
+    pub appends: Vec<(String, u64)>,
+    /// Whether the source is a removed agent, to which all shards of other agents seem to have no leader.
+    pub is_removed: bool,
     /// The number of agents that run, or zero if it is unknown. Needed only if a shard has too few replicas.
     pub agents: usize,
     /// Whether the inspected data directory has replicas, or a catalog with topics.
@@ -36,22 +45,53 @@ pub struct DamagedReplica {
     pub what: String,
 }
 
+impl From<TopicResponse> for ShardCase {
+    fn from(TopicResponse { topics, problems, reported, appends, is_removed, .. }: TopicResponse) -> Self {
+        Self { topics, problems, reported, appends, is_removed, ..Self::default() }
+    }
+}
+
 impl ShardCase {
-    /// Returns the findings about shards, the most severe first.
+    /// Returns the topics whose condition is known, without those that are being deleted.
+    pub fn live_topics(&self) -> impl Iterator<Item = &TopicInfo> {
+        self.topics.iter().filter(|topic| !self.is_removed && topic.state != TopicState::Deleting)
+    }
+
+    /// Returns the shards of the [`live_topics`](Self::live_topics), each with the name of its topic.
+    pub fn shards(&self) -> impl Iterator<Item = (&str, &ShardInfo)> {
+        self.live_topics().flat_map(|topic| topic.shards.iter().map(|shard| (&*topic.name, shard)))
+    }
+
+    /// Returns the notices of the shard `only`, or else of all logs.
+    pub fn notices(&self, only: Option<u32>) -> Vec<Finding> {
+        let selected = self.reported.iter().filter(|problem| only.is_none_or(|shard| shard == problem.shard));
+        reported::findings(self.live_topics(), selected.filter(|problem| is_notice(problem)))
+    }
+
+    /// Replaces the notices of `shard` that have one of `causes` with `found`, the result of a closer examination.
+    pub fn replace_notices(&mut self, shard: u32, causes: &[Cause], found: Vec<Problem>) {
+        self.reported.retain(|problem| problem.shard != shard || !causes.contains(&cause_of(problem.code.as_deref())));
+        let found =
+            found.into_iter().map(|it| LogProblem { shard, agent: String::new(), code: it.code, text: it.text });
+        self.reported.extend(found);
+    }
+
+    /// Returns the findings about shards without the notices, the most severe first.
     pub fn findings(&self) -> Vec<Finding> {
         let of_topic =
             |topic| [no_replicas(topic), no_quorum(topic), degraded(topic), stuck(topic), self.too_few_replicas(topic)];
-        let topics = self.topics.iter().filter(|topic| topic.state != TopicState::Deleting).flat_map(of_topic);
+        let topics = self.live_topics().flat_map(of_topic);
+        let reported = reported::findings(self.live_topics(), self.reported.iter().filter(|it| !is_notice(it)));
         let replicas = self.problems.iter().map(of_replica).chain(self.damaged.iter().map(of_damage));
-        order::roots_first(topics.flatten().chain(replicas).collect())
+        order::roots_first(topics.flatten().chain(replicas).chain(reported).collect())
     }
 
-    /// Adds the findings about shards to the diagnosis of the main log.
+    /// Adds the findings about shards and all notices to the diagnosis of the main log.
     pub fn add_to(&self, diagnosis: &mut Diagnosis) {
         if self.has_stored_topics || self.topics.iter().any(|topic| topic.state != TopicState::Restoring) {
             diagnosis.findings.iter_mut().for_each(protect_replicas);
         }
-        diagnosis.findings.extend(self.findings());
+        diagnosis.findings.extend(self.findings().into_iter().chain(self.notices(None)));
         diagnosis.findings.sort_by_key(|finding| (std::cmp::Reverse(finding.severity), finding.cause));
     }
 
@@ -74,6 +114,10 @@ impl ShardCase {
                 .next("if enough agents run, check that they are not drained, have free disk space, and are below `shard_replicas_max`"),
         )
     }
+}
+
+fn is_notice(problem: &LogProblem) -> bool {
+    NOTICES.contains(&cause_of(problem.code.as_deref()))
 }
 
 fn is_short(topic: &TopicInfo, shard: &ShardInfo) -> bool {
@@ -134,10 +178,7 @@ fn no_quorum(topic: &TopicInfo) -> Option<Finding> {
     };
     let mut finding = with_shards(Finding::new(Cause::ShardNoQuorum, &topic.name, title), &shards, describe);
     // An agent learns of a shard's leader only from that leader, so it may merely be cut off from it.
-    shards.retain(|shard| {
-        let is_working = |agent: &&String| !shard.impaired.contains(agent) && !shard.removed.contains(agent);
-        shard.voters.iter().filter(is_working).count() <= shard.voters.len() / 2
-    });
+    shards.retain(|shard| shard.working() <= shard.voters.len() / 2);
     if shards.is_empty() {
         return Some(finding.next(
             "a majority of the replicas is connected, so an election is in progress, or this agent cannot reach the leader: ask again in some seconds, and ask another agent",

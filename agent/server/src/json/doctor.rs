@@ -4,8 +4,8 @@ use super::shard_health::{self, ShardCounts};
 use super::{consumer_gaps, pin_problems};
 use quorate_client::client::{Client, ClientError};
 use quorate_protocol::diagnosis::shards::ShardCase;
-use quorate_protocol::diagnosis::{self, AuthorityKind, Case, Diagnosis, Finding, Severity};
-use quorate_protocol::diagnostics::ClusterDiagnostics;
+use quorate_protocol::diagnosis::{self, AuthorityKind, Case, Cause, Diagnosis, Finding, Severity};
+use quorate_protocol::diagnostics::{ClusterDiagnostics, Problem};
 use serde::Serialize;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -92,18 +92,52 @@ impl Examination {
         !self.picture.others.is_empty() || self.picture.own.members.is_empty()
     }
 
-    /// Adds the problems of consumers, machines and pins, which only a leader knows. Returns the number of streams
-    /// whose consumers could not be checked within `consumers_timeout`.
-    pub async fn check_log(&mut self, client: &Client, consumers_timeout: Duration, pins_deadline: Instant) -> usize {
-        if self.picture.own.raft.leader.is_none() {
-            return 0;
+    /// Names the consumers, machines and pins that have a problem in any log, which only its leader knows. Returns the
+    /// number of streams whose consumers could not be checked within `consumers_timeout`.
+    pub async fn check_logs(&mut self, client: &Client, consumers_timeout: Duration, pins_deadline: Instant) -> usize {
+        let check = move |log: Client| check_log(log, consumers_timeout, pins_deadline);
+        let (no_shards, has_leader) = (ShardCase::default(), self.picture.own.raft.leader.is_some());
+        let deadline = pins_deadline.max(Instant::now() + consumers_timeout);
+        let (main, shards) = tokio::join!(
+            async { if has_leader { Some((0, check(client.clone()).await)) } else { None } },
+            shard_health::each(client, self.shards.as_ref().unwrap_or(&no_shards), deadline, check),
+        );
+        let mut unchecked = 0;
+        for (shard, Checked { mut problems, examined, unchecked_streams }) in main.into_iter().chain(shards) {
+            unchecked += unchecked_streams;
+            if shard == 0 {
+                self.picture.own.problems.append(&mut problems);
+            }
+            if let Ok(case) = &mut self.shards {
+                case.replace_notices(shard, &examined, problems);
+            }
         }
-        let (gaps, pins) =
-            tokio::join!(consumer_gaps::find(client, consumers_timeout), pin_problems::find(client, pins_deadline));
-        let (gaps, unchecked) = gaps.map_or((Vec::new(), 0), |gaps| (gaps.problems, gaps.unchecked));
-        self.picture.own.problems.extend(gaps.into_iter().chain(pins));
         unchecked
     }
+}
+
+/// The result of examining the consumers, machines and pins of one log.
+#[derive(Default)]
+struct Checked {
+    problems: Vec<Problem>,
+    /// The causes for which the leader has responded.
+    examined: Vec<Cause>,
+    unchecked_streams: usize,
+}
+
+async fn check_log(log: Client, consumers_timeout: Duration, pins_deadline: Instant) -> Checked {
+    let (gaps, pins) =
+        tokio::join!(consumer_gaps::find(&log, consumers_timeout), pin_problems::find(&log, pins_deadline));
+    let mut checked = Checked::default();
+    if let Some(gaps) = gaps {
+        (checked.problems, checked.unchecked_streams) = (gaps.problems, gaps.unchecked);
+        checked.examined.push(Cause::ConsumerLostRecords);
+    }
+    if let Some(problems) = pins {
+        checked.problems.extend(problems);
+        checked.examined.extend([Cause::PinBlocksRetention, Cause::ReplicaDiverged]);
+    }
+    checked
 }
 
 /// Diagnoses the main log and the shards. Also returns the numbers of shards, if there are any.

@@ -1,12 +1,15 @@
-//! The condition of all shards, for `quorate status`, `top` and `doctor`.
+//! The condition of all shards, for `quorate status`, `top`, `doctor` and the metrics.
 
 use super::counts::thousands;
-use quorate_client::client::{Client, ClientError, Status};
+use quorate_client::client::{Client, ClientError, Member, Status};
+use quorate_protocol::diagnosis::Cause;
 use quorate_protocol::diagnosis::shards::ShardCase;
 use quorate_protocol::topics::{ReplicaProblemKind, ShardInfo, TopicFilter, TopicState};
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use utoipa::ToSchema;
 
@@ -15,13 +18,40 @@ pub async fn fetch(client: &Client, timeout: Duration) -> Result<ShardCase, Clie
     let deadline = Instant::now() + timeout;
     let listed = timeout_at(deadline, client.list_topics(TopicFilter::All, false)).await;
     let listed = listed.map_err(|_| ClientError::TimedOut { why: "the agent did not list its topics".into() })??;
-    let mut shards = ShardCase { topics: listed.topics, problems: listed.problems, ..ShardCase::default() };
+    let mut shards = ShardCase::from(listed);
     if shards.has_short_shard()
         && let Ok(Ok(members)) = timeout_at(deadline, client.members()).await
     {
-        shards.agents = members.iter().filter(|member| member.state == "alive").count();
+        shards.agents = count_alive(&members);
     }
     Ok(shards)
+}
+
+pub(crate) fn count_alive(members: &[Member]) -> usize {
+    members.iter().filter(|member| member.state == "alive").count()
+}
+
+/// Runs `step` concurrently on each shard that has a leader, and returns the results by shard number. The steps that have
+/// not finished at `deadline` are cancelled.
+pub async fn each<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+    client: &Client,
+    case: &ShardCase,
+    deadline: Instant,
+    step: impl Fn(Client) -> F,
+) -> BTreeMap<u32, T> {
+    let mut steps = JoinSet::new();
+    for topic in case.live_topics() {
+        let Ok(handle) = client.listed_topic(topic.clone()) else { continue };
+        for (log, shard) in handle.shards().iter().zip(&topic.shards).filter(|(_, shard)| shard.leader.is_some()) {
+            let (number, step) = (shard.shard, step(log.clone()));
+            steps.spawn(async move { (number, step.await) });
+        }
+    }
+    let mut results = BTreeMap::new();
+    while let Ok(Some(joined)) = timeout_at(deadline, steps.join_next()).await {
+        results.extend(joined);
+    }
+    results
 }
 
 /// Returns whether the agent that now has this name holds a replica of `shard`.
@@ -39,7 +69,7 @@ pub fn add_problems(shards: &ShardCase, status: &mut Status) {
     for finding in shards.findings() {
         // Older agents report no codes.
         status.codes.resize(status.problems.len(), None);
-        status.codes.push(Some(finding.cause.code()));
+        status.codes.push((finding.cause != Cause::Reported).then(|| finding.cause.code()));
         status.problems.push(finding.title);
         status.healthy = false;
     }
@@ -48,7 +78,8 @@ pub fn add_problems(shards: &ShardCase, status: &mut Status) {
 /// The numbers of shards, without those that are being deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct ShardCounts {
-    total: u64,
+    /// All shards.
+    pub total: u64,
     /// Shards with a replica on the connected agent.
     pub held: u64,
     /// Shards that the connected agent leads.
@@ -58,13 +89,14 @@ pub struct ShardCounts {
     degraded: u64,
     /// Shards without a leader.
     pub unavailable: u64,
+    /// The records that were ever appended to the shards that have a leader. It may be two seconds old.
+    pub appended: u64,
 }
 
 impl ShardCounts {
     /// Counts the shards as the agent `name` sees them. Returns `None` if there are none.
     pub fn of(shards: &ShardCase, name: &str) -> Option<Self> {
-        let topics = shards.topics.iter().filter(|topic| topic.state != TopicState::Deleting);
-        let shards: Vec<&ShardInfo> = topics.flat_map(|topic| &topic.shards).collect();
+        let shards: Vec<&ShardInfo> = shards.shards().map(|(_, shard)| shard).collect();
         let count = |matches: &dyn Fn(&ShardInfo) -> bool| shards.iter().filter(|shard| matches(shard)).count() as u64;
         (!shards.is_empty()).then(|| Self {
             total: shards.len() as u64,
@@ -73,6 +105,7 @@ impl ShardCounts {
             moving: count(&|shard| shard.moving.is_some()),
             degraded: count(&|shard| shard.leader.is_some() && shard.state == TopicState::Degraded),
             unavailable: count(&|shard| shard.leader.is_none()),
+            appended: shards.iter().fold(0, |sum, shard| shard.next.saturating_add(sum)),
         })
     }
 }

@@ -33,6 +33,8 @@ pub struct Gathered {
     pub shard: Option<u32>,
     /// The condition of all shards. It is empty if the status is that of one shard.
     pub shards: Result<ShardCase, ClientError>,
+    /// The notices of all logs, or of the one shard.
+    pub notices: Vec<Notice>,
 }
 
 #[doc(hidden)]
@@ -43,19 +45,21 @@ impl Gathered {
         let mut status = client.status().await?;
         let level = client.supported_level().await;
         let shard = Some(client.shard_number()).filter(|number| *number > 0);
-        let all_shards = async {
-            if shard.is_some() { Ok(ShardCase::default()) } else { shard_health::fetch(client, shards_timeout).await }
-        };
+        // For one shard, the list adds only notices, which are not worth a long wait.
+        let all_shards = shard_health::fetch(client, if shard.is_some() { LEADER_TIMEOUT } else { shards_timeout });
         let (held_by, keys, pins, shards) = tokio::join!(
             held_by(client, &status),
             key_usage(client, &status, level),
             all_pins(client, &status, level),
             all_shards,
         );
+        let notices = shards.iter().flat_map(|shards| shards.notices(shard));
+        let notices = notices.map(|notice| Notice { code: notice.cause.code(), text: notice.title }).collect();
+        let shards = if shard.is_some() { Ok(ShardCase::default()) } else { shards };
         if let Ok(shards) = &shards {
             shard_health::add_problems(shards, &mut status);
         }
-        Ok(Self { status, level, held_by, keys, pins, shard, shards })
+        Ok(Self { status, level, held_by, keys, pins, shard, shards, notices })
     }
 
     pub fn shard_counts(&self) -> Option<ShardCounts> {
@@ -72,6 +76,7 @@ impl Gathered {
             pins: self.pins.as_deref(),
             shard: self.shard,
             shards: self.shard_counts(),
+            notices: &self.notices,
         }
     }
 }
@@ -106,6 +111,19 @@ pub struct Report<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     shards: Option<ShardCounts>,
+    /// Absent if there are none.
+    #[serde(skip_serializing_if = "<[Notice]>::is_empty")]
+    #[schema(required = false)]
+    notices: &'a [Notice],
+}
+
+/// A problem of a consumer, a pin or a state machine. It does not make the cluster unhealthy.
+#[derive(Serialize, ToSchema)]
+#[doc(hidden)]
+pub struct Notice {
+    /// The code for `quorate explain`.
+    pub code: String,
+    pub text: String,
 }
 
 /// A consumer, backup or member that keeps retention from deleting old records.

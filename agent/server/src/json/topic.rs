@@ -33,6 +33,8 @@ pub struct TopicRow<'a> {
     pub(crate) uncounted_shards: Vec<u32>,
     /// The number of shards that move.
     pub moving: usize,
+    /// The number of working replicas of the shard that has the fewest.
+    pub working: usize,
 }
 
 /// A topic with its shards.
@@ -153,6 +155,7 @@ impl<'a> TopicRow<'a> {
             bytes: topic.shards.iter().fold(0, |sum, shard| shard.bytes.saturating_add(sum)),
             uncounted_shards: topic.shards.iter().filter(|it| it.leader.is_none()).map(|it| it.shard).collect(),
             moving: topic.shards.iter().filter(|shard| shard.moving.is_some()).count(),
+            working: topic.shards.iter().map(ShardInfo::working).min().unwrap_or(0),
         }
     }
 }

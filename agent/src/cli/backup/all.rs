@@ -10,7 +10,7 @@ use crate::cli::output::{self, CliError, Exit, Ui, bytes};
 use crate::cli::{find, shards::Failures};
 use quorate_client::client::Client;
 use quorate_protocol::topics::{TopicFilter, TopicInfo, TopicState};
-use quorate_server::backup::{LogBackup, ShardOrigin};
+use quorate_server::backup::{LogBackup, ShardOrigin, VerifiedBackup};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -55,14 +55,16 @@ struct TopicObject {
     shards: Vec<u32>,
 }
 
-/// Backs up all logs into `dir`. Each continues its file in the directory `since`, if that has one.
+/// Backs up all logs into `dir`. Each continues its file in the directory `since`, if its manifest lists one.
 pub(super) async fn run(client: &Client, dir: &Path, since: Option<&Path>, ui: &Ui) -> Result<(), CliError> {
     if let Some(since) = since.filter(|since| !since.is_dir()) {
         let what = format!("--since {} is not a directory", input::name(since));
         return Err(CliError::new(Exit::Usage, what, "with --all, give the directory of the previous backup"));
     }
+    // A restore reads the base in this way, so it could not use a backup whose base fails here.
+    let base = since.map(|since| chains(&[since.into()])).transpose().map_err(unusable_base)?.unwrap_or_default();
     claim(dir)?;
-    let mut run = Run { dir, since, ui, files: Vec::new(), failed: Vec::new() };
+    let mut run = Run { dir, base, ui, files: Vec::new(), failed: Vec::new() };
     // The topics are listed first, because a restore can use only the shards that the saved catalog has.
     let listed = match client.list_topics(TopicFilter::All, true).await.map_err(|error| find::error(error, false)) {
         Err(error) if matches!(error.exit, Exit::NotAuthorised | Exit::Unreachable) => return Err(error),
@@ -89,6 +91,27 @@ pub(super) async fn run(client: &Client, dir: &Path, since: Option<&Path>, ui: &
         }
     }
     run.finish(&topics)
+}
+
+fn unusable_base(error: CliError) -> CliError {
+    CliError { hint: "give --since a complete backup, or make a full one without it".into(), ..error }
+}
+
+/// Reads and validates a file that a manifest lists.
+fn read_listed((path, listed): &(PathBuf, Contents)) -> Result<Option<VerifiedBackup>, CliError> {
+    input::check_listed_exist(std::slice::from_ref(path))?;
+    let Some(backup) = file::read_one(path)? else { return Ok(None) };
+    check_is_listed(path, &Contents::new(backup.header.from, &backup.summary), listed)?;
+    Ok(Some(backup))
+}
+
+/// Fails unless the `contents` of the file `path` are those that its manifest has `listed`.
+pub(super) fn check_is_listed(path: &Path, contents: &Contents, listed: &Contents) -> Result<(), CliError> {
+    if contents == listed {
+        return Ok(());
+    }
+    let what = format!("{} is not the file that the manifest lists", input::name(path));
+    Err(CliError::new(Exit::Corrupt, what, "copy the right file, or make another backup"))
 }
 
 /// Describes the shard `number` of `topic` for the header of its backup.
@@ -129,7 +152,8 @@ fn claim(dir: &Path) -> Result<(), CliError> {
 /// The progress of a backup of all logs.
 struct Run<'a> {
     dir: &'a Path,
-    since: Option<&'a Path>,
+    /// The files of the backup that this one continues, by shard number.
+    base: BTreeMap<u32, Chain>,
     ui: &'a Ui,
     files: Vec<FileObject>,
     failed: Vec<(u32, CliError)>,
@@ -145,8 +169,8 @@ impl Run<'_> {
     ) -> Result<(), CliError> {
         let name = input::file_name(shard);
         let written = async {
-            let previous = self.since.map(|since| since.join(&name)).filter(|path| path.exists());
-            let previous = previous.as_deref().map(file::read_one).transpose()?.flatten();
+            let previous = self.base.get(&shard).and_then(|chain| chain.last());
+            let previous = previous.map(read_listed).transpose().map_err(unusable_base)?.flatten();
             file::write(&log?, origin, &self.dir.join(&name), previous.as_ref(), self.ui).await
         };
         match written.await {

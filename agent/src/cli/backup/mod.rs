@@ -4,20 +4,18 @@ pub(super) mod all;
 mod file;
 pub(super) mod input;
 
+use super::left_out::warn_of_topics;
 use super::output::{self, CliError, Exit, Ui};
 use super::target::OneLog;
 use super::{Global, find};
 use clap::Args;
 use file::Contents;
-use quorate_client::client::Client;
 use quorate_protocol::limits::printable;
-use quorate_protocol::topics::{TopicFilter, TopicState};
+use quorate_protocol::topics::TopicFilter;
 use quorate_server::backup::VerifiedBackup;
-use quorate_server::json::shard_health;
 use serde::Serialize;
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
-use std::time::Duration;
 
 /// Arguments of `quorate backup`.
 #[derive(Debug, Args)]
@@ -103,10 +101,7 @@ fn verify_chain(files: &[PathBuf], listed: &[Contents], ui: &Ui) -> Result<(), C
     for (n, (file, VerifiedBackup { header, summary, level, facts })) in files.iter().zip(verified).enumerate() {
         let (contents, time) = (Contents::new(header.from, &summary), output::time(header.time_us, 0));
         let (name, continuation) = (input::name(file), header.from != header.first);
-        if listed.get(n).is_some_and(|listed| *listed != contents) {
-            let what = format!("{name} is not the file that the manifest lists");
-            return Err(CliError::new(Exit::Corrupt, what, "copy the right file, or make another backup"));
-        }
+        listed.get(n).map_or(Ok(()), |listed| all::check_is_listed(file, &contents, listed))?;
         let (shard, topic) = header.origin.map(|origin| (origin.shard, origin.topic)).unzip();
         if ui.is_json() {
             let (file, log_id) = (file.display().to_string(), hex::encode(header.log_id));
@@ -151,8 +146,8 @@ pub(super) async fn run(global: &Global, args: &BackupArgs, ui: &Ui) -> Result<(
     };
     let (shard, topic) = origin.clone().map(|origin| (origin.shard, origin.topic)).unzip();
     let contents = file::write(&client, origin, &args.file, since.as_ref(), ui).await?;
-    let topics_left_out =
-        if shard.is_none() { warn_about_topics(&client, global.timeout, ui).await } else { Vec::new() };
+    let (what, next) = ("the backup has no records of", "`quorate backup DIR --all` saves them too");
+    let topics_left_out = if shard.is_none() { warn_of_topics(&client, what, next, ui).await } else { Vec::new() };
     match (is_stdout, ui.is_json()) {
         (true, _) => ui.note(&contents.line()),
         (false, true) => ui.json(&BackupObject { v: 1, contents, shard, topic, topics_left_out })?,
@@ -171,24 +166,4 @@ fn check_same_shard(since: &VerifiedBackup, selected: u32) -> Result<(), CliErro
     let what = format!("that backup is of {}, not of {}", log(saved), log(selected));
     let hint = format!("to continue it, give --shard {saved}; otherwise make a full backup, without --since");
     Err(CliError::new(Exit::Conflict, what, hint))
-}
-
-/// Warns if there are topics, whose records a backup of the main log lacks. Returns their names.
-async fn warn_about_topics(client: &Client, timeout: Duration, ui: &Ui) -> Vec<String> {
-    const NEXT: &str = "`quorate backup DIR --all` saves them too";
-    let topics = match shard_health::fetch(client, timeout).await {
-        Ok(shards) => shards.topics,
-        Err(error) => {
-            ui.warn(
-                "topics_left_out",
-                &format!("the backup has no records of topics, if there are any ({}); {NEXT}", error.what()),
-            );
-            return Vec::new();
-        }
-    };
-    let names: Vec<_> = topics.into_iter().filter(|t| t.state != TopicState::Deleting).map(|t| t.name).collect();
-    if !names.is_empty() {
-        ui.warn("topics_left_out", &format!("the backup has no records of these topics: {}; {NEXT}", names.join(", ")));
-    }
-    names
 }

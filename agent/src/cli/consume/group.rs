@@ -4,21 +4,24 @@ use super::arguments::{ConsumeArgs, check_dead_letter};
 use super::batch::Processor;
 use super::errors::{consumer_error, interrupted};
 use super::exec::BatchError;
+use crate::cli::interrupt;
 use crate::cli::output::{CliError, Exit, Ui};
-use crate::cli::shards::{Failures, Shards, in_shard};
-use crate::cli::{hints, interrupt};
+use crate::cli::shards::{Failures, Shards, in_shard, number_list};
 use quorate_client::client::{ClientError, SHARD_PAUSE, ShardError, Worker};
 use quorate_protocol::duration::written;
+use quorate_protocol::hints;
 use quorate_protocol::limits::printable;
 use quorate_server::server::lifecycle::children::{Child, GRACE};
 use std::pin::{Pin, pin};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{MissedTickBehavior, interval, sleep};
 
 /// How long the batch in progress may take after a signal. With the grace period of its termination, this stays below
 /// the 30 s that Kubernetes allows by default.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+/// The interval at which the worker is asked whether it waits for disk space.
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Rejects the flags that cannot apply to a group.
 pub(super) fn check_flags(args: &ConsumeArgs) -> Result<(), CliError> {
@@ -78,11 +81,17 @@ async fn work(
     let mut stdout_closed = pin!(ui.stdout_closed());
     let mut blocked = Blocked { args, ui, failures: Failures::default() };
     let mut remaining = args.number.unwrap_or(u64::MAX);
+    let mut space_checks = interval(SPACE_CHECK_INTERVAL);
+    space_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while remaining > 0 {
         let next = tokio::select! {
             biased;
             _ = &mut signal => return Err(interrupted()),
             () = &mut stdout_closed => return Ok(()),
+            _ = space_checks.tick() => {
+                warn_of_full_shards(worker, ui);
+                continue;
+            }
             next = worker.next_consumer() => next,
         };
         let mut consumer = match next {
@@ -137,6 +146,15 @@ async fn work(
         }
     }
     blocked.failures.into_result()
+}
+
+fn warn_of_full_shards(worker: &Worker, ui: &Ui) {
+    let full = worker.take_full_shards();
+    if let Some(ShardError { shard, cause, .. }) = full.first() {
+        let shards = number_list(full.iter().map(|error| error.shard));
+        let why = hints::for_shard(&cause.to_string(), *shard);
+        ui.warn("waiting_for_space", &format!("the worker waits for disk space in {shards}: {why}"));
+    }
 }
 
 /// Handles the shards that cannot get past a record. Ending the worker would pass such a shard to each other worker in

@@ -123,15 +123,42 @@ groups:
           summary: "The keys of {{ $labels.job }} take {{ $value | humanizePercentage }} of their limit"
           description: "Writes beyond the limit are refused. Delete keys, or raise it with `quorate kv limit`."
       - alert: QuorateMachineDiverged
-        expr: max by (job, namespace, cluster) (quorate_machines_diverged) > 0
+        expr: max by (job, namespace, cluster) (quorate_machines_diverged or quorate_notices{code="E0170"}) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "The replicas of a state machine of {{ $labels.job }} disagree"
-          description: "The log grows until this is resolved. `quorate machine list` names the machine, and `quorate machine show` explains what to do."
-      # Each holder of a replica reports the shard. If all are down, there is no series, and QuorateAgentDown fires.
+          description: "The log grows until this is resolved. `quorate doctor` names the machine and its log, and `quorate machine show` explains what to do."
+      - alert: QuoratePinBlocksRetention
+        expr: max by (job, namespace, cluster) (quorate_notices{code="E0169"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "A pin keeps retention from deleting records of {{ $labels.job }}"
+          description: "The log grows until the pin moves. `quorate doctor` names its owner and its log."
+      - alert: QuorateConsumerLostRecords
+        expr: max by (job, namespace, cluster) (quorate_notices{code="E0166"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Records of {{ $labels.job }} were deleted before a consumer read them"
+          description: "The consumer is stuck until it is moved. `quorate doctor` names it and its log."
+      # The lag of a worker group is the sum over its shards. Two leaders of one shard may report it for a moment.
+      - alert: QuorateConsumerLags
+        expr: |
+          sum by (job, namespace, cluster, topic, consumer) (
+            max by (job, namespace, cluster, topic, consumer, shard) (quorate_consumer_lag_records)
+          ) > 10000
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The consumer {{ $labels.consumer }} of {{ $labels.job }} is {{ $value }} records behind"
+          description: "`quorate consumer list` shows whether it runs. Start it, add workers to its group, or drop it."
+      # An agent that cannot reach the leader also calls a shard unavailable, so the leader's own report takes precedence.
       - alert: QuorateShardNoLeader
-        expr: max by (job, namespace, cluster, topic, shard) (quorate_shard_is_leader) == 0
+        expr: |
+          group by (job, namespace, cluster, topic, shard) (quorate_shard_is_leader or quorate_shard_unavailable)
+          unless on (job, namespace, cluster, topic, shard) quorate_shard_is_leader == 1
         for: 1m
         labels: { severity: critical }
         annotations:

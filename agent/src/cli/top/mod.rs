@@ -101,7 +101,7 @@ async fn show(
                 let ((own, others), shards) =
                     tokio::join!(cluster.poll(&agents), shard_health::fetch(&client, QUERY_TIMEOUT));
                 view.update(own, others, begun.into_std());
-                view.update_shards(shards.ok());
+                view.update_shards(shards.ok(), begun.into_std());
             }
             event = next(&mut events) => match event {
                 Some(event) => view.push_event(super::output::now(), &event),
@@ -189,7 +189,13 @@ impl ClusterPoller {
                 async move { (name, timeout(QUERY_TIMEOUT, client.overview()).await.ok().and_then(Result::ok)) },
             );
         }
-        let own = timeout(QUERY_TIMEOUT, self.client.overview()).await.ok().and_then(Result::ok);
+        let (own, status) =
+            tokio::join!(timeout(QUERY_TIMEOUT, self.client.overview()), timeout(QUERY_TIMEOUT, self.client.status()));
+        let mut own = own.ok().and_then(Result::ok);
+        // Unlike the overview, the status has the problems that only the leader sees.
+        if let (Some(own), Ok(Ok(status))) = (&mut own, status) {
+            own.status = status;
+        }
         let mut others = BTreeMap::new();
         while let Some(response) = requests.join_next().await {
             if let Ok((name, Some(overview))) = response {

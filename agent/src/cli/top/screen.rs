@@ -86,10 +86,10 @@ fn head(view: &View) -> Vec<Line<'static>> {
     if status.problems.is_empty() {
         all.push(Line::from(format!("no problem; {} more voters may fail", status.tolerates)));
     }
-    for problem in status.problems.iter().take(PROBLEMS_MAX) {
-        all.push(Line::styled(format!("problem: {}", printable(problem)), alarm(true)));
-    }
-    if let Some(more) = status.problems.len().checked_sub(PROBLEMS_MAX).filter(|more| *more > 0) {
+    let problems = status.problems.iter().map(|problem| format!("problem: {problem}"));
+    let problems: Vec<String> = problems.chain(view.notices().map(|notice| format!("notice: {notice}"))).collect();
+    all.extend(problems.iter().take(PROBLEMS_MAX).map(|line| Line::styled(printable(line), alarm(true))));
+    if let Some(more) = problems.len().checked_sub(PROBLEMS_MAX).filter(|more| *more > 0) {
         all.push(Line::from(format!("and {more} more: see `quorate status`")));
     }
     all

@@ -6,10 +6,12 @@ use quorate_protocol::diagnosis::shards::ShardCase;
 use quorate_protocol::events::Event;
 use quorate_server::json::shard_health::{self, ShardCounts};
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Number of events kept, which is more than any screen shows.
 const EVENTS_MAX: usize = 200;
+/// The time over which the rates of topics are averaged: three of the intervals at which agents report on their shards.
+const TOPIC_WINDOW: Duration = Duration::from_secs(6);
 
 /// The data shown on the `quorate top` screen.
 pub(super) struct View {
@@ -19,13 +21,32 @@ pub(super) struct View {
     pub(super) is_fresh: bool,
     /// The overview (status and counters) that each agent reports about itself, by agent name.
     pub(super) agents: BTreeMap<String, Agent>,
-    /// Records appended per second.
+    /// Records appended per second, to the main log and to topics.
     pub(super) rate: f64,
     /// Recent events as (wall-clock time, description), newest first.
     pub(super) events: VecDeque<(i64, String)>,
     /// The last known condition of the shards.
     shards: ShardCase,
     last_sample: Option<(Instant, u64)>,
+    /// The records of all topics, and the appends to topics at each agent.
+    topic_records: Samples,
+    topic_appends: BTreeMap<String, Samples>,
+}
+
+/// The values of a counter during the last [`TOPIC_WINDOW`].
+#[derive(Default)]
+struct Samples(VecDeque<(Instant, u64)>);
+
+impl Samples {
+    /// Adds a value, and returns the growth per second. A counter that has fallen starts again.
+    fn rate(&mut self, at: Instant, value: u64) -> f64 {
+        self.0.retain(|(_, earlier)| *earlier <= value);
+        self.0.push_back((at, value));
+        while self.0.get(1).is_some_and(|(then, _)| at - *then >= TOPIC_WINDOW) {
+            self.0.pop_front();
+        }
+        self.0.front().map_or(0.0, |(then, before)| per_second(*before, value, at - *then))
+    }
 }
 
 /// The overview (status and counters) that one agent reports about itself, and its append rate.
@@ -46,6 +67,8 @@ impl View {
             events: VecDeque::new(),
             shards: ShardCase::default(),
             last_sample: None,
+            topic_records: Samples::default(),
+            topic_appends: BTreeMap::new(),
         }
     }
 
@@ -78,14 +101,32 @@ impl View {
     }
 
     /// Updates the condition of the shards, unless the agent did not respond. Call it after [`update`](Self::update).
-    pub(super) fn update_shards(&mut self, shards: Option<ShardCase>) {
+    pub(super) fn update_shards(&mut self, shards: Option<ShardCase>, at: Instant) {
+        let counted = |view: &Self| view.shard_counts("").map(|counts| (counts.total, counts.unavailable));
+        let before = counted(self);
         if let Some(shards) = shards {
             self.shards = shards;
         }
-        // A status that is not fresh has the problems of the shards already.
+        // The sum of records jumps when a shard appears, or gains or loses its leader.
+        if counted(self) != before {
+            self.topic_records = Samples::default();
+        }
+        // A status that is not fresh has the problems and the rate of the shards already.
         if self.is_fresh {
             shard_health::add_problems(&self.shards, &mut self.cluster.status);
+            self.rate += self.topic_records.rate(at, self.shard_counts("").map_or(0, |counts| counts.appended));
         }
+        let mut earlier = std::mem::take(&mut self.topic_appends);
+        for (name, appends) in &self.shards.appends {
+            let samples = self.topic_appends.entry(name.clone()).or_insert(earlier.remove(name).unwrap_or_default());
+            let rate = samples.rate(at, *appends);
+            self.agents.get_mut(name).into_iter().for_each(|agent| agent.appends += rate);
+        }
+    }
+
+    /// Describes the notices of all logs.
+    pub(super) fn notices(&self) -> impl Iterator<Item = String> {
+        self.shards.notices(None).into_iter().map(|notice| notice.title)
     }
 
     /// Returns the numbers of shards for the agent `name`, or `None` if there are no topics.
@@ -105,7 +146,7 @@ impl View {
     }
 }
 
-fn per_second(before: u64, after: u64, elapsed: std::time::Duration) -> f64 {
+fn per_second(before: u64, after: u64, elapsed: Duration) -> f64 {
     let seconds = elapsed.as_secs_f64();
     if seconds > 0.0 { after.saturating_sub(before) as f64 / seconds } else { 0.0 }
 }

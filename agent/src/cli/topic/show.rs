@@ -49,10 +49,11 @@ pub(super) async fn list(client: &Client, ui: &Ui) -> Result<(), CliError> {
             replicas,
             bytes(topic.bytes),
             topic.moving.to_string(),
+            topic.working.to_string(),
         ]
     };
     ui.line(&table(
-        ["NAME", "STATE", "SHARDS", "NUMBERS", "REPLICAS", "BYTES", "MOVING"],
+        ["NAME", "STATE", "SHARDS", "NUMBERS", "REPLICAS", "BYTES", "MOVING", "WORKING"],
         object.topics.into_iter().map(cells),
     ))?;
     if all.is_empty() {

@@ -15,8 +15,10 @@ mod groups;
 mod library;
 mod moves;
 mod operations;
+mod problems;
 mod producers;
 mod recovery;
 mod storage;
+mod streams;
 #[cfg(unix)]
 mod views;

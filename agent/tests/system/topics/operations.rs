@@ -77,7 +77,8 @@ fn status_and_doctor_follow_the_shards_as_agents_fail() {
     wait_until("all is healthy", || {
         let (status, topic) = (run(&cluster, "n1", "status --check"), wait_topic(&cluster, "n1", "t", |_| true));
         let led = topic.shards.iter().filter(|shard| shard.leader.as_deref() == Some("n1")).count();
-        let healthy = json!({"total": 3, "held": 3, "led": led, "moving": 0, "degraded": 0, "unavailable": 0});
+        let healthy =
+            json!({"total": 3, "held": 3, "led": led, "moving": 0, "degraded": 0, "unavailable": 0, "appended": 6});
         (status.code == 0 && status.json()["shards"] == healthy).then_some(())
     });
     let shard = run(&cluster, "n1", "status --shard 2").json();
@@ -121,6 +122,7 @@ fn status_and_doctor_follow_the_shards_as_agents_fail() {
         let status = output(&run(&cluster, "n1", "status"));
         (status["shards"]["unavailable"] == 1 && status["shards"]["degraded"] == 2).then_some(())
     });
+    assert_eq!(run(&cluster, "n1", "topic list").json()["topics"][0]["working"], 1);
     assert!(evidence(&run(&cluster, "n1", "doctor"), "E0171").unwrap().contains("shard 1: "));
 
     // A backup saves the other logs, and names the shard that it lacks.
@@ -237,6 +239,16 @@ fn backups_cover_all_logs_and_each_restores_as_a_cluster() {
     assert_eq!(offline(&cluster, "backup --verify monday tuesday --all").ok().lines().count(), 6);
     fs::copy(cluster.path("one.backup"), cluster.path("monday/shard-1.backup")).unwrap();
     assert_fails(&offline(&cluster, "backup --verify monday --all"), 11, "not the file that the manifest lists");
+    let refusal = |dir: &str| {
+        let said = run(&cluster, "n1", &format!("backup {dir} --all --since monday"));
+        assert_eq!((said.code, column(&output(&said)["failed"], "shard")), (11, vec![json!(1)]), "{}", said.err);
+        said.err
+    };
+    assert!(refusal("a").contains("not the file that the manifest lists"));
+    fs::remove_file(cluster.path("monday/shard-1.backup")).unwrap();
+    assert!(refusal("b").contains("shard-1.backup is missing"));
+    assert_fails(&run(&cluster, "n1", "backup c --all --since b"), 11, "not a complete backup");
+    assert!(!cluster.path("c").exists());
 
     cluster.stop("n1");
     assert_eq!(offline(&cluster, "verify --data data/n1 --shard 2").json()["records"], 3);

@@ -196,14 +196,36 @@ fn holder_outside_the_main_group_bootstraps_no_log() {
 }
 
 #[cfg(target_os = "linux")]
+fn start_with_open_files(cluster: &mut Cluster, limit: u32) -> Result<(), i32> {
+    let agent = cluster.agent_command("n1", "127.0.0.1:0", &["--bootstrap"]);
+    let mut limited = std::process::Command::new("sh");
+    limited.args(["-c", &format!("ulimit -n {limit}; exec \"$0\" \"$@\"")]);
+    limited.arg(agent.get_program()).args(agent.get_args());
+    crate::harness::environment::copy(&agent, &mut limited);
+    cluster.spawn("n1", limited)
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn agent_starts_only_with_enough_open_files_for_its_replicas() {
+    let mut cluster = cluster_of(1);
+    let topic = create_topic(&cluster, "orders", 12);
+    cluster.stop("n1");
+    assert_eq!(start_with_open_files(&mut cluster, 183), Err(78));
+    cluster.wait_log("n1", &["the limit of 183 open files", "at least 184", "ulimit -n"]);
+    start_with_open_files(&mut cluster, 184).unwrap();
+    for shard in &topic.shards {
+        let log = shard_client(&cluster, "n1", shard.shard);
+        append(&cluster, &log, "served");
+        assert_eq!(values(&cluster, &log), ["served"]);
+    }
+}
+
+#[cfg(target_os = "linux")]
 #[test]
 fn topic_that_exceeds_the_limit_on_open_files_is_refused() {
     let mut cluster = Cluster::new();
-    let agent = cluster.agent_command("n1", "127.0.0.1:0", &["--bootstrap"]);
-    let mut limited = std::process::Command::new("sh");
-    limited.args(["-c", "ulimit -n 160; exec \"$0\" \"$@\""]).arg(agent.get_program()).args(agent.get_args());
-    crate::harness::environment::copy(&agent, &mut limited);
-    cluster.spawn("n1", limited).unwrap();
+    start_with_open_files(&mut cluster, 160).unwrap();
     wait_for_level(&cluster);
     create_topic(&cluster, "small", 1);
     let options = quorate::topics::TopicOptions::new(48);
@@ -234,4 +256,74 @@ fn topic_that_fills_the_disk_can_be_deleted() {
         let mut targets = files.filter_map(|file| fs::read_link(file.path()).ok());
         targets.all(|target| !target.to_string_lossy().contains("/shards/")).then_some(())
     });
+}
+
+/// A large disk has large segments, so only the start of a new one lets the trim delete these records.
+#[test]
+fn trim_of_all_records_frees_their_space() {
+    let cluster = cluster_of(1);
+    create_topic(&cluster, "orders", 1);
+    for log in [0, 1].map(|shard| shard_client(&cluster, "n1", shard)) {
+        for _ in 0..24 {
+            cluster.block_on(log.append(&[Record::of(vec![7; 256 << 10])])).unwrap();
+        }
+        cluster.block_on(log.keep(RetentionRequest::Trim { before: 24 })).unwrap();
+        wait_until("the space is free", || cluster.block_on(log.status()).ok().filter(|status| status.bytes < 2 << 20));
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn trim_ends_the_wait_of_a_worker_for_a_full_disk() {
+    use crate::harness::program::Program;
+    use crate::harness::small_disk::{self, NO_DISK, SmallDisk};
+
+    let mut cluster = Cluster::new();
+    let Some(disk) = SmallDisk::on(cluster.data("n1")) else { return eprintln!("{NO_DISK}") };
+    small_disk::start(&mut cluster, &disk, "n1", "127.0.0.1:0", &["--bootstrap"]);
+    wait_for_level(&cluster);
+    create_topic(&cluster, "orders", 1);
+    let log = shard_client(&cluster, "n1", 1);
+    cluster.run_via("n1", &["consume", "mailer", "--topic", "orders", "-o", "start", "--until-end"]).ok();
+    let records = [Record::of(vec![7; 256 << 10])];
+    repeat_until("the disk is full", || cluster.block_on(log.append(&records)).err());
+
+    let certs = cluster.client_certs("admin", quorate_certs::Role::Admin);
+    let mut worker = cluster.command_via("n1", &certs, &["consume", "mailer", "--topic", "orders"]);
+    let errors = cluster.path("worker.err");
+    let _worker = Program::start(worker.stdout(std::process::Stdio::null()).stderr(fs::File::create(&errors).unwrap()));
+    let waits = || fs::read_to_string(&errors).unwrap().matches("waits for disk space in shard 1").count();
+    wait_until("the worker says that it waits", || (waits() > 0).then_some(()));
+
+    cluster.run_via("n1", &["log", "trim", "--topic", "orders", "--before", "end", "--yes"]).ok();
+    append(&cluster, &log, "there is space again");
+    wait_until("the worker has opened the shard", || {
+        fs::read_to_string(&errors).unwrap().contains("shard 1 is paused").then_some(())
+    });
+    assert_eq!(waits(), 1);
+}
+
+/// The disk is full before any shard has grown by a sixteenth of it.
+#[cfg(target_os = "linux")]
+#[test]
+fn size_limit_frees_a_disk_that_many_shards_have_filled() {
+    use crate::harness::small_disk::{self, NO_DISK, SmallDisk};
+
+    let mut cluster = Cluster::new();
+    let Some(disk) = SmallDisk::of_size(cluster.data("n1"), 256 << 20) else { return eprintln!("{NO_DISK}") };
+    small_disk::start(&mut cluster, &disk, "n1", "127.0.0.1:0", &["--bootstrap"]);
+    wait_for_level(&cluster);
+    let topic = create_topic(&cluster, "orders", 8);
+    let logs: Vec<_> = topic.shards.iter().map(|shard| shard_client(&cluster, "n1", shard.shard)).collect();
+    let records = [Record::of(vec![7; 512 << 10])];
+    // Checkpoint markers are at least a second apart, so this must not be too fast.
+    wait_until("the disk is full", || {
+        std::thread::sleep(std::time::Duration::from_millis(200));
+        logs.iter().find_map(|log| cluster.block_on(log.append(&records)).err())
+    });
+    cluster.run_via("n1", &["log", "keep", "--topic", "orders", "--bytes", "2MiB", "--yes", "--timeout", "60s"]).ok();
+    for log in &logs {
+        append(&cluster, log, "there is space again");
+        assert!(values(&cluster, log).len() > 2, "the limit keeps the newest records");
+    }
 }

@@ -121,7 +121,10 @@ impl Member {
     async fn prepare(&self) -> Result<Prepared, ClientError> {
         loop {
             match self.settings.prepare(&self.slot.client).await {
-                Err(error) if error.is_transient() => sleep(HEARTBEAT_INTERVAL).await,
+                Err(error) if error.is_transient() => {
+                    self.slot.retries_after(error);
+                    sleep(HEARTBEAT_INTERVAL).await;
+                }
                 result => return result,
             }
         }
@@ -184,7 +187,10 @@ impl Member {
             () = unwanted => return None,
         };
         match opened {
-            Err(error) if error.is_transient() => None,
+            Err(error) if error.is_transient() => {
+                self.slot.retries_after(error);
+                None
+            }
             opened => opened.map_err(|error| self.slot.fail(error)).ok(),
         }
     }

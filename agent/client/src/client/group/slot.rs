@@ -6,6 +6,7 @@ use crate::client::consumer::Consumer;
 use crate::client::error::ClientError;
 use crate::client::item::Item;
 use quorate_protocol::api::Directive;
+use quorate_protocol::log;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -45,6 +46,10 @@ pub(super) struct State {
     is_finished: bool,
     /// Whether the worker has skipped this shard for a reason that passes with time, and must be woken to try again.
     needs_wake: bool,
+    /// Whether a full disk has refused a request since the consumer was last opened.
+    lacks_space: bool,
+    /// The first such refusal, until the program has taken it.
+    no_space: Option<ClientError>,
     /// The error that ended the background task.
     failure: Option<ClientError>,
     /// Makes `Client::close` wait for the background task of a dropped worker.
@@ -139,6 +144,8 @@ impl Slot {
             is_leaving: false,
             is_finished: false,
             needs_wake: false,
+            lacks_space: false,
+            no_space: None,
             failure: None,
             close_guard: None,
         };
@@ -210,7 +217,22 @@ impl Slot {
         self.wake.notify_one();
     }
 
+    /// Returns the refusal of a full disk, once for each time that the worker begins to wait for space.
+    pub(super) fn take_no_space(&self) -> Option<ClientError> {
+        let mut refusal = None;
+        self.update(|state| refusal = state.no_space.take());
+        refusal
+    }
+
     // Called by the background task.
+
+    /// Records an error that the task outlasts. Only an operator can end the wait for a full disk, so that is reported.
+    pub(super) fn retries_after(&self, error: ClientError) {
+        if error.is_no_space() && !self.read(|state| state.lacks_space) {
+            log::warn!(shard = self.client.shard_number(), "the worker waits for disk space: {error}");
+            self.update(|state| (state.lacks_space, state.no_space) = (true, Some(error)));
+        }
+    }
 
     pub(super) fn direct(&self, directive: Directive) {
         self.state.send_modify(|state| {
@@ -226,6 +248,7 @@ impl Slot {
 
     pub(super) fn opened(&self, consumer: Consumer) {
         self.state.send_modify(|state| {
+            (state.lacks_space, state.no_space) = (false, None);
             state.must_close = state.paused_until > Instant::now();
             (state.token, state.consumer) = (Some(consumer.token()), Some(consumer));
         });

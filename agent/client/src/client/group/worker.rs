@@ -226,6 +226,13 @@ impl Worker {
         self.slots.iter().for_each(|slot| slot.leave());
     }
 
+    /// Returns the shards that have begun to wait for disk space since the last call, with their refusals.
+    #[doc(hidden)]
+    pub fn take_full_shards(&self) -> Vec<ShardError> {
+        let refusal = |slot: &Arc<Slot>| Some(ShardError::new(slot.client.shard_number(), slot.take_no_space()?));
+        self.slots.iter().filter_map(refusal).collect()
+    }
+
     /// Leaves `shard` to the other workers, and does not wait for it to reach its end.
     #[doc(hidden)]
     pub fn abandon(&self, shard: u32) {

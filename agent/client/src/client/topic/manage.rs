@@ -121,6 +121,15 @@ impl Client {
         Topic::new(self, self.find_routes(TopicFilter::Name(name.into())).await?)
     }
 
+    /// Returns a handle of a topic that was just listed, without another request.
+    #[doc(hidden)]
+    pub fn listed_topic(&self, topic: TopicInfo) -> Result<Topic, ClientError> {
+        if topic.shards.is_empty() {
+            return Err(unexpected("topics"));
+        }
+        Topic::new(self, Arc::new(Routes::new(topic)))
+    }
+
     /// Returns a client of the shard `number`, or of the main log for 0. Works while the main log has no leader.
     ///
     /// The client's appends, reads, consumers and retention requests concern that shard. It shares its identity,

@@ -6,9 +6,6 @@ use quorate_protocol::limits::shown;
 use quorate_protocol::record;
 use quorate_protocol::topics::shard_index;
 
-/// The commands that act on the main log unless they are given `--shard`.
-const COMMANDS_FOR_ONE_LOG: [&str; 6] = ["log", "status", "consumer", "stream", "machine", "transfer"];
-
 /// A shard's number, and its position in its topic.
 #[derive(Clone, Debug)]
 pub(crate) struct ShardIdentity {
@@ -37,20 +34,6 @@ impl ShardIdentity {
         }
         Ok(())
     }
-
-    /// Adds `--shard N` to the commands that `text` suggests in backticks, so that they do not act on the main log.
-    pub(crate) fn aim_commands(&self, text: &str) -> String {
-        let aim = |(at, part): (usize, &str)| {
-            let command = part.strip_prefix("quorate ").and_then(|rest| rest.split(' ').next());
-            let is_for_one_log = at % 2 == 1 && command.is_some_and(|word| COMMANDS_FOR_ONE_LOG.contains(&word));
-            if is_for_one_log && !part.contains("--shard") {
-                format!("{part} --shard {}", self.number)
-            } else {
-                part.to_owned()
-            }
-        };
-        text.split('`').enumerate().map(aim).collect::<Vec<_>>().join("`")
-    }
 }
 
 #[cfg(test)]
@@ -70,13 +53,5 @@ mod tests {
         assert_eq!(accepting, [5 + shard_index(b"alice", 4)]);
         let keyless = record::encode_batch(records[..1].iter()).unwrap();
         assert!((5..9).all(|number| shard(number).check_keys(&keyless).is_ok()));
-    }
-
-    #[test]
-    fn suggested_commands_name_the_shard() {
-        let hint = "see `quorate members`, then run `quorate log trim`";
-        let aimed = shard(6).aim_commands(hint);
-        assert_eq!(aimed, "see `quorate members`, then run `quorate log trim --shard 6`");
-        assert_eq!(shard(6).aim_commands(&aimed), aimed);
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::machine::catalog::{Catalog, Content, Shard};
 use crate::node::shard_message::{LedShard, ReplicaReport};
+use quorate_protocol::topics::LogProblem;
 use std::collections::BTreeMap;
 
 /// The catalog that this agent acts on, and the latest reports. Written by `shards`.
@@ -15,6 +16,8 @@ pub(crate) struct ShardDirectory {
     pub(crate) rejoins: Option<[u8; 16]>,
     /// The reports of this agent and of the connected ones, by node id.
     pub(crate) reports: BTreeMap<u64, ReplicaReport>,
+    /// The notices of the main log, which clients receive along with those of the shards.
+    pub(crate) main_notices: Vec<LogProblem>,
 }
 
 impl ShardDirectory {

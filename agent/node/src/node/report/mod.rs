@@ -4,7 +4,9 @@
 
 mod diagnostics;
 mod keys;
+mod lags;
 mod leaderless;
+mod log_problems;
 mod members;
 mod overview;
 mod parts;
@@ -15,9 +17,12 @@ mod status;
 mod topics;
 
 pub(crate) use diagnostics::diagnostics;
+pub(crate) use lags::largest_lags;
+pub(crate) use log_problems::LogProblems;
 pub(crate) use members::members;
 pub(crate) use overview::overview;
 pub(crate) use parts::ReportSources;
+pub(crate) use problems::is_permanently_removed;
 pub(crate) use published::Publisher;
 pub(crate) use status::status;
 pub(crate) use topics::{routes, topics, unknown_topic};

@@ -15,5 +15,6 @@ pub(crate) fn overview(parts: ReportSources<'_>, tolerance: &Tolerance, services
     [overview.queue, overview.replicate, overview.total] = parts.appends.histograms();
     overview.keys = super::keys::metrics(parts);
     overview.pins = super::pins::metrics(parts);
+    overview.lags = super::lags::largest_lags(parts.cx);
     overview
 }

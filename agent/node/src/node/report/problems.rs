@@ -7,11 +7,15 @@ use crate::node::formation::WaitReason;
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::operations::REMOVED;
+use crate::node::replica::Replica;
+use crate::node::replica::leadership::Leadership;
+use crate::node::replica::log::Log;
 use crate::node::replica::tolerance::Tolerance;
 use quorate_membership::{HEALTH_MAX, State};
 use quorate_protocol::api::log_id;
 use quorate_protocol::diagnosis::Cause;
-use quorate_raft::NodeId;
+use quorate_protocol::hints::for_shard;
+use quorate_raft::{NodeId, Now};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The gossip local health score (higher is worse) at which a problem is reported. High load alone does not reach this
@@ -28,16 +32,8 @@ pub(super) fn problems(parts: ReportSources<'_>, tolerance: &Tolerance) -> Vec<P
         return vec![(Some(Cause::NodeRemoved), REMOVED.to_owned())];
     }
     let (group, voters) = (Group::new(host, cx, now), cx.group(host).0);
-    let mut problems = raft_problems(host, cx);
-    problems.extend(log.repair.problems(host, cx).into_iter().map(coded));
-    problems.extend(log.divergence.problems(host, cx).into_iter().map(with_cause(Cause::HistoriesDiffer)));
-    let stopped = cx.why_too_old(host).map_or(Cause::MachineStopped, |_| Cause::ProgramTooOld);
-    let halted = cx.applied.halted.as_deref().or(log.apply.read_error());
-    problems.extend(halted.map(str::to_owned).map(with_cause(stopped)));
-    problems.extend(log.snapshots.problem(host, cx).map(with_cause(Cause::StateMissing)));
-    problems.extend(log.checkpoints.problems().map(with_cause(Cause::CheckpointTrouble)));
-    problems.extend(leadership.fitness.problems(host, cx, now).into_iter().map(coded));
-    problems.extend(disk_space_problems(host, cx).into_iter().map(with_cause(Cause::DiskFull)));
+    let mut problems = replica_problems(host, cx, (log, leadership), now);
+    problems.extend(full_followers(host, cx).into_iter().map(with_cause(Cause::DiskFull)));
     problems.extend(super::keys::frozen(cx).map(with_cause(Cause::KeysFrozen)));
     if let Some(shard) = &cx.shard {
         problems.extend(cx.leader(host).is_none().then(|| coded(leaderless(host, cx, links, now))));
@@ -45,7 +41,8 @@ pub(super) fn problems(parts: ReportSources<'_>, tolerance: &Tolerance) -> Vec<P
         if cx.raft.is_leader() {
             problems.extend(leader_problems(&group, tolerance));
         }
-        return problems.into_iter().map(|(cause, text)| (cause, shard.aim_commands(&text))).collect();
+        problems.extend(zone_problem(&group, &voters).map(|text| (None, text)));
+        return problems.into_iter().map(|(cause, text)| (cause, for_shard(&text, shard.number))).collect();
     }
     problems.extend(gossip_problems(host, cx));
     if let Some(waiting) = formation.waiting(host, cx).filter(|_| !is_outside_full_group(host, cx)) {
@@ -69,6 +66,37 @@ pub(super) fn problems(parts: ReportSources<'_>, tolerance: &Tolerance) -> Vec<P
     // Only members of the Raft group report that a removed agent keeps trying to connect. If an agent outside the group
     // reported that, an operator could conclude that the reporting agent itself had been removed.
     problems.extend(rejected.filter(|(cause, _)| cx.in_raft(host) || *cause != Some(Cause::NodeRemoved)));
+    problems
+}
+
+/// Returns the problems of this agent's own copy of a log.
+fn replica_problems(host: &Host, cx: &Context, (log, leadership): (&Log, &Leadership), now: Now) -> Vec<Problem> {
+    let mut problems = raft_problems(host, cx);
+    problems.extend(log.repair.problems(host, cx).into_iter().map(coded));
+    problems.extend(log.divergence.problems(host, cx).into_iter().map(with_cause(Cause::HistoriesDiffer)));
+    let stopped = cx.why_too_old(host).map_or(Cause::MachineStopped, |_| Cause::ProgramTooOld);
+    let halted = cx.applied.halted.as_deref().or(log.apply.read_error());
+    problems.extend(halted.map(str::to_owned).map(with_cause(stopped)));
+    problems.extend(log.snapshots.problem(host, cx).map(with_cause(Cause::StateMissing)));
+    problems.extend(log.checkpoints.problems().map(with_cause(Cause::CheckpointTrouble)));
+    problems.extend(leadership.fitness.problems(host, cx, now).into_iter().map(coded));
+    problems.extend(cx.disk.problem(&host.options).map(with_cause(Cause::DiskFull)));
+    problems
+}
+
+/// Returns the problems of a shard that other agents cannot derive from the catalog and from its leader's report.
+pub(super) fn shard_problems(host: &Host, replica: &Replica, now: Now) -> Vec<Problem> {
+    let (cx, voters) = (&replica.cx, replica.cx.group(host).0);
+    // A new replica lacks the state until its move has finished. A move that does not finish is reported as stuck.
+    if cx.is_outside_shard || !voters.contains(&host.me.get()) {
+        return Vec::new();
+    }
+    let mut problems = replica_problems(host, cx, (replica.log(), replica.leadership()), now);
+    // All logs of an agent have the same clock, and the main log reports it.
+    problems.retain(|(cause, _)| *cause != Some(Cause::ClockOff));
+    if cx.raft.is_leader() {
+        problems.extend(zone_problem(&Group::new(host, cx, now), &voters).map(|text| (None, text)));
+    }
     problems
 }
 
@@ -99,15 +127,14 @@ fn raft_problems(host: &Host, cx: &Context) -> Vec<Problem> {
     halted.into_iter().chain(missing).chain(contradicted).collect()
 }
 
-fn disk_space_problems(host: &Host, cx: &Context) -> Vec<String> {
-    let own = cx.disk.problem(&host.options);
+fn full_followers(host: &Host, cx: &Context) -> Vec<String> {
     let status = cx.raft.status();
     let full = status.peers.iter().filter(|(_, peer)| cx.raft.is_leader() && peer.full);
     let others = full.map(|(node, _)| {
         let name = cx.name_of(host, node.get());
         format!("the disk of {name} is nearly full or read-only, so it accepts no entries: free space on that disk")
     });
-    own.into_iter().chain(others).collect()
+    others.collect()
 }
 
 fn gossip_problems(host: &Host, cx: &Context) -> Vec<Problem> {
@@ -276,7 +303,7 @@ fn cause_of_waiting(parts: ReportSources<'_>, waiting: &WaitReason) -> Option<Ca
 
 /// Returns whether this agent was permanently removed. The agent learns that from its own state, or from peers that
 /// reject its connections.
-pub(super) fn is_permanently_removed(parts: ReportSources<'_>) -> bool {
+pub(crate) fn is_permanently_removed(parts: ReportSources<'_>) -> bool {
     let refused = parts.formation.waiting(parts.host, parts.cx).and_then(|waiting| waiting.refused);
     parts.cx.was_removed(parts.host) || refused.and_then(Cause::of_refusal) == Some(Cause::NodeRemoved)
 }

@@ -7,7 +7,9 @@ use quorate_protocol::api::{Code, Effect, Failure};
 use quorate_protocol::fields;
 use quorate_protocol::limits::printable;
 use quorate_protocol::spelling::nearest;
-use quorate_protocol::topics::{ReplicaProblem, ShardInfo, TopicFilter, TopicInfo, TopicResponse, TopicState};
+use quorate_protocol::topics::{
+    LogProblem, ReplicaProblem, ShardInfo, TopicFilter, TopicInfo, TopicResponse, TopicState,
+};
 use std::net::SocketAddr;
 
 /// The maximum number of problems in one response.
@@ -22,16 +24,17 @@ pub(crate) fn topics(host: &Host, catalog: &Content, filter: &TopicFilter) -> Re
     };
     let selected = catalog.topics.iter().filter(|(name, topic)| is_selected(name, topic));
     let topics: Vec<TopicInfo> = selected.map(|(name, topic)| topic_info(host, catalog, name, topic)).collect();
-    let problems = match filter {
-        TopicFilter::All => problems(host, catalog),
+    let mut response = TopicResponse { version: catalog.version, ..TopicResponse::default() };
+    match filter {
+        TopicFilter::All => add_reports(host, catalog, &mut response),
         TopicFilter::Name(name) if topics.is_empty() => return Err(unknown_topic(catalog, name)),
         TopicFilter::Shard(number) if topics.is_empty() => {
             let what = format!("there is no shard {number}");
             return Err(not_found(what, "`quorate topic show NAME` lists the shards of a topic".into()));
         }
-        TopicFilter::Name(_) | TopicFilter::Shard(_) => Vec::new(),
-    };
-    Ok(TopicResponse { topics, is_created: false, version: catalog.version, problems })
+        TopicFilter::Name(_) | TopicFilter::Shard(_) => {}
+    }
+    Ok(TopicResponse { topics, ..response })
 }
 
 pub(crate) fn unknown_topic(catalog: &Content, name: &str) -> Failure {
@@ -113,7 +116,8 @@ fn shard_info(host: &Host, catalog: &Content, topic: &Topic, number: u32, shard:
     .build()
 }
 
-fn problems(host: &Host, catalog: &Content) -> Vec<ReplicaProblem> {
+/// Adds the problems and counters that this agent and its peers report.
+fn add_reports(host: &Host, catalog: &Content, response: &mut TopicResponse) {
     let all = host.shards.reports.iter().flat_map(|(node, report)| report.problems.iter().map(move |it| (*node, it)));
     let describe = |(node, problem): (u64, &crate::node::shard_message::FolderProblem)| ReplicaProblem {
         agent: name_of(host, catalog, node),
@@ -121,7 +125,14 @@ fn problems(host: &Host, catalog: &Content) -> Vec<ReplicaProblem> {
         kind: problem.kind,
         what: problem.what.clone(),
     };
-    all.take(PROBLEMS_MAX).map(describe).collect()
+    response.problems = all.take(PROBLEMS_MAX).map(describe).collect();
+    response.reported.clone_from(&host.shards.main_notices);
+    for (node, report) in &host.shards.reports {
+        let agent = name_of(host, catalog, *node);
+        let reported = report.log_problems.iter().take(PROBLEMS_MAX.saturating_sub(response.reported.len()));
+        response.reported.extend(reported.map(|problem| LogProblem { agent: agent.clone(), ..problem.clone() }));
+        response.appends.extend((report.appends > 0).then_some((agent, report.appends)));
+    }
 }
 
 /// Returns where this agent relays the streams for each shard.

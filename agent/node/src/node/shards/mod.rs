@@ -1,4 +1,4 @@
-//! This agent's part in the cluster's shards. It does nothing until topics are enabled.
+//! This agent's part in the cluster's shards. Until topics are enabled, it only finds the notices of the main log.
 //!
 //! | component | responsibility |
 //! |---|---|
@@ -59,6 +59,7 @@ pub(super) struct Shards {
     offers: Offers,
     replicas: Replicas,
     reporting: Reporting,
+    main_notices: report::LogProblems,
     routes: Arc<Routes>,
     routes_due: Mono,
     repeat_at: Mono,
@@ -82,6 +83,7 @@ impl Shards {
             offers: Offers::new(boot.offered, boot.set_aside),
             replicas: Replicas::default(),
             reporting: Reporting::default(),
+            main_notices: report::LogProblems::default(),
             routes: Arc::default(),
             routes_due: Mono(0),
             repeat_at: Mono(0),
@@ -295,6 +297,9 @@ impl Shards {
 
     /// Brings the catalog, the folders, the report and the routes up to date.
     pub(super) fn tick(&mut self, host: &mut Host, main: &mut Replica, now: Now) {
+        if self.main_notices.tick(host, main, now) {
+            host.shards.main_notices.clone_from(&self.main_notices.found);
+        }
         let is_enabled = main.cx.state.catalog.is_enabled() || host.shards.catalog.is_enabled();
         if !is_enabled && !self.distribution.has_digests() && self.folders.is_empty() {
             return;
@@ -322,7 +327,7 @@ impl Shards {
         if let Some(stored) = self.store.next_save(now.mono) {
             main.emit(Output::Shards(ShardOutput::SaveCatalog(stored)));
         }
-        let report = self.own_report(host, main);
+        let report = self.own_report(host, main, now.mono);
         if host.shards.catalog.is_enabled() {
             self.reporting.tick(host, main, now.mono, &report);
         }
@@ -383,7 +388,7 @@ impl Shards {
         }
     }
 
-    fn own_report(&self, host: &Host, main: &Context) -> ReplicaReport {
+    fn own_report(&self, host: &Host, main: &Context, now: Mono) -> ReplicaReport {
         let (me, catalog) = (host.me.get(), self.store.durable().catalog.content());
         let held = catalog.held_by(me).count() as u64;
         let disk_slots = main.disk.replica_slots(host.options.disk_reserve_bytes, held);
@@ -395,6 +400,8 @@ impl Shards {
             unlisted: self.folders.unlisted(me, catalog),
             problems: self.folders.problems(me, &self.store),
             offers: Vec::new(),
+            log_problems: self.replicas.iter().flat_map(|shard| &shard.problems.found).cloned().collect(),
+            appends: self.replicas.iter().map(|shard| shard.replica.cx.counts.all(now).appends_acked).sum(),
         };
         self.offers.add_to(&mut report, &self.store);
         reporting::bounded(report)

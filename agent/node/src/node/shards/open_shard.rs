@@ -9,11 +9,12 @@ use crate::node::host::Host;
 use crate::node::io::{Output, Request, RequestBody};
 use crate::node::message::PeerMessage;
 use crate::node::replica::Replica;
-use crate::node::report::Publisher;
+use crate::node::report::{LogProblems, Publisher, largest_lags};
 use crate::node::shard_io::{OpenedShard, ShardKey};
 use crate::node::shard_message::LedShard;
 use crate::node::stored_catalog::KeptVote;
 use quorate_protocol::api::{Code, Effect, Failure, RequestKind, ShardMetrics};
+use quorate_protocol::hints::for_shard;
 use quorate_raft::{Mono, NodeId, Now};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,6 +36,7 @@ pub(super) struct OpenShard {
     pub(super) bytes: u64,
     /// What the last tick found, if this agent leads.
     pub(super) led: Option<LedShard>,
+    pub(super) problems: LogProblems,
     publisher: Publisher,
     duties: Duties,
     /// The unanswered requests of clients, with the effect that each has if the replica closes.
@@ -97,6 +99,7 @@ impl OpenShard {
             has_input: true,
             bytes: 0,
             led: None,
+            problems: LogProblems::default(),
             publisher,
             duties: Duties::default(),
             requests: BTreeMap::new(),
@@ -226,6 +229,7 @@ impl OpenShard {
         self.replica.tick_requests(host, now);
         self.process_pending(host, now);
         self.led = self.describe(host, now);
+        self.problems.tick(host, &self.replica, now);
         if let Some(leader) = self.replica.cx.raft.leader()
             && self.leader.replace(leader) != Some(leader)
         {
@@ -243,6 +247,8 @@ impl OpenShard {
             next: cx.state.log.next_offset(),
             bytes: self.bytes,
             counts: cx.counts.all(now.mono),
+            space: cx.disk.status(host.options.disk_reserve_bytes),
+            lags: largest_lags(cx),
         }
     }
 
@@ -309,16 +315,12 @@ impl OpenShard {
         Some(match self.replica.cx.effects.next_output()? {
             Output::Answer { request, result } => {
                 self.requests.remove(&request);
-                let aim = |failure: Failure| Failure { hint: self.identity.aim_commands(&failure.hint), ..failure };
+                let aim = |failure: Failure| Failure { hint: for_shard(&failure.hint, self.key.number), ..failure };
                 Output::Answer { request, result: result.map_err(aim) }
             }
             Output::Note { level, text, topic } => {
                 let ShardIdentity { number, topic: name, .. } = &self.identity;
-                Output::Note {
-                    level,
-                    text: format!("shard {number} of {name}: {}", self.identity.aim_commands(&text)),
-                    topic,
-                }
+                Output::Note { level, text: format!("shard {number} of {name}: {}", for_shard(&text, *number)), topic }
             }
             other => other,
         })

@@ -38,7 +38,7 @@ impl Reporting {
             (self.sent, self.sent_at) = (report.clone(), now);
             self.is_current.values_mut().for_each(|is_current| *is_current = false);
         }
-        let (leader, has_content) = (cx.leader(host), !report.led.is_empty() || !report.problems.is_empty());
+        let (leader, has_content) = (cx.leader(host), report.has_content());
         for node in recipients(host, cx) {
             let is_needed = self.is_current.get(&node).map_or(has_content || Some(node) == leader, |current| !current);
             if is_needed {
@@ -67,6 +67,11 @@ pub(super) fn differs_in_health(a: &ReplicaReport, b: &ReplicaReport) -> bool {
     a.replicas_max != b.replicas_max
         || a.offers != b.offers
         || (&a.released, &a.unlisted, &a.problems) != (&b.released, &b.unlisted, &b.problems)
+        || !a
+            .log_problems
+            .iter()
+            .map(|it| (it.shard, &it.code))
+            .eq(b.log_problems.iter().map(|it| (it.shard, &it.code)))
         || !a.led.iter().map(health).eq(b.led.iter().map(health))
 }
 
@@ -81,13 +86,19 @@ pub(super) fn bounded(mut report: ReplicaReport) -> ReplicaReport {
     limit(&mut report.unlisted, LIST_MAX);
     limit(&mut report.problems, LIST_MAX);
     limit(&mut report.offers, LIST_MAX);
+    limit(&mut report.log_problems, LIST_MAX);
     for led in &mut report.led {
         let lists = [&mut led.voters, &mut led.learners, &mut led.impaired, &mut led.silent, &mut led.placement.target];
         let lagging = led.progress.as_mut().map(|progress| &mut progress.lagging);
         lists.into_iter().chain(lagging).for_each(|list| limit(list, MEMBERS_MAX));
     }
-    for problem in &mut report.problems {
-        problem.what = printable(&problem.what.chars().take(WHAT_CHARS_MAX).collect::<String>());
+    let shorten = |text: &mut String| *text = printable(&text.chars().take(WHAT_CHARS_MAX).collect::<String>());
+    report.problems.iter_mut().for_each(|problem| shorten(&mut problem.what));
+    // Only this agent's own notices may claim to be about the main log.
+    report.log_problems.retain(|problem| problem.shard != 0);
+    for problem in &mut report.log_problems {
+        problem.agent = String::new();
+        problem.code.iter_mut().chain([&mut problem.text]).for_each(shorten);
     }
     report
 }

@@ -28,7 +28,8 @@ declare namespace Api {
     append: { total: Latency; fsync: Latency };
     space: { free: number | null };
     keys: { count: number; locks: number } | null;
-    shards?: { total: number; moving: number; degraded: number; unavailable: number };
+    shards?: { total: number; moving: number; degraded: number; unavailable: number; appended?: number };
+    notices?: { code: string; text: string }[];
     warnings?: Warning[];
   }
 
@@ -82,7 +83,7 @@ declare namespace Api {
     holds_bytes: number;
   }
 
-  interface TopicRow { name: string; state: string; shards: number[]; replicas: number; bytes: number; uncounted_shards?: number[]; moving: number }
+  interface TopicRow { name: string; state: string; shards: number[]; replicas: number; working?: number; bytes: number; uncounted_shards?: number[]; moving: number }
 
   interface Move { from: string[]; to: string[]; percent: number; stalled_secs: number }
 

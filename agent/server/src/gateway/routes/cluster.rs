@@ -236,7 +236,7 @@ async fn doctor(call: Call<()>) -> Result<Response, Problem> {
         }
     };
     let unchecked = tokio::select! {
-        unchecked = examination.check_log(client, CONSUMERS_TIMEOUT.min(client.timeout() / 2), deadline) => unchecked,
+        unchecked = examination.check_logs(client, CONSUMERS_TIMEOUT.min(client.timeout() / 2), deadline) => unchecked,
         () = leader_lost => 0,
     };
     let Examination { picture, shards } = examination;

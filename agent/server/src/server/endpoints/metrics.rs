@@ -1,12 +1,16 @@
 //! Defines the agent's metrics and renders them in the Prometheus or OpenMetrics text format.
 
+use crate::json::shard_health::{add_problems, count_alive};
 use crate::server::rpc::context::Context;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use quorate_protocol::api::{Counts, Histogram, KeyMetrics, Overview, PinMetrics, RequestKind, ShardMetrics};
+use quorate_protocol::diagnosis::reported::NOTICES;
+use quorate_protocol::diagnosis::shards::ShardCase;
 use quorate_protocol::services::ServiceState;
+use quorate_protocol::topics::{TopicFilter, TopicRequest};
 use quorate_protocol::wire::rpc::Response;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,6 +19,8 @@ use std::time::Duration;
 
 /// Timeout for fetching the metrics from the node. Scrapers also time out after a few seconds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the list of topics, which an agent of a large cluster may have to request from the leader.
+const TOPICS_TIMEOUT_MS: u32 = 1_000;
 /// All member states, so that every state has a series even when its count is zero.
 const STATES: [&str; 6] = ["alive", "suspect", "leaving", "left", "failed", "unseen"];
 
@@ -42,13 +48,22 @@ impl Format {
 
 /// Renders the current metrics. Returns `None` if the node does not respond.
 pub(super) async fn scrape(context: &Context, format: Format) -> Option<String> {
-    match context.request(RequestKind::Overview, REQUEST_TIMEOUT).await {
-        Some(Response::Overview(overview)) => {
-            let stopped = Arc::clone(&context.stopped_services.borrow());
-            Some(render(Metrics { overview: *overview, stopped }, format))
-        }
-        _ => None,
+    let request = TopicRequest::List { filter: TopicFilter::All, from_leader: false };
+    let (overview, topics) = tokio::join!(
+        context.request(RequestKind::Overview, REQUEST_TIMEOUT),
+        context.request(RequestKind::Topics { request, timeout_ms: TOPICS_TIMEOUT_MS }, REQUEST_TIMEOUT),
+    );
+    let Response::Overview(mut overview) = overview? else { return None };
+    let mut shards = ShardCase::default();
+    match topics {
+        Some(Response::Topics(listed)) => shards = listed.into(),
+        // Like `status --check`, the agent does not call shards healthy that it could not check.
+        _ => overview.status.healthy = false,
     }
+    shards.agents = count_alive(&overview.members);
+    add_problems(&shards, &mut overview.status);
+    let stopped = Arc::clone(&context.stopped_services.borrow());
+    Some(render(Metrics { overview: *overview, shards, stopped }, format))
 }
 
 fn render(metrics: Metrics, format: Format) -> String {
@@ -65,7 +80,9 @@ fn render(metrics: Metrics, format: Format) -> String {
 
 #[derive(Debug)]
 struct Metrics {
+    /// Its status includes the problems of `shards`.
     overview: Overview,
+    shards: ShardCase,
     /// Names of the services that were withdrawn because their agents stopped.
     stopped: Arc<[String]>,
 }
@@ -146,8 +163,36 @@ fn appends_by_result(counts: &Counts, labels: &[(&'static str, String)]) -> [(u6
     all.map(|(result, count)| (count, [labels, &[("result", result.to_owned())]].concat()))
 }
 
+fn shard_labels(topic: &str, shard: u32) -> Labels {
+    vec![("topic", topic.to_owned()), ("shard", shard.to_string())]
+}
+
+/// Encodes what the agent knows of all logs, also of those that it has no replica of.
+fn encode_all_logs(page: &mut Page<'_>, case: &ShardCase) -> fmt::Result {
+    let leaderless = case.shards().filter(|(_, shard)| shard.leader.is_none());
+    let leaderless = leaderless.map(|(topic, shard)| (1.0, shard_labels(topic, shard.shard)));
+    page.gauges("quorate_shard_unavailable", "1 for each shard whose leader this agent does not know", leaderless)?;
+    let notices = case.notices(None);
+    let count = |cause| notices.iter().filter(|notice| notice.cause == cause).count() as f64;
+    page.gauges(
+        "quorate_notices",
+        "Topics, and the main log, in which a consumer, a pin or a state machine has a problem, by its code",
+        NOTICES.map(|cause| (count(cause), vec![("code", cause.code())])),
+    )
+}
+
+fn encode_lags(page: &mut Page<'_>, overview: &Overview) -> fmt::Result {
+    let shards = overview.shards.iter().map(|shard| (&*shard.topic, shard.shard, &shard.lags));
+    let lags = [("", 0, &overview.lags)].into_iter().chain(shards).flat_map(|(topic, shard, lags)| {
+        let labels = move |name: &String| [vec![("consumer", name.clone())], shard_labels(topic, shard)].concat();
+        lags.iter().map(move |(name, lag)| (*lag as f64, labels(name)))
+    });
+    let help = "Records that a consumer has not processed; reported by each leader, for its 100 largest lags";
+    page.gauges("quorate_consumer_lag_records", help, lags)
+}
+
 fn encode_shards(page: &mut Page<'_>, shards: &[ShardMetrics]) -> fmt::Result {
-    let labels = |shard: &ShardMetrics| vec![("topic", shard.topic.clone()), ("shard", shard.shard.to_string())];
+    let labels = |shard: &ShardMetrics| shard_labels(&shard.topic, shard.shard);
     let mut gauges = |name: &str, help: &str, value: fn(&ShardMetrics) -> Option<f64>| {
         page.gauges(name, help, shards.iter().filter_map(|shard| Some((value(shard)?, labels(shard)))))
     };
@@ -271,7 +316,10 @@ impl Collector for Metrics {
         encode_keys(&mut page, &self.overview.keys)?;
         self.overview.pins.map_or(Ok(()), |pins| encode_pins(&mut page, pins))?;
         encode_shards(&mut page, &self.overview.shards)?;
+        encode_all_logs(&mut page, &self.shards)?;
+        encode_lags(&mut page, &self.overview)?;
 
+        let spaces = || self.overview.shards.iter().map(|shard| &shard.space).chain([&status.space]);
         let known = status.space.free.zip(status.space.total);
         if let Some((free, total)) = known {
             page.gauge("quorate_disk_free_bytes", "Free disk space available to the agent", free as f64)?;
@@ -279,13 +327,13 @@ impl Collector for Metrics {
         }
         page.gauge(
             "quorate_disk_reserve_bytes",
-            "The agent accepts no appends with less free space than this",
-            status.space.reserve as f64,
+            "A log of the agent accepts no appends with less free space than this",
+            spaces().map(|space| space.reserve).max().unwrap_or(0) as f64,
         )?;
         page.gauge(
             "quorate_disk_full",
-            "1 if the agent accepts no appends because the disk is full",
-            flag(status.space.full),
+            "1 if a log of the agent accepts no appends because the disk is full",
+            flag(spaces().any(|space| space.full)),
         )?;
 
         let count = |state: &str| members.iter().filter(|member| member.state == state).count();

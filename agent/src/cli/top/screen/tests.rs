@@ -110,14 +110,39 @@ fn top_counts_shards_and_lists_their_problems_once() {
     let topics = serde_json::json!([{ "name": "t", "state": "unavailable", "replicas": 3, "shards": [shard] }]);
     let topics = serde_json::from_value(topics).unwrap();
     let mut view = view();
-    view.update_shards(Some(quorate_protocol::diagnosis::shards::ShardCase { topics, ..Default::default() }));
+    view.update_shards(
+        Some(quorate_protocol::diagnosis::shards::ShardCase { topics, ..Default::default() }),
+        Instant::now(),
+    );
     view.update(None, Default::default(), Instant::now());
-    view.update_shards(None);
+    view.update_shards(None, Instant::now());
     let shown = screen(&view, 80, 24);
     assert_eq!(shown[2], "shards: 1, 1 moving, 0 degraded, 1 unavailable  (here 1 held, 0 led)");
     assert_eq!(shown[4..6], ["problem: the topic t has no leader for 1 shard", ""]);
     assert!(shown[6].ends_with(" LED/HELD") && shown[7].ends_with(" 0/1"), "{shown:#?}");
     assert!(shown.contains(&"moving: shard 1 of t: a3 -> a1 40%, stalled for 12 s".to_owned()), "{shown:#?}");
+}
+
+#[test]
+fn top_averages_the_rates_of_topics_and_ignores_a_returning_shard() {
+    let (mut view, start) = (view(), Instant::now());
+    let mut refresh = |second: u64, leader: Option<&str>, next: u64| {
+        let shard = serde_json::json!({
+            "shard": 1, "log_id": vec![0; 16], "state": "ready", "leader": leader, "term": 1, "voters": [], "learners": [],
+            "target": [], "tolerates": 0, "first": 0, "next": next, "bytes": 0, "addrs": [], "impaired": [],
+        });
+        let topics = serde_json::json!([{ "name": "t", "state": "ready", "replicas": 3, "shards": [shard] }]);
+        let (topics, appends) = (serde_json::from_value(topics).unwrap(), vec![("a1".to_owned(), next / 10)]);
+        let (at, overview) = (start + std::time::Duration::from_secs(second), view.cluster.clone());
+        view.update(Some(overview.clone()), [("a1".to_owned(), overview)].into(), at);
+        let shards = quorate_protocol::diagnosis::shards::ShardCase { topics, appends, ..Default::default() };
+        view.update_shards(Some(shards), at);
+        (view.rate, view.agents["a1"].appends)
+    };
+    // The leader reports every other second.
+    let rates: Vec<_> = (10..20).map(|second| refresh(second, Some("a1"), second / 2 * 200)).collect();
+    assert_eq!(rates[6..], [(100.0, 10.0); 4]);
+    assert_eq!([refresh(20, None, 0).0, refresh(21, Some("a1"), 2_000).0], [0.0, 0.0]);
 }
 
 #[test]

@@ -119,10 +119,7 @@ fn info(validator: &Validator<'_>, consumer: &Consumer) -> ConsumerInfo {
         name: consumer.name.to_string(),
         stream: consumer.stream.as_deref().map(str::to_owned),
         position: consumer.position,
-        lag: match &consumer.stream {
-            None => Some(log.next_offset().saturating_sub(consumer.position)),
-            Some(stream) => number.map(|number| log.next_in(stream).saturating_sub(number)),
-        },
+        lag: consumer.lag(log),
         token: consumer.token,
         is_owned,
         holds_back: consumer.holds_back,

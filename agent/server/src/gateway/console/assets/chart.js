@@ -37,12 +37,12 @@ export class Series {
   }
 
   /**
-   * Adds the rate at which a counter has grown in the last three intervals, which evens out batches.
+   * Adds the rate at which a counter has grown in the last `intervals`, which evens out batches.
    * @param {number | null} total
    */
-  addTotal(total) {
+  addTotal(total, intervals = 3) {
     const time = performance.now();
-    const earlier = this.#totals.filter((it) => total !== null && it.total <= total && time - it.time < GAP_MS).slice(-3);
+    const earlier = this.#totals.filter((it) => total !== null && it.total <= total && time - it.time < GAP_MS).slice(-intervals);
     this.#totals = total === null ? [] : [...earlier, { time, total }];
     if (total !== null && earlier.length) this.add(((total - earlier[0].total) * 1000) / (time - earlier[0].time));
     else if (this.points.length) this.add(null);

@@ -41,12 +41,13 @@ export function clusterPage(_params, signal) {
 }
 
 /** @param {Api.Status} status */
-function problems({ problems, problem_codes, state }) {
-  const items = problems.slice(0, PROBLEMS_MAX).map((text, i) =>
-    h("li", {}, problem_codes[i] && h("span.chip", {}, problem_codes[i]), h("span", {}, prose(text))),
+function problems({ problems, problem_codes, notices = [], state }) {
+  const all = [...problems.map((text, i) => ({ text, code: problem_codes[i] })), ...notices];
+  const items = all.slice(0, PROBLEMS_MAX).map(({ text, code }) =>
+    h("li", {}, code && h("span.chip", {}, code), h("span", {}, prose(text))),
   );
-  if (problems.length > items.length) items.push(h("li", {}, `and ${problems.length - items.length} more`));
-  return items.length > 0 && notice(state, h("ul", {}, items), h("a.button", { href: "#doctor" }, "Diagnose"));
+  if (all.length > items.length) items.push(h("li", {}, `and ${all.length - items.length} more`));
+  return items.length > 0 && notice(problems.length ? state : "degraded", h("ul", {}, items), h("a.button", { href: "#doctor" }, "Diagnose"));
 }
 
 /** @param {Api.Status} status */

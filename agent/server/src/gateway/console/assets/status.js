@@ -17,9 +17,15 @@ export const latency = {
 
 /** @param {AbortSignal} signal */
 export function watchStatus(signal) {
+  let counted = "";
   status = poll(signal, 1000, async () => {
     const data = await get("status", {}, signal);
-    appendRate.addTotal(data.log.next);
+    // Shards report every two seconds, and count only while they have a leader.
+    const { shards } = data;
+    const basis = `${shards?.total} ${shards?.unavailable}`;
+    if (basis !== counted) appendRate.addTotal(null);
+    counted = basis;
+    appendRate.addTotal(data.log.next + (shards?.appended ?? 0), shards ? 6 : 3);
     for (const stage of /** @type {const} */ (["total", "fsync"])) {
       const { count, p50_us, p99_us } = data.append[stage];
       latency[stage].p50.add(count ? p50_us / 1000 : null);

@@ -54,6 +54,7 @@ export function topicsPage(params, signal) {
       ["State", (it) => badge(it.state)],
       ["Shards", (it) => it.shards.length, "number"],
       ["Replicas", (it) => it.replicas, "number"],
+      ["Working", (it) => count(it.working), "number"],
       ["Size", size, "number"],
       ["Moving", (it) => (it.moving ? plural(it.moving, "shard") : NONE), "number"],
     ], rows, (it) => it.name);

@@ -10,7 +10,7 @@ const LOG_COMMANDS: [&str; 19] = [
 ];
 
 /// Returns `text` with `--shard` added to each command in backticks that concerns one log and selects none yet.
-pub(super) fn for_shard(text: &str, shard: u32) -> String {
+pub fn for_shard(text: &str, shard: u32) -> String {
     const OPENING: &str = "`quorate ";
     if shard == 0 {
         return text.to_owned();

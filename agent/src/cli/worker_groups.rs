@@ -1,0 +1,50 @@
+//! The summary of the worker groups of all topics, for `quorate consumer list`.
+
+use super::output::{CliError, Ui};
+use super::shards::number_list;
+use super::table::{cell, table};
+use quorate_client::client::{Client, ClientError, ConsumerInfo};
+use quorate_protocol::limits::printable;
+use quorate_server::json::shard_health;
+use std::collections::BTreeMap;
+use tokio::time::Instant;
+
+/// Prints a row for each group, with its lag in all shards. Prints nothing if there is no group.
+pub(super) async fn list(client: &Client, ui: &Ui) -> Result<(), CliError> {
+    let case = match shard_health::fetch(client, client.timeout()).await {
+        Ok(case) => case,
+        Err(error) => {
+            ui.warn("shards_unchecked", &format!("worker groups are not listed: {}", error.what()));
+            return Ok(());
+        }
+    };
+    let deadline = Instant::now() + client.timeout();
+    let mut lists = shard_health::each(client, &case, deadline, async |shard| shard.consumers().await).await;
+    let (mut groups, mut unchecked) = (BTreeMap::<_, Vec<ConsumerInfo>>::new(), Vec::new());
+    for (topic, shard) in case.shards() {
+        match lists.remove(&shard.shard) {
+            Some(Ok(list)) => {
+                list.into_iter().for_each(|it| groups.entry((it.name.clone(), topic)).or_default().push(it))
+            }
+            // A team has no groups in the topics of other teams.
+            Some(Err(ClientError::NotAuthorised { .. })) => {}
+            _ => unchecked.push(shard.shard),
+        }
+    }
+    if !unchecked.is_empty() {
+        let shards = number_list(unchecked.into_iter());
+        ui.warn("shards_unchecked", &format!("the worker groups lack {shards}; `quorate doctor` shows why"));
+    }
+    if groups.is_empty() {
+        return Ok(());
+    }
+    let cells = |((name, topic), shards): (&(String, &str), &Vec<ConsumerInfo>)| {
+        let lag: Option<u64> = shards.iter().map(|shard| shard.lag).sum();
+        let owned = shards.iter().filter(|shard| shard.is_owned).count();
+        [printable(name), printable(topic), cell(lag), shards.len().to_string(), owned.to_string()]
+    };
+    ui.line("")?;
+    ui.line(&table(["GROUP", "TOPIC", "LAG", "SHARDS", "OWNED"], groups.iter().map(cells)))?;
+    ui.note("`quorate consumer list --topic TOPIC` shows each shard");
+    Ok(())
+}
