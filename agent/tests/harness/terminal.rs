@@ -25,7 +25,10 @@ impl Session {
     /// Starts the shell, whose prompt shows the last exit code. `$PROGRAM` is the `quorate` binary.
     #[track_caller]
     pub(crate) fn start(cluster: &Cluster) -> Self {
-        let dir = tempfile::tempdir_in(cluster.path("")).unwrap().keep();
+        let dir = cluster.path("session");
+        // An earlier session may have used it.
+        let _ = fs::remove_dir_all(&dir);
+        fs::create_dir(&dir).unwrap();
         let mut script = Command::new("script");
         // Reset the signal dispositions: the test runner may ignore signals, and its jobs would inherit that.
         let shell = "stty rows 24 cols 80; tty > tty; ulimit -c 0; PS1='exit=$?;' exec env --default-signal dash -i";
