@@ -4,7 +4,8 @@
 
 use quorate::certs::Identity;
 use quorate::client::{Client, ConnectOptions};
-use quorate::state::{Context, StateMachine};
+use quorate::state::{Context, IdLimits, StateMachine};
+use std::time::Duration;
 
 /// Adds up its commands, and emits each total.
 #[derive(Default, serde::Serialize, serde::Deserialize)]
@@ -19,6 +20,11 @@ impl StateMachine for Sum {
         self.0 += add;
         cx.emit(self.0);
         self.0
+    }
+
+    /// Ids expire by the timestamps of records, and must outlast the fixture.
+    fn id_limits(_version: u32) -> IdLimits {
+        IdLimits { retention: Duration::from_secs(3650 * 24 * 3600), ..IdLimits::default() }
     }
 }
 
