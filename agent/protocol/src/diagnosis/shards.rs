@@ -7,6 +7,7 @@
 use super::humanize::{count, format_duration, list};
 use super::reported::{self, NOTICES, cause_of};
 use super::{Cause, Diagnosis, Finding, order};
+use crate::api::{Member, Status};
 use crate::diagnostics::Problem;
 use crate::topics::{LogProblem, ReplicaProblem, ReplicaProblemKind, ShardInfo, TopicInfo, TopicResponse, TopicState};
 use std::collections::BTreeSet;
@@ -93,6 +94,25 @@ impl ShardCase {
         }
         diagnosis.findings.extend(self.findings().into_iter().chain(self.notices(None)));
         diagnosis.findings.sort_by_key(|finding| (std::cmp::Reverse(finding.severity), finding.cause));
+    }
+
+    /// Adds the problems of shards to those of the main log. A folder that was set aside does not affect any shard, so
+    /// only `doctor` reports it.
+    pub fn add_problems(&self, status: &mut Status) {
+        let mut shards = self.clone();
+        shards.problems.retain(|problem| problem.kind != ReplicaProblemKind::SetAside);
+        for finding in shards.findings() {
+            // Older agents report no codes.
+            status.codes.resize(status.problems.len(), None);
+            status.codes.push((finding.cause != Cause::Reported).then(|| finding.cause.code()));
+            status.problems.push(finding.title);
+            status.healthy = false;
+        }
+    }
+
+    /// Sets the number of agents that run.
+    pub fn count_agents(&mut self, members: &[Member]) {
+        self.agents = members.iter().filter(|member| member.state == "alive").count();
     }
 
     /// Returns whether a shard has fewer replicas than its topic asks for, and is not getting another.

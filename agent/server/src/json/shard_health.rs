@@ -1,10 +1,9 @@
 //! The condition of all shards, for `quorate status`, `top`, `doctor` and the metrics.
 
 use super::counts::thousands;
-use quorate_client::client::{Client, ClientError, Member, Status};
-use quorate_protocol::diagnosis::Cause;
+use quorate_client::client::{Client, ClientError};
 use quorate_protocol::diagnosis::shards::ShardCase;
-use quorate_protocol::topics::{ReplicaProblemKind, ShardInfo, TopicFilter, TopicState};
+use quorate_protocol::topics::{ShardInfo, TopicFilter, TopicState};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,13 +21,9 @@ pub async fn fetch(client: &Client, timeout: Duration) -> Result<ShardCase, Clie
     if shards.has_short_shard()
         && let Ok(Ok(members)) = timeout_at(deadline, client.members()).await
     {
-        shards.agents = count_alive(&members);
+        shards.count_agents(&members);
     }
     Ok(shards)
-}
-
-pub(crate) fn count_alive(members: &[Member]) -> usize {
-    members.iter().filter(|member| member.state == "alive").count()
 }
 
 /// Runs `step` concurrently on each shard that has a leader, and returns the results by shard number. The steps that have
@@ -59,20 +54,6 @@ pub fn holds(shard: &ShardInfo, name: &str) -> bool {
     let is_in = |agents: &[String]| agents.iter().any(|agent| agent == name);
     let is_member = is_in(&shard.target) || is_in(&shard.voters) || is_in(&shard.learners);
     shard.state < TopicState::Restoring && is_member && !is_in(&shard.removed)
-}
-
-/// Adds the problems of shards to those of the main log. A folder that was set aside does not affect any shard, so only
-/// `doctor` reports it.
-pub fn add_problems(shards: &ShardCase, status: &mut Status) {
-    let mut shards = shards.clone();
-    shards.problems.retain(|problem| problem.kind != ReplicaProblemKind::SetAside);
-    for finding in shards.findings() {
-        // Older agents report no codes.
-        status.codes.resize(status.problems.len(), None);
-        status.codes.push((finding.cause != Cause::Reported).then(|| finding.cause.code()));
-        status.problems.push(finding.title);
-        status.healthy = false;
-    }
 }
 
 /// The numbers of shards, without those that are being deleted.

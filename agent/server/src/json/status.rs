@@ -57,7 +57,7 @@ impl Gathered {
         let notices = notices.map(|notice| Notice { code: notice.cause.code(), text: notice.title }).collect();
         let shards = if shard.is_some() { Ok(ShardCase::default()) } else { shards };
         if let Ok(shards) = &shards {
-            shard_health::add_problems(shards, &mut status);
+            shards.add_problems(&mut status);
         }
         Ok(Self { status, level, held_by, keys, pins, shard, shards, notices })
     }

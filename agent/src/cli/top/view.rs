@@ -4,7 +4,7 @@ use crate::cli::shard_moves;
 use quorate_protocol::api::{Member, Overview};
 use quorate_protocol::diagnosis::shards::ShardCase;
 use quorate_protocol::events::Event;
-use quorate_server::json::shard_health::{self, ShardCounts};
+use quorate_server::json::shard_health::ShardCounts;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
@@ -113,7 +113,7 @@ impl View {
         }
         // A status that is not fresh has the problems and the rate of the shards already.
         if self.is_fresh {
-            shard_health::add_problems(&self.shards, &mut self.cluster.status);
+            self.shards.add_problems(&mut self.cluster.status);
             self.rate += self.topic_records.rate(at, self.shard_counts("").map_or(0, |counts| counts.appended));
         }
         let mut earlier = std::mem::take(&mut self.topic_appends);

@@ -1,6 +1,5 @@
 //! Defines the agent's metrics and renders them in the Prometheus or OpenMetrics text format.
 
-use crate::json::shard_health::{add_problems, count_alive};
 use crate::server::rpc::context::Context;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text, text};
@@ -60,8 +59,8 @@ pub(super) async fn scrape(context: &Context, format: Format) -> Option<String> 
         // Like `status --check`, the agent does not call shards healthy that it could not check.
         _ => overview.status.healthy = false,
     }
-    shards.agents = count_alive(&overview.members);
-    add_problems(&shards, &mut overview.status);
+    shards.count_agents(&overview.members);
+    shards.add_problems(&mut overview.status);
     let stopped = Arc::clone(&context.stopped_services.borrow());
     Some(render(Metrics { overview: *overview, shards, stopped }, format))
 }
