@@ -2,9 +2,7 @@
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! use quorate::certs::Identity;
-//! use quorate::client::{Client, ConnectOptions, Start, TailFrom};
-//! use quorate::record::Record;
+//! use quorate::{Client, ConnectOptions, Identity, Record, Start, TailFrom};
 //!
 //! // The directory created by `quorate certs issue client app --role append`.
 //! let identity = Identity::load("certs/app".as_ref())?;
@@ -78,14 +76,6 @@
 //! Reads are cancel safe: dropping [`Tail::next`] loses no record. The client remains usable in all cases. Each async
 //! method documents its cancel safety.
 
-pub use crate::api::{
-    Appended, AutopilotDecision, AutopilotExplained, AutopilotMember, AutopilotState, Code, Conflict, Effect, Failure,
-    MachineInfo, Member, Operated, PinInfo, ReadLevel, RecordFilter, Start, Status, TagsChange, TagsOf, TailFrom,
-    Transferred, Verb,
-};
-pub use crate::append_options::{AppendOptions, Expect, Idempotency};
-pub use crate::consumers::ConsumerInfo;
-pub use crate::retention::{Policy, RetentionRequest, RetentionStatus};
 pub use quorate_client::client::{
     AccessList, AppendBuilder, Client, ClientError, ConnectOptions, Consume, Consumer, CreatedToken, CreatedTopic,
     EntryTail, Item, JoinTokenOptions, KeyWatch, Kv, ListBuilder, Lock, LockBuilder, Monitor, OrderedWriter, Pending,
@@ -93,6 +83,15 @@ pub use quorate_client::client::{
     ShardStopped, StartError, Stopped, TIMEOUT_DEFAULT, Tail, Topic, TopicProducer, TopicProducerError, TopicStopped,
     TopicTail, TopicWriter, Txn, Watch, Worker, WorkerGroup,
 };
+pub use quorate_protocol::api::{
+    Appended, AutopilotDecision, AutopilotExplained, AutopilotMember, AutopilotState, Code, Conflict, Effect, Failure,
+    MachineInfo, Member, Operated, PinInfo, ReadLevel, RecordFilter, Start, Status, TagsChange, TagsOf, TailFrom,
+    Transferred, Verb,
+};
+pub use quorate_protocol::append_options::{AppendOptions, Expect, Idempotency};
+pub use quorate_protocol::consumers::ConsumerInfo;
+pub use quorate_protocol::retention::{DedupRetention, Holder, HolderKind, Policy, RetentionRequest, RetentionStatus};
+pub use quorate_protocol::streams::StreamInfo;
 
 // The names of earlier releases.
 #[doc(hidden)]

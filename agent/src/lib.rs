@@ -14,9 +14,7 @@
 //! ```
 //!
 //! ```no_run
-//! use quorate::certs::Identity;
-//! use quorate::client::{Client, ConnectOptions, TailFrom};
-//! use quorate::record::Record;
+//! use quorate::{Client, ConnectOptions, Identity, Record, TailFrom};
 //!
 //! #[tokio::main]
 //! async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -38,12 +36,12 @@
 //!
 //! # Keys and locks
 //!
-//! [`Client::kv`](client::Client::kv) returns a linearizable key-value store with transactions and watches, and
-//! [`Client::lock`](client::Client::lock) a lock with a fencing token. The [`kv`] module has their types and limits.
+//! [`Client::kv`] returns a linearizable key-value store with transactions and watches, and
+//! [`Client::lock`] a lock with a fencing token. The [`kv`] module has their types and limits.
 //!
 //! # State machines
 //!
-//! [`Client::machine`](client::Client::machine) opens a replica of your own deterministic state machine. The [`state`]
+//! [`Client::machine`] opens a replica of your own deterministic state machine. The [`state`]
 //! module has an example.
 //!
 //! # Retries
@@ -54,7 +52,7 @@
 //! reads, and appends with an idempotency key, a precondition or a producer, which the log deduplicates. Other errors,
 //! such as a full disk or a failed precondition, are returned at once.
 //!
-//! The [`client`] module has the exact rules, and explains errors and cancel safety.
+//! The [`client`] module has the exact rules, and explains cancel safety. [`Error`] is its `ClientError`.
 //!
 //! # Embedding an agent
 //!
@@ -62,11 +60,10 @@
 //! quorate = { version = "0.1", default-features = false, features = ["agent"] }
 //! ```
 //!
-//! For examples and tests, [`Agent::dev`](server::Agent::dev) starts a single-node cluster in a temporary directory:
+//! For examples and tests, [`Agent::dev`] starts a single-node cluster in a temporary directory:
 //!
 //! ```no_run
-//! use quorate::record::Record;
-//! use quorate::server::Agent;
+//! use quorate::{Agent, Record};
 //!
 //! #[tokio::main]
 //! async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -78,11 +75,11 @@
 //! ```
 //!
 //! A member of a real cluster takes the same settings as `quorate agent`, and has the same
-//! [`client`](server::Agent::client) method:
+//! [`client`](Agent::client) method:
 //!
 //! ```no_run
+//! use quorate::Agent;
 //! use quorate::config::Config;
-//! use quorate::server::Agent;
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let config = Config {
@@ -111,78 +108,101 @@
 //! `sim` enables a cluster simulator for this crate's tests. `mutants` adds deliberate bugs that the simulator must
 //! catch.
 //!
-//! # Module overview
+//! # Internals
 //!
-//! Except for [`cli`], the modules re-export the stable items of internal crates. Do not depend on those directly.
-//!
-//! | module | responsibility | does not |
-//! |---|---|---|
-//! | [`cli`] | the command line, a stable interface for operators and scripts | interpret what a response means for the cluster |
-//! | [`history`] | checks what clients observed against the final log | contact a cluster |
-//! | [`state`] | replicas of users' state machines | run in an agent |
-//! | [`view`] | SQL tables that follow the log | store its position outside the database |
-//! | [`client`] | a connection to the cluster, with retries and failover | import the node |
-//! | [`server`] | the I/O layer of one node: sockets, threads, files, signals | make protocol decisions |
-//! | [`wire`] | frame encoding and decoding | use sockets |
-//! | [`node`] | Raft, gossip and policies as one sans-I/O core | own a clock, a thread, I/O or entropy |
-//! | [`bootstrap`] | the sans-I/O protocol by which several agents bootstrap one log | depend on Raft |
-//! | [`checkpoint`] | stores the state of the state machines in a file | decide when to write one |
-//! | [`diagnosis`] | derives causes from diagnostics, for `quorate doctor` | send requests or read files |
-//! | [`machine`] | the state machines of the log and the member registry | reject an appended entry |
-//! | `sim` | runs the node on a virtual clock, network and disk | ship in a release |
+//! The agent's sans-I/O core, its wire formats and the command line are public too, but hidden from this documentation:
+//! see `ARCHITECTURE.md` in the repository. Do not depend directly on the internal crates, such as `quorate-client`.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+// The hidden modules are the agent's internals, and types that other modules re-export. They are as stable as the others,
+// unless their own documentation says otherwise.
 pub mod access;
+#[doc(hidden)]
 pub mod api;
+#[doc(hidden)]
 pub mod append_options;
 #[cfg(feature = "node")]
+#[doc(hidden)]
 pub mod bootstrap;
 #[cfg(feature = "node")]
+#[doc(hidden)]
 pub mod checkpoint;
 #[cfg(feature = "cli")]
+#[doc(hidden)]
 pub mod cli;
 #[cfg(feature = "client")]
 pub mod client;
+#[doc(hidden)]
 pub mod codec;
 #[cfg(feature = "agent")]
 pub mod config;
+#[doc(hidden)]
 pub mod consumers;
 #[cfg(feature = "agent")]
+#[doc(hidden)]
 pub mod descriptor;
+#[doc(hidden)]
 pub mod diagnosis;
+#[doc(hidden)]
 pub mod diagnostics;
+#[doc(hidden)]
 pub mod duration;
 pub mod events;
+#[doc(hidden)]
 pub mod history;
 pub mod kv;
+#[doc(hidden)]
 pub mod limits;
 #[cfg(feature = "node")]
+#[doc(hidden)]
 pub mod machine;
 #[cfg(feature = "node")]
+#[doc(hidden)]
 pub mod node;
+#[doc(hidden)]
 pub mod offsets;
+#[doc(hidden)]
 pub mod record;
+#[doc(hidden)]
 pub mod retention;
 #[cfg(feature = "agent")]
 pub mod server;
 pub mod services;
+#[doc(hidden)]
 pub mod shared_facts;
 #[cfg(feature = "sim")]
+#[doc(hidden)]
 pub mod sim;
 #[cfg(feature = "client")]
 pub mod state;
+#[doc(hidden)]
 pub mod streams;
 pub mod topics;
 #[cfg(any(feature = "postgres", feature = "sqlite"))]
 pub mod view;
+#[doc(hidden)]
 pub mod wire;
 
 #[cfg(feature = "client")]
 pub use quorate_certs as certs;
 #[cfg(feature = "node")]
+#[doc(hidden)]
 pub use quorate_membership as membership;
+#[doc(hidden)]
 pub use quorate_raft as raft;
+
+#[cfg(feature = "client")]
+#[doc(inline)]
+pub use quorate_certs::Identity;
+#[cfg(feature = "client")]
+pub use quorate_client::client::{Client, ClientError as Error, ConnectOptions, Item, Tail};
+#[cfg(feature = "client")]
+pub use quorate_client::state::StateMachine;
+pub use quorate_protocol::api::{Appended, ReadLevel, Start, TailFrom};
+pub use quorate_protocol::record::{Record, Stored};
+#[cfg(feature = "agent")]
+pub use quorate_server::server::Agent;
 
 /// Compiles the examples in the README and the manual as doctests.
 #[cfg(all(doctest, feature = "client"))]

@@ -36,8 +36,8 @@
 //! Replicas compare their events and outputs, and stop if they differ. [`check`] and [`replay`] find such faults before
 //! you deploy. `docs/state-machines.md` in the repository explains versions, limits and operation.
 
-pub use crate::api::{Divergence, MachineInfo, ReadLevel, SnapshotInfo};
 pub use quorate_client::state::{
     Applied, Context, DROPPED_EVENT, Difference, Error, Fault, FaultKind, IdLimits, Machine, Open, Rejection, Replay,
     ReplicaStatus, SnapshotError, StateMachine, StopReason, check, from_snapshot, replay,
 };
+pub use quorate_protocol::api::{Divergence, MachineInfo, ReadLevel, SnapshotInfo, StoppedReplica};

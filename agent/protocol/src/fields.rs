@@ -71,12 +71,13 @@ fields! {
         name: String, id: u64, pin: u64, first_command: u64, first_event: u64, commands: u64, events: u64, log_end: u64,
         event_bytes_max: u64, snapshot: Option<crate::api::SnapshotInfo>, blocks_retention: bool,
         is_snapshot_requested: bool,
-        divergence: Option<crate::api::Divergence>, accepted_before: u64,
+        divergence: Option<crate::api::Divergence>, accepted_before: u64, stopped: Option<crate::api::StoppedReplica>,
     }
     api::PinInfo { name: String, offset: u64, blocks_retention: bool }
     api::RecordFilter {
         kind: Option<String>, correlation: Option<String>, headers: Vec<(String, String)>, key_prefix: Option<String>,
     }
+    api::StoppedReplica { offset: u64, client: String, detail: String }
     api::SnapshotInfo {
         id: u64, resume: u64, commands: u64, command_bytes: u64, version: u32, bytes: u64, checksum: u64,
         output_hash: u64, offset: u64, time: i64,

@@ -7,7 +7,7 @@ use super::target::OneLog;
 use super::{Global, confirm, pins};
 use clap::{Args, Subcommand};
 use quorate_client::client::{Client, MachineInfo};
-use quorate_protocol::api::pins::{COMMANDS, Divergence, EVENTS, SnapshotInfo, check_machine_name};
+use quorate_protocol::api::pins::{COMMANDS, Divergence, EVENTS, SnapshotInfo, StoppedReplica, check_machine_name};
 use quorate_protocol::duration::written;
 use quorate_protocol::limits::{Illegal, printable};
 use serde::Serialize;
@@ -30,11 +30,12 @@ pub(crate) struct MachineArgs {
 enum MachineCommand {
     /// List all state machines with their pins and snapshots
     List,
-    /// Show one state machine, and explain its divergence if it has one
+    /// Show one state machine, and explain why its replicas have stopped or diverged
     Show(Name),
     /// Ask the running replicas for a snapshot, and wait for it; a snapshot lets retention delete older commands
     Snapshot(Name),
-    /// Accept the published events although a replica disagreed with them, and wait for a new snapshot
+    /// Accept the published events although a replica disagreed, skip the commands that replicas cannot decode, and wait
+    /// for a new snapshot
     Accept {
         #[command(flatten)]
         name: Name,
@@ -122,12 +123,14 @@ async fn snapshot(client: &Client, name: &str, ui: &Ui) -> Result<(), CliError> 
 }
 
 async fn accept(client: &Client, name: &str, yes: bool, ui: &Ui) -> Result<(), CliError> {
-    let objection = match get_to_change(client, name).await?.divergence {
-        Some(Divergence { client, offset, .. }) => format!("although {client} disagreed at offset {offset}"),
-        None => "with which no replica has disagreed so far".into(),
+    let machine = get_to_change(client, name).await?;
+    let objection = match (machine.divergence, machine.stopped) {
+        (Some(Divergence { client, offset, .. }), _) => format!("although {client} disagreed at offset {offset}"),
+        (_, Some(StoppedReplica { client, offset, .. })) => format!("although {client} stopped at offset {offset}"),
+        _ => "with which no replica has disagreed so far".into(),
     };
     let what = format!(
-        "this accepts everything that the machine {name} has published, {objection}; the state of the next replica that writes a snapshot becomes the machine's state"
+        "this accepts everything that the machine {name} has published, {objection}; replicas skip the commands and activations so far that they cannot apply, and the state of the next one that writes a snapshot becomes the machine's state"
     );
     confirm::deletion(&what, yes, ui)?;
     let accepted = ui.record_write(client.accept_machine(name).await.map_err(find::idempotent_error))?;
@@ -186,6 +189,7 @@ async fn drop_machine(client: &Client, name: &str, yes: bool, ui: &Ui) -> Result
 enum Condition {
     Ok,
     SnapshotDue,
+    Stopped,
     Diverged,
 }
 
@@ -193,6 +197,7 @@ impl Condition {
     fn of(machine: &MachineInfo) -> Self {
         match machine.divergence {
             Some(_) => Self::Diverged,
+            None if machine.stopped.is_some() => Self::Stopped,
             None if machine.blocks_retention || machine.is_snapshot_requested => Self::SnapshotDue,
             None => Self::Ok,
         }
@@ -202,6 +207,7 @@ impl Condition {
         match self {
             Self::Ok => "ok",
             Self::SnapshotDue => "snapshot-due",
+            Self::Stopped => "stopped",
             Self::Diverged => "diverged",
         }
     }
@@ -247,6 +253,14 @@ fn describe(machine: &MachineInfo) -> Vec<String> {
             "  3) Stop the faulty replicas. The next snapshot becomes the machine's state, whichever replica writes it.".into(),
             format!("  4) Run `quorate machine accept {name}`, and start a correct replica."),
         ]);
+    } else if let Some(StoppedReplica { offset, client, detail, .. }) = &machine.stopped {
+        lines.extend([
+            String::new(),
+            format!("The replica {client} has stopped, and no other one has passed offset {offset}:"),
+            format!("  {detail}"),
+            format!("Nothing is lost. See the record with `quorate tail -o {offset} -n 1`, and start a program that handles it."),
+            format!("If it is a command or an activation that was written by mistake, `quorate machine accept {name}` skips it."),
+        ]);
     } else if Condition::of(machine) == Condition::SnapshotDue {
         lines.push(row("", "a running replica with the role append writes the next snapshot".into()));
     }
@@ -272,7 +286,8 @@ struct MachineObject<'a> {
     events: u64,
     snapshot: Option<SnapshotObject>,
     snapshot_requested: bool,
-    divergence: Option<DivergenceObject<'a>>,
+    divergence: Option<ReportObject<'a>>,
+    stopped: Option<ReportObject<'a>>,
 }
 
 #[derive(Serialize)]
@@ -285,7 +300,7 @@ struct SnapshotObject {
 }
 
 #[derive(Serialize)]
-struct DivergenceObject<'a> {
+struct ReportObject<'a> {
     offset: u64,
     client: &'a str,
     detail: &'a str,
@@ -307,7 +322,12 @@ impl<'a> From<&'a MachineInfo> for MachineObject<'a> {
                 SnapshotObject { offset, time: time(at, 6), commands, version, bytes }
             }),
             snapshot_requested: machine.is_snapshot_requested,
-            divergence: machine.divergence.as_ref().map(|Divergence { offset, client, detail, .. }| DivergenceObject {
+            divergence: machine.divergence.as_ref().map(|Divergence { offset, client, detail, .. }| ReportObject {
+                offset: *offset,
+                client,
+                detail,
+            }),
+            stopped: machine.stopped.as_ref().map(|StoppedReplica { offset, client, detail, .. }| ReportObject {
                 offset: *offset,
                 client,
                 detail,

@@ -7,7 +7,7 @@ use quorate_protocol::api::pins::{
     MACHINES_MAX, MachineInfo, PINS_MAX, PinCommand, PinError, PinInfo, PinProtocol, PinQuery, PinResponse,
     check_machine_name, check_pin_name,
 };
-use quorate_protocol::api::{Code, Effect, Failure};
+use quorate_protocol::api::{Code, Effect, Failure, MachineRequest};
 use quorate_protocol::limits::{Illegal, printable, shown};
 use tokio::time::Instant;
 
@@ -133,7 +133,8 @@ impl Client {
         command: &PinCommand,
     ) -> Result<Result<Option<MachineInfo>, PinError>, ClientError> {
         let mut retries = Retries::idempotent(Instant::now() + self.timeout).with_short_attempts();
-        let result = self.submit::<PinProtocol>(command, &mut retries).await;
+        let request = MachineRequest::command::<PinProtocol>(command);
+        let result = self.call_machine(request, command.level(), &mut retries).await;
         result.map_err(|error| error.after(retries.effect))
     }
 }

@@ -1,8 +1,8 @@
 //! Tests a state machine for determinism and complete snapshots, without a cluster.
 
 use super::encoding::{activation_record, command_record};
-use super::error::{Rejection, StopReason};
-use super::interpreter::{Constants, Interpreter, Outcome};
+use super::error::StopReason;
+use super::interpreter::{Constants, Interpreter};
 use super::machine::StateMachine;
 use super::outbox::Event;
 use crate::client::Item;
@@ -105,13 +105,13 @@ impl FaultKind {
 pub fn check<M: StateMachine + PartialEq>(commands: impl IntoIterator<Item = M::Command>) -> Result<M, Fault> {
     let mut records = Vec::new();
     for command in commands {
-        let json = serde_json::to_vec(&command).map_err(|error| Fault {
+        let record = command_record(&command, M::command_version(&command), None).map_err(|detail| Fault {
             kind: FaultKind::Unencodable,
             version: 1,
             commands: records.len() + 1,
-            detail: error.to_string(),
+            detail,
         })?;
-        records.push(command_record(json, M::command_version(&command), None));
+        records.push(record);
     }
     let mut state = M::default();
     for version in 1..=M::VERSION.max(1) {
@@ -191,12 +191,9 @@ impl Trial {
     }
 
     fn step<M: StateMachine>(&self, replica: &mut Interpreter<M>, item: &Item) -> Result<Step, Fault> {
-        match replica.apply(item) {
+        match replica.apply(item, 0) {
             Err(StopReason::Panicked { message, .. }) => return Err(self.fault(FaultKind::Panicked, item, message)),
             Err(reason) => return Err(self.fault(FaultKind::Panicked, item, reason.to_string())),
-            Ok(Outcome::Rejected(Rejection::Undecodable { why })) => {
-                return Err(self.fault(FaultKind::Unencodable, item, format!("the command cannot be decoded: {why}")));
-            }
             Ok(_) => {}
         }
         let events = replica.outbox.take();

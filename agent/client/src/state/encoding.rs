@@ -9,6 +9,9 @@ use serde::de::DeserializeOwned;
 pub(super) const VERSION_HEADER: &str = "quorate-version";
 /// The header of a command that has an idempotency key.
 pub(super) const ID_HEADER: &str = "quorate-id";
+/// The header of a command that its submitter could decode. Such a command was acknowledged with an output, so a
+/// replica must not skip it.
+pub(super) const CHECKED_HEADER: &str = "quorate-checked";
 /// The header of the first command of a batch, by which the submitting replica recognizes the batch.
 pub(super) const BATCH_HEADER: &str = "quorate-batch";
 /// The type of the record that activates the version in its value.
@@ -38,11 +41,30 @@ pub(super) fn header<'a>(record: &'a Record, name: &str) -> Option<&'a str> {
     record.headers.iter().find(|(own, _)| own == name).map(|(_, value)| value.as_str())
 }
 
-/// Returns the record for a command, without a stream.
-pub(super) fn command_record(json: Vec<u8>, version: u32, id: Option<&str>) -> Record {
-    let mut headers = vec![(VERSION_HEADER.to_owned(), version.to_string())];
+/// Returns the record for a command of `version`, without a stream. Fails if replicas could not decode it.
+pub(super) fn command_record<C>(command: &C, version: u32, id: Option<&str>) -> Result<Record, String>
+where
+    C: Serialize + DeserializeOwned,
+{
+    let json = serde_json::to_vec(command).map_err(|error| format!("the command is not JSON: {error}"))?;
+    if let Err(error) = serde_json::from_slice::<C>(&json) {
+        return Err(format!("the command cannot be decoded from its own JSON, which has no NaN or infinity ({error})"));
+    }
+    let mut headers = vec![(VERSION_HEADER.to_owned(), version.to_string()), (CHECKED_HEADER.into(), "1".into())];
     headers.extend(id.map(|id| (ID_HEADER.to_owned(), id.to_owned())));
-    Record { headers, value: json.into(), ..Record::default() }
+    Ok(Record { headers, value: json.into(), ..Record::default() })
+}
+
+/// Returns the JSON of a command. Editors on Windows begin a file with a byte order mark.
+pub(super) fn command_json(record: &Record) -> &[u8] {
+    record.value.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&record.value)
+}
+
+/// Returns whether a command names its version, as submitted ones do, and that version is active.
+pub(super) fn names_active_version(record: &Record, active: u32) -> bool {
+    header(record, VERSION_HEADER)
+        .and_then(|version| version.parse().ok())
+        .is_some_and(|version: u32| version <= active)
 }
 
 /// Returns the record that activates `version`, without a stream.

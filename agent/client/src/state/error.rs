@@ -122,6 +122,17 @@ pub enum StopReason {
         /// The program's [`VERSION`](super::StateMachine::VERSION).
         supported: u32,
     },
+    /// This program cannot decode a command that another one has submitted.
+    #[error(
+        "the command at offset {offset} was acknowledged, but this program cannot apply it ({why}); make the command \
+         type accept it, for example with `#[serde(default)]`, or discard it with `quorate machine accept`"
+    )]
+    Undecodable {
+        /// The command's offset.
+        offset: u64,
+        /// The decoder's error.
+        why: String,
+    },
     /// The newest snapshot cannot be loaded.
     #[error("the snapshot at offset {offset} cannot be loaded ({why}); check the machine's name, type and `load`")]
     BadSnapshot {
@@ -151,6 +162,17 @@ pub enum StopReason {
     /// runtime shut down.
     #[error("the replica cannot read the log: {0}")]
     Unreadable(ClientError),
+}
+
+/// A published event, a snapshot or an acknowledged command that a program does not reproduce.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("at offset {offset}: {detail}")]
+#[non_exhaustive]
+pub struct Difference {
+    /// The offset of the event, snapshot or command.
+    pub offset: u64,
+    /// A description of the difference.
+    pub detail: String,
 }
 
 impl From<ClientError> for StopReason {

@@ -6,9 +6,9 @@ use super::interpreter::{Constants, Outcome};
 use super::machine::StateMachine;
 use super::replica::Replica;
 use super::shared::{Guarded, ReplicaStatus, Shared, SnapshotReply};
-use super::snapshots;
 use super::submitter::{BATCH_COMMANDS_MAX, Queued, Sent, Submitter};
 use super::task::Task;
+use super::{reports, snapshots};
 use crate::client::{Client, ClientError, ReadLevel, new_nonce};
 use quorate_protocol::api::{MachineInfo, SnapshotInfo};
 use quorate_protocol::limits::check_id;
@@ -64,7 +64,11 @@ impl<M: StateMachine> std::fmt::Debug for Machine<M> {
 impl<M: StateMachine> Machine<M> {
     /// Loads the machine's snapshot, starts the replica, and waits until it has passed the records that `info` counts.
     pub(super) async fn start(client: Client, mut info: MachineInfo, is_read_only: bool) -> Result<Self, Error> {
-        let core = snapshots::load(&client, &mut info).await?;
+        let core = snapshots::load(&client, &mut info).await;
+        if !is_read_only && let Err(Error::Stopped(reason)) = &core {
+            reports::stop(&client, &info, reason).await;
+        }
+        let core = core?;
         let random = new_nonce()?;
         let shared = Arc::new(Shared {
             client,
@@ -77,13 +81,17 @@ impl<M: StateMachine> Machine<M> {
         let replica = Replica::new(Arc::clone(&shared), info.clone(), is_read_only, random);
         let tasks = [
             Task::spawn(Arc::clone(&shared).supervise(replica.run(requests))),
-            Task::spawn(Submitter::new(shared.client.clone(), Arc::clone(&shared.sent)).run(queue)),
+            Task::spawn(Submitter::new(shared.client.clone(), info.clone(), Arc::clone(&shared.sent)).run(queue)),
         ];
         let machine = Self(Arc::new(Handle { shared, info, is_read_only, commands, snapshots, _tasks: tasks }));
         // A program that disagrees with the published events must not get a usable replica.
         let MachineInfo { commands, events, .. } = machine.0.info;
         let is_reached = |status: &ReplicaStatus| status.commands >= commands && status.compared >= events;
         machine.reach_by("the end of the log", |status| status.commands + status.compared, is_reached).await?;
+        // A program that exits within a second would not get to report this from its poll.
+        if !is_read_only {
+            reports::progress(&machine.0.shared.client, &machine.0.info, u64::MAX).await;
+        }
         Ok(machine)
     }
 
@@ -105,6 +113,8 @@ impl<M: StateMachine> Machine<M> {
     /// append.
     ///
     /// # Errors
+    /// A command that cannot be decoded from its own JSON is not sent. Once the machine is dropped, every command fails.
+    ///
     /// If the cluster stays unavailable until the client's timeout, the command may or may not be in the log; see
     /// [`Error::is_safe_to_repeat`]. Use [`submit_once`](Self::submit_once) to retry safely in that case.
     ///
@@ -244,12 +254,12 @@ impl<M: StateMachine> Machine<M> {
     }
 
     fn record(&self, command: &M::Command, id: Option<&str>) -> Result<Record, Error> {
-        let json = serde_json::to_vec(command).map_err(|error| invalid(format!("the command is not JSON: {error}")))?;
-        let (bytes, limit) = (json.len(), Constants::of(&self.0.info).event_bytes_max);
+        let record = command_record(command, M::command_version(command), id).map_err(invalid)?;
+        let (bytes, limit) = (record.value.len(), Constants::of(&self.0.info).event_bytes_max);
         if bytes > limit {
             return Err(invalid(format!("the command has {bytes} bytes as JSON, but the log's limit is {limit}")));
         }
-        Ok(command_record(json, M::command_version(command), id))
+        Ok(record)
     }
 
     async fn send(&self, mut record: Record) -> Result<(u64, Outcome<M::Output>), Error> {

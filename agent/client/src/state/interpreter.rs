@@ -1,16 +1,19 @@
 //! The deterministic core of a replica: it applies the records of the command stream, and saves and loads its state.
 //!
 //! ```text
-//! snapshot  0      u8   format = 1
+//! snapshot  0      u8   format = 1, or 2 if the user's state has the encoding of `nested_options.rs`
 //!           1      u64  n, little-endian
 //!           9      n    the user's state
 //!           9 + n       a MessagePack array: counters, ids, number of the first unpublished event, those events
 //! ```
 
-use super::encoding::{ACTIVATION, ID_HEADER, VERSION_HEADER, encode, header};
-use super::error::{Rejection, StopReason, catch_panic};
+use super::encoding::{
+    ACTIVATION, CHECKED_HEADER, ID_HEADER, VERSION_HEADER, command_json, encode, header, names_active_version,
+};
+use super::error::{Difference, Rejection, StopReason, catch_panic};
 use super::ids::{FirstUse, IdHash, IdTable};
 use super::machine::{Context, StateMachine};
+use super::nested_options;
 use super::outbox::{Event, Outbox};
 use crate::client::Item;
 use quorate_protocol::api::MachineInfo;
@@ -22,6 +25,7 @@ use std::collections::VecDeque;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const FORMAT: u8 = 1;
+const FORMAT_NESTED_OPTIONS: u8 = 2;
 
 /// The counters that are equal on all replicas after the same command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +70,8 @@ pub(super) struct Interpreter<M> {
     pub(super) state: M,
     pub(super) counters: Counters,
     pub(super) outbox: Outbox,
+    /// The first data in the snapshot or the commands that this program has dropped.
+    pub(super) loss: Option<Difference>,
     constants: Constants,
     ids: IdTable,
     /// The encoded output of the last applied command.
@@ -79,6 +85,7 @@ impl<M: StateMachine> Interpreter<M> {
             state: M::default(),
             counters: Counters { commands: first_command.saturating_sub(1), version: 1, ..Counters::default() },
             outbox: Outbox::new(first_event, VecDeque::new()),
+            loss: None,
             constants,
             ids: IdTable::default(),
             output: Vec::new(),
@@ -86,15 +93,25 @@ impl<M: StateMachine> Interpreter<M> {
     }
 
     /// Applies the next record of the command stream. After an error, the state must not be used.
-    pub(super) fn apply(&mut self, item: &Item) -> Result<Outcome<M::Output>, StopReason> {
+    ///
+    /// A record before the offset `accepted_before` is skipped if this program cannot decode or activate it.
+    pub(super) fn apply(&mut self, item: &Item, accepted_before: u64) -> Result<Outcome<M::Output>, StopReason> {
         assert_eq!(item.stored.seq, self.counters.commands + 1, "the caller checks the command's number");
-        let record = &item.stored.record;
+        let (record, is_accepted) = (&item.stored.record, item.offset < accepted_before);
         let outcome = if record.kind == ACTIVATION {
-            self.activate(item)?
+            self.activate(item, is_accepted)?
         } else {
             catch_panic(|| self.execute(item))
                 .map_err(|message| StopReason::Panicked { offset: item.offset, message })?
         };
+        if let Outcome::Rejected(rejection) = &outcome
+            && let Some(why) = decoding_error(rejection)
+            && header(record, CHECKED_HEADER).is_some()
+            && names_active_version(record, self.counters.version)
+            && !is_accepted
+        {
+            return Err(StopReason::Undecodable { offset: item.offset, why });
+        }
         // The reason for a rejection may differ between programs, so only the fact is hashed.
         let (tag, output) = match &outcome {
             Outcome::Applied(_) => (1, self.output.as_slice()),
@@ -110,11 +127,15 @@ impl<M: StateMachine> Interpreter<M> {
         Ok(outcome)
     }
 
-    fn activate(&mut self, item: &Item) -> Result<Outcome<M::Output>, StopReason> {
+    fn activate(&mut self, item: &Item, is_accepted: bool) -> Result<Outcome<M::Output>, StopReason> {
         let version = match parse_version(&String::from_utf8_lossy(&item.stored.record.value)) {
             Ok(version) => version,
             Err(rejection) => return Ok(Outcome::Rejected(rejection)),
         };
+        if version > M::VERSION && is_accepted {
+            let why = format!("this program does not implement version {version}");
+            return Ok(Outcome::Rejected(Rejection::Undecodable { why }));
+        }
         if version > M::VERSION {
             return Err(StopReason::TooOld { offset: item.offset, active: version, supported: M::VERSION });
         }
@@ -154,7 +175,8 @@ impl<M: StateMachine> Interpreter<M> {
     /// Serializes everything.
     pub(super) fn save(&self) -> Result<Vec<u8>, String> {
         let state = catch_panic(|| self.state.save(self.counters.version))?.map_err(|error| error.to_string())?;
-        let mut bytes = [&[FORMAT][..], &(state.len() as u64).to_le_bytes(), &state].concat();
+        let format = if state.starts_with(nested_options::PREFIX) { FORMAT_NESTED_OPTIONS } else { FORMAT };
+        let mut bytes = [&[format][..], &(state.len() as u64).to_le_bytes(), &state].concat();
         drop(state);
         let rest = (&self.counters, self.ids.uses(), self.outbox.first(), self.outbox.events());
         rmp_serde::encode::write(&mut bytes, &rest).map_err(|error| error.to_string())?;
@@ -163,30 +185,43 @@ impl<M: StateMachine> Interpreter<M> {
 
     /// Deserializes the result of [`save`](Self::save).
     pub(super) fn load(constants: Constants, bytes: &[u8]) -> Result<Self, String> {
-        let Some((&FORMAT, bytes)) = bytes.split_first() else {
-            return Err("a newer release of the quorate library has written it".into());
-        };
-        let (state, rest) = bytes
-            .split_first_chunk()
-            .and_then(|(length, bytes)| bytes.split_at_checked(u64::from_le_bytes(*length).try_into().ok()?))
-            .ok_or("it is truncated")?;
+        let (state, rest) = split(bytes)?;
         let (counters, ids, first_event, events): (Counters, Vec<FirstUse>, u64, VecDeque<Event>) =
             quorate_protocol::codec::decode(rest, "snapshot").map_err(|error| error.to_string())?;
         let state = catch_panic(|| M::load(counters.version, state))?.map_err(|error| error.to_string())?;
         let (outbox, ids) = (Outbox::new(first_event, events), ids.into_iter().collect());
-        Ok(Self { state, counters, outbox, constants, ids, output: Vec::new() })
+        Ok(Self { state, counters, outbox, loss: None, constants, ids, output: Vec::new() })
     }
 }
 
+/// Splits a snapshot into the user's state and the rest.
+pub(super) fn split(snapshot: &[u8]) -> Result<(&[u8], &[u8]), &'static str> {
+    let [FORMAT | FORMAT_NESTED_OPTIONS, bytes @ ..] = snapshot else {
+        return Err("a newer release of the quorate library has written it");
+    };
+    bytes
+        .split_first_chunk()
+        .and_then(|(length, bytes)| bytes.split_at_checked(u64::from_le_bytes(*length).try_into().ok()?))
+        .ok_or("it is truncated")
+}
+
 /// Decodes a command of the version `active`. A newer program rejects what an older one cannot decode.
-fn decode<M: StateMachine>(record: &Record, active: u32) -> Result<M::Command, Rejection> {
+pub(super) fn decode<M: StateMachine>(record: &Record, active: u32) -> Result<M::Command, Rejection> {
     let require = |needed| if needed > active { Err(Rejection::Inactive { needed, active }) } else { Ok(()) };
     require(header(record, VERSION_HEADER).map_or(Ok(active), parse_version)?)?;
-    // Editors on Windows begin a file with a byte order mark.
-    let json = record.value.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&record.value);
-    let command = serde_json::from_slice(json).map_err(|error| Rejection::Undecodable { why: error.to_string() })?;
+    let command = serde_json::from_slice(command_json(record))
+        .map_err(|error| Rejection::Undecodable { why: error.to_string() })?;
     require(M::command_version(&command))?;
     Ok(command)
+}
+
+/// Describes the rejection of a command that names an active version, if this program is the cause.
+pub(super) fn decoding_error(rejection: &Rejection) -> Option<String> {
+    match rejection {
+        Rejection::Undecodable { why } => Some(why.clone()),
+        Rejection::Inactive { needed, .. } => Some(format!("`command_version` has moved it to version {needed}")),
+        Rejection::TooManyIds => None,
+    }
 }
 
 fn parse_version(text: &str) -> Result<u32, Rejection> {

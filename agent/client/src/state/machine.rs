@@ -1,6 +1,6 @@
 //! The trait that a state machine implements, and the context in which it applies a command.
 
-use super::encoding;
+use super::nested_options;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::time::{Duration, SystemTime};
@@ -60,9 +60,7 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + '
     /// # Errors
     /// After an error, no snapshot is written. The replica goes on, and tries again later.
     fn save(&self, _version: u32) -> Result<Vec<u8>, SnapshotError> {
-        let mut bytes = Vec::new();
-        encoding::encode(&mut bytes, self)?;
-        Ok(bytes)
+        Ok(nested_options::encode(self)?)
     }
 
     /// Deserializes what [`save`](Self::save) returned for `version`. Override this to migrate an older format; the
@@ -80,7 +78,7 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + '
 /// # Errors
 /// Fails if `bytes` is not a `T`.
 pub fn from_snapshot<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, SnapshotError> {
-    Ok(encoding::decode(bytes)?)
+    Ok(nested_options::decode(bytes)?)
 }
 
 /// How many ids of [`Machine::submit_once`](super::Machine::submit_once) a machine remembers, and for how long.

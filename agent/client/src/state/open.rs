@@ -65,7 +65,7 @@ impl Client {
 
 impl<M: StateMachine> Open<M> {
     /// Opens a replica that never writes: it creates no machine, publishes no events or snapshots, and reports no
-    /// divergence to the agents.
+    /// stop or divergence to the agents.
     pub fn read_only(self) -> Self {
         Self { is_read_only: true, ..self }
     }

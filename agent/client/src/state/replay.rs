@@ -1,7 +1,8 @@
 //! Runs a program against the history of a real machine, and compares its results with the published ones.
 
 use super::encoding::Streams;
-use super::error::{Error, StopReason};
+use super::error::{Difference, Error, StopReason};
+use super::handle::Machine;
 use super::interpreter::{Constants, Interpreter};
 use super::machine::StateMachine;
 use super::open::look_up;
@@ -25,30 +26,23 @@ pub struct Replay<M> {
     pub commands: u64,
     /// The number of published events that were compared and agree.
     pub events: u64,
-    /// The first difference, at which the replay has ended.
+    /// The first difference. If it is in the history, the replay has ended there.
     pub difference: Option<Difference>,
 }
 
-/// A published event or snapshot that a program does not reproduce.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("at offset {offset}: {detail}")]
-#[non_exhaustive]
-pub struct Difference {
-    /// The offset of the event or snapshot.
-    pub offset: u64,
-    /// A description of the difference.
-    pub detail: String,
-}
-
-/// Applies the history of the machine `name` with `M`, and reports the first published event that differs. If the replay
-/// passes the newest snapshot, it also compares the outputs up to there.
+/// Tests whether `M` can take over the machine `name`. Run this before you deploy a changed program, or roll one back. It
+/// writes nothing, and needs only the role `read`.
 ///
-/// Run this before you deploy a changed program. It writes nothing, and needs only the role `read`. It begins with the
-/// machine's first command if the log still has it, and otherwise with the newest snapshot. After
+/// It first applies the machine's history, and compares the published events, and the outputs up to the newest snapshot.
+/// It begins with the machine's first command if the log still has it, and otherwise with that snapshot. After
 /// `quorate machine accept` it always begins there, and ignores the accepted differences, as a replica does.
 ///
+/// It then starts a read-only replica. It is a difference if that one diverges, cannot decode an acknowledged command,
+/// or [drops data](super::ReplicaStatus::loss) of the snapshot or of a later command.
+///
 /// # Errors
-/// Fails if the machine does not exist, if `M` panics or is too old, or if a trim overtakes the replay.
+/// Fails if the machine does not exist, if `M` panics, is too old or cannot load the snapshot, or if a trim overtakes the
+/// replay.
 ///
 /// # Cancel safety
 /// This function is cancel safe.
@@ -70,11 +64,27 @@ pub async fn replay<M: StateMachine>(client: &Client, name: &str) -> Result<Repl
     };
     let mut run =
         Run { core, commands: tail(&streams.commands), streams: &streams, info: &info, applied: 0, agreed: 0 };
-    let difference = run.compare(tail(&streams.events)).await?;
+    let mut difference = run.compare(tail(&streams.events)).await.or_else(objection)?;
+    if difference.is_none() {
+        let replica = Machine::<M>::start(client.clone(), info.clone(), true).await;
+        difference = replica.map(|replica| replica.status().loss).or_else(objection)?;
+    }
     Ok(Replay { state: run.core.state, is_from_snapshot, commands: run.applied, events: run.agreed, difference })
 }
 
-/// A replay in progress.
+/// Converts a stop that shows a difference.
+fn objection(error: Error) -> Result<Option<Difference>, Error> {
+    match error {
+        Error::Stopped(StopReason::Diverged { offset, detail }) => Ok(Some(Difference { offset, detail })),
+        Error::Stopped(StopReason::Undecodable { offset, why }) => Ok(Some(Difference {
+            offset,
+            detail: format!("this program cannot apply an acknowledged command ({why})"),
+        })),
+        error => Err(error),
+    }
+}
+
+/// A replay of the history in progress.
 struct Run<'a, M> {
     core: Interpreter<M>,
     commands: Tail,
@@ -129,7 +139,7 @@ impl<M: StateMachine> Run<'_, M> {
         if number != expected {
             return if number < expected { Ok(None) } else { Err(gap(&self.streams.commands, expected)) };
         }
-        self.core.apply(command)?;
+        self.core.apply(command, self.info.accepted_before)?;
         self.applied += 1;
         let snapshot = self.info.snapshot.filter(|snapshot| snapshot.commands == number);
         Ok(snapshot.filter(|snapshot| snapshot.output_hash != self.core.counters.output_hash).map(|snapshot| {

@@ -15,9 +15,9 @@ use super::outbox::Comparison;
 use super::publisher::Publisher;
 use super::shared::{Shared, SnapshotReply};
 use super::snapshot_policy::SnapshotPolicy;
-use super::snapshots;
 use super::submitter::Callers;
 use super::task::{Task, finished};
+use super::{losses, reports, snapshots};
 use crate::client::{ClientError, Item};
 use quorate_protocol::api::{MachineInfo, SnapshotInfo};
 use quorate_protocol::log;
@@ -91,6 +91,8 @@ pub(super) struct Replica<M: StateMachine> {
     snapshot_requests: Vec<SnapshotReply>,
     snapshot_replies: Vec<SnapshotReply>,
     snapshots_loaded: u64,
+    /// The number of the last command at the start. Earlier programs may have written the commands up to it.
+    last_old_command: u64,
 }
 
 impl<M: StateMachine> Replica<M> {
@@ -106,6 +108,7 @@ impl<M: StateMachine> Replica<M> {
             snapshot_requests: Vec::new(),
             snapshot_replies: Vec::new(),
             snapshots_loaded: info.snapshot.is_some().into(),
+            last_old_command: info.commands,
             shared,
             info,
         };
@@ -127,7 +130,7 @@ impl<M: StateMachine> Replica<M> {
         };
         log::error!(machine = self.info.name, "the replica has stopped: {reason}");
         // Report first if possible, because a program may exit as soon as its replica stops.
-        let mut is_reported = self.report_divergence(&reason).await;
+        let mut is_reported = self.report_stop(&reason).await;
         self.shared.stop(&reason);
         drop(requests);
         self.callers = Callers::new();
@@ -136,7 +139,7 @@ impl<M: StateMachine> Replica<M> {
         self.snapshot = None;
         while !is_reported {
             sleep(POLL_INTERVAL).await;
-            is_reported = self.report_divergence(&reason).await;
+            is_reported = self.report_stop(&reason).await;
         }
     }
 
@@ -220,7 +223,12 @@ impl<M: StateMachine> Replica<M> {
             if let Some(replies) = shared.sent.claim(&item) {
                 self.callers.begin_batch(replies);
             }
-            let outcome = core.apply(&item).inspect_err(|reason| guarded.stopped = Some(reason.clone()));
+            let accepted_before = self.info.accepted_before;
+            if core.loss.is_none() && item.stored.seq <= self.last_old_command && item.offset >= accepted_before {
+                core.loss = losses::of_command::<M>(&item, before.version);
+            }
+            let outcome =
+                core.apply(&item, accepted_before).inspect_err(|reason| guarded.stopped = Some(reason.clone()));
             let outcome = outcome.map_err(Interruption::Stop)?;
             warn_of_losses(&item, &outcome, &before, &guarded.core.counters);
             self.cursor.hashes.push(guarded.core.counters.output_hash);
@@ -280,6 +288,8 @@ impl<M: StateMachine> Replica<M> {
         let guarded = self.shared.read();
         let (counters, events) = (guarded.core.counters, guarded.core.outbox.end() - 1);
         let compared = guarded.core.outbox.first() - 1;
+        let is_first_loss = guarded.stopped.is_none() && self.shared.status.borrow().loss.is_none();
+        let loss = guarded.core.loss.as_ref().filter(|_| is_first_loss).cloned();
         drop(guarded);
         let trouble = self.cursor.commands.trouble().or_else(|| self.cursor.events.trouble());
         self.shared.status.send_if_modified(|status| {
@@ -290,6 +300,10 @@ impl<M: StateMachine> Replica<M> {
                 log::warn!(machine = self.info.name, "the replica receives no records, and keeps trying: {error}");
             }
             status.trouble = trouble;
+            if let Some(loss) = loss {
+                log::warn!(machine = self.info.name, "the replica continues, but loses data {loss}");
+                status.loss = Some(loss);
+            }
             (status.position, status.published, status.events) = (position, published, events);
             (status.commands, status.version) = (counters.commands, counters.version);
             (status.skipped, status.dropped_events) = (counters.skipped, counters.dropped_events);
@@ -319,7 +333,12 @@ impl<M: StateMachine> Replica<M> {
     fn start_poll(&mut self) {
         if self.poll.is_none() {
             let (client, info) = (self.shared.client.clone(), self.info.clone());
-            self.poll = Some(Task::spawn(async move { snapshots::refresh(&client, &info).await }));
+            let passed = if self.publisher.is_unable() { 0 } else { self.cursor.command_position };
+            self.poll = Some(Task::spawn(async move {
+                let info = snapshots::refresh(&client, &info).await?;
+                reports::progress(&client, &info, passed).await;
+                Ok(info)
+            }));
         }
     }
 

@@ -1,7 +1,7 @@
 //! The state that a replica shares with its handles.
 
 use super::encoding::Streams;
-use super::error::{Error, StopReason, catch_panic};
+use super::error::{Difference, Error, StopReason, catch_panic};
 use super::interpreter::Interpreter;
 use super::machine::StateMachine;
 use super::submitter::Sent;
@@ -37,6 +37,10 @@ pub struct ReplicaStatus {
     pub snapshots_loaded: u64,
     /// Why this replica's last attempt to write a snapshot failed, if it did. Without snapshots, the log grows.
     pub snapshot_error: Option<Error>,
+    /// The first data that this program dropped when it started: a field of the snapshot or of a command, or a command
+    /// of an earlier release that it cannot decode. A migration or a rollback may do that on purpose, so the replica only
+    /// warns. [`replay`](super::replay) reports it as a difference.
+    pub loss: Option<Difference>,
     /// Why no records arrive at the moment, for example because no agent is reachable. The replica keeps trying.
     pub trouble: Option<ClientError>,
     /// Why the replica has stopped, if it has.

@@ -4,6 +4,7 @@ use super::encoding::Streams;
 use super::error::{Error, StopReason};
 use super::feed::is_specific_to_agent;
 use super::interpreter::{Constants, Counters, Interpreter};
+use super::losses;
 use super::machine::StateMachine;
 use crate::client::{Client, ClientError, Expect, ReadLevel, Start, TailFrom, new_nonce};
 use bytes::Bytes;
@@ -93,9 +94,13 @@ pub(super) async fn load<M: StateMachine>(client: &Client, info: &mut MachineInf
         }
         match read(client, &info.name, &snapshot).await {
             Ok(bytes) => {
-                let decode = move || match xxh3_64(&bytes) == snapshot.checksum {
-                    true => Interpreter::load(constants, &bytes),
-                    false => Err("its checksum is wrong".into()),
+                let decode = move || {
+                    if xxh3_64(&bytes) != snapshot.checksum {
+                        return Err("its checksum is wrong".into());
+                    }
+                    let mut loaded = Interpreter::load(constants, &bytes)?;
+                    loaded.loss = losses::of_snapshot(&loaded, &bytes, offset);
+                    Ok(loaded)
                 };
                 return blocking(decode).await.map_err(|why| StopReason::BadSnapshot { offset, why }.into());
             }

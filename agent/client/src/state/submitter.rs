@@ -3,7 +3,9 @@
 use super::encoding::{BATCH_HEADER, header};
 use super::error::{Error, StopReason};
 use super::interpreter::Outcome;
-use crate::client::{Appended, Client, ClientError, Item, Producer};
+use super::snapshots;
+use crate::client::{Appended, Client, ClientError, Code, Expect, Item, Producer};
+use quorate_protocol::api::MachineInfo;
 use quorate_protocol::record::Record;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -133,6 +135,7 @@ fn fail<O>(replies: Vec<Reply<O>>, error: &Error) {
 /// The task that appends a handle's commands, one batch at a time.
 pub(super) struct Submitter<O> {
     client: Client,
+    machine: MachineInfo,
     sent: Arc<Sent<O>>,
     /// Opened for the first command, so that a replica which only reads writes nothing.
     producer: Option<Producer>,
@@ -140,8 +143,8 @@ pub(super) struct Submitter<O> {
 }
 
 impl<O> Submitter<O> {
-    pub(super) fn new(client: Client, sent: Arc<Sent<O>>) -> Self {
-        Self { client, sent, producer: None, batches: 0 }
+    pub(super) fn new(client: Client, machine: MachineInfo, sent: Arc<Sent<O>>) -> Self {
+        Self { client, machine, sent, producer: None, batches: 0 }
     }
 
     pub(super) async fn run(mut self, mut queue: mpsc::Receiver<Queued<O>>) {
@@ -189,7 +192,8 @@ impl<O> Submitter<O> {
                 Ok(())
             }
             Err(error) => {
-                fail(self.sent.remove(self.batches).unwrap_or_default(), &error.clone().into());
+                let replies = self.sent.remove(self.batches).unwrap_or_default();
+                fail(replies, &explain(&self.client, &self.machine, error.clone()).await);
                 Err(error)
             }
         }
@@ -200,12 +204,27 @@ impl<O> Submitter<O> {
     async fn append(&mut self, records: &[Record]) -> Result<Appended, ClientError> {
         let mut producer = match self.producer.take() {
             Some(producer) => producer,
-            None => self.client.producer(&format!("machine.{}submit", self.sent.prefix)).await.map_err(not_sent)?,
+            None => {
+                let name = format!("machine.{}submit", self.sent.prefix);
+                let exists = Expect::Machine { name: self.machine.name.clone(), id: self.machine.id };
+                self.client.conditional_producer(&name, vec![exists]).await.map_err(not_sent)?
+            }
         };
         let appended = producer.append(records).await?;
         self.producer = Some(producer);
         Ok(appended)
     }
+}
+
+/// Converts the error of an append, which is refused once the machine is dropped.
+async fn explain(client: &Client, machine: &MachineInfo, error: ClientError) -> Error {
+    if matches!(&error, ClientError::Failed(failure) if failure.code == Code::Refused)
+        && error.is_safe_to_repeat()
+        && let Err(dropped @ Error::Stopped(_)) = snapshots::refresh(client, machine).await
+    {
+        return dropped;
+    }
+    error.into()
 }
 
 /// Converts the error of opening a producer. Whatever happened to that request, no command was sent.

@@ -12,7 +12,7 @@ use growth::Growth;
 use quorate_protocol::api::MACHINE_BODY_BYTES_MAX;
 use quorate_protocol::api::pins::{
     COMMANDS, Divergence, EVENTS, MACHINES_MAX, MachineInfo, MachineStart, PINS_MAX, PinCommand, PinError, PinInfo,
-    PinProtocol, PinQuery, PinResponse, SNAPSHOTS, SnapshotInfo, check_machine_name, check_pin_name,
+    PinProtocol, PinQuery, PinResponse, SNAPSHOTS, SnapshotInfo, StoppedReplica, check_machine_name, check_pin_name,
 };
 use quorate_protocol::codec;
 use quorate_protocol::fields;
@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 /// The maximum size of the items of one page, in bytes. The rest of a response is for its field names.
 const PAGE_BYTES_MAX: usize = MACHINE_BODY_BYTES_MAX - 64;
-/// The number of characters of a client's name that a divergence stores.
+/// The number of characters of a client's name that a report stores.
 const CLIENT_CHARS_MAX: usize = 128;
 
 /// All machines and named pins of a log.
@@ -52,6 +52,9 @@ struct Row {
     is_snapshot_requested: bool,
     divergence: Option<Divergence>,
     accepted_before: u64,
+    /// Set only at feature level 10. The `backup` command of earlier releases ignores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    stopped: Option<StoppedReplica>,
 }
 
 /// The owner of a pin, with its name.
@@ -156,6 +159,8 @@ impl Pins {
             is_snapshot_requested: row.is_snapshot_requested,
             divergence: row.divergence.clone(),
             accepted_before: row.accepted_before,
+            // Both reports together could exceed the size of response that released replicas accept.
+            stopped: row.stopped.clone().filter(|_| row.divergence.is_none()),
         }
         .build()
     }
@@ -267,17 +272,24 @@ impl CommandMachine for Pins {
         match command {
             PinCommand::Create { name, .. } if self.machines.contains_key(name) => Ok(()),
             PinCommand::Create { name, start, .. } => self.new_row(state, name, *start).map(drop),
-            PinCommand::Report { name, id, .. } | PinCommand::Drop { name, id }
+            PinCommand::Report { name, id, .. }
+            | PinCommand::ReportStop { name, id, .. }
+            | PinCommand::ClearStop { name, id, .. }
+            | PinCommand::Drop { name, id }
                 if self.machine_id(name) != Some(*id) =>
             {
                 Err(PinError::NoMachine)
             }
-            PinCommand::Report { detail, .. } if detail.len() > Divergence::DETAIL_BYTES_MAX => {
+            PinCommand::Report { detail, .. } | PinCommand::ReportStop { detail, .. }
+                if detail.len() > Divergence::DETAIL_BYTES_MAX =>
+            {
                 let limit = Divergence::DETAIL_BYTES_MAX;
-                Err(PinError::Invalid(format!("the description of a divergence has at most {limit} bytes")))
+                Err(PinError::Invalid(format!("the description in a report has at most {limit} bytes")))
             }
             // `Accept` covers only existing offsets, so it could never silence such a report.
-            PinCommand::Report { offset, .. } if *offset > state.log.next_offset() => {
+            PinCommand::Report { offset, .. } | PinCommand::ReportStop { offset, .. }
+                if *offset > state.log.next_offset() =>
+            {
                 Err(PinError::BeyondEnd { next: state.log.next_offset() })
             }
             PinCommand::Accept { name } | PinCommand::RequestSnapshot { name } if !self.machines.contains_key(name) => {
@@ -294,6 +306,8 @@ impl CommandMachine for Pins {
                 check_pin_name(name).map_err(|illegal| PinError::Invalid(illegal.to_string()))
             }
             PinCommand::Report { .. }
+            | PinCommand::ReportStop { .. }
+            | PinCommand::ClearStop { .. }
             | PinCommand::Drop { .. }
             | PinCommand::Accept { .. }
             | PinCommand::RequestSnapshot { .. } => Ok(()),
@@ -307,7 +321,7 @@ impl CommandMachine for Pins {
         command: PinCommand,
     ) -> Result<Option<MachineInfo>, PinError> {
         self.validate(state, &command)?;
-        let next = state.log.next_offset();
+        let (next, client) = (state.log.next_offset(), at.client.chars().take(CLIENT_CHARS_MAX).collect());
         let machine = match command {
             PinCommand::Create { name, .. } if self.machines.contains_key(&name) => Some(name),
             PinCommand::Create { name, id, start, event_bytes_max } => {
@@ -319,12 +333,19 @@ impl CommandMachine for Pins {
                 Some(name)
             }
             PinCommand::Report { name, offset, detail, .. } => {
-                let client = at.client.chars().take(CLIENT_CHARS_MAX).collect();
                 self.change(&name, |row| {
                     if offset >= row.accepted_before {
                         row.divergence.get_or_insert(fields::Divergence { offset, client, detail }.build());
                     }
                 });
+                Some(name)
+            }
+            PinCommand::ReportStop { name, offset, detail, .. } => {
+                self.change(&name, |row| row.stopped = Some(fields::StoppedReplica { offset, client, detail }.build()));
+                Some(name)
+            }
+            PinCommand::ClearStop { name, offset, .. } => {
+                self.change(&name, |row| drop(row.stopped.take_if(|stopped| stopped.offset <= offset)));
                 Some(name)
             }
             PinCommand::Accept { name } => {
@@ -364,6 +385,8 @@ impl CommandMachine for Pins {
             PinCommand::Create { .. } => false,
             PinCommand::Pin { name, offset } => self.named.get(name).is_some_and(|current| current <= offset),
             PinCommand::Report { .. }
+            | PinCommand::ReportStop { .. }
+            | PinCommand::ClearStop { .. }
             | PinCommand::Accept { .. }
             | PinCommand::RequestSnapshot { .. }
             | PinCommand::Drop { .. }

@@ -37,7 +37,7 @@ pub use measures::{AppendStages, DamagedEntries, DiskHealth, DiskSpace, Histogra
 pub use members::{Member, Operated, TagsChange, TagsOf, Transferred, Verb};
 pub use overview::{Counts, Overview};
 pub use overview::{KeyMetrics, PinMetrics, ShardMetrics};
-pub use pins::{Divergence, MACHINES_MAX, MachineInfo, PINS_MAX, PinInfo, SnapshotInfo};
+pub use pins::{Divergence, MACHINES_MAX, MachineInfo, PINS_MAX, PinInfo, SnapshotInfo, StoppedReplica};
 pub use record_filter::RecordFilter;
 pub use request::RequestKind;
 pub use response::ResponseKind;

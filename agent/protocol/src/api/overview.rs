@@ -77,6 +77,7 @@ pub struct ShardMetrics {
 pub struct PinMetrics {
     pub machines: u64,
     pub diverged_machines: u64,
+    pub stopped_machines: u64,
     /// The number of records from the lowest pin to the end of the log.
     pub pinned_records: u64,
 }

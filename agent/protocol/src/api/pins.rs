@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 
 /// The feature level (cluster-wide format version) that introduced state machines and pins.
 pub const LEVEL_PINS: u32 = 7;
+/// The feature level that introduced the reports of stopped replicas.
+pub const LEVEL_STOP_REPORTS: u32 = 10;
 /// The maximum number of state machines in a log.
 pub const MACHINES_MAX: usize = 1024;
 /// The maximum number of named pins in a log.
@@ -50,8 +52,13 @@ pub struct MachineInfo {
     pub is_snapshot_requested: bool,
     /// The first divergence that a replica has reported. Until an operator accepts it, the pin does not move.
     pub divergence: Option<Divergence>,
-    /// Replicas do not report differences from the events and snapshots before this offset.
+    /// Replicas do not report differences from the events and snapshots before this offset, and skip the commands and
+    /// activations before it at which they would stop.
     pub accepted_before: u64,
+    /// The last replica that its program has stopped, until another one passes that offset. It is `None` while there is
+    /// a divergence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stopped: Option<StoppedReplica>,
 }
 
 /// A complete snapshot of a state machine.
@@ -123,6 +130,18 @@ pub struct Divergence {
 impl Divergence {
     /// The maximum size of [`detail`](Self::detail), in bytes.
     pub const DETAIL_BYTES_MAX: usize = 512;
+}
+
+/// A replica's report that its program cannot continue, for example because it has panicked.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StoppedReplica {
+    /// The offset of the command, activation or snapshot at which the replica has stopped.
+    pub offset: u64,
+    /// The name in the certificate of the replica.
+    pub client: String,
+    /// The cause, in at most [`Divergence::DETAIL_BYTES_MAX`] bytes.
+    pub detail: String,
 }
 
 /// A named pin, which protects the records from an offset on against retention and trims until it is removed.
@@ -197,6 +216,26 @@ pub enum PinCommand {
     Unpin {
         name: String,
     },
+    /// Reports that a replica has stopped at `offset`. Unlike a divergence, that does not hold the pin.
+    ReportStop {
+        name: String,
+        id: u64,
+        offset: u64,
+        detail: String,
+    },
+    /// Clears a reported stop at or before `offset`, which a replica has passed.
+    ClearStop {
+        name: String,
+        id: u64,
+        offset: u64,
+    },
+}
+
+impl PinCommand {
+    /// Returns the feature level that the log needs for this command.
+    pub fn level(&self) -> u32 {
+        if matches!(self, Self::ReportStop { .. } | Self::ClearStop { .. }) { LEVEL_STOP_REPORTS } else { LEVEL_PINS }
+    }
 }
 
 /// Where a new machine begins.

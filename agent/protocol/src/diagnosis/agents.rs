@@ -301,6 +301,7 @@ pub(super) fn add_reported_problems(view: &CaseView<'_>, out: &mut Vec<Finding>)
                 | Cause::KeysNearLimit
                 | Cause::KeysFrozen
                 | Cause::ReplicaDiverged
+                | Cause::ReplicaStopped
                 | Cause::PinBlocksRetention
                 | Cause::HolderDeparted
                 | Cause::KeyReused

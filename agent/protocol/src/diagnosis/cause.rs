@@ -177,6 +177,8 @@ causes! {
     KeysFrozen = 168, Error, "keys and locks cannot change while the disks are full";
     /// A replica of a user's state machine disagrees with the published events or snapshots.
     ReplicaDiverged = 170, Error, "the replicas of a state machine disagree";
+    /// A replica of a user's state machine cannot continue with its program, and no other replica has got further.
+    ReplicaStopped = 179, Error, "a state machine has stopped";
     /// The pin of a state machine or a view keeps retention from deleting records, and does not move.
     PinBlocksRetention = 169, Warning, "a pin keeps retention from deleting records";
     /// The folder of a replica is gone or does not open.

@@ -48,6 +48,13 @@ pub(super) fn list(names: &[String]) -> String {
     }
 }
 
+/// Returns the first eight of `lines`, and a line that counts the others.
+pub(super) fn first_few(lines: impl ExactSizeIterator<Item = String>) -> impl Iterator<Item = String> {
+    const LINES_MAX: usize = 8;
+    let more = lines.len().checked_sub(LINES_MAX).filter(|more| *more > 0);
+    lines.take(LINES_MAX).chain(more.map(|more| format!("and {more} more")))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,6 +1,6 @@
 //! Turns the problems that agents report about themselves and their logs into findings.
 
-use super::humanize::{count, list};
+use super::humanize::{count, first_few, list};
 use super::{Cause, Finding};
 use crate::hints::for_shard;
 use crate::topics::{LogProblem, TopicInfo};
@@ -8,12 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The causes that are notices. A notice concerns a program that uses a log, so it makes no agent unhealthy.
-pub const NOTICES: [Cause; 3] = [Cause::ConsumerLostRecords, Cause::PinBlocksRetention, Cause::ReplicaDiverged];
+pub const NOTICES: [Cause; 4] =
+    [Cause::ConsumerLostRecords, Cause::PinBlocksRetention, Cause::ReplicaDiverged, Cause::ReplicaStopped];
 /// How long the owner of a pin that blocks retention is given to move it. A replica starts a snapshot within about four
 /// seconds.
 pub const PIN_GRACE: Duration = Duration::from_secs(6);
-/// The maximum number of problems that one finding describes.
-const DESCRIBED_MAX: usize = 8;
 
 /// Returns the cause that has the error code `code`.
 pub fn cause_of(code: Option<&str>) -> Cause {
@@ -55,8 +54,7 @@ fn finding(topic: Option<&str>, cause: Cause, problems: &[&LogProblem]) -> Findi
         _ if is_local => format!("shard {shard} on {agent}: {text}"),
         _ => format!("shard {shard}: {text}"),
     };
-    let more = problems.len().checked_sub(DESCRIBED_MAX).filter(|more| *more > 0);
-    let evidence = problems.iter().take(DESCRIBED_MAX).map(describe).chain(more.map(|more| format!("and {more} more")));
+    let evidence = first_few(problems.iter().map(describe));
     let mut finding = with_steps(evidence.fold(Finding::new(cause, topic.unwrap_or("log"), title), Finding::evidence));
     // The other steps must name one shard. A seek in the whole topic, for example, would also move the healthy shards.
     let trim = topic.map(|topic| format!("`quorate log trim --topic {topic}`"));
@@ -86,6 +84,7 @@ pub(super) fn with_steps(finding: Finding) -> Finding {
         Cause::ReplicaDiverged => {
             finding.next("see the difference and the way out: `quorate machine show NAME`")
         }
+        Cause::ReplicaStopped => finding.next("see the cause and the way out: `quorate machine show NAME`"),
         Cause::PinBlocksRetention => finding
             .next("start a replica of that machine, or the program that owns the pin")
             .next("if it is no longer needed: `quorate machine drop NAME` or `quorate log unpin NAME`; retention then deletes its records on all agents"),

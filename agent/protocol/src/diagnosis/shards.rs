@@ -4,7 +4,7 @@
 //! Only a shard that has a leader replaces a replica. The steps of other rules that discard a data directory therefore
 //! get a warning.
 
-use super::humanize::{count, format_duration, list};
+use super::humanize::{count, first_few, format_duration, list};
 use super::reported::{self, NOTICES, cause_of};
 use super::{Cause, Diagnosis, Finding, order};
 use crate::api::{Member, Status};
@@ -12,8 +12,6 @@ use crate::diagnostics::Problem;
 use crate::topics::{LogProblem, ReplicaProblem, ReplicaProblemKind, ShardInfo, TopicInfo, TopicResponse, TopicState};
 use std::collections::BTreeSet;
 
-/// The maximum number of shards that one finding describes.
-const DESCRIBED_MAX: usize = 8;
 /// A move counts as stuck after this many seconds without progress.
 const STUCK_SECS: u32 = 60;
 
@@ -170,9 +168,8 @@ fn select(topic: &TopicInfo, matches: impl Fn(&ShardInfo) -> bool) -> Option<Vec
 }
 
 fn with_shards(finding: Finding, shards: &[&ShardInfo], describe: impl Fn(&ShardInfo) -> String) -> Finding {
-    let lines = shards.iter().take(DESCRIBED_MAX).map(|shard| format!("shard {}: {}", shard.shard, describe(shard)));
-    let more = shards.len().checked_sub(DESCRIBED_MAX).filter(|more| *more > 0).map(|more| format!("and {more} more"));
-    lines.chain(more).fold(finding, Finding::evidence)
+    let lines = shards.iter().map(|shard| format!("shard {}: {}", shard.shard, describe(shard)));
+    first_few(lines).fold(finding, Finding::evidence)
 }
 
 fn no_replicas(topic: &TopicInfo) -> Option<Finding> {

@@ -135,7 +135,7 @@ async fn check_log(log: Client, consumers_timeout: Duration, pins_deadline: Inst
     }
     if let Some(problems) = pins {
         checked.problems.extend(problems);
-        checked.examined.extend([Cause::PinBlocksRetention, Cause::ReplicaDiverged]);
+        checked.examined.extend([Cause::PinBlocksRetention, Cause::ReplicaDiverged, Cause::ReplicaStopped]);
     }
     checked
 }

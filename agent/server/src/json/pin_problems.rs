@@ -1,4 +1,4 @@
-//! Finds state machines that have diverged and pins that block retention, for `quorate doctor`.
+//! Finds state machines that have diverged or stopped, and pins that block retention, for `quorate doctor`.
 //!
 //! A running replica or view moves its pin soon after retention has reached it. A pin is therefore reported only if it
 //! does not move while the doctor watches it.
@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The maximum number of diverged machines that are reported by name.
+/// The maximum number of machines that are reported by name for each cause.
 const NAMED_MAX: usize = 8;
 
 /// Returns the problems of machines and pins. Returns `None` if the log does not support them, or if no leader responds
@@ -22,17 +22,22 @@ pub(super) async fn find(client: &Client, deadline: Instant) -> Option<Vec<Probl
     let read = async { tokio::try_join!(client.machines(), client.pins()) };
     let (machines, named) = timeout_at(deadline, read).await.ok()?.ok()?;
     let (diverged, others): (Vec<_>, Vec<_>) = machines.into_iter().partition(|machine| machine.divergence.is_some());
-    let mut texts: Vec<String> = diverged.iter().take(NAMED_MAX).filter_map(describe_divergence).collect();
-    if diverged.len() > NAMED_MAX {
-        texts.push(format!("{} more machines have diverged", diverged.len() - NAMED_MAX));
-    }
     let problem = |cause: Cause, text| Problem { code: Some(cause.code()), text };
+    let of_machines = |cause, mut texts: Vec<String>| {
+        if texts.len() > NAMED_MAX {
+            let more = texts.drain(NAMED_MAX..).count();
+            texts.push(format!("{more} more machines, which `quorate machine list` shows"));
+        }
+        texts.into_iter().map(move |text| problem(cause, text))
+    };
+    let reports = of_machines(Cause::ReplicaDiverged, diverged.iter().filter_map(describe_divergence).collect())
+        .chain(of_machines(Cause::ReplicaStopped, others.iter().filter_map(describe_stop).collect()));
     let stuck = stuck(client, pins::merge(&others, named), deadline).await;
     let stuck = (!stuck.is_empty()).then(|| {
         let text = format!("retention would delete records that are pinned by {}", pins::summary(&stuck).join(", "));
         problem(Cause::PinBlocksRetention, text)
     });
-    Some(texts.into_iter().map(|text| problem(Cause::ReplicaDiverged, text)).chain(stuck).collect())
+    Some(reports.chain(stuck).collect())
 }
 
 fn describe_divergence(machine: &MachineInfo) -> Option<String> {
@@ -41,6 +46,11 @@ fn describe_divergence(machine: &MachineInfo) -> Option<String> {
         "the replica {} of the machine {} disagrees with the record at offset {} ({}), so the pin stays at offset {}",
         divergence.client, machine.name, divergence.offset, divergence.detail, machine.pin
     )))
+}
+
+fn describe_stop(machine: &MachineInfo) -> Option<String> {
+    let (stopped, name) = (machine.stopped.as_ref()?, &machine.name);
+    Some(printable(&format!("the replica {} of the machine {name} has stopped: {}", stopped.client, stopped.detail)))
 }
 
 /// Returns those of `pins` that block retention and do not move within [`PIN_GRACE`].

@@ -129,6 +129,13 @@ groups:
         annotations:
           summary: "The replicas of a state machine of {{ $labels.job }} disagree"
           description: "The log grows until this is resolved. `quorate doctor` names the machine and its log, and `quorate machine show` explains what to do."
+      - alert: QuorateMachineStopped
+        expr: max by (job, namespace, cluster) (quorate_notices{code="E0179"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A state machine of {{ $labels.job }} has stopped"
+          description: "Its program cannot pass a record. `quorate doctor` names the machine and its log, and `quorate machine show` explains what to do."
       - alert: QuoratePinBlocksRetention
         expr: max by (job, namespace, cluster) (quorate_notices{code="E0169"}) > 0
         for: 15m

@@ -11,7 +11,7 @@ use std::process::Command;
 #[derive(Clone, Debug)]
 pub(crate) struct Program {
     pub(crate) label: &'static str,
-    binary: PathBuf,
+    pub(crate) binary: PathBuf,
     environment: Vec<(OsString, Option<OsString>)>,
     certs: PathBuf,
 }

@@ -4,7 +4,7 @@
 //! Each file covers one topic. Each test runs a scenario and names the specified behaviours that it verifies.
 
 mod data;
-mod doctor_report;
+pub(crate) mod doctor_report;
 mod history;
 mod network;
 mod services;
@@ -46,7 +46,7 @@ mod identity;
 mod import;
 mod joining;
 mod keys_disks;
-mod keys_reports;
+pub(crate) mod keys_reports;
 mod keys_restore;
 mod keys_state;
 mod kv_commands;

@@ -74,7 +74,8 @@ fn concurrent_calls_share_appends_and_get_their_own_outputs() {
         let mut applied = calls.join_all().await;
         applied.sort_by_key(|applied| applied.offset);
         assert!(applied.iter().map(|applied| applied.output).eq(1..=500));
-        let is_first = |item: &&quorate::client::Item| item.stored.record.headers.len() > 1;
+        let is_first =
+            |item: &&quorate::client::Item| item.stored.record.headers.iter().any(|(name, _)| name == "quorate-batch");
         assert!(records(&client, "commands").await.iter().filter(is_first).count() < 250);
     });
 }

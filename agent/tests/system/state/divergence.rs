@@ -175,7 +175,11 @@ fn panic_stops_the_replica_and_a_corrected_program_continues() {
             Err(Error::Stopped(StopReason::Panicked { .. }))
         ));
 
+        let stopped = async || client.machine_info(NAME).await.unwrap().unwrap().stopped;
+        assert!(stopped().await.is_some_and(|stopped| stopped.detail.contains("nothing to add")));
+
         let fixed = client.machine::<Fragile<true>>(NAME).await.unwrap();
+        assert_eq!(stopped().await, None);
         assert_eq!((fixed.submit(&1).await.unwrap().output, fixed.status().commands), (6, 3));
     });
 }

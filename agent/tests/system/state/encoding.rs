@@ -40,3 +40,31 @@ fn address_in_a_tagged_enum_survives_in_outputs_and_snapshots() {
         assert_eq!(other.read(ReadLevel::Committed, |hosts| hosts.0.clone()).await.unwrap(), [host]);
     });
 }
+
+/// Stores a float as JSON, in which NaN is null.
+#[derive(Default, Serialize, Deserialize)]
+struct Setting(Option<serde_json::Value>);
+
+impl StateMachine for Setting {
+    type Command = f64;
+    type Output = ();
+    type Event = ();
+
+    fn apply(&mut self, _: &mut Context<()>, divisor: f64) {
+        self.0 = Some((1.0 / divisor).into());
+    }
+}
+
+#[test]
+fn null_in_an_option_survives_a_snapshot_and_nan_is_not_sent() {
+    let (cluster, client) = start();
+    cluster.block_on(async {
+        let machine = client.machine::<Setting>(NAME).await.unwrap();
+        let error = machine.submit(&f64::NAN).await.unwrap_err();
+        assert!(error.is_safe_to_repeat() && error.to_string().contains("NaN"), "{error}");
+        machine.submit(&0.0).await.unwrap();
+        assert_eq!(machine.snapshot().await.unwrap().commands, 1);
+        let other = client.machine::<Setting>(NAME).await.unwrap();
+        assert_eq!(other.read(ReadLevel::Committed, |it| it.0.clone()).await.unwrap(), Some(serde_json::Value::Null));
+    });
+}

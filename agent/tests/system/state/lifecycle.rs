@@ -100,3 +100,20 @@ fn closing_the_client_stops_its_replicas() {
         assert!(matches!(machine.stopped().await, StopReason::Unreadable(_)));
     });
 }
+
+#[test]
+fn command_fails_once_the_drop_has_returned() {
+    let (cluster, client) = start();
+    cluster.block_on(async {
+        for is_created_again in [false, true] {
+            let machine = client.machine::<Tally>(NAME).start_at_end().await.unwrap();
+            machine.submit(&Add(1)).await.unwrap();
+            client.drop_machine(NAME).await.unwrap();
+            if is_created_again {
+                client.machine::<Tally>(NAME).start_at_end().await.unwrap();
+            }
+            assert!(machine.submit(&Add(1)).await.is_err_and(|error| error.to_string().contains("dropped")));
+        }
+        assert_eq!(crate::state::fixture::records(&client, "commands").await.len(), 2);
+    });
+}

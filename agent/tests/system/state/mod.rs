@@ -2,6 +2,7 @@
 
 mod fixture;
 
+mod changes;
 mod check;
 mod commands;
 mod divergence;
@@ -11,4 +12,5 @@ mod lifecycle;
 mod limits;
 mod runtime;
 mod snapshots;
+mod stops;
 mod versions;

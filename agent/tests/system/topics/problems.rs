@@ -57,10 +57,12 @@ table! {
         "main log: records of a consumer", Some("E0166"), "quorate_notices{code='E0166'} > 0", "QuorateConsumerLostRecords";
         "main log: a pin keeps", Some("E0169"), "quorate_notices{code='E0169'} > 0", "QuoratePinBlocksRetention";
         "main log: the replicas of a", Some("E0170"), "quorate_notices{code='E0170'} > 0", "QuorateMachineDiverged";
+        "main log: a state machine has", Some("E0179"), "quorate_notices{code='E0179'} > 0", "QuorateMachineStopped";
     notices_in_shard: stuck_programs(1) =>
         "topic t: records of a consumer", Some("E0166"), "quorate_notices{code='E0166'} > 0", "QuorateConsumerLostRecords";
         "topic t: a pin keeps", Some("E0169"), "quorate_notices{code='E0169'} > 0", "QuoratePinBlocksRetention";
         "topic t: the replicas of a", Some("E0170"), "quorate_notices{code='E0170'} > 0", "QuorateMachineDiverged";
+        "topic t: a state machine has", Some("E0179"), "quorate_notices{code='E0179'} > 0", "QuorateMachineStopped";
 }
 
 /// A cluster with the surfaces that must be set up while it works.
@@ -202,7 +204,7 @@ fn create_consumer(cluster: &Cluster, log: &Client, name: &str) {
     cluster.block_on(async { log.consumer(name).begin(Start::First).open().await?.close().await }).unwrap();
 }
 
-/// A consumer is behind the trim, a pin blocks the retention policy, and a machine has diverged.
+/// A consumer is behind the trim, a pin blocks the retention policy, one machine has diverged, and one has stopped.
 fn stuck_programs(shard: u32) -> Option<Scene> {
     let scene = Scene::new(shard, &[&[]], false)?;
     let (cluster, log) = (&scene.cluster, shard_client(&scene.cluster, "n1", shard));
@@ -211,11 +213,15 @@ fn stuck_programs(shard: u32) -> Option<Scene> {
     cluster.block_on(log.pin("view/orders", 2)).unwrap();
     add(cluster, &open(cluster, &log, "ledger"), [5]);
     diverge(cluster, &log, "ledger");
+    let seats = open(cluster, &log, "seats");
+    let activation = Record { stream: "seats/commands".into(), kind: "quorate-activate".into(), ..Record::of("2") };
+    cluster.block_on(log.append(&[activation])).unwrap();
+    cluster.block_on(seats.stopped());
     cluster.block_on(log.keep(RetentionRequest::Keep(Policy::new(None, None, Some(1))))).unwrap();
     let in_doctor =
-        |report: &Value| ["mailer", "view/orders", "ledger"].iter().all(|it| report.to_string().contains(it));
-    wait_for("the doctor names all three", || scene.json("doctor"), in_doctor);
-    wait_for("there are notices", || scene.json("status"), |it| it["healthy"] == true && it["notices"][2].is_object());
+        |report: &Value| ["mailer", "view/orders", "ledger", "seats"].iter().all(|it| report.to_string().contains(it));
+    wait_for("the doctor names all four", || scene.json("doctor"), in_doctor);
+    wait_for("there are notices", || scene.json("status"), |it| it["healthy"] == true && it["notices"][3].is_object());
     Some(scene)
 }
 

@@ -8,8 +8,8 @@ use crate::client::retries::Retries;
 use crate::client::{Client, new_nonce, unexpected};
 use bytes::Bytes;
 use quorate_protocol::api::{
-    AppendOptions, Appended, Code, Commit, Effect, Failure, Idempotency, OpenProducerRequest, OpenProducerResponse,
-    RequestKind, WriteEffect,
+    AppendOptions, Appended, Code, Commit, Effect, Expect, Failure, Idempotency, OpenProducerRequest,
+    OpenProducerResponse, RequestKind, WriteEffect,
 };
 use quorate_protocol::fields;
 use quorate_protocol::record::Record;
@@ -81,6 +81,8 @@ impl Drop for DeferOnDrop<'_> {
 struct ProducerShared {
     name: String,
     token: u64,
+    /// The preconditions of every append.
+    expect: Vec<Expect>,
     state: Mutex<ProducerQueue>,
     /// Held while sending, so that a producer has only one request in flight.
     send_lock: tokio::sync::Mutex<()>,
@@ -138,7 +140,8 @@ impl ProducerShared {
             let ProducerRequest { batch, records, commit } = sent;
             let idempotency = Idempotency::Producer { name: self.name.clone(), token: self.token, at };
             let options =
-                fields::AppendOptions { commit, ..AppendOptions::new(Some(idempotency), Vec::new()).into() }.build();
+                fields::AppendOptions { commit, ..AppendOptions::new(Some(idempotency), self.expect.clone()).into() }
+                    .build();
             let deadline = Instant::now() + client.timeout;
             let result = client.append_with_options(&options, &batch, records, deadline, effect).await;
             let mut state = self.lock();
@@ -176,6 +179,11 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the producer may still be opened and its previous owner fenced.
     pub async fn producer(&self, name: &str) -> Result<Producer, ClientError> {
+        self.conditional_producer(name, Vec::new()).await
+    }
+
+    /// Opens a producer whose appends all have the preconditions `expect`.
+    pub(crate) async fn conditional_producer(&self, name: &str, expect: Vec<Expect>) -> Result<Producer, ClientError> {
         let OpenProducerResponse { token, appended, .. } = self.open_producer(name, new_nonce()?).await?;
         let state = Mutex::new(ProducerQueue {
             appended,
@@ -183,8 +191,13 @@ impl Client {
             effect: WriteEffect::NotApplied,
             committed: None,
         });
-        let shared =
-            Arc::new(ProducerShared { name: name.into(), token, state, send_lock: tokio::sync::Mutex::default() });
+        let shared = Arc::new(ProducerShared {
+            name: name.into(),
+            token,
+            expect,
+            state,
+            send_lock: tokio::sync::Mutex::default(),
+        });
         let writer = new_writer(self, &shared);
         Ok(Producer {
             client: self.clone(),

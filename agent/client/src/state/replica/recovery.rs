@@ -1,12 +1,10 @@
-//! Decides whether a replica continues after a gap or a difference, and reports a divergence to the agents.
+//! Decides whether a replica continues after a gap or a difference, and reports its stop to the agents.
 
 use super::{Cursor, Replica};
 use crate::state::error::{StopReason, stop_reason};
 use crate::state::interpreter::Interpreter;
 use crate::state::machine::StateMachine;
-use crate::state::snapshots;
-use quorate_protocol::api::Divergence;
-use quorate_protocol::api::pins::PinCommand;
+use crate::state::{reports, snapshots};
 use quorate_protocol::log;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -67,12 +65,8 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Makes the agents hold the pin if `reason` is a divergence. Returns `false` if the report must be repeated.
-    pub(super) async fn report_divergence(&mut self, reason: &StopReason) -> bool {
-        let StopReason::Diverged { offset, detail } = reason else { return true };
-        let mut ends = (0..=detail.len().min(Divergence::DETAIL_BYTES_MAX)).rev();
-        let detail = ends.find_map(|end| detail.get(..end)).unwrap_or_default().into();
-        let report = PinCommand::Report { name: self.info.name.clone(), id: self.info.id, offset: *offset, detail };
-        self.publisher.is_unable() || !self.shared.client.pin_command(&report).await.is_err_and(|e| e.is_temporary())
+    /// Reports why the replica has stopped, unless it is read-only. Returns `false` if the report must be repeated.
+    pub(super) async fn report_stop(&mut self, reason: &StopReason) -> bool {
+        self.publisher.is_unable() || reports::stop(&self.shared.client, &self.info, reason).await
     }
 }

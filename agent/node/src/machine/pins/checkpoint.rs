@@ -59,7 +59,8 @@ fn load(pins: &mut Pins, item: &[u8]) -> Option<()> {
     let offset = match codec::decode(item.strip_prefix(&[VERSION])?, "pin").ok()? {
         Item::Machine(name, row) => {
             let is_new = pins.machines.len() < MACHINES_MAX && !pins.machines.contains_key(&name);
-            let is_bounded = row.divergence.as_ref().is_none_or(|it| it.detail.len() <= Divergence::DETAIL_BYTES_MAX);
+            let details = row.divergence.iter().map(|it| &it.detail).chain(row.stopped.iter().map(|it| &it.detail));
+            let is_bounded = details.map(String::len).max() <= Some(Divergence::DETAIL_BYTES_MAX);
             (is_new && is_bounded && check_machine_name(&name).is_ok()).then_some(())?;
             Arc::make_mut(&mut pins.machines).entry(name).or_insert(*row).pin
         }

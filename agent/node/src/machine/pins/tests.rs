@@ -286,3 +286,22 @@ fn fuzzed_items_commands_and_headers_are_decoded_or_rejected() {
         assert_eq!((pins.lowest, items(pins).is_empty()), (pins.lowest().map(|(offset, _)| offset), false));
     });
 }
+
+#[test]
+fn stop_is_stored_until_it_is_passed_and_does_not_hold_the_pin() {
+    let (mut log, name) = (Log::with_machine(), || "m".to_owned());
+    let stop = |id, offset| PinCommand::ReportStop { name: name(), id, offset, detail: "panicked".into() };
+    assert_eq!(log.run(stop(ID + 1, 2)), Err(PinError::NoMachine));
+    assert_eq!(log.run(stop(ID, 4)), Err(PinError::BeyondEnd { next: 3 }));
+    log.run(stop(ID, 2)).unwrap();
+    assert_eq!(log.snapshot(ID, 1, 1), 1);
+
+    let mut loaded = Pins::default();
+    log.0.pins.save(&mut |item| loaded.load(item).ok_or(())).unwrap();
+    assert_eq!(loaded, log.0.pins);
+
+    for (passed, remains) in [(1, Some(2)), (2, None)] {
+        log.run(PinCommand::ClearStop { name: name(), id: ID, offset: passed }).unwrap();
+        assert_eq!(log.info().stopped.map(|stopped| stopped.offset), remains);
+    }
+}

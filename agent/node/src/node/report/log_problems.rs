@@ -71,6 +71,7 @@ impl LogProblems {
 
         let (pins, state) = (&cx.state.pins, cx.state.view(now.wall, cx.lease_clock.us()));
         let (diverged, machines): (Vec<_>, Vec<_>) = pins.machines(&state, "").partition(|it| it.divergence.is_some());
+        let halted = machines.iter().filter(|machine| machine.stopped.is_some()).count();
         let machines = machines.iter().filter(|machine| machine.blocks_retention).map(|machine| machine.pin);
         let named = pins.named(&state, "").filter(|pin| pin.blocks_retention).map(|pin| pin.offset);
         self.blocking_pin = machines
@@ -84,6 +85,7 @@ impl LogProblems {
                 .then(|| (Cause::ConsumerLostRecords, format!("consumers whose next record was deleted: {lost}"))),
             stuck.map(|(offset, _)| (Cause::PinBlocksRetention, format!("the pin at offset {offset} does not move"))),
             (!diverged.is_empty()).then(|| (Cause::ReplicaDiverged, format!("diverged machines: {}", diverged.len()))),
+            (halted > 0).then(|| (Cause::ReplicaStopped, format!("stopped machines: {halted}"))),
         ];
         notices.into_iter().flatten().map(|(cause, text)| (Some(cause), text)).collect()
     }

@@ -12,6 +12,7 @@ pub(super) fn metrics(parts: ReportSources<'_>) -> Option<PinMetrics> {
         for machine in pins.machines(&cx.state.view(now.wall, cx.lease_clock.us()), "") {
             metrics.machines += 1;
             metrics.diverged_machines += u64::from(machine.divergence.is_some());
+            metrics.stopped_machines += u64::from(machine.stopped.is_some());
         }
         metrics
     })

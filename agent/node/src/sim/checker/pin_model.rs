@@ -91,7 +91,10 @@ impl PinModel {
                 self.named.insert(name, offset);
             }
             PinCommand::Unpin { name } => self.named.retain(|own, _| *own != name),
-            PinCommand::Pin { .. } | PinCommand::RequestSnapshot { .. } => {}
+            PinCommand::Pin { .. }
+            | PinCommand::RequestSnapshot { .. }
+            | PinCommand::ReportStop { .. }
+            | PinCommand::ClearStop { .. } => {}
         }
     }
 

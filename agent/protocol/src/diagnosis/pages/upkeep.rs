@@ -127,6 +127,17 @@ pub(in crate::diagnosis) const ReplicaDiverged: Page = Page {
     avoid: "Do not accept while a faulty replica runs: it may write the next snapshot, and retention then deletes the commands from which the right state could be rebuilt.",
 };
 
+pub(in crate::diagnosis) const ReplicaStopped: Page = Page {
+    meaning: "The program of a state machine has panicked, cannot decode a command or the snapshot, or is too old for the active version. Every replica with that program stops at the same record. Nothing is lost: the machine's pin keeps its snapshot and its commands, and the log grows.",
+    detection: "A replica has reported its stop, and no replica with the role append has passed that offset since.",
+    steps: &[
+        "See the replica, the offset and the cause: `quorate machine show NAME`.",
+        "Deploy a program that handles the record, or roll back. The report ends by itself.",
+        "If the record is a command or an activation that was written by mistake: `quorate machine accept NAME`, and start a replica, which skips it.",
+    ],
+    avoid: "Do not accept to get past real commands: the next snapshot lacks their effects.",
+};
+
 pub(in crate::diagnosis) const LeftInGossip: Page = Page {
     meaning: "The agent announced that it leaves, but the log still lists it as a member. So it still counts in every quorum, although it never votes. The agent may have lost its connection while it left, or its old disk was put back.",
     detection: "`quorate members` shows the state left, and the agent is still a voter or learner.",

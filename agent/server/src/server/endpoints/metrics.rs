@@ -221,6 +221,11 @@ fn encode_shards(page: &mut Page<'_>, shards: &[ShardMetrics]) -> fmt::Result {
 fn encode_pins(page: &mut Page<'_>, pins: PinMetrics) -> fmt::Result {
     page.gauge("quorate_machines", "State machines in the log", pins.machines as f64)?;
     page.gauge("quorate_machines_diverged", "State machines whose replicas disagree", pins.diverged_machines as f64)?;
+    page.gauge(
+        "quorate_machines_stopped",
+        "State machines whose program cannot continue",
+        pins.stopped_machines as f64,
+    )?;
     page.gauge("quorate_log_pinned_records", "Records from the lowest pin on", pins.pinned_records as f64)
 }
 

@@ -358,6 +358,8 @@ fn check_machine(rights: &Rights, request: &MachineRequest) -> Result<Verdict, F
         (PinProtocol::ID, false) => match decode::<PinCommand>(body)? {
             PinCommand::Create { name, .. }
             | PinCommand::Report { name, .. }
+            | PinCommand::ReportStop { name, .. }
+            | PinCommand::ClearStop { name, .. }
             | PinCommand::Accept { name }
             | PinCommand::RequestSnapshot { name }
             | PinCommand::Drop { name, .. }

@@ -5,7 +5,9 @@ mod features;
 mod keys;
 mod level9;
 mod load;
+mod machines;
 mod own_authority;
+mod replica;
 mod topics;
 
 use crate::harness::cluster::{Cluster, wait_until};

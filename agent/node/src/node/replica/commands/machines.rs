@@ -6,13 +6,20 @@ use crate::machine::State;
 use crate::machine::internal_command::MachineCommand;
 use crate::node::failures::not_applied;
 use crate::node::replica::verdict::Verdict;
-use quorate_protocol::api::{Code, Failure, MACHINE_BODY_BYTES_MAX, MachineRequest};
+use quorate_protocol::api::pins::{PinCommand, PinProtocol};
+use quorate_protocol::api::{Code, Failure, MACHINE_BODY_BYTES_MAX, MachineRequest, Protocol};
+use quorate_protocol::codec;
 
-/// Checks the request's size, and returns the feature level that its state machine needs.
+/// Checks the request's size, and returns the feature level that it needs.
 pub(super) fn precheck(request: &MachineRequest) -> Result<u32, Failure> {
     if request.body.len() > MACHINE_BODY_BYTES_MAX {
         let what = format!("the request has {} bytes", request.body.len());
         return Err(not_applied(Code::Invalid, what, format!("send at most {MACHINE_BODY_BYTES_MAX}")));
+    }
+    if (request.machine, request.is_query) == (PinProtocol::ID, false)
+        && let Ok(command) = codec::decode::<PinCommand>(&request.body, "command")
+    {
+        return Ok(command.level());
     }
     State::machine_level(request.machine).ok_or_else(|| unknown_machine(request))
 }

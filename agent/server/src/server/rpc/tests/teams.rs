@@ -109,6 +109,8 @@ fn requests_naming(name: &str) -> Vec<(Rule, Request)> {
     let pin_commands = [
         PinCommand::Create { name: text(), id: 1, start: MachineStart::End, event_bytes_max: 1 },
         PinCommand::Report { name: text(), id: 1, offset: 0, detail: String::new() },
+        PinCommand::ReportStop { name: text(), id: 1, offset: 0, detail: String::new() },
+        PinCommand::ClearStop { name: text(), id: 1, offset: 0 },
         PinCommand::Accept { name: text() },
         PinCommand::RequestSnapshot { name: text() },
         PinCommand::Drop { name: text(), id: 1 },
