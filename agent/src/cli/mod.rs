@@ -484,7 +484,7 @@ mod tests {
     /// for `append`, and they must not also filter the output of `tail`. Of the flags of `kv` and `lock`, only `--store`
     /// has a variable: a time to live or a prefix that was exported for one command must not delete keys in another.
     /// `--topic` and `--shard` have none, because they choose what is deleted, and neither have the flags that choose what
-    /// is recovered or restored, or who gets or loses access.
+    /// is recovered, restored or resumed, or who gets or loses access.
     #[test]
     fn flag_environment_variables_are_named_after_flags() {
         fn walk(command: &clap::Command) {
@@ -494,7 +494,7 @@ mod tests {
                 let Some(long) = arg.get_long().filter(|long| !["help", "version", "yes"].contains(long)) else {
                     continue;
                 };
-                if ["topic", "shard", "key-separator"].contains(&long)
+                if ["topic", "shard", "key-separator", "resume"].contains(&long)
                     || [("export", "key"), ("backup", "all"), ("console", "port")].contains(&(command.get_name(), long))
                     || ["revoke", "grant"].contains(&command.get_name())
                     || command.get_name() == "api" && ["ip", "host"].contains(&long)

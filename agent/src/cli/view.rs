@@ -1,4 +1,4 @@
-//! `quorate view`: runs, checks or rebuilds a view of a log or a topic in PostgreSQL or SQLite.
+//! `quorate view`: runs, checks, rebuilds or resumes a view of a log or a topic in PostgreSQL or SQLite.
 
 use super::find::{self, AgentTarget};
 use super::interrupt::interrupted;
@@ -67,6 +67,10 @@ pub(crate) struct ViewArgs {
     /// Replay the log into new tables, replace the view's tables with them, and exit
     #[arg(long, env = "QUORATE_REBUILD", hide_env = true, value_parser = switch())]
     rebuild: bool,
+    /// Keep the tables, bind the view to a restored or recovered log, and exit. After a recovery, state the offset at
+    /// which the recovered history ended: --resume=OFFSET, or --resume=SHARD/OFFSET,... for a topic
+    #[arg(long, value_name = "END", num_args = 0..=1, require_equals = true, value_delimiter = ',', value_parser = parse_end)]
+    resume: Option<Vec<(Option<u32>, u64)>>,
     /// Do not ask before a rebuild
     #[arg(long)]
     yes: bool,
@@ -88,11 +92,19 @@ pub(crate) struct ViewArgs {
     target: Target,
 }
 
-/// Validates the arguments and the mapping, and then runs, checks or rebuilds the view.
+/// Parses `OFFSET` or `SHARD/OFFSET`.
+fn parse_end(text: &str) -> Result<(Option<u32>, u64), String> {
+    let (shard, offset) = text.split_once('/').map_or((None, text), |(shard, offset)| (Some(shard), offset));
+    let end = shard.map(str::parse).transpose().and_then(|shard| Ok((shard, offset.parse()?)));
+    end.map_err(|_| "write an offset such as 1200, or a shard and an offset such as 3/1200".into())
+}
+
+/// Validates the arguments and the mapping, and then operates the view.
 pub(crate) async fn run(global: &Global, command: &ViewCommand, ui: &Ui) -> Result<(), CliError> {
     let (ViewCommand::Postgres { args, .. } | ViewCommand::Sqlite { args, .. }) = command;
-    if args.check && args.rebuild {
-        return Err(CliError::new(Exit::Usage, "--check and --rebuild cannot be combined", "run one after the other"));
+    if args.check && args.rebuild || args.resume.is_some() && (args.check || args.rebuild) {
+        let what = "--check, --rebuild and --resume cannot be combined";
+        return Err(CliError::new(Exit::Usage, what, "run one after the other"));
     }
     ui.set_shard(args.target.shard.unwrap_or(0));
     View::check_name(&args.name).map_err(view_error)?;
@@ -196,6 +208,14 @@ async fn operate(
     view = if args.hold_back { view.hold_back() } else { view };
     view = if args.take_over { view.take_over() } else { view };
     view = if args.skip_trimmed { view.skip_trimmed() } else { view };
+    if let Some(ends) = &args.resume {
+        let reached = resume(client, topic, &view, ends).await?;
+        if !args.until_end {
+            print_position(&args.name, "bound to this cluster", &reached, ui)?;
+            ui.note("start the view again to apply new records");
+            return Ok(());
+        }
+    }
     let mut is_interrupted = false;
     let stop = async {
         interrupted().await;
@@ -233,6 +253,31 @@ async fn operate(
         _ if !args.until_end => Ok(()),
         Ok(Some(reached)) if !is_interrupted => print_position(&args.name, "up to date", &reached, ui),
         _ => Err(unfinished()),
+    }
+}
+
+async fn resume(
+    client: &Client,
+    topic: Option<&str>,
+    view: &View,
+    ends: &[(Option<u32>, u64)],
+) -> Result<Reached, CliError> {
+    let misfit = |hint| CliError::new(Exit::Usage, "the value of --resume does not fit the view", hint);
+    let resumed = match (topic, ends) {
+        (None, []) => view.resume(None).await.map(Reached::Log),
+        (None, [(shard, end)]) if shard.is_none_or(|shard| shard == client.shard_number()) => {
+            view.resume(Some(*end)).await.map(Reached::Log)
+        }
+        (None, _) => return Err(misfit("give one offset, as in --resume=1200")),
+        (Some(topic), _) => {
+            let ends: Option<_> = ends.iter().map(|(shard, end)| shard.zip(Some(*end))).collect();
+            let ends = ends.ok_or_else(|| misfit("name the shard of each offset, as in --resume=3/1200,4/980"))?;
+            view.clone().of_topic(topic).resume(&ends).await.map(Reached::Topic)
+        }
+    };
+    match resumed {
+        Ok(reached) => Ok(reached),
+        Err(error) => Err(run_error(client, topic, error).await),
     }
 }
 
@@ -298,7 +343,7 @@ async fn run_error(client: &Client, topic: Option<&str>, error: ViewError) -> Cl
         Some(shard) => (format!("shard {}", shard.shard), format!("give --shard {}", shard.shard)),
         None if client.shard_number() == 0 => return view_error(error),
         None if main_log_id.await.is_ok_and(|id| id == *expected) => ("the main log".into(), "omit --shard".into()),
-        None => ("a deleted or replaced log".into(), "to replace its tables, rebuild the view (--rebuild)".into()),
+        None => ("a deleted or replaced log".into(), error.what_and_next()[1].clone()),
     };
     let selected = match client.shard_number() {
         0 => "the main log".into(),
@@ -320,6 +365,7 @@ fn view_error(error: ViewError) -> CliError {
         ViewError::Rejected { .. } => (Exit::Error, Some("record_rejected")),
         ViewError::NotFound | ViewError::Trimmed { .. } | ViewError::Incomplete { .. } => (Exit::NotFound, None),
         ViewError::OtherLog { .. }
+        | ViewError::NotInHistory { .. }
         | ViewError::OtherTopic { .. }
         | ViewError::OtherStream { .. }
         | ViewError::AheadOfLog { .. } => (Exit::Refused, None),

@@ -16,9 +16,9 @@ const SETTINGS: &str =
     "fsync = off\nssl = on\nssl_ca_file = 'root.crt'\nshared_buffers = 16MB\nmax_connections = 300\njit = off";
 const ACCESS: &str = "local all all trust
     hostssl all with_tls 127.0.0.1/32 trust
-    hostssl all with_certificate 127.0.0.1/32 cert
+    hostssl all with_certificate,with_default_certificate 127.0.0.1/32 cert
     hostnossl all without_tls 127.0.0.1/32 trust
-    host all with_password 127.0.0.1/32 scram-sha-256
+    host all with_password,with_stored_password 127.0.0.1/32 scram-sha-256
     host all postgres 127.0.0.1/32 trust";
 
 /// An authority, and what it has issued, in the PEM format.
@@ -28,6 +28,8 @@ pub(crate) struct Certificates {
     server: [String; 2],
     /// The certificate and the key of the user `with_certificate`.
     pub(crate) client: [String; 2],
+    /// The certificate and the key of the user `with_default_certificate`.
+    pub(crate) default_client: [String; 2],
 }
 
 pub(crate) static CERTIFICATES: LazyLock<Certificates> = LazyLock::new(|| {
@@ -39,7 +41,8 @@ pub(crate) static CERTIFICATES: LazyLock<Certificates> = LazyLock::new(|| {
         [own.signed_by(&own_key, &Issuer::from_params(&params, &key)).unwrap().pem(), own_key.serialize_pem()]
     };
     let authority = params.self_signed(&key).unwrap().pem();
-    Certificates { authority, server: issue("localhost"), client: issue("with_certificate") }
+    let [server, client, default_client] = ["localhost", "with_certificate", "with_default_certificate"].map(issue);
+    Certificates { authority, server, client, default_client }
 });
 
 static SERVER: LazyLock<Option<RwLock<PostgresServer>>> = LazyLock::new(|| {

@@ -196,6 +196,12 @@ fn other_sources_are_refused_until_a_rebuild(subject: &Subject<'_>) {
     // This is how the row of a recovered shard looks.
     subject.db.query(&format!("UPDATE quorate_views SET log_id = 'old' WHERE name = 'one/{first}'"));
     subject.fails("view DB --name one TOPIC", 10, &format!("shard {first}: the view was made from the log old"));
+    subject.fails("view DB --name one TOPIC --resume", 10, &format!("shard {first}: the view has reached"));
+    subject.fails("view DB --name one TOPIC --resume=5", 2, "name the shard");
+    subject.fails("view DB --name one TOPIC --resume=999/5", 2, "does not belong to the topic");
+    let end = subject.cluster.block_on(subject.topic.shards()[0].barrier()).unwrap();
+    subject.run(&format!("view DB --name one TOPIC --resume={first}/{end} --until-end")).ok();
+    subject.run("view DB --name one TOPIC --check").ok();
 
     let log = subject.cluster.path("view.log");
     let running = Program::start(subject.command("VIEW TOPIC").stderr(fs::File::create(&log).unwrap()));

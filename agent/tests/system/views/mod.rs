@@ -2,14 +2,19 @@
 #![cfg(unix)]
 
 mod ledger;
+mod pgbouncer;
 mod proxy;
 mod subject;
 
 mod connections;
 mod crashes;
+mod libpq;
 mod mappings;
 mod operations;
+mod pooling;
 mod protocol;
 mod replays;
+mod restores;
 mod retention;
+mod schemas;
 mod values;

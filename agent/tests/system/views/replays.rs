@@ -155,7 +155,12 @@ fn replay_never_touches_tables_of_others() {
         s.cluster.block_on(reading.rebuild()).unwrap();
         for (schema, sql, why) in [
             (own, "DELETE FROM theirs", "the replay would change"),
-            (own, s.db.pick("DELETE FROM public.own", "DELETE FROM live.own"), "the replay would change"),
+            (
+                own,
+                s.db.pick("DO $$ BEGIN DELETE FROM public.own; END $$", "DELETE FROM live.own"),
+                "the replay would change",
+            ),
+            (own, s.db.pick("DELETE FROM public.theirs", "DELETE FROM live.theirs"), "the replay would change"),
             ("DROP TABLE IF EXISTS theirs", "SELECT 1", "the replay would change"),
             ("CREATE TABLE IF NOT EXISTS theirs (n int)", "SELECT 1", "theirs exists, but this view did not create it"),
         ] {

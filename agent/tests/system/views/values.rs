@@ -1,9 +1,10 @@
-//! Tests that the default table stores every record without loss.
+//! Tests that the default table stores every record without loss, and that a mapping changes no value in silence.
 
-use crate::views::subject::with_each_database;
+use crate::views::subject::{with_each_database, with_postgres};
 use proptest::prelude::*;
 use quorate::record::Record;
 use serde_json::{Value, json};
+use std::sync::mpsc;
 
 #[allow(dead_code)]
 #[path = "../../../view/src/view/json.rs"]
@@ -92,5 +93,57 @@ fn default_table_loses_nothing() {
         let is_same = s.db.pick("time = 'T'", "julianday(time) = julianday('T')").replace('T', time.as_str().unwrap());
         assert_eq!(column(&is_same), s.db.pick("t", "1"));
         assert!(s.cluster.block_on(view.check()).unwrap().is_equal());
+    });
+}
+
+#[test]
+fn decimals_keep_their_digits_in_a_text_column() {
+    let numbers =
+        ["19.99", "0.30000000000000004", "1.000000000000000001", "12345678901234567.89", "1e-400", "9007199254740993"];
+    with_each_database(|s| {
+        s.append(&numbers.map(|number| s.record("", "", format!("[{number}]"))));
+        let mapping =
+            "schema = 'CREATE TABLE t (at int, n text)'\n[[on]]\nsql = 'INSERT INTO t VALUES (:offset, :value.0)'";
+        s.catch_up(&s.mapped(mapping)).unwrap();
+        assert_eq!(s.db.query("SELECT n FROM t ORDER BY at"), numbers);
+    });
+}
+
+#[test]
+fn type_that_changes_a_value_is_reported_once() {
+    with_each_database(|s| {
+        let postgres = [
+            ("float4", "0.1", "16777217"),
+            ("float8", "19.99", "1.000000000000000001"),
+            ("timestamp", "\"2020-01-01T00:00:00Z\"", "\"2020-01-01T00:00:00+02:00\""),
+        ];
+        for (kind, exact, changed) in s.db.pick(&postgres[..], &[("real", "19.99", "1.000000000000000001")]) {
+            s.db.query(&format!("CREATE TABLE of_{kind} (n {kind})"));
+            let (notices, noticed) = mpsc::channel();
+            let view = s.mapped(&format!("[[on]]\nsql = 'INSERT INTO of_{kind} VALUES (:value.0)'"));
+            let view = view.on_notice(move |notice| _ = notices.send(notice.warning_code()));
+            for (value, warnings) in [(exact, 0), (changed, 1), (changed, 0)] {
+                s.append(&[s.record("", "", format!("[{value}]"))]);
+                s.catch_up(&view).unwrap();
+                assert_eq!(
+                    noticed.try_iter().filter(|code| *code == Some("view_value_changed")).count(),
+                    warnings,
+                    "{kind} {value}"
+                );
+            }
+        }
+    });
+}
+
+#[test]
+fn running_view_does_not_round_to_the_old_type_of_a_column() {
+    with_postgres(|s| {
+        let task =
+            s.spawn(&s.mapped("schema = 'CREATE TABLE t (n real)'\n[[on]]\nsql = 'INSERT INTO t VALUES (:value)'"));
+        s.wait_for(s.append(&[s.record("", "", "1")]));
+        s.db.query("ALTER TABLE t ALTER n TYPE numeric");
+        s.wait_for(s.append(&[s.record("", "", "1234567.89")]));
+        assert_eq!(s.db.query("SELECT max(n) FROM t"), ["1234567.89"]);
+        task.stop();
     });
 }

@@ -39,6 +39,10 @@ impl Cursor {
     /// The condition for all rows of the view whose name is the parameter `$1`.
     pub(super) const ALL_ROWS: &str = "substr(name || '/', 1, length(CAST($1 AS text)) + 1) = CAST($1 AS text) || '/'";
 
+    /// The statement for [`Live::rebind`](super::database::Live::rebind), after the table's name.
+    pub(super) const REBIND: &str =
+        "SET log_id = $1, build = $2, token = 0 WHERE name = $3 AND build = $4 AND next_offset = $5";
+
     pub(super) fn from_columns(row: &str, log_id: String, stream: Option<String>, numbers: [i64; 4]) -> Self {
         let [offset, number, token, build] = numbers.map(i64::cast_unsigned);
         let shard = row.split_once('/').map(|(_, shard)| shard.parse().unwrap_or(0));

@@ -2,7 +2,7 @@
 
 use super::cursor::{Cursor, Position};
 use super::error::{BoxError, ViewError};
-use super::report::TableComparison;
+use super::report::{TableComparison, Warnings};
 use quorate_client::client::Item;
 use std::fmt::Debug;
 use std::pin::Pin;
@@ -18,6 +18,8 @@ pub(super) type Operation<'a, T> = Pin<Box<dyn Future<Output = Result<T, Failure
 pub(super) trait Driver: Debug + Send + Sync {
     /// Returns whether records go into the default table.
     fn has_default_table(&self) -> bool;
+
+    fn warnings(&self) -> &Warnings;
 
     /// Returns this database for a view of a topic, whose default table has the column `shard`.
     fn for_topic(&self) -> Database;
@@ -40,6 +42,10 @@ pub(super) trait Live: Send {
     /// Creates the cursors and the view's tables in one transaction, unless the view exists. Its own cursor is the first.
     fn create(&mut self, cursors: Vec<Cursor>) -> Operation<'_, ()>;
 
+    /// Stores the log id of each of `cursors`, and gives it the new `build` and the token 0, in one transaction. If a
+    /// stored cursor has another build or position, it changes nothing and returns `false`.
+    fn rebind(&mut self, cursors: Vec<Cursor>, build: u64) -> Operation<'_, bool>;
+
     /// Ends a transaction in which a previous owner holds the lock of a cursor that [`claim`](Self::claim) would change.
     fn evict(&mut self, _claim: Cursor) -> Operation<'_, ()> {
         Box::pin(async { Ok(()) })
@@ -57,6 +63,8 @@ pub(super) trait Live: Send {
 pub(super) enum Purpose {
     Check,
     Rebuild,
+    /// Only finds out whether the tables can be created, and commits nothing.
+    Trial,
 }
 
 /// A connection to tables into which the log is replayed. It refuses to write to any other table.
@@ -113,6 +121,13 @@ impl From<Failure> for ViewError {
     fn from(Failure { cause, is_temporary, .. }: Failure) -> Self {
         if is_temporary { Self::Unavailable { cause } } else { Self::Database { cause } }
     }
+}
+
+/// Returns the failure of a rebuild whose new object has the name of one that the view does not own.
+pub(super) fn name_taken(name: &str) -> Failure {
+    Failure::permanent(format!(
+        "{name} exists, but this view did not create it; if the view should replace it, drop it first"
+    ))
 }
 
 /// Quotes an SQL identifier.

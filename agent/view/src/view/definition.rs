@@ -1,8 +1,8 @@
 //! The settings of a view, and the checks and the retry policy that all of its operations share.
 
 use super::cursor::{Cursor, Position};
-use super::database::{Database, Failure, Live};
-use super::error::ViewError;
+use super::database::{Database, Failure, Live, Purpose};
+use super::error::{ViewError, describe};
 use super::report::Notice;
 use quorate_client::client::{Client, ClientError};
 use quorate_protocol::limits::check_readable_stream;
@@ -54,10 +54,31 @@ impl Definition {
 
     /// Connects to the live tables.
     pub(super) async fn connect(&self) -> Result<Box<dyn Live>, ViewError> {
-        self.database.0.connect(&self.name).await.map_err(|failure| match failure {
+        let connected = self.database.0.connect(&self.name).await;
+        self.report_warnings();
+        connected.map_err(|failure| match failure {
             Failure { cause, is_temporary: false, .. } => ViewError::Connect { cause },
             failure => failure.into(),
         })
+    }
+
+    /// Reports the driver's new warnings.
+    pub(super) fn report_warnings(&self) {
+        self.database.0.warnings().take().iter().for_each(&*self.notify);
+    }
+
+    /// Creates the view unless it exists. Warns if its schema could not be rebuilt, while that is still easy to change.
+    pub(super) async fn create(&self, live: &mut dyn Live, cursors: Vec<Cursor>) -> Result<(), ViewError> {
+        live.create(cursors).await?;
+        let driver = &self.database.0;
+        if !driver.has_default_table()
+            && let Err(Failure { cause, is_temporary: false, .. }) = driver.scratch(&self.name, Purpose::Trial).await
+        {
+            let text = || format!("the view is created, but cannot be checked or rebuilt ({})", describe(&cause));
+            driver.warnings().add("view_not_rebuildable", text);
+        }
+        self.report_warnings();
+        Ok(())
     }
 
     /// Checks that a stored cursor was made for this log and this stream.

@@ -53,6 +53,13 @@ pub enum ViewError {
         /// The id of the cluster's log.
         current: String,
     },
+    /// The view cannot resume in another log, because it may have applied records which that log does not have.
+    NotInHistory {
+        /// The view's next offset.
+        offset: u64,
+        /// The offset before which both logs are known to be the same, if there is one.
+        common_end: Option<u64>,
+    },
     /// The view was made from another topic. `None` is a single log. If the names are equal, the topic was deleted and
     /// created again.
     OtherTopic {
@@ -132,7 +139,7 @@ impl ViewError {
             }
             Self::Database { cause } => (
                 format!("the database operation failed ({})", describe(cause)),
-                "correct the cause and try again; a changed schema takes effect only with a rebuild (--rebuild)",
+                "correct the cause and try again; a changed schema takes effect only with a rebuild (--rebuild), or if you alter the tables yourself",
             ),
             Self::Rejected { first, last, cause } => (
                 if first == last {
@@ -148,7 +155,19 @@ impl ViewError {
                     "the view was made from the log {}, but the cluster has the log {current}",
                     printable(expected)
                 ),
-                "if the log was recovered or restored, rebuild the view (--rebuild)",
+                "if the log was recovered or restored, keep the tables (--resume), or replace them (--rebuild)",
+            ),
+            Self::NotInHistory { offset, common_end } => (
+                match common_end {
+                    Some(end) => format!(
+                        "the view has reached offset {offset}, but both logs are known to agree only before offset {end}"
+                    ),
+                    None => format!(
+                        "the view has reached offset {offset}, and nothing shows that both logs agree up to there"
+                    ),
+                },
+                "if the restored or recovered history ended at or after the view's offset, state its end (--resume=OFFSET, or \
+                 SHARD/OFFSET for a topic); otherwise restore an earlier backup of the database, or rebuild the view (--rebuild)",
             ),
             Self::OtherStream { stored, requested } => (
                 format!("the view was made for {}, not for {}", scope(stored), scope(requested)),
@@ -165,7 +184,8 @@ impl ViewError {
                 format!(
                     "the view's records before offset {first} were trimmed or hidden, so the log cannot reproduce its tables"
                 ),
-                "a new view or a rebuild can begin at that offset (--skip-trimmed); a check needs all records",
+                "to change the schema and keep the rows, stop the view, alter its tables, edit its mapping and start it again; a \
+                 new view or a rebuild can begin at that offset (--skip-trimmed); a check needs all records",
             ),
             Self::Fenced => ("another process has taken over the view".into(), "start it again to wait as a standby"),
             Self::Rebuilt => ("the view was rebuilt or removed".into(), "start it again with its current definition"),

@@ -272,6 +272,7 @@ impl Owner<'_> {
                     result => result.map_err(|failure| failure.in_batch(offsets))?,
                 }
             };
+            self.plan.definition.report_warnings();
             if !is_current {
                 return Ok(Outcome::Reconnect);
             }
@@ -294,7 +295,7 @@ impl Owner<'_> {
         let Plan { definition, log_id, build, .. } = &mut self.plan;
         if build.is_none() && live.cursor(None).await?.is_none() {
             let first = first_position(definition).await?;
-            live.create(vec![definition.new_cursor(log_id, first)?]).await?;
+            definition.create(live, vec![definition.new_cursor(log_id, first)?]).await?;
         }
         let stored = live.cursor(definition.shard).await?.ok_or(ViewError::Rebuilt)?;
         if *build.get_or_insert(stored.build) != stored.build {

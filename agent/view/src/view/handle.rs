@@ -9,6 +9,7 @@ use super::follow::{Until, follow};
 use super::progress::Progress;
 use super::replay::replay;
 use super::report::{Comparison, Notice};
+use super::resume::resume;
 use super::sources::Sources;
 use super::topic::TopicView;
 use quorate_client::client::Client;
@@ -215,6 +216,22 @@ impl View {
     /// If the future is dropped, the view has either all of its old tables or all of the new ones.
     pub async fn rebuild(&self) -> Result<Position, ViewError> {
         Ok(self.replay(true, pending()).await?.ok_or(ViewError::NotFound)?.position)
+    }
+
+    /// Lets a view that fails with [`ViewError::OtherLog`] keep its tables and continue in a restored or recovered log.
+    /// It applies no records; run the view afterwards. It changes nothing if the view already belongs to this log.
+    ///
+    /// `common_end` is the offset after the last record that both logs have in common. After a restore, pass `None`: the
+    /// view's position at the time of the backup is used.
+    ///
+    /// # Errors
+    /// Fails with [`ViewError::NotInHistory`] if the view may have applied records which this log does not have.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the view belongs to either log. It is safe to repeat the call.
+    pub async fn resume(&self, common_end: Option<u64>) -> Result<Position, ViewError> {
+        let sources = Sources::of_log(&self.definition).await?;
+        Ok(resume(&self.definition, &sources, |_| common_end).await?[0])
     }
 
     /// Runs the view until `stop` resolves, or to the log's current end.

@@ -104,7 +104,7 @@ impl Mapping {
 }
 
 /// The compiled rules of a mapping.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Rules {
     pub(super) statements: Vec<Statement>,
     /// Each rule, with the indexes of its statements.

@@ -18,8 +18,10 @@ mod parameter;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod progress;
+mod redirect;
 mod replay;
 mod report;
+mod resume;
 mod shared;
 mod sources;
 #[cfg(feature = "sqlite")]

@@ -7,6 +7,8 @@ use quorate_protocol::limits::shown;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::fmt::LowerExp;
+use std::str::FromStr;
 use time::OffsetDateTime;
 
 /// A part of a record that a statement can use.
@@ -84,6 +86,17 @@ impl<'a> Value<'a> {
 pub(super) fn unquote(json: &str) -> Option<Vec<u8>> {
     let decode = || serde_json::from_str::<serde_bytes::ByteBuf>(json).ok();
     json.starts_with('"').then(decode)?.map(serde_bytes::ByteBuf::into_vec)
+}
+
+/// Returns whether `text` is a number whose digits change if it is parsed as the float `F` and printed in the shortest
+/// form. That is not so for 19.99.
+pub(super) fn is_rounded<F: FromStr + LowerExp>(text: &str) -> bool {
+    let digits = |number: &str| {
+        let mantissa = number.split(['e', 'E']).next().unwrap_or_default();
+        mantissa.replace(['+', '-', '.'], "").trim_matches('0').to_owned()
+    };
+    let float = text.parse::<F>().ok().filter(|_| text.ends_with(|last: char| last.is_ascii_digit()));
+    float.is_some_and(|float| digits(&format!("{float:e}")) != digits(text))
 }
 
 /// Formats microseconds since the Unix epoch in RFC 3339. The width is fixed, so the texts sort by time.

@@ -57,7 +57,7 @@ async fn attempt_until_done(
             sources.logs.iter_mut().for_each(|source| source.definition.skips_trimmed = false);
             Some(sources.positions(&stored)?.ok_or(ViewError::NotFound)?)
         }
-        Purpose::Rebuild => None,
+        Purpose::Rebuild | Purpose::Trial => None,
     };
     let mut backoff = Backoff::default();
     loop {
@@ -145,6 +145,7 @@ impl Replay<'_> {
         while let Some(batch) = feed.next(usize::MAX).await.map_err(explain)? {
             if let offsets @ Some(_) = batch.offsets() {
                 self.scratch.apply(batch.items).await.map_err(|failure| explain(failure.in_batch(offsets)))?;
+                definition.report_warnings();
             }
             self.positions[index] = batch.end;
         }

@@ -3,6 +3,7 @@
 use super::cursor::Position;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// A change in the state of a running view. See [`View::on_notice`](super::View::on_notice).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +28,13 @@ pub enum Notice {
         /// The offset at which it continues.
         to: u64,
     },
+    /// The view continues, but not as its user may expect. Each code is reported once.
+    Warning {
+        /// `view_plain_text`, `view_setting_ignored`, `view_value_changed` or `view_not_rebuildable`.
+        code: &'static str,
+        /// The cause, and what to do.
+        text: String,
+    },
     /// A notice that concerns one shard of a topic.
     Shard {
         /// The shard's number.
@@ -44,6 +52,7 @@ impl Notice {
             Self::Standby | Self::Started { .. } => None,
             Self::Retrying { .. } => Some("view_retrying"),
             Self::Skipped { .. } => Some("view_skipped"),
+            Self::Warning { code, .. } => Some(code),
             Self::Shard { notice, .. } => notice.warning_code(),
         }
     }
@@ -56,8 +65,26 @@ impl fmt::Display for Notice {
             Self::Started { offset } => write!(f, "applying records from offset {offset}"),
             Self::Retrying { why } => write!(f, "{why}; retrying"),
             Self::Skipped { from, to } => write!(f, "records from offset {from} on were trimmed; continuing at {to}"),
+            Self::Warning { text, .. } => f.write_str(text),
             Self::Shard { shard, notice } => write!(f, "shard {shard}: {notice}"),
         }
+    }
+}
+
+/// The warnings of a database driver by code, each with its text until that is reported. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Warnings(Arc<Mutex<BTreeMap<&'static str, Option<String>>>>);
+
+impl Warnings {
+    /// Adds a warning, unless there has been one with this code.
+    pub(super) fn add(&self, code: &'static str, text: impl FnOnce() -> String) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(code).or_insert_with(|| Some(text()));
+    }
+
+    /// Returns the warnings that were added since the last call.
+    pub(super) fn take(&self) -> Vec<Notice> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.iter_mut().filter_map(|(code, text)| Some(Notice::Warning { code, text: text.take()? })).collect()
     }
 }
 

@@ -5,6 +5,7 @@
 
 use super::cursor::{Cursor, Position};
 use super::database::{Database, Driver, Failure, Live, Operation, Purpose, Scratch};
+use super::report::Warnings;
 use quorate_client::client::Item;
 use std::sync::Arc;
 use tokio::sync::{Mutex, MutexGuard};
@@ -65,6 +66,10 @@ impl Driver for Shared {
         self.database.0.has_default_table()
     }
 
+    fn warnings(&self) -> &Warnings {
+        self.database.0.warnings()
+    }
+
     fn for_topic(&self) -> Database {
         share(self.database.0.for_topic(), &self.name)
     }
@@ -89,6 +94,10 @@ impl Live for Shared {
 
     fn create(&mut self, cursors: Vec<Cursor>) -> Operation<'_, ()> {
         Box::pin(async move { self.run(&mut self.writer.lock().await, |live| live.create(cursors)).await })
+    }
+
+    fn rebind(&mut self, cursors: Vec<Cursor>, build: u64) -> Operation<'_, bool> {
+        Box::pin(async move { self.run(&mut self.writer.lock().await, |live| live.rebind(cursors, build)).await })
     }
 
     fn evict(&mut self, claim: Cursor) -> Operation<'_, ()> {

@@ -28,7 +28,7 @@ pub(super) fn compile(sql: &str, dialect: Dialect) -> Result<Vec<Statement>, Str
         }
         for token in tokens {
             match token {
-                Token::Parameter(path) => {
+                Token::Parameter(path, _) => {
                     statement.parameters.push(Parameter::parse(path)?);
                     let sign = if dialect == Dialect::Postgres { '$' } else { '?' };
                     statement.sql += &format!("{sign}{}", statement.parameters.len());
@@ -51,13 +51,29 @@ pub(super) fn check_schema(sql: &str, dialect: Dialect) -> Result<(), String> {
         .try_for_each(|tokens| first_word(tokens).map(drop))
 }
 
+/// Splits `sql` into names, strings and signs, with a space for each blank or comment. Returns `None` if it is invalid.
+pub(super) fn lexemes(sql: &str, dialect: Dialect) -> Option<Vec<&str>> {
+    let texts = tokenize(sql, dialect).ok()?.into_iter().map(|token| match token {
+        // PostgreSQL joins two strings only across a line break.
+        Token::Blank(text) => {
+            if text.contains('\n') {
+                "\n"
+            } else {
+                " "
+            }
+        }
+        Token::Parameter(_, text) | Token::Placeholder(text) | Token::Other(text) => text,
+    });
+    Some(texts.collect())
+}
+
 /// Returns the first word of a statement, or `None` if it is empty. Fails if it begins or ends a transaction. `END`
 /// passes, because it also closes the body of a trigger.
 fn first_word<'a>(tokens: &[Token<'a>]) -> Result<Option<&'a str>, String> {
     let word = tokens.iter().find_map(|token| match token {
         Token::Blank(_) => None,
         Token::Other(text) => Some(*text),
-        Token::Parameter(_) | Token::Placeholder(_) => Some(""),
+        Token::Parameter(..) | Token::Placeholder(_) => Some(""),
     });
     let is_control = |word: &&str| {
         ["begin", "start", "commit", "rollback", "abort"].iter().any(|control| word.eq_ignore_ascii_case(control))
@@ -73,10 +89,10 @@ fn transaction_control(word: &str) -> String {
 enum Token<'a> {
     /// White space or a comment.
     Blank(&'a str),
-    /// A named parameter, split at its dots.
-    Parameter(Vec<String>),
+    /// A named parameter, split at its dots, and its text.
+    Parameter(Vec<String>, &'a str),
     /// The first character of one of the database's own placeholders.
-    Placeholder(char),
+    Placeholder(&'a str),
     Other(&'a str),
 }
 
@@ -117,14 +133,14 @@ fn tokenize(sql: &str, dialect: Dialect) -> Result<Vec<Token<'_>>, String> {
                 let (tag, body) = rest.split_at(span(after, is_word) + 2);
                 other(2 * tag.len() + body.find(tag).ok_or_else(|| unclosed("a dollar quote"))?)
             }
-            '$' => (Token::Placeholder(first), 1),
-            '?' | '@' if !is_postgres => (Token::Placeholder(first), 1),
+            '$' => (Token::Placeholder(&rest[..1]), 1),
+            '?' | '@' if !is_postgres => (Token::Placeholder(&rest[..1]), 1),
             ':' if after.starts_with(':') => other(2),
             ':' if after.starts_with(|c: char| c.is_alphabetic() || c == '_')
                 && !(brackets > 0 && follows_operand()) =>
             {
                 let (path, len) = parameter_path(after).ok_or_else(|| unclosed("a quote"))?;
-                (Token::Parameter(path), 1 + len)
+                (Token::Parameter(path, &rest[..=len]), 1 + len)
             }
             _ if is_word(first) => other(span(rest, |c| is_word(c) || c == '$')),
             _ => other(first.len_utf8()),

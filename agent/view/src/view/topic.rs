@@ -8,6 +8,7 @@ use super::follow::{Until, first_position, follow};
 use super::progress::Progress;
 use super::replay::replay;
 use super::report::TopicComparison;
+use super::resume::resume;
 use super::shared::share;
 use super::sources::{Source, Sources};
 use quorate_client::client::new_nonce;
@@ -140,6 +141,18 @@ impl TopicView {
         Ok(self.replay(true, pending()).await?.ok_or(ViewError::NotFound)?.positions)
     }
 
+    /// Like [`View::resume`](super::View::resume), for each shard that has another log. `common_ends` has the offsets
+    /// that you state, by shard number. Either all shards resume, or none.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the view belongs to the old logs or the new ones. It is safe to repeat the call.
+    pub async fn resume(&self, common_ends: &BTreeMap<u32, u64>) -> Result<BTreeMap<u32, Position>, ViewError> {
+        let sources = &self.look_up().await?.sources;
+        common_ends.keys().try_for_each(|shard| self.index_of(sources, *shard).map(drop))?;
+        let positions = resume(&self.definition, sources, |shard| common_ends.get(&shard).copied()).await?;
+        Ok(sources.logs.iter().filter_map(|log| log.definition.shard).zip(positions).collect())
+    }
+
     /// Runs the view until `stop` resolves, or to each shard's current end. Returns `None` if `stop` resolved before the
     /// position in every shard was known.
     #[doc(hidden)]
@@ -225,12 +238,14 @@ impl TopicView {
         Ok(Arc::clone(known.get_or_insert_with(new)))
     }
 
+    fn index_of(&self, sources: &Sources, shard: u32) -> Result<usize, ViewError> {
+        let index = sources.logs.iter().position(|log| log.definition.shard == Some(shard));
+        index.ok_or_else(|| ViewError::invalid(format!("shard {shard} does not belong to the topic {}", self.topic)))
+    }
+
     async fn wait_in(&self, shards: &Shards, shard: u32, offset: u64) -> Result<Position, ViewError> {
-        let mut all = shards.sources.logs.iter().zip(&shards.progress);
-        let Some((Source { definition, .. }, progress)) = all.find(|(log, _)| log.definition.shard == Some(shard))
-        else {
-            return Err(ViewError::invalid(format!("shard {shard} does not belong to the topic {}", self.topic)));
-        };
+        let index = self.index_of(&shards.sources, shard)?;
+        let (Source { definition, .. }, progress) = (&shards.sources.logs[index], &shards.progress[index]);
         let log_id = definition.client.log_id().await?;
         // Cursors that were made for another topic have no row for this shard, so the wait would never end.
         if !progress.is_known()
@@ -262,7 +277,8 @@ impl TopicView {
         let mut live = self.definition.connect().await?;
         *has_connected = true;
         if live.cursor(None).await?.is_none() {
-            live.create(shards.sources.new_cursors(&first_positions(&shards.sources).await?)?).await?;
+            let cursors = shards.sources.new_cursors(&first_positions(&shards.sources).await?)?;
+            self.definition.create(&mut *live, cursors).await?;
         }
         let stored = live.cursors().await?;
         shards.sources.positions(&stored)?;

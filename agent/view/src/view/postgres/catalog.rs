@@ -11,28 +11,42 @@ use tokio_postgres::error::SqlState;
 pub(super) const LOCK_CLASS: i32 = 0x7175_6f72;
 
 /// Lists the objects of a schema that can be moved and dropped by themselves. That excludes indexes, the sequences of
-/// columns, and the members of extensions. Routines come first, because their names mention types.
+/// columns, and the members of extensions. Routines and operators come first, because their names mention types.
 const OBJECTS: &str = "
     SELECT kind, name FROM (
-        SELECT 1 AS rank, 'pg_proc'::regclass AS catalog, oid, pronamespace AS schema, 'ROUTINE' AS kind,
+        SELECT 1 AS rank, tableoid AS catalog, oid, pronamespace AS schema, 'ROUTINE' AS kind,
             format('%I(%s)', proname, pg_get_function_identity_arguments(oid)) AS name
         FROM pg_proc
         UNION ALL
-        SELECT 2, 'pg_class'::regclass, oid, relnamespace,
+        SELECT 2, tableoid, oid, relnamespace,
             CASE relkind WHEN 'v' THEN 'VIEW' WHEN 'm' THEN 'MATERIALIZED VIEW' WHEN 'S' THEN 'SEQUENCE'
-                WHEN 'c' THEN 'TYPE' ELSE 'TABLE' END,
+                WHEN 'c' THEN 'TYPE' WHEN 'f' THEN 'FOREIGN TABLE' ELSE 'TABLE' END,
             quote_ident(relname)
-        FROM pg_class c WHERE relkind IN ('r', 'p', 'v', 'm', 'c') OR relkind = 'S' AND NOT EXISTS (
+        FROM pg_class c WHERE relkind IN ('r', 'p', 'v', 'm', 'c', 'f') OR relkind = 'S' AND NOT EXISTS (
             SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype IN ('a', 'i'))
         UNION ALL
-        SELECT 3, 'pg_type'::regclass, oid, typnamespace, 'TYPE', quote_ident(typname)
-        FROM pg_type WHERE typtype IN ('d', 'e')
+        SELECT 3, tableoid, oid, typnamespace, 'TYPE', quote_ident(typname)
+        FROM pg_type WHERE typtype IN ('d', 'e', 'r', 'm')
+        UNION ALL
+        SELECT 1, tableoid, oid, oprnamespace, 'OPERATOR',
+            format('%s (%s, %s)', oprname, coalesce(nullif(oprleft, 0)::regtype::text, 'NONE'), oprright::regtype)
+        FROM pg_operator
+        UNION ALL
+        SELECT 3, c.tableoid, c.oid, opcnamespace, 'OPERATOR CLASS', format('%I USING %I', opcname, amname)
+        FROM pg_opclass c JOIN pg_am m ON m.oid = opcmethod
+        UNION ALL
+        SELECT 3, f.tableoid, f.oid, opfnamespace, 'OPERATOR FAMILY', format('%I USING %I', opfname, amname)
+        FROM pg_opfamily f JOIN pg_am m ON m.oid = opfmethod
+        UNION ALL SELECT 3, tableoid, oid, collnamespace, 'COLLATION', quote_ident(collname) FROM pg_collation
+        UNION ALL SELECT 3, tableoid, oid, stxnamespace, 'STATISTICS', quote_ident(stxname) FROM pg_statistic_ext
+        UNION ALL SELECT 3, tableoid, oid, cfgnamespace, 'TEXT SEARCH CONFIGURATION', quote_ident(cfgname) FROM pg_ts_config
+        UNION ALL SELECT 3, tableoid, oid, dictnamespace, 'TEXT SEARCH DICTIONARY', quote_ident(dictname) FROM pg_ts_dict
     ) o
     WHERE schema = (SELECT oid FROM pg_namespace WHERE nspname = $1)
         AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = o.catalog AND objid = o.oid AND deptype = 'e')
     ORDER BY rank, name";
 
-/// A table, view, sequence, type or routine.
+/// A table, view, sequence, type, routine, or another member of a schema.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Object {
     /// The keyword for the object in `ALTER` and `DROP`.

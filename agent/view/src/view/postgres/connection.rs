@@ -1,7 +1,9 @@
 //! A connection to PostgreSQL that notices when it has died silently, and the transaction that closures get.
 
+use super::pooler::Pooling;
 use super::server::{IoTask, Server};
 use crate::view::database::Failure;
+use futures_util::future::try_join_all;
 use std::collections::HashMap;
 use std::ops::Deref;
 use std::pin::pin;
@@ -50,17 +52,20 @@ impl Transaction {
         Ok(statement)
     }
 
-    /// Returns whether a cached statement would have other types if it were prepared now, as after `ALTER TABLE`.
-    pub(super) async fn has_stale_statement(&self) -> Result<bool, Error> {
-        let cached = self.0.statements.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    /// Fails temporarily if a cached statement for which `is_used` holds would have other types if it were prepared now,
+    /// as after `ALTER TABLE`.
+    pub(super) async fn check_statements(&self, is_used: impl Fn(&str) -> bool) -> Result<(), Failure> {
+        let used: Vec<(String, Statement)> = {
+            let cached = self.0.statements.lock().unwrap_or_else(PoisonError::into_inner);
+            cached.iter().filter(|(sql, _)| is_used(sql)).map(|(sql, old)| (sql.clone(), old.clone())).collect()
+        };
+        let current = try_join_all(used.iter().map(|(sql, _)| self.prepare(sql))).await?;
         let results = |statement: &Statement| statement.columns().iter().map(|c| c.type_().oid()).collect::<Vec<_>>();
-        for (sql, old) in cached {
-            let new = self.prepare(&sql).await?;
-            if new.params() != old.params() || results(&new) != results(&old) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+        let is_same = used
+            .iter()
+            .zip(&current)
+            .all(|((_, old), new)| new.params() == old.params() && results(new) == results(old));
+        if is_same { Ok(()) } else { Err(Failure::temporary("the columns of a table have changed")) }
     }
 
     /// Returns another handle, for a closure.
@@ -88,6 +93,10 @@ pub(super) struct Connection {
     pub(super) schema: String,
     /// The `search_path` with which the session began.
     pub(super) search_path: String,
+    /// Whether a pooler lends the session to other clients between transactions.
+    pub(super) is_shared: bool,
+    /// The names and values of the settings that the view's transactions need.
+    settings: Vec<(&'static str, String)>,
     server: Server,
     /// The id of the server process.
     pid: i32,
@@ -96,25 +105,43 @@ pub(super) struct Connection {
 
 impl Connection {
     pub(super) async fn open(server: &Server, application: &str) -> Result<Self, Failure> {
-        // The position is reported to the cluster after the commit, so the commit must be durable.
         const SETUP: &str = "SELECT pg_backend_pid(), current_schema()::text, current_setting('search_path'), \
-            current_setting('server_encoding'), CASE current_setting('synchronous_commit') WHEN 'off' THEN \
-            set_config('synchronous_commit', 'on', false) END";
+            current_setting('server_encoding'), current_setting('synchronous_commit') = 'off'";
         let (client, io) = server.connect(application).await?;
+        let pooling = timeout(2 * server.timeout, server.pooling(&client)).await.map_err(|_| silent())??;
+        if pooling == Pooling::TransactionWithoutStatements {
+            return Err(needs_session("a view"));
+        }
         let row = timeout(server.timeout, client.query_one(SETUP, &[])).await.map_err(|_| silent())??;
+        // The position is reported to the cluster after the commit, so the commit must be durable.
+        let durable = row.try_get::<_, bool>(4)?.then(|| ("synchronous_commit", "on".into()));
         let encoding: &str = row.try_get(3)?;
         if encoding != "UTF8" {
             return Err(Failure::permanent(format!("the database has the encoding {encoding}, but a view needs UTF8")));
         }
         let schema: Option<String> = row.try_get(1)?;
-        Ok(Self {
+        let connection = Self {
             schema: schema.ok_or_else(|| Failure::permanent("no schema of the search_path exists; create one"))?,
             search_path: row.try_get(2)?,
             tx: Transaction(Arc::new(Session { client, statements: Mutex::default() })),
+            is_shared: pooling == Pooling::Transaction,
+            settings: server.session.iter().cloned().chain(durable).collect(),
             server: server.clone(),
             pid: row.try_get(0)?,
             _io: io,
-        })
+        };
+        if !connection.is_shared {
+            connection.watch(connection.configure()).await?;
+        }
+        Ok(connection)
+    }
+
+    /// Applies the view's settings to the session. If that is shared, they apply only to the open transaction.
+    pub(super) async fn configure(&self) -> Result<(), Failure> {
+        for (name, value) in &self.settings {
+            self.tx.execute("SELECT set_config($1, $2, $3)", &[name, value, &self.is_shared]).await?;
+        }
+        Ok(())
     }
 
     /// Runs `operation`, and fails it if the connection dies without being closed. A slow statement is not a failure.
@@ -164,6 +191,13 @@ impl Connection {
         let is_refusal = |failure: Failure| failure.cause.downcast_ref().and_then(Error::as_db_error).is_some();
         timeout(self.server.timeout, probe).await.is_ok_and(|result| result.unwrap_or_else(is_refusal))
     }
+}
+
+/// Returns the failure of `what` behind a pooler in transaction mode.
+pub(super) fn needs_session(what: &str) -> Failure {
+    Failure::permanent(format!(
+        "the connection pooler is in transaction mode, but {what} needs session mode or a direct connection"
+    ))
 }
 
 fn silent() -> Failure {

@@ -6,14 +6,16 @@ use crate::view::database::{Failure, quoted};
 use crate::view::error::BoxError;
 use crate::view::json;
 use crate::view::mapping::Rules;
-use crate::view::parameter::{Arguments, Value, unquote};
+use crate::view::parameter::{Arguments, Value, is_rounded, unquote};
+use crate::view::redirect::{Schemas, redirect};
+use crate::view::report::Warnings;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::SinkExt;
 use futures_util::future::maybe_done;
 use quorate_client::client::Item;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Write;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -39,7 +41,7 @@ type Applying = Pin<Box<dyn Future<Output = Result<(), BoxError>> + Send>>;
 #[derive(Clone)]
 pub(super) enum Effect {
     DefaultTable { has_shard: bool },
-    Mapping { schema: String, rules: Arc<Rules> },
+    Mapping { schema: String, rules: Arc<Rules>, warnings: Warnings },
     Handler { schema: String, apply: Arc<dyn Fn(Transaction, Vec<Item>) -> Applying + Send + Sync> },
 }
 
@@ -62,6 +64,20 @@ impl Effect {
         }
     }
 
+    /// Returns the effect for a replay. The statements of a closure stay as they are.
+    pub(super) fn redirected(&self, schemas: Schemas<'_>) -> Self {
+        let mut effect = self.clone();
+        if let Self::Mapping { schema, .. } | Self::Handler { schema, .. } = &mut effect {
+            *schema = redirect(schema, Some(schemas));
+        }
+        if let Self::Mapping { rules, .. } = &mut effect {
+            for statement in &mut Arc::make_mut(rules).statements {
+                statement.sql = redirect(&statement.sql, Some(schemas));
+            }
+        }
+        effect
+    }
+
     /// Prepares the statements of a mapping, which also validates them.
     pub(super) async fn prepare(&self, tx: &Transaction) -> Result<Vec<Statement>, Failure> {
         let mut prepared = Vec::new();
@@ -77,7 +93,9 @@ impl Effect {
         match self {
             _ if batch.is_empty() => Ok(()),
             Self::DefaultTable { has_shard } => copy(tx, name, *has_shard, &batch).await,
-            Self::Mapping { rules, .. } => execute(tx, rules, &self.prepare(tx).await?, &batch).await,
+            Self::Mapping { rules, warnings, .. } => {
+                execute(tx, rules, &self.prepare(tx).await?, &batch, warnings).await
+            }
             Self::Handler { apply, .. } => {
                 apply(tx.lend(), batch).await.map_err(classify)?;
                 if tx.is_lent() {
@@ -141,8 +159,14 @@ fn encode_row(item: &Item, has_shard: bool, rows: &mut BytesMut) {
 
 /// Runs a mapping's statements in order, without waiting for each response. The first failure in that order is
 /// returned, since later statements fail only because of it.
-async fn execute(tx: &Transaction, rules: &Rules, prepared: &[Statement], batch: &[Item]) -> Result<(), Failure> {
-    let mut pipeline = VecDeque::new();
+async fn execute(
+    tx: &Transaction,
+    rules: &Rules,
+    prepared: &[Statement],
+    batch: &[Item],
+    warnings: &Warnings,
+) -> Result<(), Failure> {
+    let (mut pipeline, mut used) = (VecDeque::new(), BTreeSet::new());
     let mut unbound = Ok(());
     for item in batch {
         let statements = match bind(rules, item) {
@@ -153,6 +177,15 @@ async fn execute(tx: &Transaction, rules: &Rules, prepared: &[Statement], batch:
             }
         };
         for (index, values) in statements {
+            used.insert(index);
+            if let Some((_, kind)) =
+                values.iter().zip(prepared[index].params()).find(|(value, kind)| changes(value, kind))
+            {
+                warnings.add("view_value_changed", || format!(
+                    "the type {kind} changes a value at offset {}, and may change later ones; numeric and timestamptz preserve digits and time zones",
+                    item.offset
+                ));
+            }
             let mut response = Box::pin(maybe_done(async move {
                 tx.execute_raw(&prepared[index], values).await.map_err(|error| Failure::from(error).at(item.offset))
             }));
@@ -171,7 +204,28 @@ async fn execute(tx: &Transaction, rules: &Rules, prepared: &[Statement], batch:
         response.as_mut().await;
         response.as_mut().take_output().transpose()?;
     }
-    unbound
+    unbound?;
+    // A statement from before an `ALTER TABLE` converts its values to the old type first, which can round them. The
+    // transaction has locked the tables by now, so they cannot change after this check.
+    tx.check_statements(|sql| used.iter().any(|index| rules.statements[*index].sql == sql)).await
+}
+
+/// Returns whether PostgreSQL would round `value` or drop its time zone, without an error, when it reads it as `kind`.
+fn changes(value: &Value<'_>, kind: &Type) -> bool {
+    let text = match value {
+        Value::Json(json) => json.trim_matches('"'),
+        Value::Text(text) => text.trim(),
+        Value::Null | Value::Integer(_) | Value::Bytes(_) => return false,
+    };
+    match *base_type(kind) {
+        Type::FLOAT4 => is_rounded::<f32>(text),
+        Type::FLOAT8 => is_rounded::<f64>(text),
+        Type::TIMESTAMP => {
+            let zone = text.split_once(':').and_then(|(_, time)| time.split_once(['+', '-']));
+            zone.is_some_and(|(_, zone)| zone.contains(|c| ('1'..='9').contains(&c)))
+        }
+        _ => false,
+    }
 }
 
 /// Returns the index and the values of each statement for a record.

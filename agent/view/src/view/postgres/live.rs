@@ -33,8 +33,10 @@ async fn diagnose(tx: &Transaction, failure: Failure) -> Failure {
     if failure.is_temporary || !is_from_driver || tx.is_lent() {
         return failure;
     }
-    if tx.batch_execute("ROLLBACK").await.is_ok() && tx.has_stale_statement().await.unwrap_or(false) {
-        return Failure::temporary("the columns of a table have changed");
+    if tx.batch_execute("ROLLBACK").await.is_ok()
+        && let Err(stale @ Failure { is_temporary: true, .. }) = tx.check_statements(|_| true).await
+    {
+        return stale;
     }
     failure
 }
@@ -64,6 +66,21 @@ impl Live for LiveTables {
                 connection.set_owned_objects(name, &objects).await?;
             }
             Ok(connection.tx.batch_execute(COMMIT).await?)
+        }))
+    }
+
+    fn rebind(&mut self, cursors: Vec<Cursor>, build: u64) -> Operation<'_, bool> {
+        let Self { connection, name, .. } = &*self;
+        Box::pin(connection.watch(async move {
+            let (tx, sql) = (&connection.tx, format!("UPDATE {} {}", connection.cursors(), Cursor::REBIND));
+            tx.batch_execute("BEGIN").await?;
+            for cursor in &cursors {
+                let (row, [offset, _, _, old]) = (Cursor::row(name, cursor.shard), cursor.numbers());
+                if tx.execute(&sql, &[&cursor.log_id, &build.cast_signed(), &row, &old, &offset]).await? != 1 {
+                    return Ok(tx.batch_execute("ROLLBACK").await.map(|()| false)?);
+                }
+            }
+            Ok(tx.batch_execute(COMMIT).await.map(|()| true)?)
         }))
     }
 
@@ -109,6 +126,9 @@ impl Live for LiveTables {
                 [&to.offset.cast_signed(), &to.number.cast_signed(), &row, &offset, &token, &build];
             // Both requests are sent at once, in this order.
             let ((), advanced) = try_join(tx.batch_execute("BEGIN"), tx.execute(&statement, &values)).await?;
+            if connection.is_shared {
+                connection.configure().await?;
+            }
             if advanced == 1
                 && let Err(failure) = effect.apply(tx, name, batch).await
             {

@@ -3,10 +3,14 @@
 mod catalog;
 mod connection;
 mod effect;
+mod files;
 mod live;
+mod pooler;
+mod privileges;
 mod retirement;
 mod scratch;
 mod server;
+mod settings;
 mod tls;
 mod url;
 
@@ -15,6 +19,7 @@ pub use connection::Transaction;
 use super::database::{Database, Driver, Live, Operation, Purpose, Scratch};
 use super::error::{BoxError, ViewError};
 use super::mapping::Mapping;
+use super::report::Warnings;
 use super::statement::Dialect;
 use effect::Effect;
 use live::LiveTables;
@@ -40,11 +45,12 @@ impl std::fmt::Debug for Postgres {
 impl Postgres {
     /// Parses a URL such as `postgres://app@db.internal/shop?sslmode=verify-full`, or the form `host=db user=app`.
     ///
-    /// As with libpq, `PGPASSWORD`, `PGSSLMODE` and similar variables supply what the URL omits. The tables are in the
-    /// first schema of the `search_path`.
+    /// As with libpq, a service file, variables such as `PGSSLMODE`, and `~/.pgpass` supply what the URL omits. A
+    /// variable that is not supported causes a [`Notice::Warning`](super::Notice::Warning). The tables are in the first
+    /// schema of the `search_path`.
     ///
     /// # Errors
-    /// Fails if the URL is invalid, or a certificate file cannot be read. The error never contains the password.
+    /// Fails if the URL is invalid or has an unsupported parameter, or if a certificate file cannot be read. The error never contains the password.
     pub fn new(url: &str) -> Result<Self, ViewError> {
         Ok(Self { server: Server::parse(url)?, effect: Effect::DefaultTable { has_shard: false } })
     }
@@ -62,7 +68,10 @@ impl Postgres {
     /// Fails if a statement has an unknown parameter or an unclosed quote, or controls transactions.
     pub fn mapping(self, mapping: &Mapping) -> Result<Self, ViewError> {
         let (schema, rules) = mapping.compile(Dialect::Postgres)?;
-        Ok(Self { effect: Effect::Mapping { schema, rules: Arc::new(rules) }, ..self })
+        Ok(Self {
+            effect: Effect::Mapping { schema, rules: Arc::new(rules), warnings: self.server.warnings.clone() },
+            ..self
+        })
     }
 
     /// Applies records with `apply`, which gets a transaction and a batch of whole appends. The statements in `schema`
@@ -92,6 +101,10 @@ impl From<Postgres> for Database {
 impl Driver for Postgres {
     fn has_default_table(&self) -> bool {
         matches!(self.effect, Effect::DefaultTable { .. })
+    }
+
+    fn warnings(&self) -> &Warnings {
+        &self.server.warnings
     }
 
     fn for_topic(&self) -> Database {

@@ -1,4 +1,4 @@
-//! Drops a view's live objects for a rebuild, and carries over or protects what administrators have added to them.
+//! Drops a view's live objects for a rebuild, carries over their owners, and protects what administrators have added.
 
 use super::catalog::Object;
 use super::connection::Connection;
@@ -18,7 +18,7 @@ const LOCK_WAIT_MAX: Duration = Duration::from_secs(3);
 const RETIRED: &str = "
     WITH retired AS (
         SELECT c.oid AS id, to_regclass(format('%I.%I', $3::text, relname))::oid AS successor,
-            format('%I.%I', nspname, relname) AS name, relname, relowner, relacl, relrowsecurity
+            format('%I.%I', nspname, relname) AS name, relname, relowner, relrowsecurity
         FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
         WHERE nspname = $1 AND quote_ident(relname) = ANY($2))";
 
@@ -36,20 +36,6 @@ const LOSSES: &str = "
     WHERE NOT EXISTS (SELECT FROM pg_publication_rel n WHERE n.prrelid = successor AND n.prpubid = p.oid)";
 
 const OWNERS: &str = "SELECT quote_ident(relname), relowner::regrole::text FROM retired ORDER BY id";
-
-/// Returns the statements that repeat the privileges on the relations and columns that have a successor.
-const GRANTS: &str = "
-    SELECT format('GRANT %s %s ON %s TO %s%s', privilege_type, columns, name,
-        CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END,
-        CASE WHEN is_grantable THEN ' WITH GRANT OPTION' END)
-    FROM (
-        SELECT name, relowner, '' AS columns, relacl AS acl FROM retired WHERE successor IS NOT NULL
-        UNION ALL
-        SELECT name, relowner, format('(%I)', a.attname), a.attacl
-        FROM retired JOIN pg_attribute a ON a.attrelid = id AND NOT a.attisdropped
-            JOIN pg_attribute n ON n.attrelid = successor AND n.attname = a.attname
-    ) targets, aclexplode(acl)
-    WHERE grantee <> relowner";
 
 /// The live objects that a rebuild replaces. All methods run in the transaction of the swap.
 pub(super) struct Retirement<'a> {
@@ -71,8 +57,8 @@ impl Retirement<'_> {
         Err(Failure::permanent(format!("the rebuild would drop {}", row.try_get::<_, &str>(0)?)))
     }
 
-    /// Returns the statements that give the objects `new` the old owners and privileges, once they are live.
-    pub(super) async fn settings(&self, new: &[Object]) -> Result<Vec<String>, Failure> {
+    /// Returns the statements that give the objects `new` the old owners, once they are live.
+    pub(super) async fn owners(&self, new: &[Object]) -> Result<Vec<String>, Failure> {
         let rows = self.query(OWNERS).await?;
         let owners = rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?)));
         let owners: Vec<(String, String)> = owners.collect::<Result<_, Error>>()?;
@@ -82,9 +68,6 @@ impl Retirement<'_> {
             if let Some((_, owner)) = owners.iter().find(|(old, _)| old == name).or(owners.first()) {
                 statements.push(format!("ALTER {kind} {schema}.{name} OWNER TO {owner}"));
             }
-        }
-        for row in self.query(GRANTS).await? {
-            statements.push(row.try_get(0)?);
         }
         Ok(statements)
     }
@@ -109,14 +92,14 @@ impl Retirement<'_> {
     }
 
     /// Drops live objects without `CASCADE`, which could remove objects of other users. Their dependencies on each other
-    /// are unknown, so it repeats the attempts while any succeeds.
+    /// are unknown, so it repeats the attempts while any succeeds. Some objects vanish with others.
     async fn try_drop(&self) -> Result<(), Failure> {
         let tx = &self.connection.tx;
         let qualified = |object: &Object| format!("{}.{}", quoted(&self.connection.schema), object.name);
         let (tables, others): (Vec<_>, Vec<_>) = self.old.iter().partition(|object| object.kind == "TABLE");
         // Tables can refer to each other, so one statement drops them all.
         let tables = tables.into_iter().map(qualified).reduce(|list, table| format!("{list}, {table}"));
-        let others = others.into_iter().map(|object| format!("{} {}", object.kind, qualified(object)));
+        let others = others.into_iter().map(|object| format!("{} IF EXISTS {}", object.kind, qualified(object)));
         let mut remaining: Vec<String> = tables.map(|list| format!("TABLE {list}")).into_iter().chain(others).collect();
         loop {
             let (count, mut first_error) = (remaining.len(), None);

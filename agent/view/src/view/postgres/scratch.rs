@@ -1,15 +1,17 @@
 //! Replays a view into a PostgreSQL schema of its own, and compares or swaps its tables with the live ones.
 //!
-//! The schema is first in the `search_path`, so the view's statements use it without being changed. Its session holds
+//! The schema is first in the `search_path` of each transaction, so the view's statements use it. Its session holds
 //! an advisory lock, which distinguishes it from a schema that an interrupted run has left behind.
 
 use super::catalog::{LOCK_CLASS, Object};
-use super::connection::{COMMIT, Connection};
+use super::connection::{COMMIT, Connection, needs_session};
 use super::effect::Effect;
+use super::privileges::{self, Privileges};
 use super::retirement::Retirement;
 use super::server::Server;
 use crate::view::cursor::Cursor;
-use crate::view::database::{Failure, Operation, Purpose, Scratch, quoted};
+use crate::view::database::{Failure, Operation, Purpose, Scratch, name_taken, quoted};
+use crate::view::redirect::Schemas;
 use crate::view::report::TableComparison;
 use quorate_client::client::Item;
 
@@ -62,9 +64,12 @@ impl ScratchTables {
         purpose: Purpose,
     ) -> Result<Self, Failure> {
         let connection = Connection::open(server, &format!("quorate replay {name}")).await?;
+        if connection.is_shared {
+            return Err(needs_session("a check or a rebuild"));
+        }
         let (schema, foreign) = connection.watch(reserve_schema(&connection)).await?;
-        let tables =
-            Self { connection, effect: effect.clone(), name: name.into(), purpose, schema, foreign, is_frozen: false };
+        let effect = effect.redirected(Schemas { live: &connection.schema, scratch: &schema });
+        let tables = Self { connection, effect, name: name.into(), purpose, schema, foreign, is_frozen: false };
         tables.connection.watch(tables.create_schema()).await?;
         Ok(tables)
     }
@@ -75,17 +80,22 @@ impl ScratchTables {
             self.connection.create_cursors().await?;
         }
         tx.batch_execute(&format!("BEGIN; CREATE SCHEMA {}", self.schema)).await?;
+        if self.purpose == Purpose::Rebuild {
+            let owned = self.connection.owned_objects(&self.name).await?;
+            privileges::copy_defaults(&self.connection, &self.schema, &owned).await?;
+        }
         self.set_search_path(true).await?;
         tx.batch_execute(&self.effect.schema(&self.name)).await?;
         self.effect.prepare(tx).await?;
         self.refuse_foreign_writes().await?;
-        Ok(tx.batch_execute(COMMIT).await?)
+        Ok(tx.batch_execute(if self.purpose == Purpose::Trial { "ROLLBACK" } else { COMMIT }).await?)
     }
 
+    /// Sets the `search_path` until the transaction ends.
     async fn set_search_path(&self, has_scratch: bool) -> Result<(), Failure> {
         let original = &self.connection.search_path;
         let path = if has_scratch { format!("{}, {original}", self.schema) } else { original.clone() };
-        self.connection.tx.execute("SELECT set_config('search_path', $1, false)", &[&path]).await?;
+        self.connection.tx.execute("SELECT set_config('search_path', $1, true)", &[&path]).await?;
         Ok(())
     }
 
@@ -98,7 +108,7 @@ impl ScratchTables {
         let Some(row) = tx.query_opt(&statement, &[&self.schema, &self.foreign]).await? else { return Ok(()) };
         Err(Failure::permanent(format!(
             "the replay would change {}; a view must create the tables that it writes, name them without a schema, \
-             and drop nothing",
+             and drop no others",
             row.try_get::<_, &str>(0)?
         )))
     }
@@ -134,14 +144,13 @@ impl ScratchTables {
         let new = connection.objects_in(schema).await?;
         self.set_search_path(false).await?;
         let old = connection.owned_objects(name).await?;
-        let existing = connection.objects_in(&connection.schema).await?;
-        if let Some(taken) = new.iter().find(|object| existing.contains(object) && !old.contains(object)) {
-            return Err(Failure::permanent(format!("{} exists, but this view did not create it", taken.name)));
-        }
         let retirement = Retirement { connection, scratch: schema, old: &old };
         retirement.refuse_losses().await?;
-        let settings = retirement.settings(&new).await?;
+        let (owners, privileges) = (retirement.owners(&new).await?, Privileges::read(connection).await?);
         retirement.drop_objects().await?;
+        if let Some(taken) = connection.objects_in(&connection.schema).await?.iter().find(|it| new.contains(it)) {
+            return Err(name_taken(&taken.name));
+        }
         self.set_search_path(true).await?;
         for Object { kind, name } in &new {
             tx.batch_execute(&format!("ALTER {kind} {schema}.{name} SET SCHEMA {}", quoted(&connection.schema)))
@@ -150,9 +159,8 @@ impl ScratchTables {
         for row in tx.query(MOVE_EXTENSIONS, &[schema, &connection.schema]).await? {
             tx.batch_execute(row.try_get(0)?).await?;
         }
-        for statement in settings {
-            tx.batch_execute(&statement).await?;
-        }
+        tx.batch_execute(&owners.join(";")).await?;
+        privileges.restore(connection).await?;
         tx.execute(&format!("DELETE FROM {} WHERE {}", connection.cursors(), Cursor::ALL_ROWS), &[name]).await?;
         if !connection.insert_cursors(name, cursors).await? {
             return Err(Failure::temporary("another process has created the view during the rebuild"));
@@ -194,6 +202,7 @@ impl Scratch for ScratchTables {
                 return this.effect.apply(tx, &this.name, batch).await;
             }
             tx.batch_execute("BEGIN").await?;
+            this.set_search_path(true).await?;
             this.effect.apply(tx, &this.name, batch).await?;
             this.refuse_foreign_writes().await?;
             Ok(tx.batch_execute(COMMIT).await?)
@@ -202,7 +211,7 @@ impl Scratch for ScratchTables {
 
     fn freeze(&mut self) -> Operation<'_, Vec<Cursor>> {
         self.is_frozen = true;
-        let Self { connection, name, purpose, .. } = &*self;
+        let this @ Self { connection, name, purpose, .. } = &*self;
         Box::pin(connection.watch(async move {
             if *purpose == Purpose::Check {
                 connection.tx.batch_execute("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
@@ -212,6 +221,7 @@ impl Scratch for ScratchTables {
                     format!("SELECT FROM {} WHERE {} ORDER BY name FOR UPDATE", connection.cursors(), Cursor::ALL_ROWS);
                 connection.tx.execute(&lock, &[name]).await?;
             }
+            this.set_search_path(true).await?;
             connection.all_cursors(name).await
         }))
     }

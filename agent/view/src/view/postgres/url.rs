@@ -5,45 +5,18 @@ use std::collections::BTreeMap;
 /// Settings by libpq's keywords.
 pub(super) type Settings = BTreeMap<String, String>;
 
-/// The settings that an environment variable can supply.
-const VARIABLES: [(&str, &str); 11] = [
-    ("host", "PGHOST"),
-    ("port", "PGPORT"),
-    ("user", "PGUSER"),
-    ("password", "PGPASSWORD"),
-    ("dbname", "PGDATABASE"),
-    ("options", "PGOPTIONS"),
-    ("connect_timeout", "PGCONNECT_TIMEOUT"),
-    ("sslmode", "PGSSLMODE"),
-    ("sslrootcert", "PGSSLROOTCERT"),
-    ("sslcert", "PGSSLCERT"),
-    ("sslkey", "PGSSLKEY"),
-];
 const FORMS: &str = "write postgres://USER@HOST:PORT/DATABASE, or host=HOST user=USER dbname=DATABASE";
 const ENCODING: &str = "percent-encode the characters @ / ? % in the user, the password and the parameters";
 
-/// Parses `text`, and adds the settings from the environment that it omits.
+/// Parses `text`. An empty value is the same as none.
 pub(super) fn parse(text: &str) -> Result<Settings, &'static str> {
     let text = text.trim();
     let mut settings = match text.strip_prefix("postgres://").or_else(|| text.strip_prefix("postgresql://")) {
         Some(url) => parse_url(url)?,
         None => parse_pairs(text).ok_or(FORMS)?,
     };
-    settings.retain(|key, value| !value.is_empty() && !is_implied(key, value));
-    for (key, variable) in VARIABLES {
-        if let Some(value) = std::env::var(variable).ok().filter(|value| !value.is_empty()) {
-            settings.entry(key.into()).or_insert(value);
-        }
-    }
+    settings.retain(|_, value| !value.is_empty());
     Ok(settings)
-}
-
-/// Returns whether the driver behaves as this setting of libpq asks, although it does not know the keyword.
-fn is_implied(key: &str, value: &str) -> bool {
-    matches!(
-        (key, &*value.to_ascii_lowercase()),
-        ("client_encoding", "utf8" | "utf-8") | ("gssencmode", "disable" | "prefer")
-    )
 }
 
 fn parse_url(url: &str) -> Result<Settings, &'static str> {

@@ -5,7 +5,8 @@ use crate::view::database::{Failure, quoted};
 use crate::view::error::BoxError;
 use crate::view::json;
 use crate::view::mapping::Rules;
-use crate::view::parameter::{Arguments, Value, timestamp, unquote};
+use crate::view::parameter::{Arguments, Value, is_rounded, timestamp, unquote};
+use crate::view::report::Warnings;
 use quorate_client::client::Item;
 use rusqlite::types::Assign;
 use rusqlite::{CachedStatement, Connection, ToSql};
@@ -20,7 +21,7 @@ type Apply = dyn Fn(&Connection, &[Item]) -> Result<(), BoxError> + Send + Sync;
 #[derive(Clone)]
 pub(super) enum Effect {
     DefaultTable { has_shard: bool },
-    Mapping { schema: String, rules: Arc<Rules> },
+    Mapping { schema: String, rules: Arc<Rules>, warnings: Warnings },
     Handler { schema: String, apply: Arc<Apply> },
 }
 
@@ -55,9 +56,11 @@ impl Effect {
         match self {
             _ if batch.is_empty() => Ok(()),
             Self::DefaultTable { has_shard } => insert(connection, name, *has_shard, batch),
-            Self::Mapping { rules, .. } => {
+            Self::Mapping { rules, warnings, .. } => {
                 let mut prepared = self.prepare(connection)?;
-                batch.iter().try_for_each(|item| execute(rules, &mut prepared, item).map_err(|e| e.at(item.offset)))
+                batch
+                    .iter()
+                    .try_for_each(|item| execute(rules, &mut prepared, item, warnings).map_err(|e| e.at(item.offset)))
             }
             Self::Handler { apply, .. } => apply(connection, batch).map_err(classify),
         }
@@ -113,12 +116,28 @@ fn insert_rows(
     Ok(())
 }
 
-fn execute(rules: &Rules, prepared: &mut [CachedStatement<'_>], item: &Item) -> Result<(), Failure> {
+fn execute(
+    rules: &Rules,
+    prepared: &mut [CachedStatement<'_>],
+    item: &Item,
+    warnings: &Warnings,
+) -> Result<(), Failure> {
     let mut arguments = Arguments::of(item);
     for index in rules.select(&item.stored.record)? {
         let statement = &mut prepared[index];
         for (position, parameter) in rules.statements[index].parameters.iter().enumerate() {
-            statement.raw_bind_parameter(position + 1, arguments.get(parameter)?)?;
+            let value = match arguments.get(parameter)? {
+                Value::Json(json) if json.parse::<i64>().is_err() && is_rounded::<f64>(json) => {
+                    warnings.add("view_value_changed", || format!(
+                        "a number at offset {} has more digits than SQLite's numbers, and is bound as text; a text column \
+                         preserves such numbers, but a numeric column or arithmetic rounds them",
+                        item.offset
+                    ));
+                    Value::Text(json.into())
+                }
+                value => value,
+            };
+            statement.raw_bind_parameter(position + 1, value)?;
         }
         // A statement may return rows, which are ignored.
         let mut rows = statement.raw_query();
@@ -139,7 +158,7 @@ impl ToSql for Value<'_> {
     }
 }
 
-/// Converts a JSON value as SQLite's `->>` does, except that a number that SQLite cannot hold stays text.
+/// Converts a JSON value as SQLite's `->>` does, except that an integer beyond 64 bits stays text.
 fn assign_json(json: &str, target: Assign) -> rusqlite::Result<()> {
     if let Some(content) = unquote(json) {
         return match str::from_utf8(&content) {
@@ -150,7 +169,7 @@ fn assign_json(json: &str, target: Assign) -> rusqlite::Result<()> {
     match (json, json.parse::<i64>(), json.parse::<f64>()) {
         ("true" | "false", ..) => target.assign_int((json == "true").into()),
         (_, Ok(integer), _) => target.assign_int(integer),
-        (_, _, Ok(real)) if real.is_finite() && json.contains(['.', 'e', 'E']) => target.assign_real(real),
+        (_, _, Ok(real)) if json.contains(['.', 'e', 'E']) => target.assign_real(real),
         _ => target.assign_transient_text(json),
     }
 }

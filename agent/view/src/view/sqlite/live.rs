@@ -92,6 +92,21 @@ impl Live for LiveTables {
         })
     }
 
+    fn rebind(&mut self, cursors: Vec<Cursor>, build: u64) -> Operation<'_, bool> {
+        self.run(move |connection, _, name| {
+            file::configure(connection)?;
+            let (tx, sql) = (begin(connection)?, format!("UPDATE quorate_views {}", Cursor::REBIND));
+            for cursor in &cursors {
+                let (row, [offset, _, _, old]) = (Cursor::row(name, cursor.shard), cursor.numbers());
+                if tx.execute(&sql, params![cursor.log_id, build.cast_signed(), row, old, offset])? != 1 {
+                    return Ok(false);
+                }
+            }
+            tx.commit()?;
+            Ok(true)
+        })
+    }
+
     fn claim(&mut self, claim: Cursor) -> Operation<'_, ()> {
         self.run(move |connection, effect, name| {
             file::configure(connection)?;

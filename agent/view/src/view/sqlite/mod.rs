@@ -8,6 +8,7 @@ mod scratch;
 use super::database::{Database, Driver, Live, Operation, Purpose, Scratch};
 use super::error::{BoxError, ViewError};
 use super::mapping::Mapping;
+use super::report::Warnings;
 use super::statement::Dialect;
 use effect::Effect;
 use live::LiveTables;
@@ -23,6 +24,7 @@ use std::sync::Arc;
 pub struct Sqlite {
     path: PathBuf,
     effect: Effect,
+    warnings: Warnings,
 }
 
 impl std::fmt::Debug for Sqlite {
@@ -35,7 +37,7 @@ impl Sqlite {
     /// Uses the file at `path`. The view creates it if necessary, and puts it into WAL mode, so that other connections
     /// can read while the view writes.
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self { path: path.into(), effect: Effect::DefaultTable { has_shard: false } }
+        Self { path: path.into(), effect: Effect::DefaultTable { has_shard: false }, warnings: Warnings::default() }
     }
 
     /// Applies records with the statements of `mapping`.
@@ -44,7 +46,7 @@ impl Sqlite {
     /// Fails if a statement has an unknown parameter or an unclosed quote, or controls transactions.
     pub fn mapping(self, mapping: &Mapping) -> Result<Self, ViewError> {
         let (schema, rules) = mapping.compile(Dialect::Sqlite)?;
-        Ok(Self { effect: Effect::Mapping { schema, rules: Arc::new(rules) }, ..self })
+        Ok(Self { effect: Effect::Mapping { schema, rules: Arc::new(rules), warnings: self.warnings.clone() }, ..self })
     }
 
     /// Applies records with `apply`, which gets a connection with an open transaction and a batch of whole appends. It
@@ -70,6 +72,10 @@ impl From<Sqlite> for Database {
 impl Driver for Sqlite {
     fn has_default_table(&self) -> bool {
         matches!(self.effect, Effect::DefaultTable { .. })
+    }
+
+    fn warnings(&self) -> &Warnings {
+        &self.warnings
     }
 
     fn for_topic(&self) -> Database {

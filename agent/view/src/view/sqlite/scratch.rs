@@ -6,7 +6,8 @@
 use super::effect::Effect;
 use super::file::{self, Blocking, Object};
 use crate::view::cursor::Cursor;
-use crate::view::database::{Failure, Operation, Purpose, Scratch, quoted};
+use crate::view::database::{Failure, Operation, Purpose, Scratch, name_taken, quoted};
+use crate::view::redirect::redirect;
 use crate::view::report::TableComparison;
 use quorate_client::client::Item;
 use rusqlite::{Connection, ErrorCode, InterruptHandle};
@@ -67,7 +68,7 @@ impl Replay {
         let scratch = file::open(Path::new(""))?;
         let encoded: String = path.as_os_str().as_encoded_bytes().iter().map(|byte| format!("%{byte:02x}")).collect();
         scratch.execute("ATTACH ?1 AS live", [format!("file:{encoded}?mode=ro")])?;
-        scratch.execute_batch(&effect.schema(&name)).map_err(|error| explain(error.into()))?;
+        scratch.execute_batch(&redirect(&effect.schema(&name), None)).map_err(|error| explain(error.into()))?;
         effect.prepare(&scratch)?;
         Ok(Self { scratch, writer, effect, name })
     }
@@ -137,7 +138,7 @@ impl Replay {
         }
         let (new, foreign) = (file::objects(&self.scratch)?, file::objects(writer)?);
         if let Some(taken) = new.iter().find(|object| foreign.contains(object)) {
-            return Err(Failure::permanent(format!("{} exists, but this view did not create it", taken.name)));
+            return Err(name_taken(&taken.name));
         }
         // A virtual table creates its shadow tables, which hold its content. Triggers must not see the copy.
         let explicit = self.tables(["table", "virtual"])?;
@@ -205,7 +206,7 @@ fn explain(failure: Failure) -> Failure {
         return failure;
     }
     let cause =
-        "the replay would change a live table; a view must create the tables that it writes, and drop nothing".into();
+        "the replay would change a live table; a view must create the tables that it writes, and drop no others".into();
     Failure { cause, ..failure }
 }
 
