@@ -6,6 +6,8 @@ RUN cargo install --path agent --locked --profile dist --root /built
 
 FROM debian:trixie-slim
 COPY --from=build /built/bin/quorate /usr/local/bin/
+# For HTTPS checks, and for views with sslmode=verify-full.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 RUN install -d -o 7373 -g 7373 -m 700 /var/lib/quorate
 # Numeric, so that Kubernetes can verify that the user is not root.
 USER 7373:7373

@@ -1,5 +1,5 @@
-# Three agents in Kubernetes. docs/deploy.md explains how to create their Secrets, upgrade them and replace a disk.
-# Edit the lines marked EDIT, then `kubectl apply -f kubernetes.yaml`.
+# Three agents in Kubernetes. Edit the lines marked EDIT. docs/deploy.md explains how to create the cluster and its Secret,
+# and how to grow, shrink and upgrade it.
 apiVersion: v1
 kind: Service
 metadata:
@@ -33,7 +33,7 @@ metadata:
 spec:
   serviceName: quorate
   replicas: 3
-  # The first pod is not ready until it has reached the others, so they must start in parallel.
+  # No pod is ready without a quorum, so after an outage they must start in parallel.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -56,7 +56,7 @@ spec:
               app.kubernetes.io/name: quorate
       securityContext:
         runAsNonRoot: true
-        # The group of the image's user: it may read the certificates and write to the volume.
+        # The group of the image's user: it may write to the volume.
         fsGroup: 7373
         # Otherwise the mode of every log file is changed whenever the pod starts.
         fsGroupChangePolicy: OnRootMismatch
@@ -67,10 +67,13 @@ spec:
           image: quorate # EDIT: where your image is
           args:
             - agent
-            - --certs=/etc/quorate/$(POD_NAME)
+            - --name=$(POD_NAME)
             - --data=/var/lib/quorate/data
-            - --expect=3
             - --join=quorate:7373
+          # Holds QUORATE_TOKEN, with which a pod that has an empty volume gets a certificate for a key of its own.
+          envFrom:
+            - secretRef:
+                name: quorate
           env:
             - name: POD_NAME
               valueFrom:
@@ -94,12 +97,13 @@ spec:
             timeoutSeconds: 30
             periodSeconds: 30
             failureThreshold: 4
-          # Passes if a quorum confirms that the agent has every acknowledged record. Only then does an upgrade restart the next pod.
+          # Passes if a quorum confirms that the agent has every acknowledged record, and the agent votes if it is needed.
+          # Only then does an upgrade or an eviction stop the next pod.
           # /readyz is not enough: it also passes while the agent lags. The Service lists unready pods, so clients can still reach them.
           readinessProbe:
             exec:
-              command: [quorate, tail, --offset=end, --read=linear, --timeout=5s]
-            timeoutSeconds: 10
+              command: [quorate, status, --ready, --timeout=5s]
+            timeoutSeconds: 15
             periodSeconds: 5
           # No limits: CPU throttling would make an agent lose elections.
           resources:
@@ -117,29 +121,10 @@ spec:
             # Commands in the pod find the agent through a file here.
             - name: tmp
               mountPath: /tmp
-            # Mount each Secret whole: a subPath mount would be empty after the Secret is renewed.
-            - name: quorate-0
-              mountPath: /etc/quorate/quorate-0
-            - name: quorate-1
-              mountPath: /etc/quorate/quorate-1
-            - name: quorate-2
-              mountPath: /etc/quorate/quorate-2
       volumes:
         - name: tmp
           emptyDir:
             medium: Memory
-        - name: quorate-0
-          secret:
-            secretName: quorate-0
-            defaultMode: 0440
-        - name: quorate-1
-          secret:
-            secretName: quorate-1
-            defaultMode: 0440
-        - name: quorate-2
-          secret:
-            secretName: quorate-2
-            defaultMode: 0440
   volumeClaimTemplates:
     - metadata:
         name: data

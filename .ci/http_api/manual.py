@@ -189,7 +189,7 @@ def check(program: str) -> None:
     for language, code in blocks("docs/http.md"):
         if language not in ("json", "text") and code not in tested:
             raise SystemExit(f"add a case to {__file__} for this block:\n{code}")
-    ways = ["README.md", "docs/http.md", "plain", "tls", "nginx"]
+    ways = ["docs/tutorial.md", "docs/http.md", "plain", "tls", "nginx"]
     runs = {way: subprocess.Popen([*UNSHARE, sys.executable, "-m", __name__, program, way]) for way in ways}
     if failed := [way for way, run in runs.items() if run.wait()]:
         raise SystemExit(f"the manual's blocks failed: {', '.join(failed)}")

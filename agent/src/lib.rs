@@ -9,7 +9,7 @@
 //!
 //! ```toml
 //! [dependencies]
-//! quorate = { version = "0.1", default-features = false, features = ["client"] }
+//! quorate = { path = "../quorate/agent", default-features = false, features = ["client"] }
 //! tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
 //! ```
 //!
@@ -57,7 +57,7 @@
 //! # Embedding an agent
 //!
 //! ```toml
-//! quorate = { version = "0.1", default-features = false, features = ["agent"] }
+//! quorate = { path = "../quorate/agent", default-features = false, features = ["agent"] }
 //! ```
 //!
 //! For examples and tests, [`Agent::dev`] starts a single-node cluster in a temporary directory:
@@ -103,7 +103,7 @@
 //! | let an embedded agent serve the HTTP API and the web console (includes the agent) | `gateway` |
 //! | keep tables in PostgreSQL or SQLite up to date with the log (includes the client) | `postgres`, `sqlite` |
 //! | use the agent's core without sockets, threads, clocks or files | `node` |
-//! | build the `quorate` binary | the default features, with `cargo install quorate` |
+//! | build the `quorate` binary | the default features, with `cargo install --path agent` |
 //!
 //! `sim` enables a cluster simulator for this crate's tests. `mutants` adds deliberate bugs that the simulator must
 //! catch.

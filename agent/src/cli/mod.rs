@@ -28,6 +28,7 @@ mod find;
 mod forget;
 mod generate;
 mod global;
+mod help;
 mod import;
 mod inherited;
 #[cfg(unix)]
@@ -106,11 +107,11 @@ use std::process::ExitCode;
 use tools::torture;
 use tools::{bench, demo};
 
-const AFTER_HELP: &str = "Flags have environment variables: --addr is QUORATE_ADDR, --log-format is QUORATE_LOG_FORMAT.
-These have none: --yes, --topic, --shard, --verify of backup, the flags of service, token, revoke and grant,
---type, --header and --correlation of tail, --key of export, --key-separator, and the flags of kv and lock
-except --store.
-Without --addr a command asks an agent that you run on this machine.
+const AFTER_HELP: &str = "Without --addr a command asks an agent that you run on this machine.
+
+Most flags have environment variables: --addr is QUORATE_ADDR, --log-format is QUORATE_LOG_FORMAT. These have none: \
+--yes, --topic, --shard, --resume, --key-separator, --verify of backup, --key of export, --type, --header and \
+--correlation of tail, the flags of service, token, revoke and grant, and those of kv and lock except --store.
 
 Exit codes:
    0 ok                     5 conflict                      10 refused for safety
@@ -123,7 +124,7 @@ Exit codes:
 /// An ordered, durable log replicated across a group of machines. Agents discover each other by gossip and authenticate
 /// with certificates.
 #[derive(Debug, Parser)]
-#[command(name = "quorate", version, after_help = AFTER_HELP, max_term_width = 110)]
+#[command(name = "quorate", version, after_help = AFTER_HELP)]
 struct Cli {
     #[command(flatten)]
     global: Global,
@@ -312,7 +313,7 @@ fn command() -> clap::Command {
             .mut_args(expand_if_path)
             .mut_subcommands(bind_environment)
     }
-    bind_environment(Cli::command())
+    help::in_groups(bind_environment(Cli::command()))
 }
 
 fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
@@ -402,7 +403,8 @@ fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
 
 /// Prints help and version text to stdout. Reports any other parse error as a usage error in the requested format.
 fn usage(args: &[OsString], error: clap::Error) -> ExitCode {
-    let error = printable_usage(error);
+    let mut error = printable_usage(error);
+    let hint = help::add_hint(&mut error, args);
     if !error.use_stderr() {
         let _ = error.print();
         return ExitCode::SUCCESS;
@@ -416,7 +418,7 @@ fn usage(args: &[OsString], error: clap::Error) -> ExitCode {
         let lines: Vec<&str> = text.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();
         let line = lines.join(" ").trim_start_matches("error: ").to_owned();
         let ui = Ui::new(if json { Format::Json } else { Format::Text });
-        let error = CliError::new(Exit::Usage, line, "see `quorate --help`");
+        let error = CliError::new(Exit::Usage, line, hint.unwrap_or("see `quorate --help`"));
         logging::finish(&ui, quorate_server::config::LogFormat::Json, Err(error))
             .map_or_else(|error| ui.fail(&error), |()| ExitCode::SUCCESS)
     } else if resembles_token(&error.to_string()) {

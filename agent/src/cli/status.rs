@@ -10,6 +10,7 @@ use super::output::{CliError, Exit, Ui};
 use super::target::OneLog;
 use super::{pins, shard_moves, switch};
 use clap::Args;
+use quorate_client::client::Status;
 use quorate_protocol::limits::printable;
 use quorate_server::json::status::Gathered;
 use screen::{Scope, screen};
@@ -27,6 +28,9 @@ pub(crate) struct StatusArgs {
     /// Exit with 9 if the main log or a shard has a problem
     #[arg(long, env = "QUORATE_CHECK", hide_env = true, value_parser = switch())]
     check: bool,
+    /// Fail unless the agent has every acknowledged record, and is a voter or is not needed as one; for readiness probes
+    #[arg(long, env = "QUORATE_READY", hide_env = true, value_parser = switch())]
+    ready: bool,
     #[command(flatten)]
     log: OneLog,
 }
@@ -34,6 +38,9 @@ pub(crate) struct StatusArgs {
 /// Prints the cluster status as reported by one agent.
 pub(crate) async fn run(global: &Global, args: &StatusArgs, ui: &Ui) -> Result<(), CliError> {
     let client = args.log.connect(global, ui).await?;
+    if args.ready {
+        client.barrier().await.map_err(|e| find::error(e, false))?;
+    }
     let gathered = Gathered::read(&client, global.timeout / 2).await.map_err(|e| find::error(e, false))?;
     let Gathered { status, level, held_by, keys, pins, shard, shards, notices } = &gathered;
     let shards = shards.as_ref().map_err(|error| find::error(error.clone(), false));
@@ -59,6 +66,10 @@ pub(crate) async fn run(global: &Global, args: &StatusArgs, ui: &Ui) -> Result<(
         }
     }
     client.close().await;
+    if args.ready && !is_voter_or_standby(status) {
+        let what = format!("{} is not a voter yet, and the cluster needs its vote", printable(&status.name));
+        return Err(CliError::new(Exit::Unhealthy, what, "`quorate autopilot state` shows why"));
+    }
     if args.check && !status.healthy {
         let why = match status.problems.as_slice() {
             [] => "the agent reports it".to_owned(),
@@ -72,16 +83,31 @@ pub(crate) async fn run(global: &Global, args: &StatusArgs, ui: &Ui) -> Result<(
     if args.check { shards.map(drop) } else { Ok(()) }
 }
 
+/// Returns whether the agent votes, or the voters are complete without it. An agent that has lost its disk is a new node:
+/// its predecessor first remains a voter under the same name, and then leaves an even number of voters.
+fn is_voter_or_standby(Status { raft, name, voters, .. }: &Status) -> bool {
+    matches!(&**raft, "voter" | "leader") || voters.len() >= 3 && voters.len() % 2 == 1 && !voters.contains(name)
+}
+
 #[cfg(test)]
 mod tests {
     use super::screen::describe_records;
     use super::*;
-    use quorate_client::client::Status;
     use quorate_protocol::api::{AppendStages, DiskHealth, DiskSpace, Latency, QueueLoad};
     use quorate_server::json::status::{ClusterState, object};
 
     fn screen(status: &Status) -> Vec<String> {
         super::screen(status, Some(4), None, Scope::Cluster(None))
+    }
+
+    #[test]
+    fn learner_is_ready_only_if_the_voters_are_complete_without_it() {
+        for (voters, is_ready) in [("b c d", true), ("b c d e f", true), ("a b c", false), ("b c", false), ("b", false)] {
+            let voters = voters.split(' ').map(Into::into).collect();
+            let learner = Status { raft: "learner".into(), voters, ..status() };
+            assert_eq!(is_voter_or_standby(&learner), is_ready, "{:?}", learner.voters);
+        }
+        assert!(is_voter_or_standby(&status()));
     }
 
     fn status() -> Status {

@@ -139,6 +139,27 @@ fn help_and_version_print_to_stdout() {
     let help = test_env.run(&["--help"]);
     assert_eq!((help.code, help.err.as_str()), (0, ""));
     assert!(help.out.contains("Exit codes") && help.out.contains("append"));
+    let groups: Vec<&str> = help.out.lines().filter_map(|line| line.strip_prefix("Commands: ")).collect();
+    assert_eq!(groups.join(", "), "cluster, records, keys and locks, services and events, access, maintenance, tools");
+}
+
+#[test]
+fn commands_of_other_programs_get_a_hint() {
+    let test_env = TestEnv::new();
+    for (args, hint) in [
+        (&["join", "10.0.0.1"][..], "agent --join"),
+        (&["force-leave", "n1"], "quorate forget"),
+        (&["info"], "quorate status"),
+        (&["keygen"], "agent --init"),
+        (&["--timeout", "1s", "put", "k", "v"], "kv put"),
+        (&["snapshot", "save"], "quorate backup"),
+    ] {
+        let output = test_env.run(args);
+        assert!(output.code == 2 && output.err.contains(hint) && !output.err.contains("similar"), "{}", output.err);
+        let json = test_env.run(&[&["--format", "json"], args].concat()).json_error();
+        assert!(json["error"]["hint"].as_str().unwrap().contains(hint), "{json}");
+    }
+    assert!(!test_env.run(&["topic", "info"]).err.contains("quorate status"));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use crate::harness::cluster::Cluster;
 use crate::outcomes::rows::{PROGRAMS, READS, WAVES, route};
+use crate::process::manual::subcommands;
 use std::collections::BTreeSet;
 
 fn calls() -> impl Iterator<Item = &'static str> {
@@ -11,10 +12,7 @@ fn calls() -> impl Iterator<Item = &'static str> {
 /// Returns the commands below `parent` that have no subcommands.
 fn commands(cluster: &Cluster, parent: &[&str]) -> Vec<String> {
     let help = cluster.run(&[parent, &["--help"]].concat());
-    let listed = help.ok().lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
-    let names = listed.filter(|line| !line.starts_with("   ")).filter_map(|line| line.split_whitespace().next());
-    let below: Vec<_> =
-        names.filter(|name| *name != "help").flat_map(|name| commands(cluster, &[parent, &[name]].concat())).collect();
+    let below: Vec<_> = subcommands(help.ok()).flat_map(|name| commands(cluster, &[parent, &[name]].concat())).collect();
     if below.is_empty() { vec![parent.join(" ")] } else { below }
 }
 

@@ -13,7 +13,7 @@ use saphyr::{LoadableYamlNode, Scalar, Yaml};
 use serde_json::Value;
 use std::fs::{self, File, Permissions};
 use std::net::Ipv4Addr;
-use std::os::unix::fs::{PermissionsExt, chown, symlink};
+use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
@@ -69,7 +69,6 @@ impl Image {
 /// A volume to mount into a container.
 enum Volume {
     Dir(PathBuf),
-    ReadOnly(PathBuf),
     Memory,
 }
 
@@ -128,15 +127,15 @@ impl Host {
 
     /// Returns the path to which the Dockerfile copies the binary.
     fn program(&self) -> PathBuf {
-        let mount_point = instruction("COPY").rsplit(' ').next().unwrap();
+        let mount_point = DOCKERFILE.lines().find_map(|line| line.split_once("/bin/quorate ")).unwrap().1;
         self.root().join(mount_point.strip_prefix('/').unwrap()).join("quorate")
     }
 
     /// Creates a volume as Docker does: a directory with the owner and mode that the image has at the mount point.
-    fn image_volume(&self) -> PathBuf {
+    fn image_volume(&self, machine: u32) -> PathBuf {
         let (made, dir) = instruction("RUN").rsplit_once(' ').unwrap();
         assert_eq!(instruction("VOLUME"), format!("[\"{dir}\"]"));
-        let volume = self.path("volume");
+        let volume = self.path(&format!("volume{machine}"));
         let made = Command::new("sh").args(["-c", &format!("{made} \"$0\"")]).arg(&volume).status().unwrap();
         assert!(made.success());
         volume
@@ -164,10 +163,6 @@ impl Host {
             fs::create_dir_all(root.join(mount_point.strip_prefix('/').unwrap())).unwrap();
             script += &match volume {
                 Volume::Dir(dir) => format!("mount --bind {} {root_path}{mount_point}\n", dir.display()),
-                Volume::ReadOnly(dir) => {
-                    let bound = format!("mount --bind {} {root_path}{mount_point}\n", dir.display());
-                    format!("{bound}mount -o remount,bind,ro {root_path}{mount_point}\n")
-                }
                 Volume::Memory => {
                     format!("mount -t tmpfs -o mode=3777,gid={} none {root_path}{mount_point}\n", self.image.gid)
                 }
@@ -268,48 +263,49 @@ fn block(prefix: &str) -> String {
     blocks(DEPLOY_DOC).find(|block| block.starts_with(prefix)).unwrap().replace("\\\n", "")
 }
 
-/// Runs the documented `docker run` command with a read-only root file system. The agent serves requests, passes its
-/// health check before there is a quorum, and exits cleanly.
+fn words(line: &str) -> Vec<String> {
+    line.split_whitespace().map(str::to_owned).collect()
+}
+
+/// Runs the documented `docker` commands on two machines, with a read-only root file system.
 #[test]
-fn documented_docker_run_command_works() {
+fn documented_docker_commands_work() {
     let Some(host) = Host::new() else { return };
     let block = block("docker build");
-    let run = block.lines().find_map(|line| line.strip_prefix("docker run ")).unwrap();
-    let mut words = run.split_whitespace();
-    let (mut volumes, mut is_read_only, certs) = (Vec::new(), false, host.path("certs"));
-    while let Some(word) = words.next() {
-        match word {
-            "--read-only" => is_read_only = true,
-            "--tmpfs" => volumes.push((words.next().unwrap(), Volume::Memory)),
-            "-v" => match words.next().unwrap().split_once(':').unwrap() {
-                (from, mount_point) if from.starts_with('/') => {
-                    volumes.push((mount_point.trim_end_matches(":ro"), Volume::ReadOnly(certs.clone())));
-                }
-                (_, mount_point) => volumes.push((mount_point, Volume::Dir(host.image_volume()))),
-            },
-            "-d" => {}
-            "quorate" => break,
-            _ => drop(words.next().unwrap()),
+    let (mut containers, mut token) = (Vec::new(), String::new());
+    for line in block.replace("$options", block.split('"').nth(1).unwrap()).lines() {
+        if let Some(command) = line.strip_prefix("docker exec agent ") {
+            token = host.exec(&containers[0], &words(&format!("{command} --timeout 60s"))).ok().trim().into();
         }
+        let Some(run) = line.strip_prefix("docker run ") else { continue };
+        let machine = u32::try_from(containers.len()).unwrap() + 1;
+        // The machines share their host name.
+        let (mut volumes, mut env) = (Vec::new(), vec![("QUORATE_NAME".into(), format!("n{machine}"))]);
+        let mut words = run.split_whitespace();
+        while let Some(word) = words.next() {
+            match word {
+                "--tmpfs" => volumes.push((words.next().unwrap(), Volume::Memory)),
+                "-v" => volumes.push((words.next().unwrap().split_once(':').unwrap().1, Volume::Dir(host.image_volume(machine)))),
+                "-e" => env.push((words.next().unwrap().into(), token.clone())),
+                "-d" | "--read-only" => {}
+                "quorate" => break,
+                _ => drop(words.next().unwrap()),
+            }
+        }
+        host.network.set_address(machine, Ipv4Addr::new(10, 73, 0, machine as u8));
+        containers.push(host.start(machine, "", env, &volumes, &words.map(str::to_owned).collect::<Vec<_>>()));
     }
-    assert!(is_read_only && volumes.len() == 3, "{run}");
-    let pki = host.path("pki");
-    for args in [&["init"][..], &["issue", "agent", "n1"]] {
-        CommandOutput::run(Command::new(PROGRAM).arg("certs").args(args).arg("--out").arg(&pki)).ok();
+    host.exec(&containers[1], &words("quorate members --wait alive=2,leader --timeout 60s")).ok();
+    for (machine, container) in (1..).zip(containers) {
+        host.exec(&container, &host.image.health).ok();
+        assert_eq!(host.stop(container), 0, "{}", host.log(machine));
+        assert!(!host.log(machine).contains(PERMISSIONS_WARNING), "{}", host.log(machine));
     }
-    fs::rename(pki.join("n1"), &certs).unwrap();
-    // Give the certificates to the container's user, as the documented commands do on the host.
-    for path in [certs.clone(), certs.join("key.pem")] {
-        chown(path, Some(host.image.uid), None).unwrap();
-    }
-    let args: Vec<String> = words.map(str::to_owned).collect();
-    host.network.set_address(1, Ipv4Addr::new(10, 73, 0, 1));
-    let container = host.start(1, "", Vec::new(), &volumes, &args);
-    host.exec(&container, &host.image.health).ok();
-    let status = ["quorate", "status", "--format", "json"].map(str::to_owned);
-    assert_eq!(host.exec(&container, &status).json()["state"], "forming");
-    assert_eq!(host.stop(container), 0, "{}", host.log(1));
-    assert!(!host.log(1).contains(PERMISSIONS_WARNING), "{}", host.log(1));
+}
+
+#[test]
+fn image_has_root_certificates_where_checks_look_for_them() {
+    assert!(DOCKERFILE.rsplit("\nFROM ").next().unwrap().contains("/ca-certificates.crt /etc/ssl/certs/\n"));
 }
 
 /// Parses the YAML documents of the Kubernetes manifest.
@@ -346,6 +342,8 @@ struct Pods {
     /// The IP address of each pod, by ordinal.
     addrs: Vec<Ipv4Addr>,
     running: Vec<Option<Container>>,
+    /// The variables in the Secret.
+    secret: Vec<(String, String)>,
 }
 
 impl Pods {
@@ -354,8 +352,7 @@ impl Pods {
         let set = of_kind("StatefulSet");
         let group = set["spec"]["template"]["spec"]["securityContext"]["fsGroup"].as_u64().unwrap();
         assert_eq!(group, u64::from(host.image.gid), "the group of the volumes is that of the image");
-        let running = (0..set["spec"]["replicas"].as_u64().unwrap()).map(|_| None).collect();
-        Some(Self { host, set, addrs: Vec::new(), running })
+        Some(Self { host, set, addrs: Vec::new(), running: Vec::new(), secret: Vec::new() })
     }
 
     fn pod(&self) -> &Value {
@@ -366,36 +363,64 @@ impl Pods {
         &self.pod()["containers"][0]
     }
 
-    /// Runs the documented commands that create the secrets, and lays out each secret volume as the kubelet does.
-    fn make_secrets(&self) {
-        let secrets = self.host.path("secrets");
-        fs::create_dir(&secrets).unwrap();
-        let script = format!(
-            "set -e\nkubectl() {{ case \"$1 $2 $3\" in 'create secret generic') cp -r \"${{5#--from-file=}}\" '{}'/$4;; esac; }}\n\
-             quorate() {{ '{PROGRAM}' \"$@\"; }}\nquorate certs init --out pki\n{}",
-            secrets.display(),
-            block("for n in 0 1 2")
-        );
-        CommandOutput::run(Command::new("bash").args(["-c", &script]).current_dir(self.host.home.path())).ok();
-        for volume in list(&self.pod()["volumes"]).iter().map(|volume| &volume["secret"]).filter(|v| v.is_object()) {
-            // Kubernetes reads this YAML number as octal, but our parser reads it as decimal.
-            let mode = u32::from_str_radix(&volume["defaultMode"].to_string(), 8).unwrap();
-            let dir = secrets.join(text(&volume["secretName"]));
-            let files = dir.join("..2026");
-            fs::create_dir(&files).unwrap();
-            symlink("..2026", dir.join("..data")).unwrap();
-            for name in ["ca.pem", "cert.pem", "key.pem"] {
-                fs::rename(dir.join(name), files.join(name)).unwrap();
-                symlink(Path::new("..data").join(name), dir.join(name)).unwrap();
-                chown(files.join(name), Some(0), Some(self.host.image.gid)).unwrap();
-                // With `fsGroup`, the group can always read the volume's files.
-                chmod(&files.join(name), mode | 0o440);
-            }
-            for (dir, mode) in [(&files, 0o2755), (&dir, 0o3777)] {
-                chown(dir, Some(0), Some(self.host.image.gid)).unwrap();
-                chmod(dir, mode);
+    /// Runs the documented block that starts with `prefix`, with this type in the place of `kubectl`.
+    fn follow(&mut self, prefix: &str) {
+        let (block, mut token) = (block(prefix), String::new());
+        let mut lines: Vec<String> = block.lines().map(str::to_owned).collect();
+        if let Some(values) = lines[0].strip_prefix("for n in ").map(|rest| words(rest.trim_end_matches("; do"))) {
+            let body = &lines[1..lines.len() - 1];
+            lines = values.iter().flat_map(|n| body.iter().map(move |line| line.replace("$n", n))).collect();
+        }
+        let set_variable = |pair: &str| pair.split_once('=').map(|(name, value)| (name.into(), value.into())).into_iter().collect();
+        let replicas = self.set["spec"]["replicas"].as_u64().unwrap() as usize;
+        for line in lines {
+            let line = line.replace("$token", &token).replace("token=$(", "").replace([')', '"'], "");
+            match line.split_whitespace().collect::<Vec<_>>()[..] {
+                ["kubectl", "create", "secret", "generic", "quorate", literal] => {
+                    self.secret = set_variable(literal.strip_prefix("--from-literal=").unwrap());
+                }
+                ["echo", pair, "|", "kubectl", "create", "secret", "generic", "quorate", _] => self.secret = set_variable(pair),
+                ["kubectl", "delete", "secret", "quorate"] => self.secret.clear(),
+                ["sed", "'s/replicas:", from, "1/'", ..] if from == format!("{replicas}/replicas:") => self.scale(1),
+                ["kubectl", "apply", "-f", "examples/kubernetes.yaml"] => self.scale(replicas),
+                ["kubectl", "scale", "statefulset", "quorate", flag] => {
+                    self.scale(flag.strip_prefix("--replicas=").unwrap().parse().unwrap());
+                }
+                ["kubectl", "rollout", "status", "statefulset", "quorate"] => self.wait_ready(),
+                ["kubectl", "wait", "--for=delete", _] => {}
+                ["kubectl", "exec", "quorate-0", "--", "quorate", ref words @ ..] => token = self.quorate(0, words).ok().trim().into(),
+                ["kubectl", "delete", "pvc", claim] => {
+                    fs::remove_dir_all(self.host.path(claim.strip_prefix("data-").unwrap())).unwrap();
+                }
+                _ => panic!("this test does not know the command {line}"),
             }
         }
+    }
+
+    /// Starts or stops pods, as a change of `replicas` does.
+    fn scale(&mut self, replicas: usize) {
+        while self.running.len() > replicas {
+            assert_eq!(self.host.stop(self.running.pop().unwrap().unwrap()), 0);
+        }
+        for n in self.running.len()..replicas {
+            self.running.push(None);
+            self.start(n);
+        }
+    }
+
+    /// Creates the documented cluster of three.
+    fn create() -> Option<Self> {
+        let mut pods = Self::new()?;
+        pods.assign_addresses([1, 2, 3, 4, 5]);
+        pods.follow("kubectl create");
+        pods.wait_for_voters(3);
+        assert_eq!(pods.quorate(1, &["append", "kept", "--id", "kept"]).ok(), "0\n");
+        Some(pods)
+    }
+
+    fn wait_for_voters(&self, count: usize) {
+        self.wait_ready();
+        self.quorate(0, &["members", "--wait", &format!("voters={count},alive={count}"), "--timeout", "60s"]).ok();
     }
 
     /// Returns a pod's persistent volume, initialised like a new ext4 file system after its first mount with `fsGroup`.
@@ -415,7 +440,7 @@ impl Pods {
     }
 
     /// Assigns pod N the IP address whose last octet is `last[N]`.
-    fn assign_addresses(&mut self, last: [u8; 3]) {
+    fn assign_addresses(&mut self, last: [u8; 5]) {
         self.addrs = last.map(|last| Ipv4Addr::new(10, 73, 0, last)).into();
         for (machine, addr) in (1..).zip(&self.addrs) {
             self.host.network.set_address(machine, *addr);
@@ -424,12 +449,14 @@ impl Pods {
 
     fn start(&mut self, n: usize) {
         let (name, container) = (self.name(n), self.container());
+        assert_eq!(container["envFrom"][0]["secretRef"]["name"], "quorate");
         let env: Vec<(String, String)> = list(&container["env"])
             .iter()
             .map(|variable| {
                 assert_eq!(variable["valueFrom"]["fieldRef"]["fieldPath"], "metadata.name");
                 (text(&variable["name"]).to_owned(), name.clone())
             })
+            .chain(self.secret.clone())
             .collect();
         let expand = |arg: &Value| {
             env.iter().fold(text(arg).to_owned(), |arg, (name, value)| arg.replace(&format!("$({name})"), value))
@@ -438,9 +465,6 @@ impl Pods {
         let source = |volume: &str| {
             let found = list(&self.pod()["volumes"]).iter().find(|known| known["name"] == volume);
             match found {
-                Some(known) if known["secret"].is_object() => {
-                    Volume::ReadOnly(self.host.path("secrets").join(text(&known["secret"]["secretName"])))
-                }
                 Some(known) if known["emptyDir"].is_object() => Volume::Memory,
                 _ => {
                     assert_eq!(self.set["spec"]["volumeClaimTemplates"][0]["metadata"]["name"], volume);
@@ -456,6 +480,7 @@ impl Pods {
         assert_eq!(service["spec"]["selector"], self.set["spec"]["template"]["metadata"]["labels"]);
         assert!(service["spec"]["clusterIP"] == "None" && service["spec"]["publishNotReadyAddresses"] == true);
         let name = text(&service["metadata"]["name"]);
+        // DNS is simulated by a file, which also lists the pods that a later step adds.
         let hosts: String = self.addrs.iter().map(|addr| format!("{addr} {name}\n")).collect();
         let machine = u32::try_from(n).unwrap() + 1;
         self.running[n] = Some(self.host.start(machine, &hosts, env, &volumes, &args));
@@ -483,23 +508,30 @@ impl Pods {
     }
 }
 
-/// Three pods discover each other through their service name in any start order, and again after they have swapped IP
-/// addresses. The Kubernetes probes distinguish an agent that is starting or hung from one that only lacks a quorum.
+#[test]
+fn kubernetes_cluster_grows_to_five_shrinks_to_three_and_replaces_a_disk() {
+    let Some(mut pods) = Pods::create() else { return };
+    pods.scale(5);
+    pods.wait_for_voters(5);
+    pods.follow("for n in 4 3");
+    pods.wait_for_voters(3);
+
+    // The pod that created the cluster loses its disk. It must not create another one, or be ready as a learner.
+    pods.running[0] = None;
+    fs::remove_dir_all(pods.host.path(&pods.name(0))).unwrap();
+    pods.start(0);
+    wait_until("the new pod is ready", || (pods.probe(0, "readinessProbe") == 0).then_some(()));
+    assert_ne!(pods.quorate(0, &["status", "--format", "json"]).json()["raft"], "learner");
+    pods.running[1] = None;
+    pods.quorate(0, &["append", "more", "--id", "more", "--timeout", "60s"]).ok();
+    assert!(pods.quorate(0, &["tail"]).ok().contains("  kept\n"));
+}
+
+/// Three pods discover each other through their service name after they have swapped IP addresses. The Kubernetes probes
+/// distinguish an agent that is starting or hung from one that only lacks a quorum.
 #[test]
 fn kubernetes_manifest_pods_form_one_cluster() {
-    let Some(mut pods) = Pods::new() else { return };
-    pods.make_secrets();
-    pods.assign_addresses([1, 2, 3]);
-
-    pods.start(0);
-    wait_until("the first pod has started", || (pods.probe(0, "startupProbe") == 0).then_some(()));
-    assert_eq!(pods.probe(0, "livenessProbe"), 0, "alone");
-    assert_ne!(pods.probe(0, "readinessProbe"), 0, "alone");
-    pods.start(1);
-    pods.start(2);
-    pods.wait_ready();
-    pods.quorate(0, &["members", "--wait", "voters=3", "--timeout", "50s"]).ok();
-    assert_eq!(pods.quorate(1, &["append", "kept"]).ok(), "0\n");
+    let Some(mut pods) = Pods::create() else { return };
 
     // The startup probe fails for a hung pod. A pod that only lacks a quorum still passes its liveness probe.
     pods.running[2].as_ref().unwrap().hang();
@@ -515,7 +547,7 @@ fn kubernetes_manifest_pods_form_one_cluster() {
     assert_eq!(pods.host.stop(last), 0);
     assert!(started.elapsed().as_secs() < grace);
 
-    pods.assign_addresses([2, 3, 1]);
+    pods.assign_addresses([2, 3, 1, 4, 5]);
     // A shared lock on the data directory keeps the agent from listening, which simulates a slow start.
     let lock = File::open(pods.persistent_volume(&pods.name(2)).join("data/LOCK")).unwrap();
     lock.lock_shared().unwrap();

@@ -63,9 +63,25 @@ fn manual_links_resolve_to_existing_pages_and_headings() {
     }
 }
 
+#[test]
+fn index_links_every_page() {
+    let index = fs::read_to_string(root().join("docs/README.md")).unwrap();
+    for page in pages().iter().filter_map(|(page, _)| page.strip_prefix("docs/")).filter(|page| *page != "README.md") {
+        assert!(index.contains(&format!("]({page})")), "{page}");
+    }
+}
+
 fn quorate(args: &[String]) -> String {
     let output = Command::new(QUORATE).args(args).output().unwrap();
     String::from_utf8(output.stdout).unwrap()
+}
+
+/// Returns the subcommands that a help text lists.
+pub(crate) fn subcommands(help: &str) -> impl Iterator<Item = &str> {
+    let lines = help.split("\n\n").filter(|section| section.starts_with("Commands:")).flat_map(str::lines);
+    // Skip the continuation lines of long descriptions, which are indented further.
+    let rows = lines.filter(|line| line.starts_with("  ") && !line.starts_with("   "));
+    rows.filter_map(|line| line.split_whitespace().next()).filter(|name| *name != "help")
 }
 
 /// Adds the subcommands and flags in the `--help` of `command` to the sets, recursively.
@@ -73,10 +89,7 @@ fn collect_help(command: &[String], commands: &mut BTreeSet<String>, flags: &mut
     let help = quorate(&[command, &["--help".to_owned()]].concat());
     let words = help.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
     flags.extend(words.filter(|word| word.starts_with("--")).map(str::to_owned));
-    let subcommands = help.split_once("Commands:\n").map_or("", |(_, rest)| rest.split("\n\n").next().unwrap());
-    // Skip the continuation lines of long descriptions, which are indented further.
-    let names = subcommands.lines().filter(|line| line.starts_with("  ") && !line.starts_with("   "));
-    for name in names.filter_map(|line| line.split_whitespace().next()).filter(|name| *name != "help") {
+    for name in subcommands(&help) {
         commands.insert(name.to_owned());
         collect_help(&[command, &[name.to_owned()]].concat(), commands, flags);
     }

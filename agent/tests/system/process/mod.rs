@@ -60,7 +60,7 @@ mod lock_command;
 mod lock_library;
 mod machines_backup;
 mod machines_commands;
-mod manual;
+pub(crate) mod manual;
 mod monitoring;
 mod mtu_black_hole;
 mod operate;

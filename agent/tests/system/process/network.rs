@@ -44,14 +44,14 @@ echo made
 exec sleep 86400
 "#;
 
-/// Script that creates three machines on one link. Machine N has only the address fe80::N, on the interface `eth0`.
+/// Script that creates five machines on one link. Machine N has only the address fe80::N, on the interface `eth0`.
 const SHARED_LINK_SCRIPT: &str = r#"
 set -e
 mount -t tmpfs none /run
 mkdir -p /run/netns
 ip link add br0 type bridge
 ip link set br0 up
-for n in 1 2 3; do
+for n in 1 2 3 4 5; do
     ip netns add m$n
     ip -n m$n link set lo up
     ip link add v$n type veth peer name eth0 netns m$n
@@ -64,7 +64,7 @@ echo made
 exec sleep 86400
 "#;
 
-/// Three simulated machines, each in its own network namespace.
+/// Simulated machines, each in its own network namespace.
 pub(crate) struct Network {
     holder: Child,
     as_root: bool,
@@ -76,7 +76,7 @@ impl Network {
         [true, false].into_iter().find_map(|as_root| Self::from_script(MESH_SCRIPT, as_root))
     }
 
-    /// Creates three machines on one shared link, with link-local addresses only. Returns `None` if the system does not
+    /// Creates five machines on one shared link, with link-local addresses only. Returns `None` if the system does not
     /// allow it.
     pub(crate) fn on_one_link() -> Option<Self> {
         [true, false].into_iter().find_map(|as_root| Self::from_script(SHARED_LINK_SCRIPT, as_root))

@@ -7,7 +7,6 @@
 use crate::harness::cluster::Cluster;
 use crate::harness::output::CommandOutput;
 use crate::process::manual::{blocks, pages, root};
-use rustix::process::geteuid;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
@@ -28,15 +27,18 @@ const BUILDS: BlockTest = Skipped("it builds the program");
 const THREE_MACHINES: BlockTest = Skipped("it needs three machines: `.ci/three-machines` has them");
 const RESTORED_CLUSTER: BlockTest = Skipped("it needs a cluster with topics: `topics/recovery.rs` runs it");
 const HTTP_CLIENTS: BlockTest = Skipped("`.ci/http` runs it, also over TLS and behind nginx");
+const SYSTEMD: BlockTest = Skipped("it needs systemd: `.ci/package-check` runs it in containers");
 const CONTAINERS: BlockTest =
     Skipped("it needs a container engine: `containers.rs` runs the image and the pods in namespaces");
 
 /// Every shell block of the manual: its page, its first words, and how it is tested.
 const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("README.md", "cargo install", BUILDS),
-    ("README.md", "quorate agent --dev &", NO_SETUP),
-    ("README.md", "quorate agent --dev --api", HTTP_CLIENTS),
-    ("README.md", "quorate agent --dev --name a", NO_SETUP),
+    ("README.md", "cargo run", BUILDS),
+    ("README.md", "# on 10.73.0.2\nquorate members", THREE_MACHINES),
+    ("README.md", "# on 10.73.0.2\nquorate token", THREE_MACHINES),
+    ("README.md", "# on 10.73.0.2\nquorate backup", THREE_MACHINES),
+    ("README.md", "# on 10.73.0.2\nquorate restore", THREE_MACHINES),
     ("README.md", "# on 10.73.0.1\nquorate agent", THREE_MACHINES),
     ("README.md", "# on 10.73.0.1\nquorate token", THREE_MACHINES),
     ("CONTRIBUTING.md", "cargo test", BUILDS),
@@ -65,15 +67,22 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
         "quorate export",
         Pasted { before: TOPIC_SETUP, after: "quorate tail --topic orders-24 --read linear | grep apples" },
     ),
+    ("docs/tutorial.md", "quorate agent --dev &", NO_SETUP),
+    ("docs/tutorial.md", "quorate agent --dev --api", HTTP_CLIENTS),
+    ("docs/tutorial.md", "quorate agent --dev --name a", NO_SETUP),
     ("docs/views.md", "quorate append", WITH_AGENT),
     ("docs/reliable-appends.md", "quorate append --id", WITH_AGENT),
     ("docs/deploy.md", "quorate certs init", NO_SETUP),
     ("docs/deploy.md", "# on 10.73.0.1", THREE_MACHINES),
     ("docs/deploy.md", "quorate --addr 10.73.0.2:7373", THREE_MACHINES),
     ("docs/deploy.md", "cluster=$(openssl", NO_SETUP),
-    ("docs/deploy.md", "join=", Pasted { before: SYSTEMD_SETUP, after: "quorate status | grep 10.73.0.2" }),
+    ("docs/deploy.md", "apt install", SYSTEMD),
+    ("docs/deploy.md", "tar ", SYSTEMD),
+    ("docs/deploy.md", "echo 'QUORATE_INIT", SYSTEMD),
+    ("docs/deploy.md", "echo 'QUORATE_JOIN", SYSTEMD),
     ("docs/deploy.md", "docker build", CONTAINERS),
-    ("docs/deploy.md", "for n in 0 1 2", CONTAINERS),
+    ("docs/deploy.md", "kubectl create", CONTAINERS),
+    ("docs/deploy.md", "for n in 4 3", CONTAINERS),
     ("docs/embedding.md", "quorate agent --dev", Pasted { before: "", after: "quorate append hello" }),
     ("docs/embedding.md", "cargo run", BUILDS),
     ("docs/events.md", "quorate event", WITH_AGENT),
@@ -169,24 +178,6 @@ ssh() {
     restarted+=$1
 }"#;
 
-/// Setup that simulates a built checkout on a disposable machine. Its fake `systemctl` runs the unit's command as the
-/// unit's user and returns once the agent listens.
-const SYSTEMD_SETUP: &str = r#"
-unset QUORATE_RUNTIME_DIR XDG_RUNTIME_DIR
-cp -a /etc etc; mkdir bin
-mount --bind etc /etc; mount --bind bin /usr/local/bin; mount -t tmpfs none /var/lib; mount -t tmpfs none /run
-mkdir -p target/release /etc/systemd/system
-ln -s "$(command -v quorate)" target/release/quorate
-cp -r "$ROOT/config.toml" "$ROOT/examples" .
-quorate certs init --out pki; quorate certs issue agent n1 --out pki
-systemctl() {
-    [ "$1" = enable ] || return 0
-    unit() { sed -n "s/^$1=//p" /etc/systemd/system/quorate.service; }
-    install -d -m "$(unit StateDirectoryMode)" -o "$(unit User)" -g "$(unit Group)" "/var/lib/$(unit StateDirectory)" "/run/$(unit RuntimeDirectory)"
-    (cd / && exec setpriv --reuid "$(unit User)" --regid "$(unit Group)" --clear-groups env -i $(unit ExecStart)) &
-    quorate status
-}"#;
-
 /// Returns an `unshare` command that runs a program in new network and mount namespaces.
 fn unshared(as_root: bool) -> Command {
     let mut command = Command::new("unshare");
@@ -258,7 +249,7 @@ fn every_shell_block_in_manual_runs_or_is_explicitly_skipped() {
             }
         };
         let missing = ["openssl", "jq"].into_iter().find(|tool| block.contains(&format!("{tool} ")) && !has(tool));
-        if let Some(missing) = missing.or((*before == SYSTEMD_SETUP && !geteuid().is_root()).then_some("root")) {
+        if let Some(missing) = missing {
             println!("{page}: not tried, because there is no {missing} here:\n{block}");
             continue;
         }

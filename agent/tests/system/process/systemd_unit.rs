@@ -37,30 +37,26 @@ fn systemd_unit_restarts_agent_except_on_config_error() {
     ] {
         assert_eq!(value(UNIT, key), expected, "{key}");
     }
-    let mounts: Vec<&str> = value(UNIT, "RequiresMountsFor").split(' ').collect();
-    let start: Vec<&str> = value(UNIT, "ExecStart").split(' ').collect();
-    for flag in ["--data", "--certs"] {
-        let path = start[start.iter().position(|word| *word == flag).unwrap() + 1];
-        assert!(mounts.iter().any(|mount| path.starts_with(mount)), "{flag} {path} is on no mount of {mounts:?}");
-    }
+    let data = value(UNIT, "Environment").strip_prefix("QUORATE_DATA=").unwrap();
+    assert!(value(UNIT, "RequiresMountsFor").split(' ').any(|mount| mount == data));
 }
 
 #[test]
 fn systemd_unit_command_starts_working_agent() {
     let mut cluster = Cluster::new();
-    let config = cluster.path("config.toml");
-    fs::write(&config, "bootstrap = true\nbind = \"127.0.0.1:0\"\n").unwrap();
-    let mut words = value(UNIT, "ExecStart").split(' ');
-    assert_eq!(words.next(), Some(PROGRAM));
-    let words: Vec<String> = words
-        .map(|word| match word {
-            "/etc/quorate/config.toml" => config.display().to_string(),
-            "/etc/quorate/certs" => cluster.certs("n1").display().to_string(),
-            "/var/lib/quorate" => cluster.data("n1").display().to_string(),
-            word => word.to_owned(),
-        })
-        .collect();
-    let command = cluster.command(&words.iter().map(String::as_str).collect::<Vec<_>>());
+    let settings = cluster.path("settings");
+    let line = format!("QUORATE_BOOTSTRAP=true QUORATE_BIND=127.0.0.1:0 QUORATE_CERTS={}", cluster.certs("n1").display());
+    fs::write(&settings, [include_str!("../../../../examples/quorate.default"), &line].concat()).unwrap();
+    let start = value(UNIT, "ExecStart").replace(PROGRAM, env!("CARGO_BIN_EXE_quorate"));
+    let mut command = Command::new("sh");
+    command.args(["-c", &format!("exec {}", start.replace("/etc/default/quorate", settings.to_str().unwrap()))]);
+    for (key, value) in cluster.command(&[]).get_envs() {
+        match value {
+            Some(value) => command.env(key, value),
+            None => command.env_remove(key),
+        };
+    }
+    command.env("QUORATE_DATA", cluster.data("n1"));
     cluster.spawn("n1", command).unwrap();
     cluster.wait_group(1, 0);
 }
