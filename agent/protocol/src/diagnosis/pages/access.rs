@@ -66,7 +66,7 @@ pub(in crate::diagnosis) const SigningKeyMissing: Page = Page {
 
 pub(in crate::diagnosis) const ForeignToken: Page = Page {
     meaning: "The agent was given a token to join one cluster, but its data directory already belongs to another, and it serves that one. Usually --init ran on this machine by mistake. Records that clients write here do not reach the token's cluster.",
-    detection: "The token in QUORATE_TOKEN or --token-file names another cluster than the agent's certificate. A token of the agent's own cluster is not reported, even if it has expired or a rotation has voided it.",
+    detection: "The token in QUORATE_TOKEN or --token-file names another cluster than the agent's certificate. A token of the agent's own cluster is not reported, even if it has expired or a rotation has voided it. A token from version 0.1.1 names only its authority, so it is checked only until the fifth rotation, or until a recovery or restore replaces the authority.",
     steps: &[
         "Find out which cluster the agent should be in: `quorate status` shows the cluster and the voters, on this machine and on the one that created the token.",
         "If the agent is in the right cluster, restart it without the token.",

@@ -46,11 +46,11 @@ pub(in crate::diagnosis) const ProcessStalled: Page = Page {
 };
 
 pub(in crate::diagnosis) const DiskFull: Page = Page {
-    meaning: "The disk has less free space than its reserve, so the agent accepts no more entries. It still votes and answers, and it hands leadership over. If no quorum of disks has space, the cluster refuses appends.",
-    detection: "The file system has less free space than the reserve (`disk_reserve_bytes`, but at most a tenth of the disk), or a write failed for lack of space.",
+    meaning: "The disk has less free space than its reserve, so the agent accepts no more entries. It still votes and answers, and it hands leadership over. If no quorum of disks has space, the cluster refuses appends. An agent with a full disk does not learn that it is drained.",
+    detection: "The file system has less free space than the reserve (`disk_reserve_bytes`, but at most a tenth of the disk), or a write failed for lack of space, at a quota or at a file-size limit. If a checkpoint is larger than 1 MiB, the agent adds its size to the reserve, and up to twice its size while the keys grow.",
     steps: &[
         "See what uses the space: `df -h DATA; du -xsh DATA`.",
-        "Free some space, or enlarge the file system. The agent then accepts entries again by itself.",
+        "Free some space, raise the quota or `ulimit -f`, or enlarge the file system. The agent then accepts entries again by itself.",
         "Give the data directory a file system of its own.",
     ],
     avoid: "Never delete files in DATA/log: they hold the records.",
@@ -68,7 +68,7 @@ pub(in crate::diagnosis) const DiskReadOnly: Page = Page {
 };
 
 pub(in crate::diagnosis) const DiskSlow: Page = Page {
-    meaning: "A record is acknowledged when the disks of a quorum hold it. So a disk that needs longer for a sync than an election timeout delays appends and failovers. Elections allow for syncs of up to 2 s by themselves.",
+    meaning: "A record is acknowledged when the disks of a quorum hold it. So a disk that needs longer for a sync than an election timeout delays appends and failovers. Elections allow for syncs of up to 2 s by themselves. A leader whose disk hangs, or is much slower than a majority of the others, transfers leadership, or steps down if there is no successor.",
     detection: "A write has waited for longer than an election timeout, or one sync in ten takes longer than the shortest election timeout.",
     steps: &[
         "See which programs use the disk: `iostat -x 1`.",
@@ -135,7 +135,7 @@ pub(in crate::diagnosis) const StateMissing: Page = Page {
     meaning: "This agent was offline for so long that the others have trimmed the records that it lacks, or its checkpoints are damaged. It has reset its log to start where theirs start now, and fetches the matching snapshot from another member. Until then it votes and stores records, but serves nothing and does not count as a standby learner.",
     detection: "The log of the agent does not begin with its first entry, and the agent has no checkpoint for it.",
     steps: &[
-        "Wait: this takes as long as copying the retained part of the log. `quorate status` shows the progress.",
+        "Wait: this takes as long as copying the retained part of the log. `quorate status` shows the progress. The agent frees no space until it has caught up, so its disk needs space for the records that are appended meanwhile.",
         "If it lasts, start the other voters: most of them have to confirm the state.",
     ],
     avoid: "Do not wipe its data directory: the transfer would start over.",

@@ -78,6 +78,8 @@ pub(in crate::diagnosis) const CertificateNotYetValid: Page = Page {
         "Compare the clocks: `date -u` on both machines.",
         "Correct the wrong clock, and keep it right with NTP.",
         "If both clocks are right, the machine that issued the certificate had a wrong clock. Correct it, and issue the certificate again.",
+        "With an own authority, correcting the clock is enough: an agent replaces its certificate after a minute, and a command replaces that of a client. A token keeps the expiry that the wrong clock gave it, and a client that renewed twice under a clock that was behind may need a new token.",
+        "If --init ran while the clock was more than a day ahead, the authority itself is not valid yet. Wait until it is, or create the cluster again.",
     ],
     avoid: "Do not issue certificates on a machine whose clock you have not checked.",
 };
