@@ -103,7 +103,7 @@ impl ApiCertificate {
         own_authority_cluster(X509Certificate::from_der(&self.leaf).ok()?.1.issuer())
     }
 
-    /// Returns whether the authority with this DER-encoded certificate has signed it.
+    /// Returns whether this certificate was signed by the authority whose DER-encoded certificate is `authority`.
     pub fn is_signed_by(&self, authority: &[u8]) -> bool {
         let parsed = X509Certificate::from_der(&self.leaf).ok().zip(X509Certificate::from_der(authority).ok());
         parsed.is_some_and(|((_, leaf), (_, authority))| leaf.verify_signature(Some(authority.public_key())).is_ok())

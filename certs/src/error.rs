@@ -144,12 +144,12 @@ pub enum CertsError {
     },
     /// A certificate signing request is invalid.
     SigningRequest {
-        /// The reason why it is invalid.
+        /// The reason why the signing request is invalid.
         why: &'static str,
     },
     /// A key and a certificate do not form a cluster's own authority.
     SigningKey {
-        /// The reason why they do not.
+        /// The reason why the key and the certificate do not form a cluster's own authority.
         why: &'static str,
     },
     /// A cryptographic operation failed.

@@ -272,7 +272,8 @@ impl Identity {
         Some(ExpiryWarning { subject: self.subject().clone(), authority, not_after, now, principal, is_renewable })
     }
 
-    /// Returns a warning if OpenSSL would refuse the chain for TLS. An agent does not create a data directory with it.
+    /// Returns a warning if OpenSSL would refuse the chain for TLS. An agent does not create a data directory with such
+    /// a chain.
     pub fn tls_objection(&self) -> Option<String> {
         let owner = &self.principal;
         self.objection.map(|why| format!("other TLS libraries refuse the certificate of {owner} ({why})"))

@@ -1,5 +1,5 @@
-//! Certificates for the agents and clients of a [Quorate](https://docs.rs/quorate) cluster: the cluster's certificate
-//! authority (CA), identities on disk, and the rustls configurations for both sides of a connection.
+//! Certificates for the agents and clients of a Quorate cluster: the cluster's certificate authority (CA), identities
+//! on disk, and the rustls configurations for both sides of a connection.
 //!
 //! ```
 //! use quorate_certs::{AgentName, Authority, ClusterId, Date, Identity, Role, Subject, Validity};

@@ -88,7 +88,8 @@ impl OwnAuthority {
         self.sign_params(&leaf_params(principal, validity)?, key)
     }
 
-    /// Signs a certificate for `key` with which the HTTP API can be served. It too should be presented with the links.
+    /// Signs a certificate for `key` with which the HTTP API can be served. The server should present it with the last
+    /// four links between the authority's generations, newest first.
     pub fn sign_for_api(
         &self,
         key: &PublicKey,

@@ -28,10 +28,10 @@ pub enum PrincipalError {
     /// The name of the client or of its team is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// The team is `quorate`.
+    /// The team has the reserved name `quorate`.
     #[error("the team name `{RESERVED_TEAM}` is reserved")]
     ReservedTeam,
-    /// The role is `admin`.
+    /// The role is `admin`, but a team's member can have only the role `read` or `append`.
     #[error("a team's member can have only the role read or append")]
     TeamRole,
 }

@@ -41,7 +41,7 @@
 //! # Ok(()) }
 //! ```
 //!
-//! For a complete agent that includes the I/O, see the [quorate](https://docs.rs/quorate) crate.
+//! For a complete agent that includes the I/O, see the `quorate` crate.
 //!
 //! This crate uses no sockets, clock, entropy or logging, and is independent of Raft. Time and random seeds are
 //! arguments and maps are ordered, so the same inputs and seed produce the same outputs.

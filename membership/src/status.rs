@@ -83,7 +83,7 @@ pub struct Loads {
     pub records: Load,
     /// The stored tags of all members. `depth` is the number of members whose tags are being fetched.
     pub tags: Load,
-    /// The part of `tags` that belongs to members that never authenticated.
+    /// The stored tags of the members that never authenticated.
     pub tags_unproven: Load,
 }
 
@@ -141,7 +141,7 @@ pub struct Status {
     pub queue: Queue,
     /// Size of all members' stored tags in bytes. At most 64 MiB.
     pub tag_bytes: usize,
-    /// The part of `tag_bytes` that belongs to members that never authenticated. At most 16 MiB in total, and at most 4
+    /// Size in bytes of the stored tags of the members that never authenticated. At most 16 MiB in total, and at most 4
     /// MiB for the members that this node learned of from any one peer.
     pub tag_bytes_unproven: usize,
     /// Number of members whose tags are being fetched.

@@ -206,7 +206,7 @@ pub enum Input {
     Learned {
         /// The index of the repaired entry.
         index: LogIndex,
-        /// The configuration in that entry.
+        /// The configuration in the repaired entry.
         configuration: Configuration,
     },
     /// Reports the actual terms of repaired entries. The entries were unreadable at startup, so recovery may have

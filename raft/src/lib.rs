@@ -51,7 +51,7 @@
 //! ```
 //!
 //! `examples/three_cores.rs` in the repository extends this to three members, a network and a crash. For a ready-made
-//! replicated log, see the [quorate](https://docs.rs/quorate) crate.
+//! replicated log, see the `quorate` crate.
 //!
 //! | feature | provides |
 //! |---|---|

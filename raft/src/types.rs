@@ -97,7 +97,7 @@ impl fmt::Display for NodeId {
 pub struct Position {
     /// The index of the entry.
     pub index: LogIndex,
-    /// The term of the entry at that index.
+    /// The term of the entry.
     pub term: Term,
 }
 

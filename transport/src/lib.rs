@@ -48,7 +48,7 @@
 //! # }
 //! ```
 //!
-//! For a replicated log built on this transport, see the [quorate](https://docs.rs/quorate) crate.
+//! For a replicated log built on this transport, see the `quorate` crate.
 //!
 //! # Overview
 //!

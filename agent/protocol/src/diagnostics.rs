@@ -229,7 +229,7 @@ pub struct MemberDiagnostics {
     /// The gossip state: `alive`, `suspect`, `leaving`, `left`, `failed`, or `unseen` if gossip has never reported the
     /// member.
     pub state: String,
-    /// The time for which the member has been in this state, in milliseconds.
+    /// The time for which the member has been in its current gossip state, in milliseconds.
     pub since_ms: u64,
     /// Whether this agent has had a connection to the member since this agent started.
     pub proven: bool,

@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// The maximum length of a key, in bytes.
+/// The maximum length of the key of a fact (a gossiped key-value pair), in bytes.
 pub const KEY_BYTES_MAX: usize = 128;
-/// The maximum length of a value, in bytes.
+/// The maximum length of the value of a fact (a gossiped key-value pair), in bytes.
 pub const VALUE_BYTES_MAX: usize = 64 << 10;
 /// The maximum total size of all gossiped key-value facts, in bytes. Every agent stores all of them.
 pub const FACTS_BYTES_MAX: usize = 4 << 20;

@@ -283,15 +283,16 @@ pub struct ReplicaProblem {
 /// The kinds of [`ReplicaProblem`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaProblemKind {
-    /// The agent has created the folder before, but it is gone or does not open. The agent takes no part in the shard.
+    /// The agent has created the replica's folder before, but it is gone or does not open. The agent takes no part in
+    /// the shard.
     Lost,
-    /// The folder could not be created or deleted. The agent tries again.
+    /// The replica's folder could not be created or deleted. The agent tries again.
     Disk,
     /// The agent has a folder that is not in the catalog. It is neither opened nor deleted.
     UnknownFolder,
-    /// `recover` or `restore` has made the folder, and the catalog has neither adopted nor declined it.
+    /// `recover` or `restore` has made a folder for the replica, and the catalog has neither adopted nor declined it.
     Offered,
-    /// The folder was renamed, because its log was replaced or declined.
+    /// The replica's folder was renamed, because its log was replaced or declined.
     SetAside,
 }
 

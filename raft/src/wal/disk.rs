@@ -93,7 +93,7 @@ pub trait File: Send + Sync {
     /// Makes the contents and all metadata durable (`fsync`).
     ///
     /// # Errors
-    /// The same as for [`sync_data`](Self::sync_data).
+    /// Any I/O error. An unknown part of the written data is then permanently lost, even if a second call succeeds.
     fn sync_all(&self) -> io::Result<()>;
 
     /// Returns the file length in bytes.

@@ -148,7 +148,8 @@ impl Reader {
     /// concurrent truncation.
     ///
     /// # Errors
-    /// The same as for [`read`](Self::read).
+    /// `Error::Trimmed` if `from` is before the first entry, `Error::Corrupt` with the file and offset of the damage,
+    /// or an I/O error.
     pub fn each(
         &self,
         from: LogIndex,
@@ -198,7 +199,8 @@ impl Reader {
     /// Returns the header of the entry at `index`, or `None` if there is no such entry.
     ///
     /// # Errors
-    /// The same as for [`read`](Self::read), except that an index before the first entry returns `None`.
+    /// `Error::Corrupt` with the file and offset of the damage, or an I/O error. An index before the first entry is not
+    /// an error, and returns `None`.
     pub fn header(&self, index: LogIndex) -> Result<Option<EntryHeader>, Error> {
         if index < self.first_index() {
             return Ok(None);

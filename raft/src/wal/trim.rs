@@ -45,7 +45,7 @@ impl Outdated {
     /// continue while `should_continue` returns `true`. That callback may block to pace the work.
     ///
     /// # Errors
-    /// The same as for [`remove_next`](Self::remove_next).
+    /// Any I/O error. The next startup then deletes the file.
     pub fn remove_next_slowly(&mut self, step: u64, mut should_continue: impl FnMut() -> bool) -> Result<bool, Error> {
         let Some(name) = self.names.pop_front() else { return Ok(false) };
         let file = self.disk.open(&name).ok();

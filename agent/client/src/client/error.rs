@@ -92,7 +92,7 @@ pub enum ClientError {
     LockLost {
         /// The lock's name.
         name: String,
-        /// The cause.
+        /// The reason why the lock is lost, or is about to be lost.
         why: String,
     },
 }

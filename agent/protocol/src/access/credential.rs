@@ -14,7 +14,7 @@ const RESERVED_TEAMS: [&str; 2] = ["quorate", "view"];
 pub struct CredentialId(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
 impl CredentialId {
-    /// Returns the bytes that are displayed.
+    /// Returns the first 8 bytes of the id, which `Display` prints in hexadecimal.
     #[must_use]
     pub fn short(&self) -> [u8; 8] {
         std::array::from_fn(|at| self.0[at])
@@ -142,15 +142,15 @@ pub enum CredentialKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum CredentialState {
-    /// It can be used.
+    /// The credential can be used.
     Active,
     /// The key has a successor. It can be used until it expires.
     Renewed,
     /// The join token has no uses left.
     Used,
-    /// It has expired.
+    /// The credential has expired.
     Expired,
-    /// It was revoked.
+    /// The credential was revoked.
     Revoked,
 }
 
@@ -170,7 +170,8 @@ pub struct CredentialInfo {
     pub state: CredentialState,
     /// The last second of validity, in Unix time. `None` for [`CredentialKind::Name`].
     pub expires: Option<i64>,
-    /// The name that created it or, if it is revoked, that revoked it. A key inherits this from its join token.
+    /// The name that created the credential or, if the credential is revoked, that revoked it. A key inherits this from
+    /// its join token.
     pub by: String,
     /// Whether a second renewal of the key was attempted, which suggests that it was copied.
     pub is_reused: bool,

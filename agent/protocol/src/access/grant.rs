@@ -59,13 +59,13 @@ impl Resource {
 pub struct Grant {
     /// The team.
     pub team: String,
-    /// The kind of names.
+    /// The kind of names that the grant applies to.
     pub resource: Resource,
     /// The store, for [`Resource::Key`]. Otherwise empty.
     pub store: String,
-    /// The right.
+    /// What the grant allows the team to do.
     pub right: Right,
-    /// The prefix, which is compared as bytes. An empty prefix matches all names.
+    /// The prefix of the names that the grant applies to. It is compared as bytes. An empty prefix matches all names.
     pub prefix: String,
 }
 

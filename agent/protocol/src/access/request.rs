@@ -177,14 +177,14 @@ pub struct ListPage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct AuthorityInfo {
-    /// Starts at 1, and rises with each rotation.
+    /// The authority's generation number, which starts at 1 and rises with each rotation.
     pub generation: u32,
     /// The self-signed certificate, in DER.
     #[serde(with = "serde_bytes")]
     pub certificate: Vec<u8>,
     /// The names of the agents that have or had the signing key, sorted.
     pub holders: Vec<String>,
-    /// The holders that are no longer members.
+    /// The agents that have or had the signing key and are no longer members.
     pub departed_holders: Vec<String>,
     /// Whether the previous generation has signed this one. If not, clients with an older `ca.pem` must log in again.
     pub is_linked: bool,
@@ -202,7 +202,8 @@ pub struct Revoked {
     pub silent: Vec<String>,
     /// Whether the authority was rotated, because the revoked agent held the signing key.
     pub rotated: bool,
-    /// Whether that rotation is still pending. It continues by itself.
+    /// Whether the authority must still be rotated, because the revoked agent held the signing key. The rotation
+    /// continues automatically.
     pub is_rotation_due: bool,
     /// The credentials that the revoked name created, or the revoked credential was exchanged for or renewed from, and
     /// that remain valid. At most 1,000 are listed.

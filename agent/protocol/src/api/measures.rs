@@ -150,9 +150,9 @@ pub struct Latency {
     pub count: u64,
     /// The median latency, in microseconds.
     pub p50_us: u64,
-    /// The 90th percentile.
+    /// The 90th percentile of the latency, in microseconds.
     pub p90_us: u64,
-    /// The 99th percentile.
+    /// The 99th percentile of the latency, in microseconds.
     pub p99_us: u64,
     /// The highest latency, in microseconds.
     pub max_us: u64,

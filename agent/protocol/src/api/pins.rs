@@ -13,7 +13,7 @@ pub const MACHINES_MAX: usize = 1024;
 /// The maximum number of named pins in a log.
 pub const PINS_MAX: usize = 1024;
 
-/// The suffixes of a machine's three streams.
+/// The suffix that follows a state machine's name in the name of its stream of commands.
 pub const COMMANDS: &str = "/commands";
 #[doc(hidden)]
 pub const EVENTS: &str = "/events";
@@ -55,8 +55,8 @@ pub struct MachineInfo {
     /// Replicas do not report differences from the events and snapshots before this offset, and skip the commands and
     /// activations before it at which they would stop.
     pub accepted_before: u64,
-    /// The last replica that its program has stopped, until another one passes that offset. It is `None` while there is
-    /// a divergence.
+    /// The latest report of a replica whose program cannot continue. It is cleared when a replica passes the offset in
+    /// the report, and is `None` while there is a divergence.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stopped: Option<StoppedReplica>,
 }
@@ -71,7 +71,7 @@ pub struct SnapshotInfo {
     pub resume: u64,
     /// The number of the last command that the snapshot includes.
     pub commands: u64,
-    /// The total size of all commands up to that one, in bytes.
+    /// The total size of all commands up to the last one that the snapshot includes, in bytes.
     pub command_bytes: u64,
     /// The version of the machine that was active.
     pub version: u32,
@@ -83,7 +83,7 @@ pub struct SnapshotInfo {
     pub output_hash: u64,
     /// The offset of the snapshot's last record.
     pub offset: u64,
-    /// When that record was appended, in microseconds since the Unix epoch.
+    /// The time at which the snapshot's last record was appended, in microseconds since the Unix epoch.
     pub time: i64,
 }
 
@@ -140,7 +140,7 @@ pub struct StoppedReplica {
     pub offset: u64,
     /// The name in the certificate of the replica.
     pub client: String,
-    /// The cause, in at most [`Divergence::DETAIL_BYTES_MAX`] bytes.
+    /// The reason why the replica has stopped, in at most [`Divergence::DETAIL_BYTES_MAX`] bytes.
     pub detail: String,
 }
 

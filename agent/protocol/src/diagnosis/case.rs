@@ -87,9 +87,9 @@ fn has_known_name(member: &MemberDiagnostics) -> bool {
 /// Who issues the certificates of the diagnosed cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuthorityKind {
-    /// The operator, or `--dev`.
+    /// The operator issues the certificates, or `--dev` generates them.
     Outside,
-    /// The cluster, whose agents renew their certificates automatically.
+    /// The cluster issues the certificates, and its agents renew theirs automatically.
     Own,
 }
 

@@ -4,7 +4,7 @@ use super::Span;
 use super::violation::{Violation, Violations};
 use std::time::Duration;
 
-/// One grant of the lock, as its holder saw it.
+/// One grant of a lock, as its holder saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
     #[doc(hidden)]

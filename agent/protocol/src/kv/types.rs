@@ -198,7 +198,7 @@ pub struct Usage {
     pub keys: u64,
     /// The size of all keys and values, with 64 more bytes for each key.
     pub bytes: u64,
-    /// The limit on `bytes`.
+    /// The limit on the total size of the keys and values in all stores, in bytes.
     pub bytes_max: u64,
     /// The number of locks that are held.
     pub locks: u64,

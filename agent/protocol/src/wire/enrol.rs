@@ -45,7 +45,7 @@ pub struct EnrolRequest {
 pub struct Enrolled {
     /// `cert.pem`: the new certificate, followed by the last four links between authorities, newest first.
     pub cert_pem: String,
-    /// `ca.pem`: the certificate of the authority that has signed it.
+    /// `ca.pem`: the certificate of the authority that has signed the new certificate.
     pub ca_pem: String,
 }
 

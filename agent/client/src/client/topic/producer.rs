@@ -101,7 +101,7 @@ pub enum TopicProducerError {
     /// The record is invalid. It does not count as a part of the input, and the producer remains usable.
     #[error("the record is invalid ({why}); correct it or leave it out")]
     Invalid {
-        /// The rule that it breaks.
+        /// The rule that the record violates.
         why: String,
     },
     /// The input differs from that of earlier runs. This run has appended nothing.
@@ -125,7 +125,7 @@ pub enum TopicProducerError {
          restored, raise the limit with `backlog_within`, and otherwise give the new input a new name"
     )]
     Backlog {
-        /// The limit, in bytes.
+        /// The maximum size of the missing records that the producer may buffer while it verifies the input, in bytes.
         limit: usize,
     },
 }
