@@ -259,7 +259,7 @@ fn describe(machine: &MachineInfo) -> Vec<String> {
             format!("The replica {client} has stopped, and no other one has passed offset {offset}:"),
             format!("  {detail}"),
             format!("Nothing is lost. See the record with `quorate tail -o {offset} -n 1`, and start a program that handles it."),
-            format!("If it is a command or an activation that was written by mistake, `quorate machine accept {name}` skips it."),
+            format!("If it is a forged command that does not decode, or a forged activation: `quorate machine accept {name}`."),
         ]);
     } else if Condition::of(machine) == Condition::SnapshotDue {
         lines.push(row("", "a running replica with the role append writes the next snapshot".into()));

@@ -135,7 +135,7 @@ struct Trial {
 
 impl Trial {
     fn new(version: u32, commands: &[Record]) -> Self {
-        let records = std::iter::once(activation_record(version)).chain(commands.iter().cloned());
+        let records = std::iter::once(activation_record(version, CONSTANTS.id)).chain(commands.iter().cloned());
         let item = |(offset, record): (u64, Record)| Item {
             offset,
             term: 1,

@@ -10,7 +10,7 @@ pub(super) const VERSION_HEADER: &str = "quorate-version";
 /// The header of a command that has an idempotency key.
 pub(super) const ID_HEADER: &str = "quorate-id";
 /// The header of a command that its submitter could decode. Such a command was acknowledged with an output, so a
-/// replica must not skip it.
+/// replica must not skip it. In an activation, its value is the machine's id.
 pub(super) const CHECKED_HEADER: &str = "quorate-checked";
 /// The header of the first command of a batch, by which the submitting replica recognizes the batch.
 pub(super) const BATCH_HEADER: &str = "quorate-batch";
@@ -67,9 +67,10 @@ pub(super) fn names_active_version(record: &Record, active: u32) -> bool {
         .is_some_and(|version: u32| version <= active)
 }
 
-/// Returns the record that activates `version`, without a stream.
-pub(super) fn activation_record(version: u32) -> Record {
-    Record { kind: ACTIVATION.into(), value: version.to_string().into(), ..Record::default() }
+/// Returns the record that activates `version` in the machine with the id `machine`, without a stream.
+pub(super) fn activation_record(version: u32, machine: u64) -> Record {
+    let headers = vec![(CHECKED_HEADER.into(), format!("{machine:x}"))];
+    Record { kind: ACTIVATION.into(), headers, value: version.to_string().into(), ..Record::default() }
 }
 
 /// Appends a user's type to `bytes`, as MessagePack with field names.

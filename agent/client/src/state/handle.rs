@@ -193,7 +193,7 @@ impl<M: StateMachine> Machine<M> {
             return Err(invalid(format!("this program implements the versions 1 to {}, not {version}", M::VERSION)));
         }
         if self.status().version < version {
-            self.send(activation_record(version)).await?;
+            self.send(activation_record(version, self.0.info.id)).await?;
             self.reach("the activation", |status| status.version >= version).await?;
         }
         Ok(())

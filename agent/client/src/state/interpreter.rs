@@ -12,6 +12,7 @@ use super::encoding::{
 };
 use super::error::{Difference, Rejection, StopReason, catch_panic};
 use super::ids::{FirstUse, IdHash, IdTable};
+use super::losses;
 use super::machine::{Context, StateMachine};
 use super::nested_options;
 use super::outbox::{Event, Outbox};
@@ -106,11 +107,12 @@ impl<M: StateMachine> Interpreter<M> {
         };
         if let Outcome::Rejected(rejection) = &outcome
             && let Some(why) = decoding_error(rejection)
-            && header(record, CHECKED_HEADER).is_some()
             && names_active_version(record, self.counters.version)
-            && !is_accepted
         {
-            return Err(StopReason::Undecodable { offset: item.offset, why });
+            if header(record, CHECKED_HEADER).is_some() && !is_accepted {
+                return Err(StopReason::Undecodable { offset: item.offset, why });
+            }
+            self.note_loss(item.offset, || Some(format!("this program skips the command ({why})")));
         }
         // The reason for a rejection may differ between programs, so only the fact is hashed.
         let (tag, output) = match &outcome {
@@ -132,8 +134,11 @@ impl<M: StateMachine> Interpreter<M> {
             Ok(version) => version,
             Err(rejection) => return Ok(Outcome::Rejected(rejection)),
         };
-        if version > M::VERSION && is_accepted {
-            let why = format!("this program does not implement version {version}");
+        // An activation that a replica has submitted is never undone.
+        let is_submitted = header(&item.stored.record, CHECKED_HEADER) == Some(&format!("{:x}", self.constants.id));
+        if version > M::VERSION && is_accepted && !is_submitted {
+            let why = format!("this program skips the activation of version {version}");
+            self.note_loss(item.offset, || Some(why.clone()));
             return Ok(Outcome::Rejected(Rejection::Undecodable { why }));
         }
         if version > M::VERSION {
@@ -151,6 +156,9 @@ impl<M: StateMachine> Interpreter<M> {
             Ok(command) => command,
             Err(rejection) => return Outcome::Rejected(rejection),
         };
+        if names_active_version(record, version) {
+            self.note_loss(item.offset, || losses::of_command(command_json(record), &command));
+        }
         let id = header(record, ID_HEADER).filter(|_| !mutant!(CommandIdIgnored)).map(IdHash::of);
         if let Some(first) = id.and_then(|id| self.ids.get(id)) {
             return Outcome::Duplicate(first.clone());
@@ -170,6 +178,19 @@ impl<M: StateMachine> Interpreter<M> {
             self.ids.insert(FirstUse { id, offset, time_us, output: self.output.as_slice().into() });
         }
         Outcome::Applied(output)
+    }
+
+    /// Stores what `find` describes, unless an earlier loss is known.
+    fn note_loss(&mut self, offset: u64, find: impl FnOnce() -> Option<String>) {
+        if self.loss.is_none() {
+            self.loss = find().map(|detail| Difference { offset, detail });
+        }
+    }
+
+    /// Finds out whether the state lacks anything of the `snapshot` at `offset`, from which it was just loaded.
+    pub(super) fn compare_with(&mut self, snapshot: &[u8], offset: u64) {
+        let saved = catch_panic(|| self.state.save(self.counters.version));
+        self.note_loss(offset, || losses::of_state(split(snapshot).ok()?.0, &saved.ok()?.ok()?));
     }
 
     /// Serializes everything.
@@ -195,7 +216,7 @@ impl<M: StateMachine> Interpreter<M> {
 }
 
 /// Splits a snapshot into the user's state and the rest.
-pub(super) fn split(snapshot: &[u8]) -> Result<(&[u8], &[u8]), &'static str> {
+fn split(snapshot: &[u8]) -> Result<(&[u8], &[u8]), &'static str> {
     let [FORMAT | FORMAT_NESTED_OPTIONS, bytes @ ..] = snapshot else {
         return Err("a newer release of the quorate library has written it");
     };
@@ -206,7 +227,7 @@ pub(super) fn split(snapshot: &[u8]) -> Result<(&[u8], &[u8]), &'static str> {
 }
 
 /// Decodes a command of the version `active`. A newer program rejects what an older one cannot decode.
-pub(super) fn decode<M: StateMachine>(record: &Record, active: u32) -> Result<M::Command, Rejection> {
+fn decode<M: StateMachine>(record: &Record, active: u32) -> Result<M::Command, Rejection> {
     let require = |needed| if needed > active { Err(Rejection::Inactive { needed, active }) } else { Ok(()) };
     require(header(record, VERSION_HEADER).map_or(Ok(active), parse_version)?)?;
     let command = serde_json::from_slice(command_json(record))
@@ -216,7 +237,7 @@ pub(super) fn decode<M: StateMachine>(record: &Record, active: u32) -> Result<M:
 }
 
 /// Describes the rejection of a command that names an active version, if this program is the cause.
-pub(super) fn decoding_error(rejection: &Rejection) -> Option<String> {
+fn decoding_error(rejection: &Rejection) -> Option<String> {
     match rejection {
         Rejection::Undecodable { why } => Some(why.clone()),
         Rejection::Inactive { needed, .. } => Some(format!("`command_version` has moved it to version {needed}")),

@@ -3,51 +3,51 @@
 //! Serde ignores unknown fields and fills in defaults, so a renamed field decodes without an error. Encoding the result
 //! again shows what is gone.
 
-use super::encoding::{self, ACTIVATION, command_json, names_active_version};
-use super::error::{Difference, catch_panic};
-use super::interpreter::{Interpreter, decode, decoding_error, split};
-use super::machine::StateMachine;
+use super::encoding;
 use super::msgpack::for_each_scalar;
 use super::nested_options::PREFIX;
-use crate::client::Item;
 use quorate_protocol::limits::shown;
+use serde::Serialize;
 use serde_json::Value;
 use std::collections::HashMap;
 use xxhash_rust::xxh3::xxh3_64;
 
 const ADVICE: &str = "keep the old name and type, or make the change in a new version";
 
-/// Returns what `loaded` lacks of the `snapshot` at `offset`. Only MessagePack is compared.
-pub(super) fn of_snapshot<M: StateMachine>(
-    loaded: &Interpreter<M>,
-    snapshot: &[u8],
-    offset: u64,
-) -> Option<Difference> {
-    let saved = catch_panic(|| loaded.state.save(loaded.counters.version)).ok()?.ok()?;
-    let [old, new] = [split(snapshot).ok()?.0, &saved].map(|state| state.strip_prefix(PREFIX).unwrap_or(state));
-    let detail = format!("this program drops {} when it loads the snapshot; {ADVICE}", vanished(old, new)?);
-    Some(Difference { offset, detail })
+/// Describes what the state `saved` lacks of the state `loaded`. Only MessagePack is compared.
+pub(super) fn of_state(loaded: &[u8], saved: &[u8]) -> Option<String> {
+    let [old, new] = [loaded, saved].map(|state| state.strip_prefix(PREFIX).unwrap_or(state));
+    Some(format!("this program drops {} when it loads the snapshot; {ADVICE}", vanished(old, new)?))
 }
 
-/// Returns what `M` loses of a command that a replica has submitted, while the version `active` is active.
-pub(super) fn of_command<M: StateMachine>(item: &Item, active: u32) -> Option<Difference> {
-    let record = Some(&item.stored.record).filter(|it| it.kind != ACTIVATION && names_active_version(it, active))?;
-    let round_trip = || decode::<M>(record, active).map(|command| serde_json::to_vec(&command));
-    let detail = match catch_panic(round_trip).ok()? {
-        Err(rejection) => format!("this program skips the command ({})", decoding_error(&rejection)?),
-        Ok(json) => {
-            let (old, new) = (command_json(record), json.ok().filter(|json| json != command_json(record))?);
-            let lost = vanished(&transcode(old)?, &transcode(&new)?)?;
-            format!("this program drops {lost} when it decodes the command; {ADVICE}")
-        }
-    };
-    Some(Difference { offset: item.offset, detail })
+/// Describes what `command` lacks of the `json` that it was decoded from.
+pub(super) fn of_command(json: &[u8], command: &impl Serialize) -> Option<String> {
+    let encoded = serde_json::to_vec(command).ok().filter(|encoded| encoded != json)?;
+    let lost = vanished(&transcode(json)?, &transcode(&encoded)?)?;
+    Some(format!("this program drops {lost} when it decodes the command; {ADVICE}"))
 }
 
 /// Converts JSON to MessagePack.
 fn transcode(json: &[u8]) -> Option<Vec<u8>> {
-    let mut bytes = Vec::new();
-    encoding::encode(&mut bytes, &serde_json::from_slice::<Value>(json).ok()?).ok().map(|()| bytes)
+    let (mut value, mut bytes) = (serde_json::from_slice(json).ok()?, Vec::new());
+    normalize(&mut value);
+    encoding::encode(&mut bytes, &value).ok().map(|()| bytes)
+}
+
+/// Removes differences that a round trip can cause without a loss: a field that is null or absent, and `1` or `1.0`.
+fn normalize(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|_, field| !field.is_null());
+            fields.values_mut().for_each(normalize);
+        }
+        Value::Array(elements) => elements.iter_mut().for_each(normalize),
+        Value::Number(number) if number.is_f64() => {
+            let whole = number.as_f64().filter(|float| float.fract() == 0.0 && float.abs() < 2_f64.powi(63));
+            *number = whole.map_or_else(|| number.clone(), |float| (float as i64).into());
+        }
+        _ => {}
+    }
 }
 
 /// Describes the field names and scalars that occur more often in `old` than in `new`. Their order is ignored, because a
@@ -96,6 +96,11 @@ mod tests {
                 .is_some_and(|it| it.contains("owners") && it.contains("1 more"))
         );
         assert_eq!(lost("[7, 7]", "[7]").as_deref(), Some("7"));
+    }
+
+    #[test]
+    fn null_field_and_notation_of_a_number_are_no_loss() {
+        assert_eq!(lost(r#"{"a": null, "b": [1]}"#, r#"{"b": [1.0]}"#), None);
     }
 
     #[test]

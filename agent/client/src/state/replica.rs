@@ -17,7 +17,7 @@ use super::shared::{Shared, SnapshotReply};
 use super::snapshot_policy::SnapshotPolicy;
 use super::submitter::Callers;
 use super::task::{Task, finished};
-use super::{losses, reports, snapshots};
+use super::{reports, snapshots};
 use crate::client::{ClientError, Item};
 use quorate_protocol::api::{MachineInfo, SnapshotInfo};
 use quorate_protocol::log;
@@ -91,8 +91,6 @@ pub(super) struct Replica<M: StateMachine> {
     snapshot_requests: Vec<SnapshotReply>,
     snapshot_replies: Vec<SnapshotReply>,
     snapshots_loaded: u64,
-    /// The number of the last command at the start. Earlier programs may have written the commands up to it.
-    last_old_command: u64,
 }
 
 impl<M: StateMachine> Replica<M> {
@@ -108,7 +106,6 @@ impl<M: StateMachine> Replica<M> {
             snapshot_requests: Vec::new(),
             snapshot_replies: Vec::new(),
             snapshots_loaded: info.snapshot.is_some().into(),
-            last_old_command: info.commands,
             shared,
             info,
         };
@@ -223,12 +220,9 @@ impl<M: StateMachine> Replica<M> {
             if let Some(replies) = shared.sent.claim(&item) {
                 self.callers.begin_batch(replies);
             }
-            let accepted_before = self.info.accepted_before;
-            if core.loss.is_none() && item.stored.seq <= self.last_old_command && item.offset >= accepted_before {
-                core.loss = losses::of_command::<M>(&item, before.version);
-            }
-            let outcome =
-                core.apply(&item, accepted_before).inspect_err(|reason| guarded.stopped = Some(reason.clone()));
+            let outcome = core
+                .apply(&item, self.info.accepted_before)
+                .inspect_err(|reason| guarded.stopped = Some(reason.clone()));
             let outcome = outcome.map_err(Interruption::Stop)?;
             warn_of_losses(&item, &outcome, &before, &guarded.core.counters);
             self.cursor.hashes.push(guarded.core.counters.output_hash);

@@ -37,8 +37,8 @@ pub struct ReplicaStatus {
     pub snapshots_loaded: u64,
     /// Why this replica's last attempt to write a snapshot failed, if it did. Without snapshots, the log grows.
     pub snapshot_error: Option<Error>,
-    /// The first data that this program dropped when it started: a field of the snapshot or of a command, or a command
-    /// of an earlier release that it cannot decode. A migration or a rollback may do that on purpose, so the replica only
+    /// The first data that this program has dropped: a field of the snapshot or of a submitted command, or a command
+    /// that it cannot decode and does not stop at. A migration or a rollback may do that on purpose, so the replica only
     /// warns. [`replay`](super::replay) reports it as a difference.
     pub loss: Option<Difference>,
     /// Why no records arrive at the moment, for example because no agent is reachable. The replica keeps trying.

@@ -4,7 +4,6 @@ use super::encoding::Streams;
 use super::error::{Error, StopReason};
 use super::feed::is_specific_to_agent;
 use super::interpreter::{Constants, Counters, Interpreter};
-use super::losses;
 use super::machine::StateMachine;
 use crate::client::{Client, ClientError, Expect, ReadLevel, Start, TailFrom, new_nonce};
 use bytes::Bytes;
@@ -99,7 +98,7 @@ pub(super) async fn load<M: StateMachine>(client: &Client, info: &mut MachineInf
                         return Err("its checksum is wrong".into());
                     }
                     let mut loaded = Interpreter::load(constants, &bytes)?;
-                    loaded.loss = losses::of_snapshot(&loaded, &bytes, offset);
+                    loaded.compare_with(&bytes, offset);
                     Ok(loaded)
                 };
                 return blocking(decode).await.map_err(|why| StopReason::BadSnapshot { offset, why }.into());

@@ -128,3 +128,14 @@ fn each_change_works_or_is_reported_by_replay() {
         "event-reorder": Base, <Base, Base, Reordered> => Stops, Works;
     }
 }
+
+#[test]
+fn running_replica_warns_of_a_field_that_another_program_submits() {
+    let (cluster, client) = start();
+    cluster.block_on(async {
+        let new = client.machine::<Account<Base, Removed>>("m").await.unwrap();
+        let offset = client.machine::<Account<Base>>("m").await.unwrap().submit(&Base::of(1)).await.unwrap().offset;
+        new.read(ReadLevel::Linear, |_| ()).await.unwrap();
+        assert!(new.status().loss.is_some_and(|loss| loss.offset == offset && loss.detail.contains("memo")));
+    });
+}

@@ -50,6 +50,7 @@ fn forged_command_or_activation_is_shown_and_skipped_once_accepted() {
 
         cluster.block_on(async {
             client.accept_machine(NAME).await.unwrap();
+            assert!(replay::<Tally>(&client, NAME).await.unwrap().difference.is_some(), "a skip is never silent");
             let machine = open(&client).await;
             assert_eq!(stopped_at(&client).await, None);
             assert_eq!((sum(&machine).await, machine.status().skipped), (round, round.cast_unsigned()));

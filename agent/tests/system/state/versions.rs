@@ -157,3 +157,13 @@ fn replay_reports_the_first_event_that_a_new_program_changes() {
         assert_eq!(client.machine_info(NAME).await.unwrap().unwrap().divergence, None);
     });
 }
+
+#[test]
+fn accept_does_not_undo_a_submitted_activation() {
+    let (cluster, client) = start();
+    cluster.block_on(async {
+        client.machine::<New>(NAME).await.unwrap().activate(2).await.unwrap();
+        client.accept_machine(NAME).await.unwrap();
+        assert!(matches!(client.machine::<Old>(NAME).await, Err(Error::Stopped(StopReason::TooOld { .. }))));
+    });
+}

@@ -111,7 +111,7 @@ pub(in crate::diagnosis) const DiskForgot: Page = Page {
 };
 
 pub(in crate::diagnosis) const CheckpointTrouble: Page = Page {
-    meaning: "A checkpoint could not be written or read. A checkpoint only makes the next start faster: the log still holds everything.",
+    meaning: "A checkpoint could not be written or read. Unless the log was trimmed, a checkpoint only makes the next start faster.",
     detection: "Writing or reading a file in DATA/checkpoints failed.",
     steps: &[
         "Read the reason in the evidence: missing space, missing permissions, or a failing disk.",
