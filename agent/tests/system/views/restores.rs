@@ -113,3 +113,17 @@ fn tables_of_a_trimmed_log_are_altered_in_place() {
         assert_eq!(s.db.query("SELECT a, b FROM t ORDER BY a"), ["new|2", "old|NULL"]);
     });
 }
+
+#[test]
+fn view_of_a_log_that_the_backup_is_not_from_needs_a_stated_end() {
+    let other_log =
+        |s: &Subject<'_>| drop(s.db.query(&format!("UPDATE quorate_views SET log_id = '{}'", "ab".repeat(16))));
+    with_restore(
+        |s| deposit_and_apply(s, "applied"),
+        other_log,
+        |s| {
+            let error = s.cluster.block_on(s.mapped(MAPPING).resume(None)).unwrap_err();
+            assert!(matches!(error, ViewError::NotInHistory { common_end: None, .. }), "{error}");
+        },
+    );
+}

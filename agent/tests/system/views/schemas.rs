@@ -94,3 +94,49 @@ fn new_objects_get_the_default_privileges_and_old_ones_keep_theirs() {
         }
     });
 }
+
+#[test]
+fn output_of_pg_dump_rebuilds_and_fills_a_materialized_view() {
+    with_postgres(|s| {
+        let schema = "SELECT pg_catalog.set_config('search_path', '', false);
+            CREATE TABLE public.t (id integer NOT NULL, word text); CREATE SEQUENCE public.t_id_seq AS integer;
+            ALTER SEQUENCE public.t_id_seq OWNED BY public.t.id;
+            ALTER TABLE ONLY public.t ALTER COLUMN id SET DEFAULT nextval('public.t_id_seq'::regclass);
+            CREATE MATERIALIZED VIEW public.total AS SELECT count(*) FROM public.t WITH NO DATA;";
+        assert_rebuilds(s, &view(s, schema, "public.t"));
+        assert_eq!(s.db.query("SELECT last_value, count FROM t_id_seq, total"), ["1|1"]);
+    });
+}
+
+#[test]
+fn rebuild_refuses_to_read_the_live_table_or_to_weaken_its_policies() {
+    with_postgres(|s| {
+        let secured = "CREATE TABLE t (word text); ALTER TABLE t ENABLE ROW LEVEL SECURITY";
+        s.append(&[s.record("", "a", "")]);
+        s.catch_up(&view(s, secured, "t")).unwrap();
+        let reading = format!(
+            "{secured}; CREATE FUNCTION rows() RETURNS bigint LANGUAGE sql SET search_path = public AS 'SELECT count(*) FROM t';
+            ALTER TABLE t ADD before bigint DEFAULT rows()"
+        );
+        for (change, schema, why) in [
+            ("", &*reading, "would read the live public.t"),
+            ("CREATE POLICY q ON t AS RESTRICTIVE USING (false)", secured, "the policy q"),
+            ("DROP POLICY q ON t; ALTER TABLE t FORCE ROW LEVEL SECURITY", secured, "row-level security"),
+        ] {
+            s.db.query(change);
+            let error = s.cluster.block_on(view(s, schema, "t").rebuild()).unwrap_err().to_string();
+            assert!(error.contains(why), "{error}");
+        }
+    });
+}
+
+#[test]
+fn existing_table_that_the_schema_accepts_is_reported_at_the_creation() {
+    with_each_database(|s| {
+        s.db.query("CREATE TABLE t (word text)");
+        let (notices, noticed) = mpsc::channel();
+        let view = view(s, "CREATE TABLE IF NOT EXISTS t (word text)", "t");
+        s.catch_up(&view.on_notice(move |notice| drop(notices.send(notice.to_string())))).unwrap();
+        assert!(noticed.try_iter().any(|notice| notice.contains("this view did not create it")));
+    });
+}

@@ -67,13 +67,13 @@ impl Effect {
     /// Returns the effect for a replay. The statements of a closure stay as they are.
     pub(super) fn redirected(&self, schemas: Schemas<'_>) -> Self {
         let mut effect = self.clone();
-        if let Self::Mapping { schema, .. } | Self::Handler { schema, .. } = &mut effect {
-            *schema = redirect(schema, Some(schemas));
-        }
-        if let Self::Mapping { rules, .. } = &mut effect {
+        if let Self::Mapping { schema, rules, .. } = &mut effect {
             for statement in &mut Arc::make_mut(rules).statements {
-                statement.sql = redirect(&statement.sql, Some(schemas));
+                statement.sql = redirect(&statement.sql, schema, Some(schemas));
             }
+        }
+        if let Self::Mapping { schema, .. } | Self::Handler { schema, .. } = &mut effect {
+            *schema = redirect(schema, schema, Some(schemas));
         }
         effect
     }
@@ -182,7 +182,7 @@ async fn execute(
                 values.iter().zip(prepared[index].params()).find(|(value, kind)| changes(value, kind))
             {
                 warnings.add("view_value_changed", || format!(
-                    "the type {kind} changes a value at offset {}, and may change later ones; numeric and timestamptz preserve digits and time zones",
+                    "the type {kind} changes a value at offset {}, and may change later ones; it rounds digits, or drops a time zone",
                     item.offset
                 ));
             }
@@ -213,17 +213,32 @@ async fn execute(
 /// Returns whether PostgreSQL would round `value` or drop its time zone, without an error, when it reads it as `kind`.
 fn changes(value: &Value<'_>, kind: &Type) -> bool {
     let text = match value {
-        Value::Json(json) => json.trim_matches('"'),
-        Value::Text(text) => text.trim(),
+        Value::Json(json) => *json,
+        Value::Text(text) => text,
         Value::Null | Value::Integer(_) | Value::Bytes(_) => return false,
+    };
+    match base_type(kind).kind() {
+        Kind::Array(element) => text.split(['[', ']', '{', '}', ',']).any(|member| changes_scalar(member, element)),
+        _ => changes_scalar(text, kind),
+    }
+}
+
+fn changes_scalar(text: &str, kind: &Type) -> bool {
+    let text = text.trim().trim_matches('"');
+    let has_nanoseconds = || {
+        let fraction = text.split_once('.').map_or("", |(_, rest)| rest).chars().take_while(char::is_ascii_digit);
+        fraction.skip(6).any(|digit| digit != '0')
+    };
+    let has_zone = || {
+        let after_time = text.split_once(':').map_or("", |(_, rest)| rest);
+        let zone = after_time.trim_start_matches(|c: char| c.is_ascii_digit() || ":. ".contains(c));
+        !["", "Z", "UTC", "GMT", "AM", "PM"].contains(&&*zone.trim_matches(['+', '-', '0', ':']).to_ascii_uppercase())
     };
     match *base_type(kind) {
         Type::FLOAT4 => is_rounded::<f32>(text),
         Type::FLOAT8 => is_rounded::<f64>(text),
-        Type::TIMESTAMP => {
-            let zone = text.split_once(':').and_then(|(_, time)| time.split_once(['+', '-']));
-            zone.is_some_and(|(_, zone)| zone.contains(|c| ('1'..='9').contains(&c)))
-        }
+        Type::TIMESTAMP | Type::TIME => has_zone() || has_nanoseconds(),
+        Type::TIMESTAMPTZ | Type::TIMETZ => has_nanoseconds(),
         _ => false,
     }
 }

@@ -7,6 +7,8 @@ use tokio_postgres::{Client, Error, SimpleQueryMessage};
 
 /// How long the second connection of a probe may take. A pooler in session mode makes it wait if its pool is in use.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// In one round, other clients of a busy pooler can hide that it shares processes.
+const PROBE_ROUNDS: usize = 4;
 /// The states that PgBouncer, PgCat and Supavisor give to all errors of their own.
 const STATES: [&str; 3] = ["08P01", "58000", "XX000"];
 /// Parts of those of their messages which no retry resolves.
@@ -33,13 +35,18 @@ pub(super) async fn detect<T>(
     connect: impl Future<Output = Option<(Client, T)>>,
 ) -> Result<Pooling, Error> {
     let first = backend(client).await?;
-    let probe = async {
-        let (other, _io) = connect.await?;
-        backend(&other).await.ok()
-    };
-    let is_shared = backend(client).await? != first
-        || timeout(PROBE_TIMEOUT, probe).await.is_ok_and(|other| other.as_ref() == Some(&first))
-        || backend(client).await? != first;
+    let other = timeout(PROBE_TIMEOUT, connect).await.ok().flatten();
+    let mut other = other.as_ref().map(|(other, _)| other);
+    let mut is_shared = false;
+    for _ in 0..PROBE_ROUNDS {
+        if let Some(second) = other {
+            match timeout(PROBE_TIMEOUT, backend(second)).await {
+                Ok(Ok(process)) => is_shared |= process == first,
+                _ => other = None,
+            }
+        }
+        is_shared |= backend(client).await? != first;
+    }
     if !is_shared {
         return Ok(Pooling::Session);
     }

@@ -18,7 +18,7 @@ const LOCK_WAIT_MAX: Duration = Duration::from_secs(3);
 const RETIRED: &str = "
     WITH retired AS (
         SELECT c.oid AS id, to_regclass(format('%I.%I', $3::text, relname))::oid AS successor,
-            format('%I.%I', nspname, relname) AS name, relname, relowner, relrowsecurity
+            format('%I.%I', nspname, relname) AS name, relname, relowner, relrowsecurity, relforcerowsecurity
         FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
         WHERE nspname = $1 AND quote_ident(relname) = ANY($2))";
 
@@ -29,7 +29,12 @@ const LOSSES: &str = "
     WHERE c.relispartition AND inhrelid NOT IN (SELECT id FROM retired)
     UNION ALL
     SELECT format('the row-level security of %s; enable it in the view''s schema, with its policies', name)
-    FROM retired r JOIN pg_class c ON c.oid = successor WHERE r.relrowsecurity AND NOT c.relrowsecurity
+    FROM retired r JOIN pg_class c ON c.oid = successor
+    WHERE r.relrowsecurity > c.relrowsecurity OR r.relforcerowsecurity > c.relforcerowsecurity
+    UNION ALL
+    SELECT format('the policy %I of %s; create it in the view''s schema, or drop it', polname, name)
+    FROM retired JOIN pg_policy p ON polrelid = id
+    WHERE successor IS NOT NULL AND NOT EXISTS (SELECT FROM pg_policy n WHERE (n.polrelid, n.polname) = (successor, p.polname))
     UNION ALL
     SELECT format('%s from the publication %I; remove it from there first, and add it again afterwards', name, pubname)
     FROM retired JOIN pg_publication_rel ON prrelid = id JOIN pg_publication p ON p.oid = prpubid

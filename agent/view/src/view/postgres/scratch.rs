@@ -31,6 +31,16 @@ const FOREIGN_WRITE: &str = "
         ELSE locktype IN ('relation', 'object') AND coalesce(relation, objid) = ANY($2) END
     LIMIT 1";
 
+/// Finds one of the relations `$2` in the schema `$1` that the current transaction has used.
+const LIVE_READ: &str = "
+    SELECT nspname || '.' || relname
+    FROM pg_locks JOIN pg_class c ON c.oid = relation JOIN pg_namespace n ON n.oid = relnamespace
+    WHERE pid = pg_backend_pid() AND nspname = $1 AND quote_ident(relname) = ANY($2) LIMIT 1";
+
+/// Returns the statements that fill the materialized views of the schema `$1`, which the replay has created before its rows.
+const REFRESH: &str = "SELECT format('REFRESH MATERIALIZED VIEW %I.%I', nspname, relname) \
+    FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = $1 AND relkind = 'm' ORDER BY c.oid";
+
 /// Returns the ids of all relations, routines and types that users have created.
 const USER_OBJECTS: &str = "
     SELECT coalesce(array_agg(oid), '{}')
@@ -52,6 +62,8 @@ pub(super) struct ScratchTables {
     schema: String,
     /// The objects that existed before the replay.
     foreign: Vec<u32>,
+    /// The live objects of the view, when the replay began.
+    owned: Vec<Object>,
     /// Whether the final transaction is open.
     is_frozen: bool,
 }
@@ -68,8 +80,10 @@ impl ScratchTables {
             return Err(needs_session("a check or a rebuild"));
         }
         let (schema, foreign) = connection.watch(reserve_schema(&connection)).await?;
+        let has_view = connection.watch(connection.cursor(name, None)).await?.is_some();
+        let owned = if has_view { connection.watch(connection.owned_objects(name)).await? } else { Vec::new() };
         let effect = effect.redirected(Schemas { live: &connection.schema, scratch: &schema });
-        let tables = Self { connection, effect, name: name.into(), purpose, schema, foreign, is_frozen: false };
+        let tables = Self { connection, effect, name: name.into(), purpose, schema, foreign, owned, is_frozen: false };
         tables.connection.watch(tables.create_schema()).await?;
         Ok(tables)
     }
@@ -81,14 +95,19 @@ impl ScratchTables {
         }
         tx.batch_execute(&format!("BEGIN; CREATE SCHEMA {}", self.schema)).await?;
         if self.purpose == Purpose::Rebuild {
-            let owned = self.connection.owned_objects(&self.name).await?;
-            privileges::copy_defaults(&self.connection, &self.schema, &owned).await?;
+            privileges::copy_defaults(&self.connection, &self.schema, &self.owned).await?;
         }
         self.set_search_path(true).await?;
         tx.batch_execute(&self.effect.schema(&self.name)).await?;
         self.effect.prepare(tx).await?;
-        self.refuse_foreign_writes().await?;
-        Ok(tx.batch_execute(if self.purpose == Purpose::Trial { "ROLLBACK" } else { COMMIT }).await?)
+        self.refuse_live_access().await?;
+        if self.purpose != Purpose::Trial {
+            return Ok(tx.batch_execute(COMMIT).await?);
+        }
+        let new = self.connection.objects_in(&self.schema).await?;
+        tx.batch_execute("ROLLBACK").await?;
+        // The view exists, so the live schema has each of these.
+        new.iter().find(|object| !self.owned.contains(object)).map_or(Ok(()), |taken| Err(name_taken(&taken.name)))
     }
 
     /// Sets the `search_path` until the transaction ends.
@@ -99,16 +118,24 @@ impl ScratchTables {
         Ok(())
     }
 
-    /// Fails if the open transaction has changed a table outside the scratch schema. Its locks show that.
-    async fn refuse_foreign_writes(&self) -> Result<(), Failure> {
+    /// Fails if the open transaction has changed a table outside the scratch schema, or read a live one of the view. Its locks show that.
+    async fn refuse_live_access(&self) -> Result<(), Failure> {
         let tx = &self.connection.tx;
         // Run the deferred triggers first, since they may write too.
         tx.batch_execute("SET CONSTRAINTS ALL IMMEDIATE").await?;
         let statement = tx.prepare_cached(FOREIGN_WRITE).await?;
-        let Some(row) = tx.query_opt(&statement, &[&self.schema, &self.foreign]).await? else { return Ok(()) };
+        if let Some(row) = tx.query_opt(&statement, &[&self.schema, &self.foreign]).await? {
+            return Err(Failure::permanent(format!(
+                "the replay would change {}; a view must create the tables that it writes, name them without a schema, \
+                 and drop no others",
+                row.try_get::<_, &str>(0)?
+            )));
+        }
+        let names: Vec<&str> = self.owned.iter().map(|object| &*object.name).collect();
+        let statement = tx.prepare_cached(LIVE_READ).await?;
+        let Some(row) = tx.query_opt(&statement, &[&self.connection.schema, &names]).await? else { return Ok(()) };
         Err(Failure::permanent(format!(
-            "the replay would change {}; a view must create the tables that it writes, name them without a schema, \
-             and drop no others",
+            "the replay would read the live {}; functions must name the view's tables without a schema, and set no search_path",
             row.try_get::<_, &str>(0)?
         )))
     }
@@ -140,7 +167,10 @@ impl ScratchTables {
     async fn replace_live(&self, cursors: &[Cursor]) -> Result<(), Failure> {
         let Self { connection, name, schema, .. } = self;
         let tx = &connection.tx;
-        self.refuse_foreign_writes().await?;
+        for row in tx.query(REFRESH, &[schema]).await? {
+            tx.batch_execute(row.try_get(0)?).await?;
+        }
+        self.refuse_live_access().await?;
         let new = connection.objects_in(schema).await?;
         self.set_search_path(false).await?;
         let old = connection.owned_objects(name).await?;
@@ -204,7 +234,7 @@ impl Scratch for ScratchTables {
             tx.batch_execute("BEGIN").await?;
             this.set_search_path(true).await?;
             this.effect.apply(tx, &this.name, batch).await?;
-            this.refuse_foreign_writes().await?;
+            this.refuse_live_access().await?;
             Ok(tx.batch_execute(COMMIT).await?)
         }))
     }
@@ -229,7 +259,7 @@ impl Scratch for ScratchTables {
     fn compare(&mut self) -> Operation<'_, Vec<TableComparison>> {
         let this = &*self;
         Box::pin(this.connection.watch(async move {
-            this.refuse_foreign_writes().await?;
+            this.refuse_live_access().await?;
             let mut tables = Vec::new();
             for object in this.connection.objects_in(&this.schema).await? {
                 if object.kind == "TABLE" {

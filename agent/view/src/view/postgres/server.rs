@@ -189,6 +189,13 @@ fn is_temporary(error: &Error) -> bool {
 
 /// Classifies an error that may wrap one of the driver.
 pub(super) fn classify(cause: BoxError) -> Failure {
+    let is_misplaced = |state| [SqlState::DUPLICATE_PSTATEMENT, SqlState::UNDEFINED_PSTATEMENT].contains(state);
+    if causes(&cause).filter_map(|error| error.downcast_ref::<Error>()?.code()).any(is_misplaced) {
+        return Failure::permanent(format!(
+            "{}; a connection pooler seems to be in transaction mode",
+            describe(&cause)
+        ));
+    }
     let is_temporary = causes(&cause).filter_map(|error| error.downcast_ref()).any(is_temporary);
     Failure { cause, is_temporary, offset: None }
 }

@@ -22,6 +22,9 @@ use tokio_rustls::rustls::{CertificateError, ClientConfig, DigitallySignedStruct
 /// libpq would use and the view cannot to `ignored`.
 pub(super) fn configure(settings: &mut Settings, ignored: &mut Vec<String>) -> Result<(SslMode, ClientConfig), String> {
     let (mode, root) = (settings.remove("sslmode"), settings.remove("sslrootcert"));
+    if mode.as_deref() == Some("disable") {
+        settings.insert("sslcertmode".into(), "disable".into());
+    }
     let is_system = root.as_deref() == Some("system");
     let mode = mode.as_deref().unwrap_or(if is_system { "verify-full" } else { "prefer" });
     let own_root = root.map(PathBuf::from).or_else(|| in_home(".postgresql/root.crt"));

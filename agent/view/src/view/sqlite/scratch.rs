@@ -68,8 +68,17 @@ impl Replay {
         let scratch = file::open(Path::new(""))?;
         let encoded: String = path.as_os_str().as_encoded_bytes().iter().map(|byte| format!("%{byte:02x}")).collect();
         scratch.execute("ATTACH ?1 AS live", [format!("file:{encoded}?mode=ro")])?;
-        scratch.execute_batch(&redirect(&effect.schema(&name), None)).map_err(|error| explain(error.into()))?;
+        let schema = effect.schema(&name);
+        scratch.execute_batch(&redirect(&schema, &schema, None)).map_err(|error| explain(error.into()))?;
         effect.prepare(&scratch)?;
+        if purpose == Purpose::Trial {
+            let owned = owned_objects(&scratch, "live", &name)?;
+            // The view exists, so the live file has each of these.
+            file::objects(&scratch)?
+                .iter()
+                .find(|it| !owned.contains(it))
+                .map_or(Ok(()), |it| Err(name_taken(&it.name)))?;
+        }
         Ok(Self { scratch, writer, effect, name })
     }
 
@@ -129,9 +138,7 @@ impl Replay {
     fn swap(&self, cursors: &[Cursor]) -> Result<(), Failure> {
         let writer = self.writer.as_ref().ok_or_else(|| Failure::permanent("a check cannot replace tables"))?;
         if file::cursor(writer, &self.name, None)?.is_some() {
-            let sql = "SELECT objects FROM quorate_views WHERE name = ?1";
-            let owned: String = writer.query_row(sql, [&self.name], |row| row.get(0))?;
-            let owned: Vec<Object> = serde_json::from_str(&owned).map_err(Failure::permanent)?;
+            let owned = owned_objects(writer, "main", &self.name)?;
             for Object { kind, name } in file::objects(writer)?.iter().filter(|object| owned.contains(object)) {
                 writer.execute_batch(&format!("DROP {kind} IF EXISTS {}", quoted(name)))?;
             }
@@ -198,6 +205,13 @@ impl Replay {
         }
         Ok(())
     }
+}
+
+/// Returns the objects that the view `name` has created in the attached `database`.
+fn owned_objects(connection: &Connection, database: &str, name: &str) -> Result<Vec<Object>, Failure> {
+    let sql = format!("SELECT objects FROM {database}.quorate_views WHERE name = ?1");
+    serde_json::from_str(&connection.query_row(&sql, [name], |row| row.get::<_, String>(0))?)
+        .map_err(Failure::permanent)
 }
 
 /// Explains a write to the attached live file.
