@@ -146,7 +146,7 @@ pub struct Config {
     /// supports. While any agent keeps the cluster at the previous release's level, the whole cluster can be rolled
     /// back to that release.
     pub feature_level_max: Option<u32>,
-    /// The maximum number of replicas of shards that this agent is given, from 0 to 128. Lowering it removes no replica.
+    /// The maximum number of replicas of shards that this agent is given, from 0 to 128. Excess replicas move away.
     pub shard_replicas_max: u32,
     /// The gossip timing preset. Members may use different presets. Each member then uses its own timeouts when it
     /// probes the others.

@@ -22,10 +22,16 @@ const GROUPS: [(&str, &str); 7] = [
 
 /// Commands of other programs, and what to do instead.
 const HINTS: [(&str, &str); 14] = [
-    ("join", "an agent joins when it starts: `quorate agent --join HOST:PORT`, with a token from `quorate token create agent`"),
+    (
+        "join",
+        "an agent joins when it starts: `quorate agent --join HOST:PORT`, with a token from `quorate token create agent`",
+    ),
     ("force-leave", "`quorate forget NAME` removes a failed agent, and `quorate remove NAME` any agent"),
     ("info endpoint", "`quorate status` shows the agent and the cluster"),
-    ("keygen keys keyring", "there is no shared key: `quorate agent --init` creates the certificates, and `quorate token create agent` admits another agent"),
+    (
+        "keygen keys keyring",
+        "there is no shared key: `quorate agent --init` creates the certificates, and `quorate token create agent` admits another agent",
+    ),
     ("put", "use `quorate kv put KEY VALUE`"),
     ("get", "use `quorate kv get KEY`"),
     ("del", "use `quorate kv delete KEY`"),
@@ -43,9 +49,9 @@ pub(super) fn in_groups(root: Command) -> Command {
     let header = *root.get_styles().get_header();
     let mut template = StyledStr::from("{about-with-newline}\n{usage-heading} {usage}\n");
     for (title, names) in GROUPS {
-        let commands = names.split(' ').filter_map(|name| {
-            Some(Command::new(name).about(root.find_subcommand(name)?.get_about()?.clone()))
-        });
+        let commands = names
+            .split(' ')
+            .filter_map(|name| Some(Command::new(name).about(root.find_subcommand(name)?.get_about()?.clone())));
         let group = Command::new("quorate").subcommands(commands).disable_help_subcommand(true);
         let list = group.max_term_width(WIDTH_MAX).help_template("{subcommands}").render_help();
         let _ = write!(template, "\n{header}Commands: {title}{header:#}\n{}", list.ansi());
@@ -68,8 +74,8 @@ pub(super) fn add_hint(error: &mut clap::Error, args: &[OsString]) -> Option<&'s
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use super::super::Cli;
+    use super::*;
     use clap::CommandFactory;
 
     #[test]

@@ -110,7 +110,7 @@ use tools::{bench, demo};
 const AFTER_HELP: &str = "Without --addr a command asks an agent that you run on this machine.
 
 Most flags have environment variables: --addr is QUORATE_ADDR, --log-format is QUORATE_LOG_FORMAT. These have none: \
---yes, --topic, --shard, --resume, --key-separator, --verify of backup, --key of export, --type, --header and \
+--yes, --topic, --shard, --resume, --key-separator, --verify and --all of backup, --key of export, --type, --header and \
 --correlation of tail, the flags of service, token, revoke and grant, and those of kv and lock except --store.
 
 Exit codes:
@@ -249,7 +249,7 @@ enum Command {
     Recover(recover::RecoverArgs),
     /// Benchmark appends, and compare the results with the limits of the disk and the network
     Bench(bench::BenchArgs),
-    /// Test a real cluster under load: kill, pause, partition, damage and wipe agents, and check that every guarantee holds
+    /// Test a real cluster under load: kill, pause, partition, damage and wipe agents, and check its guarantees
     #[cfg(unix)]
     Torture(torture::TortureArgs),
     /// Generate shell completions, manual pages, a dashboard or alert rules

@@ -102,7 +102,8 @@ mod tests {
 
     #[test]
     fn learner_is_ready_only_if_the_voters_are_complete_without_it() {
-        for (voters, is_ready) in [("b c d", true), ("b c d e f", true), ("a b c", false), ("b c", false), ("b", false)] {
+        for (voters, is_ready) in [("b c d", true), ("b c d e f", true), ("a b c", false), ("b c", false), ("b", false)]
+        {
             let voters = voters.split(' ').map(Into::into).collect();
             let learner = Status { raft: "learner".into(), voters, ..status() };
             assert_eq!(is_voter_or_standby(&learner), is_ready, "{:?}", learner.voters);

@@ -12,7 +12,8 @@ fn calls() -> impl Iterator<Item = &'static str> {
 /// Returns the commands below `parent` that have no subcommands.
 fn commands(cluster: &Cluster, parent: &[&str]) -> Vec<String> {
     let help = cluster.run(&[parent, &["--help"]].concat());
-    let below: Vec<_> = subcommands(help.ok()).flat_map(|name| commands(cluster, &[parent, &[name]].concat())).collect();
+    let below: Vec<_> =
+        subcommands(help.ok()).flat_map(|name| commands(cluster, &[parent, &[name]].concat())).collect();
     if below.is_empty() { vec![parent.join(" ")] } else { below }
 }
 

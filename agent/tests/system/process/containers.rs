@@ -106,6 +106,8 @@ impl Host {
             fs::create_dir_all(root.join(dir)).unwrap();
         }
         File::create(root.join("etc/hosts")).unwrap();
+        // Like DNS, the file must yield every address of a name. By default, glibc returns only the first.
+        fs::write(root.join("etc/host.conf"), "multi on\n").unwrap();
         for library in libraries() {
             let mount_point = root.join(library.strip_prefix("/").unwrap());
             fs::create_dir_all(mount_point.parent().unwrap()).unwrap();
@@ -285,7 +287,8 @@ fn documented_docker_commands_work() {
         while let Some(word) = words.next() {
             match word {
                 "--tmpfs" => volumes.push((words.next().unwrap(), Volume::Memory)),
-                "-v" => volumes.push((words.next().unwrap().split_once(':').unwrap().1, Volume::Dir(host.image_volume(machine)))),
+                "-v" => volumes
+                    .push((words.next().unwrap().split_once(':').unwrap().1, Volume::Dir(host.image_volume(machine)))),
                 "-e" => env.push((words.next().unwrap().into(), token.clone())),
                 "-d" | "--read-only" => {}
                 "quorate" => break,
@@ -371,7 +374,8 @@ impl Pods {
             let body = &lines[1..lines.len() - 1];
             lines = values.iter().flat_map(|n| body.iter().map(move |line| line.replace("$n", n))).collect();
         }
-        let set_variable = |pair: &str| pair.split_once('=').map(|(name, value)| (name.into(), value.into())).into_iter().collect();
+        let set_variable =
+            |pair: &str| pair.split_once('=').map(|(name, value)| (name.into(), value.into())).into_iter().collect();
         let replicas = self.set["spec"]["replicas"].as_u64().unwrap() as usize;
         for line in lines {
             let line = line.replace("$token", &token).replace("token=$(", "").replace([')', '"'], "");
@@ -379,7 +383,9 @@ impl Pods {
                 ["kubectl", "create", "secret", "generic", "quorate", literal] => {
                     self.secret = set_variable(literal.strip_prefix("--from-literal=").unwrap());
                 }
-                ["echo", pair, "|", "kubectl", "create", "secret", "generic", "quorate", _] => self.secret = set_variable(pair),
+                ["echo", pair, "|", "kubectl", "create", "secret", "generic", "quorate", _] => {
+                    self.secret = set_variable(pair)
+                }
                 ["kubectl", "delete", "secret", "quorate"] => self.secret.clear(),
                 ["sed", "'s/replicas:", from, "1/'", ..] if from == format!("{replicas}/replicas:") => self.scale(1),
                 ["kubectl", "apply", "-f", "examples/kubernetes.yaml"] => self.scale(replicas),
@@ -388,7 +394,9 @@ impl Pods {
                 }
                 ["kubectl", "rollout", "status", "statefulset", "quorate"] => self.wait_ready(),
                 ["kubectl", "wait", "--for=delete", _] => {}
-                ["kubectl", "exec", "quorate-0", "--", "quorate", ref words @ ..] => token = self.quorate(0, words).ok().trim().into(),
+                ["kubectl", "exec", "quorate-0", "--", "quorate", ref words @ ..] => {
+                    token = self.quorate(0, words).ok().trim().into()
+                }
                 ["kubectl", "delete", "pvc", claim] => {
                     fs::remove_dir_all(self.host.path(claim.strip_prefix("data-").unwrap())).unwrap();
                 }

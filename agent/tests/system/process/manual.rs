@@ -71,6 +71,18 @@ fn index_links_every_page() {
     }
 }
 
+#[test]
+fn guarantees_name_existing_tests() {
+    let page = fs::read_to_string(root().join("docs/guarantees.md")).unwrap();
+    let quoted: Vec<&str> = page.split('`').skip(1).step_by(2).collect();
+    let checks: Vec<_> = quoted.windows(2).filter(|pair| pair[0].ends_with(".rs")).collect();
+    assert!(checks.len() > 20, "{checks:?}");
+    for check in checks {
+        let source = fs::read_to_string(root().join(check[0])).unwrap();
+        assert!(source.contains(&format!("fn {}(", check[1])), "{check:?}");
+    }
+}
+
 fn quorate(args: &[String]) -> String {
     let output = Command::new(QUORATE).args(args).output().unwrap();
     String::from_utf8(output.stdout).unwrap()
@@ -103,8 +115,9 @@ fn invocations(text: &str) -> Vec<String> {
         blocks(text).flat_map(str::lines).map(str::to_owned).chain(quoted).filter(|line| !line.contains("cargo "));
     let mut all = Vec::new();
     for line in lines {
-        // Skip matches that are the end of a path or of a longer name.
-        let programs = line.match_indices("quorate ").filter(|(at, _)| !line[..*at].ends_with(['/', '-']));
+        // Skip matches that are the end of a path or of a longer name, or the name of a Kubernetes object.
+        let is_name = |before: &str| ["/", "-", " generic ", " statefulset "].iter().any(|end| before.ends_with(end));
+        let programs = line.match_indices("quorate ").filter(|(at, _)| !is_name(&line[..*at]));
         let rest =
             programs.map(|(at, word)| line[at + word.len()..].split(['#', '|', ';', '&', '<', '>']).next().unwrap());
         all.extend(rest.map(str::to_owned));

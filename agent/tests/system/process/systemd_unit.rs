@@ -17,7 +17,7 @@ fn systemd_analyze_accepts_example_unit() {
     let cluster = Cluster::new();
     let file = cluster.path("quorate.service");
     fs::write(&file, UNIT.replace(PROGRAM, env!("CARGO_BIN_EXE_quorate"))).unwrap();
-    let verify = Command::new("systemd-analyze").arg("verify").arg(&file).stdin(Stdio::null()).output();
+    let verify = Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&file).stdin(Stdio::null()).output();
     let Ok(output) = verify else { return println!("skipped: there is no systemd-analyze") };
     let complaints = String::from_utf8_lossy(&output.stderr);
     let unit_complaints: Vec<&str> = complaints.lines().filter(|line| line.contains("quorate.service")).collect();
@@ -45,7 +45,8 @@ fn systemd_unit_restarts_agent_except_on_config_error() {
 fn systemd_unit_command_starts_working_agent() {
     let mut cluster = Cluster::new();
     let settings = cluster.path("settings");
-    let line = format!("QUORATE_BOOTSTRAP=true QUORATE_BIND=127.0.0.1:0 QUORATE_CERTS={}", cluster.certs("n1").display());
+    let line =
+        format!("QUORATE_BOOTSTRAP=true QUORATE_BIND=127.0.0.1:0 QUORATE_CERTS={}", cluster.certs("n1").display());
     fs::write(&settings, [include_str!("../../../../examples/quorate.default"), &line].concat()).unwrap();
     let start = value(UNIT, "ExecStart").replace(PROGRAM, env!("CARGO_BIN_EXE_quorate"));
     let mut command = Command::new("sh");

@@ -133,7 +133,7 @@ pub(in crate::diagnosis) const ReplicaStopped: Page = Page {
     steps: &[
         "See the replica, the offset and the cause: `quorate machine show NAME`.",
         "Deploy a program that handles the record, or roll back. The report ends by itself.",
-        "If the record is a command or an activation that was written by mistake: `quorate machine accept NAME`, and start a replica, which skips it.",
+        "If the record is a forged command that does not decode, or a forged activation: `quorate machine accept NAME`, and start a replica, which skips it.",
     ],
     avoid: "Do not accept to get past real commands: the next snapshot lacks their effects.",
 };

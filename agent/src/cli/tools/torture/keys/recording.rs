@@ -19,7 +19,7 @@ pub(super) struct FencedRequest {
     pub(super) asked: Duration,
     /// The value of the key, or the number of the record.
     pub(super) value: u64,
-    /// Whether it was refused because of its token.
+    /// Whether the log refused the request because `token` no longer held the lock.
     pub(super) is_refused: bool,
 }
 
