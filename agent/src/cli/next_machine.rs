@@ -16,7 +16,7 @@ const USES: u32 = 4;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of such requests after which the agent prints `HINT` instead of a token.
 const ATTEMPTS_MAX: usize = 300;
-const HINT: &str = "to add a machine, run `quorate token create agent` on this one";
+const HINT: &str = "to add two machines, run `quorate token create agent --uses 2` on this one";
 
 /// Prints the command for the next machine once the cluster can create a token. Must be called inside a tokio runtime.
 pub(super) fn announce(agent: &Agent, data: PathBuf) {

@@ -132,7 +132,7 @@ fn misuse_over_http(cluster: &OwnCluster, token: &str, join_token: &str) -> Vec<
 #[test]
 fn no_token_or_key_reaches_children_logs_backups_or_output() {
     let mut cluster = OwnCluster::with(1, &["--log", "trace", API[0], API[1]]);
-    assert!(cluster.log("n1").contains("run `quorate token create agent`"));
+    assert!(cluster.log("n1").contains("run `quorate token create agent --uses 2`"));
     let (agent_token, client_token) = (cluster.token(JoinTokenOptions::agent()), cluster.token(client("app")));
     let dump = |name: &str| format!("env >{0}.new; mv {0}.new {0}", cluster.path(name).display());
     let (handler, check) = (dump("handler.env"), dump("check.env"));
