@@ -110,7 +110,7 @@ pub(crate) struct AgentArgs {
     /// cluster's own authority; none on loopback]
     #[arg(long, env = "QUORATE_API_CERTS", hide_env = true, value_name = "DIR")]
     api_certs: Option<PathBuf>,
-    /// The origin of a web page that may call --api, such as https://app.example.com. Separate several with commas; may
+    /// The origin of a web page that may call --api, such as `https://app.example.com`. Separate several with commas; may
     /// be repeated
     #[arg(
         long,
