@@ -14,7 +14,7 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Paragraph, Row, Table};
 use std::collections::BTreeMap;
 
-/// Maximum number of cluster problems shown.
+/// Maximum number of cluster problems shown above the line that counts the others.
 const PROBLEMS_MAX: usize = 3;
 /// Minimum number of lines reserved for events, including their title.
 const EVENTS_MIN: u16 = 4;
@@ -88,9 +88,11 @@ fn head(view: &View) -> Vec<Line<'static>> {
     }
     let problems = status.problems.iter().map(|problem| format!("problem: {problem}"));
     let problems: Vec<String> = problems.chain(view.notices().map(|notice| format!("notice: {notice}"))).collect();
-    all.extend(problems.iter().take(PROBLEMS_MAX).map(|line| Line::styled(printable(line), alarm(true))));
-    if let Some(more) = problems.len().checked_sub(PROBLEMS_MAX).filter(|more| *more > 0) {
-        all.push(Line::from(format!("and {more} more: see `quorate status`")));
+    // One more problem takes no more space than the line that would count it.
+    let shown = if problems.len() > PROBLEMS_MAX + 1 { PROBLEMS_MAX } else { problems.len() };
+    all.extend(problems[..shown].iter().map(|line| Line::styled(printable(line), alarm(true))));
+    if shown < problems.len() {
+        all.push(Line::from(format!("and {} more: see `quorate status`", problems.len() - shown)));
     }
     all
 }
