@@ -29,7 +29,7 @@ pub(crate) fn run(_: &[String]) {
     let records: u64 = setting("QUORATE_RECORDS", 300_000, 1000);
     let (server, cluster) = (PostgresServer::start(), Fleet::of_three());
     let (client, path) = (cluster.client(&cluster.leader()), cluster.path("views.db"));
-    let url = server.as_ref().map(|server| server.url("postgres"));
+    let url = server.as_ref().map(|server| format!("{}?sslmode=disable", server.url("postgres")));
     let mapping: Mapping = MAPPING.parse().unwrap();
     cluster.block_on(async {
         let appends = records.div_ceil(RECORDS_PER_APPEND);
