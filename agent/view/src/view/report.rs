@@ -28,19 +28,19 @@ pub enum Notice {
         /// The offset at which it continues.
         to: u64,
     },
-    /// The view continues, but not as its user may expect. Each code is reported once.
-    Warning {
-        /// `view_plain_text`, `view_setting_ignored`, `view_value_changed` or `view_not_rebuildable`.
-        code: &'static str,
-        /// The cause, and what to do.
-        text: String,
-    },
     /// A notice that concerns one shard of a topic.
     Shard {
         /// The shard's number.
         shard: u32,
         /// The notice, which is not of this variant.
         notice: Box<Self>,
+    },
+    /// The view continues, but not as its user may expect. Each code is reported once.
+    Warning {
+        /// `view_plain_text`, `view_setting_ignored`, `view_value_changed` or `view_not_rebuildable`.
+        code: &'static str,
+        /// The cause, and what to do.
+        text: String,
     },
 }
 
