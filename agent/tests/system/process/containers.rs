@@ -280,6 +280,7 @@ fn documented_docker_commands_work() {
             token = host.exec(&containers[0], &words(&format!("{command} --timeout 60s"))).ok().trim().into();
         }
         let Some(run) = line.strip_prefix("docker run ") else { continue };
+        assert!(run.contains(" --read-only "), "{run}");
         let machine = u32::try_from(containers.len()).unwrap() + 1;
         // The machines share their host name.
         let (mut volumes, mut env) = (Vec::new(), vec![("QUORATE_NAME".into(), format!("n{machine}"))]);
