@@ -165,12 +165,18 @@ pub struct Config {
     /// The address of the HTTP API and the web console. Disabled by default. Only loopback is served without TLS.
     #[serde(deserialize_with = "api::deserialize_address")]
     pub api: Option<SocketAddr>,
-    /// The directory with `cert.pem` and `key.pem` for the HTTP API. Not needed on loopback, or in a cluster with its
+    /// The directory with `cert.pem` and `key.pem` for `api` and `kafka`. Not needed on loopback, or in a cluster with its
     /// own authority.
     pub api_certs: Option<PathBuf>,
     /// The origins of the web pages that may call the HTTP API, such as `https://app.example.com`.
     #[serde(deserialize_with = "api::deserialize_origins")]
     pub api_origin: Vec<String>,
+    /// The address of the Kafka port. Disabled by default. It uses TLS like `api`, with the same certificate.
+    #[serde(deserialize_with = "api::deserialize_address")]
+    pub kafka: Option<SocketAddr>,
+    /// The `HOST:PORT` at which Kafka clients reach this agent. Defaults to `kafka`, with this agent's IP address if that
+    /// names all interfaces.
+    pub kafka_advertise: Option<String>,
     /// Key-value labels that are visible to all members.
     pub tags: BTreeMap<String, String>,
 }
@@ -179,7 +185,7 @@ pub struct Config {
 const PROFILE_LEGACY_KEY: &str = "gossip_profile";
 
 /// All keys of the configuration file. A test checks that this list matches the fields of `Config`.
-const KEYS: [&str; 32] = [
+const KEYS: [&str; 34] = [
     "name",
     "data",
     "bind",
@@ -211,6 +217,8 @@ const KEYS: [&str; 32] = [
     "api",
     "api_certs",
     "api_origin",
+    "kafka",
+    "kafka_advertise",
     "tags",
 ];
 
@@ -248,6 +256,8 @@ impl Default for Config {
             api: None,
             api_certs: None,
             api_origin: Vec::new(),
+            kafka: None,
+            kafka_advertise: None,
             tags: BTreeMap::new(),
         }
     }

@@ -106,7 +106,7 @@ pub(crate) struct AgentArgs {
     /// other addresses use TLS [default: none]
     #[arg(long, env = "QUORATE_API", hide_env = true, value_name = "ADDR", value_parser = unquoted(api::address))]
     api: Option<SocketAddr>,
-    /// The directory with cert.pem and key.pem for --api, which are reloaded on SIGHUP [default: a certificate from the
+    /// The directory with cert.pem and key.pem for --api and --kafka, which are reloaded on SIGHUP [default: a certificate from the
     /// cluster's own authority; none on loopback]
     #[arg(long, env = "QUORATE_API_CERTS", hide_env = true, value_name = "DIR")]
     api_certs: Option<PathBuf>,
@@ -121,6 +121,19 @@ pub(crate) struct AgentArgs {
         value_parser = unquoted(api::origin)
     )]
     api_origin: Vec<String>,
+    /// The TCP address at which to serve Kafka clients. A port alone, such as 9092, means loopback; other addresses use
+    /// TLS [default: none]
+    #[arg(long, env = "QUORATE_KAFKA", hide_env = true, value_name = "ADDR", value_parser = unquoted(api::address))]
+    kafka: Option<SocketAddr>,
+    /// The address at which Kafka clients reach this agent [default: that of --kafka]
+    #[arg(
+        long,
+        env = "QUORATE_KAFKA_ADVERTISE",
+        hide_env = true,
+        value_name = "HOST:PORT",
+        value_parser = unquoted(|text: &str| api::check_advertised(text).map(|()| text.to_owned()))
+    )]
+    kafka_advertise: Option<String>,
     /// The highest feature level (cluster-wide format version) that this agent advertises. While any agent keeps the
     /// cluster at the previous version's level, all agents can be rolled back to that version [default: the highest
     /// that the agent supports]
@@ -268,6 +281,8 @@ fn resolve(global: &Global, args: &AgentArgs) -> Result<Config, ConfigError> {
     if !args.api_origin.is_empty() {
         config.api_origin = args.api_origin;
     }
+    config.kafka = args.kafka.or(config.kafka);
+    config.kafka_advertise = args.kafka_advertise.or(config.kafka_advertise);
     config.feature_level_max = args.feature_level_max.or(config.feature_level_max);
     config.shard_replicas_max = args.shard_replicas_max.unwrap_or(config.shard_replicas_max);
     if !args.tag.is_empty() {

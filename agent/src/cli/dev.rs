@@ -108,16 +108,22 @@ pub(crate) fn prepare(config: &mut Config, ui: &Ui) -> Result<DevHome, CliError>
     Ok(DevHome { _temporary: temporary, port })
 }
 
-/// Rejects addresses that are not loopback. An HTTP, DNS or API address without a host defaults to loopback.
+/// Rejects addresses that are not loopback. An HTTP, DNS, API or Kafka address without a host defaults to loopback.
 fn require_loopback(config: &mut Config) -> Result<(), ConfigError> {
     let next = "for more than one machine, make certificates with `quorate certs` and do not use --dev";
-    for addr in [&mut config.http, &mut config.dns, &mut config.api].into_iter().flatten() {
+    for addr in [&mut config.http, &mut config.dns, &mut config.api, &mut config.kafka].into_iter().flatten() {
         if addr.ip().is_unspecified() {
             addr.set_ip(Ipv4Addr::LOCALHOST.into());
         }
     }
     let bind = Some(config.bind).filter(|bind| *bind != Config::default().bind);
-    for (flag, addr) in [("--bind", bind), ("--http", config.http), ("--dns", config.dns), ("--api", config.api)] {
+    for (flag, addr) in [
+        ("--bind", bind),
+        ("--http", config.http),
+        ("--dns", config.dns),
+        ("--api", config.api),
+        ("--kafka", config.kafka),
+    ] {
         if let Some(addr) = addr.filter(|addr| !addr.ip().to_canonical().is_loopback()) {
             return Err(ConfigError::new(format!("{flag} {addr}"), "--dev listens on loopback only", next));
         }

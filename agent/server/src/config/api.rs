@@ -1,6 +1,6 @@
-//! Parsing of the settings of the HTTP API: its address and the origins that may call it.
+//! Parsing of the settings of the gateway: its addresses, and the origins that may call the HTTP API.
 
-use super::addresses::socket;
+use super::addresses::{host_and_port, socket};
 use quorate_protocol::limits::shown;
 use serde::{Deserialize, Deserializer, de};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -11,6 +11,14 @@ pub fn address(text: &str) -> Result<SocketAddr, String> {
     match text.strip_prefix("localhost:").unwrap_or(text).parse::<u16>() {
         Ok(port) => Ok((Ipv4Addr::LOCALHOST, port).into()),
         Err(_) => socket(text),
+    }
+}
+
+/// Validates the `HOST:PORT` that is given to Kafka clients.
+pub fn check_advertised(text: &str) -> Result<(), String> {
+    match text.rsplit_once(':') {
+        Some((host, port)) if port != "0" && host.len() <= 253 => host_and_port(text),
+        _ => Err(format!("{} is not a host and a port, such as kafka.example.com:9092", shown(text))),
     }
 }
 

@@ -112,6 +112,9 @@ impl Config {
         if let Some(why) = self.api_origin.iter().find_map(|origin| super::api::origin(origin).err()) {
             return bad("api_origin", why, "correct it");
         }
+        if let Some(Err(why)) = self.kafka_advertise.as_deref().map(super::api::check_advertised) {
+            return bad("kafka_advertise", why, "correct it");
+        }
         self.validate_own_authority()?;
         self.validate_tunables()
     }

@@ -40,6 +40,8 @@ fn key_list_matches_config_struct_fields() {
         dns: Some(([127, 0, 0, 1], 2).into()),
         api: Some(([127, 0, 0, 1], 3).into()),
         api_certs: Some("a".into()),
+        kafka: Some(([127, 0, 0, 1], 4).into()),
+        kafka_advertise: Some("a:4".into()),
         feature_level_max: Some(2),
         ..Config::default()
     };

@@ -11,8 +11,8 @@ use tokio::sync::watch;
 /// The state that all requests with one token share.
 pub struct Caller {
     /// `NAME`, or `TEAM/NAME`.
-    pub(super) name: String,
-    pub(super) role: Role,
+    pub(crate) name: String,
+    pub(crate) role: Role,
     pub(super) client: Client,
     pub(super) quota: Arc<Quota>,
     pub(super) topics: TopicCache,

@@ -1,7 +1,7 @@
 //! Resolves the parameters `topic` and `shard` to clients.
 
 use super::problem::Problem;
-use quorate_client::client::{Client, Topic};
+use quorate_client::client::{Client, ClientError, Topic};
 use quorate_protocol::limits::shown;
 use quorate_protocol::topics::TopicFilter;
 use serde::Deserialize;
@@ -52,11 +52,16 @@ impl Logs {
 
 /// The handles of the topics that one caller uses, with the time at which each was last checked.
 #[derive(Default)]
-pub(super) struct TopicCache(Mutex<BTreeMap<String, (Topic, Instant)>>);
+pub(super) struct TopicCache {
+    handles: Mutex<BTreeMap<String, (Topic, Instant)>>,
+    /// The topics that the leader has listed last, and when they were requested.
+    #[cfg(feature = "kafka")]
+    confirmed: Mutex<Option<(Vec<String>, Instant)>>,
+}
 
 impl TopicCache {
     fn handles(&self) -> MutexGuard<'_, BTreeMap<String, (Topic, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.handles.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) async fn resolve(
@@ -67,8 +72,10 @@ impl TopicCache {
     ) -> Result<Logs, Problem> {
         let topic = match (topic, shard) {
             (None, None | Some(0)) => return Ok(Logs::One(main.clone())),
-            (Some(name), _) => self.get(main, name).await?,
-            (None, Some(number)) => self.get(main, &self.name_of(main, number).await?).await?,
+            (Some(name), _) => self.get(main, name).await.map_err(Problem::of_read)?,
+            (None, Some(number)) => {
+                self.get(main, &self.name_of(main, number).await?).await.map_err(Problem::of_read)?
+            }
         };
         let Some(number) = shard else { return Ok(Logs::Topic(topic, main.timeout())) };
         let client = topic.shards().iter().find(|client| client.shard_number() == number).ok_or_else(|| {
@@ -88,12 +95,35 @@ impl TopicCache {
         found.topics.pop().map(|topic| topic.name).ok_or_else(unknown)
     }
 
-    async fn get(&self, main: &Client, name: &str) -> Result<Topic, Problem> {
+    /// Returns the topic `name`, or `None` if the leader has confirmed that there is none.
+    ///
+    /// A confirmation is used for a second, but this agent's own catalog is checked each time. Otherwise the first
+    /// records for a new topic could go to the stream of that name.
+    #[cfg(feature = "kafka")]
+    pub(super) async fn find(&self, main: &Client, name: &str) -> Result<Option<Topic>, ClientError> {
+        let confirmed = || self.confirmed.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_cached =
+            self.handles().get(name).is_some_and(|(topic, at)| !topic.is_deleted() && at.elapsed() < CHECK_INTERVAL);
+        if !is_cached && main.list_topics(TopicFilter::Name(name.into()), false).await.is_err() {
+            let is_listed = |names: &[String]| names.iter().any(|listed| listed == name);
+            if confirmed().as_ref().is_some_and(|(names, at)| at.elapsed() < CHECK_INTERVAL && !is_listed(names)) {
+                return Ok(None);
+            }
+            let (requested_at, listed) = (Instant::now(), main.list_topics(TopicFilter::All, true).await?);
+            let names = listed.topics.into_iter().map(|topic| topic.name).collect();
+            if !is_listed(&confirmed().insert((names, requested_at)).0) {
+                return Ok(None);
+            }
+        }
+        self.get(main, name).await.map(Some)
+    }
+
+    async fn get(&self, main: &Client, name: &str) -> Result<Topic, ClientError> {
         let cached = self.handles().get(name).filter(|(topic, _)| !topic.is_deleted()).cloned();
         let topic = match cached {
             Some((topic, checked_at)) if checked_at.elapsed() < CHECK_INTERVAL => return Ok(topic),
             Some((topic, _)) if topic.is_current().await => topic,
-            _ => main.topic(name).await.map_err(Problem::of_read)?,
+            _ => main.topic(name).await?,
         };
         let mut handles = self.handles();
         handles.retain(|_, (_, checked_at)| checked_at.elapsed() < UNUSED_MAX);

@@ -11,6 +11,7 @@
 //! | `probes` | the health probes |
 //! | `reader`, `cursor`, `sse` | reading logs in pages and as events |
 //! | `problem`, `response`, `reserved` | responses |
+//! | `kafka` | the Kafka port, which shares the listener, the callers and their limits |
 
 mod auth;
 pub mod backend;
@@ -19,6 +20,8 @@ mod call;
 pub mod caller;
 mod console;
 mod cursor;
+#[cfg(feature = "kafka")]
+pub(crate) mod kafka;
 mod lags;
 pub mod listener;
 mod logs;

@@ -20,13 +20,13 @@ const IDENTITIES: usize = 4;
 /// The quotas of all identities.
 #[derive(Debug)]
 pub struct Quotas {
-    totals: [Arc<Semaphore>; 5],
+    totals: [Arc<Semaphore>; 7],
     by_name: Mutex<HashMap<String, Weak<Quota>>>,
 }
 
 impl Default for Quotas {
     fn default() -> Self {
-        let totals = [BYTES_MAX, BYTES_MAX, READERS_MAX, CATCH_UPS_MAX, SEARCHES_MAX]
+        let totals = [BYTES_MAX, BYTES_MAX, READERS_MAX, CATCH_UPS_MAX, SEARCHES_MAX, BYTES_MAX, BYTES_MAX]
             .map(|max| Arc::new(Semaphore::new(IDENTITIES * max)));
         Self { totals, by_name: Mutex::default() }
     }
@@ -45,6 +45,10 @@ impl Quotas {
                 readers: pool(2, READERS_MAX),
                 catch_ups: pool(3, CATCH_UPS_MAX),
                 searches: pool(4, SEARCHES_MAX),
+                #[cfg(feature = "kafka")]
+                batches: pool(5, BYTES_MAX),
+                #[cfg(feature = "kafka")]
+                groups: pool(6, BYTES_MAX),
             };
             let quota = Arc::new(quota);
             by_name.insert(name.into(), Arc::downgrade(&quota));
@@ -61,15 +65,25 @@ pub struct Quota {
     readers: Pool,
     pub(super) catch_ups: Pool,
     pub(super) searches: Pool,
+    /// Kafka's batches, once they are decompressed.
+    #[cfg(feature = "kafka")]
+    pub(super) batches: Pool,
+    /// The subscriptions and assignments of Kafka's groups.
+    #[cfg(feature = "kafka")]
+    pub(super) groups: Pool,
 }
 
 impl Quota {
     /// Reserves a reader, or fails at once.
     pub(super) fn reader(&self) -> Result<Permit, Problem> {
+        self.try_reader().map_err(|what| Problem::busy(what, "close one of them, or use another agent"))
+    }
+
+    /// Reserves a reader, or returns why there is none.
+    pub(super) fn try_reader(&self) -> Result<Permit, String> {
         self.readers.try_acquire(1).ok_or_else(|| {
             let all = IDENTITIES * READERS_MAX;
-            let what = format!("too many reads are open: at most {READERS_MAX} for an identity, and {all} in all");
-            Problem::busy(what, "close one of them, or use another agent")
+            format!("too many reads are open: at most {READERS_MAX} for an identity, and {all} in all")
         })
     }
 }

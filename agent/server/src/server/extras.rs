@@ -27,6 +27,11 @@ pub struct Extras {
     pub api_certs: Option<PathBuf>,
     /// The origins of the web pages that may call the HTTP API.
     pub api_origins: Vec<String>,
+    /// The address on which to serve Kafka's protocol, with the certificate of the HTTP API. It needs the cargo feature
+    /// `kafka`.
+    pub kafka: Option<SocketAddr>,
+    /// The `HOST:PORT` at which Kafka clients reach this agent, if that differs from `kafka`.
+    pub kafka_advertise: Option<String>,
     /// The highest feature level (cluster-wide format version) that the agent advertises. Defaults to the highest level
     /// that this release supports.
     pub feature_level_max: Option<u32>,
@@ -48,6 +53,8 @@ impl Extras {
             api: config.api,
             api_certs: config.api_certs.clone(),
             api_origins: config.api_origin.clone(),
+            kafka: config.kafka,
+            kafka_advertise: config.kafka_advertise.clone(),
             feature_level_max: config.feature_level_max,
             shard_replicas_max: Some(config.shard_replicas_max),
             token: (!config.dev).then(|| Arc::clone(token)),

@@ -117,7 +117,8 @@ impl Agent {
             };
             // Restart on the same ports, so that peers and clients can still reach the agent.
             let options = AgentOptions { bind: handles.addr, ..options };
-            (extras.http, extras.dns, extras.api) = (handles.http, handles.dns, handles.api);
+            (extras.http, extras.dns, extras.api, extras.kafka) =
+                (handles.http, handles.dns, handles.api, handles.kafka);
             let ended = loop {
                 match run_one_boot(options.clone(), &extras, &mut across_boots, |_| {}) {
                     Ok((_, BootOutcome::RestartAfterReset)) => {}
@@ -190,6 +191,12 @@ impl Agent {
     #[must_use]
     pub fn api(&self) -> Option<SocketAddr> {
         self.handles.api
+    }
+
+    /// Returns the address of the Kafka port, if enabled.
+    #[must_use]
+    pub fn kafka(&self) -> Option<SocketAddr> {
+        self.handles.kafka
     }
 
     /// Reads the files in `api_certs` again, and uses them for new connections to the HTTP API. Does nothing without that

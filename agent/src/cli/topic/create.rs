@@ -34,6 +34,9 @@ impl CreateArgs {
     }
 }
 
+/// How long the command waits to learn whether the new topic hides a stream.
+const STREAM_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
+
 #[derive(Serialize)]
 struct CreatedObject<'a> {
     v: u32,
@@ -54,6 +57,10 @@ pub(super) async fn run(client: &Client, args: &CreateArgs, ui: &Ui) -> Result<(
         let what = format!("shards of {name} have only {has} instead of {replicas}: too few agents could take one");
         let next = "the shards get more by themselves once enough agents have joined";
         ui.warn("fewer_replicas", &format!("{what}; {next}"));
+    }
+    if created.is_new && matches!(client.with_timeout(STREAM_TIMEOUT).stream_info(name).await, Ok(Some(_))) {
+        let what = format!("the main log has a stream named {name}, which Kafka clients can no longer read");
+        ui.warn("hides_stream", &format!("{what}; `quorate tail --stream {name}` still can"));
     }
     if ui.is_json() {
         return ui.json(&CreatedObject { v: 1, name, shards, replicas, created: created.is_new });

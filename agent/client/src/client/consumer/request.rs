@@ -19,7 +19,8 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 impl Client {
     /// Sends a consumer request, and retries it until the client's timeout. The exception is an `Open` request that
     /// timed out because another owner did not release the consumer. This function does not retry such a request.
-    pub(super) async fn consumer_request(&self, request: ConsumerRequest) -> Result<Vec<ConsumerInfo>, ClientError> {
+    #[doc(hidden)]
+    pub async fn consumer_request(&self, request: ConsumerRequest) -> Result<Vec<ConsumerInfo>, ClientError> {
         let is_read = matches!(request, ConsumerRequest::List { .. });
         let mut retries =
             Retries::repeatable(is_read, Instant::now() + self.timeout).with_attempt_timeout(ATTEMPT_TIMEOUT);

@@ -1,9 +1,9 @@
-//! Serves one connection: the TLS handshake, then HTTP/1 or HTTP/2, then the close.
+//! Serves HTTP/1 or HTTP/2 on one connection.
 
+use super::accepted::{Accepted, Handshake};
 use super::activity::Activity;
 use super::response::{PIECE_BYTES, ResponseBody, StreamExecutor};
 use super::socket::{ReportedReads, Socket};
-use crate::gateway::backend::Authenticated;
 use axum::Router;
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
@@ -11,21 +11,14 @@ use hyper::service::{Service, service_fn};
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
-use quorate_protocol::log;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::sync::{Notify, Semaphore, TryAcquireError, watch};
+use tokio::sync::{Semaphore, TryAcquireError};
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::server::TlsStream;
 
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The limit on encrypted bytes that wait for the socket: one TLS record. By default a stalled peer holds four.
-const ENCRYPTED_BYTES_MAX: usize = 16 << 10;
 /// The maximum size of the request line and the headers.
 const HEAD_BYTES_MAX: u32 = 64 << 10;
 /// The maximum number of concurrent requests on an HTTP/2 connection. RFC 9113 recommends at least 100.
@@ -36,12 +29,8 @@ const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
 /// The maximum number of unsent responses on a connection that has shown no token. Further streams are reset.
 const UNAUTHENTICATED_RESPONSES_MAX: usize = 16;
-/// How long a connection must have been idle before it is closed in favour of a new one.
-const IDLE_TIME_TO_CLOSE: Duration = Duration::from_secs(2);
 /// How long a closing connection without requests waits for its peer.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The first byte of a TLS handshake record.
-const TLS_HANDSHAKE: u8 = 0x16;
 const PLAIN_HTTP_PROBLEM: &str = concat!(
     r#"{"v":1,"type":"/v1/problems/usage","title":"TLS required","status":400,"#,
     r#""detail":"plain HTTP was sent to a port that uses TLS","code":"usage","outcome":"not_applied","#,
@@ -49,64 +38,34 @@ const PLAIN_HTTP_PROBLEM: &str = concat!(
     "\n"
 );
 
-/// The TLS configuration for new connections. Handshakes wait while it is `None`.
-pub(crate) type Tls = watch::Receiver<Option<Arc<ServerConfig>>>;
-
-/// What the connections of one listener share.
-pub(super) struct Shared {
-    pub(super) tls: Option<Tls>,
-    pub(super) router: Router,
-    /// Notified when a new connection is waiting and none can be evicted.
-    pub(super) close_idle: Arc<Notify>,
-    pub(super) stop: watch::Receiver<bool>,
-}
-
 /// Serves a connection until it is closed. Errors are ignored, because they affect only its client.
-pub(super) async fn serve(stream: TcpStream, authenticated: Authenticated, shared: Arc<Shared>) {
-    let mut socket = Socket::new(stream);
+pub(super) async fn serve(mut socket: Socket, accepted: Accepted, router: Router) {
     let unauthenticated_responses = Arc::new(Semaphore::new(UNAUTHENTICATED_RESPONSES_MAX));
-    let peer = Peer { shared: &shared, authenticated, unauthenticated_responses };
+    let peer = Peer { router, accepted: &accepted, unauthenticated_responses };
     // The futures are boxed, so that a connection allocates only the state of the protocol that it has reached.
-    match shared.tls.clone() {
-        None => Box::pin(peer.serve_http1(&mut socket)).await,
-        Some(tls) => {
-            let first_byte = async { Box::pin(handshake(tls, socket.peek().await?, &mut socket)).await };
-            let stream = tokio::select! {
-                stream = timeout(HANDSHAKE_TIMEOUT, first_byte) => stream.ok().flatten(),
-                () = peer.stopped() => None,
-            };
-            match stream {
-                Some(stream) if stream.get_ref().1.alpn_protocol() == Some(b"h2") => {
-                    Box::pin(peer.serve_http2(stream)).await;
-                }
-                Some(stream) => Box::pin(peer.serve_http1(stream)).await,
-                None => {}
-            }
+    match accepted.handshake(&mut socket).await {
+        Handshake::Plain(socket) => Box::pin(peer.serve_http1(socket)).await,
+        Handshake::Tls(stream) if stream.get_ref().1.alpn_protocol() == Some(b"h2") => {
+            Box::pin(peer.serve_http2(stream)).await
         }
+        Handshake::Tls(stream) => Box::pin(peer.serve_http1(stream)).await,
+        Handshake::NotTls(socket) => {
+            let length = PLAIN_HTTP_PROBLEM.len();
+            let response = format!(
+                "HTTP/1.1 400 Bad Request\r\ncontent-type: application/problem+json\r\ncontent-length: {length}\r\n\
+                 cache-control: no-store\r\nconnection: close\r\n\r\n{PLAIN_HTTP_PROBLEM}"
+            );
+            let _ = socket.write_all(response.as_bytes()).await;
+        }
+        Handshake::Failed => {}
     }
-    socket.close(shared.stop.clone()).await;
-}
-
-async fn handshake(mut tls: Tls, first_byte: u8, socket: &mut Socket) -> Option<Box<TlsStream<&mut Socket>>> {
-    if first_byte != TLS_HANDSHAKE {
-        let length = PLAIN_HTTP_PROBLEM.len();
-        let response = format!(
-            "HTTP/1.1 400 Bad Request\r\ncontent-type: application/problem+json\r\ncontent-length: {length}\r\n\
-             cache-control: no-store\r\nconnection: close\r\n\r\n{PLAIN_HTTP_PROBLEM}"
-        );
-        let _ = socket.write_all(response.as_bytes()).await;
-        return None;
-    }
-    let config = tls.wait_for(Option::is_some).await.ok()?.clone()?;
-    let stream =
-        TlsAcceptor::from(config).accept_with(socket, |tls| tls.set_buffer_limit(Some(ENCRYPTED_BYTES_MAX))).await;
-    stream.inspect_err(|error| log::debug!("a TLS handshake on the API port failed: {error}")).ok().map(Box::new)
+    accepted.close(socket).await;
 }
 
 /// The client of one connection.
 struct Peer<'a> {
-    shared: &'a Shared,
-    authenticated: Authenticated,
+    router: Router,
+    accepted: &'a Accepted,
     unauthenticated_responses: Arc<Semaphore>,
 }
 
@@ -143,10 +102,10 @@ impl Peer<'_> {
         mut request: Request<Incoming>,
         activity: &Activity,
     ) -> impl Future<Output = Result<Response<ResponseBody>, TryAcquireError>> + Send + use<> {
-        let (in_flight, authenticated) = (activity.start_request(), self.authenticated.clone());
+        let (in_flight, authenticated) = (activity.start_request(), self.accepted.authenticated.clone());
         let permits = (!authenticated.get()).then(|| Arc::clone(&self.unauthenticated_responses));
         request.extensions_mut().insert(authenticated.clone());
-        let response = TowerToHyperService::new(self.shared.router.clone()).call(request);
+        let response = TowerToHyperService::new(self.router.clone()).call(request);
         async move {
             let Ok(response) = response.await;
             let permit = permits.filter(|_| !authenticated.get()).map(Semaphore::try_acquire_owned).transpose()?;
@@ -156,26 +115,14 @@ impl Peer<'_> {
 
     /// Polls `connection` until it has ended, or until it must close and has no more requests.
     async fn drive<C: Future>(&self, mut connection: Pin<&mut C>, shut_down: fn(Pin<&mut C>), activity: &Activity) {
-        let displaced = async {
-            loop {
-                self.shared.close_idle.notified().await;
-                if activity.has_been_idle_for(IDLE_TIME_TO_CLOSE) {
-                    return;
-                }
-            }
-        };
         tokio::select! {
             biased;
             _ = &mut connection => return,
             () = activity.timed_out() => {}
-            () = displaced => {}
-            () = self.stopped() => {}
+            () = self.accepted.displaced(|duration| activity.has_been_idle_for(duration)) => {}
+            () = self.accepted.stopped() => {}
         }
         shut_down(connection.as_mut());
         while timeout(CLOSE_TIMEOUT, &mut connection).await.is_err() && activity.is_serving() {}
-    }
-
-    async fn stopped(&self) {
-        let _ = self.shared.stop.clone().wait_for(|stop| *stop).await;
     }
 }

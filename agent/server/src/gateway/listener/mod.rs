@@ -1,15 +1,17 @@
-//! Serves a router on a TCP port, within the limits on connections.
+//! Serves a TCP port of the gateway, within the limits on connections.
 //!
 //! At the limit, the oldest connection that has shown no token is evicted. If all have shown one, those that are idle are
 //! asked to close.
 //!
 //! | part | job |
 //! |---|---|
-//! | `connection` | TLS, HTTP/1 and HTTP/2 on one connection |
+//! | `accepted` | TLS, and the close |
+//! | `connection` | HTTP/1 and HTTP/2 on one connection |
 //! | `activity` | the timeouts of a connection between its requests |
 //! | `response` | the bodies of responses, and HTTP/2 streams that stall |
 //! | `socket` | peers that accept no bytes, and closing without losing the last response |
 
+mod accepted;
 mod activity;
 mod connection;
 mod response;
@@ -17,9 +19,13 @@ mod socket;
 
 use super::backend::Authenticated;
 use crate::accept::{Acceptor, Eviction};
-use connection::Shared;
-pub(crate) use connection::Tls;
+pub(super) use accepted::Accepted;
+#[cfg(feature = "kafka")]
+pub(super) use accepted::Handshake;
+use accepted::Shared;
+pub(crate) use accepted::Tls;
 use quorate_protocol::log;
+pub(super) use socket::Socket;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -53,21 +59,42 @@ impl Listener {
     }
 }
 
-/// Serves `router` until `stop` is true. Then closes the port, and waits up to two seconds for the responses in flight.
-pub async fn serve(listener: Listener, tls: Option<Tls>, router: axum::Router, mut stop: watch::Receiver<bool>) {
-    let close_idle = Arc::new(Notify::new());
-    // Only a token changes a connection's protection, so that of the oldest connection without one ends first.
-    let eviction = Eviction {
-        compared: 1,
-        victims: "the oldest that have shown no token",
-        close_idle: Some(Arc::clone(&close_idle)),
-    };
-    let acceptor = match Acceptor::new("API", listener.socket, listener.connections_max, eviction) {
-        Ok(acceptor) => acceptor,
-        Err(error) => return log::error!("cannot serve the HTTP API ({error})"),
-    };
-    let shared = Arc::new(Shared { tls, router, close_idle, stop: stop.clone() });
-    let serve = |stream, protection| connection::serve(stream, Authenticated(protection), Arc::clone(&shared));
-    let mut open = acceptor.run(async { drop(stop.wait_for(|stop| *stop).await) }, serve).await;
-    let _ = timeout(DRAIN_TIMEOUT, async { while open.join_next().await.is_some() {} }).await;
+impl Listener {
+    /// Runs `serve` for each connection until `stop` is true. Then closes the port, and waits up to two seconds for the
+    /// connections to end. `protocol` names the port in the log.
+    pub(super) async fn run<F>(
+        self,
+        protocol: &'static str,
+        tls: Option<Tls>,
+        mut stop: watch::Receiver<bool>,
+        serve: impl Fn(Socket, Accepted) -> F,
+    ) where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let close_idle = Arc::new(Notify::new());
+        // Only a token changes a connection's protection, so that of the oldest connection without one ends first.
+        let eviction = Eviction {
+            compared: 1,
+            victims: "the oldest that have shown no token",
+            close_idle: Some(Arc::clone(&close_idle)),
+        };
+        let acceptor = match Acceptor::new(protocol, self.socket, self.connections_max, eviction) {
+            Ok(acceptor) => acceptor,
+            Err(error) => return log::error!("cannot serve the {protocol} port ({error})"),
+        };
+        let shared = Arc::new(Shared { protocol, tls, close_idle, stop: stop.clone() });
+        let serve = |stream, protection| {
+            serve(
+                Socket::new(stream),
+                Accepted { authenticated: Authenticated(protection), shared: Arc::clone(&shared) },
+            )
+        };
+        let mut open = acceptor.run(async { drop(stop.wait_for(|stop| *stop).await) }, serve).await;
+        let _ = timeout(DRAIN_TIMEOUT, async { while open.join_next().await.is_some() {} }).await;
+    }
+}
+
+/// Serves `router` until `stop` is true.
+pub async fn serve(listener: Listener, tls: Option<Tls>, router: axum::Router, stop: watch::Receiver<bool>) {
+    listener.run("API", tls, stop, |socket, accepted| connection::serve(socket, accepted, router.clone())).await;
 }

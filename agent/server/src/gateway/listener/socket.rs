@@ -23,7 +23,7 @@ const LINGER_SILENCE_MAX: Duration = Duration::from_secs(2);
 const LINGER_SILENCE_AT_STOP: Duration = Duration::from_millis(50);
 
 /// An accepted connection.
-pub(super) struct Socket {
+pub(in crate::gateway) struct Socket {
     stream: TcpStream,
     /// Runs while a write is blocked.
     stall: Option<Pin<Box<Sleep>>>,
@@ -41,6 +41,11 @@ impl Socket {
             let _ = socket.set_tcp_user_timeout(Some(STALL_TIMEOUT));
         }
         Self { stream, stall: None }
+    }
+
+    #[cfg(feature = "kafka")]
+    pub(in crate::gateway) fn peer_addr(&self) -> io::Result<std::net::SocketAddr> {
+        self.stream.peer_addr()
     }
 
     /// Waits for the first byte, and returns it without consuming it.

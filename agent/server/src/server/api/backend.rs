@@ -1,4 +1,4 @@
-//! Authenticates the callers of the HTTP API against the access table, and gives each a client in this process.
+//! Authenticates the callers of the HTTP API and the Kafka port against the access table, and gives each a client in this process.
 
 use super::token;
 use crate::gateway::backend::{Backend, Probe, Refusal};
@@ -10,7 +10,7 @@ use crate::server::rpc::context::Context;
 use crate::server::rpc::local::LocalConnection;
 use futures_util::future::BoxFuture;
 use quorate_certs::{ApiToken, ClusterId, Date, Principal, Role};
-use quorate_client::client::Client;
+use quorate_client::client::{Client, ClientError};
 use quorate_protocol::access::CredentialId;
 use quorate_protocol::diagnosis::AuthorityKind;
 use quorate_transport::Endpoint;
@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// The name of the caller that has no token.
-const DEV_NAME: &str = "dev";
+pub(super) const DEV_NAME: &str = "dev";
 /// The interval at which a token in use is checked for expiry.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a caller without requests keeps its client.
@@ -33,12 +33,12 @@ const NEW_TOKEN_HINT: &str = "send `Authorization: Bearer TOKEN` with a token fr
 type Callers = Arc<Mutex<BTreeMap<Option<CredentialId>, (Arc<Caller>, std::time::Instant)>>>;
 
 pub(in crate::server) struct AgentBackend {
-    context: Context,
+    pub(super) context: Context,
     health: Health,
     welcome: RpcWelcome,
     rpc: RpcClient,
-    cluster: ClusterId,
-    is_dev: bool,
+    pub(super) cluster: ClusterId,
+    pub(super) is_dev: bool,
     quotas: Quotas,
     callers: Callers,
 }
@@ -60,6 +60,18 @@ impl AgentBackend {
         }
     }
 
+    /// Creates a client in this process, whose requests are those of `principal`.
+    pub(super) fn client(&self, principal: Principal, id: Option<CredentialId>) -> Result<Client, ClientError> {
+        let (context, welcome) = (self.context.clone(), self.welcome.clone());
+        // Streams that are relayed for one caller share a connection. Those of QUIC clients count up from zero.
+        let connection_id = xxhash_rust::xxh3::xxh3_64(principal.name().to_string().as_bytes()) | 1 << 63;
+        Client::local(Arc::new(LocalConnection {
+            caller: RpcCaller::new(principal, id, connection_id),
+            context,
+            welcome,
+        }))
+    }
+
     fn caller(&self, principal: Principal, token: Option<ApiToken>) -> Result<Arc<Caller>, Refusal> {
         let id = token.as_ref().map(|token| CredentialId(token.hash().to_bytes()));
         let mut callers = self.callers.lock().unwrap_or_else(PoisonError::into_inner);
@@ -68,11 +80,7 @@ impl AgentBackend {
             return Ok(Arc::clone(caller));
         }
         let (name, role) = (principal.name().to_string(), principal.role());
-        let (context, welcome) = (self.context.clone(), self.welcome.clone());
-        // Streams that are relayed for one caller share a connection. Those of QUIC clients count up from zero.
-        let connection_id = xxhash_rust::xxh3::xxh3_64(name.as_bytes()) | 1 << 63;
-        let connection = LocalConnection { caller: RpcCaller::new(principal, id, connection_id), context, welcome };
-        let client = Client::local(Arc::new(connection)).map_err(|error| Refusal::Unavailable(error.what()))?;
+        let client = self.client(principal, id).map_err(|error| Refusal::Unavailable(error.what()))?;
         let caller = Arc::new(Caller::new(name.clone(), role, client, self.quotas.of(&name)));
         callers.insert(id, (Arc::clone(&caller), std::time::Instant::now()));
         if let Some(token) = token {

@@ -16,7 +16,7 @@ use quorate_protocol::api::RequestKind;
 use quorate_protocol::codec;
 use quorate_protocol::log;
 use quorate_protocol::wire::rpc::Response;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,15 +40,16 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 /// The present certificate, and what is needed to renew it.
 pub(super) struct IssuedCertificate {
     data: PathBuf,
-    bound: IpAddr,
-    advertised: Option<IpAddr>,
+    /// The addresses of the ports that use TLS.
+    bound: Vec<IpAddr>,
+    advertised: Vec<IpAddr>,
     present: Option<ApiCertificate>,
     config: watch::Sender<Option<Arc<ServerConfig>>>,
 }
 
 impl IssuedCertificate {
     /// Starts with the stored certificate, unless it is damaged or belongs to another cluster.
-    pub(super) fn load(data: &Path, cluster: ClusterId, bound: IpAddr, advertise: Option<SocketAddr>) -> Self {
+    pub(super) fn load(data: &Path, cluster: ClusterId, bound: Vec<IpAddr>, advertised: Vec<IpAddr>) -> Self {
         let path = data.join(API_CERTIFICATE);
         let stored =
             files::read(&path).and_then(|pem| Ok(pem.map(|pem| ApiCertificate::from_pem(&path, &pem)).transpose()?));
@@ -58,7 +59,7 @@ impl IssuedCertificate {
         });
         let present = stored.ok().flatten().filter(|stored| stored.issuing_cluster() == Some(cluster));
         let config = watch::Sender::new(present.as_ref().map(ApiCertificate::server_config));
-        Self { data: data.to_owned(), bound, advertised: advertise.map(|addr| addr.ip()), present, config }
+        Self { data: data.to_owned(), bound, advertised, present, config }
     }
 
     pub(super) fn subscribe(&self) -> Tls {
@@ -97,17 +98,19 @@ impl IssuedCertificate {
         }
     }
 
-    /// Returns the addresses under which clients can reach the port, the most important first.
+    /// Returns the addresses under which clients can reach the ports, the most important first.
     fn addresses(&self) -> Vec<IpAddr> {
-        let mut own = vec![self.bound];
-        if self.bound.is_unspecified() {
+        let (everywhere, mut own): (Vec<IpAddr>, Vec<IpAddr>) = self.bound.iter().partition(|ip| ip.is_unspecified());
+        if !everywhere.is_empty() {
             let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
-            own = interfaces.iter().filter(|it| !it.is_link_local()).map(if_addrs::Interface::ip).collect();
-            own.retain(|ip| ip.is_ipv4() || self.bound.is_ipv6());
-            own.sort_by_key(|ip| (!ip.is_loopback(), *ip));
+            let mut all: Vec<_> =
+                interfaces.iter().filter(|it| !it.is_link_local()).map(if_addrs::Interface::ip).collect();
+            all.retain(|ip| ip.is_ipv4() || everywhere.iter().any(IpAddr::is_ipv6));
+            all.sort_by_key(|ip| (!ip.is_loopback(), *ip));
+            own.extend(all);
         }
         let mut ips = Vec::new();
-        for ip in self.advertised.into_iter().chain(own).map(|ip| ip.to_canonical()) {
+        for ip in self.advertised.iter().copied().chain(own).map(|ip| ip.to_canonical()) {
             if ips.len() < ApiCertificateRequest::IPS_MAX && !ips.contains(&ip) {
                 ips.push(ip);
             }

@@ -8,7 +8,7 @@ use crate::config::{AgentOptions, ConfigError, GossipProfile};
 use crate::server::access::identity_renewal::Renewal;
 use crate::server::access::{Access, policy, signer, signing_key};
 #[cfg(feature = "gateway")]
-use crate::server::api::{ApiPort, CertificateFiles};
+use crate::server::api::{ApiPorts, CertificateFiles};
 use crate::server::data_dir::DataDir;
 use crate::server::data_dir::archive::{INIT, LOG};
 use crate::server::data_dir::catalog_file::CatalogStore;
@@ -67,6 +67,7 @@ pub(in crate::server) struct AgentHandles {
     pub(in crate::server) http: Option<SocketAddr>,
     pub(in crate::server) dns: Option<SocketAddr>,
     pub(in crate::server) api: Option<SocketAddr>,
+    pub(in crate::server) kafka: Option<SocketAddr>,
     #[cfg(feature = "gateway")]
     pub(in crate::server) api_certs: Option<CertificateFiles>,
     pub(in crate::server) events: broadcast::WeakSender<Arc<TimedEvent>>,
@@ -160,12 +161,19 @@ impl RunningAgent {
         let ports = endpoints::EndpointSockets::bind(extras)?;
         let replicas_max =
             extras.shard_replicas_max.unwrap_or(SHARD_REPLICAS_MAX_DEFAULT).min(SHARD_REPLICAS_MAX_CEILING);
+        refuse_missing_features(extras)?;
         #[cfg(feature = "gateway")]
-        let api_port = ApiPort::bind(extras, (&options, &identity), replicas_max, &mut across_boots.api_certs)?;
+        let api_ports = ApiPorts::bind(extras, (&options, &identity), replicas_max, &mut across_boots.api_certs)?;
         #[cfg(feature = "gateway")]
-        let (api, api_files) = api_port.as_ref().map_or((None, 0), |port| (Some(port.addr()), port.open_files_max()));
+        let ([api, kafka], api_files) =
+            api_ports.as_ref().map_or(([None; 2], 0), |it| (it.addrs(), it.open_files_max()));
         #[cfg(not(feature = "gateway"))]
-        let (api, api_files, api_thread) = extras.api.map_or(Ok((None, 0, None)), |_| Err(lacks_gateway()))?;
+        let (api, kafka, api_files, api_thread, stop) = (None, None, 0, None, across_boots.stop.clone());
+        #[cfg(feature = "kafka")]
+        let options = {
+            let tag = api_ports.as_ref().and_then(ApiPorts::kafka_tag);
+            AgentOptions { tags: options.tags.into_iter().chain(tag).collect(), ..options }
+        };
         let mut random = [0; 48];
         keys::fill_random(&mut random)?;
         let opened = data.open_log(identity.cluster(), u64_at(&random, 0))?;
@@ -315,8 +323,10 @@ impl RunningAgent {
         let endpoints_thread = ports.serve(context.clone());
         threads.push(endpoints_thread.map_err(|source| Error::System { what: "a thread", source })?);
         #[cfg(feature = "gateway")]
-        let api_thread = api_port
-            .map(|port| port.serve(context.clone(), &endpoint, (&options, &identity), advertise))
+        let mut stop = across_boots.stop.clone();
+        #[cfg(feature = "gateway")]
+        let api_thread = api_ports
+            .map(|ports| ports.serve((context.clone(), &endpoint), (&options, &identity), advertise, &mut stop))
             .transpose()
             .map_err(|source| Error::System { what: "a thread", source })?;
         let in_use = across_boots.identity_in_use.get_or_insert_with(|| watch::Sender::new(Arc::clone(&identity)));
@@ -327,6 +337,7 @@ impl RunningAgent {
             http,
             dns,
             api,
+            kafka,
             #[cfg(feature = "gateway")]
             api_certs: across_boots.api_certs.clone(),
             events: across_boots.events.downgrade(),
@@ -366,8 +377,7 @@ impl RunningAgent {
             diagnostics_fanouts: Arc::new(tokio::sync::Semaphore::new(event_loop::DIAGNOSTICS_FANOUTS_MAX)),
             exit: None,
         };
-        let sources =
-            Sources { events, done, requests: request_queue, inputs: input_queue, stop: across_boots.stop.clone() };
+        let sources = Sources { events, done, requests: request_queue, inputs: input_queue, stop };
         let running = Self {
             data,
             event_loop,
@@ -469,10 +479,19 @@ impl RunningAgent {
     }
 }
 
-#[cfg(not(feature = "gateway"))]
-fn lacks_gateway() -> ConfigError {
-    let why = "this program was built without the HTTP API";
-    ConfigError::new("`api` cannot be used", why, "enable the cargo feature `gateway` of quorate")
+/// Fails if a port is enabled that this program was built without.
+fn refuse_missing_features(extras: &Extras) -> Result<(), ConfigError> {
+    let ports = [
+        (extras.api.is_some() && !cfg!(feature = "gateway"), "api", "the HTTP API", "gateway"),
+        (extras.kafka.is_some() && !cfg!(feature = "kafka"), "kafka", "the Kafka port", "kafka"),
+    ];
+    let Some((_, key, port, feature)) = ports.into_iter().find(|(is_missing, ..)| *is_missing) else { return Ok(()) };
+    let why = format!("this program was built without {port}");
+    Err(ConfigError::new(
+        format!("`{key}` cannot be used"),
+        why,
+        format!("enable the cargo feature `{feature}` of quorate"),
+    ))
 }
 
 /// Starts the disk threads of the main log.

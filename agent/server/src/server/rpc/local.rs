@@ -19,6 +19,27 @@ pub(in crate::server) struct LocalConnection {
     pub(in crate::server) welcome: RpcWelcome,
 }
 
+/// Decides whether `caller` may make `request`, without making it.
+#[cfg(feature = "kafka")]
+pub(in crate::server) fn authorize(
+    caller: &Caller,
+    context: &Context,
+    request: quorate_protocol::api::RequestKind,
+) -> Result<(), Failure> {
+    use super::authorize::{Verdict, authorize};
+    use quorate_protocol::api::{Code, Effect};
+
+    let mut permissions = super::permissions::PermissionsWatch::new(caller, context);
+    match authorize(caller, permissions.current(), &quorate_protocol::wire::rpc::Request::Ask(request))? {
+        Verdict::Wait => {
+            let (what, hint) =
+                ("this agent cannot check rights until it hears a leader".into(), "ask another agent".into());
+            Err(Failure { code: Code::Unavailable, effect: Effect::NotApplied, what, hint })
+        }
+        _ => Ok(()),
+    }
+}
+
 impl LocalAgent for LocalConnection {
     fn welcome(&self) -> &RpcWelcome {
         &self.welcome

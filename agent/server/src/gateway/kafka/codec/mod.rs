@@ -1,0 +1,11 @@
+//! The wire format of the Kafka protocol, in the versions that have no tagged fields.
+//!
+//! The decoders check every length and count against the remaining input before they allocate.
+
+pub(super) mod batch;
+mod compression;
+pub(super) mod primitives;
+pub(super) mod request;
+pub(super) mod response;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,314 @@
+//! Decodes requests. Fields that do not affect the response are skipped.
+
+use super::primitives::{Decoder, Malformed};
+use bytes::Bytes;
+use std::ops::RangeInclusive;
+
+/// The keys of the requests that are served.
+pub(crate) mod key {
+    pub(crate) const PRODUCE: i16 = 0;
+    pub(crate) const FETCH: i16 = 1;
+    pub(crate) const LIST_OFFSETS: i16 = 2;
+    pub(crate) const METADATA: i16 = 3;
+    pub(crate) const OFFSET_COMMIT: i16 = 8;
+    pub(crate) const OFFSET_FETCH: i16 = 9;
+    pub(crate) const FIND_COORDINATOR: i16 = 10;
+    pub(crate) const JOIN_GROUP: i16 = 11;
+    pub(crate) const HEARTBEAT: i16 = 12;
+    pub(crate) const LEAVE_GROUP: i16 = 13;
+    pub(crate) const SYNC_GROUP: i16 = 14;
+    pub(crate) const SASL_HANDSHAKE: i16 = 17;
+    pub(crate) const API_VERSIONS: i16 = 18;
+    pub(crate) const CREATE_TOPICS: i16 = 19;
+    pub(crate) const INIT_PRODUCER_ID: i16 = 22;
+    pub(crate) const SASL_AUTHENTICATE: i16 = 36;
+}
+
+/// The advertised versions of each request.
+///
+/// Produce 0 to 2 and SaslHandshake 0 get errors. They are advertised because librdkafka would otherwise send no
+/// compressed batches, and would not authenticate.
+pub(crate) const VERSIONS: [(i16, RangeInclusive<i16>); 16] = [
+    (key::PRODUCE, 0..=8),
+    (key::FETCH, 4..=11),
+    (key::LIST_OFFSETS, 1..=5),
+    (key::METADATA, 0..=8),
+    (key::OFFSET_COMMIT, 2..=7),
+    (key::OFFSET_FETCH, 1..=5),
+    (key::FIND_COORDINATOR, 0..=2),
+    (key::JOIN_GROUP, 0..=5),
+    (key::HEARTBEAT, 0..=3),
+    (key::LEAVE_GROUP, 0..=2),
+    (key::SYNC_GROUP, 0..=3),
+    (key::SASL_HANDSHAKE, 0..=1),
+    (key::API_VERSIONS, 0..=2),
+    (key::CREATE_TOPICS, 2..=4),
+    (key::INIT_PRODUCER_ID, 0..=1),
+    (key::SASL_AUTHENTICATE, 0..=1),
+];
+
+/// The first bytes of a request, which can be checked before the rest is read.
+///
+/// ```text
+/// 0  i32  size of the following bytes
+/// 4  i16  key
+/// 6  i16  version
+/// 8  i32  correlation id
+/// ```
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Head {
+    /// The size of the request after the head. It is huge if the stated size is negative or too small.
+    pub(crate) body_bytes: usize,
+    pub(crate) key: i16,
+    pub(crate) version: i16,
+    pub(crate) correlation: i32,
+}
+
+impl Head {
+    pub(crate) const BYTES: usize = 12;
+
+    pub(crate) fn decode([s0, s1, s2, s3, k0, k1, v0, v1, c0, c1, c2, c3]: [u8; Self::BYTES]) -> Self {
+        Self {
+            body_bytes: u32::from_be_bytes([s0, s1, s2, s3]).wrapping_sub(8) as usize,
+            key: i16::from_be_bytes([k0, k1]),
+            version: i16::from_be_bytes([v0, v1]),
+            correlation: i32::from_be_bytes([c0, c1, c2, c3]),
+        }
+    }
+
+    pub(crate) fn is_advertised(self) -> bool {
+        VERSIONS.iter().any(|(key, versions)| *key == self.key && versions.contains(&self.version))
+    }
+}
+
+/// Values for partitions, grouped by topic. Each has the index of its partition.
+pub(crate) type ByTopic<T> = Vec<(String, Vec<(i32, T)>)>;
+
+#[derive(Debug)]
+pub(crate) enum Request {
+    ApiVersions,
+    SaslHandshake {
+        mechanism: String,
+    },
+    SaslAuthenticate {
+        message: Bytes,
+    },
+    /// `None` selects all topics.
+    Metadata {
+        topics: Option<Vec<String>>,
+    },
+    InitProducerId {
+        is_transactional: bool,
+    },
+    Produce(Produce),
+    Fetch(Fetch),
+    /// Each partition has a time in milliseconds, or -1 for its end, or -2 for its start.
+    ListOffsets {
+        times: ByTopic<i64>,
+    },
+    CreateTopics {
+        topics: Vec<NewTopic>,
+        timeout_ms: i32,
+        validate_only: bool,
+    },
+    FindCoordinator {
+        group: String,
+        is_transactional: bool,
+    },
+    JoinGroup {
+        group: String,
+        join: Join,
+    },
+    SyncGroup {
+        group: String,
+        sender: Sender,
+        assignments: Vec<(String, Bytes)>,
+    },
+    Heartbeat {
+        group: String,
+        sender: Sender,
+    },
+    LeaveGroup {
+        group: String,
+        member: String,
+    },
+    OffsetCommit {
+        group: String,
+        sender: Sender,
+        offsets: ByTopic<i64>,
+    },
+    /// `None` selects all partitions that have an offset.
+    OffsetFetch {
+        group: String,
+        partitions: Option<ByTopic<()>>,
+    },
+}
+
+#[derive(Debug)]
+pub(crate) struct Produce {
+    pub(crate) acks: i16,
+    pub(crate) timeout_ms: i32,
+    pub(crate) batches: ByTopic<Bytes>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Fetch {
+    pub(crate) wait_ms_max: i32,
+    pub(crate) bytes_min: i32,
+    pub(crate) bytes_max: i32,
+    pub(crate) partitions: ByTopic<FetchFrom>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FetchFrom {
+    pub(crate) offset: i64,
+    pub(crate) bytes_max: i32,
+}
+
+#[derive(Debug)]
+pub(crate) struct NewTopic {
+    pub(crate) name: String,
+    pub(crate) partitions: i32,
+    pub(crate) replicas: i16,
+    pub(crate) assigns_replicas: bool,
+    pub(crate) settings: Vec<(String, String)>,
+}
+
+/// The member of a group that has sent a request.
+#[derive(Clone, Debug)]
+pub(crate) struct Sender {
+    pub(crate) generation: i32,
+    pub(crate) member: String,
+    /// The setting `group.instance.id`.
+    pub(crate) instance: Option<String>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Join {
+    /// Empty for a new member.
+    pub(crate) member: String,
+    pub(crate) instance: Option<String>,
+    /// Whether the client understands `MEMBER_ID_REQUIRED`.
+    pub(crate) accepts_id: bool,
+    pub(crate) session_timeout_ms: i32,
+    pub(crate) rebalance_timeout_ms: i32,
+    pub(crate) protocol_type: String,
+    /// The assignors that the member supports, the preferred one first, each with the member's subscription.
+    pub(crate) protocols: Vec<(String, Bytes)>,
+}
+
+impl Request {
+    /// Decodes the `body` that follows `head`. The request must be advertised, or else be ApiVersions.
+    pub(crate) fn decode(Head { key, version, .. }: Head, body: Bytes) -> Result<Self, Malformed> {
+        let from = &mut Decoder::new(body);
+        let client_id_bytes = from.i16()?;
+        from.take(client_id_bytes.into())?;
+        Ok(match key {
+            key::SASL_HANDSHAKE => Self::SaslHandshake { mechanism: from.string()? },
+            key::SASL_AUTHENTICATE => Self::SaslAuthenticate { message: from.bytes()? },
+            key::METADATA => {
+                let topics = from.nullable_array(Decoder::string)?;
+                Self::Metadata { topics: topics.filter(|topics| version > 0 || !topics.is_empty()) }
+            }
+            key::INIT_PRODUCER_ID => Self::InitProducerId { is_transactional: !from.string()?.is_empty() },
+            key::PRODUCE => {
+                let _transactional_id = optional_string(from, version >= 3)?;
+                Self::Produce(Produce {
+                    acks: from.i16()?,
+                    timeout_ms: from.i32()?,
+                    batches: by_topic(from, Decoder::bytes)?,
+                })
+            }
+            key::FETCH => Self::Fetch(fetch(from, version)?),
+            key::LIST_OFFSETS => {
+                let (_replica, _isolation) = (from.i32()?, from.skip_if(version >= 2, 1)?);
+                let time = |from: &mut Decoder| from.skip_if(version >= 4, 4).and_then(|_leader_epoch| from.i64());
+                Self::ListOffsets { times: by_topic(from, time)? }
+            }
+            key::CREATE_TOPICS => Self::CreateTopics {
+                topics: from.array(new_topic)?,
+                timeout_ms: from.i32()?,
+                validate_only: from.i8()? != 0,
+            },
+            key::FIND_COORDINATOR => {
+                Self::FindCoordinator { group: from.string()?, is_transactional: version >= 1 && from.i8()? != 0 }
+            }
+            key::JOIN_GROUP => Self::JoinGroup { group: from.string()?, join: join(from, version)? },
+            key::SYNC_GROUP => {
+                let (group, sender) = (from.string()?, sender(from, version >= 3)?);
+                Self::SyncGroup { group, sender, assignments: from.array(named_bytes)? }
+            }
+            key::HEARTBEAT => Self::Heartbeat { group: from.string()?, sender: sender(from, version >= 3)? },
+            key::LEAVE_GROUP => Self::LeaveGroup { group: from.string()?, member: from.string()? },
+            key::OFFSET_COMMIT => {
+                let (group, sender) = (from.string()?, sender(from, version >= 7)?);
+                let retention_bytes = 8;
+                from.skip_if(version <= 4, retention_bytes)?;
+                let offsets = by_topic(from, |from| {
+                    let (offset, _leader_epoch, _metadata) =
+                        (from.i64()?, from.skip_if(version >= 6, 4)?, from.string()?);
+                    Ok(offset)
+                })?;
+                Self::OffsetCommit { group, sender, offsets }
+            }
+            key::OFFSET_FETCH => {
+                let topic = |from: &mut Decoder| Ok((from.string()?, from.array(|from| Ok((from.i32()?, ())))?));
+                Self::OffsetFetch { group: from.string()?, partitions: from.nullable_array(topic)? }
+            }
+            _ => Self::ApiVersions,
+        })
+    }
+}
+
+fn by_topic<T>(
+    from: &mut Decoder,
+    value: impl Fn(&mut Decoder) -> Result<T, Malformed>,
+) -> Result<ByTopic<T>, Malformed> {
+    from.array(|from| Ok((from.string()?, from.array(|from| Ok((from.i32()?, value(from)?)))?)))
+}
+
+fn optional_string(from: &mut Decoder, is_present: bool) -> Result<Option<String>, Malformed> {
+    if is_present { from.nullable_string() } else { Ok(None) }
+}
+
+fn named_bytes(from: &mut Decoder) -> Result<(String, Bytes), Malformed> {
+    Ok((from.string()?, from.bytes()?))
+}
+
+fn fetch(from: &mut Decoder, version: i16) -> Result<Fetch, Malformed> {
+    let (_replica, wait_ms_max, bytes_min, bytes_max) = (from.i32()?, from.i32()?, from.i32()?, from.i32()?);
+    let (_isolation, _session) = (from.i8()?, from.skip_if(version >= 7, 8)?);
+    let partitions = by_topic(from, |from| {
+        let (_leader_epoch, offset) = (from.skip_if(version >= 9, 4)?, from.i64()?);
+        let (_log_start, bytes_max) = (from.skip_if(version >= 5, 8)?, from.i32()?);
+        Ok(FetchFrom { offset, bytes_max })
+    })?;
+    Ok(Fetch { wait_ms_max, bytes_min, bytes_max, partitions })
+}
+
+fn new_topic(from: &mut Decoder) -> Result<NewTopic, Malformed> {
+    Ok(NewTopic {
+        name: from.string()?,
+        partitions: from.i32()?,
+        replicas: from.i16()?,
+        assigns_replicas: !from.array(|from| Ok((from.i32()?, from.array(Decoder::i32)?)))?.is_empty(),
+        settings: from.array(|from| Ok((from.string()?, from.string()?)))?,
+    })
+}
+
+fn sender(from: &mut Decoder, has_instance: bool) -> Result<Sender, Malformed> {
+    Ok(Sender { generation: from.i32()?, member: from.string()?, instance: optional_string(from, has_instance)? })
+}
+
+fn join(from: &mut Decoder, version: i16) -> Result<Join, Malformed> {
+    let session_timeout_ms = from.i32()?;
+    Ok(Join {
+        session_timeout_ms,
+        rebalance_timeout_ms: if version >= 1 { from.i32()? } else { session_timeout_ms },
+        member: from.string()?,
+        instance: optional_string(from, version >= 5)?,
+        accepts_id: version >= 4,
+        protocol_type: from.string()?,
+        protocols: from.array(named_bytes)?,
+    })
+}

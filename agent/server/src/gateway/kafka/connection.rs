@@ -1,0 +1,187 @@
+//! Serves one connection: TLS, authentication, and then its requests, whose responses keep their order.
+//!
+//! Batches are appended as soon as they are read, in tasks that outlive the connection: a producer with `acks=0` closes
+//! it without waiting. Any other request is served once all earlier ones are answered.
+
+use super::codec::request::{Head, Request, key};
+use super::codec::response::Response;
+use super::fetch::{self, Followers};
+use super::frame::{Close, read_body, read_head, write};
+use super::port::Port;
+use super::produce::Lanes;
+use super::sasl::{self, Authentication};
+use super::session::Session;
+use crate::gateway::caller::Caller;
+use crate::gateway::listener::{Accepted, Handshake, Socket};
+use crate::gateway::quota::Permit;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout};
+
+/// How long a client may take to authenticate.
+const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a connection stays open between requests. Clients close theirs after nine minutes.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+/// The number of requests that are read ahead. An idempotent producer has five in flight.
+const PIPELINE_MAX: usize = 8;
+/// Requests up to this size need no quota, so that heartbeats do not wait behind the batches of other connections.
+const FREE_REQUEST_BYTES: usize = 512;
+
+/// A request that waits for its turn to be answered.
+enum Job {
+    Waiting(Head, Box<Request>, Option<Permit>),
+    Appending { head: Head, response: JoinHandle<Response>, is_awaited: bool },
+    Close(Close),
+}
+
+struct Connection<'a> {
+    port: &'a Arc<Port>,
+    accepted: &'a Accepted,
+    peer: SocketAddr,
+}
+
+/// Serves a connection until it is closed.
+pub(super) async fn serve(port: Arc<Port>, mut socket: Socket, accepted: Accepted) {
+    let Ok(peer) = socket.peer_addr() else { return };
+    let connection = Connection { port: &port, accepted: &accepted, peer };
+    let serving = async {
+        match accepted.handshake(&mut socket).await {
+            Handshake::Plain(socket) => Box::pin(connection.serve(socket)).await,
+            Handshake::Tls(stream) => Box::pin(connection.serve(stream)).await,
+            Handshake::NotTls(_) => {
+                Close::because("the port uses TLS, but the client does not; set security.protocol=SASL_SSL")
+            }
+            Handshake::Failed => Close::Quietly,
+        }
+    };
+    let closed = tokio::select! {
+        closed = serving => closed,
+        () = accepted.stopped() => Close::Quietly,
+    };
+    if let Close::Because(why, detail) = closed {
+        port.log_close(peer, why, &detail);
+    }
+    accepted.close(socket).await;
+}
+
+impl Connection<'_> {
+    async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Unpin) -> Close {
+        let (mut stream, backend) = (BufReader::new(stream), &*self.port.backend);
+        // Clients open spare connections, on which they send nothing if they have no token.
+        let limit = if backend.authenticate(None).is_ok() { IDLE_TIMEOUT } else { AUTHENTICATION_TIMEOUT };
+        let Authentication { caller, first_request } =
+            match timeout(limit, sasl::authenticate(&mut stream, backend)).await {
+                Ok(Ok(authentication)) => authentication,
+                Ok(Err(close)) => return close,
+                Err(_) => return Close::Quietly,
+            };
+        self.accepted.authenticated.set();
+        let ((mut from, mut to), (jobs, queue)) = (tokio::io::split(stream), mpsc::channel(PIPELINE_MAX));
+        let session = Session {
+            port: self.port,
+            caller: &caller,
+            has_token: first_request.is_none(),
+            followers: Followers::default(),
+        };
+        let read = async {
+            let Err(close) = self.read_requests(&mut from, &caller, first_request, &jobs).await;
+            if matches!(close, Close::Quietly) {
+                return close;
+            }
+            // The requests before the faulty one are still answered.
+            let _ = jobs.send(Job::Close(close)).await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            close = read => close,
+            Err(close) = self.respond(&mut to, session, queue) => close,
+            why = caller.ended() => Close::Because("its token has ended", format!(": {why}")),
+        }
+    }
+
+    async fn read_requests(
+        &self,
+        from: &mut (impl AsyncRead + Unpin),
+        caller: &Arc<Caller>,
+        mut first_request: Option<Head>,
+        jobs: &mpsc::Sender<Job>,
+    ) -> Result<Infallible, Close> {
+        let mut lanes = Lanes::default();
+        loop {
+            let slot = jobs.reserve().await.map_err(|_| Close::Quietly)?;
+            let head = match first_request.take() {
+                Some(head) => head,
+                None => read_head(from).await?,
+            };
+            let mut permit = None;
+            if head.body_bytes > FREE_REQUEST_BYTES || head.key == key::PRODUCE {
+                permit = Some(caller.quota.bodies.wait_for(memory_of(head)).await);
+            }
+            let job = match read_body(from, head).await? {
+                Request::Produce(request) => {
+                    let (port, peer, is_awaited) = (Arc::clone(self.port), self.peer, request.acks != 0);
+                    let appended = lanes.queue(caller, (request, head.version), port.backend.record_bytes_max());
+                    let response = tokio::spawn(async move {
+                        let response = Response::Produce(appended.await);
+                        port.log_errors(peer, &response);
+                        drop(permit);
+                        response
+                    });
+                    Job::Appending { head, response, is_awaited }
+                }
+                request => Job::Waiting(head, Box::new(request), permit),
+            };
+            slot.send(job);
+        }
+    }
+
+    async fn respond(
+        &self,
+        to: &mut (impl AsyncWrite + Unpin),
+        mut session: Session<'_>,
+        mut queue: mpsc::Receiver<Job>,
+    ) -> Result<Infallible, Close> {
+        let mut idle_since = Instant::now();
+        loop {
+            let next = tokio::select! {
+                biased;
+                next = timeout(fetch::UNUSED_MAX, queue.recv()) => next,
+                () = self.accepted.displaced(|idle_time| idle_since.elapsed() >= idle_time) => return Err(Close::Quietly),
+            };
+            session.followers.close_unused();
+            match next {
+                Err(_) if idle_since.elapsed() < IDLE_TIMEOUT => continue,
+                Err(_) | Ok(None) => return Err(Close::Quietly),
+                Ok(Some(Job::Close(close))) => return Err(close),
+                Ok(Some(Job::Waiting(head, request, _request_memory))) => {
+                    let served = Box::pin(session.serve(*request, head.body_bytes)).await;
+                    let (response, _response_memory) =
+                        served.map_err(|error| Close::Because("a request has failed", format!(": {error}")))?;
+                    self.port.log_errors(self.peer, &response);
+                    write(to, head, response).await?;
+                }
+                Ok(Some(Job::Appending { head, response, is_awaited })) => {
+                    match response.await.map_err(|_| Close::Quietly)? {
+                        response if is_awaited => write(to, head, response).await?,
+                        // As in Kafka, this is the only sign of a failure that a producer with `acks=0` gets.
+                        response if !response.errors().is_empty() => {
+                            return Err(Close::because("a batch with acks=0 has failed"));
+                        }
+                        _ => {}
+                    }
+                }
+            }
+            idle_since = Instant::now();
+        }
+    }
+}
+
+/// Estimates the memory for serving a request. Each small element of its lists becomes a larger value or future.
+fn memory_of(head: Head) -> usize {
+    head.body_bytes + (32 * head.body_bytes).min(512 << 10)
+}

@@ -1,0 +1,114 @@
+//! The error codes of the Kafka protocol, and the errors that several requests share.
+
+use quorate_client::client::{ClientError, Code, Failure};
+use quorate_protocol::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
+use std::sync::Arc;
+
+/// The maximum length of a message, in characters.
+const MESSAGE_CHARS_MAX: usize = 1024;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[repr(i16)]
+pub(crate) enum ErrorCode {
+    UnknownServerError = -1,
+    OffsetOutOfRange = 1,
+    CorruptMessage = 2,
+    UnknownTopicOrPartition = 3,
+    LeaderNotAvailable = 5,
+    NotLeaderOrFollower = 6,
+    RequestTimedOut = 7,
+    MessageTooLarge = 10,
+    CoordinatorLoadInProgress = 14,
+    CoordinatorNotAvailable = 15,
+    NotCoordinator = 16,
+    InvalidTopic = 17,
+    NotEnoughReplicas = 19,
+    InvalidRequiredAcks = 21,
+    IllegalGeneration = 22,
+    InconsistentGroupProtocol = 23,
+    InvalidGroupId = 24,
+    UnknownMemberId = 25,
+    InvalidSessionTimeout = 26,
+    RebalanceInProgress = 27,
+    TopicAuthorizationFailed = 29,
+    GroupAuthorizationFailed = 30,
+    UnsupportedSaslMechanism = 33,
+    IllegalSaslState = 34,
+    UnsupportedVersion = 35,
+    TopicAlreadyExists = 36,
+    InvalidPartitions = 37,
+    InvalidReplicationFactor = 38,
+    InvalidReplicaAssignment = 39,
+    InvalidConfig = 40,
+    InvalidRequest = 42,
+    UnsupportedForMessageFormat = 43,
+    PolicyViolation = 44,
+    OutOfOrderSequenceNumber = 45,
+    DuplicateSequenceNumber = 46,
+    TransactionalIdAuthorizationFailed = 53,
+    SaslAuthenticationFailed = 58,
+    UnknownProducerId = 59,
+    MemberIdRequired = 79,
+    GroupMaxSizeReached = 81,
+    FencedInstanceId = 82,
+    InvalidRecord = 87,
+}
+
+/// The error of a request, or of one of its partitions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Error {
+    pub(crate) code: ErrorCode,
+    /// The cause and the next step. Most responses have no field for it, so the agent also logs it. Errors that are
+    /// part of normal operation have none.
+    message: Option<Arc<str>>,
+}
+
+impl From<ErrorCode> for Error {
+    fn from(code: ErrorCode) -> Self {
+        Self { code, message: None }
+    }
+}
+
+impl Error {
+    pub(crate) fn new(code: ErrorCode, message: impl std::fmt::Display) -> Self {
+        Self { code, message: Some(message.to_string().chars().take(MESSAGE_CHARS_MAX).collect::<String>().into()) }
+    }
+
+    pub(crate) fn message(&self) -> Option<&str> {
+        self.message.as_deref()
+    }
+
+    /// Converts an error of the client library. A lack of rights becomes `refused`, and everything else `retriable`.
+    pub(crate) fn of_client(error: &ClientError, refused: ErrorCode, retriable: ErrorCode) -> Self {
+        let is_refused = matches!(
+            error,
+            ClientError::NotAuthorised { .. } | ClientError::Failed(Failure { code: Code::NotAuthorised, .. })
+        );
+        Self::new(if is_refused { refused } else { retriable }, error)
+    }
+
+    /// Converts the error of a read. Consumers retry only a few codes, and `NOT_LEADER_OR_FOLLOWER` also makes them
+    /// refresh their metadata.
+    pub(crate) fn of_read(error: ClientError) -> Self {
+        Self::of_client(&error, ErrorCode::TopicAuthorizationFailed, ErrorCode::NotLeaderOrFollower)
+    }
+
+    /// Replaces the code of a failed lookup with `retriable`, for a request in which clients would not retry it.
+    pub(crate) fn retriable_as(self, retriable: ErrorCode) -> Self {
+        if self.code == ErrorCode::LeaderNotAvailable { Self { code: retriable, ..self } } else { self }
+    }
+
+    pub(crate) fn no_transactions(code: ErrorCode) -> Self {
+        Self::new(code, "transactions are not supported; remove transactional.id, and use enable.idempotence=true")
+    }
+
+    pub(crate) fn old_format() -> Self {
+        let why = "the message formats 0 and 1 are not supported; set the client's protocol version to 0.11 or later";
+        Self::new(ErrorCode::UnsupportedForMessageFormat, why)
+    }
+
+    pub(crate) fn batch_too_large() -> Self {
+        let limits = format!("{BATCH_RECORDS_MAX} records and {} MiB when decompressed", BATCH_BYTES_MAX >> 20);
+        Self::new(ErrorCode::MessageTooLarge, format!("a batch may have {limits}; send smaller batches"))
+    }
+}

@@ -1,0 +1,114 @@
+//! Serves Fetch. A connection keeps following its partitions between requests.
+
+use super::codec::request::{ByTopic, Fetch, FetchFrom};
+use super::codec::response::Fetched;
+use super::error::{Error, ErrorCode};
+use super::follower::Follower;
+use super::partition::{check_name, map_partitions};
+use crate::gateway::caller::Caller;
+use crate::gateway::quota::Permit;
+use std::collections::HashMap;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The maximum size of the records in a response. The first batch is sent even if it is larger.
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
+const WAIT_MAX: Duration = Duration::from_secs(30);
+/// How long a request without records waits for those that are being read, even if it asks for a shorter wait.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
+/// How long a partition is followed after its last fetch. Clients leave out the partitions whose records they still have.
+pub(super) const UNUSED_MAX: Duration = Duration::from_secs(10);
+
+/// The partitions that a connection follows.
+#[derive(Default)]
+pub(super) struct Followers(HashMap<(String, i32), Follower>);
+
+fn size(bytes: i32) -> usize {
+    usize::try_from(bytes).unwrap_or(0).min(RESPONSE_BYTES_MAX)
+}
+
+impl Followers {
+    pub(super) fn close_unused(&mut self) {
+        self.0.retain(|_, follower| follower.used_at.elapsed() < UNUSED_MAX);
+    }
+
+    /// Waits for records as `request` asks. The permit accounts for the memory of the response.
+    pub(super) async fn fetch(
+        &mut self,
+        caller: &Arc<Caller>,
+        request: Fetch,
+    ) -> (ByTopic<Result<Fetched, Error>>, Permit) {
+        let mut partitions = map_partitions(request.partitions, |name, index, from| {
+            self.resume(caller, (name, index), from).map(|follower| (follower, size(from.bytes_max)))
+        });
+        if partitions.iter().flat_map(|(_, all)| all).any(|(_, partition)| partition.is_err()) {
+            // The partitions that this request does not name may hold the readers that it lacks.
+            self.0.clear();
+        }
+        let (mut bytes_left, wait) =
+            (size(request.bytes_max), Duration::from_millis(request.wait_ms_max.max(0) as u64));
+        let buffered =
+            wait_for_records(&mut partitions, size(request.bytes_min).min(bytes_left.max(1)), wait.min(WAIT_MAX)).await;
+        let permit = caller.quota.pages.wait_for(buffered.min(RESPONSE_BYTES_MAX)).await;
+        let mut is_empty = true;
+        let response = map_partitions(partitions, |name, index, partition| {
+            let (mut follower, bytes_max) = partition?;
+            let fetched = follower.take(bytes_max.min(bytes_left), is_empty)?;
+            let taken: usize = fetched.batches.iter().map(|batch| batch.len()).sum();
+            (bytes_left, is_empty) = (bytes_left.saturating_sub(taken), is_empty && taken == 0);
+            follower.used_at = Instant::now();
+            self.0.insert((name.into(), index), follower);
+            Ok(fetched)
+        });
+        (response, permit)
+    }
+
+    /// Takes the follower that has stopped at the requested offset, or starts one.
+    fn resume(&mut self, caller: &Arc<Caller>, (name, index): (&str, i32), from: FetchFrom) -> Result<Follower, Error> {
+        check_name(caller, name).map_err(|_| ErrorCode::UnknownTopicOrPartition)?;
+        let offset = u64::try_from(from.offset).map_err(|_| ErrorCode::OffsetOutOfRange)?;
+        if let Some(mut follower) = self.0.remove(&(name.into(), index)).filter(|follower| follower.offset == offset) {
+            follower.mark_used();
+            return Ok(follower);
+        }
+        let permit = caller.quota.try_reader().map_err(|why| Error::new(ErrorCode::NotLeaderOrFollower, why))?;
+        Ok(Follower::start(caller, (name, index), offset, permit))
+    }
+}
+
+/// Waits until `bytes_min` are buffered, a partition has failed for good, or `wait` has passed. Returns the buffered size.
+///
+/// A temporary error does not end the wait, because clients would repeat the request at once.
+async fn wait_for_records(
+    partitions: &mut ByTopic<Result<(Follower, usize), Error>>,
+    bytes_min: usize,
+    wait: Duration,
+) -> usize {
+    let (mut waited, mut caught_up) = (pin!(sleep(wait)), pin!(sleep(CATCH_UP_WAIT)));
+    poll_fn(|context| {
+        let (mut bytes, mut is_catching_up, mut has_failed, mut is_full) = (0, false, false, true);
+        for (_, partition) in partitions.iter_mut().flat_map(|(_, all)| all) {
+            let error = match partition {
+                Ok((follower, bytes_max)) => {
+                    let buffered =
+                        follower.poll_fill(context, RESPONSE_BYTES_MAX.saturating_sub(bytes).min(*bytes_max));
+                    bytes += buffered;
+                    is_full &= buffered >= (*bytes_max).max(1);
+                    is_catching_up |= follower.is_catching_up();
+                    follower.error()
+                }
+                Err(error) => Some(&*error),
+            };
+            has_failed |= error.is_some_and(|error| error.code != ErrorCode::NotLeaderOrFollower);
+        }
+        let is_due =
+            has_failed || bytes >= bytes_min || is_full && bytes > 0 || waited.as_mut().poll(context).is_ready();
+        let awaits_read = bytes == 0 && is_catching_up && caught_up.as_mut().poll(context).is_pending();
+        if is_due && !awaits_read { Poll::Ready(bytes) } else { Poll::Pending }
+    })
+    .await
+}

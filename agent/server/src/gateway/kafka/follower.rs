@@ -1,0 +1,205 @@
+//! Follows one partition in a task of its own, so that a slow or unavailable log delays no other.
+
+use super::codec::batch::BatchWriter;
+use super::codec::response::Fetched;
+use super::error::{Error, ErrorCode};
+use super::partition::Partition;
+use super::record::to_batches;
+use crate::gateway::caller::Caller;
+use crate::gateway::quota::Permit;
+use bytes::Bytes;
+use quorate_client::client::gaps::Cursor;
+use quorate_client::client::tails::Tails;
+use quorate_client::client::{ClientError, RecordFilter, TailFrom};
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, sleep};
+
+/// The shortest interval between two lookups of the high watermark.
+const WATERMARK_INTERVAL: Duration = Duration::from_millis(250);
+
+enum Update {
+    /// Batches, each with the offset after it, and the offset up to which the log has no others.
+    Read(Vec<(Bytes, u64)>, u64),
+    HighWatermark(u64),
+    Failed(Error),
+}
+
+/// The batches of a partition from an offset on. Dropping it ends the task.
+pub(super) struct Follower {
+    /// The offset that the next fetch must name to continue.
+    pub(super) offset: u64,
+    pub(super) used_at: Instant,
+    updates: mpsc::Receiver<Update>,
+    /// Makes the task look up the high watermark again.
+    in_use: Arc<Notify>,
+    batches: VecDeque<(Bytes, u64)>,
+    /// The size of `batches`.
+    bytes: usize,
+    read_until: u64,
+    high_watermark: Option<u64>,
+    error: Option<Error>,
+}
+
+impl Follower {
+    pub(super) fn start(caller: &Arc<Caller>, (name, index): (&str, i32), offset: u64, permit: Permit) -> Self {
+        let ((sender, updates), in_use) = (mpsc::channel(1), Arc::new(Notify::new()));
+        let task = Task { caller: Arc::clone(caller), name: name.into(), index, sender, in_use: Arc::clone(&in_use) };
+        tokio::spawn(async move {
+            tokio::select! {
+                Err(error) = task.run(offset) => task.send(Update::Failed(error.retriable_as(ErrorCode::NotLeaderOrFollower))).await,
+                () = task.sender.closed() => {}
+            }
+            drop(permit);
+        });
+        let (used_at, batches) = (Instant::now(), VecDeque::new());
+        Self {
+            offset,
+            used_at,
+            updates,
+            in_use,
+            batches,
+            bytes: 0,
+            read_until: offset,
+            high_watermark: None,
+            error: None,
+        }
+    }
+
+    pub(super) fn mark_used(&mut self) {
+        self.used_at = Instant::now();
+        self.in_use.notify_one();
+    }
+
+    /// Buffers what has arrived, until there is one batch and `bytes` are reached. Returns the buffered size.
+    pub(super) fn poll_fill(&mut self, context: &mut Context<'_>, bytes: usize) -> usize {
+        while self.bytes < bytes.max(1)
+            && let Poll::Ready(Some(update)) = self.updates.poll_recv(context)
+        {
+            match update {
+                Update::Read(batches, until) => {
+                    self.bytes += batches.iter().map(|(batch, _)| batch.len()).sum::<usize>();
+                    self.high_watermark = self.high_watermark.max(batches.last().map(|(_, end)| *end));
+                    self.batches.extend(batches);
+                    self.read_until = until;
+                }
+                Update::HighWatermark(end) => self.high_watermark = self.high_watermark.max(Some(end)),
+                Update::Failed(error) => self.error = Some(error),
+            }
+        }
+        self.bytes
+    }
+
+    /// Returns the error that ended the partition, once its batches are taken.
+    pub(super) fn error(&self) -> Option<&Error> {
+        self.error.as_ref().filter(|_| self.batches.is_empty())
+    }
+
+    /// Returns whether the partition may have records that are still being read.
+    pub(super) fn is_catching_up(&self) -> bool {
+        self.error.is_none() && self.high_watermark.is_none_or(|end| self.read_until < end)
+    }
+
+    /// Takes the batches that fit into `bytes_max`, and with `at_least_one` the first in any case.
+    pub(super) fn take(&mut self, bytes_max: usize, at_least_one: bool) -> Result<Fetched, Error> {
+        if let Some(error) = self.error() {
+            return Err(error.clone());
+        }
+        // Past the last record of a stream, the client is at the end too.
+        let high_watermark = self.high_watermark.map(|end| end.max(self.offset));
+        let (mut batches, mut taken) = (Vec::new(), 0);
+        // A stream's policy may hide its last records. An empty batch moves the client past them.
+        if let Some(end) = high_watermark.filter(|end| self.bytes == 0 && self.offset < *end && *end <= self.read_until)
+        {
+            batches.push(BatchWriter::new(end - 1, -1).finish().0);
+            self.offset = end;
+        }
+        while self
+            .batches
+            .front()
+            .is_some_and(|(batch, _)| taken + batch.len() <= bytes_max || at_least_one && taken == 0)
+            && let Some((batch, end)) = self.batches.pop_front()
+        {
+            (taken, self.bytes, self.offset) = (taken + batch.len(), self.bytes - batch.len(), end);
+            batches.push(batch);
+        }
+        Ok(Fetched { high_watermark, batches })
+    }
+}
+
+struct Task {
+    caller: Arc<Caller>,
+    name: String,
+    index: i32,
+    sender: mpsc::Sender<Update>,
+    in_use: Arc<Notify>,
+}
+
+impl Task {
+    async fn send(&self, update: Update) {
+        let _ = self.sender.send(update).await;
+    }
+
+    async fn run(&self, offset: u64) -> Result<Infallible, Error> {
+        let partition = Partition::find(&self.caller, &self.name, self.index).await?;
+        let mut log_end = partition.log.wait_for(0).await.map_err(Error::of_read)?;
+        // `OFFSET_OUT_OF_RANGE` makes the client skip or repeat everything, so it must not come from a lagging replica.
+        if offset > log_end {
+            log_end = partition.log.barrier().await.map_err(Error::of_read)?;
+        }
+        if offset > log_end {
+            return Err(ErrorCode::OffsetOutOfRange.into());
+        }
+        self.send(Update::HighWatermark(partition.high_watermark(log_end).await.map_err(Error::of_read)?)).await;
+        tokio::select! {
+            failed = self.read(&partition, offset) => failed,
+            failed = self.report_high_watermark(&partition, log_end) => failed,
+        }
+    }
+
+    async fn read(&self, Partition { log, stream, .. }: &Partition, mut position: u64) -> Result<Infallible, Error> {
+        loop {
+            let (mut tails, from) =
+                (Tails::default(), TailFrom { stream: stream.clone(), follow: true, ..TailFrom::default() });
+            tails.add_at(log, from, &RecordFilter::default(), Cursor { position, next_seq: None });
+            let error = loop {
+                tails.fill().await;
+                let batch = tails.take().ok_or(ErrorCode::NotLeaderOrFollower)?;
+                position = batch.end.unwrap_or(position);
+                let batches = to_batches(batch.items.as_slice());
+                drop(batch.items);
+                self.send(Update::Read(batches, position)).await;
+                if let Some(error) = batch.error {
+                    break error;
+                }
+            };
+            match error {
+                // Like a compacted topic, a stream continues at its next surviving record.
+                ClientError::Trimmed { first, .. } if stream.is_some() && first > position => position = first,
+                ClientError::Trimmed { .. } if stream.is_none() => return Err(ErrorCode::OffsetOutOfRange.into()),
+                error => return Err(Error::of_read(error)),
+            }
+        }
+    }
+
+    async fn report_high_watermark(&self, partition: &Partition, mut log_end: u64) -> Result<Infallible, Error> {
+        loop {
+            sleep(WATERMARK_INTERVAL).await;
+            self.in_use.notified().await;
+            // A topic may have been created under the name of the stream, or been replaced. A failed lookup changes
+            // nothing: the log is still readable.
+            let now = Partition::find(&self.caller, &self.name, self.index).await;
+            if now.is_ok_and(|now| now.log.shard_number() != partition.log.shard_number()) {
+                return Err(ErrorCode::NotLeaderOrFollower.into());
+            }
+            if std::mem::replace(&mut log_end, partition.log.wait_for(0).await.map_err(Error::of_read)?) != log_end {
+                self.send(Update::HighWatermark(partition.high_watermark(log_end).await.map_err(Error::of_read)?))
+                    .await;
+            }
+        }
+    }
+}

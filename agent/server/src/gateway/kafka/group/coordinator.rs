@@ -1,0 +1,168 @@
+//! Decides which agent coordinates a group: the one that holds the group's lock in the store `kafka`.
+//!
+//! Members are kept only in that agent's memory. When the lock ends, they find the next coordinator and join again.
+
+use super::membership::Membership;
+use crate::gateway::backend::Backend;
+use crate::gateway::kafka::brokers::Brokers;
+use crate::gateway::kafka::codec::response::Broker;
+use crate::gateway::kafka::error::{Error, ErrorCode};
+use crate::gateway::kafka::partition::READ_TIMEOUT;
+use quorate_client::client::{Client, ClientError, Kv, Lock};
+use quorate_protocol::limits::shown;
+use quorate_protocol::log;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::{Instant, sleep_until, timeout};
+
+const STORE: &str = "kafka";
+/// The time to live of a lock. It outlasts an election, and bounds the failover from a killed coordinator.
+const LOCK_TTL: Duration = Duration::from_secs(8);
+/// The maximum number of groups that one agent coordinates.
+const GROUPS_MAX: u32 = 1024;
+/// How long a group without members or requests keeps its coordinator.
+const UNUSED_MAX: Duration = Duration::from_secs(60);
+/// The longest interval between two checks whether the agent is drained.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a request waits for the leader to confirm the lock. After that, the lock's time to live decides.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A group that this agent coordinates.
+struct Group {
+    lock: Lock,
+    membership: Membership,
+    used_at: Instant,
+    /// Wakes the group's task, because a deadline may have changed or the group was removed.
+    changed: Arc<Notify>,
+}
+
+/// The groups that this agent coordinates.
+pub(crate) struct Coordinator {
+    agent: String,
+    /// The agent's own client. It is used only for the locks, and to list the members.
+    client: Client,
+    locks: Kv,
+    backend: Arc<dyn Backend>,
+    groups: Mutex<HashMap<String, Group>>,
+    /// Has a permit for each group that is not coordinated. A group holds one until its lock is released.
+    capacity: Arc<Semaphore>,
+    is_resigning: watch::Sender<bool>,
+}
+
+impl Coordinator {
+    pub(crate) fn new(agent: String, client: &Client, backend: Arc<dyn Backend>) -> Self {
+        let (client, capacity) = (client.with_timeout(READ_TIMEOUT), Arc::new(Semaphore::new(GROUPS_MAX as usize)));
+        Self {
+            agent,
+            locks: client.kv(STORE),
+            client,
+            backend,
+            groups: Mutex::default(),
+            capacity,
+            is_resigning: watch::Sender::new(false),
+        }
+    }
+
+    fn groups(&self) -> MutexGuard<'_, HashMap<String, Group>> {
+        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Releases all locks and takes no new ones, so that other agents can coordinate the groups at once.
+    pub(crate) async fn resign(&self) {
+        self.is_resigning.send_replace(true);
+        let _ = self.capacity.acquire_many(GROUPS_MAX).await;
+    }
+
+    fn is_leaving(&self) -> bool {
+        *self.is_resigning.borrow() || self.backend.why_reads_are_refused().is_some()
+    }
+
+    /// Returns the broker that coordinates the group `name`. If there is none, this agent tries to become it.
+    pub(super) async fn find(self: &Arc<Self>, name: &str) -> Result<Broker, Error> {
+        let failed = |error: ClientError| Error::new(ErrorCode::CoordinatorNotAvailable, error);
+        let mut holder = self.locks.holder(name).await.map_err(failed)?;
+        if holder.is_none() && !self.is_leaving() {
+            let Ok(permit) = Arc::clone(&self.capacity).try_acquire_owned() else {
+                let why = format!("this agent coordinates its maximum of {GROUPS_MAX} groups; use another broker");
+                return Err(Error::new(ErrorCode::CoordinatorNotAvailable, why));
+            };
+            if let Some(lock) =
+                self.locks.lock_builder(name, LOCK_TTL).value(self.agent.clone()).try_acquire().await.map_err(failed)?
+            {
+                self.begin(name, lock, permit);
+            }
+            holder = self.locks.holder(name).await.map_err(failed)?;
+        }
+        let brokers = Brokers::among(&self.client.members().await.map_err(failed)?);
+        // A lock with this agent's name may be that of an earlier process.
+        let agent = holder.as_ref().and_then(|holder| str::from_utf8(&holder.value).ok());
+        let agent = agent.filter(|agent| *agent != self.agent || self.groups().contains_key(name));
+        agent.and_then(|agent| brokers.named(agent)).cloned().ok_or(ErrorCode::CoordinatorNotAvailable.into())
+    }
+
+    /// Calls `change` with the members of the group `name`, if this agent holds its lock.
+    pub(super) fn with_members<T>(
+        &self,
+        name: &str,
+        change: impl FnOnce(&mut Membership, Instant) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let mut groups = self.groups();
+        let group = groups.get_mut(name).filter(|group| !group.lock.is_lost()).ok_or(ErrorCode::NotCoordinator)?;
+        group.used_at = Instant::now();
+        group.changed.notify_one();
+        change(&mut group.membership, group.used_at)
+    }
+
+    /// Checks that the leader has not ended the lock of the group `name`, for example for `quorate unlock`. The lock
+    /// itself would notice that only at its next renewal.
+    pub(super) async fn confirm(&self, name: &str) -> Result<(), Error> {
+        let token = self.groups().get(name).ok_or(ErrorCode::NotCoordinator)?.lock.token();
+        if let Ok(Ok(holder)) = timeout(CONFIRM_TIMEOUT, self.locks.holder(name)).await
+            && holder.is_none_or(|holder| holder.token != token)
+        {
+            self.remove(name, token);
+        }
+        self.with_members(name, |_, _| Ok(()))
+    }
+
+    fn remove(&self, name: &str, token: u64) -> Option<Lock> {
+        let mut groups = self.groups();
+        groups.get(name).filter(|group| group.lock.token() == token)?.changed.notify_one();
+        groups.remove(name).map(|group| group.lock)
+    }
+
+    fn begin(self: &Arc<Self>, name: &str, lock: Lock, permit: OwnedSemaphorePermit) {
+        let (token, changed) = (lock.token(), Arc::new(Notify::new()));
+        let group =
+            Group { lock, membership: Membership::default(), used_at: Instant::now(), changed: Arc::clone(&changed) };
+        self.groups().insert(name.into(), group);
+        log::debug!("this agent coordinates the Kafka group {}", shown(name));
+        let (this, name, mut is_resigning) = (Arc::clone(self), name.to_owned(), self.is_resigning.subscribe());
+        tokio::spawn(async move {
+            while let Some(deadline) = this.expire(&name, token) {
+                tokio::select! {
+                    () = sleep_until(deadline) => {}
+                    () = changed.notified() => {}
+                    _ = is_resigning.changed() => {}
+                }
+            }
+            if let Some(lock) = this.remove(&name, token)
+                && let Err(error) = lock.release().await
+            {
+                log::warn!("this agent no longer coordinates the Kafka group {}: {}", shown(&name), error.what());
+            }
+            drop(permit);
+        });
+    }
+
+    /// Expires the members of a group. Returns when to do so again, or `None` if this agent must release the group.
+    fn expire(&self, name: &str, token: u64) -> Option<Instant> {
+        let (is_leaving, now, mut groups) = (self.is_leaving(), Instant::now(), self.groups());
+        let group =
+            groups.get_mut(name).filter(|group| group.lock.token() == token && !group.lock.is_lost() && !is_leaving)?;
+        let deadline = group.membership.expire(now).into_iter().chain([now + CHECK_INTERVAL]).min();
+        deadline.filter(|_| !group.membership.is_empty() || now < group.used_at + UNUSED_MAX)
+    }
+}

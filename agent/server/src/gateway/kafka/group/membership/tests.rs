@@ -1,0 +1,193 @@
+//! Tests of the rebalance protocol, in virtual time.
+
+use super::*;
+use crate::gateway::quota::{Quota, Quotas};
+use proptest::prelude::*;
+use std::sync::Arc;
+
+const SESSION_S: u64 = 10;
+const REBALANCE_S: u64 = 60;
+const OWNER: &str = "worker";
+
+struct Group {
+    members: Membership,
+    now: Instant,
+    quota: Arc<Quota>,
+}
+
+fn request(member: &str, protocols: &[&str]) -> Join {
+    Join {
+        member: member.into(),
+        instance: None,
+        accepts_id: false,
+        session_timeout_ms: SESSION_S as i32 * 1000,
+        rebalance_timeout_ms: REBALANCE_S as i32 * 1000,
+        protocol_type: "consumer".into(),
+        protocols: protocols.iter().map(|name| ((*name).into(), Bytes::from(format!("for {name}")))).collect(),
+    }
+}
+
+fn code<T>(result: Result<T, Error>) -> Option<ErrorCode> {
+    result.err().map(|error| error.code)
+}
+
+impl Group {
+    fn new() -> Self {
+        Self { members: Membership::default(), now: Instant::now(), quota: Quotas::default().of(OWNER) }
+    }
+
+    /// Returns a stable group of `a`, which leads, and `b`.
+    fn of_two() -> Self {
+        let mut group = Self::new();
+        let _ = (group.join("a"), group.join("b"), group.join("a"));
+        assert_eq!(group.sync("a").unwrap().try_recv().unwrap().unwrap(), "to a");
+        assert_eq!(group.sync("b").unwrap().try_recv().unwrap().unwrap(), "to b");
+        group
+    }
+
+    fn join_with(&mut self, id: &str, request: Join) -> Result<Awaited<Generation>, Error> {
+        self.members.join(self.now, (OWNER, id), request, self.quota.groups.try_acquire(1).unwrap())
+    }
+
+    fn join(&mut self, id: &str) -> Awaited<Generation> {
+        let known = if self.members.members.contains_key(id) { id } else { "" };
+        self.join_with(id, request(known, &["range"])).unwrap()
+    }
+
+    fn sender(&self, id: &str) -> Sender {
+        Sender { generation: self.members.generation, member: id.into(), instance: None }
+    }
+
+    fn sync(&mut self, id: &str) -> Result<Awaited<Bytes>, Error> {
+        let assignments = self.members.members.keys().map(|id| (id.clone(), format!("to {id}").into())).collect();
+        self.members.sync(self.now, (OWNER, &self.sender(id)), assignments, self.quota.groups.try_acquire(1).unwrap())
+    }
+
+    fn heartbeat(&mut self, id: &str) -> Option<ErrorCode> {
+        code(self.members.heartbeat(self.now, OWNER, &self.sender(id)))
+    }
+
+    /// Lets `seconds` pass, while the members in `alive` send heartbeats.
+    fn pass(&mut self, seconds: u64, alive: &[&str]) {
+        for _ in 0..seconds {
+            self.now += Duration::from_secs(1);
+            assert!(self.members.expire(self.now).is_none_or(|next| next > self.now));
+            alive.iter().for_each(|id| _ = self.heartbeat(id));
+        }
+    }
+}
+
+#[test]
+fn member_that_waits_for_a_rebalance_does_not_expire() {
+    let mut group = Group::of_two();
+    let mut joined = group.join("b");
+    group.pass(REBALANCE_S - 1, &["a"]);
+    assert_eq!(group.heartbeat("a"), Some(ErrorCode::RebalanceInProgress));
+    assert!(joined.try_recv().is_err());
+    group.pass(1, &["a"]);
+    let generation = joined.try_recv().unwrap().unwrap();
+    assert_eq!((generation.leader.as_str(), generation.members.len()), ("b", 1));
+    assert_eq!(group.heartbeat("a"), Some(ErrorCode::UnknownMemberId));
+}
+
+#[test]
+fn leader_that_sends_no_assignments_causes_another_rebalance() {
+    for (seconds, alive) in [(SESSION_S, &[][..]), (REBALANCE_S, &["a"])] {
+        let mut group = Group::of_two();
+        let _ = (group.join("a"), group.join("b"));
+        let mut synced = group.sync("b").unwrap();
+        group.pass(seconds - 1, alive);
+        assert!(synced.try_recv().is_err());
+        group.pass(1, alive);
+        assert_eq!(code(synced.try_recv().unwrap()), Some(ErrorCode::RebalanceInProgress));
+        assert_eq!(group.join("b").try_recv().unwrap().unwrap().leader, "b");
+    }
+}
+
+#[test]
+fn silent_member_expires_after_its_session_timeout() {
+    let mut group = Group::of_two();
+    group.pass(SESSION_S - 1, &["b"]);
+    assert_eq!(group.heartbeat("b"), None);
+    group.pass(1, &["b"]);
+    assert_eq!(group.heartbeat("b"), Some(ErrorCode::RebalanceInProgress));
+    group.pass(SESSION_S, &[]);
+    assert!(group.members.is_empty());
+}
+
+#[test]
+fn member_id_is_bound_to_its_caller() {
+    let mut group = Group::of_two();
+    let (now, sender, unknown) = (group.now, group.sender("a"), Some(ErrorCode::UnknownMemberId));
+    assert_eq!(code(group.members.heartbeat(now, "other", &sender)), unknown);
+    assert_eq!(code(group.members.check_commit(now, "other", &sender)), unknown);
+    assert_eq!(code(group.members.leave(now, "other", "a")), unknown);
+    assert_eq!(
+        code(group.join_with("c", Join { accepts_id: true, ..request("", &["range"]) })),
+        Some(ErrorCode::MemberIdRequired)
+    );
+    for id in ["a", "c"] {
+        let memory = group.quota.groups.try_acquire(1).unwrap();
+        assert_eq!(code(group.members.join(now, ("other", id), request(id, &["range"]), memory)), unknown);
+    }
+    assert_eq!(group.heartbeat("a"), None);
+}
+
+#[test]
+fn instance_replaces_and_fences_its_predecessor() {
+    let mut group = Group::of_two();
+    let instance = Join { instance: Some("pod-0".into()), ..request("", &["range"]) };
+    let mut old = group.join_with("old", instance.clone()).unwrap();
+    let _new = group.join_with("new", instance.clone()).unwrap();
+    assert_eq!(code(old.try_recv().unwrap()), Some(ErrorCode::FencedInstanceId));
+    assert_eq!(
+        code(group.join_with("old", Join { member: "old".into(), ..instance })),
+        Some(ErrorCode::FencedInstanceId)
+    );
+    assert!(group.members.members.keys().eq(["a", "b", "new"]));
+}
+
+#[test]
+fn most_preferred_common_assignor_is_chosen() {
+    let mut group = Group::new();
+    let _ = group.join_with("a", request("", &["own", "sticky", "range"]));
+    assert_eq!(code(group.join_with("x", request("", &["other"]))), Some(ErrorCode::InconsistentGroupProtocol));
+    let _ = ["b", "c"].map(|id| group.join_with(id, request("", &["range", "sticky"])));
+    let generation =
+        group.join_with("a", request("a", &["own", "sticky", "range"])).unwrap().try_recv().unwrap().unwrap();
+    assert_eq!(generation.protocol, "range");
+    assert!(generation.members.iter().map(|(.., subscription)| subscription).eq(["for range"; 3]));
+}
+
+#[test]
+fn full_group_refuses_only_new_members() {
+    let mut group = Group::new();
+    (0..MEMBERS_MAX).for_each(|id| drop(group.join(&id.to_string())));
+    assert_eq!(code(group.join_with("more", request("", &["range"]))), Some(ErrorCode::GroupMaxSizeReached));
+    assert_eq!(group.join("0").try_recv().unwrap().unwrap().members.len(), MEMBERS_MAX);
+}
+
+proptest! {
+    /// Whatever members do, none of them waits for ever, and the group ends up empty.
+    #[test]
+    fn every_waiting_request_is_answered(steps in prop::collection::vec((0..6, 0..4_usize), 0..40)) {
+        let (mut group, mut joins, mut syncs) = (Group::new(), Vec::new(), Vec::new());
+        for (action, which) in steps {
+            let (id, protocols) = (["a", "b", "c", "d"][which], [&["x"][..], &["x", "y"], &["y", "x"], &["y"]][which]);
+            match action {
+                0 | 1 => {
+                    let known = if group.members.members.contains_key(id) { id } else { "" };
+                    joins.extend(group.join_with(id, request(known, protocols)));
+                }
+                2 => syncs.extend(group.sync(id)),
+                3 => _ = group.members.leave(group.now, OWNER, id),
+                4 => group.pass(4, &[]),
+                _ => group.pass(25, &[id]),
+            }
+        }
+        group.pass(3 * SESSION_S, &[]);
+        prop_assert!(group.members.is_empty());
+        prop_assert!(joins.iter_mut().all(|joined| joined.try_recv().is_ok()));
+        prop_assert!(syncs.iter_mut().all(|synced| synced.try_recv().is_ok()));
+    }
+}

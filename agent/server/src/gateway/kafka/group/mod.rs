@@ -1,0 +1,164 @@
+//! Serves the requests of consumer groups. Each is authorized with its own caller.
+//!
+//! | part | job |
+//! |---|---|
+//! | `coordinator` | which agent coordinates a group |
+//! | `membership` | the rebalance protocol |
+//! | `offsets` | committed offsets |
+
+pub(super) mod coordinator;
+mod membership;
+mod offsets;
+
+use super::codec::request::{ByTopic, Join, Sender};
+use super::codec::response::{Broker, Response};
+use super::error::{Error, ErrorCode};
+use super::partition::{map_partitions, scoped, serve_partitions};
+use super::port::Port;
+use crate::gateway::caller::Caller;
+use crate::gateway::quota::Permit;
+use bytes::Bytes;
+use membership::{Awaited, Membership};
+use quorate_client::client::{ClientError, new_nonce};
+use quorate_protocol::api::{ConsumerRequest, RequestKind};
+use quorate_protocol::limits::{LABEL_BYTES_MAX, STREAM_BYTES_MAX, check_id, shown};
+use tokio::time::Instant;
+
+/// The maximum length of a group's native name. A colon and a stream's name may follow it in that of a consumer.
+const NAME_BYTES_MAX: usize = LABEL_BYTES_MAX - STREAM_BYTES_MAX - 1;
+/// The memory of a member, apart from the bytes of its request.
+const MEMBER_BYTES: usize = 2048;
+
+/// A group, and a caller that may use it.
+pub(super) struct Group<'a> {
+    port: &'a Port,
+    caller: &'a Caller,
+    /// The native name.
+    name: String,
+}
+
+impl<'a> Group<'a> {
+    fn named(port: &'a Port, caller: &'a Caller, group: &str) -> Result<Self, Error> {
+        let name = scoped(caller, group);
+        if name.len() > NAME_BYTES_MAX || check_id("group", group).is_err() {
+            let max = NAME_BYTES_MAX - (name.len() - group.len());
+            let why =
+                format!("the group.id {} is not valid; use 1 to {max} bytes without control characters", shown(group));
+            return Err(Error::new(ErrorCode::InvalidGroupId, why));
+        }
+        Ok(Self { port, caller, name })
+    }
+
+    /// Returns the group if the caller may move its consumers.
+    pub(super) fn authorized(port: &'a Port, caller: &'a Caller, group: &str) -> Result<Self, Error> {
+        let group = Self::named(port, caller, group)?;
+        let ask = ConsumerRequest::Seek { name: group.name.clone(), position: 0, number: 0 };
+        port.backend.authorize(caller, RequestKind::Consume { ask, timeout_ms: 0 }).map_err(|failure| {
+            let (refused, retriable) = (ErrorCode::GroupAuthorizationFailed, ErrorCode::CoordinatorNotAvailable);
+            Error::of_client(&ClientError::Failed(failure), refused, retriable)
+        })?;
+        Ok(group)
+    }
+
+    fn with_members<T>(&self, change: impl FnOnce(&mut Membership, Instant) -> Result<T, Error>) -> Result<T, Error> {
+        self.port.coordinator.with_members(&self.name, change)
+    }
+
+    /// Reserves the memory of a request whose `bytes` the group keeps.
+    fn reserve(&self, bytes: usize) -> Result<Permit, Error> {
+        self.caller.quota.groups.try_acquire(2 * bytes + MEMBER_BYTES).ok_or_else(|| {
+            let why = format!("the subscriptions and assignments of {} exceed its memory quota", self.caller.name);
+            Error::new(ErrorCode::CoordinatorLoadInProgress, why)
+        })
+    }
+
+    pub(super) async fn find_coordinator(&self) -> Result<Broker, Error> {
+        self.port.coordinator.find(&self.name).await
+    }
+
+    pub(super) async fn join(group: Result<Self, Error>, request: Join, bytes: usize) -> Response {
+        let mut id = request.member.clone();
+        let awaited = group.and_then(|group| {
+            if id.is_empty() {
+                id = format!("{:016x}", new_nonce().map_err(|error| Error::new(ErrorCode::UnknownServerError, error))?);
+            }
+            let (member, memory) = ((group.caller.name.as_str(), id.as_str()), group.reserve(bytes)?);
+            group.with_members(|members, now| members.join(now, member, request.clone(), memory))
+        });
+        let result = answer(awaited).await;
+        let has_id = result.as_ref().err().is_none_or(|error| error.code == ErrorCode::MemberIdRequired);
+        Response::JoinGroup(if has_id { id } else { request.member }, result)
+    }
+
+    pub(super) async fn sync(
+        &self,
+        sender: &Sender,
+        assignments: Vec<(String, Bytes)>,
+        bytes: usize,
+    ) -> Result<Bytes, Error> {
+        let memory = self.reserve(bytes)?;
+        answer(self.with_members(|members, now| members.sync(now, (&self.caller.name, sender), assignments, memory)))
+            .await
+    }
+
+    pub(super) async fn heartbeat(&self, sender: &Sender) -> Result<(), Error> {
+        self.with_members(|members, now| members.heartbeat(now, &self.caller.name, sender))?;
+        self.port.coordinator.confirm(&self.name).await
+    }
+
+    pub(super) fn leave(&self, member: &str) -> Result<(), Error> {
+        self.with_members(|members, now| members.leave(now, &self.caller.name, member))
+    }
+
+    /// Commits `offsets`. If the lock ends meanwhile, they may be stored late, which can only repeat records.
+    pub(super) async fn commit(group: Result<Self, Error>, sender: &Sender, offsets: ByTopic<i64>) -> Response {
+        let checked = async {
+            let group = group?;
+            group.port.coordinator.confirm(&group.name).await?;
+            group.with_members(|members, now| members.check_commit(now, &group.caller.name, sender)).map(|()| group)
+        };
+        let group = &checked.await;
+        let commit = |topic: String, index, offset| async move {
+            let group = group.as_ref().map_err(Error::clone)?;
+            offsets::commit(group.caller, &group.name, (&topic, index), offset).await?;
+            group.with_members(|_, _| Ok(()))
+        };
+        Response::OffsetCommit(serve_partitions(offsets, commit).await)
+    }
+
+    /// Returns committed offsets. Every broker can, and the caller's own client checks its rights.
+    pub(super) async fn fetch_offsets(
+        port: &Port,
+        caller: &Caller,
+        group: &str,
+        partitions: Option<ByTopic<()>>,
+    ) -> Response {
+        let fetched = async {
+            let group = &Group::named(port, caller, group)?.name;
+            let selected = match &partitions {
+                Some(partitions) => partitions.clone(),
+                None => offsets::candidates(caller, group).await?,
+            };
+            let fetch = |topic: String, index, ()| async move { offsets::fetch(caller, group, (&topic, index)).await };
+            let mut topics = serve_partitions(selected, fetch).await;
+            // Clients retry only errors of the whole request.
+            topics.iter().flat_map(|(_, all)| all).try_for_each(|(_, offset)| offset.clone().map(drop))?;
+            if partitions.is_none() {
+                topics.iter_mut().for_each(|(_, all)| all.retain(|(_, offset)| *offset != Ok(-1)));
+                topics.retain(|(_, all)| !all.is_empty());
+            }
+            Ok::<_, Error>(topics)
+        };
+        match fetched.await {
+            Ok(topics) => Response::OffsetFetch(Ok(()), topics),
+            Err(error) => {
+                let topics = map_partitions(partitions.unwrap_or_default(), |_, _, ()| Err(error.clone()));
+                Response::OffsetFetch(Err(error), topics)
+            }
+        }
+    }
+}
+
+async fn answer<T>(awaited: Result<Awaited<T>, Error>) -> Result<T, Error> {
+    awaited?.await.unwrap_or(Err(ErrorCode::NotCoordinator.into()))
+}

@@ -1,0 +1,80 @@
+//! Serves Metadata: the brokers, and the leader of each partition.
+
+use super::brokers::Brokers;
+use super::codec::response::{Leaders, Metadata};
+use super::error::{Error, ErrorCode};
+use super::partition::{READ_TIMEOUT, check_name, lookup_failed, scoped};
+use crate::gateway::caller::Caller;
+use quorate_client::client::{Client, ClientError};
+use quorate_protocol::streams::{STREAMS_PAGE_MAX, StreamsRequest};
+use quorate_protocol::topics::{TopicFilter, TopicInfo, TopicState, check_topic_name};
+use std::collections::BTreeSet;
+
+/// The maximum number of streams in the list of all topics, and of pages that are searched for them.
+const STREAMS_MAX: usize = 1000;
+const STREAM_PAGES_MAX: usize = 10;
+
+/// Describes the topics with the given `names`, or all.
+pub(super) async fn describe(
+    caller: &Caller,
+    cluster: &str,
+    names: Option<Vec<String>>,
+) -> Result<Metadata, ClientError> {
+    let client = caller.client.with_timeout(READ_TIMEOUT);
+    let members = client.members().await?;
+    let brokers = Brokers::among(&members);
+    let leader = members.iter().find(|member| member.raft == "leader").map(|member| member.name.as_str());
+    let controller = brokers.for_log(0, leader);
+    let known = if names.as_ref().is_some_and(Vec::is_empty) { Ok(Vec::new()) } else { client.topics().await };
+    let names: BTreeSet<String> = match names {
+        Some(names) => names.into_iter().collect(),
+        None => known.clone()?.into_iter().map(|topic| topic.name).chain(streams(caller, &client).await?).collect(),
+    };
+    // Only the leader can confirm that a name is not that of a topic.
+    let is_known = |name: &str| known.as_ref().is_ok_and(|known| known.iter().any(|topic| topic.name == name));
+    let mut confirmed = Ok(Vec::new());
+    if names.iter().any(|name| check_topic_name(name).is_ok() && !is_known(name)) {
+        confirmed = client.list_topics(TopicFilter::All, true).await.map(|listed| listed.topics).map_err(lookup_failed);
+    }
+    let leaders = |name: &str| {
+        check_name(caller, name)?;
+        let topics = match &known {
+            _ if check_topic_name(name).is_err() => &[][..],
+            Ok(known) if is_known(name) => known,
+            _ => confirmed.as_ref().map_err(Error::clone)?,
+        };
+        let leaders = match topics.iter().find(|topic| topic.name == name) {
+            Some(topic) => leaders_of(topic, &brokers),
+            None => controller.map(|leader| vec![leader]),
+        };
+        leaders.ok_or(ErrorCode::LeaderNotAvailable.into())
+    };
+    let topics = names.iter().map(|name| (name.clone(), leaders(name))).collect();
+    Ok(Metadata { cluster: cluster.into(), brokers: brokers.into_list(), controller, topics })
+}
+
+fn leaders_of(topic: &TopicInfo, brokers: &Brokers) -> Option<Leaders> {
+    if topic.state == TopicState::Deleting || topic.shards.iter().all(|shard| shard.state == TopicState::Restoring) {
+        return None;
+    }
+    topic.shards.iter().map(|shard| brokers.for_log(shard.shard, shard.leader.as_deref())).collect()
+}
+
+/// Returns the first streams whose names are valid in Kafka.
+async fn streams(caller: &Caller, client: &Client) -> Result<Vec<String>, ClientError> {
+    let (mut names, mut request) =
+        (Vec::new(), StreamsRequest { prefix: scoped(caller, ""), ..StreamsRequest::default() });
+    for _ in 0..STREAM_PAGES_MAX {
+        let page = client.streams(&request).await?;
+        let unscoped = page.iter().filter_map(|stream| stream.name.strip_prefix(&request.prefix));
+        names.extend(unscoped.filter(|name| check_name(caller, name).is_ok()).map(str::to_owned));
+        match page.last() {
+            Some(last) if page.len() == STREAMS_PAGE_MAX as usize && names.len() < STREAMS_MAX => {
+                request.after = last.name.clone()
+            }
+            _ => break,
+        }
+    }
+    names.truncate(STREAMS_MAX);
+    Ok(names)
+}

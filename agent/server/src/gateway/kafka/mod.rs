@@ -1,0 +1,42 @@
+//! The Kafka port. Like the HTTP API, it serves each request through a [`Client`](quorate_client::client::Client) of its
+//! caller, and stores nothing of its own.
+//!
+//! | part | job |
+//! |---|---|
+//! | `codec`, `error` | the wire format |
+//! | `connection`, `frame`, `sasl`, `session`, `port` | connections, their authentication and their requests |
+//! | `partition`, `record`, `brokers` | how topics, records and brokers map to logs, records and agents |
+//! | `metadata`, `create_topics` | describing and creating topics |
+//! | `produce`, `sequence` | appends, and idempotent producers |
+//! | `fetch`, `follower` | reads |
+//! | `group` | consumer groups |
+
+mod brokers;
+mod codec;
+mod connection;
+mod create_topics;
+mod error;
+mod fetch;
+mod follower;
+mod frame;
+mod group;
+mod metadata;
+mod partition;
+mod port;
+mod produce;
+mod record;
+mod sasl;
+mod sequence;
+mod session;
+
+pub(crate) use brokers::TAG;
+pub(crate) use port::{KafkaBackend, Port};
+
+use super::listener::{Listener, Tls};
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// Serves Kafka's protocol on `listener` until `stop` is true.
+pub(crate) async fn serve(listener: Listener, tls: Option<Tls>, port: Arc<Port>, stop: watch::Receiver<bool>) {
+    listener.run("Kafka", tls, stop, |socket, accepted| connection::serve(Arc::clone(&port), socket, accepted)).await;
+}

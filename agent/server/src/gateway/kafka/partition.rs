@@ -1,0 +1,131 @@
+//! Maps Kafka's topics and partitions to logs and streams.
+//!
+//! The name of a topic has a partition for each shard. Any other name is a stream of the main log, with one partition.
+
+use super::codec::request::ByTopic;
+use super::codec::response::Position;
+use super::error::{Error, ErrorCode};
+use crate::gateway::caller::Caller;
+use futures_util::{StreamExt, stream};
+use quorate_client::client::{Client, ClientError, Start, Topic};
+use quorate_protocol::limits::{STREAM_BYTES_MAX, STREAM_DEFAULT, shown};
+use quorate_protocol::topics::{TOPIC_SHARDS_MAX, check_topic_name};
+use std::time::Duration;
+
+/// The timeout of each lookup and read. Kafka's clients retry, and may then choose another broker.
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of partitions of one request that are served at a time.
+const CONCURRENCY: usize = TOPIC_SHARDS_MAX as usize;
+
+/// A log, and the stream that is read from it.
+#[derive(Clone)]
+pub(super) struct Partition {
+    pub(super) log: Client,
+    /// `None` selects all streams of a shard.
+    pub(super) stream: Option<String>,
+    /// Whether the log is one of several shards.
+    pub(super) has_siblings: bool,
+}
+
+/// Returns the native name of a stream or group. Those of a team's member begin with `TEAM/`.
+pub(super) fn scoped(caller: &Caller, name: &str) -> String {
+    caller.name.split_once('/').map_or_else(|| name.into(), |(team, _)| format!("{team}/{name}"))
+}
+
+/// Validates the name of a Kafka topic.
+pub(super) fn check_name(caller: &Caller, name: &str) -> Result<(), Error> {
+    let (is_legal, max) =
+        (|b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b), STREAM_BYTES_MAX - scoped(caller, "").len());
+    if !matches!(name, "" | "." | "..") && name.len() <= max && name.bytes().all(is_legal) {
+        return Ok(());
+    }
+    let why =
+        format!("the topic name {} is not valid; use 1 to {max} of the characters A-Z a-z 0-9 . _ -", shown(name));
+    Err(Error::new(ErrorCode::InvalidTopic, why))
+}
+
+/// Converts the error of a lookup of topics.
+pub(super) fn lookup_failed(error: ClientError) -> Error {
+    Error::of_client(&error, ErrorCode::TopicAuthorizationFailed, ErrorCode::LeaderNotAvailable)
+}
+
+/// Returns the topic `name`, or `None` if the name means a stream.
+pub(super) async fn find_topic(caller: &Caller, name: &str) -> Result<Option<Topic>, Error> {
+    check_name(caller, name)?;
+    if check_topic_name(name).is_err() {
+        return Ok(None);
+    }
+    caller.topics.find(&caller.client.with_timeout(READ_TIMEOUT), name).await.map_err(lookup_failed)
+}
+
+impl Partition {
+    pub(super) async fn find(caller: &Caller, name: &str, index: i32) -> Result<Self, Error> {
+        let (log, stream, has_siblings) = match find_topic(caller, name).await? {
+            None => (Some(caller.client.clone()).filter(|_| index == 0), Some(scoped(caller, name)), false),
+            Some(topic) => {
+                let shard = usize::try_from(index).ok().and_then(|index| topic.shards().get(index).cloned());
+                let stream = Some(scoped(caller, STREAM_DEFAULT)).filter(|stream| stream != STREAM_DEFAULT);
+                (shard, stream, topic.shards().len() > 1)
+            }
+        };
+        let log = log.ok_or(ErrorCode::UnknownTopicOrPartition)?.with_timeout(READ_TIMEOUT);
+        Ok(Self { log, stream, has_siblings })
+    }
+
+    /// Returns the offset after the partition's last record. `log_end` is an offset that this agent has reached.
+    pub(super) async fn high_watermark(&self, log_end: u64) -> Result<u64, ClientError> {
+        let Some(stream) = &self.stream else { return Ok(log_end) };
+        let info = self.log.stream_info(stream).await?;
+        Ok(info.map_or(0, |info| info.last_offset.map_or(log_end, |last| last + 1)))
+    }
+
+    /// Serves ListOffsets for this partition. The result is linearizable.
+    pub(super) async fn offset_at(&self, time_ms: i64) -> Result<Position, Error> {
+        const LATEST: i64 = -1;
+        const EARLIEST: i64 = -2;
+        let first_from = async |start| self.log.first_from(start, self.stream.as_deref()).await.map_err(Error::of_read);
+        if time_ms >= 0 {
+            let found = first_from(Start::Time(time_ms.saturating_mul(1000))).await?;
+            return Ok(found.map_or(Position::NONE, |item| Position::new(item.offset, item.time)));
+        }
+        // The stream's state may come from another replica than the barrier, so it needs its own.
+        let current = Self { log: self.log.read_your_writes(), ..self.clone() };
+        let log_end = self.log.barrier().await.map_err(Error::of_read)?;
+        let end = current.high_watermark(log_end).await.map_err(Error::of_read)?;
+        let offset = match time_ms {
+            LATEST => end,
+            EARLIEST => first_from(Start::First).await?.map_or(end, |item| item.offset.min(end)),
+            _ => {
+                return Err(Error::new(
+                    ErrorCode::UnsupportedVersion,
+                    "only the earliest and latest offsets can be listed",
+                ));
+            }
+        };
+        Ok(Position { offset: offset as i64, ..Position::NONE })
+    }
+}
+
+/// Replaces the value of each partition. `map` gets the topic's name, the partition's index and its value.
+pub(super) fn map_partitions<T, R>(topics: ByTopic<T>, mut map: impl FnMut(&str, i32, T) -> R) -> ByTopic<R> {
+    let topics = topics.into_iter().map(|(name, partitions)| {
+        let partitions = partitions.into_iter().map(|(index, value)| (index, map(&name, index, value))).collect();
+        (name, partitions)
+    });
+    topics.collect()
+}
+
+/// Like [`map_partitions`], but `serve` is asynchronous. Partitions start in order, and proceed concurrently.
+pub(super) async fn serve_partitions<T, F: Future>(
+    topics: ByTopic<T>,
+    serve: impl Fn(String, i32, T) -> F,
+) -> ByTopic<F::Output> {
+    let mut inputs = Vec::new();
+    let shape = map_partitions(topics, |_, index, value| inputs.push((index, value)));
+    let topic_indexes =
+        shape.iter().enumerate().flat_map(|(at, (_, partitions))| std::iter::repeat_n(at, partitions.len()));
+    let inputs: Vec<_> = topic_indexes.zip(inputs).collect();
+    let served = stream::iter(inputs).map(|(topic, (index, value))| serve(shape[topic].0.clone(), index, value));
+    let mut outputs = served.buffered(CONCURRENCY).collect::<Vec<_>>().await.into_iter();
+    map_partitions(shape, |_, _, ()| outputs.next().expect("each partition has an output"))
+}

@@ -1,0 +1,176 @@
+//! Serves Produce. Each batch is one atomic append.
+//!
+//! The batches that a connection sends to one partition form a lane, and are appended one after another. Lanes proceed
+//! concurrently.
+
+use super::codec::batch::{Batch, ProducerId};
+use super::codec::request::{ByTopic, Produce};
+use super::codec::response::Position;
+use super::error::{Error, ErrorCode};
+use super::partition::{Partition, map_partitions, serve_partitions};
+use super::record::{Destination, to_native};
+use super::sequence::{Mismatch, ProducerState, append_in_sequence};
+use crate::gateway::caller::Caller;
+use bytes::Bytes;
+use quorate_client::client::{AppendOptions, ClientError, Code, Effect, Failure};
+use quorate_protocol::limits::STREAM_DEFAULT;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_128_with_seed;
+
+/// The bounds of an append's timeout.
+const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+const TIMEOUT_MAX: Duration = Duration::from_secs(30);
+/// A batch that arrives this soon after a failure may have been sent before its client learned of that failure.
+const FAILURE_MEMORY: Duration = Duration::from_secs(1);
+/// The number of lanes above which a connection forgets the idle ones.
+const LANES_KEPT: usize = 1024;
+
+/// What a batch passes on to the next one of its lane.
+#[derive(Default)]
+struct Lane {
+    producer: Option<ProducerState>,
+    /// The producer and the sequence number of a batch that will be retried, and the time of its failure.
+    failed: Option<(ProducerId, u32, Instant)>,
+}
+
+/// The last batch of each lane of a connection, by a hash of the topic's name and the partition's index.
+#[derive(Default)]
+pub(super) struct Lanes(HashMap<u128, oneshot::Receiver<Lane>>);
+
+/// A batch that waits for its turn.
+struct Queued {
+    batch: Batch,
+    previous: Option<oneshot::Receiver<Lane>>,
+    next: oneshot::Sender<Lane>,
+}
+
+/// What all batches of a request share.
+struct Appender {
+    caller: Arc<Caller>,
+    arrived_at: Instant,
+    timeout: Duration,
+    value_bytes_max: usize,
+}
+
+impl Lanes {
+    /// Queues the batches of `request` in their lanes. The returned future appends them.
+    pub(super) fn queue(
+        &mut self,
+        caller: &Arc<Caller>,
+        (request, version): (Produce, i16),
+        value_bytes_max: usize,
+    ) -> impl Future<Output = ByTopic<Result<Position, Error>>> + use<> {
+        if self.0.len() > LANES_KEPT {
+            self.0.retain(|_, last| last.is_empty());
+        }
+        let queued = map_partitions(request.batches, |name, index, bytes| {
+            if version < 3 {
+                return Err(Error::old_format());
+            }
+            if !(-1..=1).contains(&request.acks) {
+                return Err(Error::new(ErrorCode::InvalidRequiredAcks, "acks must be 0, 1 or all"));
+            }
+            let (batch, (next, last)) = (Batch::decode(bytes)?, oneshot::channel());
+            let previous = self.0.insert(xxh3_128_with_seed(name.as_bytes(), index as u64), last);
+            Ok(Queued { batch, previous, next })
+        });
+        let timeout = Duration::from_millis(request.timeout_ms.max(0) as u64).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
+        let appender = Appender { caller: Arc::clone(caller), arrived_at: Instant::now(), timeout, value_bytes_max };
+        async move {
+            let appender = &appender;
+            serve_partitions(
+                queued,
+                |name, index, queued| async move { appender.take_turn(&name, index, queued?).await },
+            )
+            .await
+        }
+    }
+}
+
+impl Appender {
+    async fn take_turn(
+        &self,
+        name: &str,
+        index: i32,
+        Queued { batch, previous, next }: Queued,
+    ) -> Result<Position, Error> {
+        let mut lane = match previous {
+            Some(previous) => previous.await.unwrap_or_default(),
+            None => Lane::default(),
+        };
+        // If the failed batch was its producer's first, a later one would get `UNKNOWN_PRODUCER_ID`. The client would
+        // then resend both under a new epoch, although the first may have been appended.
+        let follows_failure = lane.failed.is_some_and(|(producer, sequence, at)| {
+            batch.producer == Some(producer) && batch.sequence != sequence && self.arrived_at < at + FAILURE_MEMORY
+        });
+        let result = if follows_failure {
+            Err(ErrorCode::NotEnoughReplicas.into())
+        } else {
+            // Boxed, so that a batch that waits stays small.
+            let result = Box::pin(self.append(name, index, &batch, &mut lane.producer)).await;
+            let will_retry = result.as_ref().is_err_and(|error| {
+                use ErrorCode::{LeaderNotAvailable, NotEnoughReplicas, RequestTimedOut, UnknownTopicOrPartition};
+                matches!(error.code, LeaderNotAvailable | NotEnoughReplicas | RequestTimedOut | UnknownTopicOrPartition)
+            });
+            lane.failed =
+                batch.producer.filter(|_| will_retry).map(|producer| (producer, batch.sequence, Instant::now()));
+            result
+        };
+        let _ = next.send(lane);
+        result
+    }
+
+    async fn append(
+        &self,
+        name: &str,
+        index: i32,
+        batch: &Batch,
+        state: &mut Option<ProducerState>,
+    ) -> Result<Position, Error> {
+        let Partition { log, stream, has_siblings } = Partition::find(&self.caller, name, index).await?;
+        let stream = stream.as_deref().unwrap_or(STREAM_DEFAULT);
+        let to = Destination { stream, accepts_keys: !has_siblings, value_bytes_max: self.value_bytes_max };
+        // The size of a compressed batch is known only once it is converted. It must not stay in memory while it waits
+        // for its quota, so it is then converted twice.
+        let (native, pool) = (to_native(batch, &to)?, &self.caller.quota.batches);
+        let (native, _permit): (Bytes, _) = match (native.len(), pool.try_acquire(native.len())) {
+            (_, Some(permit)) => (native, permit),
+            (size, None) => {
+                drop(native);
+                let permit = pool.wait_for(size).await;
+                (to_native(batch, &to)?, permit)
+            }
+        };
+        // After this time the client has abandoned the request, and may have sent the batch again.
+        let left = self.timeout.checked_sub(self.arrived_at.elapsed()).ok_or(ErrorCode::NotEnoughReplicas)?;
+        let log = log.with_timeout(left);
+        let appended = match batch.producer {
+            None => log.append_batch(&AppendOptions::default(), &native, batch.count).await.map(Ok),
+            Some(producer) => append_in_sequence(&log, (producer, name), (batch, &native), state).await,
+        };
+        match appended.map_err(append_failed)? {
+            Ok(appended) => Ok(Position::new(appended.first, appended.time)),
+            Err(Mismatch::Duplicate) => Err(ErrorCode::DuplicateSequenceNumber.into()),
+            Err(Mismatch::UnknownProducer) => Err(ErrorCode::UnknownProducerId.into()),
+            Err(Mismatch::OutOfOrder) => Err(ErrorCode::OutOfOrderSequenceNumber.into()),
+        }
+    }
+}
+
+fn append_failed(error: ClientError) -> Error {
+    let code = match &error {
+        _ if error.effect() == Effect::Unknown => return Error::new(ErrorCode::RequestTimedOut, error),
+        ClientError::Invalid { .. } | ClientError::Failed(Failure { code: Code::Invalid, .. }) => {
+            ErrorCode::InvalidRecord
+        }
+        ClientError::Failed(Failure { code: Code::Refused | Code::Conflict, .. }) => ErrorCode::PolicyViolation,
+        // The topic was deleted.
+        ClientError::Failed(Failure { code: Code::NotFound, .. }) => ErrorCode::LeaderNotAvailable,
+        _ => ErrorCode::NotEnoughReplicas,
+    };
+    Error::of_client(&error, ErrorCode::TopicAuthorizationFailed, code)
+}

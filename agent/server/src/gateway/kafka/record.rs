@@ -1,0 +1,147 @@
+//! Converts between Kafka's records and the log's. What a native record cannot hold goes into reserved headers.
+
+use super::codec::batch::{Batch, BatchWriter, KafkaRecord};
+use super::error::{Error, ErrorCode};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::{Bytes, BytesMut};
+use quorate_client::client::Item;
+use quorate_protocol::limits::check_key;
+use quorate_protocol::record::{Record, add_to_batch};
+use std::borrow::Cow;
+
+/// Holds a key that is UTF-8, but is not stored as the native key.
+const KEY: &str = "kafka.key";
+/// Holds any other key, in base64.
+const KEY_BASE64: &str = "kafka.key64";
+/// Marks an empty value as null.
+const NULL_VALUE: &str = "kafka.null";
+/// Has a letter for each of the other headers: `t` for text, `b` for base64 and `n` for null.
+const HEADER_KINDS: &str = "kafka.headers";
+const RESERVED: [&str; 4] = [KEY, KEY_BASE64, NULL_VALUE, HEADER_KINDS];
+/// The size at which a fetched batch ends. A response may exceed its limits by one batch.
+const FETCHED_BATCH_BYTES: usize = 32 << 10;
+
+/// Where produced records are stored.
+pub(super) struct Destination<'a> {
+    pub(super) stream: &'a str,
+    /// Whether the log accepts every native key. One of several shards accepts only those that hash to it.
+    pub(super) accepts_keys: bool,
+    pub(super) value_bytes_max: usize,
+}
+
+/// Converts a produced batch to a valid native one.
+pub(super) fn to_native(batch: &Batch, to: &Destination<'_>) -> Result<Bytes, Error> {
+    let (mut native, mut record) = (BytesMut::new(), Record { stream: to.stream.into(), ..Record::default() });
+    batch.for_each(|produced| {
+        fill(&mut record, produced, to.accepts_keys)?;
+        record.check(to.value_bytes_max).map_err(|illegal| {
+            let is_too_large = record.value.len() > to.value_bytes_max;
+            Error::new(if is_too_large { ErrorCode::MessageTooLarge } else { ErrorCode::InvalidRecord }, illegal)
+        })?;
+        add_to_batch(&mut native, &record).map_err(|_| Error::batch_too_large())
+    })?;
+    Ok(native.freeze())
+}
+
+/// Replaces the key, the headers and the value of `record`.
+fn fill(
+    record: &mut Record,
+    KafkaRecord { key, value, headers }: KafkaRecord<Bytes>,
+    accepts_keys: bool,
+) -> Result<(), Error> {
+    record.key.clear();
+    record.headers.clear();
+    let mut kinds = String::new();
+    for (name, value) in headers {
+        let Some(name) = str::from_utf8(&name).ok().filter(|name| !RESERVED.contains(name)) else {
+            let why = format!("a header's name must be UTF-8, and none of {}", RESERVED.join(", "));
+            return Err(Error::new(ErrorCode::InvalidRecord, why));
+        };
+        let (kind, text) = match value.as_deref().map(|value| (value, str::from_utf8(value))) {
+            None => ('n', String::new()),
+            Some((_, Ok(text))) => ('t', text.into()),
+            Some((value, Err(_))) => ('b', BASE64.encode(value)),
+        };
+        kinds.push(kind);
+        record.headers.push((name.into(), text));
+    }
+    if kinds.contains(['n', 'b']) {
+        record.headers.push((HEADER_KINDS.into(), kinds));
+    }
+    match key.as_deref().map(|key| (key, str::from_utf8(key))) {
+        None => {}
+        Some((_, Ok(key))) if accepts_keys && !key.is_empty() && check_key(key).is_ok() => record.key.push_str(key),
+        Some((_, Ok(key))) => record.headers.push((KEY.into(), key.into())),
+        Some((key, Err(_))) => record.headers.push((KEY_BASE64.into(), BASE64.encode(key))),
+    }
+    if value.is_none() {
+        record.headers.push((NULL_VALUE.into(), String::new()));
+    }
+    record.value = value.unwrap_or_default();
+    Ok(())
+}
+
+/// Encodes `items` as Kafka's batches, each with the offset after it.
+pub(super) fn to_batches(items: &[Item]) -> Vec<(Bytes, u64)> {
+    let (mut batches, mut open) = (Vec::new(), None::<BatchWriter>);
+    for Item { offset, time, stored, .. } in items {
+        let time_ms = time.div_euclid(1000);
+        batches
+            .extend(open.take_if(|open| !open.accepts(*offset, time_ms, FETCHED_BATCH_BYTES)).map(BatchWriter::finish));
+        open.get_or_insert_with(|| BatchWriter::new(*offset, time_ms)).push(*offset, &to_kafka(&stored.record));
+    }
+    batches.extend(open.map(BatchWriter::finish));
+    batches
+}
+
+/// Converts a native record. If its reserved headers are malformed, they are returned like any others.
+fn to_kafka(record: &Record) -> KafkaRecord<Cow<'_, [u8]>> {
+    restore(record).unwrap_or_else(|| KafkaRecord {
+        key: native_key(record),
+        value: Some(Cow::Borrowed(&record.value)),
+        headers: record.headers.iter().map(|(name, value)| (borrow(name), Some(borrow(value)))).collect(),
+    })
+}
+
+/// Reverses [`fill`]. Returns `None` if that cannot have written the reserved headers of `record`.
+fn restore(record: &Record) -> Option<KafkaRecord<Cow<'_, [u8]>>> {
+    let (mut reserved, mut others) = ([None; RESERVED.len()], Vec::new());
+    for (name, value) in &record.headers {
+        match RESERVED.iter().position(|reserved| reserved == name) {
+            Some(at) if reserved[at].replace(value.as_str()).is_some() => return None,
+            Some(_) => {}
+            None => others.push((name, value)),
+        }
+    }
+    let [text_key, base64_key, null, kinds] = reserved;
+    let key = match (native_key(record), text_key, base64_key) {
+        (key, None, None) => key,
+        (None, Some(key), None) => Some(borrow(key)),
+        (None, None, Some(key)) => Some(BASE64.decode(key).ok()?.into()),
+        _ => return None,
+    };
+    if null.is_some() && !record.value.is_empty() || kinds.is_some_and(|kinds| kinds.len() != others.len()) {
+        return None;
+    }
+    let kinds = kinds.unwrap_or_default().bytes().chain(std::iter::repeat(b't'));
+    let headers = others.into_iter().zip(kinds).map(|((name, value), kind)| match kind {
+        b't' => Some((borrow(name), Some(borrow(value)))),
+        b'b' => Some((borrow(name), Some(BASE64.decode(value).ok()?.into()))),
+        b'n' if value.is_empty() => Some((borrow(name), None)),
+        _ => None,
+    });
+    let value = null.is_none().then_some(Cow::Borrowed(&record.value[..]));
+    Some(KafkaRecord { key, value, headers: headers.collect::<Option<_>>()? })
+}
+
+fn native_key(record: &Record) -> Option<Cow<'_, [u8]>> {
+    (!record.key.is_empty()).then(|| borrow(&record.key))
+}
+
+fn borrow(text: &str) -> Cow<'_, [u8]> {
+    Cow::Borrowed(text.as_bytes())
+}
+
+#[cfg(test)]
+mod tests;

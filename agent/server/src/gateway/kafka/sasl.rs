@@ -1,0 +1,92 @@
+//! Authenticates a connection with SASL/PLAIN (RFC 4616). The password is an API token, and the user name is ignored.
+
+use super::codec::request::{Head, Request, key};
+use super::codec::response::Response;
+use super::error::{Error, ErrorCode};
+use super::frame::{Close, read_body, read_head, write};
+use crate::gateway::backend::{Backend, Refusal};
+use crate::gateway::caller::Caller;
+use std::sync::Arc;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+/// The maximum size of a request before authentication.
+const REQUEST_BYTES_MAX: usize = 4 << 10;
+const SETTINGS: &str = "; set sasl.mechanism=PLAIN, SASL in security.protocol, and a token from `quorate token create api` as the password";
+
+pub(super) struct Authentication {
+    pub(super) caller: Arc<Caller>,
+    /// The head of the first request, if the client has sent no token. Its body is still to be read.
+    pub(super) first_request: Option<Head>,
+}
+
+/// Serves ApiVersions and SASL until the client has shown a token, or sends another request and needs none.
+pub(super) async fn authenticate(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    backend: &dyn Backend,
+) -> Result<Authentication, Close> {
+    let mut has_mechanism = false;
+    loop {
+        let head = read_head(stream).await?;
+        if ![key::API_VERSIONS, key::SASL_HANDSHAKE, key::SASL_AUTHENTICATE].contains(&head.key) {
+            let caller = backend
+                .authenticate(None)
+                .map_err(|_| Close::Because("the client has sent no token", SETTINGS.into()))?;
+            return Ok(Authentication { caller, first_request: Some(head) });
+        }
+        if head.body_bytes > REQUEST_BYTES_MAX {
+            return Err(Close::because("a request before authentication is larger than 4 KiB"));
+        }
+        let refused = |code, what: &str| Error::new(code, format!("{what}{SETTINGS}"));
+        let (error, response): (Error, fn(_) -> Response) = match read_body(stream, head).await? {
+            Request::SaslHandshake { .. } if head.version == 0 => (
+                Error::new(
+                    ErrorCode::UnsupportedVersion,
+                    "SaslHandshake 0 is not supported; set the client's protocol version to 1.0 or later",
+                ),
+                Response::SaslHandshake,
+            ),
+            Request::SaslHandshake { mechanism } if mechanism != "PLAIN" => (
+                refused(ErrorCode::UnsupportedSaslMechanism, "the SASL mechanism is not supported"),
+                Response::SaslHandshake,
+            ),
+            Request::SaslHandshake { .. } => {
+                has_mechanism = true;
+                write(stream, head, Response::SaslHandshake(Ok(()))).await?;
+                continue;
+            }
+            Request::SaslAuthenticate { .. } if !has_mechanism => {
+                (refused(ErrorCode::IllegalSaslState, "the client has chosen no mechanism"), Response::SaslAuthenticate)
+            }
+            Request::SaslAuthenticate { message } => match backend.authenticate(Some(password(&message))) {
+                Ok(caller) => {
+                    write(stream, head, Response::SaslAuthenticate(Ok(()))).await?;
+                    return Ok(Authentication { caller, first_request: None });
+                }
+                Err(Refusal::Token { what, .. }) => {
+                    (refused(ErrorCode::SaslAuthenticationFailed, &what), Response::SaslAuthenticate)
+                }
+                // Clients retry a closed connection, but not a failed authentication.
+                Err(Refusal::Unavailable(why)) => {
+                    return Err(Close::Because("tokens cannot be checked now", format!(": {why}")));
+                }
+            },
+            _ => {
+                write(stream, head, Response::ApiVersions).await?;
+                continue;
+            }
+        };
+        let detail = format!(": {}", error.message().unwrap_or_default());
+        write(stream, head, response(Err(error))).await?;
+        return Err(Close::Because("authentication has failed", detail));
+    }
+}
+
+/// Returns the last part of `AUTHORIZATION_ID \0 USER \0 PASSWORD`, without the newline that a file may have added.
+fn password(message: &[u8]) -> &str {
+    message
+        .splitn(3, |byte| *byte == 0)
+        .nth(2)
+        .and_then(|password| str::from_utf8(password).ok())
+        .unwrap_or_default()
+        .trim()
+}

@@ -1,0 +1,58 @@
+//! Connects the Kafka port to the agent.
+
+use super::backend::{AgentBackend, DEV_NAME};
+use crate::gateway::caller::Caller;
+use crate::gateway::kafka::{self, KafkaBackend, Port};
+use crate::gateway::listener::{Listener, Tls};
+use crate::server::lifecycle::shutdown::stopped;
+use crate::server::rpc::caller::Caller as RpcCaller;
+use crate::server::rpc::local;
+use quorate_certs::{Identity, Principal, Role};
+use quorate_client::client::Client;
+use quorate_protocol::api::{Code, Effect, Failure, RequestKind};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+/// How long a stopping agent waits until the locks of its groups are released. Otherwise they expire.
+const RESIGN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Serves the port in a task. Delays `stop` until the agent's groups are released, because that needs the node.
+pub(super) fn spawn(
+    (listener, tls): (Listener, Option<Tls>),
+    backend: Arc<AgentBackend>,
+    identity: &Identity,
+    stop: &mut watch::Receiver<bool>,
+) -> io::Result<JoinHandle<()>> {
+    let own_client = backend.client(identity.principal().clone(), None).map_err(io::Error::other)?;
+    let (cluster, name, node_stopped) =
+        (backend.cluster.to_string(), backend.context.name.to_string(), backend.context.stop.clone());
+    let (port, (resigned, delayed)) = (Arc::new(Port::new(backend, cluster, name, &own_client)), watch::channel(false));
+    let (resigning, mut requested) = (Arc::clone(&port), std::mem::replace(stop, delayed));
+    tokio::spawn(async move {
+        stopped(&mut requested).await;
+        let _ = timeout(RESIGN_TIMEOUT, resigning.resign()).await;
+        resigned.send_replace(true);
+    });
+    Ok(tokio::spawn(kafka::serve(listener, tls, port, node_stopped)))
+}
+
+impl KafkaBackend for AgentBackend {
+    fn authorize(&self, caller: &Caller, request: RequestKind) -> Result<(), Failure> {
+        let principal = Principal::client(self.cluster, caller.role, &caller.name).map_err(|error| Failure {
+            code: Code::NotAuthorised,
+            effect: Effect::NotApplied,
+            what: error.to_string(),
+            hint: String::new(),
+        })?;
+        local::authorize(&RpcCaller::new(principal, None, 0), &self.context, request)
+    }
+
+    fn anonymous_admin(&self) -> Option<Client> {
+        let admin = Principal::client(self.cluster, Role::Admin, DEV_NAME).ok().filter(|_| self.is_dev)?;
+        self.client(admin, None).ok()
+    }
+}
