@@ -101,6 +101,7 @@
 //! | append and read from a program | `client` |
 //! | embed an agent in a program (includes the client) | `agent` |
 //! | let an embedded agent serve the HTTP API and the web console (includes the agent) | `gateway` |
+//! | let it serve Kafka clients (includes the gateway) | `kafka` |
 //! | keep tables in PostgreSQL or SQLite up to date with the log (includes the client) | `postgres`, `sqlite` |
 //! | use the agent's core without sockets, threads, clocks or files | `node` |
 //! | build the `quorate` binary | the default features, with `cargo install --path agent` |

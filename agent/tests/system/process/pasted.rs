@@ -27,6 +27,7 @@ const BUILDS: BlockTest = Skipped("it builds the program");
 const THREE_MACHINES: BlockTest = Skipped("it needs three machines: `.ci/three-machines` has them");
 const RESTORED_CLUSTER: BlockTest = Skipped("it needs a cluster with topics: `topics/recovery.rs` runs it");
 const HTTP_CLIENTS: BlockTest = Skipped("`.ci/http` runs it, also over TLS and behind nginx");
+const KAFKA_CLIENTS: BlockTest = Skipped("it needs kcat: `.ci/kafka/run` runs it");
 const SYSTEMD: BlockTest = Skipped("it needs systemd: `.ci/package-check` runs it in containers");
 const CONTAINERS: BlockTest =
     Skipped("it needs a container engine: `containers.rs` runs the image and the pods in namespaces");
@@ -41,6 +42,7 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("README.md", "# on 10.73.0.2\nquorate restore", THREE_MACHINES),
     ("README.md", "# on 10.73.0.1\nquorate agent", THREE_MACHINES),
     ("README.md", "# on 10.73.0.1\nquorate token", THREE_MACHINES),
+    ("README.md", "quorate agent --dev --kafka", KAFKA_CLIENTS),
     ("CONTRIBUTING.md", "cargo test", BUILDS),
     ("agent/README.md", "quorate agent --dev", NO_SETUP),
     ("examples/compare/README.md", "cargo build", BUILDS),
@@ -97,6 +99,7 @@ const BLOCKS: &[(&str, &str, BlockTest)] = &[
     ("docs/http.md", "url=", HTTP_CLIENTS),
     ("docs/http.md", "post()", HTTP_CLIENTS),
     ("docs/http.md", "quorate topic", HTTP_CLIENTS),
+    ("docs/kafka.md", "quorate agent --dev", KAFKA_CLIENTS),
     ("docs/keys-and-locks.md", "revision=", WITH_AGENT),
     ("docs/keys-and-locks.md", "echo", WITH_AGENT),
     ("docs/keys-and-locks.md", "quorate lock", WITH_AGENT),
