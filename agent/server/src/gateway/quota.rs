@@ -20,13 +20,13 @@ const IDENTITIES: usize = 4;
 /// The quotas of all identities.
 #[derive(Debug)]
 pub struct Quotas {
-    totals: [Arc<Semaphore>; 7],
+    totals: [Arc<Semaphore>; 8],
     by_name: Mutex<HashMap<String, Weak<Quota>>>,
 }
 
 impl Default for Quotas {
     fn default() -> Self {
-        let totals = [BYTES_MAX, BYTES_MAX, READERS_MAX, CATCH_UPS_MAX, SEARCHES_MAX, BYTES_MAX, BYTES_MAX]
+        let totals = [BYTES_MAX, BYTES_MAX, READERS_MAX, CATCH_UPS_MAX, SEARCHES_MAX, BYTES_MAX, BYTES_MAX, BYTES_MAX]
             .map(|max| Arc::new(Semaphore::new(IDENTITIES * max)));
         Self { totals, by_name: Mutex::default() }
     }
@@ -49,6 +49,8 @@ impl Quotas {
                 batches: pool(5, BYTES_MAX),
                 #[cfg(feature = "kafka")]
                 groups: pool(6, BYTES_MAX),
+                #[cfg(feature = "kafka")]
+                read_ahead: pool(7, BYTES_MAX),
             };
             let quota = Arc::new(quota);
             by_name.insert(name.into(), Arc::downgrade(&quota));
@@ -71,6 +73,9 @@ pub struct Quota {
     /// The subscriptions and assignments of Kafka's groups.
     #[cfg(feature = "kafka")]
     pub(super) groups: Pool,
+    /// The records that wait for the next fetch of a Kafka consumer.
+    #[cfg(feature = "kafka")]
+    pub(super) read_ahead: Pool,
 }
 
 impl Quota {
@@ -98,6 +103,16 @@ pub(super) struct Pool {
 #[derive(Debug)]
 pub(super) struct Permit {
     _held: [OwnedSemaphorePermit; 2],
+}
+
+#[cfg(feature = "kafka")]
+impl Permit {
+    /// Returns what exceeds `amount` to the pool.
+    pub(super) fn shrink_to(&mut self, amount: usize) {
+        for held in &mut self._held {
+            drop(held.split(held.num_permits().saturating_sub(amount)));
+        }
+    }
 }
 
 impl Pool {

@@ -120,9 +120,11 @@ impl Connection<'_> {
             };
             let mut permit = None;
             if head.body_bytes > FREE_REQUEST_BYTES || head.key == key::PRODUCE {
-                permit = Some(caller.quota.bodies.wait_for(memory_of(head)).await);
+                permit = Some(caller.quota.bodies.wait_for(memory_of(head, head.body_bytes / 16)).await);
             }
-            let job = match read_body(from, head).await? {
+            let (request, elements) = read_body(from, head).await?;
+            permit.iter_mut().for_each(|permit| permit.shrink_to(memory_of(head, elements)));
+            let job = match request {
                 Request::Produce(request) => {
                     let (port, peer, is_awaited) = (Arc::clone(self.port), self.peer, request.acks != 0);
                     let appended = lanes.queue(caller, (request, head.version), port.backend.record_bytes_max());
@@ -181,7 +183,8 @@ impl Connection<'_> {
     }
 }
 
-/// Estimates the memory for serving a request. Each small element of its lists becomes a larger value or future.
-fn memory_of(head: Head) -> usize {
-    head.body_bytes + (32 * head.body_bytes).min(512 << 10)
+/// Estimates the memory for serving a request. Each of the `elements` of its lists becomes a value or a future, of which
+/// only some exist at a time.
+fn memory_of(head: Head, elements: usize) -> usize {
+    head.body_bytes + (elements << 10).min(1 << 20)
 }

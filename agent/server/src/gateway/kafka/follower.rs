@@ -9,7 +9,7 @@ use crate::gateway::caller::Caller;
 use crate::gateway::quota::Permit;
 use bytes::Bytes;
 use quorate_client::client::gaps::Cursor;
-use quorate_client::client::tails::Tails;
+use quorate_client::client::tails::{Batch, Tails};
 use quorate_client::client::{ClientError, RecordFilter, TailFrom};
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -22,9 +22,17 @@ use tokio::time::{Instant, sleep};
 /// The shortest interval between two lookups of the high watermark.
 const WATERMARK_INTERVAL: Duration = Duration::from_millis(250);
 
+/// An encoded batch that waits to be fetched.
+struct Buffered {
+    bytes: Bytes,
+    /// The offset after it.
+    end: u64,
+    _memory: Arc<Permit>,
+}
+
 enum Update {
-    /// Batches, each with the offset after it, and the offset up to which the log has no others.
-    Read(Vec<(Bytes, u64)>, u64),
+    /// Batches, and the offset up to which the log has no others.
+    Read(Vec<Buffered>, u64),
     HighWatermark(u64),
     Failed(Error),
 }
@@ -37,7 +45,7 @@ pub(super) struct Follower {
     updates: mpsc::Receiver<Update>,
     /// Makes the task look up the high watermark again.
     in_use: Arc<Notify>,
-    batches: VecDeque<(Bytes, u64)>,
+    batches: VecDeque<Buffered>,
     /// The size of `batches`.
     bytes: usize,
     read_until: u64,
@@ -82,8 +90,8 @@ impl Follower {
         {
             match update {
                 Update::Read(batches, until) => {
-                    self.bytes += batches.iter().map(|(batch, _)| batch.len()).sum::<usize>();
-                    self.high_watermark = self.high_watermark.max(batches.last().map(|(_, end)| *end));
+                    self.bytes += batches.iter().map(|batch| batch.bytes.len()).sum::<usize>();
+                    self.high_watermark = self.high_watermark.max(batches.last().map(|batch| batch.end));
                     self.batches.extend(batches);
                     self.read_until = until;
                 }
@@ -118,14 +126,12 @@ impl Follower {
             batches.push(BatchWriter::new(end - 1, -1).finish().0);
             self.offset = end;
         }
-        while self
-            .batches
-            .front()
-            .is_some_and(|(batch, _)| taken + batch.len() <= bytes_max || at_least_one && taken == 0)
-            && let Some((batch, end)) = self.batches.pop_front()
+        let fits = |batch: &Buffered, taken| taken + batch.bytes.len() <= bytes_max || at_least_one && taken == 0;
+        while self.batches.front().is_some_and(|batch| fits(batch, taken))
+            && let Some(Buffered { bytes, end, .. }) = self.batches.pop_front()
         {
-            (taken, self.bytes, self.offset) = (taken + batch.len(), self.bytes - batch.len(), end);
-            batches.push(batch);
+            (taken, self.bytes, self.offset) = (taken + bytes.len(), self.bytes - bytes.len(), end);
+            batches.push(bytes);
         }
         Ok(Fetched { high_watermark, batches })
     }
@@ -154,26 +160,45 @@ impl Task {
         if offset > log_end {
             return Err(ErrorCode::OffsetOutOfRange.into());
         }
-        self.send(Update::HighWatermark(partition.high_watermark(log_end).await.map_err(Error::of_read)?)).await;
+        let end = partition.high_watermark(log_end).await.map_err(Error::of_read)?;
+        self.send(Update::HighWatermark(end)).await;
+        let opening = if offset < end { Some(self.caller.quota.searches.wait_for(1).await) } else { None };
         tokio::select! {
-            failed = self.read(&partition, offset) => failed,
+            failed = self.read(&partition, offset, opening) => failed,
             failed = self.report_high_watermark(&partition, log_end) => failed,
         }
     }
 
-    async fn read(&self, Partition { log, stream, .. }: &Partition, mut position: u64) -> Result<Infallible, Error> {
-        loop {
+    /// Reads from `position` on. `opening` is held until the first records have arrived and count against the quota.
+    async fn read(
+        &self,
+        partition: &Partition,
+        mut position: u64,
+        mut opening: Option<Permit>,
+    ) -> Result<Infallible, Error> {
+        let (Partition { log, stream, .. }, pool, mut reserved) = (partition, &self.caller.quota.read_ahead, None);
+        'open: loop {
             let (mut tails, from) =
                 (Tails::default(), TailFrom { stream: stream.clone(), follow: true, ..TailFrom::default() });
             tails.add_at(log, from, &RecordFilter::default(), Cursor { position, next_seq: None });
             let error = loop {
                 tails.fill().await;
-                let batch = tails.take().ok_or(ErrorCode::NotLeaderOrFollower)?;
-                position = batch.end.unwrap_or(position);
-                let batches = to_batches(batch.items.as_slice());
-                drop(batch.items);
+                drop(opening.take());
+                let Batch { items, end, error, .. } = tails.take().ok_or(ErrorCode::NotLeaderOrFollower)?;
+                let size = items.as_slice().iter().map(|item| item.stored.record.encoded_len()).sum();
+                let Some(memory) = reserved.take().or_else(|| pool.try_acquire(size)).map(Arc::new) else {
+                    // The records, and those that the tail has read ahead, must not stay in memory without a quota.
+                    drop((items, tails));
+                    reserved = Some(pool.wait_for(size).await);
+                    continue 'open;
+                };
+                position = end.unwrap_or(position);
+                let batches = to_batches(items.as_slice()).into_iter();
+                let batches =
+                    batches.map(|(bytes, end)| Buffered { bytes, end, _memory: Arc::clone(&memory) }).collect();
+                drop((items, memory));
                 self.send(Update::Read(batches, position)).await;
-                if let Some(error) = batch.error {
+                if let Some(error) = error {
                     break error;
                 }
             };

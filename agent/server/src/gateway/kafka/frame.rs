@@ -61,7 +61,8 @@ pub(super) async fn read_head(from: &mut (impl AsyncRead + Unpin)) -> Result<Hea
     Ok(head)
 }
 
-pub(super) async fn read_body(from: &mut (impl AsyncRead + Unpin), head: Head) -> Result<Request, Close> {
+/// Reads the rest of a request. Also returns the number of elements in its lists.
+pub(super) async fn read_body(from: &mut (impl AsyncRead + Unpin), head: Head) -> Result<(Request, usize), Close> {
     let mut body = vec![0; head.body_bytes];
     timeout(BODY_TIMEOUT, from.read_exact(&mut body))
         .await

@@ -134,6 +134,10 @@ impl Appender {
         let Partition { log, stream, has_siblings } = Partition::find(&self.caller, name, index).await?;
         let stream = stream.as_deref().unwrap_or(STREAM_DEFAULT);
         let to = Destination { stream, accepts_keys: !has_siblings, value_bytes_max: self.value_bytes_max };
+        // A small request may hold thousands of batches that each take milliseconds to decompress.
+        if batch.is_compressed() {
+            tokio::task::yield_now().await;
+        }
         // The size of a compressed batch is known only once it is converted. It must not stay in memory while it waits
         // for its quota, so it is then converted twice.
         let (native, pool) = (to_native(batch, &to)?, &self.caller.quota.batches);

@@ -37,7 +37,7 @@ pub(super) async fn authenticate(
             return Err(Close::because("a request before authentication is larger than 4 KiB"));
         }
         let refused = |code, what: &str| Error::new(code, format!("{what}{SETTINGS}"));
-        let (error, response): (Error, fn(_) -> Response) = match read_body(stream, head).await? {
+        let (error, response): (Error, fn(_) -> Response) = match read_body(stream, head).await?.0 {
             Request::SaslHandshake { .. } if head.version == 0 => (
                 Error::new(
                     ErrorCode::UnsupportedVersion,

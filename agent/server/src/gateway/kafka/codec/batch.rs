@@ -88,6 +88,10 @@ impl Batch {
         Ok(Self { producer, sequence: sequence as u32, count: count as usize, codec, records })
     }
 
+    pub(crate) fn is_compressed(&self) -> bool {
+        self.codec != 0
+    }
+
     /// Decompresses the records, and passes each to `accept`.
     pub(crate) fn for_each(
         &self,

@@ -1,6 +1,6 @@
 //! Decompresses the records of a batch, up to a limit.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 use std::io::Read;
 
@@ -17,27 +17,23 @@ pub(super) enum Failure {
 
 /// Decompresses `data` with the codec that has the number `codec`. Memory stays proportional to `limit`.
 pub(super) fn decompress(codec: i16, data: Bytes, limit: usize) -> Result<Bytes, Failure> {
-    let mut out = Vec::new();
+    let (mut out, mut rest) = (Vec::new(), &data[..]);
     match codec {
         0 if data.len() > limit => return Err(Failure::TooLarge),
         0 => return Ok(data),
-        1 => read_all(flate2::bufread::MultiGzDecoder::new(&data[..]), &mut out, limit)?,
-        2 if data.starts_with(XERIAL_MAGIC) => xerial(&data, &mut out, limit)?,
-        2 => snappy(&data, &mut out, limit)?,
-        3 => {
-            let mut rest = &data[..];
-            while !rest.is_empty() {
-                read_all(lz4_flex::frame::FrameDecoder::new(&mut rest), &mut out, limit)?;
-            }
-        }
-        4 => zstd(&data, &mut out, limit)?,
+        1 => read_all(flate2::bufread::GzDecoder::new(&mut rest), &mut out, limit)?,
+        2 if data.starts_with(XERIAL_MAGIC) => xerial(&mut rest, &mut out, limit)?,
+        2 => snappy(std::mem::take(&mut rest), &mut out, limit)?,
+        3 => read_all(lz4_flex::frame::FrameDecoder::new(&mut rest), &mut out, limit)?,
+        4 => zstd(&mut rest, &mut out, limit)?,
         _ => return Err(Failure::Undecodable),
     }
-    Ok(out.into())
+    // Clients send one frame. Each further one could cost megabytes of buffers for a few bytes of input.
+    if rest.is_empty() { Ok(out.into()) } else { Err(Failure::Undecodable) }
 }
 
 fn read_all(from: impl Read, out: &mut Vec<u8>, limit: usize) -> Result<(), Failure> {
-    from.take((limit - out.len()) as u64 + 1).read_to_end(out).map_err(|_| Failure::Undecodable)?;
+    from.take(limit as u64 + 1).read_to_end(out).map_err(|_| Failure::Undecodable)?;
     if out.len() > limit { Err(Failure::TooLarge) } else { Ok(()) }
 }
 
@@ -50,27 +46,19 @@ fn snappy(block: &[u8], out: &mut Vec<u8>, limit: usize) -> Result<(), Failure> 
     snap::raw::Decoder::new().decompress(block, &mut out[start..]).map(drop).map_err(|_| Failure::Undecodable)
 }
 
-fn xerial(data: &[u8], out: &mut Vec<u8>, limit: usize) -> Result<(), Failure> {
-    let mut rest = data.get(XERIAL_HEADER_BYTES..).ok_or(Failure::Undecodable)?;
-    while let Some((length, blocks)) = rest.split_first_chunk() {
-        let block;
-        (block, rest) = blocks.split_at_checked(u32::from_be_bytes(*length) as usize).ok_or(Failure::Undecodable)?;
-        snappy(block, out, limit)?;
+fn xerial(rest: &mut &[u8], out: &mut Vec<u8>, limit: usize) -> Result<(), Failure> {
+    rest.split_off(..XERIAL_HEADER_BYTES).ok_or(Failure::Undecodable)?;
+    while let Ok(length) = rest.try_get_u32() {
+        snappy(rest.split_off(..length as usize).ok_or(Failure::Undecodable)?, out, limit)?;
     }
     Ok(())
 }
 
 /// The crate's streaming decoder is not used, because it buffers a whole window before it returns a byte. The sender
 /// chooses the window's size.
-fn zstd(mut rest: &[u8], out: &mut Vec<u8>, limit: usize) -> Result<(), Failure> {
-    while !rest.is_empty() {
-        let mut decoder = FrameDecoder::new();
-        decoder.init(&mut rest).map_err(|_| Failure::Undecodable)?;
-        let enough = BlockDecodingStrategy::UptoBytes(limit - out.len() + 1);
-        if !decoder.decode_blocks(&mut rest, enough).map_err(|_| Failure::Undecodable)? {
-            return Err(Failure::TooLarge);
-        }
-        read_all(decoder, out, limit)?;
-    }
-    Ok(())
+fn zstd(rest: &mut &[u8], out: &mut Vec<u8>, limit: usize) -> Result<(), Failure> {
+    let mut decoder = FrameDecoder::new();
+    decoder.init(&mut *rest).map_err(|_| Failure::Undecodable)?;
+    let is_complete = decoder.decode_blocks(rest, BlockDecodingStrategy::UptoBytes(limit + 1));
+    if is_complete.map_err(|_| Failure::Undecodable)? { read_all(decoder, out, limit) } else { Err(Failure::TooLarge) }
 }

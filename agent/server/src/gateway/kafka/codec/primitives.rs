@@ -31,6 +31,11 @@ impl Decoder {
         &self.rest
     }
 
+    /// Returns the number of elements in the arrays that were read.
+    pub(crate) fn elements(&self) -> usize {
+        ELEMENTS_MAX - self.elements_left
+    }
+
     pub(crate) fn i8(&mut self) -> Result<i8, Malformed> {
         self.rest.try_get_i8().map_err(|_| Malformed::Length)
     }

@@ -198,12 +198,13 @@ pub(crate) struct Join {
 }
 
 impl Request {
-    /// Decodes the `body` that follows `head`. The request must be advertised, or else be ApiVersions.
-    pub(crate) fn decode(Head { key, version, .. }: Head, body: Bytes) -> Result<Self, Malformed> {
+    /// Decodes the `body` that follows `head`. The request must be advertised, or else be ApiVersions. Also returns
+    /// the number of elements in its lists.
+    pub(crate) fn decode(Head { key, version, .. }: Head, body: Bytes) -> Result<(Self, usize), Malformed> {
         let from = &mut Decoder::new(body);
         let client_id_bytes = from.i16()?;
         from.take(client_id_bytes.into())?;
-        Ok(match key {
+        let request = match key {
             key::SASL_HANDSHAKE => Self::SaslHandshake { mechanism: from.string()? },
             key::SASL_AUTHENTICATE => Self::SaslAuthenticate { message: from.bytes()? },
             key::METADATA => {
@@ -256,7 +257,8 @@ impl Request {
                 Self::OffsetFetch { group: from.string()?, partitions: from.nullable_array(topic)? }
             }
             _ => Self::ApiVersions,
-        })
+        };
+        Ok((request, from.elements()))
     }
 }
 

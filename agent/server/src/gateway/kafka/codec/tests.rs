@@ -73,9 +73,7 @@ fn each_codec_decompresses_up_to_the_limit_and_no_further() {
         assert_eq!(decompress(codec, bytes.clone().into(), data.len() - 1).err(), Some(Failure::TooLarge));
         assert_eq!(decompress(codec, bytes.clone().into(), 100).err(), Some(Failure::TooLarge));
         if [1, 3, 4].contains(&codec) {
-            let two_frames = Bytes::from(bytes.repeat(2));
-            assert!(decompress(codec, two_frames.clone(), 2 * data.len()).unwrap() == data.repeat(2), "codec {codec}");
-            assert_eq!(decompress(codec, two_frames, 2 * data.len() - 1).err(), Some(Failure::TooLarge));
+            assert_eq!(decompress(codec, bytes.repeat(2).into(), 2 * data.len()).err(), Some(Failure::Undecodable));
         }
     }
     assert_eq!(decompress(5, Bytes::new(), 100).err(), Some(Failure::Undecodable));
@@ -101,7 +99,7 @@ fn fuzzed_frames_are_decoded_or_rejected() {
                 })
                 .collect();
             let head = Head { key: *key, version, ..Head::decode(*head) };
-            if let Ok(request) = Request::decode(head, body.into()) {
+            if let Ok((request, _)) = Request::decode(head, body.into()) {
                 assert_eq!(matches!(request, Request::ApiVersions), *key == key::API_VERSIONS);
             }
         },

@@ -56,7 +56,9 @@ pub(super) async fn commit(caller: &Caller, group: &str, partition: (&str, i32),
     let moved = tokio::spawn(async move { move_consumer(&partition, &consumer, offset).await });
     moved.await.map_err(|_| ErrorCode::NotCoordinator)?.map_err(|error| match error {
         // The table of consumers, or the team's share of it, is full.
-        ClientError::Failed(Failure { code: Code::Refused, .. }) => Error::new(ErrorCode::UnknownServerError, error),
+        ClientError::Failed(Failure { code: Code::Refused | Code::Invalid, .. }) => {
+            Error::new(ErrorCode::UnknownServerError, error)
+        }
         error => failed(error),
     })
 }
