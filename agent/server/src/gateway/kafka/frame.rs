@@ -12,8 +12,6 @@ const REQUEST_BYTES_MAX: usize = 8 << 20;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The first two bytes of a TLS handshake.
 const TLS_HANDSHAKE: [u8; 2] = [0x16, 0x03];
-/// The keys of the requests of `group.protocol=consumer`, and of share and streams groups.
-const NEWER_GROUP_PROTOCOLS: [i16; 3] = [68, 76, 88];
 
 /// The reason why a connection ends.
 #[derive(Debug)]
@@ -48,9 +46,6 @@ pub(super) async fn read_head(from: &mut (impl AsyncRead + Unpin)) -> Result<Hea
     }
     if body_bytes > REQUEST_BYTES_MAX {
         return Err(Close::because("a request is larger than 8 MiB, or the client does not use Kafka's protocol"));
-    }
-    if NEWER_GROUP_PROTOCOLS.contains(&key) {
-        return Err(Close::because("only the classic group protocol is supported; set group.protocol=classic"));
     }
     if !head.is_advertised() && key != key::API_VERSIONS {
         let detail = format!(

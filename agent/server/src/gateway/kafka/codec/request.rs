@@ -22,13 +22,14 @@ pub(crate) mod key {
     pub(crate) const CREATE_TOPICS: i16 = 19;
     pub(crate) const INIT_PRODUCER_ID: i16 = 22;
     pub(crate) const SASL_AUTHENTICATE: i16 = 36;
+    pub(crate) const CONSUMER_GROUP_HEARTBEAT: i16 = 68;
 }
 
 /// The advertised versions of each request.
 ///
-/// Produce 0 to 2 and SaslHandshake 0 get errors. They are advertised because librdkafka would otherwise send no
-/// compressed batches, and would not authenticate.
-pub(crate) const VERSIONS: [(i16, RangeInclusive<i16>); 16] = [
+/// Produce 0 to 2, SaslHandshake 0 and ConsumerGroupHeartbeat get errors. They are advertised because librdkafka would
+/// otherwise send no compressed batches, would not authenticate, and would hang with `group.protocol=consumer`.
+pub(crate) const VERSIONS: [(i16, RangeInclusive<i16>); 17] = [
     (key::PRODUCE, 0..=8),
     (key::FETCH, 4..=11),
     (key::LIST_OFFSETS, 1..=5),
@@ -45,6 +46,7 @@ pub(crate) const VERSIONS: [(i16, RangeInclusive<i16>); 16] = [
     (key::CREATE_TOPICS, 2..=4),
     (key::INIT_PRODUCER_ID, 0..=1),
     (key::SASL_AUTHENTICATE, 0..=1),
+    (key::CONSUMER_GROUP_HEARTBEAT, 0..=1),
 ];
 
 /// The first bytes of a request, which can be checked before the rest is read.
@@ -87,6 +89,7 @@ pub(crate) type ByTopic<T> = Vec<(String, Vec<(i32, T)>)>;
 #[derive(Debug)]
 pub(crate) enum Request {
     ApiVersions,
+    ConsumerGroupHeartbeat,
     SaslHandshake {
         mechanism: String,
     },
@@ -256,6 +259,7 @@ impl Request {
                 let topic = |from: &mut Decoder| Ok((from.string()?, from.array(|from| Ok((from.i32()?, ())))?));
                 Self::OffsetFetch { group: from.string()?, partitions: from.nullable_array(topic)? }
             }
+            key::CONSUMER_GROUP_HEARTBEAT => Self::ConsumerGroupHeartbeat,
             _ => Self::ApiVersions,
         };
         Ok((request, from.elements()))

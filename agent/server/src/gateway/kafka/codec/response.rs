@@ -11,6 +11,7 @@ const OPERATIONS_UNKNOWN: i32 = i32::MIN;
 #[derive(Debug)]
 pub(crate) enum Response {
     ApiVersions,
+    ConsumerGroupHeartbeat(Error),
     SaslHandshake(Result<(), Error>),
     SaslAuthenticate(Result<(), Error>),
     Metadata(Metadata),
@@ -101,7 +102,8 @@ impl Response {
             Self::OffsetCommit(topics) => of_partitions(topics),
             Self::Metadata(metadata) => of_topics(&metadata.topics),
             Self::CreateTopics(topics) => of_topics(topics),
-            Self::SaslHandshake(Err(error))
+            Self::ConsumerGroupHeartbeat(error)
+            | Self::SaslHandshake(Err(error))
             | Self::SaslAuthenticate(Err(error))
             | Self::InitProducerId(Err(error))
             | Self::FindCoordinator(Err(error))
@@ -119,6 +121,7 @@ impl Response {
         frame.out.put_i32(head.correlation);
         match self {
             Self::ApiVersions => frame.api_versions(head.is_advertised()),
+            Self::ConsumerGroupHeartbeat(error) => frame.consumer_group_heartbeat(error),
             Self::SaslHandshake(result) => {
                 put_code(&mut frame.out, result);
                 frame.out.put_array(&["PLAIN"], |out, mechanism| out.put_string(mechanism));
@@ -207,6 +210,22 @@ impl Frame {
         if is_known {
             self.throttle_time_from(1);
         }
+    }
+
+    /// This is the only response with tagged fields, and with strings whose length is a varint that is one too large.
+    fn consumer_group_heartbeat(&mut self, error: &Error) {
+        let (no_tags, no_member, no_assignment) = (0, 0, 0xff);
+        let message = error.message().unwrap_or_default().as_bytes();
+        assert!(message.len() < 127, "the length takes one byte");
+        self.out.put_u8(no_tags);
+        self.throttle_time_from(0);
+        self.out.put_i16(error.code as i16);
+        self.out.put_u8(message.len() as u8 + 1);
+        self.out.put_slice(message);
+        self.out.put_u8(no_member);
+        // The member's epoch, and its heartbeat interval.
+        self.zeros_from(0, 8);
+        self.out.put_slice(&[no_assignment, no_tags]);
     }
 
     fn metadata(&mut self, Metadata { cluster, brokers, controller, topics }: &Metadata) {
