@@ -1,0 +1,53 @@
+// The driver for kafkajs. `checks/clients.py` describes the commands.
+
+import { readFileSync } from "node:fs";
+import { text } from "node:stream/consumers";
+import kafkajs from "kafkajs";
+
+const [command, names, ...rest] = process.argv.slice(2);
+const topics = names.split(",");
+const settings = Object.fromEntries(rest.map((setting) => setting.split("=")));
+const { KAFKA_BROKERS = "", KAFKA_CA = "", KAFKA_TOKEN = "" } = process.env;
+const kafka = new kafkajs.Kafka({
+  brokers: KAFKA_BROKERS.split(","),
+  ssl: { ca: readFileSync(KAFKA_CA) },
+  sasl: { mechanism: "plain", username: "token", password: KAFKA_TOKEN },
+  logCreator: () => (entry) => console.error(JSON.stringify(entry.log)),
+});
+const createPartitioner = kafkajs.Partitioners.DefaultPartitioner;
+
+if (command === "produce") {
+  const lines = (await text(process.stdin)).trim().split("\n");
+  const messages = lines.map((line) => line.split(" ")).map(([key, value]) => ({ key, value }));
+  const { GZIP, None } = kafkajs.CompressionTypes;
+  const compression = settings["compression.type"] === "gzip" ? GZIP : None;
+  const producer = kafka.producer({ idempotent: true, createPartitioner });
+  await producer.connect();
+  await producer.sendBatch({ compression, topicMessages: topics.map((topic) => ({ topic, messages })) });
+  await producer.disconnect();
+} else if (command === "consume") {
+  // `disconnect` waits for the fetch in flight, which takes 5 s by default.
+  const consumer = kafka.consumer({ groupId: settings["group.id"], maxWaitTimeInMs: 500 });
+  process.once("SIGTERM", () => consumer.disconnect());
+  await consumer.connect();
+  await consumer.subscribe({ topics, fromBeginning: true });
+  await consumer.run({
+    eachMessage: async ({ topic, partition, message: { offset, key, value } }) =>
+      console.log(`${topic} ${partition} ${offset} ${key} ${value}`),
+  });
+} else if (command === "transact") {
+  const producer = kafka.producer({ transactionalId: "payments", idempotent: true, createPartitioner });
+  await producer.connect();
+  await producer.transaction();
+  await producer.disconnect();
+} else {
+  const admin = kafka.admin();
+  await admin.connect();
+  if (command === "delete") {
+    await admin.deleteTopics({ topics });
+  } else {
+    const topic = { topic: topics[0], numPartitions: Number(settings.partitions), replicationFactor: 3 };
+    if (!(await admin.createTopics({ topics: [topic] }))) throw new Error("the topic exists already");
+  }
+  await admin.disconnect();
+}
