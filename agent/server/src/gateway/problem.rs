@@ -16,6 +16,11 @@ use utoipa::ToSchema;
 pub(super) const PROBLEM_JSON: &str = "application/problem+json";
 pub(super) const ROLE_HINT: &str = "use a token whose role allows it; `quorate token create api` creates one";
 
+/// Returns whether `hint` tells a client of QUIC how to get another role. The bearer of a token needs [`ROLE_HINT`].
+pub(super) fn is_about_role(hint: &str) -> bool {
+    hint.contains("certificate") || hint.contains("--role")
+}
+
 /// The machine-readable cause of a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
@@ -178,7 +183,7 @@ impl Problem {
         };
         let [what, hint] = error.what_and_next();
         let hint = match code {
-            ProblemCode::NotAuthorised if hint.contains("certificate") => ROLE_HINT.into(),
+            ProblemCode::NotAuthorised if is_about_role(&hint) => ROLE_HINT.into(),
             _ if hint.is_empty() => "correct the request".into(),
             _ => hint,
         };

@@ -47,7 +47,7 @@ pub(crate) enum TokenKind {
         #[arg(long, value_name = "SPAN", default_value = "90d", value_parser = at_least(10))]
         cert_ttl: Duration,
     },
-    /// Create a bearer token for the HTTP API
+    /// Create a bearer token for the HTTP API and for Kafka clients
     Api {
         #[command(flatten)]
         owner: OwnerArgs,

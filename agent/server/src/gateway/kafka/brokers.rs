@@ -2,7 +2,7 @@
 
 use super::codec::response::Broker;
 use crate::config::host_and_port;
-use quorate_client::client::Member;
+use quorate_client::client::{Member, new_nonce};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -12,33 +12,49 @@ pub(crate) const TAG: &str = "quorate.kafka";
 /// The maximum length of a DNS name.
 const HOST_BYTES_MAX: usize = 253;
 
-/// The brokers by id, each with the name of its agent.
-pub(super) struct Brokers(BTreeMap<i32, (String, Broker)>);
+pub(super) struct Brokers {
+    /// The brokers by id, each with the name of its agent.
+    by_id: BTreeMap<i32, (String, Broker)>,
+    /// Varies the choice among them while this agent may be cut off. Otherwise it is zero, so all agents choose alike.
+    salt: u64,
+}
 
 impl Brokers {
     /// Selects the members that are alive, are not drained and have a valid tag.
+    ///
+    /// An agent without a leader may be the one that is cut off, and clients forget the brokers that it does not list.
+    /// So it also lists those that seem to have failed, and sends clients to each in turn.
     pub(super) fn among(members: &[Member]) -> Self {
-        let mut serving: Vec<&Member> = members.iter().filter(|it| it.state == "alive" && !it.draining).collect();
+        let has_leader = members.iter().any(|member| member.raft == "leader" && member.state == "alive");
+        let is_serving = |it: &&Member| !it.draining && (it.state == "alive" || !has_leader && it.state != "left");
+        let mut serving: Vec<&Member> = members.iter().filter(is_serving).collect();
         serving.sort_by_key(|member| &member.name);
         let mut brokers = BTreeMap::new();
         for (member, broker) in serving.into_iter().filter_map(|member| Some((member, broker_of(member)?))) {
             brokers.entry(broker.id).or_insert_with(|| (member.name.clone(), broker));
         }
-        Self(brokers)
+        Self { by_id: brokers, salt: if has_leader { 0 } else { new_nonce().unwrap_or(0) } }
     }
 
     pub(super) fn named(&self, name: &str) -> Option<&Broker> {
-        self.0.get(&id_of(name)).filter(|(agent, _)| agent == name).map(|(_, broker)| broker)
+        self.by_id.get(&id_of(name)).filter(|(agent, _)| agent == name).map(|(_, broker)| broker)
     }
 
-    /// Returns the id of the broker for the log `shard`: its leader, or else one that all agents choose alike.
+    /// Returns the id of the broker for the log `shard`: its leader, if that is one.
     pub(super) fn for_log(&self, shard: u32, leader: Option<&str>) -> Option<i32> {
-        let chosen = || self.0.keys().max_by_key(|id| xxh3_64_with_seed(&id.to_le_bytes(), shard.into())).copied();
-        leader.and_then(|leader| self.named(leader)).map(|broker| broker.id).or_else(chosen)
+        leader.and_then(|leader| self.named(leader)).or_else(|| self.choose(shard.into())).map(|broker| broker.id)
+    }
+
+    /// Chooses the broker for `key` by rendezvous hashing.
+    pub(super) fn choose(&self, key: u64) -> Option<&Broker> {
+        self.by_id
+            .values()
+            .map(|(_, broker)| broker)
+            .max_by_key(|broker| xxh3_64_with_seed(&broker.id.to_le_bytes(), key ^ self.salt))
     }
 
     pub(super) fn into_list(self) -> Vec<Broker> {
-        self.0.into_values().map(|(_, broker)| broker).collect()
+        self.by_id.into_values().map(|(_, broker)| broker).collect()
     }
 }
 
@@ -77,9 +93,17 @@ mod tests {
     }
 
     #[test]
+    fn agent_without_a_leader_sends_clients_to_all_members() {
+        let members = [member("own", "alive", "a:1"), member("other", "failed", "b:1"), member("gone", "left", "c:1")];
+        let chosen: std::collections::BTreeSet<_> =
+            (0..64).map(|_| Brokers::among(&members).for_log(0, None)).collect();
+        assert_eq!(chosen, [Some(id_of("own")), Some(id_of("other"))].into());
+    }
+
+    #[test]
     fn brokers_are_the_alive_and_undrained_members_with_a_valid_tag() {
         let brokers = Brokers::among(&[
-            member("named", "alive", "kafka.example.com:9092"),
+            Member { raft: "leader".into(), ..member("named", "alive", "kafka.example.com:9092") },
             member("everywhere", "alive", "[::]:9093"),
             member("six", "alive", "[::1]:9094"),
             member("invalid", "alive", "yes"),

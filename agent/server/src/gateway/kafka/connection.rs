@@ -5,7 +5,8 @@
 
 use super::codec::request::{Head, Request, key};
 use super::codec::response::Response;
-use super::fetch::{self, Followers};
+use super::error::{Error, ErrorCode};
+use super::fetch::Followers;
 use super::frame::{Close, read_body, read_head, write};
 use super::port::Port;
 use super::produce::Lanes;
@@ -99,7 +100,8 @@ impl Connection<'_> {
         };
         tokio::select! {
             close = read => close,
-            Err(close) = self.respond(&mut to, session, queue) => close,
+            Err(close) = self.respond(&mut to, &session, queue) => close,
+            never = session.followers.close_unused(&caller) => match never {},
             why = caller.ended() => Close::Because("its token has ended", format!(": {why}")),
         }
     }
@@ -127,7 +129,7 @@ impl Connection<'_> {
             let job = match request {
                 Request::Produce(request) => {
                     let (port, peer, is_awaited) = (Arc::clone(self.port), self.peer, request.acks != 0);
-                    let appended = lanes.queue(caller, (request, head.version), port.backend.record_bytes_max());
+                    let appended = lanes.queue(caller, (request, head.version), port.backend.clone());
                     let response = tokio::spawn(async move {
                         let response = Response::Produce(appended.await);
                         port.log_errors(peer, &response);
@@ -145,29 +147,30 @@ impl Connection<'_> {
     async fn respond(
         &self,
         to: &mut (impl AsyncWrite + Unpin),
-        mut session: Session<'_>,
+        session: &Session<'_>,
         mut queue: mpsc::Receiver<Job>,
     ) -> Result<Infallible, Close> {
-        let mut idle_since = Instant::now();
         loop {
+            let idle_since = Instant::now();
             let next = tokio::select! {
                 biased;
-                next = timeout(fetch::UNUSED_MAX, queue.recv()) => next,
-                () = self.accepted.displaced(|idle_time| idle_since.elapsed() >= idle_time) => return Err(Close::Quietly),
+                next = timeout(IDLE_TIMEOUT, queue.recv()) => next.ok().flatten(),
+                () = self.accepted.displaced(|idle_time| idle_since.elapsed() >= idle_time) => None,
             };
-            session.followers.close_unused();
-            match next {
-                Err(_) if idle_since.elapsed() < IDLE_TIMEOUT => continue,
-                Err(_) | Ok(None) => return Err(Close::Quietly),
-                Ok(Some(Job::Close(close))) => return Err(close),
-                Ok(Some(Job::Waiting(head, request, _request_memory))) => {
+            match next.ok_or(Close::Quietly)? {
+                Job::Close(close) => return Err(close),
+                Job::Waiting(head, request, _request_memory) => {
                     let served = Box::pin(session.serve(*request, head.body_bytes)).await;
                     let (response, _response_memory) =
                         served.map_err(|error| Close::Because("a request has failed", format!(": {error}")))?;
                     self.port.log_errors(self.peer, &response);
+                    let needs_other_broker = needs_other_broker(&response);
                     write(to, head, response).await?;
+                    if needs_other_broker {
+                        return Err(Close::Quietly);
+                    }
                 }
-                Ok(Some(Job::Appending { head, response, is_awaited })) => {
+                Job::Appending { head, response, is_awaited } => {
                     match response.await.map_err(|_| Close::Quietly)? {
                         response if is_awaited => write(to, head, response).await?,
                         // As in Kafka, this is the only sign of a failure that a producer with `acks=0` gets.
@@ -178,9 +181,19 @@ impl Connection<'_> {
                     }
                 }
             }
-            idle_since = Instant::now();
         }
     }
+}
+
+/// Returns whether `response` reports a failed lookup, as at an agent that is cut off. Clients repeat a lookup at the
+/// same broker for as long as their connection is open.
+fn needs_other_broker(response: &Response) -> bool {
+    let is_failed_lookup = |error: &&Error| {
+        matches!(error.code, ErrorCode::LeaderNotAvailable | ErrorCode::CoordinatorNotAvailable)
+            && error.message().is_some()
+    };
+    matches!(response, Response::Metadata(_) | Response::FindCoordinator(_))
+        && response.errors().iter().any(is_failed_lookup)
 }
 
 /// Estimates the memory for serving a request. Each of the `elements` of its lists becomes a value or a future, of which

@@ -2,11 +2,11 @@
 
 use super::codec::request::NewTopic;
 use super::error::{Error, ErrorCode};
-use super::partition::{READ_TIMEOUT, find_topic, lookup_failed, scoped};
+use super::partition::{READ_TIMEOUT, check_name, lookup_failed, scoped};
 use crate::gateway::caller::Caller;
 use quorate_client::client::{Client, ClientError, Code, Failure};
 use quorate_protocol::limits::shown;
-use quorate_protocol::topics::{TopicOptions, check_topic_name};
+use quorate_protocol::topics::{TopicFilter, TopicOptions, check_topic_name};
 
 /// The values of settings that describe how every log already behaves.
 const HONOURED: [(&str, &[&str]); 7] = [
@@ -27,12 +27,17 @@ pub(super) async fn create(
     validate_only: bool,
 ) -> Result<(), Error> {
     let (name, exists) = (&topic.name, || Error::from(ErrorCode::TopicAlreadyExists));
-    if find_topic(caller, name).await?.is_some() {
+    check_name(caller, name)?;
+    let main = caller.client.with_timeout(READ_TIMEOUT).read_your_writes();
+    // The caller's cache may still have a topic that was just deleted.
+    let topics = main.list_topics(TopicFilter::All, true).await.map_err(lookup_failed)?.topics;
+    if topics.iter().any(|topic| topic.name == *name) {
         return Err(exists());
     }
-    let main = caller.client.with_timeout(READ_TIMEOUT).read_your_writes();
     if main.stream_info(&scoped(caller, name)).await.map_err(lookup_failed)?.is_some() {
-        return Err(exists());
+        let why =
+            format!("{name} is a stream with records, and has one partition; `quorate topic create` would hide it");
+        return Err(if topic.partitions > 1 { Error::new(ErrorCode::TopicAlreadyExists, why) } else { exists() });
     }
     let Some(options) = options_of(topic)?.filter(|_| !validate_only) else { return Ok(()) };
     match admin.create_topic(name, options).await {

@@ -1,5 +1,6 @@
 //! The error codes of the Kafka protocol, and the errors that several requests share.
 
+use crate::gateway::problem::{ROLE_HINT, is_about_role};
 use quorate_client::client::{ClientError, Code, Failure};
 use quorate_protocol::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
 use std::sync::Arc;
@@ -84,7 +85,12 @@ impl Error {
             error,
             ClientError::NotAuthorised { .. } | ClientError::Failed(Failure { code: Code::NotAuthorised, .. })
         );
-        Self::new(if is_refused { refused } else { retriable }, error)
+        let [what, hint] = error.what_and_next();
+        match is_refused {
+            true if is_about_role(&hint) => Self::new(refused, format!("{what}; {ROLE_HINT}")),
+            true => Self::new(refused, error),
+            false => Self::new(retriable, error),
+        }
     }
 
     /// Converts the error of a read. Consumers retry only a few codes, and `NOT_LEADER_OR_FOLLOWER` also makes them
@@ -103,7 +109,8 @@ impl Error {
     }
 
     pub(crate) fn old_format() -> Self {
-        let why = "the message formats 0 and 1 are not supported; set the client's protocol version to 0.11 or later";
+        let why =
+            "the message formats 0 and 1 are not supported; set the client's protocol version to one from 1.0 to 2.3";
         Self::new(ErrorCode::UnsupportedForMessageFormat, why)
     }
 

@@ -8,11 +8,13 @@ use super::partition::{check_name, map_partitions};
 use crate::gateway::caller::Caller;
 use crate::gateway::quota::Permit;
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 /// The maximum size of the records in a response. The first batch is sent even if it is larger.
@@ -21,24 +23,44 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long a request without records waits for those that are being read, even if it asks for a shorter wait.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
 /// How long a partition is followed after its last fetch. Clients leave out the partitions whose records they still have.
-pub(super) const UNUSED_MAX: Duration = Duration::from_secs(10);
+const UNUSED_MAX: Duration = Duration::from_secs(10);
+/// How long a partition that is not fetched keeps the records that it has read ahead, if others wait for their memory.
+const UNUSED_MAX_IF_SHORT: Duration = Duration::from_millis(100);
 
-/// The partitions that a connection follows.
+/// The partitions that a connection follows, except those of the fetch that is being served.
 #[derive(Default)]
-pub(super) struct Followers(HashMap<(String, i32), Follower>);
+pub(super) struct Followers {
+    resting: Mutex<HashMap<(String, i32), Follower>>,
+    has_fetched: Notify,
+}
 
 fn size(bytes: i32) -> usize {
     usize::try_from(bytes).unwrap_or(0).min(RESPONSE_BYTES_MAX)
 }
 
 impl Followers {
-    pub(super) fn close_unused(&mut self) {
-        self.0.retain(|_, follower| follower.used_at.elapsed() < UNUSED_MAX);
+    fn resting(&self) -> MutexGuard<'_, HashMap<(String, i32), Follower>> {
+        self.resting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Closes the partitions that are no longer fetched, whatever else the connection is doing.
+    pub(super) async fn close_unused(&self, caller: &Caller) -> Infallible {
+        loop {
+            if self.resting().is_empty() {
+                self.has_fetched.notified().await;
+            }
+            sleep(UNUSED_MAX_IF_SHORT).await;
+            let is_short = caller.quota.read_ahead.is_exhausted();
+            self.resting().retain(|_, follower| {
+                follower.used_at.elapsed()
+                    < if is_short && follower.has_read_ahead() { UNUSED_MAX_IF_SHORT } else { UNUSED_MAX }
+            });
+        }
     }
 
     /// Waits for records as `request` asks. The permit accounts for the memory of the response.
     pub(super) async fn fetch(
-        &mut self,
+        &self,
         caller: &Arc<Caller>,
         request: Fetch,
     ) -> (ByTopic<Result<Fetched, Error>>, Permit) {
@@ -47,7 +69,7 @@ impl Followers {
         });
         if partitions.iter().flat_map(|(_, all)| all).any(|(_, partition)| partition.is_err()) {
             // The partitions that this request does not name may hold the readers that it lacks.
-            self.0.clear();
+            self.resting().clear();
         }
         let (mut bytes_left, wait) =
             (size(request.bytes_max), Duration::from_millis(request.wait_ms_max.max(0) as u64));
@@ -61,17 +83,20 @@ impl Followers {
             let taken: usize = fetched.batches.iter().map(|batch| batch.len()).sum();
             (bytes_left, is_empty) = (bytes_left.saturating_sub(taken), is_empty && taken == 0);
             follower.used_at = Instant::now();
-            self.0.insert((name.into(), index), follower);
+            self.resting().insert((name.into(), index), follower);
             Ok(fetched)
         });
+        self.has_fetched.notify_one();
         (response, permit)
     }
 
     /// Takes the follower that has stopped at the requested offset, or starts one.
-    fn resume(&mut self, caller: &Arc<Caller>, (name, index): (&str, i32), from: FetchFrom) -> Result<Follower, Error> {
+    fn resume(&self, caller: &Arc<Caller>, (name, index): (&str, i32), from: FetchFrom) -> Result<Follower, Error> {
         check_name(caller, name).map_err(|_| ErrorCode::UnknownTopicOrPartition)?;
         let offset = u64::try_from(from.offset).map_err(|_| ErrorCode::OffsetOutOfRange)?;
-        if let Some(mut follower) = self.0.remove(&(name.into(), index)).filter(|follower| follower.offset == offset) {
+        if let Some(mut follower) =
+            self.resting().remove(&(name.into(), index)).filter(|follower| follower.offset == offset)
+        {
             follower.mark_used();
             return Ok(follower);
         }

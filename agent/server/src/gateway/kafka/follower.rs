@@ -107,6 +107,10 @@ impl Follower {
         self.error.as_ref().filter(|_| self.batches.is_empty())
     }
 
+    pub(super) fn has_read_ahead(&self) -> bool {
+        self.bytes > 0 || !self.updates.is_empty()
+    }
+
     /// Returns whether the partition may have records that are still being read.
     pub(super) fn is_catching_up(&self) -> bool {
         self.error.is_none() && self.high_watermark.is_none_or(|end| self.read_until < end)

@@ -49,7 +49,7 @@ pub(super) async fn read_head(from: &mut (impl AsyncRead + Unpin)) -> Result<Hea
     }
     if !head.is_advertised() && key != key::API_VERSIONS {
         let detail = format!(
-            " (key {key}, version {version}); use `quorate topic`, `consumer` and `log` for administration, and let the client negotiate versions"
+            " (key {key}, version {version}); use `quorate topic`, `consumer` and `log` for administration, or set a fixed protocol version to one from 1.0 to 2.3"
         );
         return Err(Close::Because("a request is not supported", detail));
     }

@@ -50,7 +50,7 @@ pub(super) fn lookup_failed(error: ClientError) -> Error {
 }
 
 /// Returns the topic `name`, or `None` if the name means a stream.
-pub(super) async fn find_topic(caller: &Caller, name: &str) -> Result<Option<Topic>, Error> {
+async fn find_topic(caller: &Caller, name: &str) -> Result<Option<Topic>, Error> {
     check_name(caller, name)?;
     if check_topic_name(name).is_err() {
         return Ok(None);

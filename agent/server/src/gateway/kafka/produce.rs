@@ -10,6 +10,7 @@ use super::error::{Error, ErrorCode};
 use super::partition::{Partition, map_partitions, serve_partitions};
 use super::record::{Destination, to_native};
 use super::sequence::{Mismatch, ProducerState, append_in_sequence};
+use crate::gateway::backend::Backend;
 use crate::gateway::caller::Caller;
 use bytes::Bytes;
 use quorate_client::client::{AppendOptions, ClientError, Code, Effect, Failure};
@@ -53,7 +54,7 @@ struct Appender {
     caller: Arc<Caller>,
     arrived_at: Instant,
     timeout: Duration,
-    value_bytes_max: usize,
+    backend: Arc<dyn Backend>,
 }
 
 impl Lanes {
@@ -62,7 +63,7 @@ impl Lanes {
         &mut self,
         caller: &Arc<Caller>,
         (request, version): (Produce, i16),
-        value_bytes_max: usize,
+        backend: Arc<dyn Backend>,
     ) -> impl Future<Output = ByTopic<Result<Position, Error>>> + use<> {
         if self.0.len() > LANES_KEPT {
             self.0.retain(|_, last| last.is_empty());
@@ -79,7 +80,7 @@ impl Lanes {
             Ok(Queued { batch, previous, next })
         });
         let timeout = Duration::from_millis(request.timeout_ms.max(0) as u64).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
-        let appender = Appender { caller: Arc::clone(caller), arrived_at: Instant::now(), timeout, value_bytes_max };
+        let appender = Appender { caller: Arc::clone(caller), arrived_at: Instant::now(), timeout, backend };
         async move {
             let appender = &appender;
             serve_partitions(
@@ -113,8 +114,15 @@ impl Appender {
             // Boxed, so that a batch that waits stays small.
             let result = Box::pin(self.append(name, index, &batch, &mut lane.producer)).await;
             let will_retry = result.as_ref().is_err_and(|error| {
-                use ErrorCode::{LeaderNotAvailable, NotEnoughReplicas, RequestTimedOut, UnknownTopicOrPartition};
-                matches!(error.code, LeaderNotAvailable | NotEnoughReplicas | RequestTimedOut | UnknownTopicOrPartition)
+                use ErrorCode::*;
+                matches!(
+                    error.code,
+                    LeaderNotAvailable
+                        | NotLeaderOrFollower
+                        | NotEnoughReplicas
+                        | RequestTimedOut
+                        | UnknownTopicOrPartition
+                )
             });
             lane.failed =
                 batch.producer.filter(|_| will_retry).map(|producer| (producer, batch.sequence, Instant::now()));
@@ -131,9 +139,13 @@ impl Appender {
         batch: &Batch,
         state: &mut Option<ProducerState>,
     ) -> Result<Position, Error> {
+        // The client library would retry at this agent until the timeout.
+        if self.backend.why_reads_are_refused().is_some() {
+            return Err(ErrorCode::NotLeaderOrFollower.into());
+        }
         let Partition { log, stream, has_siblings } = Partition::find(&self.caller, name, index).await?;
         let stream = stream.as_deref().unwrap_or(STREAM_DEFAULT);
-        let to = Destination { stream, accepts_keys: !has_siblings, value_bytes_max: self.value_bytes_max };
+        let to = Destination { stream, accepts_keys: !has_siblings, value_bytes_max: self.backend.record_bytes_max() };
         // A small request may hold thousands of batches that each take milliseconds to decompress.
         if batch.is_compressed() {
             tokio::task::yield_now().await;
@@ -174,7 +186,9 @@ fn append_failed(error: ClientError) -> Error {
         ClientError::Failed(Failure { code: Code::Refused | Code::Conflict, .. }) => ErrorCode::PolicyViolation,
         // The topic was deleted.
         ClientError::Failed(Failure { code: Code::NotFound, .. }) => ErrorCode::LeaderNotAvailable,
-        _ => ErrorCode::NotEnoughReplicas,
+        ClientError::Failed(Failure { code: Code::Busy | Code::NoSpace, .. }) => ErrorCode::NotEnoughReplicas,
+        // Another broker may succeed, and only this code makes clients look for one.
+        _ => ErrorCode::NotLeaderOrFollower,
     };
     Error::of_client(&error, ErrorCode::TopicAuthorizationFailed, code)
 }

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::{Bytes, BytesMut};
 use quorate_client::client::Item;
-use quorate_protocol::limits::check_key;
+use quorate_protocol::limits::{HEADER_VALUE_BYTES_MAX, check_key};
 use quorate_protocol::record::{Record, add_to_batch};
 use std::borrow::Cow;
 
@@ -72,8 +72,14 @@ fn fill(
     match key.as_deref().map(|key| (key, str::from_utf8(key))) {
         None => {}
         Some((_, Ok(key))) if accepts_keys && !key.is_empty() && check_key(key).is_ok() => record.key.push_str(key),
-        Some((_, Ok(key))) => record.headers.push((KEY.into(), key.into())),
-        Some((key, Err(_))) => record.headers.push((KEY_BASE64.into(), BASE64.encode(key))),
+        Some((_, Ok(key))) if key.len() <= HEADER_VALUE_BYTES_MAX => record.headers.push((KEY.into(), key.into())),
+        Some((key, Err(_))) if key.len() <= HEADER_VALUE_BYTES_MAX / 4 * 3 => {
+            record.headers.push((KEY_BASE64.into(), BASE64.encode(key)))
+        }
+        Some((key, _)) => {
+            let why = format!("a key may have 8 KiB, or 6 KiB if it is binary, and this has {} bytes", key.len());
+            return Err(Error::new(ErrorCode::InvalidRecord, why));
+        }
     }
     if value.is_none() {
         record.headers.push((NULL_VALUE.into(), String::new()));

@@ -41,7 +41,7 @@ pub(super) async fn authenticate(
             Request::SaslHandshake { .. } if head.version == 0 => (
                 Error::new(
                     ErrorCode::UnsupportedVersion,
-                    "SaslHandshake 0 is not supported; set the client's protocol version to 1.0 or later",
+                    "SaslHandshake 0 is not supported; upgrade the client, or set its protocol version to one from 1.0 to 2.3",
                 ),
                 Response::SaslHandshake,
             ),

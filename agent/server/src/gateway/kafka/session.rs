@@ -35,12 +35,12 @@ impl Session<'_> {
     /// # Errors
     /// Fails if the response has no field for the error, so that the connection must be closed.
     pub(super) async fn serve(
-        &mut self,
+        &self,
         request: Request,
         bytes: usize,
     ) -> Result<(Response, Option<Permit>), ClientError> {
         let (port, caller) = (self.port, self.caller);
-        let group = |name: &str| Group::authorized(port, caller, name);
+        let group = async |name: &str| Group::authorized(port, caller, name)?.claimed().await;
         let is_authenticated = || Err(Error::new(ErrorCode::IllegalSaslState, "SASL must precede all other requests"));
         let no_transactions = || Error::no_transactions(ErrorCode::TransactionalIdAuthorizationFailed);
         let response = match request {
@@ -83,21 +83,21 @@ impl Session<'_> {
             Request::FindCoordinator { is_transactional: true, .. } => {
                 Response::FindCoordinator(Err(no_transactions()))
             }
-            Request::FindCoordinator { group: name, .. } => {
-                Response::FindCoordinator(async { group(&name)?.find_coordinator().await }.await)
-            }
-            Request::JoinGroup { group: name, join } => Group::join(group(&name), join, bytes).await,
+            Request::FindCoordinator { group: name, .. } => Response::FindCoordinator(
+                async { Group::authorized(port, caller, &name)?.find_coordinator().await }.await,
+            ),
+            Request::JoinGroup { group: name, join } => Group::join(group(&name).await, join, bytes).await,
             Request::SyncGroup { group: name, sender, assignments } => {
-                Response::SyncGroup(async { group(&name)?.sync(&sender, assignments, bytes).await }.await)
+                Response::SyncGroup(async { group(&name).await?.sync(&sender, assignments, bytes).await }.await)
             }
             Request::Heartbeat { group: name, sender } => {
-                Response::Acknowledgement(async { group(&name)?.heartbeat(&sender).await }.await)
+                Response::Acknowledgement(async { group(&name).await?.heartbeat(&sender).await }.await)
             }
             Request::LeaveGroup { group: name, member } => {
-                Response::Acknowledgement(group(&name).and_then(|group| group.leave(&member)))
+                Response::Acknowledgement(Group::authorized(port, caller, &name).and_then(|group| group.leave(&member)))
             }
             Request::OffsetCommit { group: name, sender, offsets } => {
-                Group::commit(group(&name), &sender, offsets).await
+                Group::commit(group(&name).await, &sender, offsets).await
             }
             Request::OffsetFetch { group, partitions } => Group::fetch_offsets(port, caller, &group, partitions).await,
         };

@@ -163,9 +163,9 @@ impl ApiPorts {
     ) -> io::Result<Vec<tokio::task::JoinHandle<()>>> {
         let (tls, stop) = (self.maintain_certificate(&context, (options, identity), advertise), context.stop.clone());
         let backend = Arc::new(AgentBackend::new(context, endpoint, identity.cluster(), options.dev));
-        let secure = |name: &str, Port { listener, uses_tls }| {
+        let secure = |name: &str, rights: &str, Port { listener, uses_tls }| {
             if options.dev {
-                log::warn!("with --dev the {name} needs no token: all users of this machine can read and append");
+                log::warn!("with --dev the {name} needs no token: all users of this machine can {rights}");
             }
             if let count @ ..CONNECTIONS_MAX = self.connections_max {
                 log::info!("the limit on open files allows the {name} {count} connections; raise it with `ulimit -n`");
@@ -176,15 +176,22 @@ impl ApiPorts {
         if let Some(port) = self.http {
             let (addr, scheme) = (port.listener.local_addr(), if port.uses_tls { "https" } else { "http" });
             log::info!(%addr, "the HTTP API is served at {scheme}://{addr}");
-            let ((listener, tls), router) =
-                (secure("HTTP API", port), crate::gateway::router(backend.clone(), &self.origins, stop.clone()));
+            let ((listener, tls), router) = (
+                secure("HTTP API", "read and append", port),
+                crate::gateway::router(backend.clone(), &self.origins, stop.clone()),
+            );
             tasks.push(tokio::spawn(listener::serve(listener, tls, router, stop)));
         }
         #[cfg(feature = "kafka")]
         if let Some(port) = self.kafka {
             let (addr, security) = (port.listener.local_addr(), if port.uses_tls { "with TLS" } else { "without TLS" });
             log::info!(%addr, "the Kafka port is served at {addr} {security}");
-            tasks.push(kafka::spawn(secure("Kafka port", port), backend, identity, stop_requested)?);
+            tasks.push(kafka::spawn(
+                secure("Kafka port", "read, append and create topics", port),
+                backend,
+                identity,
+                stop_requested,
+            )?);
         }
         Ok(tasks)
     }

@@ -269,7 +269,9 @@ impl Frame {
         let version = self.version;
         self.by_topic(topics, |out, result| {
             let Position { offset, time_ms } = *result.as_ref().unwrap_or(&Position::NONE);
-            let (log_start, record_errors) = (-1, 0);
+            // Without a start offset, Java's producer resends the batch unchanged instead of starting a new epoch.
+            let is_unknown = result.as_ref().is_err_and(|error| error.code == ErrorCode::UnknownProducerId);
+            let (log_start, record_errors) = (if is_unknown { 0 } else { -1 }, 0);
             put_code(out, result);
             out.put_i64(offset);
             put_i64_if(out, version >= 2, time_ms);

@@ -8,7 +8,7 @@ use crate::gateway::kafka::brokers::Brokers;
 use crate::gateway::kafka::codec::response::Broker;
 use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::kafka::partition::READ_TIMEOUT;
-use quorate_client::client::{Client, ClientError, Kv, Lock};
+use quorate_client::client::{Client, ClientError, Kv, Lock, new_nonce};
 use quorate_protocol::limits::shown;
 use quorate_protocol::log;
 use std::collections::HashMap;
@@ -79,27 +79,44 @@ impl Coordinator {
         *self.is_resigning.borrow() || self.backend.why_reads_are_refused().is_some()
     }
 
-    /// Returns the broker that coordinates the group `name`. If there is none, this agent tries to become it.
-    pub(super) async fn find(self: &Arc<Self>, name: &str) -> Result<Broker, Error> {
-        let failed = |error: ClientError| Error::new(ErrorCode::CoordinatorNotAvailable, error);
-        let mut holder = self.locks.holder(name).await.map_err(failed)?;
-        if holder.is_none() && !self.is_leaving() {
-            let Ok(permit) = Arc::clone(&self.capacity).try_acquire_owned() else {
-                let why = format!("this agent coordinates its maximum of {GROUPS_MAX} groups; use another broker");
-                return Err(Error::new(ErrorCode::CoordinatorNotAvailable, why));
-            };
-            if let Some(lock) =
-                self.locks.lock_builder(name, LOCK_TTL).value(self.agent.clone()).try_acquire().await.map_err(failed)?
-            {
-                self.begin(name, lock, permit);
-            }
-            holder = self.locks.holder(name).await.map_err(failed)?;
+    /// Takes the lock of the group `name` if it is free, unless this agent is leaving or has its maximum of groups.
+    pub(super) async fn claim(self: &Arc<Self>, name: &str) -> Result<(), Error> {
+        if !self.groups().contains_key(name)
+            && !self.is_leaving()
+            && self.locks.holder(name).await.map_err(unavailable)?.is_none()
+            && let Ok(permit) = Arc::clone(&self.capacity).try_acquire_owned()
+            && let Some(lock) = self
+                .locks
+                .lock_builder(name, LOCK_TTL)
+                .value(self.agent.clone())
+                .try_acquire()
+                .await
+                .map_err(unavailable)?
+        {
+            self.begin(name, lock, permit);
         }
-        let brokers = Brokers::among(&self.client.members().await.map_err(failed)?);
+        Ok(())
+    }
+
+    /// Returns the broker that coordinates the group `name`, or that should.
+    pub(super) async fn find(self: &Arc<Self>, name: &str) -> Result<Broker, Error> {
+        self.claim(name).await?;
+        let holder = self.locks.holder(name).await.map_err(unavailable)?;
+        let mut members = self.client.members().await.map_err(unavailable)?;
+        let Some(holder) = holder else {
+            // After an error, clients would ask this agent again.
+            members.iter_mut().for_each(|member| member.draining |= member.name == self.agent);
+            return Brokers::among(&members).choose(new_nonce().map_err(unavailable)?).cloned().ok_or_else(|| {
+                let why = format!("no broker can coordinate the group: one that is not drained takes {GROUPS_MAX}");
+                Error::new(ErrorCode::CoordinatorNotAvailable, why)
+            });
+        };
         // A lock with this agent's name may be that of an earlier process.
-        let agent = holder.as_ref().and_then(|holder| str::from_utf8(&holder.value).ok());
-        let agent = agent.filter(|agent| *agent != self.agent || self.groups().contains_key(name));
-        agent.and_then(|agent| brokers.named(agent)).cloned().ok_or(ErrorCode::CoordinatorNotAvailable.into())
+        let agent =
+            str::from_utf8(&holder.value).ok().filter(|agent| *agent != self.agent || self.groups().contains_key(name));
+        agent
+            .and_then(|agent| Brokers::among(&members).named(agent).cloned())
+            .ok_or(ErrorCode::CoordinatorNotAvailable.into())
     }
 
     /// Calls `change` with the members of the group `name`, if this agent holds its lock.
@@ -165,4 +182,8 @@ impl Coordinator {
         let deadline = group.membership.expire(now).into_iter().chain([now + CHECK_INTERVAL]).min();
         deadline.filter(|_| !group.membership.is_empty() || now < group.used_at + UNUSED_MAX)
     }
+}
+
+fn unavailable(error: ClientError) -> Error {
+    Error::new(ErrorCode::CoordinatorNotAvailable, error)
 }

@@ -60,6 +60,12 @@ impl<'a> Group<'a> {
         Ok(group)
     }
 
+    /// Makes this agent the coordinator if the group has none. An agent that takes no more groups sends their members
+    /// to another one, without asking it.
+    pub(super) async fn claimed(self) -> Result<Self, Error> {
+        self.port.coordinator.claim(&self.name).await.map(|()| self)
+    }
+
     fn with_members<T>(&self, change: impl FnOnce(&mut Membership, Instant) -> Result<T, Error>) -> Result<T, Error> {
         self.port.coordinator.with_members(&self.name, change)
     }
