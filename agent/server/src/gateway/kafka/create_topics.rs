@@ -4,7 +4,7 @@ use super::codec::request::NewTopic;
 use super::error::{Error, ErrorCode};
 use super::partition::{READ_TIMEOUT, check_name, lookup_failed, scoped};
 use crate::gateway::caller::Caller;
-use quorate_client::client::{Client, ClientError, Code, Failure};
+use quorate_client::client::{Client, ClientError, Code, Failure, Start};
 use quorate_protocol::limits::shown;
 use quorate_protocol::topics::{TopicFilter, TopicOptions, check_topic_name};
 
@@ -28,13 +28,13 @@ pub(super) async fn create(
 ) -> Result<(), Error> {
     let (name, exists) = (&topic.name, || Error::from(ErrorCode::TopicAlreadyExists));
     check_name(caller, name)?;
-    let main = caller.client.with_timeout(READ_TIMEOUT).read_your_writes();
+    let main = caller.client.with_timeout(READ_TIMEOUT);
     // The caller's cache may still have a topic that was just deleted.
     let topics = main.list_topics(TopicFilter::All, true).await.map_err(lookup_failed)?.topics;
     if topics.iter().any(|topic| topic.name == *name) {
         return Err(exists());
     }
-    if main.stream_info(&scoped(caller, name)).await.map_err(lookup_failed)?.is_some() {
+    if main.first_from(Start::First, Some(&scoped(caller, name))).await.map_err(lookup_failed)?.is_some() {
         let why =
             format!("{name} is a stream with records, and has one partition; `quorate topic create` would hide it");
         return Err(if topic.partitions > 1 { Error::new(ErrorCode::TopicAlreadyExists, why) } else { exists() });

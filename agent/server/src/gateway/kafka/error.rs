@@ -116,6 +116,9 @@ impl Error {
 
     pub(crate) fn batch_too_large() -> Self {
         let limits = format!("{BATCH_RECORDS_MAX} records and {} MiB when decompressed", BATCH_BYTES_MAX >> 20);
-        Self::new(ErrorCode::MessageTooLarge, format!("a batch may have {limits}; send smaller batches"))
+        Self::new(
+            ErrorCode::MessageTooLarge,
+            format!("a batch may have {limits}; send smaller ones (sarama: set Producer.Flush.MaxMessages)"),
+        )
     }
 }

@@ -22,6 +22,8 @@ const RESPONSE_BYTES_MAX: usize = 4 << 20;
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long a request without records waits for those that are being read, even if it asks for a shorter wait.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
+/// How long a response that is not full waits for further records of a backlog.
+const BACKLOG_WAIT: Duration = Duration::from_millis(20);
 /// How long a partition is followed after its last fetch. Clients leave out the partitions whose records they still have.
 const UNUSED_MAX: Duration = Duration::from_secs(10);
 /// How long a partition that is not fetched keeps the records that it has read ahead, if others wait for their memory.
@@ -113,7 +115,8 @@ async fn wait_for_records(
     bytes_min: usize,
     wait: Duration,
 ) -> usize {
-    let (mut waited, mut caught_up) = (pin!(sleep(wait)), pin!(sleep(CATCH_UP_WAIT)));
+    let (mut waited, mut caught_up, mut gathered) =
+        (pin!(sleep(wait)), pin!(sleep(CATCH_UP_WAIT)), pin!(sleep(BACKLOG_WAIT)));
     poll_fn(|context| {
         let (mut bytes, mut is_catching_up, mut has_failed, mut is_full) = (0, false, false, true);
         for (_, partition) in partitions.iter_mut().flat_map(|(_, all)| all) {
@@ -122,8 +125,9 @@ async fn wait_for_records(
                     let buffered =
                         follower.poll_fill(context, RESPONSE_BYTES_MAX.saturating_sub(bytes).min(*bytes_max));
                     bytes += buffered;
-                    is_full &= buffered >= (*bytes_max).max(1);
-                    is_catching_up |= follower.is_catching_up();
+                    let has_space = buffered < (*bytes_max).max(1);
+                    is_full &= !has_space;
+                    is_catching_up |= has_space && follower.is_catching_up();
                     follower.error()
                 }
                 Err(error) => Some(&*error),
@@ -132,7 +136,8 @@ async fn wait_for_records(
         }
         let is_due =
             has_failed || bytes >= bytes_min || is_full && bytes > 0 || waited.as_mut().poll(context).is_ready();
-        let awaits_read = bytes == 0 && is_catching_up && caught_up.as_mut().poll(context).is_pending();
+        let timer = if bytes == 0 { &mut caught_up } else { &mut gathered };
+        let awaits_read = is_catching_up && bytes < RESPONSE_BYTES_MAX && timer.as_mut().poll(context).is_pending();
         if is_due && !awaits_read { Poll::Ready(bytes) } else { Poll::Pending }
     })
     .await

@@ -3,7 +3,7 @@
 use super::codec::batch::BatchWriter;
 use super::codec::response::Fetched;
 use super::error::{Error, ErrorCode};
-use super::partition::Partition;
+use super::partition::{Partition, knows_streams};
 use super::record::to_batches;
 use crate::gateway::caller::Caller;
 use crate::gateway::quota::Permit;
@@ -21,6 +21,8 @@ use tokio::time::{Instant, sleep};
 
 /// The shortest interval between two lookups of the high watermark.
 const WATERMARK_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a log may be idle before a barrier checks that this agent is not cut off from its leader.
+const IDLE_MAX: Duration = Duration::from_secs(3);
 
 /// An encoded batch that waits to be fetched.
 struct Buffered {
@@ -164,12 +166,13 @@ impl Task {
         if offset > log_end {
             return Err(ErrorCode::OffsetOutOfRange.into());
         }
-        let end = partition.high_watermark(log_end).await.map_err(Error::of_read)?;
+        let knows_streams = knows_streams(&partition.log).await.map_err(Error::of_read)?;
+        let end = partition.high_watermark(log_end, knows_streams).await.map_err(Error::of_read)?;
         self.send(Update::HighWatermark(end)).await;
         let opening = if offset < end { Some(self.caller.quota.searches.wait_for(1).await) } else { None };
         tokio::select! {
             failed = self.read(&partition, offset, opening) => failed,
-            failed = self.report_high_watermark(&partition, log_end) => failed,
+            failed = self.report_high_watermark(&partition, log_end, knows_streams) => failed,
         }
     }
 
@@ -215,7 +218,13 @@ impl Task {
         }
     }
 
-    async fn report_high_watermark(&self, partition: &Partition, mut log_end: u64) -> Result<Infallible, Error> {
+    async fn report_high_watermark(
+        &self,
+        partition: &Partition,
+        mut log_end: u64,
+        knows_streams: bool,
+    ) -> Result<Infallible, Error> {
+        let mut confirmed_at = Instant::now();
         loop {
             sleep(WATERMARK_INTERVAL).await;
             self.in_use.notified().await;
@@ -225,9 +234,15 @@ impl Task {
             if now.is_ok_and(|now| now.log.shard_number() != partition.log.shard_number()) {
                 return Err(ErrorCode::NotLeaderOrFollower.into());
             }
-            if std::mem::replace(&mut log_end, partition.log.wait_for(0).await.map_err(Error::of_read)?) != log_end {
-                self.send(Update::HighWatermark(partition.high_watermark(log_end).await.map_err(Error::of_read)?))
-                    .await;
+            let now = match partition.log.wait_for(0).await {
+                Ok(now) if now == log_end && confirmed_at.elapsed() < IDLE_MAX => continue,
+                Ok(now) if now == log_end => partition.log.barrier().await,
+                now => now,
+            };
+            confirmed_at = Instant::now();
+            if std::mem::replace(&mut log_end, now.map_err(Error::of_read)?) != log_end {
+                let end = partition.high_watermark(log_end, knows_streams).await.map_err(Error::of_read)?;
+                self.send(Update::HighWatermark(end)).await;
             }
         }
     }

@@ -4,7 +4,7 @@
 use crate::gateway::caller::Caller;
 use crate::gateway::kafka::codec::request::ByTopic;
 use crate::gateway::kafka::error::{Error, ErrorCode};
-use crate::gateway::kafka::partition::{Partition, READ_TIMEOUT, check_name, scoped};
+use crate::gateway::kafka::partition::{Partition, READ_TIMEOUT, check_name, knows_streams, scoped};
 use quorate_client::client::{ClientError, Code, Failure, Start, new_nonce};
 use quorate_protocol::api::{Commit, ConsumerRequest};
 use std::collections::BTreeMap;
@@ -101,12 +101,15 @@ async fn move_consumer(partition: &Partition, name: &str, position: u64) -> Resu
 /// lag is computed from it.
 async fn next_sequence_number(Partition { log, stream, .. }: &Partition, position: u64) -> Result<u64, ClientError> {
     let Some(stream) = stream else { return Ok(0) };
-    match log.read_your_writes().stream_info(stream).await? {
-        None => Ok(1),
-        Some(info) if info.ends_before(position) => Ok(info.records + 1),
-        Some(_) => match log.first_from(Start::Offset(position), Some(stream)).await {
-            Err(error) if error.is_not_found() => Ok(0),
-            found => Ok(found?.map_or(0, |item| item.stored.seq)),
-        },
+    if knows_streams(log).await? {
+        match log.read_your_writes().stream_info(stream).await? {
+            None => return Ok(1),
+            Some(info) if info.ends_before(position) => return Ok(info.records + 1),
+            Some(_) => {}
+        }
+    }
+    match log.first_from(Start::Offset(position), Some(stream)).await {
+        Err(error) if error.is_not_found() => Ok(0),
+        found => Ok(found?.map_or(0, |item| item.stored.seq)),
     }
 }
