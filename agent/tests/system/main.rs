@@ -8,6 +8,7 @@ mod access;
 mod cli;
 mod hostile;
 mod http;
+mod kafka;
 mod ledger;
 mod outcomes;
 mod process;

@@ -1,0 +1,136 @@
+//! Tests the membership of consumer groups on one coordinator.
+
+use super::batch::Batch;
+use super::connection::{Connection, outcome};
+use super::fixture::{connect, dev_agent};
+use super::requests::{self, Member, SESSION_MAX_MS, commit_outcome, text};
+use crate::harness::cluster::wait_until;
+use kafka_protocol::ResponseError::{
+    FencedInstanceId, IllegalGeneration, InconsistentGroupProtocol, InvalidSessionTimeout, NotCoordinator,
+    RebalanceInProgress, UnknownMemberId,
+};
+
+const ORDERS: (&str, i32) = ("orders", 0);
+
+#[track_caller]
+fn wait_for_rebalance(kafka: &mut Connection, member: &Member) {
+    let refusal = wait_until("the heartbeat reports a rebalance", || kafka.heartbeat(member).err());
+    assert_eq!(refusal, RebalanceInProgress);
+}
+
+#[test]
+fn rebalance_passes_subscriptions_to_the_leader_and_assignments_to_the_members() {
+    let (cluster, mut first) = dev_agent();
+    let mut second = connect(&cluster);
+    let offset = first.produce(ORDERS, &Batch::of(&["value"])).unwrap();
+    let old = first.join_alone("workers");
+    let request = second.with_member_id(requests::join("workers", "second"));
+    let joining = second.send(&request);
+    wait_for_rebalance(&mut first, &old);
+    // A member commits what it has processed before it gives up its partitions.
+    assert_eq!(first.commit(&old, ORDERS, offset + 1), Ok(()));
+
+    let (led, followed) = (first.call(&old.rejoin("first")), second.receive(joining));
+    let (leader, follower) = (Member::joined("workers", &led), Member::joined("workers", &followed));
+    assert_eq!((leader.generation, follower.generation), (old.generation + 1, old.generation + 1));
+    assert!(led.leader == leader.id && followed.leader == leader.id && followed.members.is_empty());
+    let mut subscriptions: Vec<_> = led.members.into_iter().map(|it| (it.metadata, it.member_id)).collect();
+    subscriptions.sort();
+    assert_eq!(subscriptions, [("first".into(), leader.id.clone()), ("second".into(), follower.id.clone())]);
+
+    let syncing = second.send(&follower.sync(&[]));
+    assert_eq!(first.call(&leader.sync(&[(&follower, "odd"), (&leader, "even")])).assignment, "even");
+    assert_eq!(second.receive(syncing).assignment, "odd");
+    assert_eq!((first.heartbeat(&leader), first.heartbeat(&old)), (Ok(()), Err(IllegalGeneration)));
+
+    outcome(second.call(&follower.leave()).error_code).unwrap();
+    assert_eq!(first.heartbeat(&leader), Err(RebalanceInProgress));
+}
+
+#[test]
+fn member_that_waits_in_join_group_outlives_its_session() {
+    let (_cluster, mut kafka) = dev_agent();
+    kafka.coordinator("workers").unwrap();
+    // In version 3 a member joins with one request.
+    let request = requests::join("workers", "").with_rebalance_timeout_ms(2_500);
+    let silent = Member::joined("workers", &kafka.call_at(3, &request));
+    outcome(kafka.call(&silent.sync(&[])).error_code).unwrap();
+
+    // The rebalance waits for the silent member for longer than this session lasts.
+    let response = kafka.call_at(3, &request.with_session_timeout_ms(1_000));
+    let patient = Member::joined("workers", &response);
+    assert_eq!(response.members.iter().map(|member| &member.member_id).collect::<Vec<_>>(), [&patient.id]);
+    assert_eq!(kafka.heartbeat(&silent), Err(UnknownMemberId));
+}
+
+#[test]
+fn leader_that_dies_before_sync_group_causes_another_rebalance() {
+    let (cluster, mut first) = dev_agent();
+    let mut second = connect(&cluster);
+    let leader = first.join_alone("workers");
+    let request = second.with_member_id(requests::join("workers", "second"));
+    let joining = second.send(&request);
+    wait_for_rebalance(&mut first, &leader);
+    assert_eq!(first.call(&leader.rejoin("first").with_session_timeout_ms(1_000)).leader, leader.id);
+    drop(first);
+
+    let follower = Member::joined("workers", &second.receive(joining));
+    assert_eq!(outcome(second.call(&follower.sync(&[])).error_code), Err(RebalanceInProgress));
+    let response = second.call(&follower.rejoin("second"));
+    assert!(Member::joined("workers", &response).generation > follower.generation);
+    assert_eq!((response.leader, response.members.len()), (follower.id, 1));
+}
+
+#[test]
+fn member_with_a_known_instance_id_fences_its_predecessor() {
+    let (_cluster, mut kafka) = dev_agent();
+    kafka.coordinator("workers").unwrap();
+    let instance = || Some(text("host-1"));
+    let [old, new] = [(); 2].map(|()| {
+        let response = kafka.call(&requests::join("workers", "").with_group_instance_id(instance()));
+        let member = Member::joined("workers", &response);
+        let synced = kafka.call(&member.sync(&[(&member, "all")]).with_group_instance_id(instance()));
+        assert_eq!((outcome(synced.error_code), synced.assignment), (Ok(()), "all".into()));
+        member
+    });
+    for (member, expected) in [(old, Err(FencedInstanceId)), (new, Ok(()))] {
+        assert_eq!(outcome(kafka.call(&member.heartbeat().with_group_instance_id(instance())).error_code), expected);
+        assert_eq!(commit_outcome(&kafka.call(&member.commit(ORDERS, 0).with_group_instance_id(instance()))), expected);
+    }
+}
+
+#[test]
+fn join_with_an_invalid_session_protocol_or_id_leaves_the_group_stable() {
+    let (_cluster, mut kafka) = dev_agent();
+    let member = kafka.join_alone("workers");
+    let request = || requests::join("workers", "");
+    let mut other_protocol = request();
+    other_protocol.protocols[0].name = text("sticky");
+    for (request, expected) in [
+        (request().with_session_timeout_ms(999), InvalidSessionTimeout),
+        (request().with_session_timeout_ms(SESSION_MAX_MS + 1), InvalidSessionTimeout),
+        (request().with_protocol_type(text("connect")), InconsistentGroupProtocol),
+        (request().with_protocols(vec![]), InconsistentGroupProtocol),
+        (other_protocol, InconsistentGroupProtocol),
+        (request().with_member_id(text("invented")), UnknownMemberId),
+    ] {
+        assert_eq!(outcome(kafka.call_at(3, &request).error_code), Err(expected));
+    }
+    assert_eq!(kafka.heartbeat(&member), Ok(()));
+}
+
+#[test]
+fn coordinator_whose_lock_was_taken_acknowledges_nothing() {
+    let (cluster, mut kafka) = dev_agent();
+    for (group, commits_first) in [("committing", true), ("beating", false)] {
+        let member = kafka.join_alone(group);
+        cluster.run(&["unlock", group, "--store", "kafka", "--yes"]).ok();
+        let refusal = if commits_first { kafka.commit(&member, ORDERS, 0) } else { kafka.heartbeat(&member) };
+        // If the agent has noticed the loss already, it takes the free lock again and begins with an empty group.
+        assert!(matches!(refusal, Err(NotCoordinator | UnknownMemberId)), "{refusal:?}");
+        assert_eq!(kafka.committed(group, ORDERS), Ok(-1));
+
+        requests::retry("the group has a coordinator", || kafka.coordinator(group)).unwrap();
+        assert_eq!(kafka.heartbeat(&member), Err(UnknownMemberId));
+    }
+}

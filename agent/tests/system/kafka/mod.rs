@@ -1,0 +1,17 @@
+//! Tests of the Kafka port, with real agent processes.
+
+mod batch;
+mod connection;
+mod fixture;
+mod requests;
+
+mod access;
+mod failures;
+mod groups;
+mod limits;
+mod offsets;
+mod producers;
+mod reads;
+mod records;
+mod topics;
+mod versions;

@@ -1,0 +1,108 @@
+//! Tests the committed offsets of groups, which are native consumers.
+
+use super::batch::Batch;
+use super::connection::outcome;
+use super::fixture::{append, dev_agent};
+use super::requests::{Member, is_retriable};
+use crate::topics::fixture::{create_topic, shard_client};
+use kafka_protocol::ResponseError::{IllegalGeneration, UnknownMemberId};
+use quorate::api::Start;
+
+const ORDERS: (&str, i32) = ("orders", 0);
+
+#[test]
+fn committed_offset_is_returned_exactly_and_keeps_the_native_lag_known() {
+    let (cluster, mut kafka) = dev_agent();
+    let log = cluster.client("n1");
+    for stream in ["other", "orders", "other", "other", "orders", "other", "other"] {
+        append(&cluster, &log, stream, &["value"]);
+    }
+    // The first commit of a group creates its consumer, and the later ones move it.
+    for (group, commits) in [("gap", [(2, 1), (5, 0), (0, 2), (4, 1)]), ("end", [(5, 0), (3, 1), (6, 0), (1, 2)])] {
+        let member = kafka.join_alone(group);
+        for (offset, lag) in commits {
+            assert_eq!(kafka.commit(&member, ORDERS, offset), Ok(()));
+            assert_eq!(kafka.committed(group, ORDERS), Ok(offset));
+            let consumer = cluster.block_on(log.consumer_info(&format!("{group}:orders"))).unwrap().unwrap();
+            assert_eq!((consumer.position, consumer.lag, consumer.is_owned), (offset as u64, Some(lag), false));
+            assert_eq!(consumer.stream.as_deref(), Some("orders"));
+        }
+    }
+}
+
+#[test]
+fn offset_is_minus_one_until_it_is_committed_and_follows_the_native_consumer() {
+    let (cluster, mut kafka) = dev_agent();
+    let shard = shard_client(&cluster, "n1", create_topic(&cluster, "sharded", 2).shards[1].shard);
+    let member = kafka.join_alone("workers");
+    for (partition, log, name) in [(ORDERS, cluster.client("n1"), "workers:orders"), (("sharded", 1), shard, "workers")]
+    {
+        let first = kafka.produce(partition, &Batch::of(&["a", "b", "c"])).unwrap();
+        assert_eq!(kafka.committed("workers", partition), Ok(-1));
+        kafka.commit(&member, partition, first + 3).unwrap();
+        // These names are prefixes of the committed ones.
+        assert_eq!((kafka.committed("work", partition), kafka.committed("workers", ("order", 0))), (Ok(-1), Ok(-1)));
+        assert_eq!(kafka.all_committed("workers"), [(partition.0.to_owned(), partition.1, first + 3)]);
+
+        cluster.block_on(log.seek_consumer(name, Start::Offset(first as u64 + 1))).unwrap();
+        assert_eq!(kafka.committed("workers", partition), Ok(first + 1));
+        cluster.block_on(log.drop_consumer(name)).unwrap();
+        assert_eq!(kafka.committed("workers", partition), Ok(-1));
+        kafka.commit(&member, partition, first + 2).unwrap();
+        assert_eq!(kafka.committed("workers", partition), Ok(first + 2));
+        cluster.block_on(log.drop_consumer(name)).unwrap();
+    }
+}
+
+#[test]
+fn commit_needs_the_current_generation_or_an_empty_group_and_no_native_owner() {
+    let (cluster, mut kafka) = dev_agent();
+    kafka.produce(ORDERS, &Batch::of(&["value"; 10])).unwrap();
+    kafka.coordinator("workers").unwrap();
+    let outsider = Member::outsider("workers");
+    for offset in [8, 2] {
+        assert_eq!((kafka.commit(&outsider, ORDERS, offset), kafka.committed("workers", ORDERS)), (Ok(()), Ok(offset)));
+    }
+
+    let stale = kafka.join_alone("workers");
+    let member = Member::joined("workers", &kafka.call(&stale.rejoin("another subscription")));
+    outcome(kafka.call(&member.sync(&[])).error_code).unwrap();
+    assert_eq!(kafka.commit(&stale, ORDERS, 9), Err(IllegalGeneration));
+    assert_eq!(kafka.commit(&outsider, ORDERS, 9), Err(UnknownMemberId));
+    assert_eq!(kafka.committed("workers", ORDERS), Ok(2));
+
+    let owner = cluster.block_on(cluster.client("n1").consumer("workers:orders").open()).unwrap();
+    assert_eq!(owner.position(), 2);
+    assert!(kafka.commit(&member, ORDERS, 9).is_err());
+    assert_eq!(kafka.committed("workers", ORDERS), Ok(2));
+    cluster.block_on(owner.close()).unwrap();
+    assert_eq!((kafka.commit(&member, ORDERS, 1), kafka.committed("workers", ORDERS)), (Ok(()), Ok(1)));
+
+    outcome(kafka.call(&member.leave()).error_code).unwrap();
+    assert_eq!(kafka.commit(&member, ORDERS, 9), Err(UnknownMemberId));
+    assert_eq!((kafka.commit(&outsider, ORDERS, 5), kafka.committed("workers", ORDERS)), (Ok(()), Ok(5)));
+}
+
+/// Clients repeat a commit for ever if its error is retriable.
+#[test]
+fn commit_outside_the_log_is_stored_or_fails_for_good() {
+    let (cluster, mut kafka) = dev_agent();
+    create_topic(&cluster, "single", 1);
+    let (member, shard) = (kafka.join_alone("workers"), ("single", 0));
+    let mut offsets = Vec::new();
+    for partition in [ORDERS, shard] {
+        let first = kafka.produce(partition, &Batch::of(&["a", "b", "c"])).unwrap();
+        offsets.push((partition, first + 1));
+    }
+    cluster.run(&["log", "trim", "--before", "end", "--yes"]).ok();
+    cluster.run(&["log", "trim", "--before", "end", "--topic", shard.0, "--yes"]).ok();
+    // A slow consumer commits records that were trimmed while it processed them.
+    for (partition, offset) in offsets {
+        for offset in [offset, offset + 1] {
+            assert_eq!(kafka.commit(&member, partition, offset), Ok(()), "{partition:?}");
+            assert_eq!(kafka.committed("workers", partition), Ok(offset));
+        }
+        let beyond = kafka.commit(&member, partition, 1_000_000);
+        assert!(!is_retriable(&beyond), "{partition:?}: {beyond:?}");
+    }
+}

@@ -1,0 +1,173 @@
+//! Tests Fetch and ListOffsets: gaps, ranges, limits and retention.
+
+use super::batch::Batch;
+use super::fixture::{append, dev_agent, stored};
+use super::requests::{self, EARLIEST, LATEST, LONG_MS, fetched, values};
+use crate::harness::cluster::{Cluster, repeat_until, wait_until};
+use crate::topics::fixture::{create_topic, shard_client};
+use kafka_protocol::ResponseError::{OffsetOutOfRange, UnknownTopicOrPartition};
+use quorate::client::Client;
+
+const ORDERS: (&str, i32) = ("orders", 0);
+const SHARD: (&str, i32) = ("single", 0);
+
+/// Creates the topic of [`SHARD`], and returns a native client of its only shard.
+fn create_shard(cluster: &Cluster) -> Client {
+    shard_client(cluster, "n1", create_topic(cluster, SHARD.0, 1).shards[0].shard)
+}
+
+#[test]
+fn list_offsets_sees_every_acknowledged_append() {
+    let (cluster, mut kafka) = dev_agent();
+    for (partition, log) in [(ORDERS, cluster.client("n1")), (SHARD, create_shard(&cluster))] {
+        assert_eq!((kafka.list_offset(partition, EARLIEST), kafka.list_offset(partition, LATEST)), (Ok(0), Ok(0)));
+        for _ in 0..10 {
+            let offset = append(&cluster, &log, "orders", &["value"]);
+            assert_eq!(kafka.list_offset(partition, LATEST), Ok(offset + 1), "{partition:?}");
+        }
+    }
+    for missing in [("orders", 1), ("single", 1), ("single", -1)] {
+        assert_eq!(kafka.list_offset(missing, LATEST), Err(UnknownTopicOrPartition));
+        assert_eq!(kafka.fetch(missing, 0), Err(UnknownTopicOrPartition));
+        assert_eq!(kafka.produce(missing, &Batch::of(&["value"])), Err(UnknownTopicOrPartition));
+    }
+}
+
+#[test]
+fn list_offsets_finds_the_first_record_of_the_stream_at_a_time() {
+    let (cluster, mut kafka) = dev_agent();
+    let log = cluster.client("n1");
+    let records = repeat_until("two records have different times", || {
+        append(&cluster, &log, "other", &["gap"]);
+        append(&cluster, &log, "orders", &["value"]);
+        Some(kafka.read(ORDERS, 0)).filter(|records| records[0].time_ms < records[records.len() - 1].time_ms)
+    });
+    let (first, last) = (&records[0], &records[records.len() - 1]);
+    for (time_ms, expected) in [(0, first), (first.time_ms, first), (first.time_ms + 1, last), (last.time_ms, last)] {
+        let found = kafka.call(&requests::list_offsets(ORDERS, time_ms)).topics.remove(0).partitions.remove(0);
+        assert_eq!((found.error_code, found.offset, found.timestamp), (0, expected.offset, expected.time_ms));
+    }
+    assert_eq!(kafka.list_offset(ORDERS, last.time_ms + 1), Ok(-1));
+    assert_eq!(kafka.list_offset(ORDERS, i64::MAX), Ok(-1));
+}
+
+#[test]
+fn offset_is_out_of_range_only_beyond_the_log_or_below_a_shard() {
+    let (cluster, mut kafka) = dev_agent();
+    let log = cluster.client("n1");
+    for stream in ["other", "orders", "other", "orders", "other", "other"] {
+        append(&cluster, &log, stream, &["value"]);
+    }
+    let offsets: Vec<_> = kafka.read(ORDERS, 0).iter().map(|record| record.offset).collect();
+    assert_eq!((offsets, kafka.list_offset(ORDERS, LATEST)), (vec![1, 3], Ok(4)));
+    for offset in 4..=6 {
+        assert_eq!(kafka.fetch(ORDERS, offset).map(|page| page.records), Ok(vec![]), "offset {offset}");
+    }
+    assert_eq!(kafka.fetch(ORDERS, 7), Err(OffsetOutOfRange));
+    assert_eq!(kafka.fetch(("unwritten", 0), 6).map(|page| page.records), Ok(vec![]));
+
+    append(&cluster, &create_shard(&cluster), "default", &["a", "b", "c"]);
+    assert_eq!(values(&kafka.read(SHARD, 0)), ["a", "b", "c"]);
+    cluster.run(&["log", "trim", "--topic", SHARD.0, "--before", "-1", "--yes"]).ok();
+    assert_eq!(kafka.list_offset(SHARD, EARLIEST), Ok(2));
+    assert_eq!(kafka.fetch(SHARD, 1), Err(OffsetOutOfRange));
+    assert_eq!(values(&kafka.read(SHARD, 2)), ["c"]);
+    assert_eq!(kafka.fetch(SHARD, 3).map(|page| page.records), Ok(vec![]));
+    assert_eq!(kafka.fetch(SHARD, 4), Err(OffsetOutOfRange));
+}
+
+#[test]
+fn stream_continues_at_its_next_record_after_a_trim() {
+    let (cluster, mut kafka) = dev_agent();
+    let log = cluster.client("n1");
+    append(&cluster, &log, "orders", &["a", "b"]);
+    append(&cluster, &log, "other", &["c", "d", "e"]);
+    assert_eq!(values(&kafka.read(ORDERS, 0)), ["a", "b"]);
+    cluster.run(&["log", "trim", "--before", "4", "--yes"]).ok();
+
+    for partition in [ORDERS, ("unwritten", 0)] {
+        let [start, end] = [EARLIEST, LATEST].map(|which| kafka.list_offset(partition, which).unwrap());
+        assert!(start <= end, "{partition:?}: {start} exceeds {end}");
+        for offset in [0, 2, start, end] {
+            assert_eq!(kafka.read(partition, offset), [], "{partition:?} at {offset}");
+        }
+    }
+    append(&cluster, &log, "orders", &["f"]);
+    for offset in [2, 0] {
+        assert_eq!(values(&kafka.read(ORDERS, offset)), ["f"], "offset {offset}");
+    }
+}
+
+#[test]
+fn fetch_returns_one_record_above_the_byte_limits_and_respects_them_otherwise() {
+    let (_cluster, mut kafka) = dev_agent();
+    let batch = Batch::of(&["x".repeat(100_000)]);
+    for _ in 0..3 {
+        kafka.produce(ORDERS, &batch).unwrap();
+    }
+    for (max_bytes, partition_max_bytes, counts) in
+        [(1, 1 << 20, 1..=1), (1 << 20, 1, 1..=1), (0, 0, 1..=1), (250_000, 1 << 20, 1..=2), (1 << 20, 250_000, 1..=2)]
+    {
+        // The empty partition comes first, so that the exception is not tied to the first partition of a request.
+        let mut request = requests::fetch(&[(("unwritten", 0), 0), (ORDERS, 0)]).with_max_bytes(max_bytes);
+        request.topics[1].partitions[0].partition_max_bytes = partition_max_bytes;
+        let records = fetched(&kafka.call(&request.with_max_wait_ms(LONG_MS)), "orders").unwrap().records;
+        assert!(counts.contains(&records.len()), "{max_bytes}, {partition_max_bytes}: {} records", records.len());
+        assert_eq!(records[0].offset, 0);
+    }
+}
+
+/// With one batch for each round trip, a consumer would never catch up with a producer that pipelines.
+#[test]
+fn fetch_returns_many_small_batches_at_once() {
+    let (cluster, mut kafka) = dev_agent();
+    create_shard(&cluster);
+    for partition in [ORDERS, SHARD] {
+        for _ in 0..100 {
+            kafka.produce(partition, &Batch::of(&["value"; 100])).unwrap();
+        }
+        let (mut offset, mut fetches) = (0, 0);
+        while offset < 10_000 {
+            let response = kafka.call(&requests::fetch(&[(partition, offset)]).with_max_wait_ms(LONG_MS));
+            (offset, fetches) = (fetched(&response, partition.0).unwrap().next.unwrap(), fetches + 1);
+        }
+        assert!(fetches <= 50, "{partition:?}: 100 batches took {fetches} fetches");
+    }
+}
+
+/// The agent keeps a reader between fetches, which must follow the offsets that the client asks for.
+#[test]
+fn successive_fetches_continue_repeat_and_seek() {
+    let (_cluster, mut kafka) = dev_agent();
+    kafka.produce(ORDERS, &Batch::of(&(0..10).map(|index| index.to_string()).collect::<Vec<_>>())).unwrap();
+    for offset in [0, 1, 2, 2, 7, 8, 3, 9, 0] {
+        let request = requests::fetch(&[(ORDERS, offset)]).with_max_bytes(1).with_max_wait_ms(LONG_MS);
+        let page = fetched(&kafka.call(&request), "orders").unwrap();
+        assert_eq!((page.records[0].offset, values(&page.records)[0]), (offset, offset.to_string().as_str()));
+        assert_eq!(page.high_watermark, 10);
+    }
+}
+
+#[test]
+fn records_hidden_by_a_stream_policy_do_not_stall_a_consumer() {
+    let (cluster, mut kafka) = dev_agent();
+    let (log, shard) = (cluster.client("n1"), create_shard(&cluster));
+    append(&cluster, &log, "orders", &[&["hidden"; 1000][..], &["visible"]].concat());
+    append(&cluster, &log, "expired", &["hidden"; 3]);
+    for (stream, value) in [("expired", "hidden"), ("default", "visible"), ("expired", "hidden")] {
+        append(&cluster, &shard, stream, &[value]);
+    }
+    cluster.run(&["stream", "keep", "orders", "--records", "1", "--yes"]).ok();
+    cluster.run(&["stream", "keep", "expired", "--age", "1s", "--yes"]).ok();
+    cluster.run(&["stream", "keep", "expired", "--age", "1s", "--topic", SHARD.0, "--yes"]).ok();
+    for (log, stream, visible) in [(&log, "orders", 1), (&log, "expired", 0), (&shard, "expired", 0)] {
+        wait_until("the policy hides the records", || (stored(&cluster, log, stream).len() == visible).then_some(()));
+    }
+
+    assert_eq!(values(&kafka.read(ORDERS, 0)), ["visible"]);
+    // These two partitions end with hidden records, and the consumer must still reach the high watermark.
+    assert_eq!(kafka.read(("expired", 0), 0), []);
+    assert_eq!(values(&kafka.read(SHARD, 0)), ["visible"]);
+    append(&cluster, &shard, "default", &["new"]);
+    assert_eq!(values(&kafka.read(SHARD, 2)), ["new"]);
+}

@@ -1,0 +1,140 @@
+//! Tests which names are topics and which are streams, the brokers in the metadata, and CreateTopics.
+
+use super::batch::Batch;
+use super::connection::{Connection, Outcome, outcome};
+use super::fixture::{append, dev_agent, dev_agent_with, stored_values};
+use super::requests::{self, create_topic, retry, text, values};
+use crate::harness::cluster::{Cluster, wait_until};
+use kafka_protocol::ResponseError::{
+    InvalidConfig, InvalidPartitions, InvalidReplicationFactor, InvalidTopicException, TopicAlreadyExists,
+};
+use kafka_protocol::messages::CreateTopicsRequest;
+use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
+
+#[track_caller]
+fn create(kafka: &mut Connection, request: &CreateTopicsRequest) -> Outcome<()> {
+    outcome(kafka.call(request).topics[0].error_code)
+}
+
+/// Returns the name and the numbers of shards and replicas of each native topic.
+fn native_topics(cluster: &Cluster) -> Vec<(String, usize, u32)> {
+    let topics = cluster.block_on(cluster.client("n1").topics()).unwrap();
+    topics.into_iter().map(|topic| (topic.name, topic.shards.len(), topic.replicas)).collect()
+}
+
+#[track_caller]
+fn partitions(kafka: &mut Connection, name: &str) -> Outcome<usize> {
+    let topic = kafka.call(&requests::metadata(&[name])).topics.remove(0);
+    outcome(topic.error_code).map(|()| topic.partitions.len())
+}
+
+#[test]
+fn create_topics_creates_a_topic_only_for_several_partitions() {
+    let (cluster, mut kafka) = dev_agent();
+    for (name, count) in [("My_stream.v1", 1), ("default-count", -1)] {
+        assert_eq!(create(&mut kafka, &create_topic(name, count, -1)), Ok(()));
+        assert_eq!(partitions(&mut kafka, name), Ok(1));
+    }
+    assert_eq!(create(&mut kafka, &create_topic("validated", 2, 1).with_validate_only(true)), Ok(()));
+    assert_eq!(native_topics(&cluster), []);
+
+    // The agent has just seen this name as a stream, and must not go on treating it as one.
+    assert_eq!(partitions(&mut kafka, "a"), Ok(1));
+    for (name, count, replicas) in [("a", 3, 1), ("b", 2, -1), ("c", 2, 4)] {
+        assert_eq!(create(&mut kafka, &create_topic(name, count, replicas)), Ok(()));
+        assert_eq!(partitions(&mut kafka, name), Ok(count as usize));
+        assert_eq!(kafka.produce((name, 0), &Batch::of(&["value"])), Ok(0));
+    }
+    assert_eq!(native_topics(&cluster), [("a".into(), 3, 3), ("b".into(), 2, 3), ("c".into(), 2, 5)]);
+    assert!(stored_values(&cluster, "a").is_empty());
+}
+
+#[test]
+fn topic_can_be_created_again_right_after_its_deletion() {
+    let (cluster, mut kafka) = dev_agent();
+    for count in [2, 3] {
+        assert_eq!(create(&mut kafka, &create_topic("orders", count, 1)), Ok(()));
+        assert_eq!(partitions(&mut kafka, "orders"), Ok(count as usize));
+        assert_eq!(retry("the topic accepts appends", || kafka.produce(("orders", 1), &Batch::of(&["value"]))), Ok(0));
+        cluster.run(&["topic", "delete", "orders", "--yes"]).ok();
+    }
+}
+
+#[test]
+fn create_topics_refuses_existing_names_and_what_it_cannot_honour() {
+    let (cluster, mut kafka) = dev_agent();
+    kafka.produce(("written", 0), &Batch::of(&["value"])).unwrap();
+    create(&mut kafka, &create_topic("existing", 2, 1)).unwrap();
+    let with_policy = |count, policy| {
+        let mut request = create_topic("new", count, 1);
+        let config = CreatableTopicConfig::default().with_name(text("cleanup.policy")).with_value(Some(text(policy)));
+        request.topics[0].configs.push(config);
+        request
+    };
+    for (request, expected, reason) in [
+        (create_topic("written", 1, 1), TopicAlreadyExists, ""),
+        (create_topic("written", 2, 1), TopicAlreadyExists, "stream"),
+        (create_topic("existing", 1, 1), TopicAlreadyExists, ""),
+        (create_topic("existing", 2, 1), TopicAlreadyExists, ""),
+        (create_topic("existing", 3, 1), TopicAlreadyExists, ""),
+        (create_topic("My_topic", 2, 1), InvalidTopicException, "a-z"),
+        (create_topic("a/b", 1, 1), InvalidTopicException, "128"),
+        (create_topic("new", 0, 1), InvalidPartitions, ""),
+        (create_topic("new", 129, 1), InvalidPartitions, "128"),
+        (create_topic("new", 2, 6), InvalidReplicationFactor, "5"),
+        (with_policy(1, "compact"), InvalidConfig, "cleanup.policy"),
+        (with_policy(2, "compact,delete"), InvalidConfig, "cleanup.policy"),
+    ] {
+        for validate_only in [true, false] {
+            let refused = kafka.call(&request.clone().with_validate_only(validate_only)).topics.remove(0);
+            assert_eq!(outcome(refused.error_code), Err(expected), "{:?}, {validate_only}", request.topics);
+            assert!(refused.error_message.as_deref().unwrap_or_default().contains(reason), "{refused:?}");
+        }
+    }
+    assert_eq!(native_topics(&cluster), [("existing".into(), 2, 3)]);
+}
+
+#[test]
+fn metadata_lists_topics_and_streams_with_legal_names() {
+    let (cluster, mut kafka) = dev_agent();
+    for stream in ["Orders_v1.eu", "team/orders", "a:b"] {
+        append(&cluster, &cluster.client("n1"), stream, &["value"]);
+    }
+    cluster.run(&["kv", "put", "key", "value"]).ok();
+    create(&mut kafka, &create_topic("sharded", 2, 1)).unwrap();
+    assert_eq!(partitions(&mut kafka, "unwritten"), Ok(1));
+    assert_eq!(kafka.topic_names(), ["Orders_v1.eu", "sharded"]);
+    for illegal in ["team/orders", "a:b", "$kv", "", ".", "..", &"n".repeat(129)] {
+        assert_eq!(partitions(&mut kafka, illegal), Err(InvalidTopicException), "{illegal:?}");
+        assert!(kafka.produce((illegal, 0), &Batch::of(&["value"])).is_err(), "{illegal:?}");
+        assert!(kafka.fetch((illegal, 0), 0).is_err(), "{illegal:?}");
+    }
+}
+
+#[test]
+fn native_topic_hides_the_stream_of_its_name_until_it_is_deleted() {
+    let (cluster, mut kafka) = dev_agent();
+    kafka.produce(("orders", 0), &Batch::of(&["in the stream"])).unwrap();
+    assert_eq!(values(&kafka.read(("orders", 0), 0)), ["in the stream"]);
+    let created = cluster.run(&["topic", "create", "orders", "--shards", "2"]);
+    assert!(created.code == 0 && created.err.contains("stream"), "{}", created.err);
+
+    wait_until("the name means the topic", || (partitions(&mut kafka, "orders") == Ok(2)).then_some(()));
+    assert_eq!(kafka.produce(("orders", 0), &Batch::of(&["in the topic"])), Ok(0));
+    assert_eq!(values(&kafka.read(("orders", 0), 0)), ["in the topic"]);
+    assert_eq!(kafka.topic_names(), ["orders"]);
+
+    cluster.run(&["topic", "delete", "orders", "--yes"]).ok();
+    wait_until("the name means the stream", || (partitions(&mut kafka, "orders") == Ok(1)).then_some(()));
+    assert_eq!(values(&kafka.read(("orders", 0), 0)), ["in the stream"]);
+}
+
+#[test]
+fn advertised_address_is_in_the_tag_the_metadata_and_the_coordinator() {
+    let (cluster, mut kafka) = dev_agent_with(&["--kafka", "0", "--kafka-advertise", "kafka.invalid:19092"]);
+    assert_eq!(cluster.members("n1").unwrap()[0].tags["quorate.kafka"], "kafka.invalid:19092");
+    let broker = kafka.call(&requests::metadata(&[])).brokers.remove(0);
+    assert_eq!((broker.host.as_str(), broker.port), ("kafka.invalid", 19092));
+    let coordinator = kafka.call(&requests::find_coordinator("workers"));
+    assert_eq!((coordinator.node_id, coordinator.host, coordinator.port), (broker.node_id, broker.host, broker.port));
+}

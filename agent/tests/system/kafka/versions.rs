@@ -1,0 +1,230 @@
+//! Tests the negotiation of versions, and every served version of every request against an independent codec.
+
+use super::batch::Batch;
+use super::connection::{Connection, Request, SERVED, encoded, frame, outcome};
+use super::fixture::{cluster_of, connect, dev_agent, kafka_addr, log_in, stored_values, token};
+use super::requests::{self, LATEST, Member, commit_outcome, committed, fetched, listed, produced, text, values};
+use bytes::{Buf, Bytes, BytesMut};
+use kafka_protocol::ResponseError::{MemberIdRequired, UnknownMemberId, UnsupportedVersion};
+use kafka_protocol::messages::{
+    ApiKey, ApiVersionsRequest, ApiVersionsResponse, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
+    CreateTopicsRequest, FetchRequest, FindCoordinatorRequest, HeartbeatRequest, InitProducerIdRequest,
+    JoinGroupRequest, LeaveGroupRequest, ListOffsetsRequest, MetadataRequest, OffsetCommitRequest, OffsetFetchRequest,
+    ProduceRequest, ResponseHeader, SaslAuthenticateRequest, SaslHandshakeRequest, SyncGroupRequest,
+};
+use kafka_protocol::protocol::Decodable;
+use kafka_protocol::records::{Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType};
+use std::net::SocketAddr;
+
+const ORDERS: (&str, i32) = ("orders", 0);
+
+/// Asserts that the response lists the served versions. Produce and SaslHandshake must be listed from version 0, or
+/// librdkafka neither compresses nor authenticates. Without ConsumerGroupHeartbeat it hangs instead of getting an error.
+#[track_caller]
+fn assert_lists_served_versions(response: &ApiVersionsResponse) {
+    let mut listed: Vec<_> =
+        response.api_keys.iter().map(|api| (api.api_key, api.min_version, api.max_version)).collect();
+    listed.sort_unstable();
+    let expected = SERVED.map(|(key, versions)| {
+        let min = if matches!(key, ApiKey::Produce | ApiKey::SaslHandshake) { 0 } else { *versions.start() };
+        (key as i16, min, *versions.end())
+    });
+    assert_eq!(listed, [&expected[..], &[(ApiKey::ConsumerGroupHeartbeat as i16, 0, 1)]].concat());
+}
+
+#[test]
+fn newer_api_versions_request_gets_the_ranges_in_version_0() {
+    let (_cluster, mut kafka) = dev_agent();
+    let request = ApiVersionsRequest::default().with_client_software_name(text("test"));
+    for version in [3, 4, i16::MAX] {
+        kafka.write(&frame(ApiVersionsRequest::KEY, version, 7, &encoded(3, &request)));
+        let mut bytes = kafka.read_frame().unwrap();
+        assert_eq!(bytes.get_i32(), 7);
+        let response = ApiVersionsResponse::decode(&mut bytes, 0).unwrap();
+        assert_eq!((outcome(response.error_code), bytes.len()), (Err(UnsupportedVersion), 0));
+        assert_lists_served_versions(&response);
+    }
+    // The client retries on the same connection.
+    assert_eq!(outcome(kafka.call(&ApiVersionsRequest::default()).error_code), Ok(()));
+}
+
+#[test]
+fn advertised_old_versions_of_produce_and_sasl_handshake_are_refused() {
+    let (cluster, mut kafka) = dev_agent();
+    assert_lists_served_versions(&kafka.call(&ApiVersionsRequest::default()));
+    // Before version 3, the request lacks the transactional id at its start.
+    let body = encoded(3, &requests::produce(ORDERS, &Batch::of(&["old"]))).split_off(2);
+    for version in 0..3 {
+        let mut kafka = connect(&cluster);
+        kafka.write(&frame(ProduceRequest::KEY, version, 1, &body));
+        // The error code follows the correlation id, the topic's name, the partition's index and two counts.
+        let refusal = kafka.read_frame().map(|response| outcome(response.slice(18 + ORDERS.0.len()..).get_i16()));
+        assert!(matches!(refusal, None | Some(Err(_))), "version {version}");
+    }
+    assert!(stored_values(&cluster, "orders").is_empty());
+
+    let mut kafka = connect(&cluster);
+    kafka.send_at(0, &SaslHandshakeRequest::default().with_mechanism(text("PLAIN")));
+    let refusal = kafka.read_frame().map(|response| outcome(response.slice(4..).get_i16()));
+    assert!(matches!(refusal, None | Some(Err(UnsupportedVersion))), "{refusal:?}");
+}
+
+#[test]
+fn newer_group_protocol_is_refused_with_the_setting_to_change() {
+    let (_cluster, mut kafka) = dev_agent();
+    let request = ConsumerGroupHeartbeatRequest::default().with_group_id(text("workers"));
+    for version in 0..=1 {
+        kafka.write(&frame(ApiKey::ConsumerGroupHeartbeat as i16, version, 7, &encoded(version, &request)));
+        let mut bytes = kafka.read_frame().unwrap();
+        assert_eq!(ResponseHeader::decode(&mut bytes, 1).unwrap().correlation_id, 7);
+        let response = ConsumerGroupHeartbeatResponse::decode(&mut bytes, version).unwrap();
+        assert_eq!((outcome(response.error_code), bytes.len()), (Err(UnsupportedVersion), 0));
+        assert!(response.error_message.unwrap().contains("group.protocol=classic"));
+    }
+}
+
+#[test]
+fn request_that_is_not_served_closes_the_connection() {
+    let (cluster, mut kafka) = dev_agent();
+    let unknown = [ApiKey::DeleteTopics, ApiKey::DescribeConfigs, ApiKey::EndTxn, ApiKey::ShareGroupHeartbeat];
+    let unknown = unknown.into_iter().map(|key| (key as i16, 0)).chain([(i16::MAX, 0), (-1, 0)]);
+    let too_new = SERVED.into_iter().filter(|(key, _)| *key != ApiKey::ApiVersions);
+    let too_new = too_new.map(|(key, versions)| (key as i16, versions.end() + 1));
+    for (key, version) in unknown.chain(too_new).chain([(FetchRequest::KEY, 3), (MetadataRequest::KEY, -1)]) {
+        let mut kafka = connect(&cluster);
+        kafka.write(&frame(key, version, 1, &[0; 64]));
+        assert_eq!(kafka.read_frame(), None, "request {key}, version {version}");
+    }
+    assert_eq!(kafka.produce(ORDERS, &Batch::of(&["still served"])), Ok(0));
+}
+
+#[test]
+fn every_served_version_of_every_request_agrees_with_an_independent_codec() {
+    let cluster = cluster_of(1);
+    let (token, addr) = (token(&cluster, "app", "admin"), kafka_addr(&cluster, "n1"));
+    let mut kafka = log_in(&cluster, "n1", &token);
+    check_session_requests(addr, &token);
+    check_topic_requests(&mut kafka, addr);
+    check_record_requests(&mut kafka);
+    check_group_requests(&mut kafka, addr);
+}
+
+fn check_session_requests(addr: SocketAddr, token: &str) {
+    for version in SaslAuthenticateRequest::SERVED {
+        let mut kafka = Connection::plain(addr);
+        for version in ApiVersionsRequest::SERVED {
+            let response = kafka.call_at(version, &ApiVersionsRequest::default());
+            assert_eq!(outcome(response.error_code), Ok(()));
+            assert_lists_served_versions(&response);
+        }
+        let handshake = kafka.call(&SaslHandshakeRequest::default().with_mechanism(text("PLAIN")));
+        assert_eq!((outcome(handshake.error_code), handshake.mechanisms), (Ok(()), vec![text("PLAIN")]));
+        let request = SaslAuthenticateRequest::default().with_auth_bytes(format!("\0user\0{token}").into());
+        assert_eq!(outcome(kafka.call_at(version, &request).error_code), Ok(()));
+        assert_eq!(kafka.list_offset(ORDERS, LATEST), Ok(0));
+    }
+}
+
+fn check_topic_requests(kafka: &mut Connection, addr: SocketAddr) {
+    for version in CreateTopicsRequest::SERVED {
+        let name = format!("topic-{version}");
+        let created = kafka.call_at(version, &requests::create_topic(&name, 2, 1)).topics.remove(0);
+        assert_eq!((created.name.as_str(), outcome(created.error_code)), (name.as_str(), Ok(())));
+    }
+    for version in MetadataRequest::SERVED {
+        let response = kafka.call_at(version, &requests::metadata(&["topic-2"]));
+        let ([broker], [topic]) = (&response.brokers[..], &response.topics[..]) else { panic!("{response:?}") };
+        assert_eq!(format!("{}:{}", broker.host, broker.port), addr.to_string());
+        assert!(version < 1 || response.controller_id == broker.node_id);
+        assert!(version < 2 || response.cluster_id.is_some());
+        assert_eq!((outcome(topic.error_code), topic.partitions.len()), (Ok(()), 2));
+        for (index, partition) in (0..).zip(&topic.partitions) {
+            assert_eq!((outcome(partition.error_code), partition.partition_index), (Ok(()), index));
+            assert_eq!((partition.leader_id, partition.leader_epoch), (broker.node_id, -1));
+            assert!(partition.replica_nodes == [broker.node_id] && partition.isr_nodes == [broker.node_id]);
+        }
+        // An empty list means all topics in version 0, and none in later versions.
+        let topics = kafka.call_at(version, &requests::metadata(&[])).topics;
+        assert_eq!(topics.len(), if version == 0 { 3 } else { 0 }, "version {version}");
+    }
+}
+
+/// Builds a batch of one record with the encoder of `kafka-protocol`.
+fn independent_batch(value: String) -> Bytes {
+    let record = Record {
+        transactional: false,
+        control: false,
+        delete_horizon: false,
+        partition_leader_epoch: -1,
+        producer_id: -1,
+        producer_epoch: -1,
+        timestamp_type: TimestampType::Creation,
+        offset: 0,
+        sequence: -1,
+        timestamp: 1,
+        key: Some("key".into()),
+        value: Some(value.into()),
+        headers: [(text("name"), Some("value".into()))].into(),
+    };
+    let (mut bytes, options) = (BytesMut::new(), RecordEncodeOptions { version: 2, compression: Compression::None });
+    RecordBatchEncoder::encode(&mut bytes, [&record], &options).unwrap();
+    bytes.freeze()
+}
+
+fn check_record_requests(kafka: &mut Connection) {
+    for version in InitProducerIdRequest::SERVED {
+        let response = kafka.call_at(version, &InitProducerIdRequest::default().with_transactional_id(None));
+        assert_eq!((outcome(response.error_code), response.producer_epoch), (Ok(()), 0));
+        // JavaScript clients hold the id in a floating-point number.
+        assert!((0..1 << 53).contains(&response.producer_id.0));
+    }
+    for (offset, version) in (0..).zip(ProduceRequest::SERVED) {
+        let request = requests::produce_bytes(ORDERS, independent_batch(version.to_string()));
+        assert_eq!(produced(&kafka.call_at(version, &request)), Ok(offset));
+    }
+    for version in FetchRequest::SERVED {
+        let request = requests::fetch(&[(ORDERS, 1)]).with_max_wait_ms(requests::LONG_MS);
+        let response = kafka.call_at(version, &request);
+        let page = fetched(&response, "orders").unwrap();
+        assert_eq!((values(&page.records)[0], page.high_watermark, response.session_id), ("4", 6, 0));
+        assert_eq!(response.responses[0].partitions[0].preferred_read_replica, -1);
+    }
+    for version in ListOffsetsRequest::SERVED {
+        assert_eq!(listed(&kafka.call_at(version, &requests::list_offsets(ORDERS, LATEST))), Ok(6));
+    }
+}
+
+fn check_group_requests(kafka: &mut Connection, addr: SocketAddr) {
+    for version in FindCoordinatorRequest::SERVED {
+        let response = kafka.call_at(version, &requests::find_coordinator("workers"));
+        assert_eq!(outcome(response.error_code), Ok(()));
+        assert_eq!(format!("{}:{}", response.host, response.port), addr.to_string());
+    }
+    for version in JoinGroupRequest::SERVED {
+        let mut response = kafka.call_at(version, &requests::join("workers", "subscription"));
+        if version >= 4 {
+            assert_eq!(outcome(response.error_code), Err(MemberIdRequired));
+            let request = requests::join("workers", "subscription").with_member_id(response.member_id);
+            response = kafka.call_at(version, &request);
+        }
+        let member = Member::joined("workers", &response);
+        assert_eq!((&response.leader, response.protocol_name), (&member.id, Some(text("range"))));
+        let members: Vec<_> = response.members.into_iter().map(|it| (it.member_id, it.metadata)).collect();
+        assert_eq!(members, [(member.id.clone(), "subscription".into())]);
+
+        // JoinGroup has the most versions, so this loop reaches all versions of the other requests.
+        let synced = kafka.call_at(version.min(*SyncGroupRequest::SERVED.end()), &member.sync(&[(&member, "all")]));
+        assert_eq!((outcome(synced.error_code), synced.assignment), (Ok(()), "all".into()));
+        let beat = kafka.call_at(version.min(*HeartbeatRequest::SERVED.end()), &member.heartbeat());
+        assert_eq!(outcome(beat.error_code), Ok(()));
+        let left = kafka.call_at(version.min(*LeaveGroupRequest::SERVED.end()), &member.leave());
+        assert_eq!((outcome(left.error_code), kafka.heartbeat(&member)), (Ok(()), Err(UnknownMemberId)));
+    }
+    let member = kafka.join_alone("workers");
+    for (offset, version) in (0..).zip(OffsetCommitRequest::SERVED) {
+        assert_eq!(commit_outcome(&kafka.call_at(version, &member.commit(ORDERS, offset))), Ok(()));
+        for version in OffsetFetchRequest::SERVED {
+            assert_eq!(committed(&kafka.call_at(version, &requests::offset_fetch("workers", ORDERS))), Ok(offset));
+        }
+    }
+}
