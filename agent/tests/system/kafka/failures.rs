@@ -69,6 +69,8 @@ fn agent_without_a_quorum_reports_errors_instead_of_guessing() {
         let offset = kafka.produce(partition, &Batch::of(&["first"])).unwrap();
         kafka.commit(&member, partition, offset + 1).unwrap();
     }
+    let mut consumer = connect();
+    let end = consumer.read(ORDERS, 0)[0].offset + 1;
     let followers: Vec<_> = cluster.running().into_iter().filter(|agent| *agent != leader).collect();
     followers.iter().for_each(|agent| cluster.pause(agent));
 
@@ -98,6 +100,11 @@ fn agent_without_a_quorum_reports_errors_instead_of_guessing() {
                 assert!(result.is_ok() || is_retriable(&result), "Fetch of {partition:?}: {result:?}");
             });
         }
+        // Another broker may have newer records, so a consumer at the end must not wait here for ever.
+        scope.spawn(move || {
+            let error = wait_until("the idle consumer gets an error", || consumer.fetch(ORDERS, end).err());
+            assert_eq!(error, NotLeaderOrFollower);
+        });
         // Clients repeat a failed lookup at the same broker until it closes the connection.
         let [mut metadata, mut coordinator, mut producer] = [(); 3].map(|()| connect());
         scope.spawn(move || {
