@@ -7,7 +7,7 @@ from .clients import CODECS, expect_equal, start
 from .cluster import SHARDS, TOPIC, Cluster, three_agents
 
 ADMINISTRATORS = [it for it in CODECS if it != "kcat"]
-UNSUPPORTED = r"UnsupportedVersion|UNSUPPORTED_FEATURE|IncompatibleBrokerVersion|DoesNotSupportApiKey"
+UNSUPPORTED = r"Unsupported(?:Version|_FEATURE)|IncompatibleBrokerVersion|DoesNotSupportApiKey|version not supported"
 
 
 def check_creation() -> None:

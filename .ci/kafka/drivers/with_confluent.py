@@ -54,7 +54,7 @@ def consume() -> None:
         if (error := record.error()) is None:
             show(record)
             consumer.store_offsets(record)
-        elif error.fatal():
+        elif error.code() == KafkaError._FATAL:
             raise KafkaException(error)
         else:
             print(error, file=sys.stderr)
