@@ -126,6 +126,7 @@ fn native_topic_hides_the_stream_of_its_name_until_it_is_deleted() {
 
     cluster.run(&["topic", "delete", "orders", "--yes"]).ok();
     wait_until("the name means the stream", || (partitions(&mut kafka, "orders") == Ok(1)).then_some(()));
+    retry("the agent forgets the deleted shard", || kafka.list_offset(("orders", 0), requests::LATEST)).unwrap();
     assert_eq!(values(&kafka.read(("orders", 0), 0)), ["in the stream"]);
 }
 
