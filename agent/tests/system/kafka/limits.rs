@@ -98,22 +98,22 @@ fn arrays(count: impl Fn(usize) -> i32, bytes: usize) -> Vec<Vec<u8>> {
     let (group, one_topic) = (&b"\0\x01g"[..], &b"\0\0\0\x01\0\x01t"[..]);
     let produce = &b"\xff\xff\0\x01\0\0\x03\xe8"[..];
     let join = &b"\0\0\x27\x10\0\0\0\x08consumer"[..];
-    // The request and its version, the fields before the array, the size of an element, and the fields behind it.
-    let arrays: [(ApiKey, i16, Vec<u8>, usize, &[u8]); 11] = [
-        (ApiKey::Metadata, 1, vec![], 2, &[]),
-        (ApiKey::Produce, 3, produce.to_vec(), 6, &[]),
-        (ApiKey::Produce, 3, [produce, one_topic].concat(), 8, &[]),
-        (ApiKey::Fetch, 4, vec![0; 17], 6, &[]),
-        (ApiKey::Fetch, 4, [&[0; 17], one_topic].concat(), 16, &[]),
-        (ApiKey::ListOffsets, 1, [&[0; 4], one_topic].concat(), 12, &[]),
-        (ApiKey::OffsetFetch, 1, [group, one_topic].concat(), 4, &[]),
-        (ApiKey::OffsetCommit, 5, [group, &[0; 6], one_topic].concat(), 14, &[]),
-        (ApiKey::JoinGroup, 0, [group, join].concat(), 6, &[]),
-        (ApiKey::SyncGroup, 0, [group, &[0; 6]].concat(), 6, &[]),
-        (ApiKey::CreateTopics, 2, vec![], 16, &[0; 5]),
+    // The request and its version, the fields before the array, the size of an element and of later fields.
+    let arrays = [
+        (ApiKey::Metadata, 1, vec![], 2, 0),
+        (ApiKey::Produce, 3, produce.to_vec(), 6, 0),
+        (ApiKey::Produce, 3, [produce, one_topic].concat(), 8, 0),
+        (ApiKey::Fetch, 4, vec![0; 17], 6, 0),
+        (ApiKey::Fetch, 4, [&[0; 17], one_topic].concat(), 16, 0),
+        (ApiKey::ListOffsets, 1, [&[0; 4], one_topic].concat(), 12, 0),
+        (ApiKey::OffsetFetch, 1, [group, one_topic].concat(), 4, 0),
+        (ApiKey::OffsetCommit, 5, [group, &[0; 6], one_topic].concat(), 14, 0),
+        (ApiKey::JoinGroup, 0, [group, join].concat(), 6, 0),
+        (ApiKey::SyncGroup, 0, [group, &[0; 6]].concat(), 6, 0),
+        (ApiKey::CreateTopics, 2, vec![], 16, 5),
     ];
     let frames = arrays.into_iter().map(|(key, version, before, size, behind)| {
-        let body = [&before[..], &count(bytes / size).to_be_bytes(), &vec![0; bytes / size * size], behind].concat();
+        let body = [&before[..], &count(bytes / size).to_be_bytes(), &vec![0; bytes / size * size + behind]].concat();
         frame(key as i16, version, 1, &body)
     });
     frames.collect()
