@@ -242,3 +242,22 @@ fn partition_without_a_leader_delays_no_other() {
         produced(&producer.receive(pending)).unwrap();
     }
 }
+
+#[test]
+fn agent_without_a_log_serves_streams_and_their_groups() {
+    let cluster = cluster_of(8);
+    let without_log = wait_until("an agent has no log", || {
+        cluster.members("n1").ok()?.into_iter().find(|member| member.raft == "none").map(|member| member.name)
+    });
+    let mut kafka = log_in(&cluster, &without_log, &token(&cluster, "app", "append"));
+    let first = retry("the batch is appended", || kafka.produce(ORDERS, &Batch::of(&["a", "b"]))).unwrap();
+    append(&cluster, &cluster.client("n1"), "other", &["not read"]);
+
+    assert_eq!(kafka.list_offset(ORDERS, EARLIEST), Ok(first));
+    assert_eq!(values(&kafka.read(ORDERS, first)), ["a", "b"]);
+    assert_eq!(kafka.topic_names(), [""; 0]);
+    let member = kafka.join_alone("workers");
+    assert_eq!(kafka.commit(&member, ORDERS, first + 1), Ok(()));
+    let consumer = cluster.block_on(cluster.client("n1").consumer_info("workers:orders")).unwrap().unwrap();
+    assert_eq!((consumer.position as i64, consumer.lag), (first + 1, Some(1)));
+}
