@@ -130,7 +130,7 @@ async fn tls_handshake(
     let tls = credentials.tls.server(&alpns(), verdict).map_err(|e| local(e.to_string()))?;
     let crypto = QuicServerConfig::try_from(tls).map_err(|e| local(e.to_string()))?;
     let mut config = inner.server.clone();
-    config.crypto = Arc::new(crypto);
+    (config.crypto, config.transport) = (Arc::new(crypto), inner.accepting.to(incoming.remote_address()));
     let failed = |error: ConnectionError| {
         let refusal = match &error {
             // This side rejected the peer. Either the certificate verifier recorded the reason, or the peer sent no

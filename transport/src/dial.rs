@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quinn::crypto::rustls::QuicClientConfig;
-use quinn::{Connection, ConnectionError, SendStream, TransportConfig, WriteError};
+use quinn::{Connection, ConnectionError, SendStream, WriteError};
 use quorate_certs::{Refusal, Verdict};
 use tokio::time::Instant;
 
@@ -30,7 +30,7 @@ type ExplainAlert<'a> = &'a (dyn Fn(u8) -> Refusal + Sync);
 #[derive(Debug, Clone)]
 pub(crate) struct Dialler {
     quinn: quinn::Endpoint,
-    transport: Arc<TransportConfig>,
+    transport: tuning::Transport,
     scopes: Scopes,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct TlsConnection {
 }
 
 impl Dialler {
-    pub(crate) fn new(quinn: quinn::Endpoint, transport: Arc<TransportConfig>, scopes: Scopes) -> Self {
+    pub(crate) fn new(quinn: quinn::Endpoint, transport: tuning::Transport, scopes: Scopes) -> Self {
         Self { quinn, transport, scopes }
     }
 
@@ -66,7 +66,7 @@ impl Dialler {
     }
 
     /// Returns a dialler for the same socket with other transport settings.
-    pub(crate) fn with_transport(self, transport: Arc<TransportConfig>) -> Self {
+    pub(crate) fn with_transport(self, transport: tuning::Transport) -> Self {
         Self { transport, ..self }
     }
 
@@ -97,7 +97,7 @@ impl Dialler {
         let local = |why: String| DialError::Failed { addr, why };
         let crypto = QuicClientConfig::try_from(tls).map_err(|e| local(e.to_string()))?;
         let mut config = quinn::ClientConfig::new(Arc::new(crypto));
-        config.transport_config(self.transport.clone());
+        config.transport_config(self.transport.to(addr));
         let started = Instant::now();
         let target = self.scopes.add_scope_id(addr);
         if let Some(why) = undialable_reason(target) {

@@ -77,7 +77,8 @@ impl Endpoint {
         let unusable = |e: &dyn fmt::Display| CertsError::Crypto { doing: "prepare QUIC", why: e.to_string() };
         let tls = sessions.credentials().tls.server(&accept::alpns(), &Verdict::new())?;
         let crypto = QuicServerConfig::try_from(tls).map_err(|e| unusable(&e))?;
-        let server = tuning::server(Arc::new(crypto), tuning::accepting(&limits)?);
+        let accepting = tuning::accepting(&limits)?;
+        let server = tuning::server(Arc::new(crypto), Arc::clone(&accepting.remote));
         let udp = socket::bind(bind)?;
         let io = |source| BindError::Io { addr: bind, source };
         let port = udp.local_addr().map_err(io)?.port();
@@ -129,6 +130,7 @@ impl Endpoint {
             port,
             gate,
             server,
+            accepting,
             events,
         });
         tokio::spawn(accept::accept(inner.clone()));

@@ -22,6 +22,7 @@ use crate::scope::Scopes;
 use crate::session::Sessions;
 use crate::source_prefix::SourcePrefix;
 use crate::table::{Change, Class, ConnectionTable, Link};
+use crate::tuning::Transport;
 use crate::{Code, Event, Gate, Limits, LocalNode, LogId, Reason, Refused, SendError};
 
 /// An endpoint's shared options, limits, connection tables and counters.
@@ -32,8 +33,10 @@ pub(crate) struct Inner {
     pub(crate) cluster: ClusterId,
     pub(crate) port: u16,
     pub(crate) gate: Arc<dyn Gate>,
-    /// The configuration for incoming connections. Its TLS part is replaced for each handshake.
+    /// The configuration for incoming connections. Its TLS part is replaced for each handshake, and its transport settings by
+    /// those of `accepting`.
     pub(crate) server: quinn::ServerConfig,
+    pub(crate) accepting: Transport,
     pub(crate) events: EventSender,
     pub(crate) admission: Admission,
     pub(crate) budget: Budget,

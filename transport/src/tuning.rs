@@ -1,5 +1,6 @@
 //! QUIC transport parameters, each with its rationale. They are the same on every platform.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -74,10 +75,38 @@ pub(crate) fn ack_frequency(yields: bool) -> AckFrequencyConfig {
     acks
 }
 
-/// Returns the transport settings shared by all connection types.
-fn common(limits: &Limits, yields: bool) -> TransportConfig {
-    let mut mtu = MtuDiscoveryConfig::default();
-    mtu.upper_bound(MTU_MAX);
+/// The transport settings of one type of connection, for a peer on another machine and for one on this machine.
+#[derive(Debug, Clone)]
+pub(crate) struct Transport {
+    pub(crate) remote: Arc<TransportConfig>,
+    loopback: Arc<TransportConfig>,
+}
+
+impl Transport {
+    /// Lets `adjust` change the settings that all types of connection share.
+    fn new(
+        limits: &Limits,
+        yields: bool,
+        adjust: impl Fn(&mut TransportConfig) -> Result<(), BindError>,
+    ) -> Result<Self, BindError> {
+        let build = |mut mtu: MtuDiscoveryConfig| {
+            mtu.upper_bound(MTU_MAX);
+            let mut config = common(limits, yields, mtu);
+            adjust(&mut config).map(|()| Arc::new(config))
+        };
+        // Loopback carries every size, so a binary search would send nine probes, whose padding the peer parses byte by
+        // byte. If the search's steps count as too small, only the upper bound is probed.
+        let mut only_largest = MtuDiscoveryConfig::default();
+        only_largest.minimum_change(MTU_MAX / 2);
+        Ok(Self { remote: build(MtuDiscoveryConfig::default())?, loopback: build(only_largest)? })
+    }
+
+    pub(crate) fn to(&self, peer: SocketAddr) -> Arc<TransportConfig> {
+        Arc::clone(if peer.ip().to_canonical().is_loopback() { &self.loopback } else { &self.remote })
+    }
+}
+
+fn common(limits: &Limits, yields: bool, mtu: MtuDiscoveryConfig) -> TransportConfig {
     let mut config = TransportConfig::default();
     config
         .initial_rtt(INITIAL_RTT)
@@ -104,36 +133,39 @@ fn common(limits: &Limits, yields: bool) -> TransportConfig {
 
 /// Returns the transport settings for incoming connections, whose protocol is not known yet. If the dialler has a
 /// shorter idle timeout than these settings, the shorter timeout applies.
-pub(crate) fn accepting(limits: &Limits) -> Result<Arc<TransportConfig>, BindError> {
-    let mut config = common(limits, false);
-    config
-        .max_idle_timeout(Some(idle(limits.rpc_idle.max(limits.peer_idle))?))
-        .receive_window(VarInt::from_u32(HANDSHAKE_WINDOW_BYTES))
-        // A small send window bounds the memory held for a peer that never acknowledges data.
-        .send_window(u64::from(HANDSHAKE_WINDOW_BYTES))
-        .max_concurrent_bidi_streams(VarInt::from_u32(HANDSHAKE_STREAMS))
-        // Keep-alives from the accepting side would keep attackers' connections open.
-        .keep_alive_interval(None);
-    Ok(Arc::new(config))
+pub(crate) fn accepting(limits: &Limits) -> Result<Transport, BindError> {
+    Transport::new(limits, false, |config| {
+        config
+            .max_idle_timeout(Some(idle(limits.rpc_idle.max(limits.peer_idle))?))
+            .receive_window(VarInt::from_u32(HANDSHAKE_WINDOW_BYTES))
+            // A small send window bounds the memory held for a peer that never acknowledges data.
+            .send_window(u64::from(HANDSHAKE_WINDOW_BYTES))
+            .max_concurrent_bidi_streams(VarInt::from_u32(HANDSHAKE_STREAMS))
+            // Keep-alives from the accepting side would keep attackers' connections open.
+            .keep_alive_interval(None);
+        Ok(())
+    })
 }
 
 /// Returns the transport settings for outgoing peer connections.
-pub(crate) fn dialling_peer(limits: &Limits) -> Result<Arc<TransportConfig>, BindError> {
-    let mut config = common(limits, false);
-    config.max_idle_timeout(Some(idle(limits.peer_idle)?)).keep_alive_interval(Some(limits.peer_keep_alive));
-    Ok(Arc::new(config))
+pub(crate) fn dialling_peer(limits: &Limits) -> Result<Transport, BindError> {
+    Transport::new(limits, false, |config| {
+        config.max_idle_timeout(Some(idle(limits.peer_idle)?)).keep_alive_interval(Some(limits.peer_keep_alive));
+        Ok(())
+    })
 }
 
 /// Returns the transport settings for outgoing bulk connections, which carry large frames between agents. These
 /// connections send no keep-alives, so an unused one times out.
-pub(crate) fn dialling_bulk(limits: &Limits) -> Result<Arc<TransportConfig>, BindError> {
-    let mut config = common(limits, true);
-    config
-        .max_idle_timeout(Some(idle(limits.rpc_idle)?))
-        .keep_alive_interval(None)
-        // Datagrams are a protocol violation on bulk connections.
-        .datagram_receive_buffer_size(None);
-    Ok(Arc::new(config))
+pub(crate) fn dialling_bulk(limits: &Limits) -> Result<Transport, BindError> {
+    Transport::new(limits, true, |config| {
+        config
+            .max_idle_timeout(Some(idle(limits.rpc_idle)?))
+            .keep_alive_interval(None)
+            // Datagrams are a protocol violation on bulk connections.
+            .datagram_receive_buffer_size(None);
+        Ok(())
+    })
 }
 
 /// The kind of program that opens an RPC connection.
@@ -147,22 +179,18 @@ pub(crate) enum RpcOrigin {
 
 /// Returns the transport settings for outgoing RPC connections. Keep-alives prevent a client that tails an idle log
 /// from timing out.
-pub(crate) fn dialling_rpc(limits: &Limits, origin: RpcOrigin) -> Result<Arc<TransportConfig>, BindError> {
-    rpc(limits, origin).map(Arc::new)
+pub(crate) fn dialling_rpc(limits: &Limits, origin: RpcOrigin) -> Result<Transport, BindError> {
+    Transport::new(limits, false, |config| rpc(config, limits, origin))
 }
 
 /// Returns the transport settings for outgoing RPC connections that keep the queue in front of the agent short.
-pub(crate) fn dialling_rpc_with_short_queue(
-    limits: &Limits,
-    origin: RpcOrigin,
-) -> Result<Arc<TransportConfig>, BindError> {
-    let mut config = rpc(limits, origin)?;
-    config.congestion_controller_factory(Arc::new(ShortQueueFactory));
-    Ok(Arc::new(config))
+pub(crate) fn dialling_rpc_with_short_queue(limits: &Limits, origin: RpcOrigin) -> Result<Transport, BindError> {
+    Transport::new(limits, false, |config| {
+        rpc(config.congestion_controller_factory(Arc::new(ShortQueueFactory)), limits, origin)
+    })
 }
 
-fn rpc(limits: &Limits, origin: RpcOrigin) -> Result<TransportConfig, BindError> {
-    let mut config = common(limits, false);
+fn rpc(config: &mut TransportConfig, limits: &Limits, origin: RpcOrigin) -> Result<(), BindError> {
     if origin == RpcOrigin::Client {
         config.receive_window(VarInt::MAX);
     }
@@ -171,7 +199,7 @@ fn rpc(limits: &Limits, origin: RpcOrigin) -> Result<TransportConfig, BindError>
         .keep_alive_interval(Some(limits.rpc_idle / 3))
         .datagram_receive_buffer_size(None)
         .max_concurrent_bidi_streams(VarInt::from_u32(0));
-    Ok(config)
+    Ok(())
 }
 
 /// Raises a connection's window and stream limits after the peer has completed the handshake and been admitted.
@@ -216,6 +244,28 @@ mod tests {
     use super::*;
     use crate::simulated::{Path, SimulatedNetwork};
 
+    #[test]
+    fn loopback_reaches_the_largest_packet_size_with_one_probe() {
+        let probes_to = |peer: &str| {
+            let path = Path {
+                bytes_per_second: 1e9,
+                queue_bytes: 1e6,
+                delay: Duration::from_millis(1),
+                jitter: Duration::ZERO,
+            };
+            let transport = dialling_peer(&Limits::default()).unwrap().to(peer.parse().unwrap());
+            let mut network = SimulatedNetwork::new(path, transport.clone());
+            let (pair, end) = (network.connect(transport), network.now + Duration::from_secs(1));
+            while network.now < end {
+                network.step(end);
+            }
+            let path = network.connection(pair, 0).stats().path;
+            assert_eq!(path.current_mtu, MTU_MAX);
+            path.sent_plpmtud_probes
+        };
+        assert_eq!(["127.0.0.2:1", "[::ffff:127.0.0.1]:1", "10.0.0.1:1"].map(probes_to), [1, 1, 9]);
+    }
+
     /// A bulk stream saturates a connection at 100 Mb/s. A small request on the same connection waits only in the
     /// network's queue, and does not wait for the bulk stream to end.
     #[test]
@@ -226,7 +276,7 @@ mod tests {
             delay: Duration::from_millis(1),
             jitter: Duration::ZERO,
         };
-        let transport = dialling_peer(&Limits::default()).unwrap();
+        let transport = dialling_peer(&Limits::default()).unwrap().remote;
         let mut network = SimulatedNetwork::new(path, transport.clone());
         let connection = network.connect(transport);
         let (tail, request_stream) = (network.open(connection, 0), network.open(connection, 0));

@@ -58,12 +58,12 @@ impl Transfer {
 
 /// Returns the transport settings of a bulk connection.
 fn bulk() -> Arc<TransportConfig> {
-    tuning::dialling_bulk(&Limits::default()).unwrap()
+    tuning::dialling_bulk(&Limits::default()).unwrap().remote
 }
 
 /// Returns transport settings with plain Cubic, which get as many acknowledgements as a bulk connection.
 fn plain_cubic() -> Arc<TransportConfig> {
-    let mut config = Arc::into_inner(tuning::dialling_peer(&Limits::default()).unwrap()).unwrap();
+    let mut config = Arc::into_inner(tuning::dialling_peer(&Limits::default()).unwrap().remote).unwrap();
     config.ack_frequency_config(Some(tuning::ack_frequency(true)));
     Arc::new(config)
 }
@@ -147,7 +147,8 @@ fn bulk_throughput_recovers_after_path_rtt_increases() {
 #[test]
 fn short_queue_controller_delays_heartbeats_less_than_cubic_from_the_start() {
     let path = Path { bytes_per_second: 1.25e6, queue_bytes: 90e3, delay: MS, jitter: Duration::ZERO };
-    let short_queue = tuning::dialling_rpc_with_short_queue(&Limits::default(), tuning::RpcOrigin::Client).unwrap();
+    let short_queue =
+        tuning::dialling_rpc_with_short_queue(&Limits::default(), tuning::RpcOrigin::Client).unwrap().remote;
     let [short, cubic] = [short_queue, plain_cubic()].map(|transport| Transfer::start(path, transport).run(2));
     println!("{short:?} and {cubic:?}");
     assert!(short.0 >= 0.85 * cubic.0 && short.1 <= 70 * MS && cubic.1 > short.1, "{short:?} and {cubic:?}");
