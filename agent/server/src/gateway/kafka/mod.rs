@@ -3,6 +3,7 @@
 //!
 //! | part | job |
 //! |---|---|
+//! | `backend` | what the port needs from the agent |
 //! | `codec`, `error` | the wire format |
 //! | `connection`, `frame`, `sasl`, `session`, `port` | connections, their authentication and their requests |
 //! | `partition`, `record`, `brokers` | how topics, records and brokers map to logs, records and agents |
@@ -11,6 +12,7 @@
 //! | `fetch`, `follower` | reads |
 //! | `group` | consumer groups |
 
+mod backend;
 mod brokers;
 mod codec;
 mod connection;
@@ -29,8 +31,9 @@ mod sasl;
 mod sequence;
 mod session;
 
+pub(crate) use backend::KafkaBackend;
 pub(crate) use brokers::TAG;
-pub(crate) use port::{KafkaBackend, Port};
+pub(crate) use port::Port;
 
 use super::listener::{Listener, Tls};
 use std::sync::Arc;

@@ -1,12 +1,10 @@
 //! What all connections of the Kafka port share.
 
+use super::backend::KafkaBackend;
 use super::codec::response::Response;
 use super::error::ErrorCode;
 use super::group::coordinator::Coordinator;
-use crate::gateway::backend::Backend;
-use crate::gateway::caller::Caller;
-use quorate_client::client::{Client, Failure};
-use quorate_protocol::api::RequestKind;
+use quorate_client::client::Client;
 use quorate_protocol::limits::printable;
 use quorate_protocol::log;
 use std::collections::HashMap;
@@ -18,15 +16,6 @@ use tokio::time::Instant;
 
 /// The shortest interval between two warnings of one kind.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-
-/// What the Kafka port needs from the agent, in addition to what the HTTP API needs.
-pub(crate) trait KafkaBackend: Backend {
-    /// Decides whether `caller` may make `request`, without making it.
-    fn authorize(&self, caller: &Caller, request: RequestKind) -> Result<(), Failure>;
-
-    /// Returns the client through which callers without a token create topics, if there are such callers.
-    fn anonymous_admin(&self) -> Option<Client>;
-}
 
 /// The kinds of warnings, whose rates are limited separately.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]

@@ -39,8 +39,8 @@ impl Session<'_> {
         request: Request,
         bytes: usize,
     ) -> Result<(Response, Option<Permit>), ClientError> {
-        let (port, caller) = (self.port, self.caller);
-        let group = async |name: &str| Group::authorized(port, caller, name)?.claimed().await;
+        let (port, coordinator, caller) = (self.port, &self.port.coordinator, self.caller);
+        let group = async |name: &str| Group::authorized(coordinator, caller, name)?.claimed().await;
         let is_authenticated = || Err(Error::new(ErrorCode::IllegalSaslState, "SASL must precede all other requests"));
         let no_transactions = || Error::no_transactions(ErrorCode::TransactionalIdAuthorizationFailed);
         let response = match request {
@@ -84,7 +84,7 @@ impl Session<'_> {
                 Response::FindCoordinator(Err(no_transactions()))
             }
             Request::FindCoordinator { group: name, .. } => Response::FindCoordinator(
-                async { Group::authorized(port, caller, &name)?.find_coordinator().await }.await,
+                async { Group::authorized(coordinator, caller, &name)?.find_coordinator().await }.await,
             ),
             Request::JoinGroup { group: name, join } => Group::join(group(&name).await, join, bytes).await,
             Request::SyncGroup { group: name, sender, assignments } => {
@@ -93,13 +93,15 @@ impl Session<'_> {
             Request::Heartbeat { group: name, sender } => {
                 Response::Acknowledgement(async { group(&name).await?.heartbeat(&sender).await }.await)
             }
-            Request::LeaveGroup { group: name, member } => {
-                Response::Acknowledgement(Group::authorized(port, caller, &name).and_then(|group| group.leave(&member)))
-            }
+            Request::LeaveGroup { group: name, member } => Response::Acknowledgement(
+                Group::authorized(coordinator, caller, &name).and_then(|group| group.leave(&member)),
+            ),
             Request::OffsetCommit { group: name, sender, offsets } => {
                 Group::commit(group(&name).await, &sender, offsets).await
             }
-            Request::OffsetFetch { group, partitions } => Group::fetch_offsets(port, caller, &group, partitions).await,
+            Request::OffsetFetch { group, partitions } => {
+                Group::fetch_offsets(coordinator, caller, &group, partitions).await
+            }
         };
         Ok((response, None))
     }

@@ -3,7 +3,7 @@
 //! Members are kept only in that agent's memory. When the lock ends, they find the next coordinator and join again.
 
 use super::membership::Membership;
-use crate::gateway::backend::Backend;
+use crate::gateway::kafka::backend::KafkaBackend;
 use crate::gateway::kafka::brokers::Brokers;
 use crate::gateway::kafka::codec::response::Broker;
 use crate::gateway::kafka::error::{Error, ErrorCode};
@@ -44,7 +44,7 @@ pub(crate) struct Coordinator {
     /// The agent's own client. It is used only for the locks, and to list the members.
     client: Client,
     locks: Kv,
-    backend: Arc<dyn Backend>,
+    pub(super) backend: Arc<dyn KafkaBackend>,
     groups: Mutex<HashMap<String, Group>>,
     /// Has a permit for each group that is not coordinated. A group holds one until its lock is released.
     capacity: Arc<Semaphore>,
@@ -52,7 +52,7 @@ pub(crate) struct Coordinator {
 }
 
 impl Coordinator {
-    pub(crate) fn new(agent: String, client: &Client, backend: Arc<dyn Backend>) -> Self {
+    pub(crate) fn new(agent: String, client: &Client, backend: Arc<dyn KafkaBackend>) -> Self {
         let (client, capacity) = (client.with_timeout(READ_TIMEOUT), Arc::new(Semaphore::new(GROUPS_MAX as usize)));
         Self {
             agent,

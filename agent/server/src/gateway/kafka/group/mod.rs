@@ -14,14 +14,15 @@ use super::codec::request::{ByTopic, Join, Sender};
 use super::codec::response::{Broker, Response};
 use super::error::{Error, ErrorCode};
 use super::partition::{map_partitions, scoped, serve_partitions};
-use super::port::Port;
 use crate::gateway::caller::Caller;
 use crate::gateway::quota::Permit;
 use bytes::Bytes;
+use coordinator::Coordinator;
 use membership::{Awaited, Membership};
 use quorate_client::client::{ClientError, new_nonce};
 use quorate_protocol::api::{ConsumerRequest, RequestKind};
 use quorate_protocol::limits::{LABEL_BYTES_MAX, STREAM_BYTES_MAX, check_id, shown};
+use std::sync::Arc;
 use tokio::time::Instant;
 
 /// The maximum length of a group's native name. A colon and a stream's name may follow it in that of a consumer.
@@ -31,14 +32,14 @@ const MEMBER_BYTES: usize = 2048;
 
 /// A group, and a caller that may use it.
 pub(super) struct Group<'a> {
-    port: &'a Port,
+    coordinator: &'a Arc<Coordinator>,
     caller: &'a Caller,
     /// The native name.
     name: String,
 }
 
 impl<'a> Group<'a> {
-    fn named(port: &'a Port, caller: &'a Caller, group: &str) -> Result<Self, Error> {
+    fn named(coordinator: &'a Arc<Coordinator>, caller: &'a Caller, group: &str) -> Result<Self, Error> {
         let name = scoped(caller, group);
         if name.len() > NAME_BYTES_MAX || check_id("group", group).is_err() {
             let max = NAME_BYTES_MAX - (name.len() - group.len());
@@ -46,14 +47,18 @@ impl<'a> Group<'a> {
                 format!("the group.id {} is not valid; use 1 to {max} bytes without control characters", shown(group));
             return Err(Error::new(ErrorCode::InvalidGroupId, why));
         }
-        Ok(Self { port, caller, name })
+        Ok(Self { coordinator, caller, name })
     }
 
     /// Returns the group if the caller may move its consumers.
-    pub(super) fn authorized(port: &'a Port, caller: &'a Caller, group: &str) -> Result<Self, Error> {
-        let group = Self::named(port, caller, group)?;
+    pub(super) fn authorized(
+        coordinator: &'a Arc<Coordinator>,
+        caller: &'a Caller,
+        group: &str,
+    ) -> Result<Self, Error> {
+        let group = Self::named(coordinator, caller, group)?;
         let ask = ConsumerRequest::Seek { name: group.name.clone(), position: 0, number: 0 };
-        port.backend.authorize(caller, RequestKind::Consume { ask, timeout_ms: 0 }).map_err(|failure| {
+        coordinator.backend.authorize(caller, RequestKind::Consume { ask, timeout_ms: 0 }).map_err(|failure| {
             let (refused, retriable) = (ErrorCode::GroupAuthorizationFailed, ErrorCode::CoordinatorNotAvailable);
             Error::of_client(&ClientError::Failed(failure), refused, retriable)
         })?;
@@ -63,11 +68,11 @@ impl<'a> Group<'a> {
     /// Makes this agent the coordinator if the group has none. An agent that takes no more groups sends their members
     /// to another one, without asking it.
     pub(super) async fn claimed(self) -> Result<Self, Error> {
-        self.port.coordinator.claim(&self.name).await.map(|()| self)
+        self.coordinator.claim(&self.name).await.map(|()| self)
     }
 
     fn with_members<T>(&self, change: impl FnOnce(&mut Membership, Instant) -> Result<T, Error>) -> Result<T, Error> {
-        self.port.coordinator.with_members(&self.name, change)
+        self.coordinator.with_members(&self.name, change)
     }
 
     /// Reserves the memory of a request whose `bytes` the group keeps.
@@ -79,7 +84,7 @@ impl<'a> Group<'a> {
     }
 
     pub(super) async fn find_coordinator(&self) -> Result<Broker, Error> {
-        self.port.coordinator.find(&self.name).await
+        self.coordinator.find(&self.name).await
     }
 
     pub(super) async fn join(group: Result<Self, Error>, request: Join, bytes: usize) -> Response {
@@ -109,7 +114,7 @@ impl<'a> Group<'a> {
 
     pub(super) async fn heartbeat(&self, sender: &Sender) -> Result<(), Error> {
         self.with_members(|members, now| members.heartbeat(now, &self.caller.name, sender))?;
-        self.port.coordinator.confirm(&self.name).await
+        self.coordinator.confirm(&self.name).await
     }
 
     pub(super) fn leave(&self, member: &str) -> Result<(), Error> {
@@ -120,7 +125,7 @@ impl<'a> Group<'a> {
     pub(super) async fn commit(group: Result<Self, Error>, sender: &Sender, offsets: ByTopic<i64>) -> Response {
         let checked = async {
             let group = group?;
-            group.port.coordinator.confirm(&group.name).await?;
+            group.coordinator.confirm(&group.name).await?;
             group.with_members(|members, now| members.check_commit(now, &group.caller.name, sender)).map(|()| group)
         };
         let group = &checked.await;
@@ -134,13 +139,13 @@ impl<'a> Group<'a> {
 
     /// Returns committed offsets. Every broker can, and the caller's own client checks its rights.
     pub(super) async fn fetch_offsets(
-        port: &Port,
+        coordinator: &Arc<Coordinator>,
         caller: &Caller,
         group: &str,
         partitions: Option<ByTopic<()>>,
     ) -> Response {
         let fetched = async {
-            let group = &Group::named(port, caller, group)?.name;
+            let group = &Group::named(coordinator, caller, group)?.name;
             let selected = match &partitions {
                 Some(partitions) => partitions.clone(),
                 None => offsets::candidates(caller, group).await?,
