@@ -18,8 +18,7 @@ use quorate_certs::{AgentName, Authority, ClusterId, Identity, Subject, Tls, Val
 
 use crate::tuning;
 
-/// The largest UDP payload that the path delivers, as on Ethernet.
-const DATAGRAM_BYTES_MAX: usize = 1_472;
+const ETHERNET_DATAGRAM_BYTES: usize = 1_472;
 const ALPN: &[u8] = b"test";
 
 /// The properties of the simulated path, which apply to each direction.
@@ -55,6 +54,8 @@ struct Host {
 pub(crate) struct SimulatedNetwork {
     pub(crate) now: Instant,
     pub(crate) path: Path,
+    /// The largest UDP payload that the path delivers. By default, that of Ethernet.
+    pub(crate) datagram_bytes_max: usize,
     hosts: [Host; 2],
     lanes: [OneWayLink; 2],
     tls: Tls,
@@ -84,7 +85,8 @@ impl SimulatedNetwork {
             }
         };
         let lane = |seed| OneWayLink { free_at: now, last_arrival: now, seed, in_flight: VecDeque::new() };
-        Self { now, path, hosts: [host(1, None), host(2, Some(Arc::new(server)))], lanes: [lane(1), lane(2)], tls }
+        let hosts = [host(1, None), host(2, Some(Arc::new(server)))];
+        Self { now, path, datagram_bytes_max: ETHERNET_DATAGRAM_BYTES, hosts, lanes: [lane(1), lane(2)], tls }
     }
 
     /// Connects host 0 to host 1 and runs the simulation until the handshake completes.
@@ -175,7 +177,7 @@ impl SimulatedNetwork {
 
     fn send(&mut self, at: usize) {
         let now = self.now;
-        let Self { path, hosts, lanes, .. } = self;
+        let Self { path, datagram_bytes_max, hosts, lanes, .. } = self;
         let (host, lane) = (&mut hosts[at], &mut lanes[at]);
         let mut buffer = Vec::new();
         for (handle, connection) in &mut host.connections {
@@ -191,7 +193,9 @@ impl SimulatedNetwork {
             loop {
                 buffer.clear();
                 let Some(Transmit { size, .. }) = connection.poll_transmit(now, 1, &mut buffer) else { break };
-                lane.transmit(path, now, &buffer[..size]);
+                if size <= *datagram_bytes_max {
+                    lane.transmit(path, now, &buffer[..size]);
+                }
             }
         }
     }
@@ -201,7 +205,7 @@ impl OneWayLink {
     fn transmit(&mut self, path: &Path, now: Instant, data: &[u8]) {
         self.free_at = self.free_at.max(now);
         let queued = (self.free_at - now).as_secs_f64() * path.bytes_per_second;
-        if data.len() > DATAGRAM_BYTES_MAX || queued + data.len() as f64 > path.queue_bytes {
+        if queued + data.len() as f64 > path.queue_bytes {
             return;
         }
         self.free_at += Duration::from_secs_f64(data.len() as f64 / path.bytes_per_second);

@@ -255,6 +255,7 @@ mod tests {
             };
             let transport = dialling_peer(&Limits::default()).unwrap().to(peer.parse().unwrap());
             let mut network = SimulatedNetwork::new(path, transport.clone());
+            network.datagram_bytes_max = usize::from(u16::MAX);
             let (pair, end) = (network.connect(transport), network.now + Duration::from_secs(1));
             while network.now < end {
                 network.step(end);
