@@ -18,6 +18,7 @@ use crate::dial::{alert, write_frame};
 use crate::frame::FrameReader;
 use crate::handshake;
 use crate::incoming::{handshake_aborted, read_handshake_frame, reject_datagrams};
+use crate::incoming_handshakes::InProgress;
 use crate::inner::Inner;
 use crate::reserve::SendWindowReserve;
 use crate::rpc::{self, RpcStream, RpcWelcome};
@@ -86,7 +87,8 @@ fn admit(inner: &Arc<Inner>, incoming: Incoming, refusal_limiter: &mut TokenBuck
         ConnectionAttempt { source: SourcePrefix::of(from), validated, known_agent: inner.is_known_agent(from.ip()) };
     match inner.admission.admit(Instant::now(), attempt) {
         AdmissionDecision::Accept(handshake_permit) => {
-            drop(tokio::spawn(handle_incoming(inner.clone(), incoming, handshake_permit)))
+            let in_progress = inner.incoming_handshakes.begin(from);
+            drop(tokio::spawn(handle_incoming(inner.clone(), incoming, handshake_permit, in_progress)))
         }
         AdmissionDecision::Retry => {
             inner.count_retry();
@@ -99,7 +101,12 @@ fn admit(inner: &Arc<Inner>, incoming: Incoming, refusal_limiter: &mut TokenBuck
 
 /// Runs the TLS and application handshakes of an incoming connection, each with its own timeout. Reports a failure
 /// once.
-async fn handle_incoming(inner: Arc<Inner>, incoming: Incoming, mut handshake_permit: HandshakePermit) {
+async fn handle_incoming(
+    inner: Arc<Inner>,
+    incoming: Incoming,
+    mut handshake_permit: HandshakePermit,
+    in_progress: InProgress,
+) {
     let from = socket::canonical(incoming.remote_address());
     let (credentials, verdict) = (inner.sessions.credentials(), Verdict::new());
     let deadline = inner.limits.handshake_deadline;
@@ -109,7 +116,7 @@ async fn handle_incoming(inner: Arc<Inner>, incoming: Incoming, mut handshake_pe
         Err(_) => return inner.report_refusal(from, Refused::new(Code::Deadline, "the handshake took too long"), None),
     };
     let established = match handshake_permit.mark_validated(Instant::now(), SourcePrefix::of(from)) {
-        Ok(()) => application_handshake(&inner, &conn, &credentials, handshake_permit).await,
+        Ok(()) => application_handshake(&inner, &conn, &credentials, handshake_permit, in_progress).await,
         Err(why) => Err(why),
     };
     let Err(why) = established else { return };
@@ -167,9 +174,12 @@ async fn application_handshake(
     conn: &Connection,
     credentials: &Credentials,
     handshake_permit: HandshakePermit,
+    in_progress: InProgress,
 ) -> Result<(), Refused> {
     let data = conn.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
     let alpn = data.and_then(|data| data.protocol).unwrap_or_default();
+    // Dials wait only for a peer connection, until it is in the table.
+    let _in_progress = (Class::of(&alpn) == Some(Class::Peer)).then_some(in_progress);
     if alpn == JOIN_ALPN {
         return inner.join_server.serve(conn, inner.sessions.credentials(), &inner.events, handshake_permit).await;
     }

@@ -4,11 +4,15 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::handshake::{self, DialOutcome, Established};
 use crate::inner::Inner;
 use crate::table::{CHANGES_MAX, Class, Link};
-use crate::{Code, DialError, Refused, certificate_update, dial, link};
+use crate::{Code, DialError, Refused, certificate_update, dial, link, socket};
+
+/// The longest time for which an incoming handshake delays a dial. Its source address may be forged.
+const INCOMING_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Returns an existing open connection to the node, whichever side dialled it, or dials a new one.
 pub(crate) async fn dial(
@@ -18,14 +22,25 @@ pub(crate) async fn dial(
     class: Class,
 ) -> Result<Arc<Link>, DialError> {
     let Some(node) = expected else { return dial_now(inner, addr, None, class).await };
+    let existing = || inner.table().link(node, class).filter(|link| link.conn.close_reason().is_none()).cloned();
     let dial = async {
-        let existing = inner.table().link(node, class).cloned();
-        match existing.filter(|link| link.conn.close_reason().is_none()) {
+        if class == Class::Peer && existing().is_none() {
+            await_incoming(inner, addr).await;
+        }
+        match existing() {
             Some(link) => Ok(link),
             None => dial_now(inner, addr, expected, class).await,
         }
     };
     inner.dial_locks.run_exclusive(node, class, dial).await
+}
+
+/// Waits for a handshake that the peer at `addr` has begun, since that makes a dial unnecessary.
+async fn await_incoming(inner: &Inner, addr: SocketAddr) {
+    // On a busy machine, the peer's first packet may still be in the socket.
+    tokio::task::yield_now().await;
+    let ended = inner.incoming_handshakes.ended(socket::canonical(addr));
+    let _ = tokio::time::timeout(INCOMING_WAIT_MAX, ended).await;
 }
 
 /// Dials `addr`, runs the application handshake, and registers the connection.

@@ -18,6 +18,7 @@ use crate::budget::{Budget, UNIT_BYTES};
 use crate::dial::Dialler;
 use crate::dial_locks::DialLocks;
 use crate::event::{EventSender, Events};
+use crate::incoming_handshakes::IncomingHandshakes;
 use crate::inner::Inner;
 use crate::join_server::JoinServer;
 use crate::lock::lock;
@@ -118,6 +119,7 @@ impl Endpoint {
             persistent_peers: PersistentPeers::default(),
             pending_bulk: Mutex::default(),
             dial_locks: DialLocks::default(),
+            incoming_handshakes: IncomingHandshakes::default(),
             table: Mutex::default(),
             refusals: Mutex::new(Refusals::new(limits.refusals_quiet)),
             retries: AtomicU64::new(0),

@@ -12,6 +12,7 @@ use crate::budget::Budget;
 use crate::dial::Dialler;
 use crate::dial_locks::DialLocks;
 use crate::event::EventSender;
+use crate::incoming_handshakes::IncomingHandshakes;
 use crate::join_server::JoinServer;
 use crate::lock::lock;
 use crate::pending_bulk::PendingBulkFrames;
@@ -60,6 +61,7 @@ pub(crate) struct Inner {
     pub(crate) agent_quotas: ConnectionQuotas,
     pub(crate) retries: AtomicU64,
     pub(crate) dial_locks: DialLocks,
+    pub(crate) incoming_handshakes: IncomingHandshakes,
     pub(crate) refusals: Mutex<Refusals>,
     pub(crate) next_id: AtomicU64,
     pub(crate) datagrams_dropped: AtomicU64,

@@ -150,6 +150,7 @@ mod frame;
 mod handshake;
 mod hello;
 mod incoming;
+mod incoming_handshakes;
 mod inner;
 pub mod join;
 mod join_server;

@@ -33,6 +33,21 @@ async fn peer_connection_carries_frames_in_both_directions() {
 }
 
 #[tokio::test]
+async fn dial_uses_the_connection_that_the_peer_is_opening() {
+    let pki = TestPki::new();
+    let (a, b) = (Agent::start(&pki, "a"), Agent::start(&pki, "b"));
+    let dial_back = async {
+        while b.endpoint.stats().handshakes == 0 {
+            tokio::task::yield_now().await;
+        }
+        b.endpoint.dial(a.addr, Some(a.node)).await
+    };
+    let (there, back) = with_timeout(async { tokio::join!(a.endpoint.dial(b.addr, Some(b.node)), dial_back) }).await;
+    assert!(there.unwrap().dialled && !back.unwrap().dialled);
+    assert_eq!(b.endpoint.stats().connections, 1);
+}
+
+#[tokio::test]
 async fn rpc_client_exchanges_frames_with_agent() {
     let pki = TestPki::new();
     let mut a = Agent::start(&pki, "a");
