@@ -4,6 +4,10 @@ use crate::api::progress::Progress;
 use crate::consumers::Commit;
 use serde::{Deserialize, Serialize};
 
+/// The feature level of the agents that count each append of a merged request.
+#[doc(hidden)]
+pub const LEVEL_MERGED_APPENDS: u32 = 10;
+
 /// The options of an idempotent or conditional append.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -23,13 +27,24 @@ pub struct AppendOptions {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub progress: Option<Progress>,
+    /// The number of plain appends that a client has merged into this request. Only the agent's statistics use it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub merged: Option<u32>,
 }
 
 impl AppendOptions {
     /// Creates options with the given idempotency setting and preconditions.
     #[must_use]
     pub fn new(once: Option<Idempotency>, expect: Vec<Expect>) -> Self {
-        Self { once, expect, commit: None, progress: None }
+        Self { once, expect, commit: None, progress: None, merged: None }
+    }
+
+    /// Creates the options of a request that consists of several plain `appends`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn merging(appends: u32) -> Self {
+        Self { merged: Some(appends), ..Self::default() }
     }
 
     /// Returns the feature level that an agent must support to decode these options.

@@ -84,6 +84,7 @@ fields! {
     }
     append_options::AppendOptions {
         once: Option<Idempotency>, expect: Vec<Expect>, commit: Option<Commit>, progress: Option<Progress>,
+        merged: Option<u32>,
     }
     consumers::ConsumerInfo {
         name: String, stream: Option<String>, position: u64, lag: Option<u64>, token: u64, is_owned: bool,

@@ -5,7 +5,7 @@
 //! says so.
 
 use super::error::ClientError;
-use super::retries::Retries;
+use super::retries::{Attempt, Retries};
 use super::{Client, bounded, unexpected};
 use bytes::Bytes;
 use quorate_protocol::api::{Append, Appended};
@@ -18,9 +18,13 @@ use tokio::time::Instant;
 
 pub(super) mod builder;
 mod idempotent;
+pub(super) mod merged;
 pub(super) mod ordered;
 pub(super) mod producer;
 pub(super) mod resumable;
+
+/// The reason why the offsets of a committed append are unknown.
+const MISMATCH: &str = "the response does not match the batch";
 
 impl Client {
     /// Appends `records` atomically, in order and at consecutive offsets. Returns once they are durable on a quorum.
@@ -44,20 +48,39 @@ impl Client {
     /// If the future is dropped, the append may still be committed.
     pub async fn append_within(&self, records: &[Record], timeout: Duration) -> Result<Appended, ClientError> {
         let deadline = Instant::now() + bounded(timeout);
-        let batch = encode(records, self.value_max(records).await)?;
-        self.append_encoded(&batch, records.len(), deadline).await
+        check(records, self.value_max(records).await)?;
+        let mut result = Err(None);
+        if merged::is_small(records) {
+            result = merged::append(self.session(deadline).await?, records, deadline).await;
+        }
+        match result {
+            Ok(appended) => Ok(appended),
+            // Boxed, so that the future of each plain append stays small.
+            Err(first) => Box::pin(self.append_after(first, &encode_checked(records)?, records.len(), deadline)).await,
+        }
     }
 
     /// Appends an encoded and validated batch that contains `records` records.
     async fn append_encoded(&self, batch: &Bytes, records: usize, deadline: Instant) -> Result<Appended, ClientError> {
-        let frame = |id: u64, timeout_ms: u32| {
+        self.append_after(None, batch, records, deadline).await
+    }
+
+    /// Like [`append_encoded`](Self::append_encoded). If the `first` attempt has been made, continues from its result.
+    async fn append_after(
+        &self,
+        first: Option<Box<Attempt>>,
+        batch: &Bytes,
+        records: usize,
+        deadline: Instant,
+    ) -> Result<Appended, ClientError> {
+        let mut retries = Retries::once(deadline);
+        let frame = |id, timeout_ms, _| {
             let append = Append { timeout_ms, hops: 0, on_behalf_of: Default::default(), batch: batch.clone() };
             Request::Append(append).encode(id)
         };
-        match self.request(Retries::once(deadline), frame).await? {
+        match self.retry_after(first, &mut retries, frame).await.map_err(|error| error.after(retries.effect))? {
             Response::Appended(appended) if matches_record_count(&appended, records) => Ok(appended),
-            // The append was committed, but its offsets are unknown.
-            Response::Appended(_) => Err(ClientError::Unknown { why: "the response does not match the batch".into() }),
+            Response::Appended(_) => Err(ClientError::Unknown { why: MISMATCH.into() }),
             _ => Err(unexpected("append")),
         }
     }
@@ -88,12 +111,18 @@ fn matches_record_count(appended: &Appended, records: usize) -> bool {
 }
 
 fn encode(records: &[Record], value_max: usize) -> Result<Bytes, ClientError> {
-    let invalid = |why: String| ClientError::Invalid { why };
-    for (i, record) in records.iter().enumerate() {
+    check(records, value_max).and_then(|()| encode_checked(records))
+}
+
+fn check(records: &[Record], value_max: usize) -> Result<(), ClientError> {
+    records.iter().enumerate().try_for_each(|(i, record)| {
         record.check(value_max).map_err(|e| {
             let which = if records.len() > 1 { format!("record {} of the batch: ", i + 1) } else { String::new() };
-            invalid(format!("{which}{e}"))
-        })?;
-    }
-    encode_batch(records.iter()).map_err(|e| invalid(e.to_string()))
+            ClientError::Invalid { why: format!("{which}{e}") }
+        })
+    })
+}
+
+fn encode_checked(records: &[Record]) -> Result<Bytes, ClientError> {
+    encode_batch(records.iter()).map_err(|e| ClientError::Invalid { why: e.to_string() })
 }

@@ -36,6 +36,14 @@ enum Kind {
     Once,
 }
 
+/// An attempt that was made outside the retry loop.
+#[derive(Clone)]
+pub(super) struct Attempt {
+    pub(super) session: Arc<Session>,
+    pub(super) started: Instant,
+    pub(super) result: Result<Response, CallError>,
+}
+
 /// The retry rules of one request, and the effect of its attempts so far.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Retries {
@@ -191,8 +199,18 @@ impl Client {
 
     /// Like [`request`](Self::request), but the error describes a single attempt. The caller must combine it with the
     /// effect in `retries`, which `frame` also gets.
-    pub(super) async fn retry(
+    pub(super) fn retry(
         &self,
+        retries: &mut Retries,
+        frame: impl Fn(u64, u32, WriteEffect) -> Vec<Bytes>,
+    ) -> impl Future<Output = Result<Response, ClientError>> {
+        self.retry_after(None, retries, frame)
+    }
+
+    /// Like [`retry`](Self::retry). If the caller has made the `first` attempt, continues from its result.
+    pub(super) async fn retry_after(
+        &self,
+        mut first: Option<Box<Attempt>>,
         retries: &mut Retries,
         frame: impl Fn(u64, u32, WriteEffect) -> Vec<Bytes>,
     ) -> Result<Response, ClientError> {
@@ -206,12 +224,14 @@ impl Client {
         // The most informative error so far, with its rank: first an unknown outcome, and then an agent's own reason.
         let mut best: Option<((bool, bool), ClientError)> = None;
         loop {
-            let session = match self.session(deadline).await {
-                Err(error @ ClientError::Unreachable { .. }) => return Err(best.map_or(error, |(_, best)| best)),
-                session => session?,
+            let (session, now, result) = match first.take().map(|first| *first) {
+                Some(Attempt { session, started, result }) => (session, started, Some(result)),
+                None => match self.session(deadline).await {
+                    Err(error @ ClientError::Unreachable { .. }) => return Err(best.map_or(error, |(_, best)| best)),
+                    session => (session?, Instant::now(), None),
+                },
             };
             retries.level.check(session.level())?;
-            let now = Instant::now();
             if let Some((_, error)) = best.take_if(|_| attempts.is_expired(now)) {
                 return Err(error);
             }
@@ -221,18 +241,21 @@ impl Client {
                 timeout_ms = agent_timeout_ms(until - now);
             }
             let effect = retries.effect;
-            let failed = {
-                let call = pin!(session.call_expecting(|id| frame(id, timeout_ms, effect), until, expectation));
-                let result = match retries.slow_after() {
-                    // Boxed, so that the future of each plain append stays small.
-                    Some(slow_after) => Box::pin(self.unless_replaced(&session, slow_after, call)).await,
-                    None => call.await,
-                };
-                match result {
-                    Ok(Response::Failed(failure)) => Ok(failure),
-                    Ok(response) => return Ok(response),
-                    Err(error) => Err(error),
+            let result = match result {
+                Some(result) => result,
+                None => {
+                    let call = pin!(session.call_expecting(|id| frame(id, timeout_ms, effect), until, expectation));
+                    match retries.slow_after() {
+                        // Boxed, so that the future of each request stays small.
+                        Some(slow_after) => Box::pin(self.unless_replaced(&session, slow_after, call)).await,
+                        None => call.await,
+                    }
                 }
+            };
+            let failed = match result {
+                Ok(Response::Failed(failure)) => Ok(failure),
+                Ok(response) => return Ok(response),
+                Err(error) => Err(error),
             };
             let is_answer = failed.is_ok();
             let (error, timeout) = (retries.record(failed), deadline.saturating_duration_since(started));

@@ -4,6 +4,7 @@
 //! A session never retries. It tracks whether each request was sent, so that the caller can decide whether a retry is
 //! safe.
 
+use super::append::merged::Merger;
 use super::connection::{Connection, FrameStream, RecvHalf, SendHalf};
 use super::error::ClientError;
 use super::health::Health;
@@ -40,8 +41,14 @@ const PING_AFTER: Duration = Duration::from_millis(150);
 /// only a new session learns its id.
 const LOCAL_LIFETIME: Duration = Duration::from_secs(2);
 
-/// A request that is ready to send: its id and the parts of its frame.
-type Outgoing = (u64, Vec<Bytes>);
+/// A request that is ready to send: its id and its frame.
+type Outgoing = (u64, Frame);
+
+pub(super) enum Frame {
+    Parts(Vec<Bytes>),
+    /// Encodes the frame when it is written, so that its contents can grow while it is queued.
+    Late(Box<dyn FnOnce() -> Vec<Bytes> + Send>),
+}
 
 /// The reason why a request got no response.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,6 +134,7 @@ pub(super) struct Session {
     connection: Connection,
     state: Arc<Mutex<SessionState>>,
     queue: mpsc::Sender<Outgoing>,
+    pub(super) merger: Merger,
     pub(super) tail_connections: TailConnections,
     /// The id of the agent's log, cached on first use. It does not change while the agent runs.
     pub(super) log_id: tokio::sync::OnceCell<Arc<str>>,
@@ -191,8 +199,8 @@ impl Session {
         tokio::spawn(write(send, outgoing, state.clone()));
         let reader = tokio::spawn(read(recv, state.clone())).abort_handle();
         let tail_connections = TailConnections::new(connection.clone());
-        let ((log_id, health), started_at) = (Default::default(), Instant::now());
-        (Self { connection, state, queue, tail_connections, log_id, health, binding: None, started_at }, reader)
+        let ((merger, log_id, health), started_at) = (Default::default(), Instant::now());
+        (Self { connection, state, queue, merger, tail_connections, log_id, health, binding: None, started_at }, reader)
     }
 
     pub(super) fn binding(&self) -> Option<&ShardBinding> {
@@ -277,9 +285,18 @@ impl Session {
     }
 
     /// Like [`call`](Self::call), for a response that may be delayed on purpose.
-    pub(super) async fn call_expecting(
+    pub(super) fn call_expecting(
         &self,
         frame: impl FnOnce(u64) -> Vec<Bytes>,
+        deadline: Instant,
+        expectation: Expectation,
+    ) -> impl Future<Output = Result<Response, CallError>> {
+        self.call_with(|id| Frame::Parts(frame(id)), deadline, expectation)
+    }
+
+    pub(super) async fn call_with(
+        &self,
+        frame: impl FnOnce(u64) -> Frame,
         deadline: Instant,
         expectation: Expectation,
     ) -> Result<Response, CallError> {
@@ -412,8 +429,12 @@ fn queue_frames(send: &mut SendHalf, batch: &mut Vec<Outgoing>, state: &Mutex<Se
         // A request that is no longer waiting was cancelled.
         let Some(waiting) = state.waiting.get_mut(id) else { continue };
         waiting.sent_at = Some(now);
+        let parts = match frame {
+            Frame::Parts(parts) => parts,
+            Frame::Late(encode) => encode(),
+        };
         // A frame that is too long is rejected before any of it is sent.
-        if let Err(error) = send.queue(frame)
+        if let Err(error) = send.queue(parts)
             && let Some(waiting) = state.waiting.remove(id)
         {
             let _ = waiting.response_tx.send(Err(CallError::NotSent(error.to_string())));

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 mod consumer;
 mod failover;
 mod lock;
+mod merged;
 mod persistent;
 mod retries;
 

@@ -61,6 +61,7 @@ mod lock_library;
 mod machines_backup;
 mod machines_commands;
 pub(crate) mod manual;
+mod merged_appends;
 mod monitoring;
 mod mtu_black_hole;
 mod operate;

@@ -19,14 +19,14 @@ impl Counters {
         Self { started_at: now, counts: Counts::default(), keys: KeyMetrics::default() }
     }
 
-    /// Counts the outcome of a client's append.
-    pub(crate) fn append(&mut self, result: &Result<Appended, Failure>) {
+    /// Counts the outcome of a client's request, which consists of this many `appends`.
+    pub(crate) fn append(&mut self, result: &Result<Appended, Failure>, appends: u32) {
         let counts = &mut self.counts;
-        match result {
-            Ok(_) => counts.appends_acked += 1,
-            Err(failure) if failure.effect == Effect::Unknown => counts.appends_unknown += 1,
-            Err(_) => counts.appends_refused += 1,
-        }
+        *match result {
+            Ok(_) => &mut counts.appends_acked,
+            Err(failure) if failure.effect == Effect::Unknown => &mut counts.appends_unknown,
+            Err(_) => &mut counts.appends_refused,
+        } += u64::from(appends);
     }
 
     /// Counts a response to a request for keys.

@@ -221,7 +221,7 @@ fn check_batch(team: &mut Team, batch: &[u8]) -> Result<(), Failure> {
 
 fn check_options(rights: &Rights, options: &AppendOptions) -> Result<Verdict, Failure> {
     // Fails to compile if there is a new option, which may need a right.
-    let _ = |fields::AppendOptions { once: _, expect: _, commit: _, progress: _ }| ();
+    let _ = |fields::AppendOptions { once: _, expect: _, commit: _, progress: _, merged: _ }| ();
     let AppendOptions { expect, commit, .. } = options;
     for expect in expect {
         #[deny(clippy::wildcard_enum_match_arm)]

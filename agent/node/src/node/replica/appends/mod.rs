@@ -25,6 +25,7 @@ use batcher::{Batch, Batcher};
 use bytes::{Bytes, BytesMut};
 use pending::{Origin, Part, Pending, PendingOptions, check_options};
 use quorate_protocol::api::{Append, AppendOptions, AppendStages, Appended, Code, Effect, Failure, Histogram};
+use quorate_protocol::append_options::LEVEL_MERGED_APPENDS;
 use quorate_protocol::record;
 use quorate_raft::wal::EntryHeader;
 use quorate_raft::{LogIndex, Mono, Now, Outcome, Reject, SendLimits, mutant};
@@ -126,9 +127,9 @@ impl Appends {
         append: Append,
         options: Option<Box<AppendOptions>>,
     ) {
-        let options = options.map(|options| Box::new(PendingOptions { options: *options, dedup_header: None }));
+        let (options, appends) = PendingOptions::of(options, &append.batch);
         let pending = Pending {
-            origin: Origin::Client(request),
+            origin: Origin::Client { request, appends },
             append,
             options,
             may_be_committed: false,
@@ -166,12 +167,12 @@ impl Appends {
         options: Option<Box<AppendOptions>>,
     ) {
         let timeout = Duration::from_millis(append.timeout_ms.into()).min(PEER_REQUEST_TIMEOUT_MAX);
-        let (origin, deadline) = (Origin::Agent { node, id }, now.mono.after(timeout));
+        let (options, appends) = PendingOptions::of(options, &append.batch);
+        let (origin, deadline) = (Origin::Agent { node, id, appends }, now.mono.after(timeout));
         // Validate again, because the forwarding agent may have different limits.
         if let Err(error) = record::check_batch(&append.batch, cx.record_bytes_max) {
             return respond(cx, origin, Err(not_applied(Code::Invalid, format!("the batch was refused: {error}"), "")));
         }
-        let options = options.map(|options| Box::new(PendingOptions { options: *options, dedup_header: None }));
         self.check_and_submit(
             host,
             cx,
@@ -184,7 +185,7 @@ impl Appends {
     #[inline]
     fn submit(&mut self, host: &Host, cx: &mut Context, now: Now, mut pending: Pending) {
         cx.timers.wake(Timer::Appends, pending.deadline);
-        let is_client = matches!(pending.origin, Origin::Client(_));
+        let is_client = matches!(pending.origin, Origin::Client { .. });
         let is_shutting_down = host.lifecycle.is_leaving || host.lifecycle.is_stopping;
         if is_shutting_down && is_client {
             let failure = not_applied(Code::Unavailable, "this agent is leaving or stopping", "ask another agent");
@@ -222,8 +223,8 @@ impl Appends {
             return;
         }
         match (pending.origin, cx.reachable_leader(host)) {
-            (Origin::Client(_), Some(leader)) => self.forward(host, cx, now, leader, pending),
-            (Origin::Client(_), None) => self.wait(cx, now.mono.after(RETRY_AFTER), pending),
+            (Origin::Client { .. }, Some(leader)) => self.forward(host, cx, now, leader, pending),
+            (Origin::Client { .. }, None) => self.wait(cx, now.mono.after(RETRY_AFTER), pending),
             (origin @ Origin::Agent { .. }, _) => {
                 respond(cx, origin, Err(not_applied(Code::NoQuorum, "this agent is not the leader", "")));
             }
@@ -251,9 +252,12 @@ impl Appends {
         let left = pending.deadline.since(now.mono);
         let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
         let append = Append { timeout_ms, hops: 1, ..pending.append.clone() };
-        let abandon_at = pending.deadline;
+        let (abandon_at, appends) = (pending.deadline, pending.origin.appends());
         let message = match &pending.options {
             Some(on) => PeerMessage::ForwardOnTerms { id, append, terms: Box::new(on.options.clone()) },
+            None if appends > 1 && host.supports(leader) >= Some(LEVEL_MERGED_APPENDS) => {
+                PeerMessage::ForwardOnTerms { id, append, terms: Box::new(AppendOptions::merging(appends)) }
+            }
             None => PeerMessage::Forward { id, append },
         };
         self.forwarded.insert(id, Forwarded { pending, to: leader, abandon_at });
@@ -441,8 +445,10 @@ impl Appends {
         self.replicate.add(now.mono.since(since));
         let (term, time, lamport) = (header.term.0, header.time.0, header.lamport);
         for Part { pending, first, count } in parts {
-            self.queue.add(since.since(pending.since));
-            self.total.add(now.mono.since(pending.since));
+            for _ in 0..pending.origin.appends() {
+                self.queue.add(since.since(pending.since));
+                self.total.add(now.mono.since(pending.since));
+            }
             let first = header.base_offset + if mutant!(AckAtFirstOffset) { 0 } else { u64::from(first) };
             let last = first + u64::from(count) - 1;
             respond(cx, pending.origin, Ok(Appended { first, last, term, time, lamport, deduped: false }));
@@ -461,7 +467,7 @@ impl Appends {
         };
         for Part { pending, .. } in proposed.parts {
             match (pending.origin, failure.code) {
-                (Origin::Client(_), Code::NoQuorum) => self.wait(cx, now.mono.after(RETRY_AFTER), pending),
+                (Origin::Client { .. }, Code::NoQuorum) => self.wait(cx, now.mono.after(RETRY_AFTER), pending),
                 _ => fail(cx, &pending, failure.clone()),
             }
         }
@@ -719,11 +725,11 @@ fn fail(cx: &mut Context, pending: &Pending, failure: Failure) {
 
 fn respond(cx: &mut Context, origin: Origin, result: Result<Appended, Failure>) {
     match origin {
-        Origin::Client(request) => {
-            cx.counts.append(&result);
+        Origin::Client { request, appends } => {
+            cx.counts.append(&result, appends);
             cx.emit(Output::Answer { request, result: result.map(Reply::Appended) });
         }
-        Origin::Agent { node, id } => cx.send(node, Class::Bulk, PeerMessage::Forwarded { id, result }),
+        Origin::Agent { node, id, .. } => cx.send(node, Class::Bulk, PeerMessage::Forwarded { id, result }),
     }
 }
 

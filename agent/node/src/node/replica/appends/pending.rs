@@ -15,13 +15,20 @@ use quorate_raft::Mono;
 /// The maximum number of preconditions per append.
 const EXPECT_MAX: usize = 64;
 
-/// The requester that waits for the result of an append.
+/// The requester that waits for the result of an append, and the number of `appends` that a client has merged into it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     /// A client of this agent, with its request id.
-    Client(u64),
+    Client { request: u64, appends: u32 },
     /// An agent that forwarded the append for its client. That agent handles retries itself.
-    Agent { node: u64, id: u64 },
+    Agent { node: u64, id: u64, appends: u32 },
+}
+
+impl Origin {
+    pub(super) fn appends(self) -> u32 {
+        let (Self::Client { appends, .. } | Self::Agent { appends, .. }) = self;
+        appends
+    }
 }
 
 /// An append that has not been answered yet.
@@ -44,6 +51,20 @@ pub(super) struct PendingOptions {
     pub(super) options: AppendOptions,
     /// The dedup header to write into the log. Set once the append reaches the leader.
     pub(super) dedup_header: Option<DedupHeader>,
+}
+
+impl PendingOptions {
+    /// Returns the options that a request for `batch` must meet, and the number of appends that it counts as. Merged
+    /// appends are plain appends, which need no feature level.
+    pub(super) fn of(options: Option<Box<AppendOptions>>, batch: &[u8]) -> (Option<Box<Self>>, u32) {
+        let Some(options) = options else { return (None, 1) };
+        match options.merged {
+            Some(appends) if *options == AppendOptions::merging(appends) => {
+                (None, appends.clamp(1, record::count(batch).unwrap_or(1)))
+            }
+            _ => (Some(Box::new(Self { options: *options, dedup_header: None })), 1),
+        }
+    }
 }
 
 impl Pending {
