@@ -5,9 +5,11 @@
 //! says so.
 
 use super::error::ClientError;
-use super::retries::{Attempt, Retries};
+use super::retries::Retries;
+use super::session::Attempt;
 use super::{Client, bounded, unexpected};
 use bytes::Bytes;
+use offsets::{MISMATCH, matches_record_count};
 use quorate_protocol::api::{Append, Appended};
 use quorate_protocol::limits::RECORD_BYTES_MAX_CEILING;
 use quorate_protocol::record::{Record, encode_batch};
@@ -19,12 +21,10 @@ use tokio::time::Instant;
 pub(super) mod builder;
 mod idempotent;
 pub(super) mod merged;
+mod offsets;
 pub(super) mod ordered;
 pub(super) mod producer;
 pub(super) mod resumable;
-
-/// The reason why the offsets of a committed append are unknown.
-const MISMATCH: &str = "the response does not match the batch";
 
 impl Client {
     /// Appends `records` atomically, in order and at consecutive offsets. Returns once they are durable on a quorum.
@@ -51,7 +51,7 @@ impl Client {
         check(records, self.value_max(records).await)?;
         let mut result = Err(None);
         if merged::is_small(records) {
-            result = merged::append(self.session(deadline).await?, records, deadline).await;
+            result = self.shared.merger.append(self.session(deadline).await?, records, deadline).await;
         }
         match result {
             Ok(appended) => Ok(appended),
@@ -104,10 +104,6 @@ impl Client {
         self.shared.record_bytes_max.store(limit, Ordering::Relaxed);
         Some(limit)
     }
-}
-
-fn matches_record_count(appended: &Appended, records: usize) -> bool {
-    appended.last.checked_sub(appended.first).is_some_and(|more| more + 1 == records as u64)
 }
 
 fn encode(records: &[Record], value_max: usize) -> Result<Bytes, ClientError> {

@@ -87,6 +87,7 @@ pub use topic::{
     TopicProducerError, TopicStopped, TopicTail, TopicWriter,
 };
 
+use append::merged::Merger;
 use attempts::{RETRY_PAUSE, RETRY_PAUSE_MAX, agent_timeout_ms, bounded};
 use connection::Connector;
 use error::error_from_failure;
@@ -189,6 +190,7 @@ struct Shared {
     addrs: Mutex<Vec<String>>,
     /// The current session. The lock is held while connecting, so that concurrent callers share one connection.
     session: tokio::sync::Mutex<Option<Arc<Session>>>,
+    merger: Merger,
     closing: Arc<closing::Closing>,
     writes: WriteSession,
     /// Set within this process, where one client serves many callers.
@@ -286,6 +288,7 @@ impl Client {
             configured_addrs: Vec::new(),
             addrs: Mutex::default(),
             session: tokio::sync::Mutex::new(None),
+            merger: Merger::default(),
             closing: Arc::clone(&main.closing),
             writes: WriteSession::new(nonce::new_nonce()?),
             status: main.status.as_ref().map(|_| Box::default()),
@@ -469,6 +472,7 @@ impl Shared {
             configured_addrs: addrs.clone(),
             addrs: Mutex::new(addrs),
             session: tokio::sync::Mutex::new(None),
+            merger: Merger::default(),
             closing: Arc::default(),
             writes: WriteSession::new(nonce::new_nonce()?),
             status,

@@ -4,7 +4,7 @@ use super::Client;
 use super::attempts::{Attempts, agent_timeout_ms};
 use super::error::{ClientError, error_from_failure};
 use super::level::RequiredLevel;
-use super::session::{CallError, Expectation, Session};
+use super::session::{Attempt, CallError, Expectation, Session};
 use bytes::Bytes;
 use quorate_protocol::api::{Code, Effect, Failure, WriteEffect};
 use quorate_protocol::wire::rpc::Response;
@@ -34,14 +34,6 @@ enum Kind {
     Idempotent,
     /// A write that is resent only if it was certainly not applied.
     Once,
-}
-
-/// An attempt that was made outside the retry loop.
-#[derive(Clone)]
-pub(super) struct Attempt {
-    pub(super) session: Arc<Session>,
-    pub(super) started: Instant,
-    pub(super) result: Result<Response, CallError>,
 }
 
 /// The retry rules of one request, and the effect of its attempts so far.

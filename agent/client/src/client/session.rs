@@ -4,7 +4,6 @@
 //! A session never retries. It tracks whether each request was sent, so that the caller can decide whether a retry is
 //! safe.
 
-use super::append::merged::Merger;
 use super::connection::{Connection, FrameStream, RecvHalf, SendHalf};
 use super::error::ClientError;
 use super::health::Health;
@@ -72,6 +71,14 @@ pub(super) enum Expectation {
     Delayed,
 }
 
+/// A request that was made on a session, with its result.
+#[derive(Clone)]
+pub(super) struct Attempt {
+    pub(super) session: Arc<Session>,
+    pub(super) started: Instant,
+    pub(super) result: Result<Response, CallError>,
+}
+
 struct PendingRequest {
     expectation: Expectation,
     sent_at: Option<Instant>,
@@ -134,7 +141,6 @@ pub(super) struct Session {
     connection: Connection,
     state: Arc<Mutex<SessionState>>,
     queue: mpsc::Sender<Outgoing>,
-    pub(super) merger: Merger,
     pub(super) tail_connections: TailConnections,
     /// The id of the agent's log, cached on first use. It does not change while the agent runs.
     pub(super) log_id: tokio::sync::OnceCell<Arc<str>>,
@@ -199,8 +205,8 @@ impl Session {
         tokio::spawn(write(send, outgoing, state.clone()));
         let reader = tokio::spawn(read(recv, state.clone())).abort_handle();
         let tail_connections = TailConnections::new(connection.clone());
-        let ((merger, log_id, health), started_at) = (Default::default(), Instant::now());
-        (Self { connection, state, queue, merger, tail_connections, log_id, health, binding: None, started_at }, reader)
+        let ((log_id, health), started_at) = (Default::default(), Instant::now());
+        (Self { connection, state, queue, tail_connections, log_id, health, binding: None, started_at }, reader)
     }
 
     pub(super) fn binding(&self) -> Option<&ShardBinding> {

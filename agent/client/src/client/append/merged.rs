@@ -3,17 +3,17 @@
 //! An append joins a request that is still queued, so it never waits for others. A merged request is attempted once.
 //! After a failure, each append is retried by its own rules.
 
+use super::offsets::{MISMATCH, matches_record_count};
 use crate::client::attempts::agent_timeout_ms;
 use crate::client::error::error_from_failure;
-use crate::client::retries::Attempt;
-use crate::client::session::{CallError, Expectation, Frame, Session};
+use crate::client::session::{Attempt, CallError, Expectation, Frame, Session};
 use bytes::{Bytes, BytesMut};
 use futures_util::future::{BoxFuture, FutureExt, Shared, WeakShared};
 use quorate_protocol::api::{Append, AppendOptions, Appended, Effect};
 use quorate_protocol::append_options::LEVEL_MERGED_APPENDS;
 use quorate_protocol::record::{self, Record};
 use quorate_protocol::wire::rpc::{Request, Response};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -41,15 +41,16 @@ struct Batch {
     is_sent: bool,
 }
 
-/// The most recent request of a session.
+/// The most recent request of a client.
 struct Latest {
+    session: Weak<Session>,
     batch: Arc<Mutex<Batch>>,
     deadline: Instant,
     /// Only the appends keep the request alive. If all are cancelled before it is sent, it is never sent.
     call: WeakShared<Call>,
 }
 
-/// The state of a session for merging appends.
+/// Merges the appends of the clients of one log.
 #[derive(Default)]
 pub(in crate::client) struct Merger(Mutex<Option<Latest>>);
 
@@ -66,31 +67,35 @@ pub(super) fn is_small(records: &[Record]) -> bool {
     (1..=BYTES_MAX / 2).contains(&bytes_of(records))
 }
 
-/// Appends `records`, which must be valid and [small](is_small), together with other appends if possible. The error has the attempt from which the
-/// caller continues, or `None` if it must start anew.
-pub(super) async fn append(
-    session: Arc<Session>,
-    records: &[Record],
-    deadline: Instant,
-) -> Result<Appended, Option<Box<Attempt>>> {
-    // Older agents would count a merged request as one append. A relaying agent may be newer than the holder.
-    if session.level() < LEVEL_MERGED_APPENDS.into() || session.is_relayed() {
-        return Err(None);
-    }
-    let (call, before) = {
-        let mut latest = lock(&session.merger.0);
-        match latest.as_ref().and_then(|latest| latest.join(records, deadline)) {
-            Some(joined) => joined,
-            None => (start(&session, &mut latest, records, deadline), 0),
+impl Merger {
+    /// Appends `records`, which must be valid and [small](is_small), together with other appends if possible. The error
+    /// has the attempt from which the caller continues, or `None` if it must start anew.
+    pub(super) async fn append(
+        &self,
+        session: Arc<Session>,
+        records: &[Record],
+        deadline: Instant,
+    ) -> Result<Appended, Option<Box<Attempt>>> {
+        // Older agents would count a merged request as one append. A relaying agent may be newer than the holder.
+        if session.level() < LEVEL_MERGED_APPENDS.into() || session.is_relayed() {
+            return Err(None);
         }
-    };
-    drop(session);
-    match call.await {
-        Outcome::Appended(all) => {
-            let first = all.first + u64::from(before);
-            Ok(Appended { first, last: first + records.len() as u64 - 1, ..all })
+        let (call, before) = {
+            let mut latest = lock(&self.0);
+            let same_session = latest.as_ref().filter(|latest| latest.session.as_ptr() == Arc::as_ptr(&session));
+            match same_session.and_then(|latest| latest.join(records, deadline)) {
+                Some(joined) => joined,
+                None => (start(&session, &mut latest, records, deadline), 0),
+            }
+        };
+        drop(session);
+        match call.await {
+            Outcome::Appended(all) => {
+                let first = all.first + u64::from(before);
+                Ok(Appended { first, last: first + records.len() as u64 - 1, ..all })
+            }
+            Outcome::Other(attempt) => Err(attempt),
         }
-        Outcome::Other(attempt) => Err(attempt),
     }
 }
 
@@ -134,10 +139,10 @@ impl Batch {
 
     fn outcome(&self, mut attempt: Attempt) -> Outcome {
         match &attempt.result {
-            Ok(Response::Appended(appended)) if super::matches_record_count(appended, self.records as usize) => {
+            Ok(Response::Appended(appended)) if matches_record_count(appended, self.records as usize) => {
                 return Outcome::Appended(*appended);
             }
-            Ok(Response::Appended(_)) => attempt.result = Err(CallError::Sent(super::MISMATCH.into())),
+            Ok(Response::Appended(_)) => attempt.result = Err(CallError::Sent(MISMATCH.into())),
             Ok(Response::Failed(failure)) if self.appends > 1 => {
                 let error = error_from_failure(failure.clone());
                 if error.effect() != Effect::Unknown && !error.is_temporary() {
@@ -156,7 +161,7 @@ fn start(session: &Arc<Session>, latest: &mut Option<Latest>, records: &[Record]
     batch.add(records);
     let batch = Arc::new(Mutex::new(batch));
     let call = call(Arc::clone(session), Arc::clone(&batch), deadline).boxed().shared();
-    *latest = call.downgrade().map(|call| Latest { batch, deadline, call });
+    *latest = call.downgrade().map(|call| Latest { session: Arc::downgrade(session), batch, deadline, call });
     call
 }
 
