@@ -1,12 +1,22 @@
 //! Append options: an idempotency key and preconditions.
 
 use crate::api::progress::Progress;
+use crate::api::{Code, Effect, Failure};
 use crate::consumers::Commit;
 use serde::{Deserialize, Serialize};
 
 /// The feature level of the agents that count each append of a merged request.
 #[doc(hidden)]
 pub const LEVEL_MERGED_APPENDS: u32 = 10;
+
+/// Returns whether a request of this many `appends` was refused for a reason that may concern only some of them. The client
+/// then resends each alone, and the agent counts only those requests.
+#[doc(hidden)]
+pub fn is_resent_singly(failure: &Failure, appends: u32) -> bool {
+    let concerns_all =
+        matches!(failure.code, Code::NoQuorum | Code::Unknown | Code::Busy | Code::Unavailable | Code::Late);
+    appends > 1 && failure.effect != Effect::Unknown && !concerns_all
+}
 
 /// The options of an idempotent or conditional append.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -18,7 +18,7 @@ use quorate_protocol::wire::rpc::{Request, Response};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::{Notify, SetOnce, mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
@@ -43,7 +43,7 @@ const LOCAL_LIFETIME: Duration = Duration::from_secs(2);
 /// A request that is ready to send: its id and its frame.
 type Outgoing = (u64, Frame);
 
-pub(super) enum Frame {
+enum Frame {
     Parts(Vec<Bytes>),
     /// Encodes the frame when it is written, so that its contents can grow while it is queued.
     Late(Box<dyn FnOnce() -> Vec<Bytes> + Send>),
@@ -72,26 +72,40 @@ pub(super) enum Expectation {
 }
 
 /// A request that was made on a session, with its result.
-#[derive(Clone)]
 pub(super) struct Attempt {
     pub(super) session: Arc<Session>,
     pub(super) started: Instant,
-    pub(super) result: Result<Response, CallError>,
+    pub(super) result: CallResult,
+}
+
+type CallResult = Result<Response, CallError>;
+
+/// Delivers the result of a request to its callers.
+enum Responder {
+    One(oneshot::Sender<CallResult>),
+    Shared(Arc<SetOnce<CallResult>>),
 }
 
 struct PendingRequest {
     expectation: Expectation,
     sent_at: Option<Instant>,
-    response_tx: oneshot::Sender<Result<Response, CallError>>,
+    responder: Responder,
 }
 
 impl PendingRequest {
+    fn finish(self, result: CallResult) {
+        match self.responder {
+            Responder::One(sender) => drop(sender.send(result)),
+            Responder::Shared(slot) => drop(slot.set(result)),
+        }
+    }
+
     fn fail(self, why: &str) {
         let error = match self.sent_at {
             Some(_) => CallError::Sent(why.to_owned()),
             None => CallError::NotSent(why.to_owned()),
         };
-        let _ = self.response_tx.send(Err(error));
+        self.finish(Err(error));
     }
 }
 
@@ -291,18 +305,9 @@ impl Session {
     }
 
     /// Like [`call`](Self::call), for a response that may be delayed on purpose.
-    pub(super) fn call_expecting(
+    pub(super) async fn call_expecting(
         &self,
         frame: impl FnOnce(u64) -> Vec<Bytes>,
-        deadline: Instant,
-        expectation: Expectation,
-    ) -> impl Future<Output = Result<Response, CallError>> {
-        self.call_with(|id| Frame::Parts(frame(id)), deadline, expectation)
-    }
-
-    pub(super) async fn call_with(
-        &self,
-        frame: impl FnOnce(u64) -> Frame,
         deadline: Instant,
         expectation: Expectation,
     ) -> Result<Response, CallError> {
@@ -316,21 +321,9 @@ impl Session {
                 Ok(Ok(permit)) => permit,
             },
         };
-        let id = {
-            let mut state = lock(&self.state);
-            if let Some(why) = &state.close_reason {
-                return Err(CallError::NotSent(why.clone()));
-            }
-            let id = state.next_id;
-            state.next_id += 1;
-            state.waiting.insert(id, PendingRequest { expectation, sent_at: None, response_tx });
-            id
-        };
-        if let Some(binding) = &self.binding {
-            binding.activity.notify_one();
-        }
+        let id = self.register(expectation, Responder::One(response_tx))?;
         let guard = RemoveOnDrop { state: &self.state, id };
-        permit.send((id, frame(id)));
+        permit.send((id, Frame::Parts(frame(id))));
         match tokio::time::timeout_at(deadline, response_rx).await {
             Ok(Ok(result)) => {
                 // The request was removed when it was answered.
@@ -345,6 +338,34 @@ impl Session {
         }
     }
 
+    /// Queues a request for which several callers can wait. `frame` runs when the request is written. Returns `None` if
+    /// the queue is full or the session has ended.
+    pub(super) fn try_call_shared(
+        self: &Arc<Self>,
+        frame: impl FnOnce(u64) -> Vec<Bytes> + Send + 'static,
+    ) -> Option<SharedCall> {
+        let (permit, result) = (self.queue.try_reserve().ok()?, Arc::default());
+        let id = self.register(Expectation::Prompt, Responder::Shared(Arc::clone(&result))).ok()?;
+        permit.send((id, Frame::Late(Box::new(move || frame(id)))));
+        Some(SharedCall { session: Arc::clone(self), id, result })
+    }
+
+    /// Adds a pending request, and returns its id.
+    fn register(&self, expectation: Expectation, responder: Responder) -> Result<u64, CallError> {
+        let mut state = lock(&self.state);
+        if let Some(why) = &state.close_reason {
+            return Err(CallError::NotSent(why.clone()));
+        }
+        let id = state.next_id;
+        state.next_id += 1;
+        state.waiting.insert(id, PendingRequest { expectation, sent_at: None, responder });
+        drop(state);
+        if let Some(binding) = &self.binding {
+            binding.activity.notify_one();
+        }
+        Ok(id)
+    }
+
     /// Requests the status of this session's agent, without failover. All errors are temporary.
     pub(super) async fn status(&self, deadline: Instant) -> Result<Box<Status>, ClientError> {
         match self.call(|id| Request::Ask(RequestKind::Status).encode(id), deadline).await {
@@ -356,6 +377,40 @@ impl Session {
 
     fn close_reason(&self) -> String {
         lock(&self.state).close_reason.clone().unwrap_or_else(|| "the connection ended".into())
+    }
+}
+
+/// A pending request for which several callers can wait. If it is dropped before it is sent, it is never sent.
+///
+/// Each caller has its own timer and is woken by the session, so none depends on the task or the runtime of another.
+pub(super) struct SharedCall {
+    pub(super) session: Arc<Session>,
+    id: u64,
+    result: Arc<SetOnce<CallResult>>,
+}
+
+impl SharedCall {
+    /// Waits for the result. At `deadline`, the request times out for all callers.
+    pub(super) async fn wait(&self, deadline: Instant) -> &CallResult {
+        let mut result = pin!(self.result.wait());
+        if let Ok(result) = tokio::time::timeout_at(deadline, &mut result).await {
+            return result;
+        }
+        // Whoever removes the request also finishes it.
+        let waiting = lock(&self.session.state).waiting.remove(self.id);
+        if let Some(waiting) = waiting {
+            let sent = waiting.sent_at.is_some();
+            waiting.finish(Err(CallError::TimedOut { sent }));
+        }
+        result.await
+    }
+}
+
+impl Drop for SharedCall {
+    fn drop(&mut self) {
+        if !self.result.initialized() {
+            lock(&self.session.state).waiting.remove(self.id);
+        }
     }
 }
 
@@ -443,7 +498,7 @@ fn queue_frames(send: &mut SendHalf, batch: &mut Vec<Outgoing>, state: &Mutex<Se
         if let Err(error) = send.queue(parts)
             && let Some(waiting) = state.waiting.remove(id)
         {
-            let _ = waiting.response_tx.send(Err(CallError::NotSent(error.to_string())));
+            waiting.finish(Err(CallError::NotSent(error.to_string())));
         }
     }
 }
@@ -463,7 +518,7 @@ async fn read(mut recv: RecvHalf, state: Arc<Mutex<SessionState>>) {
             };
             let waiting = lock(&state).waiting.remove(id);
             if let Some(waiting) = waiting {
-                let _ = waiting.response_tx.send(Ok(response));
+                waiting.finish(Ok(response));
             }
             unyielded += 1;
             if unyielded == READ_FRAMES_MAX {

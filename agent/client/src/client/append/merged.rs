@@ -5,12 +5,10 @@
 
 use super::offsets::{MISMATCH, matches_record_count};
 use crate::client::attempts::agent_timeout_ms;
-use crate::client::error::error_from_failure;
-use crate::client::session::{Attempt, CallError, Expectation, Frame, Session};
+use crate::client::session::{Attempt, CallError, Session, SharedCall};
 use bytes::{Bytes, BytesMut};
-use futures_util::future::{BoxFuture, FutureExt, Shared, WeakShared};
-use quorate_protocol::api::{Append, AppendOptions, Appended, Effect};
-use quorate_protocol::append_options::LEVEL_MERGED_APPENDS;
+use quorate_protocol::api::{Append, AppendOptions, Appended};
+use quorate_protocol::append_options::{LEVEL_MERGED_APPENDS, is_resent_singly};
 use quorate_protocol::record::{self, Record};
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -22,16 +20,6 @@ const BYTES_MAX: usize = 16 << 10;
 /// How much earlier than its own deadline an append may time out with its request. Timers are no more precise.
 const DEADLINE_SLACK: Duration = Duration::from_millis(1);
 
-type Call = BoxFuture<'static, Outcome>;
-
-/// The result of a merged request.
-#[derive(Clone)]
-enum Outcome {
-    Appended(Appended),
-    /// Any other result. `None` if the request was refused for a reason that may concern only some of its appends.
-    Other(Option<Box<Attempt>>),
-}
-
 /// The records of a request.
 #[derive(Default)]
 struct Batch {
@@ -41,18 +29,17 @@ struct Batch {
     is_sent: bool,
 }
 
-/// The most recent request of a client.
-struct Latest {
-    session: Weak<Session>,
+/// A request that the appends in it share.
+struct Merged {
+    call: SharedCall,
     batch: Arc<Mutex<Batch>>,
+    started: Instant,
     deadline: Instant,
-    /// Only the appends keep the request alive. If all are cancelled before it is sent, it is never sent.
-    call: WeakShared<Call>,
 }
 
-/// Merges the appends of the clients of one log.
+/// Merges the appends of the clients of one log into the latest request. Only its appends keep that request alive.
 #[derive(Default)]
-pub(in crate::client) struct Merger(Mutex<Option<Latest>>);
+pub(in crate::client) struct Merger(Mutex<Weak<Merged>>);
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -80,39 +67,67 @@ impl Merger {
         if session.level() < LEVEL_MERGED_APPENDS.into() || session.is_relayed() {
             return Err(None);
         }
-        let (call, before) = {
-            let mut latest = lock(&self.0);
-            let same_session = latest.as_ref().filter(|latest| latest.session.as_ptr() == Arc::as_ptr(&session));
-            match same_session.and_then(|latest| latest.join(records, deadline)) {
-                Some(joined) => joined,
-                None => (start(&session, &mut latest, records, deadline), 0),
-            }
+        let (merged, before) = self.join_or_start(&session, records, deadline).ok_or(None)?;
+        let result = merged.call.wait(deadline).await;
+        let (total, appends) = {
+            let batch = lock(&merged.batch);
+            (batch.records as usize, batch.appends)
         };
-        drop(session);
-        match call.await {
-            Outcome::Appended(all) => {
+        let result = match result {
+            Ok(Response::Appended(all)) if matches_record_count(all, total) => {
                 let first = all.first + u64::from(before);
-                Ok(Appended { first, last: first + records.len() as u64 - 1, ..all })
+                return Ok(Appended { first, last: first + records.len() as u64 - 1, ..*all });
             }
-            Outcome::Other(attempt) => Err(attempt),
+            Ok(Response::Appended(_)) => Err(CallError::Sent(MISMATCH.into())),
+            Ok(Response::Failed(failure)) if is_resent_singly(failure, appends) => return Err(None),
+            other => other.clone(),
+        };
+        Err(Some(Box::new(Attempt { session, started: merged.started, result })))
+    }
+
+    /// Adds `records` to a request. Returns it, and the number of records before them.
+    fn join_or_start(
+        &self,
+        session: &Arc<Session>,
+        records: &[Record],
+        deadline: Instant,
+    ) -> Option<(Arc<Merged>, u32)> {
+        let mut latest = lock(&self.0);
+        if let Some(merged) = latest.upgrade()
+            && Arc::ptr_eq(&merged.call.session, session)
+            && let Some(before) = merged.join(records, deadline)
+        {
+            return Some((merged, before));
         }
+        let merged = Arc::new(Merged::start(session, records, deadline)?);
+        *latest = Arc::downgrade(&merged);
+        Some((merged, 0))
     }
 }
 
-impl Latest {
-    /// Adds `records` to the request if it can take them. Returns its call, and the number of records before them.
-    fn join(&self, records: &[Record], deadline: Instant) -> Option<(Shared<Call>, u32)> {
+impl Merged {
+    fn start(session: &Arc<Session>, records: &[Record], deadline: Instant) -> Option<Self> {
+        let mut batch = Batch::default();
+        batch.add(records);
+        let batch = Arc::new(Mutex::new(batch));
+        let (started, unsent) = (Instant::now(), Arc::clone(&batch));
+        let timeout_ms = agent_timeout_ms(deadline.saturating_duration_since(started));
+        let call = session.try_call_shared(move |id| lock(&unsent).send(id, timeout_ms))?;
+        Some(Self { call, batch, started, deadline })
+    }
+
+    /// Adds `records` if the request can take them. Returns the number of records before them.
+    fn join(&self, records: &[Record], deadline: Instant) -> Option<u32> {
         let mut batch = lock(&self.batch);
         let is_alike = deadline.checked_duration_since(self.deadline).is_some_and(|later| later <= DEADLINE_SLACK);
         if batch.is_sent || !is_alike || batch.encoded.len() + bytes_of(records) > BYTES_MAX {
             return None;
         }
-        let (call, before) = (self.call.upgrade()?, batch.records);
         // A second append is likely to be followed by many more.
-        let spare = BYTES_MAX - batch.encoded.len();
+        let (before, spare) = (batch.records, BYTES_MAX - batch.encoded.len());
         batch.encoded.reserve(spare);
         batch.add(records);
-        Some((call, before))
+        Some(before)
     }
 }
 
@@ -136,39 +151,4 @@ impl Batch {
             appends => Request::OnTerms(append, Box::new(AppendOptions::merging(appends))).encode(id),
         }
     }
-
-    fn outcome(&self, mut attempt: Attempt) -> Outcome {
-        match &attempt.result {
-            Ok(Response::Appended(appended)) if matches_record_count(appended, self.records as usize) => {
-                return Outcome::Appended(*appended);
-            }
-            Ok(Response::Appended(_)) => attempt.result = Err(CallError::Sent(MISMATCH.into())),
-            Ok(Response::Failed(failure)) if self.appends > 1 => {
-                let error = error_from_failure(failure.clone());
-                if error.effect() != Effect::Unknown && !error.is_temporary() {
-                    return Outcome::Other(None);
-                }
-            }
-            _ => {}
-        }
-        Outcome::Other(Some(Box::new(attempt)))
-    }
-}
-
-/// Starts a request with `records`, and makes it the one that further appends join.
-fn start(session: &Arc<Session>, latest: &mut Option<Latest>, records: &[Record], deadline: Instant) -> Shared<Call> {
-    let mut batch = Batch::default();
-    batch.add(records);
-    let batch = Arc::new(Mutex::new(batch));
-    let call = call(Arc::clone(session), Arc::clone(&batch), deadline).boxed().shared();
-    *latest = call.downgrade().map(|call| Latest { session: Arc::downgrade(session), batch, deadline, call });
-    call
-}
-
-async fn call(session: Arc<Session>, batch: Arc<Mutex<Batch>>, deadline: Instant) -> Outcome {
-    let (started, unsent) = (Instant::now(), Arc::clone(&batch));
-    let timeout_ms = agent_timeout_ms(deadline.saturating_duration_since(started));
-    let frame = |id| Frame::Late(Box::new(move || lock(&unsent).send(id, timeout_ms)));
-    let result = session.call_with(frame, deadline, Expectation::Prompt).await;
-    lock(&batch).outcome(Attempt { session, started, result })
 }

@@ -141,3 +141,21 @@ async fn request_survives_cancelled_appends_unless_all_are_cancelled() {
     let log = &received.lock().unwrap().log;
     assert!(log[offset as usize] == "kept" && log.iter().all(|value| value != "never sent"), "{log:?}");
 }
+
+#[tokio::test]
+async fn append_does_not_depend_on_the_runtime_of_another() {
+    for is_answered in [true, false] {
+        let (client, _) = connect(LEVEL_MERGED_APPENDS, move |_| (!is_answered).then_some(Reaction::Silence)).await;
+        let (records, timeout) = ([Record::of("x")], if is_answered { TEST_TIMEOUT } else { TEST_TIMEOUT / 100 });
+        let append = || Box::pin(client.append_within(&records, timeout));
+        let other = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        let (mut first, mut second) = (append(), append());
+        let entered = other.enter();
+        assert!((&mut first).now_or_never().is_none());
+        drop(entered);
+        assert!((&mut second).now_or_never().is_none());
+        drop(first);
+        other.shutdown_background();
+        assert_eq!(second.await.is_ok(), is_answered);
+    }
+}

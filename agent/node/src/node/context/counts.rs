@@ -1,6 +1,7 @@
 //! Counters since the agent started. They are only reported and affect no decision.
 
 use quorate_protocol::api::{Appended, Counts, Effect, Failure, KeyMetrics};
+use quorate_protocol::append_options::is_resent_singly;
 use quorate_protocol::events::{Event, MemberChange};
 use quorate_protocol::fields;
 use quorate_protocol::kv::request::{Body, Outcome};
@@ -24,6 +25,7 @@ impl Counters {
         let counts = &mut self.counts;
         *match result {
             Ok(_) => &mut counts.appends_acked,
+            Err(failure) if is_resent_singly(failure, appends) => return,
             Err(failure) if failure.effect == Effect::Unknown => &mut counts.appends_unknown,
             Err(_) => &mut counts.appends_refused,
         } += u64::from(appends);
@@ -73,5 +75,21 @@ impl Counters {
     pub(crate) fn all(&self, now: Mono) -> Counts {
         let up_ms = u64::try_from(now.since(self.started_at).as_millis()).unwrap_or(u64::MAX);
         fields::Counts { up_ms, ..self.counts.clone().into() }.build()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::failures::not_applied;
+    use quorate_protocol::api::Code;
+
+    #[test]
+    fn merged_appends_are_refused_as_often_as_single_ones() {
+        for (code, appends, refused) in [(Code::NoSpace, 1, 1), (Code::NoSpace, 5, 0), (Code::Busy, 5, 5)] {
+            let mut counters = Counters::new(Mono(0));
+            counters.append(&Err(not_applied(code, "", "")), appends);
+            assert_eq!(counters.counts.appends_refused, refused, "{code:?}, {appends}");
+        }
     }
 }
