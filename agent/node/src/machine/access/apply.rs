@@ -232,7 +232,10 @@ impl AccessTable {
                     return Err(Rejection::TooEarly);
                 }
                 self.update_key(proof, |it| it.successor = Some(*key));
-                (origin.owner.clone(), IssuedKey { generation, origin: Some(*proof), ..present.clone() })
+                (
+                    origin.owner.clone(),
+                    IssuedKey { generation, origin: Some(*proof), successor: None, ..present.clone() },
+                )
             }
         };
         let mut expires = later(now, issued.cert_ttl_secs);
