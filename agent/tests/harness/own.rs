@@ -26,6 +26,11 @@ pub(crate) fn released_programs() -> Vec<PathBuf> {
     std::env::var_os("QUORATE_OLD_BINARIES").iter().flat_map(std::env::split_paths).collect()
 }
 
+/// Returns whether a released `program` knows teams and renews its certificates. Both came with the command `login`.
+pub(crate) fn has_login(program: &Path) -> bool {
+    CommandOutput::run(Command::new(program).args(["login", "--help"])).code == 0
+}
+
 /// A [`Cluster`] whose clients, and whose `run_via`, use an admin that has logged in. Its methods that issue certificates
 /// or start agents with them do not apply.
 pub(crate) struct OwnCluster(pub(crate) Cluster);

@@ -2,7 +2,7 @@
 
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
-use crate::harness::own::released_programs;
+use crate::harness::own::{has_login, released_programs};
 use std::path::Path;
 use std::process::Command;
 
@@ -81,7 +81,8 @@ fn compare_rights(program: &Path) {
     cluster.spawn("n1", with_program(program, &agent)).unwrap();
     let before = exit_codes(&cluster);
     // A released agent must not take a team's member for a client with the same role.
-    CommandOutput::run(&mut run(&cluster, "red/app", "members")).one_error(4);
+    let refused = if has_login(program) { "append value --stream blue/a" } else { "members" };
+    CommandOutput::run(&mut run(&cluster, "red/app", refused)).one_error(4);
     cluster.stop("n1");
 
     // The table is in use, and has grants for teams that are called like the clients.

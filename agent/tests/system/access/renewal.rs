@@ -3,7 +3,7 @@
 use crate::access::clocks::{faketime, shift_clock};
 use crate::harness::cluster::wait_until;
 use crate::harness::output::CommandOutput;
-use crate::harness::own::{LARGE, OwnCluster, agents_without_log, released_programs};
+use crate::harness::own::{LARGE, OwnCluster, agents_without_log, has_login, released_programs};
 use quorate::access::{Owner, OwnerRole};
 use quorate::client::{Client, ConnectOptions, JoinTokenOptions};
 use quorate::record::Record;
@@ -311,7 +311,7 @@ fn assert_curl_trusts(cluster: &OwnCluster, name: &str, ca: &Path) {
 
 /// By default this outlasts one short certificate of each of three agents, with one rotation. `QUORATE_RENEWAL_SECONDS`
 /// selects nine agents, certificates for a minute, three rotations, six killed leaders and the HTTP API.
-/// `QUORATE_OLD_BINARIES` lists released clients, which keep the first `ca.pem`.
+/// `QUORATE_OLD_BINARIES` lists released clients. Those that cannot renew keep the first `ca.pem`.
 #[test]
 fn appends_tails_consumers_and_locks_continue_across_renewals() {
     let duration = std::env::var("QUORATE_RENEWAL_SECONDS").ok().map(|text| Duration::from_secs(text.parse().unwrap()));
@@ -345,10 +345,11 @@ fn appends_tails_consumers_and_locks_continue_across_renewals() {
         Background::start(&cluster, "lock", remote(&app, &["lock", "job", "--ttl", "60s", "--", "sleep", "1d"]));
     let mut released_appends = Vec::new();
     for (i, program) in released_programs().iter().enumerate() {
+        let certs = if has_login(program) { &app } else { &unrenewed };
         let released = |args: &[&str]| {
             let mut command = Command::new(program);
             // The first release accepts only one address.
-            command.args(cluster.command_via("n1", &unrenewed, args).get_args()).env_clear();
+            command.args(cluster.command_via("n1", certs, args).get_args()).env_clear();
             command.args(["--format", "json", "--timeout", "60s"]);
             command
         };
