@@ -750,7 +750,7 @@ pub struct Published {
     pub stopping: bool,
     /// Whether this node is drained, so that its readers must move to another agent.
     pub drained: bool,
-    /// The maximum size of a record value, in bytes.
+    /// The maximum size of a record value, in bytes. It is zero until the node's first tick.
     pub record_bytes_max: usize,
     /// The time in seconds at which the filter was computed, and the filter itself. The filter selects the records that
     /// per-stream retention policies hide from readers.

@@ -13,6 +13,7 @@ use quorate_certs::{ApiToken, ClusterId, Date, Principal, Role};
 use quorate_client::client::{Client, ClientError};
 use quorate_protocol::access::CredentialId;
 use quorate_protocol::diagnosis::AuthorityKind;
+use quorate_protocol::limits::RECORD_BYTES_MAX_CEILING;
 use quorate_transport::Endpoint;
 use quorate_transport::rpc::{RpcClient, RpcWelcome};
 use std::collections::BTreeMap;
@@ -129,7 +130,11 @@ impl Backend for AgentBackend {
     }
 
     fn record_bytes_max(&self) -> usize {
-        self.context.published.borrow().record_bytes_max
+        match self.context.published.borrow().record_bytes_max {
+            // A request can arrive before the node's first tick. The node validates it either way.
+            0 => RECORD_BYTES_MAX_CEILING,
+            bytes => bytes,
+        }
     }
 }
 
