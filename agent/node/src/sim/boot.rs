@@ -14,7 +14,7 @@ use crate::bootstrap::SymbolicKeys;
 use crate::node::{CatalogFile, Formation, Gate, LOOK_FOR_DEFAULT, Options, ShardBoot};
 use crate::start::PersistedState;
 use quorate_raft::wal::{self, Meta};
-use quorate_raft::{BootId, Now};
+use quorate_raft::{BootId, Mono, Now};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,6 +74,7 @@ impl Machine {
             wake_at: None,
             drain_at: None,
             paused_until: 0,
+            tick_began_at: Mono(0),
             reading_until: 0,
             peer_boots: BTreeMap::new(),
             deferred_events: VecDeque::new(),

@@ -138,6 +138,8 @@ pub(super) struct Process {
     pub(super) wake_at: Option<u64>,
     pub(super) drain_at: Option<u64>,
     pub(super) paused_until: u64,
+    /// The node's time at the first input of its current tick.
+    pub(super) tick_began_at: Mono,
     /// The time until which the reader thread is busy.
     pub(super) reading_until: u64,
     /// For each peer, the newest start of that peer that this process has seen. The values are the boot epoch (count of

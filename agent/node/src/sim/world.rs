@@ -425,6 +425,9 @@ impl World {
         let tick_us = self.plan.knobs.turn_us;
         let Some(process) = &mut self.machines[machine].process else { return };
         process.node.handle(now, input);
+        if process.drain_at.is_none() {
+            process.tick_began_at = now.mono;
+        }
         if tick_us == 0 {
             return self.drain_outputs(machine);
         }

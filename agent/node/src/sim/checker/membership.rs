@@ -35,7 +35,9 @@ impl InvariantChecker {
         let now = process.clock.read(at);
         let last = |v: &NodeId| self.elections.last_received_from((by, process.run_id), *v);
         let window = quorate_raft::Options::default().election_timeout_max;
-        let is_recent = |v: &&NodeId| **v == machine.node || last(v).is_some_and(|last| now.since(last) <= window);
+        // A process can be paused within a tick, between a response and the write that relies on it.
+        let began = process.tick_began_at;
+        let is_recent = |v: &&NodeId| **v == machine.node || last(v).is_some_and(|last| began.since(last) <= window);
         let answered = next.voters.iter().filter(is_recent).count();
         let (name, voters) = (&machine.name, next.voters.len());
         let known = registry_of(&open.entries);

@@ -109,7 +109,7 @@ impl InvariantChecker {
 
     /// Checks a node's request to create a folder.
     pub(in crate::sim) fn on_folder_create(&mut self, by: &Machine, key: ShardKey) {
-        self.check_replica_is_wanted(by, key);
+        self.check_replica_is_wanted(by, key, false);
         self.check(by.is_saved_holder(key), Invariant::CatalogDurable, || {
             format!("{} creates a replica of shard {key}, but its catalog file does not name it as a holder", by.name)
         });
@@ -117,12 +117,12 @@ impl InvariantChecker {
 
     /// Checks a node's request to open a folder.
     pub(in crate::sim) fn on_folder_open(&mut self, by: &Machine, key: ShardKey, is_reset: bool) {
-        self.check_replica_is_wanted(by, key);
+        let is_open = by.replica(LogName::Shard(key)).is_some();
+        self.check_replica_is_wanted(by, key, is_open && is_reset);
         let is_noted = by.catalog.as_ref().is_some_and(|saved| saved.created.contains(&key.seed));
         self.check(is_noted, Invariant::CatalogDurable, || {
             format!("{} opens shard {key} before its catalog file lists the folder", by.name)
         });
-        let is_open = by.replica(LogName::Shard(key)).is_some();
         // A node that has stopped a replica to delete it opens it again if the order goes away with its own removal.
         let is_withdrawn = is_open && !by.is_saved_holder(key);
         self.check(
@@ -132,12 +132,13 @@ impl InvariantChecker {
         );
     }
 
-    fn check_replica_is_wanted(&mut self, by: &Machine, key: ShardKey) {
+    /// A replica that `is_running` may reset its log before the node learns that the shard's deletion has been saved.
+    fn check_replica_is_wanted(&mut self, by: &Machine, key: ShardKey, is_running: bool) {
         let was_deleted = by.shards.get(&key).is_some_and(|folder| folder.is_deleted);
         self.check(!was_deleted, Invariant::DeletedStaysDeleted, || {
             format!("{} brings back shard {key}, which it has deleted", by.name)
         });
-        self.check(by.is_saved_as_live(key), Invariant::CatalogDurable, || {
+        self.check(is_running || by.is_saved_as_live(key), Invariant::CatalogDurable, || {
             format!("{} starts a replica of shard {key}, but its catalog file does not list that shard", by.name)
         });
         self.check(self.known_shard(key).is_some(), Invariant::CatalogTrue, || {
