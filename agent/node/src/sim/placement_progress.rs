@@ -17,11 +17,17 @@ const SETTLE_WITHIN_US: u64 = 180 * SECOND;
 const REPLACE_AFTER_US_MAX: u64 = 30 * SECOND;
 /// How long a settled placement is watched. It covers two surveys of the planner.
 const QUIET_US: u64 = 1_100 * MS;
+/// The time within which the leader notices that an agent has died.
+const DETECTION_US: u64 = 5 * SECOND;
 const POLL_INTERVAL_US: u64 = 250 * MS;
 
 impl World {
     /// Checks that the placement settles and then stays as it is, in some runs despite a short restart.
     pub(super) fn check_placement_settles(&mut self) {
+        // Until the leader notices that an agent has died for good, it may still place replicas there.
+        if self.machines.iter().any(|machine| machine.retired) {
+            self.run_to(self.at.max(self.wiped_at + DETECTION_US));
+        }
         let deadline = self.at + SETTLE_WITHIN_US + self.flap_penalty_us() + REPLACE_AFTER_US_MAX;
         while self.checker.violation().is_none()
             && let Some(what) = self.unsettled_placement().or_else(|| self.check_converged().err())
