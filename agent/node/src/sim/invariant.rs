@@ -134,7 +134,7 @@ invariants! {
     /// A leader that loses contact with a quorum steps down.
     LeaderHearsQuorum = "leader-hears-quorum",
     /// Leadership is transferred only to a successor that has the complete log on disk.
-    HeirIsWhole = "heir-is-whole",
+    SuccessorComplete = "successor-complete",
     /// The clock of a single machine never determines the log's timestamps on its own.
     OneClock = "one-clock",
     /// Agents never enter an endless loop of responses to each other.

@@ -127,7 +127,7 @@ impl InvariantChecker {
         let is_complete = successors.peek().is_none()
             || successors
                 .any(|successor| successor.holds(self.log, index, chain) || successor.corrupted && !is_connected);
-        self.check(is_complete, Invariant::HeirIsWhole, || {
+        self.check(is_complete, Invariant::SuccessorComplete, || {
             format!("{} transfers leadership to {to:016x}, whose disk does not have entry {index}", machines[by].name)
         });
     }
