@@ -10,6 +10,7 @@ use super::logs::{Durable, LogName, OpenLog, ShardFolder, StoredLog};
 use super::plan::{AgentPlan, SECOND, letter};
 use super::random::Random;
 use crate::machine::access::AccessTable;
+use crate::machine::catalog::Shard;
 use crate::node::{Gate, KnownPeer, Node, ShardKey, StoredCatalog};
 use quorate_protocol::shared_facts::Facts;
 use quorate_raft::wal::Disk;
@@ -311,10 +312,10 @@ impl Machine {
         held.any(|(number, shard)| (number, shard.seed()) == (key.number, key.seed))
     }
 
-    /// Whether the catalog file lists the shard, and does not mark it as deleted.
-    pub(super) fn is_saved_as_live(&self, key: ShardKey) -> bool {
+    /// Returns the shard or its tombstone, if the catalog file lists it.
+    pub(super) fn saved_shard(&self, key: ShardKey) -> Option<&Shard> {
         let saved = self.catalog.as_ref().and_then(|saved| saved.catalog.content().shards.get(&key.number));
-        saved.is_some_and(|shard| shard.seed() == key.seed && !shard.is_deleted)
+        saved.filter(|shard| shard.seed() == key.seed)
     }
 
     /// Returns the open logs, the main log first.

@@ -122,7 +122,7 @@ impl World {
             FolderStep::Reset(key, log_id, start) => self.start_shard_reset(machine, key, log_id, start),
             FolderStep::Open(key) => self.open_folder(machine, key),
             FolderStep::RenameAway(key) => {
-                let is_deleted = !self.machines[machine].is_saved_as_live(key);
+                let is_deleted = self.machines[machine].saved_shard(key).is_none_or(|shard| shard.is_deleted);
                 self.machines[machine].shards.entry(key).or_default().is_deleted = is_deleted;
                 match self.survive(machine, shard_files::rename_away(&disk, key)) {
                     Some(Ok(())) => Some(FolderStep::RemoveFiles(key)),

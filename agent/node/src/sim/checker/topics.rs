@@ -138,7 +138,8 @@ impl InvariantChecker {
         self.check(!was_deleted, Invariant::DeletedStaysDeleted, || {
             format!("{} brings back shard {key}, which it has deleted", by.name)
         });
-        self.check(is_running || by.is_saved_as_live(key), Invariant::CatalogDurable, || {
+        let is_listed = by.saved_shard(key).is_some_and(|shard| is_running || !shard.is_deleted);
+        self.check(is_listed, Invariant::CatalogDurable, || {
             format!("{} starts a replica of shard {key}, but its catalog file does not list that shard", by.name)
         });
         self.check(self.known_shard(key).is_some(), Invariant::CatalogTrue, || {
