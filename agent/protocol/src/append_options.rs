@@ -13,8 +13,7 @@ pub const LEVEL_MERGED_APPENDS: u32 = 10;
 /// then resends each alone, and the agent counts only those requests.
 #[doc(hidden)]
 pub fn is_resent_singly(failure: &Failure, appends: u32) -> bool {
-    let concerns_all =
-        matches!(failure.code, Code::NoQuorum | Code::Unknown | Code::Busy | Code::Unavailable | Code::Late);
+    let concerns_all = failure.code.is_temporary() || failure.code == Code::Unknown;
     appends > 1 && failure.effect != Effect::Unknown && !concerns_all
 }
 

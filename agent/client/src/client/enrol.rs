@@ -3,7 +3,6 @@
 //! The new key is on disk before it is sent, and a repeated request uses it again. The cluster renews a key only once,
 //! so a lost response would otherwise be final.
 
-use super::error::is_retryable;
 use bytes::Bytes;
 use quorate_certs::{CertsError, Date, Identity, IdentityDir, Issued, Joiner, Refusal};
 use quorate_protocol::api::WriteEffect;
@@ -107,7 +106,7 @@ impl EnrolError {
                 Refusal::OtherAuthority | Refusal::OtherCluster { .. } | Refusal::UnknownKey | Refusal::Revoked
             ),
             Self::Failed(Failure { code, .. }) => {
-                is_retryable(*code) || matches!(code, Code::Unknown | Code::NoSpace | Code::Late | Code::Conflict)
+                code.is_temporary() || matches!(code, Code::Unknown | Code::NoSpace | Code::Conflict)
             }
             Self::Files(_) => false,
         }

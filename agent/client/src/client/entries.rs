@@ -3,7 +3,7 @@
 //! The client does not trust an agent's data: it verifies the checksums of every entry, and checks that the entry
 //! follows the previous one.
 
-use super::error::{ClientError, is_retryable};
+use super::error::ClientError;
 use super::item::Item;
 use super::log_binding::log_mismatch;
 use super::pool::Lane;
@@ -406,7 +406,7 @@ impl EntryTail {
             return Ok(Step::Opened);
         };
         let (session, response) = (Arc::clone(session), response.clone());
-        let is_refusal = matches!(&response, Response::Failed(failure) if is_retryable(failure.code));
+        let is_refusal = matches!(&response, Response::Failed(failure) if failure.code.is_retryable());
         if !is_verified && !is_refusal {
             if let Some(error) = self.verify_log(&session).await? {
                 return Ok(Step::Retry(error));

@@ -195,8 +195,7 @@ impl ClientError {
     pub fn is_temporary(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::TimedOut { .. } | Self::Unknown { .. } => true,
-            // `Code::Late` means that the agent timed out waiting for a condition, which may hold by the next attempt.
-            Self::Failed(failure) => is_retryable(failure.code) || failure.code == Code::Late,
+            Self::Failed(failure) => failure.code.is_temporary(),
             Self::NotAuthorised { .. } | Self::Invalid { .. } | Self::Corrupt { .. } | Self::Protocol { .. } => false,
             Self::Conflict { .. } | Self::Fenced { .. } | Self::Expired { .. } | Self::Trimmed { .. } => false,
             Self::KeyConflict { .. } | Self::LockLost { .. } => false,
@@ -263,24 +262,6 @@ pub(super) fn error_from_failure(failure: Failure) -> ClientError {
     match failure.code {
         Code::Unknown => ClientError::Unknown { why: failure.what },
         _ => ClientError::Failed(failure),
-    }
-}
-
-/// Returns `true` if a request that failed with `code` may succeed shortly afterwards or at another agent.
-pub(crate) fn is_retryable(code: Code) -> bool {
-    match code {
-        Code::NoQuorum | Code::Busy | Code::Unavailable => true,
-        Code::Unknown
-        | Code::NotAuthorised
-        | Code::Invalid
-        | Code::NotFound
-        | Code::Refused
-        | Code::Conflict
-        | Code::Corrupt
-        // `Late` is not retried, because the agent has already waited for the request's whole timeout.
-        | Code::Late
-        // `NoSpace` is not retried, because an operator must free disk space first.
-        | Code::NoSpace => false,
     }
 }
 

@@ -31,6 +31,34 @@ pub enum Code {
     Late,
 }
 
+impl Code {
+    /// Returns `true` if a request that failed with this code may succeed shortly afterwards or at another agent.
+    #[doc(hidden)]
+    pub fn is_retryable(self) -> bool {
+        match self {
+            Self::NoQuorum | Self::Busy | Self::Unavailable => true,
+            Self::Unknown
+            | Self::NotAuthorised
+            | Self::Invalid
+            | Self::NotFound
+            | Self::Refused
+            | Self::Conflict
+            | Self::Corrupt
+            // `Late` is not retried, because the agent has already waited for the request's whole timeout.
+            | Self::Late
+            // `NoSpace` is not retried, because an operator must free disk space first.
+            | Self::NoSpace => false,
+        }
+    }
+
+    /// Returns `true` if a request that failed with this code may succeed later without intervention.
+    #[doc(hidden)]
+    pub fn is_temporary(self) -> bool {
+        // The condition that a `Late` request waited for may hold by the next attempt.
+        self.is_retryable() || self == Self::Late
+    }
+}
+
 /// Whether a failed request was applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Effect {

@@ -138,8 +138,7 @@ impl ForwardedCommands {
         // Retry if the leader was deposed or busy. Do not retry if the leader used up its whole timeout. In that case
         // the error already says what the leader was waiting for, and a retry in the little time left would reveal
         // nothing new.
-        let may_retry = matches!(failure.code, Code::NoQuorum | Code::Busy | Code::Unavailable);
-        if may_retry && command.answer_by > now.mono {
+        if failure.code.is_retryable() && command.answer_by > now.mono {
             command.next = now.mono.after(RETRY_DELAY);
             command.last = Some(failure);
             return cx.timers.wake(Timer::Operations, command.next);
