@@ -31,7 +31,7 @@ pub(super) async fn watch(
             SignalAction::Stop(signal) => {
                 log::info!(
                     signal,
-                    "{signal}: stopping; the agent stays a member, and continues with its data at the next start"
+                    "{signal}: stopping; the agent stays a member, and continues if it is started with the same data"
                 );
                 sd_notify::stopping();
                 agent.stop();
