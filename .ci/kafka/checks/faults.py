@@ -56,11 +56,18 @@ def verify(name: str, producer: Process, sent: int, stored: list[Record]) -> int
             expect_equal(f"the order of {name} in {topic}/{partition}", found, sorted(found))
         expect_equal(f"{name} in {topic}", sorted(itertools.chain(*partitions.values())), range(sent))
     expect_equal(f"the acknowledgements of {name}", sorted((it.topic, it.value) for it in acknowledged), sorted(own))
+    duplicates = 0
+    # A duplicate batch has the offset -1, and librdkafka counts up from there. This is its next number, by partition.
+    counted: dict[tuple[str, int], int] = {}
     for it in acknowledged:
         record = own[it.topic, it.value]
-        if it != (record if it.offset >= 0 else record._replace(offset=it.offset)):
+        is_duplicate = it.offset in (-1, counted.pop((it.topic, it.partition), None))
+        if is_duplicate and name == "confluent":
+            counted[it.topic, it.partition] = it.offset + 1
+        if it != (record._replace(offset=it.offset) if is_duplicate else record):
             raise SystemExit(f"{it} was acknowledged, and {record} is stored")
-    return sum(it.offset < 0 for it in acknowledged)
+        duplicates += is_duplicate
+    return duplicates
 
 
 def check() -> None:
