@@ -310,10 +310,10 @@ fn missing_or_truncated_segment_is_reported_and_repaired() {
 fn every_unreadable_page_that_damages_log_is_reported_and_repaired() {
     for end in [Shutdown::Closed, Shutdown::Idle, Shutdown::Killed] {
         let (disk, expected_log) = write_two_runs(end);
-        let (mut images, mut repaired, mut sweep) = (0, 0, Sweep::new());
+        let (mut images, mut repaired) = (0, 0);
         for name in disk.names() {
             let len = disk.contents(&name).unwrap().len() as u64;
-            for at in (0..len).step_by(4096).filter(|_| sweep.should_run()) {
+            for at in (0..len).step_by(4096) {
                 let image = disk.fork();
                 assert!(image.spoil(&name, at, 1));
                 let outcome = assess_damage(&image.fork(), &expected_log);
@@ -325,6 +325,6 @@ fn every_unreadable_page_that_damages_log_is_reported_and_repaired() {
             }
         }
         println!("{end:?}: {images} unreadable pages, {repaired} ranges repaired");
-        assert!(repaired > 2 / sweep.every);
+        assert!(repaired > 2);
     }
 }
