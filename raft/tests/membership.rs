@@ -66,6 +66,32 @@ fn concurrent_stale_and_illegal_membership_changes_are_rejected() {
     assert_eq!(c.outcome(follower), rejected(Reject::NotLeader { leader: Some(leader) }));
 }
 
+#[test]
+fn leader_reports_new_voters_as_settled_only_once_they_are_committed() {
+    let mut c = Cluster::of(3);
+    let leader = c.elect();
+    c.settle();
+    c.add(4);
+    let settled = |c: &Cluster, id| c.raft(id).settled_configuration();
+    c.change(leader, &[1, 2, 3], &[4]);
+    assert_eq!(settled(&c, leader).learners, set(&[4]), "a learner needs no joint phase");
+    c.settle();
+    let (old, new) = (set(&[1, 2, 3]), set(&[1, 2, 3, 4]));
+    let has_final =
+        |c: &Cluster, id| c.raft(id).configuration().voters == new && !c.raft(id).configuration().is_joint();
+    let is_committed = |c: &Cluster, id| c.raft(id).committed() >= c.raft(id).configuration_index();
+    c.change(leader, &[1, 2, 3, 4], &[]);
+    assert_eq!(settled(&c, leader).voters, old);
+    c.until("the final configuration", |c| has_final(c, leader));
+    assert_eq!(settled(&c, leader).voters, old);
+    let follower = c.others(leader)[0];
+    c.until("a follower has it", |c| has_final(c, follower));
+    assert!(!is_committed(&c, follower));
+    assert_eq!(settled(&c, follower).voters, new);
+    c.until("it is committed", |c| is_committed(c, leader));
+    assert_eq!(settled(&c, leader).voters, new);
+}
+
 /// Scenario M4: during joint consensus, a majority of the old voters alone commits nothing.
 #[test]
 fn old_majority_alone_cannot_commit_in_joint_consensus() {

@@ -251,3 +251,37 @@ fn metadata_file_read_error_is_treated_as_corruption() {
         assert!(matches!(&error, Error::Corrupt { what, .. } if what.contains("os error 5")), "{error}");
     }
 }
+
+/// A crash between the writes of the two copies leaves one of them stale.
+#[test]
+fn peek_returns_the_newer_metadata_copy() {
+    for name in ["meta.a", "meta.b"] {
+        let disk = SimDisk::new(1);
+        create(&disk.attach(), meta()).unwrap();
+        let stale = disk.contents(name).unwrap();
+        let hard_state = HardState { term: Term(5), vote: None };
+        let mut log = open(disk.attach(), small_options(1)).unwrap();
+        log.writer.write(&Batch { hard_state: Some(hard_state), ..Batch::default() }).unwrap();
+        drop(log);
+        disk.attach().open(name).unwrap().write_at(&stale, 0).unwrap();
+        assert_eq!(peek(disk.attach().as_ref()).unwrap().hard_state, hard_state, "{name} is stale");
+    }
+}
+
+#[test]
+fn log_reset_forgets_the_segments_but_keeps_the_promises() {
+    let position = |term| Position { term: Term(term), index: LogIndex(9) };
+    let old = Meta {
+        log_id: Some([1; 16]),
+        hard_state: HardState { term: Term(5), vote: NodeId::new(7) },
+        tail: Some(meta::Tail { seq: 1, uid: 2, base: 3, durable: 4096, last: None, ends: false }),
+        suspect: Some(position(3)),
+        ..meta()
+    };
+    let later = HardState { term: Term(6), vote: None };
+    for (term, hard_state) in [(4, old.hard_state), (5, old.hard_state), (6, later)] {
+        let start = Start { position: position(term), chain: 8, next_offset: 20 };
+        let expected = Meta { log_id: Some(LOG_ID), hard_state, start, tail: None, ..old };
+        assert_eq!(old.begun_anew(LOG_ID, start), expected, "a start in term {term}");
+    }
+}

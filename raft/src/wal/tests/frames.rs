@@ -115,8 +115,10 @@ fn buffered_reader_returns_io_error_by_default_but_marks_pages_damaged_when_leni
     expected[20_480..24_576].fill(0xff);
     expected.resize(50_000, 0xff);
     assert_eq!(got, expected);
-    let mut window = window;
     assert_eq!(window.get(100, 10).unwrap(), &expected[100..110]);
+    for (at, is_unreadable) in [(16_374, false), (16_375, true), (24_575, true), (24_576, false)] {
+        assert_eq!(window.unreadable(at, 10).is_some(), is_unreadable, "10 bytes at {at}");
+    }
 }
 
 const UID: u64 = 5;
