@@ -76,6 +76,10 @@ impl Group<'_> {
         if lacks > LAG_ENTRIES_MAX {
             return Some(format!("lacks {lacks} committed entries"));
         }
+        // A leader that does not apply the log serves nothing, so a successor with a wrong clock is still better.
+        if self.applied.lacks_state || self.applied.halted.is_some() {
+            return None;
+        }
         self.skew_of(self.host, self.now, node.get()).map(|off| format!("has a clock that is {off} the voters' median"))
     }
 }
