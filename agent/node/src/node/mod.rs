@@ -262,6 +262,12 @@ impl Node {
         self.replica.cx.raft.is_leader()
     }
 
+    /// Returns whether this node may have lost entries that it acknowledged, and so votes as if it still had them.
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn has_vote_floor(&self) -> bool {
+        self.replica.cx.raft.status().missing.is_some()
+    }
+
     /// Returns the lease clock, in microseconds: the total time during which the log had a leader.
     #[cfg(test)]
     pub(crate) fn lease_clock_us(&self) -> u64 {

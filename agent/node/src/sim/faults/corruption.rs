@@ -85,13 +85,15 @@ impl World {
         many && voters.all(|v| *v == machine.node || holds(v))
     }
 
-    /// Clears the `corrupted` flag of each machine whose disk is intact again and that no peer rejects.
+    /// Clears the `corrupted` flag of each machine whose disk is intact again, that has no vote floor, and that no peer
+    /// rejects.
     pub(in crate::sim) fn clear_repaired_flags(&mut self) {
         let committed = self.checker.committed_len();
         let chain = self.checker.chain(committed).unwrap_or(0);
         let rejected: BTreeSet<usize> = (0..self.machines.len()).filter(|m| self.is_rejected_copy(*m)).collect();
         let may_be = |m: &Machine| {
-            m.corrupted && m.start_error.is_none() && m.is_up() && m.start_count >= m.corruption_known_at_start
+            let votes_freely = m.process.as_ref().is_some_and(|process| !process.node.has_vote_floor());
+            m.corrupted && m.start_error.is_none() && votes_freely && m.start_count >= m.corruption_known_at_start
         };
         for (at, machine) in self.machines.iter_mut().enumerate() {
             if may_be(machine) && !rejected.contains(&at) && machine.main.durable.holds(committed, chain) {
