@@ -314,8 +314,12 @@ impl InvariantChecker {
     fn check_on_quorum(&mut self, by: usize, machines: &[Machine], index: u64) {
         let Some(chain) = self.chain(index) else { return };
         let before = self.configurations.range(..=index).next_back().map(|(_, c)| c);
-        let Some(stored) = machines[by].stored(self.log) else { return };
-        let after = stored.configurations.range(index..).map(|(_, c)| c);
+        // The leader may have committed the entry under a configuration that has not reached this node yet.
+        let after = machines
+            .iter()
+            .filter_map(|m| m.replica(self.log))
+            .filter(|(_, open)| open.entries.get(index as usize - 1).is_some_and(|e| e.header().chain == chain))
+            .flat_map(|(stored, _)| stored.configurations.range(index..).map(|(_, c)| c));
         let agreed = before.into_iter().chain(after).any(|c| is_synced_on_quorum(machines, self.log, c, index, chain));
         let name = &machines[by].name;
         self.check(agreed, Invariant::CommitDurable, || {
