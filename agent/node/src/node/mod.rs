@@ -268,6 +268,12 @@ impl Node {
         self.replica.cx.raft.status().missing.is_some()
     }
 
+    /// Returns for how long this node would let no key expire, because disks were full.
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn key_refresh_time(&self) -> std::time::Duration {
+        self.replica.cx.key_refresh_time()
+    }
+
     /// Returns the lease clock, in microseconds: the total time during which the log had a leader.
     #[cfg(test)]
     pub(crate) fn lease_clock_us(&self) -> u64 {

@@ -170,6 +170,7 @@ invariants! {
     /// By the clients' own deadlines, a lock has at most one holder at a time.
     OneHolder = "one-holder",
     /// While a majority of the voters is healthy, keys with a time to live and the leases of dead clients expire.
+    /// After full disks, keys first get time to be refreshed.
     LeasesExpire = "leases-expire",
     /// The first offset of the log never passes a pin.
     PinHolds = "pin-holds",

@@ -78,13 +78,31 @@ impl World {
                 self.run_to(self.at + 200 * MS);
             }
         }
+        if self.uses_keys() {
+            self.check_expiry();
+        }
+    }
+
+    fn check_expiry(&mut self) {
+        let (began, refresh_us) = (self.at, self.key_refresh_time_us());
         let within = ABANDONED_TTL_US.max(TTL_US_MAX).max(TTL_MS_MAX * MS) + EXPIRE_WITHIN_US;
         let remaining = |w: &Self| (w.checker.expiring_keys(), w.checker.leases());
-        if self.uses_keys() && !self.run_until(within, |w| remaining(w) == (0, 0)) {
+        let is_done = |w: &mut Self| remaining(w) == (0, 0);
+        // Full disks delay only the expiry of keys.
+        if !self.run_until(within, is_done) && (self.checker.leases() > 0 || !self.run_until(refresh_us, is_done)) {
             let (keys, leases) = remaining(self);
-            let what = format!("{keys} keys and {leases} leases have not expired after {} s", within / SECOND);
+            let what =
+                format!("{keys} keys and {leases} leases have not expired after {} s", (self.at - began) / SECOND);
             self.checker.report_violation(Invariant::LeasesExpire, what);
         }
+    }
+
+    /// Returns the longest time for which an agent would let no key expire as the leader. Only a full disk justifies
+    /// such a delay, so the result is zero in a run without one.
+    fn key_refresh_time_us(&self) -> u64 {
+        let processes = self.machines.iter().flat_map(|machine| &machine.process);
+        let longest = processes.map(|process| process.node.key_refresh_time()).max();
+        longest.filter(|_| self.counters.get("full-disk") > 0).map_or(0, |time| time.as_micros() as u64)
     }
 
     fn write_and_read(&mut self, machine: usize) -> Result<(), Box<Option<OperationOutcome>>> {

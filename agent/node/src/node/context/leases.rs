@@ -37,6 +37,12 @@ impl Context {
             if was_full { (time + elapsed).min(REFRESH_TIME_MAX) } else { time.saturating_sub(elapsed) };
     }
 
+    /// Returns what is left of the time that [`Self::observe_space`] has granted.
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn key_refresh_time(&self) -> Duration {
+        self.leases.refresh_time
+    }
+
     /// Returns for how long this agent has served as the leader, in microseconds.
     pub(crate) fn led_for_us(&self) -> u64 {
         let (term, began_us) = self.leases.began;
