@@ -144,3 +144,37 @@ impl Raft {
         configuration.voters.union(&configuration.outgoing).copied().filter(|&voter| voter != self.node).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec;
+
+    use crate::message::{Body, Fence};
+    use crate::*;
+
+    /// A correct leader waits for the successor's acknowledgement, so only a crafted request reaches this check.
+    #[test]
+    fn successor_ignores_timeout_now_until_its_log_is_durable() {
+        let [successor, leader] = [1, 2].map(|n| NodeId::new(n).expect("not zero"));
+        let [durable, unsynced] = [1, 2].map(|index| Position { index: LogIndex(index), term: Term(1) });
+        let configuration = Configuration { voters: [successor, leader].into(), ..Configuration::default() };
+        let saved = Saved {
+            hard_state: HardState { term: Term(1), vote: Some(leader) },
+            runs: vec![Run { first: durable.index, term: durable.term }],
+            last: durable.index,
+            configurations: vec![(durable.index, configuration)],
+            ..Saved::default()
+        };
+        let mut raft = Raft::restore(Options::default(), successor, BootId(1), saved, 1, Now::default());
+        let mut receive = |body, entries| {
+            let fence = Fence { admitted: durable.index, from_boot: BootId(2), to_boot: BootId(1) };
+            let message = Message { term: Term(1), fence, body };
+            raft.handle(Now::default(), Input::Message { from: leader, message, entries });
+            (raft.role(), raft.last())
+        };
+        let append = Body::Append { prev: durable, last: unsynced, commit: durable.index, round: 0, quiet: false };
+        receive(append, vec![EntryShape { position: unsynced, kind: EntryKind::Normal, bytes: 1 }]);
+        assert_eq!(receive(Body::TimeoutNow { last: unsynced }, vec![]), (Role::Follower, unsynced));
+        assert_eq!(receive(Body::TimeoutNow { last: durable }, vec![]), (Role::Candidate, unsynced));
+    }
+}

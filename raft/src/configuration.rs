@@ -237,6 +237,19 @@ mod tests {
         proptest::collection::btree_set((1u64..=7).prop_map(node), 0..=5)
     }
 
+    #[test]
+    fn repaired_configuration_is_ignored_if_known_or_forgotten() {
+        let mut history = ConfigurationHistory::new();
+        history.append(LogIndex(3), Configuration::sole(node(1)));
+        history.append(LogIndex(6), Configuration::sole(node(2)));
+        history.forget_before(LogIndex(3));
+        let retained = history.retained.clone();
+        for index in [2, 3, 6] {
+            history.insert_repaired(LogIndex(index), Configuration::sole(node(3)));
+            assert_eq!(history.retained, retained, "index {index}");
+        }
+    }
+
     proptest! {
         /// During a change, neither the old voters nor the new voters can form a quorum that is disjoint from a joint
         /// quorum (§4.3).

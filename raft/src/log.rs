@@ -252,6 +252,14 @@ mod tests {
         log
     }
 
+    #[test]
+    fn term_correction_with_run_after_its_range_is_ignored() {
+        let mut log = compacted_log(&[1, 1, 1, 3]);
+        let before = log.runs().to_vec();
+        log.correct_terms(&[Run { first: LogIndex(9), term: Term(2) }], LogIndex(8));
+        assert_eq!(log.runs(), before);
+    }
+
     proptest! {
         /// A term correction is applied if it yields a valid log, and ignored otherwise.
         #[test]

@@ -46,6 +46,20 @@ fn voter_with_lost_log_tail_does_not_elect_stale_candidate() {
     }
 }
 
+/// A node that deletes its log keeps its term and its vote. It also keeps the end of its log, or its vote floor if it
+/// had lost entries.
+#[test]
+fn voting_state_includes_lost_entries() {
+    let (mut c, leader, _, victim, first) = commit_on_two_of_three(1);
+    let (hard_state, last) = (c.machines[&victim].disk.hard_state, c.raft(victim).last());
+    assert_eq!(c.raft(victim).voting_state(), (hard_state, last));
+    c.lose_tail(victim, first.0);
+    c.crash(leader);
+    c.restart(victim);
+    assert!(c.raft(victim).last().index < last.index);
+    assert_eq!(c.raft(victim).voting_state(), (hard_state, last));
+}
+
 /// NATS#7587: a voter that lost entries keeps a vote floor, the log position that a candidate must have reached to get
 /// its vote. The floor must be stored on disk. Catching up by one entry and restarting again must not clear it.
 #[test]

@@ -75,6 +75,23 @@ fn pre_candidate_that_gave_way_campaigns_after_its_timeout() {
     assert_eq!(c.elect(), node(2));
 }
 
+/// A node cannot request votes until its log is durable, so it does not start an election before then.
+#[test]
+fn node_with_unsynced_entries_does_not_campaign() {
+    let mut c = Cluster::of(3);
+    let leader = c.elect();
+    c.settle();
+    let follower = c.others(leader)[0];
+    c.set_disk_stalled(follower, true);
+    c.propose(leader);
+    c.until("the follower has received the entry", |c| c.raft(follower).last() == c.raft(leader).last());
+    c.isolate(follower);
+    c.time_out(follower);
+    assert_eq!((c.raft(follower).role(), c.raft(follower).leader()), (Role::Follower, None));
+    c.set_disk_stalled(follower, false);
+    c.until("the follower campaigns", |c| c.raft(follower).role() == Role::PreCandidate);
+}
+
 /// Scenarios E4, E5: the log with the later last term wins an election, and the longer log breaks a tie (§3.6.1).
 #[test]
 fn candidate_with_outdated_log_is_rejected() {

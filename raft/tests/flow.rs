@@ -58,6 +58,22 @@ fn append_lost_after_link_stall_is_resent_promptly() {
     assert!(c.now - lost_at < 2_000 * MS, "it took {} us", c.now - lost_at);
 }
 
+/// A member that joins during a leader's term gets an adaptive window, like those that the leader started with.
+#[test]
+fn new_member_gets_adaptive_send_window() {
+    let mut c = Cluster::of(3);
+    for machine in c.machines.values_mut() {
+        machine.raft.as_mut().expect("running").enable_adaptive_windows();
+    }
+    let leader = c.elect();
+    c.settle();
+    let learner = c.add(4);
+    assert_eq!(c.raft(leader).send_limits(learner).window_bytes, u64::MAX);
+    let added = c.change(leader, &[1, 2, 3], &[4]);
+    c.until("the learner is added", |c| c.is_committed(added));
+    assert!(c.raft(leader).send_limits(learner).window_bytes < u64::from(c.options.window_bytes));
+}
+
 /// The send window is measured in bytes, and small appends never fill it. The number of in-flight appends is therefore
 /// limited too. The application may limit how many disk reads of old entries it performs. Without a limit on appends,
 /// such an application would drop some appends and cause gaps.

@@ -229,7 +229,7 @@ fn each_saved_state_inconsistency_has_specific_error() {
     assert_eq!(restore(empty(HardState { term: Term(1), vote: Some(node(2)) })).halted(), None);
     let vote_in_term_zero = restore(empty(HardState { term: Term::ZERO, vote: Some(node(2)) }));
     assert_eq!(vote_in_term_zero.halted(), Some(&Halt::BadSaved("a vote is stored for term zero")));
-    let corrupt: [Corruption<Saved>; 19] = [
+    let corrupt: [Corruption<Saved>; 20] = [
         ("the log ends before it starts", |s| s.last = LogIndex(9)),
         ("the start of the log has no term", |s| s.start.term = Term::ZERO),
         ("the start of the log has no term", |s| s.start.index = LogIndex::ZERO),
@@ -246,6 +246,7 @@ fn each_saved_state_inconsistency_has_specific_error() {
         ("the position of the lost entries has a later term than the hard state", |s| {
             s.suspect = Some(Position { index: LogIndex(20), term: Term(6) });
         }),
+        ("the position of the lost entries has a later term than the hard state", |s| s.suspect = Some(Position::ZERO)),
         ("the commit index lies beyond the log", |s| s.committed = LogIndex(15)),
         ("a configuration is illegal or lies outside the log", |s| s.configurations[1].0 = LogIndex(15)),
         ("a configuration is illegal or lies outside the log", |s| s.configurations[0].0 = LogIndex::ZERO),
