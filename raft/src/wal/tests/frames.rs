@@ -98,6 +98,9 @@ fn buffered_reader_returns_file_contents_with_minimal_disk_reads() {
     let dropped = cold.evicted_end();
     Window::new(file.clone(), 9_990, 1_000).evicted(dropped).get(0, 8).unwrap();
     assert_eq!(file.evictions.lock().unwrap().len(), 1, "nor does a scrub that goes on there drop it again");
+    // An eviction of zero bytes would cover the rest of the file.
+    Window::new(file.clone(), 9_990, 1_000).evicted(1_000).get(0, 8).unwrap();
+    assert_eq!(file.evictions.lock().unwrap().len(), 1, "the read ends where the earlier eviction ends");
 }
 
 /// By default, a `Window` returns a read error to the caller. In lenient mode, it instead treats the bytes of the
@@ -108,7 +111,7 @@ fn buffered_reader_returns_io_error_by_default_but_marks_pages_damaged_when_leni
     let file = Arc::new(FaultyFile { bytes: bytes.clone(), bad: 20_000..20_512, ..FaultyFile::default() });
     let end = 50_000;
     assert!(Window::new(file.clone(), 40_000, 30_000).get(0, 100).is_err());
-    let mut window = Window::new(file, end, 60_000).lenient();
+    let mut window = Window::new(file.clone(), end, 60_000).lenient();
     let got = window.get(0, 50_000).unwrap();
     let mut expected = bytes;
     expected[16_384..20_480].fill(0xff);
@@ -119,6 +122,8 @@ fn buffered_reader_returns_io_error_by_default_but_marks_pages_damaged_when_leni
     for (at, is_unreadable) in [(16_374, false), (16_375, true), (24_575, true), (24_576, false)] {
         assert_eq!(window.unreadable(at, 10).is_some(), is_unreadable, "10 bytes at {at}");
     }
+    let unaligned = Window::new(file, end, 60_000).lenient().get(1_000, 49_000).unwrap();
+    assert_eq!(unaligned, &expected[1_000..], "a read that starts inside a page loses the same pages");
 }
 
 const UID: u64 = 5;

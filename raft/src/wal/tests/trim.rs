@@ -89,6 +89,46 @@ fn read_racing_with_segment_deletion_returns_trimmed_error() {
     assert_eq!(log.reader.damaged(), []);
 }
 
+#[test]
+fn missing_oldest_segment_is_damage_and_not_a_trim() {
+    let disk = SimDisk::new(1);
+    let (log, _) = write_test_log(&disk);
+    drop(log);
+    let log = open(disk.attach(), Options { verify_at_open_bytes: 0, ..small_options(2) }).unwrap();
+    let route = log.reader.shared.view().route(1).unwrap();
+    assert!(disk.vanish(&route.segment.name));
+    let result = log.reader.walk(&route, 0, |_| true);
+    assert!(matches!(result, Err(Error::Corrupt { .. })), "{result:?}");
+    assert_eq!(log.reader.damaged().len(), 1);
+}
+
+/// The log starts at every position in a segment, including its first entry.
+#[test]
+fn restart_deletes_the_same_segments_as_the_interrupted_trim() {
+    let disk = SimDisk::new(1);
+    let (log, entries) = write_test_log(&disk);
+    drop(log);
+    for last_trimmed in 90..110 {
+        let completed = disk.fork();
+        let mut log = open(completed.attach(), small_options(2)).unwrap();
+        let mut outdated = log.writer.begin(start_of(&entries[last_trimmed])).unwrap();
+        let interrupted = completed.fork();
+        while outdated.remove_next().unwrap() {}
+        drop(log);
+        let [completed, interrupted] = [completed, interrupted].map(|disk| {
+            let log = open(disk.attach(), small_options(3)).unwrap();
+            assert_eq!(read_all(&log.reader), entries[last_trimmed + 1..]);
+            let oldest = disk.names().into_iter().filter(|name| name.ends_with(".wal")).min();
+            assert_eq!(
+                oldest,
+                Some(log.reader.shared.view().route(last_trimmed as u64 + 2).unwrap().segment.name.clone())
+            );
+            disk.names()
+        });
+        assert_eq!(interrupted, completed, "trimmed up to {last_trimmed}");
+    }
+}
+
 /// Trimming may delete every segment except the newest, which the metadata refers to.
 #[test]
 fn log_can_be_trimmed_to_empty_and_appended_to() {

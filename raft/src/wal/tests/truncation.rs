@@ -123,3 +123,16 @@ fn truncation_removes_damaged_ranges_in_dropped_suffix() {
         assert_eq!((read_all(&log.reader), log.recovered.damaged), (expected, vec![]), "{from} {lost:?}");
     }
 }
+
+/// Only a trim may delete a segment: versions without trimming would take the missing file for damage.
+#[test]
+fn restart_keeps_superseded_segment_of_untrimmed_log() {
+    let (disk, mut log, entries) = log_with_six_entries();
+    let first_segment = segments(&disk).remove(0);
+    let batch = truncating_batch(&entries, 1);
+    log.writer.write(&batch).unwrap();
+    log.writer.sync().unwrap();
+    drop(log);
+    assert_eq!(read_all(&open(disk.attach(), small_options(2)).unwrap().reader), batch.append);
+    assert!(segments(&disk).contains(&first_segment));
+}
