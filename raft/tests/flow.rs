@@ -4,6 +4,14 @@ use quorate_raft::*;
 
 use crate::cluster::*;
 
+fn cluster_with_adaptive_windows() -> Cluster {
+    let mut c = Cluster::of(3);
+    for machine in c.machines.values_mut() {
+        machine.raft.as_mut().expect("running").enable_adaptive_windows();
+    }
+    c
+}
+
 /// Scenario R8: if all appends in the send window are lost, a heartbeat detects the gap and replication resumes.
 #[test]
 fn heartbeat_detects_loss_of_entire_send_window() {
@@ -30,10 +38,7 @@ fn heartbeat_detects_loss_of_entire_send_window() {
 /// it decides how long to wait for the next appends.
 #[test]
 fn append_lost_after_link_stall_is_resent_promptly() {
-    let mut c = Cluster::of(3);
-    for machine in c.machines.values_mut() {
-        machine.raft.as_mut().expect("running").enable_adaptive_windows();
-    }
+    let mut c = cluster_with_adaptive_windows();
     let leader = c.elect();
     c.settle();
     let follower = c.others(leader)[0];
@@ -61,10 +66,7 @@ fn append_lost_after_link_stall_is_resent_promptly() {
 /// A member that joins during a leader's term gets an adaptive window, like those that the leader started with.
 #[test]
 fn new_member_gets_adaptive_send_window() {
-    let mut c = Cluster::of(3);
-    for machine in c.machines.values_mut() {
-        machine.raft.as_mut().expect("running").enable_adaptive_windows();
-    }
+    let mut c = cluster_with_adaptive_windows();
     let leader = c.elect();
     c.settle();
     let learner = c.add(4);

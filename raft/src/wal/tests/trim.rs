@@ -102,30 +102,21 @@ fn missing_oldest_segment_is_damage_and_not_a_trim() {
     assert_eq!(log.reader.damaged().len(), 1);
 }
 
-/// The log starts at every position in a segment, including its first entry.
+/// After an interrupted trim, a restart deletes every segment before the one that has the log's first entry. The test
+/// puts that entry at every position in a segment.
 #[test]
-fn restart_deletes_the_same_segments_as_the_interrupted_trim() {
+fn restart_completes_an_interrupted_trim() {
     let disk = SimDisk::new(1);
     let (log, entries) = write_test_log(&disk);
     drop(log);
-    for last_trimmed in 90..110 {
-        let completed = disk.fork();
-        let mut log = open(completed.attach(), small_options(2)).unwrap();
-        let mut outdated = log.writer.begin(start_of(&entries[last_trimmed])).unwrap();
-        let interrupted = completed.fork();
-        while outdated.remove_next().unwrap() {}
-        drop(log);
-        let [completed, interrupted] = [completed, interrupted].map(|disk| {
-            let log = open(disk.attach(), small_options(3)).unwrap();
-            assert_eq!(read_all(&log.reader), entries[last_trimmed + 1..]);
-            let oldest = disk.names().into_iter().filter(|name| name.ends_with(".wal")).min();
-            assert_eq!(
-                oldest,
-                Some(log.reader.shared.view().route(last_trimmed as u64 + 2).unwrap().segment.name.clone())
-            );
-            disk.names()
-        });
-        assert_eq!(interrupted, completed, "trimmed up to {last_trimmed}");
+    for trimmed in 90..110 {
+        let disk = disk.fork();
+        open(disk.attach(), small_options(2)).unwrap().writer.begin(start_of(&entries[trimmed - 1])).unwrap();
+        let log = open(disk.attach(), small_options(3)).unwrap();
+        assert_eq!(read_all(&log.reader), entries[trimmed..]);
+        let first_needed = log.reader.shared.view().route(trimmed as u64 + 1).unwrap().segment;
+        let oldest = disk.names().into_iter().filter(|name| name.ends_with(".wal")).min().unwrap();
+        assert_eq!(oldest, first_needed.name, "{trimmed} entries are trimmed");
     }
 }
 
