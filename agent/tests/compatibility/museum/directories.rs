@@ -1,7 +1,9 @@
 //! Checks that the current build opens the data directories of released versions without loss and can append to them.
 
+mod level10;
 mod level4;
 mod level9;
+pub(crate) mod nested;
 pub(crate) mod sum;
 
 use crate::harness::cluster::{Cluster, wait_until};
@@ -180,7 +182,7 @@ fn data_dir_recovered_by_released_version_still_works() {
 /// `log dump` and `verify` give the same results as the released version: every entry's kind, time and chain hash.
 #[test]
 fn log_dump_and_verify_match_released_version() {
-    for set in ["operated", "together", "damaged", "recovered", "trimmed", "indexed", "own"] {
+    for set in ["operated", "together", "damaged", "recovered", "trimmed", "indexed", "own", "kafka"] {
         let fixture = DataDirFixture::named(set);
         let cluster = fixture.unpacked();
         for name in &fixture.agents {

@@ -1,14 +1,13 @@
-//! Checks that the HTTP API and the metrics still have everything that the release at commit `9d7fa16c` had.
+//! Checks that the HTTP API, the metrics and the Kafka port still have everything that the releases had.
 
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
-use crate::museum::commands::{fixture_path, release_being_recorded};
+use crate::museum::commands::{RELEASES, fixture_path, release_being_recorded};
+use crate::museum::kafka::{KAFKA, served_versions};
 use crate::museum::programs::{Program, current_build, released};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;
-
-const RELEASE: &str = "9d7fa16c";
 
 /// Returns the URL that the agent has logged in a line with `words`.
 pub(crate) fn url(cluster: &Cluster, name: &str, words: &str) -> String {
@@ -17,22 +16,26 @@ pub(crate) fn url(cluster: &Cluster, name: &str, words: &str) -> String {
     format!("http://127.0.0.1:{port}")
 }
 
-/// Asserts that `surface` returns all lines of the fixture `file`, or records that fixture.
+/// Asserts that `surface` returns all lines of the fixture `file` of each of `releases`, or records that fixture.
 #[track_caller]
-fn assert_nothing_removed(file: &str, surface: fn(&mut Cluster, &Program) -> BTreeSet<String>) {
-    let (mut cluster, path) = (Cluster::new(), fixture_path(RELEASE, file));
+fn assert_nothing_removed(releases: &[&str], file: &str, surface: fn(&mut Cluster, &Program) -> BTreeSet<String>) {
+    let mut cluster = Cluster::new();
     match release_being_recorded() {
-        Some(release) if release == RELEASE => {
+        Some(release) if releases.contains(&&*release) => {
             let program = released(&cluster).unwrap();
             let text: String = surface(&mut cluster, &program).into_iter().map(|line| line + "\n").collect();
-            fs::write(path, text).unwrap();
+            fs::write(fixture_path(&release, file), text).unwrap();
         }
         Some(_) => {}
         None => {
-            let (program, released) = (current_build(&cluster), fs::read_to_string(path).unwrap());
+            let program = current_build(&cluster);
             let current = surface(&mut cluster, &program);
-            assert_eq!(released.lines().filter(|line| !current.contains(*line)).collect::<Vec<_>>(), [""; 0]);
-            assert!(released.lines().count() > 50, "{released}");
+            for release in releases {
+                let released = fs::read_to_string(fixture_path(release, file)).unwrap();
+                let removed: Vec<_> = released.lines().filter(|line| !current.contains(*line)).collect();
+                assert_eq!(removed, [""; 0], "since {release}");
+                assert!(released.lines().count() > 50, "{released}");
+            }
         }
     }
 }
@@ -58,7 +61,7 @@ fn routes(_: &mut Cluster, program: &Program) -> BTreeSet<String> {
         variants.for_each(|path| collect_fields(name, &schemas[path.rsplit('/').next().unwrap()], &mut all));
     }
     // A correction: the revision of an empty log is null.
-    if all.contains(r#"KeyPageObject.revision ["integer","null"]"#) {
+    if release_being_recorded().is_none() && all.contains(r#"KeyPageObject.revision ["integer","null"]"#) {
         all.insert(r#"KeyPageObject.revision "integer""#.into());
     }
     all
@@ -76,18 +79,30 @@ fn collect_fields(at: &str, schema: &Value, all: &mut BTreeSet<String>) {
     }
 }
 
-/// Returns the type and the label names of each metric of a leader that has a peer, keys, a service and a topic.
+/// Returns the type and the label names of each metric of a leader that has a peer, keys, a consumer, a service and a
+/// topic.
 fn metrics(cluster: &mut Cluster, program: &Program) -> BTreeSet<String> {
     program.start(cluster, "n1", "127.0.0.1:0", &["--bootstrap", "--http", "127.0.0.1:0"]).unwrap();
     program.start(cluster, "n2", "127.0.0.1:0", &["--join", &cluster.addr("n1").to_string()]).unwrap();
     cluster.wait_group(1, 1);
-    for command in ["kv put a b", "service add web :9001 --ttl 1h", "topic create t --shards 1", "append x --topic t"] {
+    for command in [
+        "kv put a b",
+        "append x",
+        "consume reader -o start -n 1",
+        "append y",
+        "service add web :9001 --ttl 1h",
+        "topic create t --shards 1",
+        "append x --topic t",
+    ] {
         program.run(cluster, "n1", &command.split(' ').chain(["--timeout", "60s"]).collect::<Vec<_>>()).ok();
     }
     let url = url(cluster, "n1", "metrics") + "/metrics";
+    let mut late = vec!["shard_bytes{", "kv_keys ", "services{", "peer_rtt_seconds{", "peer_lag_entries{"];
+    if release_being_recorded().is_none_or(|release| release != "9d7fa16c") {
+        late.extend(["consumer_lag_records{", "notices{"]);
+    }
     let text = wait_until("the periodic metrics are reported", || {
         let text = ureq::get(&url).call().unwrap().body_mut().read_to_string().unwrap();
-        let late = ["shard_bytes{", "kv_keys ", "services{", "peer_rtt_seconds{", "peer_lag_entries{"];
         late.iter().all(|name| text.contains(&format!("\nquorate_{name}"))).then_some(text)
     });
     let mut all = BTreeSet::new();
@@ -98,17 +113,26 @@ fn metrics(cluster: &mut Cluster, program: &Program) -> BTreeSet<String> {
             all.extend(labels.map(|(label, _)| format!("{name}{{{label}}}")));
         }
     }
-    // Only the leader of the shard reports the first, and only an agent with a problem the second.
-    all.retain(|line| !line.starts_with("quorate_shard_tolerates") && !line.starts_with("quorate_problems"));
+    // Only the leader of the shard reports the first, and only an agent with a problem the others.
+    let transient = ["quorate_shard_tolerates", "quorate_problems", "quorate_shard_unavailable", "quorate_shard_move_"];
+    all.retain(|line| !transient.iter().any(|name| line.starts_with(name)));
     all
 }
 
 #[test]
 fn no_released_http_route_parameter_or_field_was_removed() {
-    assert_nothing_removed("routes.txt", routes);
+    assert_nothing_removed(&RELEASES[2..], "routes.txt", routes);
 }
 
 #[test]
 fn no_released_metric_or_label_was_removed() {
-    assert_nothing_removed("metrics.txt", metrics);
+    assert_nothing_removed(&RELEASES[2..], "metrics.txt", metrics);
+}
+
+#[test]
+fn no_released_version_of_a_kafka_request_was_removed() {
+    assert_nothing_removed(&RELEASES[3..], "kafka.txt", |cluster, program| {
+        program.start(cluster, "n1", "127.0.0.1:0", &[&KAFKA[..], &["--bootstrap"]].concat()).unwrap();
+        served_versions(cluster, "n1")
+    });
 }

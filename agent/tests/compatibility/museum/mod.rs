@@ -9,6 +9,7 @@ mod directories;
 mod frames;
 mod frozen;
 mod http;
+mod kafka;
 mod programs;
 mod settings;
 mod shape;

@@ -1,5 +1,5 @@
-//! Checks that programs written against the released Rust API still compile and work. `b22d19c/` and `9d7fa16c/`
-//! cover what the releases at those commits added; the other files cover the first release, commit `752f031`.
+//! Checks that programs written against the released Rust API still compile and work. `b22d19c/`, `9d7fa16c/` and
+//! `39347720.rs` cover what the releases at those commits added; the other files cover the first release, commit `752f031`.
 //!
 //! The per-crate files pin the shape of the API. Each struct is destructured and rebuilt with its released fields, each
 //! enum is matched without a wildcard, and each function is assigned to its released type. `programs.rs` runs typical
@@ -82,9 +82,24 @@ macro_rules! later {
     }};
 }
 
+/// Asserts at compile time that each async function accepts these arguments, and returns a `Send` future with this
+/// output type.
+macro_rules! futures {
+    ($($function:path: fn($($argument:ty),*) -> $output:ty;)*) => {
+        $(const _: fn() = || {
+            fn any<T>() -> T {
+                unreachable!("the closure is never called")
+            }
+            later! { $function($(any::<$argument>()),*) => $output; }
+        };)*
+    };
+}
+
 mod b22d19c;
 mod certs;
 mod later;
+#[path = "39347720.rs"]
+mod level10;
 #[path = "9d7fa16c/mod.rs"]
 mod level9;
 mod library;

@@ -3,6 +3,7 @@
 //! The script `make-commands` writes a release's fixtures by running these tests with that release's binary.
 
 mod flags;
+mod level10;
 mod level4;
 mod level9;
 
@@ -17,7 +18,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The commits of the releases, oldest first. Each has a fixture directory here.
-const RELEASES: [&str; 3] = ["752f031", "b22d19c", "9d7fa16c"];
+pub(crate) const RELEASES: [&str; 4] = ["752f031", "b22d19c", "9d7fa16c", "39347720"];
 
 /// A command with its exit code and output.
 struct CommandResult {
@@ -306,11 +307,17 @@ fn feature_level_9_commands_say_all_released_json_keys() {
     assert_compatible(&RELEASES[2..], "level9.ndjson", level9::commands);
 }
 
+/// Compares the output of `unlock`, and of the flags for leases, spread reads and resumed views.
+#[test]
+fn feature_level_10_commands_say_all_released_json_keys() {
+    assert_compatible(&RELEASES[3..], "level10.ndjson", level10::commands);
+}
+
 /// Every released command has a recorded output fixture.
 #[test]
 fn every_released_command_has_output_fixture() {
     let latest = RELEASES[RELEASES.len() - 1];
-    let files = ["said.ndjson", "long.ndjson", "level4.ndjson", "level9.ndjson"];
+    let files = ["said.ndjson", "long.ndjson", "level4.ndjson", "level9.ndjson", "level10.ndjson"];
     let typed: Vec<CommandResult> = files.into_iter().flat_map(|file| recorded_results(latest, file)).collect();
     let flags = fs::read_to_string(fixture_path(latest, "flags.txt")).unwrap();
     let commands: Vec<&str> = flags.lines().filter_map(|line| line.strip_prefix("quorate ")).collect();

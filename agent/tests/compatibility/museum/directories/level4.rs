@@ -31,7 +31,7 @@ fn file(fixture: &DataDirFixture, name: &str) -> String {
 /// Asserts that the command prints the same as in the release, except for the age of a consumer's oldest record.
 #[track_caller]
 pub(super) fn assert_same_output(cluster: &Cluster, fixture: &DataDirFixture, command: &[&str]) {
-    let released = fixture.json(&format!("{}.json", command.join("-")));
+    let released = fixture.json(&format!("{}.json", command.join("-").replace(':', "-")));
     let mut differences = missing(&released, &run(cluster, command, b"").json());
     differences.retain(|difference| !difference.contains(".age_s was"));
     assert_eq!(differences, [""; 0], "{command:?}");

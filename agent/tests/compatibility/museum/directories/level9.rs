@@ -1,5 +1,5 @@
 //! Checks the data directories and the backup that the release at commit `9d7fa16c` wrote at feature level 9.
-//! `9d7fa16c.sh` shows how they were created.
+//! `own.sh` shows how they were created.
 
 use super::DataDirFixture;
 use super::level4::{assert_same_output, records, run};
@@ -64,9 +64,10 @@ fn assert_state_continues(cluster: &Cluster, fixture: &DataDirFixture) {
         assert_eq!(machine.submit(&8).await.unwrap().output, 15);
     });
 
-    wait_until("the topic is ready", || {
-        let state = run(cluster, &["topic", "list"], b"").json()["topics"][0]["state"].clone();
-        (state == "ready" || state == "degraded").then_some(())
+    wait_until("the topics are ready", || {
+        let list = run(cluster, &["topic", "list"], b"").json();
+        let is_ready = |topic: &Value| topic["state"] == "ready" || topic["state"] == "degraded";
+        list["topics"].as_array().filter(|topics| !topics.is_empty() && topics.iter().all(is_ready)).map(drop)
     });
     assert_same_records(fixture, "topic.ndjson", records(cluster, &["--topic", "orders"]));
     let repeated = run(cluster, &["append", "x", "--topic", "orders", "--key", "k1", "--id", "late"], b"").json();
@@ -81,11 +82,10 @@ fn assert_state_continues(cluster: &Cluster, fixture: &DataDirFixture) {
     tail("gone", "shop/orders").one_error(4);
 }
 
-#[test]
-fn released_data_dirs_keep_keys_locks_machines_topics_views_and_access() {
-    let fixture = DataDirFixture::named("own");
-    let mut cluster = unpacked(&fixture);
-    start(&mut cluster, "a", &["--api", "127.0.0.1:0"]);
+/// Starts the three agents, of which `a` gets `args`, and waits until the log has the newest feature level.
+pub(super) fn started(fixture: &DataDirFixture, args: &[&str]) -> Cluster {
+    let mut cluster = unpacked(fixture);
+    start(&mut cluster, "a", &[&["--api", "127.0.0.1:0"], args].concat());
     let seed = cluster.addr("a").to_string();
     for name in ["b", "c"] {
         start(&mut cluster, name, &["--join", &seed]);
@@ -94,39 +94,60 @@ fn released_data_dirs_keep_keys_locks_machines_topics_views_and_access() {
     wait_until("the feature level is raised", || {
         (run(&cluster, &["autopilot", "state"], b"").json()["feature_level"] == FEATURE_LEVEL).then_some(())
     });
+    cluster
+}
+
+/// Restores the backup, and starts it with `args` as the agent `a` of the harness.
+pub(super) fn restored(fixture: &DataDirFixture, args: &[&str]) -> Cluster {
+    let mut cluster = unpacked(fixture);
+    fs::rename(cluster.data("a"), cluster.data("lost")).unwrap();
+    let [backup, data, lost] = ["backup", "a", "lost"].map(|name| path(&cluster, name));
+    cluster.run(&["restore", &backup, "--data", &data, "--name", "restored", "--access-from", &lost]).ok();
+    start(&mut cluster, "a", args);
+    cluster
+}
+
+/// Asserts that a cluster from [`started`] has everything that `own.sh` stores.
+pub(super) fn assert_cluster_continues(cluster: &Cluster, fixture: &DataDirFixture) {
     for command in [&["locks"][..], &["kv", "limit"], &["ca", "show"]] {
-        assert_same_output(&cluster, &fixture, command);
+        assert_same_output(cluster, fixture, command);
     }
     // The join tokens expired an hour after the fixture was made.
-    let mut lists = [fixture.json("access-list.json"), run(&cluster, &["access", "list"], b"").json()];
+    let mut lists = [fixture.json("access-list.json"), run(cluster, &["access", "list"], b"").json()];
     for list in &mut lists {
         list["credentials"].as_array_mut().unwrap().retain(|credential| credential["kind"] != "join_token");
     }
     assert_eq!(missing(&lists[0], &lists[1]), [""; 0]);
-    assert_same_records(&fixture, "expected.ndjson", records(&cluster, &[]));
+    assert_same_records(fixture, "expected.ndjson", records(cluster, &[]));
     let token = fs::read_to_string(cluster.data("api-token")).unwrap();
-    let url = format!("{}/v1/kv?key=app/colour", crate::museum::http::url(&cluster, "a", "API"));
+    let url = format!("{}/v1/kv?key=app/colour", crate::museum::http::url(cluster, "a", "API"));
     let response = ureq::get(url).header("authorization", format!("Bearer {}", token.trim())).call();
     assert_eq!(response.unwrap().body_mut().read_to_string().unwrap(), "blue");
-    assert_state_continues(&cluster, &fixture);
+    assert_state_continues(cluster, fixture);
 
-    run(&cluster, &["append", "-", "--id", "feed", "--stream", "shop/orders"], b"1\n2\n3\n4\n").ok();
-    let database = path(&cluster, "view.db");
+    run(cluster, &["append", "-", "--id", "feed", "--stream", "shop/orders"], b"1\n2\n3\n4\n").ok();
+    let database = path(cluster, "view.db");
     let view = ["view", "sqlite", "--url", &database, "--name", "orders", "--stream", "shop/orders"];
-    run(&cluster, &[&view[..], &["--until-end"]].concat(), b"").ok();
-    assert_eq!(run(&cluster, &[&view[..], &["--check"]].concat(), b"").json()["tables"][0]["rows"], 4);
+    run(cluster, &[&view[..], &["--until-end"]].concat(), b"").ok();
+    assert_eq!(run(cluster, &[&view[..], &["--check"]].concat(), b"").json()["tables"][0]["rows"], 4);
     // The voters still have the signing key.
-    run(&cluster, &["ca", "rotate", "--yes"], b"").ok();
+    run(cluster, &["ca", "rotate", "--yes"], b"").ok();
+}
+
+/// Asserts that a cluster from [`restored`] has everything of `own.sh` that a backup includes.
+pub(super) fn assert_backup_continues(cluster: &Cluster, fixture: &DataDirFixture) {
+    assert_same_records(fixture, "expected.ndjson", records(cluster, &[]));
+    assert_state_continues(cluster, fixture);
+}
+
+#[test]
+fn released_data_dirs_keep_keys_locks_machines_topics_views_and_access() {
+    let fixture = DataDirFixture::named("own");
+    assert_cluster_continues(&started(&fixture, &[]), &fixture);
 }
 
 #[test]
 fn released_backup_of_all_logs_is_restored() {
     let fixture = DataDirFixture::named("own");
-    let mut cluster = unpacked(&fixture);
-    fs::rename(cluster.data("a"), cluster.data("lost")).unwrap();
-    let [backup, data, lost] = ["backup", "a", "lost"].map(|name| path(&cluster, name));
-    cluster.run(&["restore", &backup, "--data", &data, "--name", "restored", "--access-from", &lost]).ok();
-    start(&mut cluster, "a", &[]);
-    assert_same_records(&fixture, "expected.ndjson", records(&cluster, &[]));
-    assert_state_continues(&cluster, &fixture);
+    assert_backup_continues(&restored(&fixture, &[]), &fixture);
 }

@@ -1,6 +1,6 @@
-//! The state machine in the fixture `own`.
+//! The state machine in the fixtures `own` and `kafka`.
 //!
-//! The tests compile this file against the current library. `9d7fa16c.sh` compiles it against the library of that commit.
+//! The tests compile this file against the current library. `own.sh` compiles it against the library of a release.
 
 use quorate::certs::Identity;
 use quorate::client::{Client, ConnectOptions};

@@ -1,6 +1,7 @@
 //! Checks compatibility with the peer frames, client frames and control entries that released versions encoded.
 
 mod fill;
+mod level10;
 mod level4;
 mod level9;
 mod said;
@@ -18,6 +19,7 @@ use quorate::node::NewsMessage;
 use quorate::wire::peer::{decode_peer, encode_peer};
 use quorate::wire::rpc::{Request, Response};
 use quorate_membership::{Output, State};
+use quorate_protocol::kv::request::KeysResponse;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -28,7 +30,9 @@ const FRAMES_752F031: &str = include_str!("released.txt");
 const FRAMES_B22D19C: &str = include_str!("b22d19c.txt");
 /// The frames of the release at commit `9d7fa16c` that differ from those of both earlier releases, plus its gossip.
 const FRAMES_9D7FA16C: &str = include_str!("9d7fa16c.txt");
-const RELEASES: [&str; 3] = [FRAMES_752F031, FRAMES_B22D19C, FRAMES_9D7FA16C];
+/// The frames of the release at commit `39347720` that differ from those of all earlier releases, plus its gossip.
+const FRAMES_39347720: &str = include_str!("39347720.txt");
+const RELEASES: [&str; 4] = [FRAMES_752F031, FRAMES_B22D19C, FRAMES_9D7FA16C, FRAMES_39347720];
 
 /// Enum variants that need feature level 5 (the cluster-wide format version). Each variant is
 /// sent only to a peer that supports this level, or is written to the log only once the cluster is at this level.
@@ -99,8 +103,10 @@ const LEVEL_9: [&str; 19] = [
     "Rotate",
     "SetShare",
 ];
-/// Enum variants that no release knows. They need feature level 10.
+/// Enum variants that need feature level 10.
 const LEVEL_10: [&str; 3] = ["ConfigureUrgent", "OpenWithLease", "Unreachable"];
+/// Enum variants that no release knows. They need feature level 11.
+const LEVEL_11: [&str; 0] = [];
 
 /// One line of a fixture file: the kind of frame, its bytes, and what the released version decoded from them.
 struct ReleasedFrame {
@@ -131,7 +137,7 @@ const GOSSIP: [&str; 3] = ["datagram", "exchange", "reply"];
 #[test]
 fn released_frames_decode_to_same_values() {
     for ReleasedFrame { kind, bytes, meaning } in released_frames() {
-        let current = level9::meaning(&kind, bytes).unwrap_or_else(|e| panic!("{e}: {kind} {meaning}"));
+        let current = level10::meaning(&kind, bytes).unwrap_or_else(|e| panic!("{e}: {kind} {meaning}"));
         assert_eq!(missing(&meaning, &current), [""; 0], "{kind} {meaning}");
     }
 }
@@ -151,6 +157,7 @@ fn frames_without_field_names_encode_to_same_bytes_as_in_releases() {
             ("response", _) => Response::decode(bytes.clone()).map(|(id, it)| it.encode(id).concat()).unwrap(),
             ("peer", _) => encode_peer(&decode_peer(bytes.clone()).unwrap()).concat(),
             ("news", _) => encode(&decode::<NewsMessage>(&bytes, "news").unwrap()),
+            ("keys-response", _) => encode(&decode::<KeysResponse>(&bytes, "response").unwrap()),
             ("milestone", _) => Milestone::of(&bytes).unwrap().unwrap().encode(&decode(&bytes, "group").unwrap()),
             // The other control entries are checked in another test, against the copies of the released structs in
             // `frozen`.
@@ -161,7 +168,7 @@ fn frames_without_field_names_encode_to_same_bytes_as_in_releases() {
 }
 
 /// A released agent closes the connection when it receives an unknown enum variant. Each new variant must therefore
-/// require a feature level (the cluster-wide format version), and must be in the list of that level, such as [`LEVEL_10`].
+/// require a feature level (the cluster-wide format version), and must be in the list of that level, such as [`LEVEL_11`].
 #[test]
 fn enum_variants_unknown_to_releases_are_listed_with_their_feature_level() {
     fn collect(value: &Value, variants: &mut BTreeSet<String>) {
@@ -179,10 +186,10 @@ fn enum_variants_unknown_to_releases_are_listed_with_their_feature_level() {
     }
     let (mut known, mut current) = (BTreeSet::new(), BTreeSet::new());
     released_frames().for_each(|frame| collect(&frame.meaning["body"], &mut known));
-    for frame in level9::all() {
-        collect(&level9::meaning(frame.kind, frame.bytes).unwrap()["body"], &mut current);
+    for frame in level10::all() {
+        collect(&level10::meaning(frame.kind, frame.bytes).unwrap()["body"], &mut current);
     }
-    assert_eq!(current.difference(&known).map(String::as_str).collect::<BTreeSet<_>>(), BTreeSet::from(LEVEL_10));
+    assert_eq!(current.difference(&known).map(String::as_str).collect::<BTreeSet<_>>(), BTreeSet::from(LEVEL_11));
 }
 
 /// The first release decodes every frame of the current build to the same value. The exceptions are listed here, with
@@ -223,6 +230,7 @@ fn first_release_decodes_frames_of_current_build() {
                     .chain(&LEVEL_8)
                     .chain(&LEVEL_9)
                     .chain(&LEVEL_10)
+                    .chain(&LEVEL_11)
                     .any(|later| why.contains(&format!("unknown variant `{later}`"))) => {}
             Some(Err(why)) => panic!("the released program refuses it ({why}): {} {meaning}", frame.kind),
             None => {

@@ -1,5 +1,6 @@
 //! Checks that configuration files and environment variables written for released versions still work.
 
+mod level10;
 mod level4;
 mod level9;
 
@@ -17,6 +18,7 @@ fn released_sample_configs_parse_to_defaults() {
     assert_eq!(Config::parse(include_str!("config.toml"), "config.toml"), Ok(Config::default()));
     assert_eq!(Config::parse(include_str!("b22d19c/config.toml"), "config.toml"), Ok(Config::default()));
     assert_eq!(Config::parse(include_str!("9d7fa16c/config.toml"), "config.toml"), Ok(Config::default()));
+    assert_eq!(Config::parse(include_str!("39347720/config.toml"), "config.toml"), Ok(Config::default()));
 }
 
 /// Starts an agent with a file that sets every released key to a distinct value.

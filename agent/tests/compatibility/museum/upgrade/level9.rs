@@ -41,7 +41,8 @@ fn keys_locks_topics_and_access_work_throughout_upgrade_from_level_9() {
     let Some(old) = released(&cluster) else { return };
     let (new, names) = (current_build(&cluster), ["n1", "n2", "n3"]);
     old.bootstrap(&mut cluster, &names);
-    if supported_level(&cluster, "n1") < 9 {
+    let released_level = supported_level(&cluster, "n1");
+    if released_level < 9 {
         return println!("not tried: this release does not have these features");
     }
     old.run(&cluster, "n1", &["topic", "create", "t", "--shards", "3", "--timeout", "60s"]).ok();
@@ -49,7 +50,7 @@ fn keys_locks_topics_and_access_work_throughout_upgrade_from_level_9() {
     let [backup, restored] = ["backup", "restored"].map(|name| cluster.path(name).to_str().unwrap().to_owned());
     let with_lease = ["consume", "leased", "-o", "start", "-n", "1", "--lease", "1h", "--timeout", "60s"];
     for (n, name) in names.into_iter().enumerate() {
-        assert_eq!(new.run(&cluster, "n1", &with_lease).code, 10);
+        assert_eq!(new.run(&cluster, "n1", &with_lease).code, if released_level < 10 { 10 } else { 0 });
         replace(&mut cluster, name, &new, &[]);
         let (writer, reader) = if n.is_multiple_of(2) { (&new, &old) } else { (&old, &new) };
         round(&cluster, n + 1, name, writer, reader);
@@ -62,5 +63,7 @@ fn keys_locks_topics_and_access_work_throughout_upgrade_from_level_9() {
     let restored = cluster.run(&["restore", &backup, "--data", &restored, "--format", "json"]).json();
     assert_eq!((restored["keys"].as_u64(), restored["shards"].as_array().map(Vec::len)), (Some(1), Some(3)));
     assert_eq!(restored["level"], FEATURE_LEVEL);
-    println!("figure: keys, locks, topics and access work with both programs throughout an upgrade from level 9");
+    println!(
+        "figure: keys, locks, topics and access work with both programs throughout an upgrade from level {released_level}"
+    );
 }

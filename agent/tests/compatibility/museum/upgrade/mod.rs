@@ -3,6 +3,7 @@
 
 mod features;
 mod keys;
+mod level10;
 mod level9;
 mod load;
 mod machines;
@@ -46,6 +47,13 @@ fn drain_and_replace(cluster: &mut Cluster, name: &str, cli: &Program, program: 
 fn supported_level(cluster: &Cluster, name: &str) -> u64 {
     let status = current_build(cluster).run(cluster, name, &["status", "--format", "json", "--timeout", "30s"]).json();
     status["feature_level_supported"].as_u64().unwrap()
+}
+
+/// Returns the highest feature level that the released binary supports, for tests that do not start with one of its agents.
+fn released_level() -> u64 {
+    let mut cluster = Cluster::new();
+    released(&cluster).unwrap().start(&mut cluster, "n1", "127.0.0.1:0", &["--bootstrap"]).unwrap();
+    supported_level(&cluster, "n1")
 }
 
 /// Returns the log's feature level, which is the cluster-wide format version.
@@ -216,7 +224,9 @@ fn trim_that_stops_at_a_pin_exits_with_5_in_both_command_lines() {
     if old.run(&cluster, "n1", &["log", "trim", "--help"]).code != 0 {
         return println!("not tried: this release cannot trim");
     }
-    for (pin, program, outcome) in [(1, old, "not_applied"), (2, current_build(&cluster), "unknown")] {
+    // Version 0.1.2 corrected the outcome of a partial trim.
+    let released_outcome = if released_level() < 10 { "not_applied" } else { "unknown" };
+    for (pin, program, outcome) in [(1, old, released_outcome), (2, current_build(&cluster), "unknown")] {
         cluster.block_on(client.pin("p", pin)).unwrap();
         assert_eq!(program.run(&cluster, "n1", &trim).json_error(5)["outcome"], outcome);
         cluster.wait_status("n1", "the trim", |status| status.first == pin);
@@ -282,7 +292,7 @@ fn trim_is_refused_until_all_agents_are_upgraded() {
 
 /// The cluster is upgraded from feature level 4 (the cluster-wide format version) or higher. Before, during and after the
 /// upgrade, both the released and the current command line use idempotency keys, producers, consumers, trims and
-/// backups. Afterwards the released binary refuses to run an agent on the upgraded log.
+/// backups. Afterwards the released binary refuses to run an agent on the upgraded log, unless it supports its level.
 #[test]
 fn producers_consumers_and_trims_survive_upgrade_from_level_4() {
     let mut cluster = Cluster::new();
@@ -300,6 +310,11 @@ fn producers_consumers_and_trims_survive_upgrade_from_level_4() {
     replace(&mut cluster, "n2", &new, &[]);
     script.round(&cluster, "n2", &new, &old);
     replace(&mut cluster, "n1", &new, &[]);
+    // The autopilot transfers leadership only to a newer version, and a tree has the version of its last release at first.
+    let version = |name| cluster.wait_status(name, "its version", |_| true).version;
+    if version("n1") == version("n3") {
+        wait_until("n2 takes over", || (new.run(&cluster, "n2", &["transfer", "n2"]).code == 0).then_some(()));
+    }
     wait_until("a new agent leads", || (cluster.leader() != "n3").then_some(()));
     script.round(&cluster, "n3", &old, &new);
     script.round(&cluster, "n1", &new, &old);
@@ -316,7 +331,11 @@ fn producers_consumers_and_trims_survive_upgrade_from_level_4() {
     cluster.stop("n3");
     let before = cluster.log("n3").len();
     let result = restart(&mut cluster, "n3", &old);
-    if result.is_ok() {
+    if released_level == u64::from(FEATURE_LEVEL) {
+        result.unwrap();
+        script.round(&cluster, "n3", &old, &new);
+        cluster.stop("n3");
+    } else if result.is_ok() {
         wait_until("it names the cause", || cluster.log("n3")[before..].contains("upgrade").then_some(()));
         cluster.kill("n3");
     }
@@ -361,11 +380,11 @@ fn cluster_with_capped_feature_level_can_be_downgraded() {
     println!("figure: a cluster that was held at feature level {pinned_level} goes back to the released program");
 }
 
-/// Starts a released binary on a data directory whose feature level (the cluster-wide format version) is higher than
-/// the binary supports. The binary must either exit without changes, or run without serving and report the cause. In
-/// both cases the current build can still use the directory.
+/// Starts a released binary on a data directory of the current build. If it supports the directory's feature level, it
+/// must serve the log. Otherwise it must either exit without changes, or run without serving and report the cause. In
+/// all cases the current build can still use the directory.
 #[test]
-fn released_binary_refuses_newer_data_dir_without_damaging_it() {
+fn released_binary_serves_or_refuses_newer_data_dir_without_damaging_it() {
     let mut cluster = Cluster::new();
     let Some(old) = released(&cluster) else { return };
     let new = current_build(&cluster);
@@ -376,6 +395,14 @@ fn released_binary_refuses_newer_data_dir_without_damaging_it() {
     cluster.stop("n2");
     let before = files(&cluster.data("n2"));
     match restart(&mut cluster, "n2", &old) {
+        result if released_level() == u64::from(FEATURE_LEVEL) => {
+            result.unwrap();
+            old.run(&cluster, "n2", &["append", "by the old one", "--timeout", "60s"]).ok();
+            let output = old.run(&cluster, "n2", &["tail", "--read", "linear", "--timeout", "60s"]);
+            assert!(output.ok().contains("by the new one") && output.out.contains("by the old one"), "{}", output.out);
+            cluster.stop("n2");
+            println!("figure: the released program has the same feature level, and serves a directory of this one");
+        }
         Ok(()) => {
             cluster.wait_status("n2", "that it is too old", |status| {
                 status.problems.iter().any(|problem| problem.contains("this program supports only"))

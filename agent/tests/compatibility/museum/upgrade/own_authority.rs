@@ -1,7 +1,7 @@
 //! A rolling upgrade of a cluster with its own authority, whose agents renew their certificates every ten seconds.
 
-use super::level;
 use super::load::{AgentAddrs, Load};
+use super::{level, supported_level};
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::output::CommandOutput;
 use crate::harness::own::OwnCluster;
@@ -58,7 +58,9 @@ fn cluster_with_an_own_authority_is_upgraded_during_renewals() {
         let path = cluster.data(name).join("api.pem");
         Some(ApiCertificate::from_pem(&path, &fs::read(&path).ok()?).unwrap().has_dns_name())
     };
-    assert!(!wait_until("the API has a certificate", || has_dns_name(&cluster, "n1")));
+    // Version 0.1.1 issues certificates without a DNS name, which later versions replace.
+    let is_corrected = supported_level(&cluster, "n1") >= 10;
+    assert_eq!(wait_until("the API has a certificate", || has_dns_name(&cluster, "n1")), is_corrected);
 
     NAMES.iter().for_each(|name| endpoints.add(cluster.addr(name).to_string()));
     let load = Load::by([&old, &new], &endpoints);

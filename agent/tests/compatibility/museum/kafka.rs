@@ -1,0 +1,107 @@
+//! A Kafka client for the tests of data directories and upgrades, built from the parts of the system tests.
+
+#[allow(dead_code, reason = "the system tests use the rest")]
+#[path = "../../system/kafka/batch.rs"]
+mod batch;
+#[allow(dead_code, reason = "the system tests use the rest")]
+#[path = "../../system/kafka/connection.rs"]
+mod connection;
+#[allow(dead_code, reason = "the system tests use the rest")]
+#[path = "../../system/kafka/requests.rs"]
+mod requests;
+
+use crate::harness::cluster::{Cluster, wait_until};
+use batch::{Batch, Fetched};
+use bytes::Bytes;
+use connection::Connection;
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::ApiVersionsRequest;
+use requests::{LATEST, Member, retry};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+/// The flags that make an agent serve Kafka clients on loopback.
+pub(crate) const KAFKA: [&str; 2] = ["--kafka", "0"];
+
+/// The name of a Kafka topic, and the index of a partition.
+pub(crate) type Partition<'a> = (&'a str, i32);
+
+/// Returns the address that the agent advertises to Kafka clients, if any.
+pub(crate) fn advertised_addr(cluster: &Cluster, name: &str) -> Option<SocketAddr> {
+    // A restored agent has another name than in the harness.
+    let own_name = cluster.status(name).ok()?.name;
+    let member = cluster.members(name).ok()?.into_iter().find(|member| member.name == own_name)?;
+    member.tags.get("quorate.kafka")?.parse().ok()
+}
+
+/// Returns a line for each version of each request that the agent serves.
+pub(crate) fn served_versions(cluster: &Cluster, name: &str) -> BTreeSet<String> {
+    let addr = wait_until("the agent serves Kafka clients", || advertised_addr(cluster, name));
+    let requests = Connection::plain(addr).call(&ApiVersionsRequest::default()).api_keys;
+    let versions =
+        requests.iter().flat_map(|it| (it.min_version..=it.max_version).map(|version| (it.api_key, version)));
+    versions.map(|(key, version)| format!("request {key} version {version}")).collect()
+}
+
+/// A client of one agent. It repeats requests that fail with a retriable error.
+pub(crate) struct KafkaClient<'a> {
+    cluster: &'a Cluster,
+    token: &'a str,
+    connection: Connection,
+}
+
+impl<'a> KafkaClient<'a> {
+    #[track_caller]
+    pub(crate) fn connect(cluster: &'a Cluster, name: &str, token: &'a str) -> Self {
+        wait_until("the agent accepts the token", || {
+            let mut connection = Connection::plain(advertised_addr(cluster, name)?);
+            connection.log_in("user", token.trim()).ok().map(|()| Self { cluster, token, connection })
+        })
+    }
+
+    pub(crate) fn new_producer(&mut self) -> i64 {
+        self.connection.new_producer()
+    }
+
+    /// Appends `value` as the record number `sequence` of `producer`, and returns its offset.
+    pub(crate) fn produce(
+        &mut self,
+        partition: Partition,
+        (producer, sequence): (i64, i32),
+        value: &str,
+    ) -> Result<i64, ResponseError> {
+        let batch = Batch::of(&[value]).by(producer, 0, sequence);
+        retry("the batch is answered", || self.connection.produce(partition, &batch))
+    }
+
+    /// Returns all records as `kcat -Z -f '%o %T %k %s %h\n'` prints them.
+    pub(crate) fn read(&mut self, partition: Partition) -> Vec<u8> {
+        retry("the partition is readable", || self.connection.list_offset(partition, LATEST)).unwrap();
+        let or_null = |field: Option<Bytes>| field.unwrap_or_else(|| "NULL".into());
+        let line = |Fetched { offset, time_ms, message }| {
+            let header = |(name, value): (String, _)| [name.as_bytes(), b"=", &or_null(value)].concat();
+            let headers = message.headers.into_iter().map(header).collect::<Vec<_>>().join(&b',');
+            let (position, key, value) = (format!("{offset} {time_ms}"), or_null(message.key), or_null(message.value));
+            [position.as_bytes(), b" ", &key, b" ", &value, b" ", &headers, b"\n"].concat()
+        };
+        self.connection.read(partition, 0).into_iter().flat_map(line).collect()
+    }
+
+    pub(crate) fn commit(&mut self, group: &'static str, partition: Partition, offset: i64) {
+        let member = Member::outsider(group);
+        retry("the offset is committed", || self.coordinator(group)?.commit(&member, partition, offset)).unwrap();
+    }
+
+    pub(crate) fn committed(&mut self, group: &str, partition: Partition) -> i64 {
+        retry("the offset is returned", || self.coordinator(group)?.committed(group, partition)).unwrap()
+    }
+
+    /// Connects to the coordinator of `group`, unless the agent still names a port from before a restart.
+    fn coordinator(&mut self, group: &str) -> Result<Connection, ResponseError> {
+        let port = self.connection.coordinator(group)?;
+        let has_port =
+            |name: &String| advertised_addr(self.cluster, name).is_some_and(|it| port == i32::from(it.port()));
+        let name = self.cluster.running().into_iter().find(has_port).ok_or(ResponseError::CoordinatorNotAvailable)?;
+        Ok(Self::connect(self.cluster, &name, self.token).connection)
+    }
+}

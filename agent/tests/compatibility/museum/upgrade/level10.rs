@@ -1,0 +1,60 @@
+//! Kafka's producers and groups across a rolling upgrade from a release that has the Kafka port.
+
+use super::{level, released_level, replace};
+use crate::harness::cluster::{Cluster, wait_until};
+use crate::museum::kafka::{KAFKA, KafkaClient, Partition};
+use crate::museum::programs::{current_build, released};
+use quorate::node::level::FEATURE_LEVEL;
+
+/// A stream of the main log, and a shard of a topic.
+const PARTITIONS: [Partition; 2] = [("clicks", 0), ("visits", 1)];
+
+/// Produces and commits through the agent `name`. Another agent must recognise the batch, and return the record and the
+/// offset.
+fn round(cluster: &Cluster, token: &str, name: &str, (producer, sequence): (i64, i32)) {
+    let [mut writer, mut reader] =
+        [name, &cluster.other_than(name)].map(|name| KafkaClient::connect(cluster, name, token));
+    for partition in PARTITIONS {
+        let offset = writer.produce(partition, (producer, sequence), &sequence.to_string()).unwrap();
+        assert_eq!(reader.produce(partition, (producer, sequence), &sequence.to_string()), Ok(offset));
+        let records = wait_until("the other agent has the record", || {
+            let records = String::from_utf8(reader.read(partition)).unwrap();
+            records.lines().any(|line| line.starts_with(&format!("{offset} "))).then_some(records)
+        });
+        let values: Vec<i32> = records.lines().map(|line| line.split(' ').nth(3).unwrap().parse().unwrap()).collect();
+        assert_eq!(values, Vec::from_iter(0..=sequence));
+
+        assert_eq!(reader.committed("billing", partition), if sequence == 0 { -1 } else { offset });
+        writer.commit("billing", partition, offset + 1);
+    }
+}
+
+#[test]
+fn kafka_producers_and_groups_continue_throughout_upgrade_from_level_10() {
+    let mut cluster = Cluster::new();
+    let Some(old) = released(&cluster) else { return };
+    if released_level() < 10 {
+        return println!("not tried: this release has no Kafka port");
+    }
+    let (new, names) = (current_build(&cluster), ["n1", "n2", "n3"]);
+    old.start(&mut cluster, "n1", "127.0.0.1:0", &[&KAFKA[..], &["--bootstrap"]].concat()).unwrap();
+    let seed = cluster.addr("n1").to_string();
+    for name in &names[1..] {
+        old.start(&mut cluster, name, "127.0.0.1:0", &[&KAFKA[..], &["--join", &seed]].concat()).unwrap();
+    }
+    cluster.wait_group(3, 0);
+    old.run(&cluster, "n1", &["topic", "create", "visits", "--shards", "2", "--timeout", "60s"]).ok();
+    let token = old.run(&cluster, "n1", &["token", "create", "api", "app", "--role", "append", "--timeout", "60s"]);
+    let token = token.ok();
+    let producer = KafkaClient::connect(&cluster, "n1", token).new_producer();
+
+    round(&cluster, token, "n1", (producer, 0));
+    // After the first restart an upgraded agent writes, and after the second a released one.
+    for (sequence, (name, writer)) in (1..).zip(names.into_iter().zip(["n1", "n3", "n2"])) {
+        replace(&mut cluster, name, &new, &KAFKA);
+        round(&cluster, token, writer, (producer, sequence));
+    }
+    wait_until("the level is raised", || (level(&cluster) == u64::from(FEATURE_LEVEL)).then_some(()));
+    round(&cluster, token, "n3", (producer, 4));
+    println!("figure: Kafka's producers and groups continue throughout an upgrade from level 10");
+}
