@@ -10,40 +10,56 @@ import json
 import re
 import sys
 import tomllib
+from collections.abc import Container, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
-INTERNAL = ["protocol", "node", "client", "view", "server"]
-INTERNAL_PATH = re.compile(rf"\b(quorate_(?:{'|'.join(INTERNAL)})::)")
 # An exported macro stays at the root of the crate.
 OWN_PATH = re.compile(r"\bcrate::(?!log_target)")
 
-
-def is_internal(package: str) -> bool:
-    return package.removeprefix("quorate-").rstrip("?") in INTERNAL
+Manifest = dict[str, Any]
 
 
-def rewrite_paths(sources: Path, root: str) -> None:
-    """Makes the paths in `sources` valid for a crate whose root has become the module `root`."""
+def read_manifest(crate: Path) -> Manifest:
+    return tomllib.loads((crate / "Cargo.toml").read_text())
+
+
+def dependencies_of(manifest: Manifest) -> Iterator[tuple[str, Manifest]]:
+    """Yields the name and the table of each dependency, for all targets."""
+    for table in [manifest, *manifest.get("target", {}).values()]:
+        yield from table.get("dependencies", {}).items()
+
+
+def internal_crates(agent: Path) -> dict[str, Path]:
+    """Returns the directories of the crates below `agent` that `quorate` depends on, also indirectly, by package name."""
+    candidates = {read_manifest(file.parent)["package"]["name"]: file.parent for file in agent.glob("*/Cargo.toml")}
+    internal, pending = {}, [agent]
+    while pending:
+        for name, _ in dependencies_of(read_manifest(pending.pop())):
+            if name in candidates:
+                internal[name] = candidates.pop(name)
+                pending.append(internal[name])
+    return dict(sorted(internal.items()))
+
+
+def rewrite_paths(sources: Path, root: str, modules: Iterable[str]) -> None:
+    """Makes the paths in `sources` valid once their crate is the module `root`, and the internal crates are `modules`."""
+    internal_path = re.compile(rf"(?<!crate::)\b((?:{'|'.join(modules)})::)")
     for file in sources.rglob("*.rs"):
-        text = OWN_PATH.sub(root, file.read_text())
-        text = re.sub(r"(?<!crate::)" + INTERNAL_PATH.pattern, r"crate::\1", text)
-        file.write_text(text)
+        file.write_text(internal_path.sub(r"crate::\1", OWN_PATH.sub(root, file.read_text())))
 
 
-def merged_manifest(manifests: list[dict[str, Any]]) -> str:
-    """Returns the features and dependencies of all `manifests` as TOML. No dependency is optional."""
+def merged_manifest(manifests: list[Manifest], internal: Container[str]) -> str:
+    """Returns the features and the external dependencies of all `manifests` as TOML. No dependency is optional."""
     features: dict[str, set[str]] = {}
     dependencies: dict[str, set[str]] = {}
     for manifest in manifests:
         for name, enabled in manifest.get("features", {}).items():
-            kept = [one for one in enabled if not one.startswith("dep:")]
-            kept = [one.replace("?", "") for one in kept if "/" not in one or not is_internal(one.split("/")[0])]
-            features.setdefault(name, set()).update(kept)
-        for table in [manifest, *manifest.get("target", {}).values()]:
-            for name, dependency in table["dependencies"].items():
-                if not (name.startswith("quorate-") and is_internal(name)):
-                    dependencies.setdefault(name, set()).update(dependency.get("features", []))
+            kept = [one.replace("?", "") for one in enabled if not one.startswith("dep:")]
+            features.setdefault(name, set()).update(one for one in kept if one.split("/")[0] not in internal)
+        for name, dependency in dependencies_of(manifest):
+            if name not in internal:
+                dependencies.setdefault(name, set()).update(dependency.get("features", []))
     features["default"].update(features.keys() - manifests[0]["features"].keys())
     lines = ["[features]", *(f"{name} = {json.dumps(sorted(enabled))}" for name, enabled in features.items())]
     lines.append("[dependencies]")
@@ -54,15 +70,19 @@ def merged_manifest(manifests: list[dict[str, Any]]) -> str:
 
 def main() -> None:
     agent = Path(sys.argv[1]) / "agent"
-    rewrite_paths(agent / "src", "crate::")
+    internal = internal_crates(agent)
+    if not internal:
+        sys.exit(f"error: {agent} has no internal crates")
+    modules = {name.replace("-", "_"): crate for name, crate in internal.items()}
+    rewrite_paths(agent / "src", "crate::", modules)
     with (agent / "src/lib.rs").open("a") as root:
-        for name in INTERNAL:
-            rewrite_paths(agent / name / "src", f"crate::quorate_{name}::")
-            root.write(f'#[path = "../{name}/src/lib.rs"]\nmod quorate_{name};\n')
+        for module, crate in modules.items():
+            rewrite_paths(crate / "src", f"crate::{module}::", modules)
+            root.write(f'#[path = "../{crate.name}/src/lib.rs"]\nmod {module};\n')
 
-    files = [agent / "Cargo.toml", *(agent / name / "Cargo.toml" for name in INTERNAL)]
-    package = files[0].read_text().partition("\n[features]\n")[0]
-    files[0].write_text(f"{package}\n{merged_manifest([tomllib.loads(file.read_text()) for file in files])}")
+    merged = merged_manifest([read_manifest(crate) for crate in [agent, *internal.values()]], internal)
+    package = (agent / "Cargo.toml").read_text().partition("\n[features]\n")[0]
+    (agent / "Cargo.toml").write_text(f"{package}\n{merged}")
 
 
 if __name__ == "__main__":
