@@ -16,7 +16,9 @@
 //! | 9 | the access table: its commands, its checkpoint section, and its distribution to all agents |
 //! | 10 | retention by age measures elapsed time; the autopilot setting `replace_urgent_after`; consumers' leases of other durations |
 //!
-//! Version 0.1.0 was released at level 2 and again at level 4; version 0.1.1 at level 9. Version 0.1.2 supports level 10.
+//! Version 0.1.0 was released at level 2 and again at level 4; version 0.1.1 at level 9; version 0.1.2 at level 10.
+//! A format that version 0.1.2 cannot read needs level 11.
+//!
 //! A new log still starts at level 1, so that every cluster exercises the upgrade path.
 //!
 //! An entry or message that an older release would not understand is written or sent only if the level of the log or
