@@ -3,6 +3,7 @@
 use crate::api::progress::Progress;
 use crate::api::{Code, Effect, Failure};
 use crate::consumers::Commit;
+use crate::has_fields::with_fields;
 use serde::{Deserialize, Serialize};
 
 /// The feature level of the agents that count each append of a merged request.
@@ -17,30 +18,32 @@ pub fn is_resent_singly(failure: &Failure, appends: u32) -> bool {
     appends > 1 && failure.effect != Effect::Unknown && !concerns_all
 }
 
-/// The options of an idempotent or conditional append.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct AppendOptions {
-    /// Identifies the append, so that the log can deduplicate retries: either an idempotency key, or a named producer
-    /// and its record count.
-    #[serde(default)]
-    pub once: Option<Idempotency>,
-    /// The preconditions that must hold when the append is assigned its offsets.
-    #[serde(default)]
-    pub expect: Vec<Expect>,
-    /// The consumer position to commit atomically with this append. Requires a producer.
-    #[serde(default)]
-    pub commit: Option<Commit>,
-    /// The position that the producer will have reached in its input (such as an imported file) after this append.
-    /// Older agents ignore this field, which is possible because fields are encoded by name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[doc(hidden)]
-    pub progress: Option<Progress>,
-    /// The number of plain appends that a client has merged into this request. Only the agent's statistics use it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[doc(hidden)]
-    pub merged: Option<u32>,
-}
+with_fields!(
+    /// The options of an idempotent or conditional append.
+    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+    #[non_exhaustive]
+    pub struct AppendOptions {
+        /// Identifies the append, so that the log can deduplicate retries: either an idempotency key, or a named
+        /// producer and its record count.
+        #[serde(default)]
+        pub once: Option<Idempotency>,
+        /// The preconditions that must hold when the append is assigned its offsets.
+        #[serde(default)]
+        pub expect: Vec<Expect>,
+        /// The consumer position to commit atomically with this append. Requires a producer.
+        #[serde(default)]
+        pub commit: Option<Commit>,
+        /// The position that the producer will have reached in its input (such as an imported file) after this append.
+        /// Older agents ignore this field, which is possible because fields are encoded by name.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[doc(hidden)]
+        pub progress: Option<Progress>,
+        /// The number of plain appends that a client has merged into this request. Only the agent's statistics use it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[doc(hidden)]
+        pub merged: Option<u32>,
+    }
+);
 
 impl AppendOptions {
     /// Creates options with the given idempotency setting and preconditions.

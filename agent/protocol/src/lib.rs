@@ -15,6 +15,7 @@ pub mod diagnostics;
 pub mod duration;
 pub mod events;
 pub mod fields;
+pub mod has_fields;
 pub mod hints;
 pub mod history;
 pub mod kv;

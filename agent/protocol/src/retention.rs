@@ -2,6 +2,7 @@
 //!
 //! By default no records are deleted. The policy applies to the whole log and is stored in the log.
 
+use crate::has_fields::with_fields;
 use serde::{Deserialize, Serialize};
 
 /// A retention policy. A record may be deleted as soon as it exceeds any one of the limits that are set. Unset limits
@@ -35,20 +36,22 @@ impl Policy {
     }
 }
 
-/// How long the log remembers idempotency keys and producers for deduplication. Only time during which the log has a
-/// leader counts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-#[non_exhaustive]
-pub struct DedupRetention {
-    /// The minimum time for which an idempotency key is remembered, in seconds. The log remembers at most 1,048,576
-    /// keys at once, so a shorter time allows more new keys per second.
-    pub id_s: u32,
-    /// The minimum time for which a producer is remembered after its last append, in seconds.
-    pub producer_s: u32,
-    /// The maximum number of producers that the log remembers, from 1 to [`PRODUCERS_MAX`](Self::PRODUCERS_MAX).
-    pub producers: u32,
-}
+with_fields!(
+    /// How long the log remembers idempotency keys and producers for deduplication. Only time during which the log has
+    /// a leader counts.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(deny_unknown_fields)]
+    #[non_exhaustive]
+    pub struct DedupRetention {
+        /// The minimum time for which an idempotency key is remembered, in seconds. The log remembers at most 1,048,576
+        /// keys at once, so a shorter time allows more new keys per second.
+        pub id_s: u32,
+        /// The minimum time for which a producer is remembered after its last append, in seconds.
+        pub producer_s: u32,
+        /// The maximum number of producers that the log remembers, from 1 to [`PRODUCERS_MAX`](Self::PRODUCERS_MAX).
+        pub producers: u32,
+    }
+);
 
 impl DedupRetention {
     /// The upper limit for the number of producers. At this limit, the producers use about 10 MiB on each member.
@@ -117,18 +120,20 @@ impl RetentionRequest {
     }
 }
 
-/// A consumer, backup or member that prevents old records from being deleted.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Holder {
-    /// Whether a consumer, a backup or a member is delaying the deletion.
-    pub kind: HolderKind,
-    /// The name of the consumer, backup or member that is delaying the deletion.
-    pub name: String,
-    /// The first offset that must not be deleted yet. `None` if the holder is a member, because the offset that a
-    /// member needs is unknown.
-    pub from: Option<u64>,
-}
+with_fields!(
+    /// A consumer, backup or member that prevents old records from being deleted.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[non_exhaustive]
+    pub struct Holder {
+        /// Whether a consumer, a backup or a member is delaying the deletion.
+        pub kind: HolderKind,
+        /// The name of the consumer, backup or member that is delaying the deletion.
+        pub name: String,
+        /// The first offset that must not be deleted yet. `None` if the holder is a member, because the offset that a
+        /// member needs is unknown.
+        pub from: Option<u64>,
+    }
+);
 
 /// The kind of a [`Holder`], which prevents old records from being deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -155,21 +160,23 @@ impl std::fmt::Display for Holder {
     }
 }
 
-/// The retention status of a log, as seen by its leader.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct RetentionStatus {
-    /// The current retention policy.
-    pub policy: Policy,
-    /// The first readable offset.
-    pub first: u64,
-    /// The offset that the next record will get.
-    pub next: u64,
-    /// The consumers, backups and members that prevent old records from being deleted. If there are many consumers,
-    /// only the slowest are listed.
-    #[serde(default)]
-    pub held_by: Vec<Holder>,
-    /// The deduplication settings for idempotency keys and producers.
-    #[serde(default)]
-    pub memory: DedupRetention,
-}
+with_fields!(
+    /// The retention status of a log, as seen by its leader.
+    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+    #[non_exhaustive]
+    pub struct RetentionStatus {
+        /// The current retention policy.
+        pub policy: Policy,
+        /// The first readable offset.
+        pub first: u64,
+        /// The offset that the next record will get.
+        pub next: u64,
+        /// The consumers, backups and members that prevent old records from being deleted. If there are many consumers,
+        /// only the slowest are listed.
+        #[serde(default)]
+        pub held_by: Vec<Holder>,
+        /// The deduplication settings for idempotency keys and producers.
+        #[serde(default)]
+        pub memory: DedupRetention,
+    }
+);

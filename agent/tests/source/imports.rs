@@ -28,7 +28,7 @@ const LAYERS: [(&str, &[&str]); 4] = [
     (
         "agent/protocol",
         &[
-            "codec duration hints history limits log spelling units api/failure api/log_id api/measures api/progress api/tail",
+            "codec duration has_fields hints history limits log spelling units api/failure api/log_id api/measures api/progress api/tail",
             "consumers",
             "append_options retention services shared_facts api/machine",
             "diagnostics events kv record streams topics api/ages api/pins",
@@ -99,6 +99,9 @@ impl CrateIndex {
                 syn::Item::Use(import) => {
                     self.import(module, Vec::new(), &import.tree);
                     continue;
+                }
+                syn::Item::Macro(call) if call.mac.path.is_ident("with_fields") => {
+                    self.add_items(module, path, folder, &[call.mac.parse_body().unwrap()]);
                 }
                 syn::Item::Macro(definition) => {
                     let name = definition.ident.as_ref().map(ToString::to_string);

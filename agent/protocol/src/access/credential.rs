@@ -1,5 +1,6 @@
 //! Credentials (keys and tokens), and the identities that they prove.
 
+use crate::has_fields::with_fields;
 use crate::limits::check_dns_label;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -154,25 +155,27 @@ pub enum CredentialState {
     Revoked,
 }
 
-/// A credential, as listed by the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct CredentialInfo {
-    /// The id. `None` for [`CredentialKind::Name`].
-    pub id: Option<CredentialId>,
-    /// The kind.
-    pub kind: CredentialKind,
-    /// The owner's name. Empty in a join token for agents.
-    pub name: String,
-    /// The owner's role. `None` for [`CredentialKind::Name`].
-    pub role: Option<OwnerRole>,
-    /// The state.
-    pub state: CredentialState,
-    /// The last second of validity, in Unix time. `None` for [`CredentialKind::Name`].
-    pub expires: Option<i64>,
-    /// The name that created the credential or, if the credential is revoked, that revoked it. A key inherits this from
-    /// its join token.
-    pub by: String,
-    /// Whether a second renewal of the key was attempted, which suggests that it was copied.
-    pub is_reused: bool,
-}
+with_fields!(
+    /// A credential, as listed by the cluster.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[non_exhaustive]
+    pub struct CredentialInfo {
+        /// The id. `None` for [`CredentialKind::Name`].
+        pub id: Option<CredentialId>,
+        /// The kind.
+        pub kind: CredentialKind,
+        /// The owner's name. Empty in a join token for agents.
+        pub name: String,
+        /// The owner's role. `None` for [`CredentialKind::Name`].
+        pub role: Option<OwnerRole>,
+        /// The state.
+        pub state: CredentialState,
+        /// The last second of validity, in Unix time. `None` for [`CredentialKind::Name`].
+        pub expires: Option<i64>,
+        /// The name that created the credential or, if the credential is revoked, that revoked it. A key inherits this
+        /// from its join token.
+        pub by: String,
+        /// Whether a second renewal of the key was attempted, which suggests that it was copied.
+        pub is_reused: bool,
+    }
+);

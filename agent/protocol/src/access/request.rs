@@ -3,6 +3,7 @@
 use super::credential::{CredentialId, CredentialInfo, Owner, check_owner_name};
 use super::grant::Grant;
 use crate::codec::{self, Malformed};
+use crate::has_fields::with_fields;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
@@ -173,43 +174,48 @@ pub struct ListPage {
     pub next: Option<RowKey>,
 }
 
-/// The cluster's own certificate authority.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct AuthorityInfo {
-    /// The authority's generation number, which starts at 1 and rises with each rotation.
-    pub generation: u32,
-    /// The self-signed certificate, in DER.
-    #[serde(with = "serde_bytes")]
-    pub certificate: Vec<u8>,
-    /// The names of the agents that have or had the signing key, sorted.
-    pub holders: Vec<String>,
-    /// The agents that have or had the signing key and are no longer members.
-    pub departed_holders: Vec<String>,
-    /// Whether the previous generation has signed this one. If not, clients with an older `ca.pem` must log in again.
-    pub is_linked: bool,
-}
+with_fields!(
+    /// The cluster's own certificate authority.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[non_exhaustive]
+    pub struct AuthorityInfo {
+        /// The authority's generation number, which starts at 1 and rises with each rotation.
+        pub generation: u32,
+        /// The self-signed certificate, in DER.
+        #[serde(with = "serde_bytes")]
+        pub certificate: Vec<u8>,
+        /// The names of the agents that have or had the signing key, sorted.
+        pub holders: Vec<String>,
+        /// The agents that have or had the signing key and are no longer members.
+        pub departed_holders: Vec<String>,
+        /// Whether the previous generation has signed this one. If not, clients with an older `ca.pem` must log in
+        /// again.
+        pub is_linked: bool,
+    }
+);
 
-/// The result of a revocation.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Revoked {
-    /// What is revoked, by this request or an earlier one. At most 1,000 are listed.
-    pub revoked: Vec<CredentialInfo>,
-    /// The agents that have closed the affected connections and stored the revocation, sorted.
-    pub confirmed: Vec<String>,
-    /// The agents that did not confirm within a second, sorted. They apply it when they reach the leader.
-    pub silent: Vec<String>,
-    /// Whether the authority was rotated, because the revoked agent held the signing key.
-    pub rotated: bool,
-    /// Whether the authority must still be rotated, because the revoked agent held the signing key. The rotation
-    /// continues automatically.
-    pub is_rotation_due: bool,
-    /// The credentials that the revoked name created, or the revoked credential was exchanged for or renewed from, and
-    /// that remain valid. At most 1,000 are listed.
-    pub made: Vec<CredentialInfo>,
-    /// Whether a key was named, and all keys that it was renewed from or to are revoked with it. That needs feature
-    /// level 10, and a key that the cluster's own authority still lists.
-    #[serde(default)]
-    pub covers_renewals: bool,
-}
+with_fields!(
+    /// The result of a revocation.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[non_exhaustive]
+    pub struct Revoked {
+        /// What is revoked, by this request or an earlier one. At most 1,000 are listed.
+        pub revoked: Vec<CredentialInfo>,
+        /// The agents that have closed the affected connections and stored the revocation, sorted.
+        pub confirmed: Vec<String>,
+        /// The agents that did not confirm within a second, sorted. They apply it when they reach the leader.
+        pub silent: Vec<String>,
+        /// Whether the authority was rotated, because the revoked agent held the signing key.
+        pub rotated: bool,
+        /// Whether the authority must still be rotated, because the revoked agent held the signing key. The rotation
+        /// continues automatically.
+        pub is_rotation_due: bool,
+        /// The credentials that the revoked name created, or the revoked credential was exchanged for or renewed from,
+        /// and that remain valid. At most 1,000 are listed.
+        pub made: Vec<CredentialInfo>,
+        /// Whether a key was named, and all keys that it was renewed from or to are revoked with it. That needs feature
+        /// level 10, and a key that the cluster's own authority still lists.
+        #[serde(default)]
+        pub covers_renewals: bool,
+    }
+);

@@ -1,26 +1,29 @@
 //! Record filters that a reader can apply in addition to the stream and key.
 
+use crate::has_fields::with_fields;
 use crate::record::{Record, kv};
 use serde::{Deserialize, Serialize};
 
-/// A filter on a record's type, correlation id and headers. Unset fields match every record.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct RecordFilter {
-    /// Matches only records of this type.
-    #[serde(default)]
-    pub kind: Option<String>,
-    /// Matches only records with this correlation id.
-    #[serde(default)]
-    pub correlation: Option<String>,
-    /// Matches only records that have all of these headers.
-    #[serde(default)]
-    pub headers: Vec<(String, String)>,
-    /// Matches only the records of a key-value store that change a key with this prefix.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[doc(hidden)]
-    pub key_prefix: Option<String>,
-}
+with_fields!(
+    /// A filter on a record's type, correlation id and headers. Unset fields match every record.
+    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+    #[non_exhaustive]
+    pub struct RecordFilter {
+        /// Matches only records of this type.
+        #[serde(default)]
+        pub kind: Option<String>,
+        /// Matches only records with this correlation id.
+        #[serde(default)]
+        pub correlation: Option<String>,
+        /// Matches only records that have all of these headers.
+        #[serde(default)]
+        pub headers: Vec<(String, String)>,
+        /// Matches only the records of a key-value store that change a key with this prefix.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[doc(hidden)]
+        pub key_prefix: Option<String>,
+    }
+);
 
 impl RecordFilter {
     /// Creates a filter from a record type, a correlation id and required headers.

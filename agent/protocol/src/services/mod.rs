@@ -9,6 +9,7 @@ pub use definition::ServiceDefinition;
 pub use request::Instances;
 pub use request::{LEVEL_SERVICE_REQUESTS, ServiceRequest};
 
+use crate::has_fields::with_fields;
 use crate::limits::{Illegal, check_dns_label};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -22,25 +23,28 @@ pub const TAGS_BYTES_MAX: usize = 1024;
 /// The maximum length of a service's failure reason, in bytes.
 pub const REASON_BYTES_MAX: usize = 200;
 
-/// A service instance, as seen by any agent in the cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Service {
-    /// The service's name.
-    pub name: String,
-    /// The service's address, as `HOST:PORT`.
-    pub address: String,
-    /// The name of the agent with which the service is registered.
-    pub agent: String,
-    /// The service's health.
-    pub state: ServiceState,
-    /// The time at which the service entered this state, in microseconds since the Unix epoch, by its agent's clock.
-    pub since: i64,
-    /// The reason why the service is unhealthy. Empty if it is healthy.
-    pub reason: String,
-    /// The service's tags.
-    pub tags: BTreeMap<String, String>,
-}
+with_fields!(
+    /// A service instance, as seen by any agent in the cluster.
+    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+    #[non_exhaustive]
+    pub struct Service {
+        /// The service's name.
+        pub name: String,
+        /// The service's address, as `HOST:PORT`.
+        pub address: String,
+        /// The name of the agent with which the service is registered.
+        pub agent: String,
+        /// The service's health.
+        pub state: ServiceState,
+        /// The time at which the service entered this state, in microseconds since the Unix epoch, by its agent's
+        /// clock.
+        pub since: i64,
+        /// The reason why the service is unhealthy. Empty if it is healthy.
+        pub reason: String,
+        /// The service's tags.
+        pub tags: BTreeMap<String, String>,
+    }
+);
 
 /// The health of a service.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -1,23 +1,26 @@
 //! Requests that change the services of one agent. They are encoded with field names, so they may gain optional fields.
 
 use super::definition::ServiceDefinition;
+use crate::has_fields::with_fields;
 use serde::{Deserialize, Serialize};
 
 /// The minimum feature level (cluster-wide format version) at which agents support service changes at run time.
 pub const LEVEL_SERVICE_REQUESTS: u64 = 5;
 
-/// Selects services of one agent.
-///
-/// Converting a name into this type selects all instances with that name. Converting `(name, address)` selects one
-/// instance.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Instances {
-    #[doc(hidden)]
-    pub name: Option<String>,
-    #[doc(hidden)]
-    pub address: Option<String>,
-}
+with_fields!(
+    /// Selects services of one agent.
+    ///
+    /// Converting a name into this type selects all instances with that name. Converting `(name, address)` selects one
+    /// instance.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[non_exhaustive]
+    pub struct Instances {
+        #[doc(hidden)]
+        pub name: Option<String>,
+        #[doc(hidden)]
+        pub address: Option<String>,
+    }
+);
 
 impl Instances {
     /// Selects all services of the agent.
