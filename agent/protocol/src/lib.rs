@@ -31,13 +31,3 @@ pub mod streams;
 pub mod topics;
 pub mod units;
 pub mod wire;
-
-/// The last arm of a `match` that lists every variant of a `#[non_exhaustive]` enum from another internal crate.
-///
-/// It is never reached, because the internal crates have the same version. Put
-/// `#[deny(clippy::wildcard_enum_match_arm)]` on the `match`, so that the lints report a variant that it lacks.
-#[cold]
-#[track_caller]
-pub fn unlisted_variant() -> ! {
-    unreachable!("a `match` lacks a variant")
-}

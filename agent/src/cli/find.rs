@@ -12,7 +12,6 @@ use quorate_node::machine::teams::team_of;
 use quorate_protocol::api::Conflict;
 use quorate_protocol::api::{Code, Effect, Failure};
 use quorate_protocol::limits::printable;
-use quorate_protocol::unlisted_variant;
 use quorate_server::config::addresses;
 use quorate_server::config::issued;
 use quorate_server::config::{is_loopback, reject_wrong_certs_path};
@@ -311,7 +310,7 @@ pub(crate) fn error(error: ClientError, writes: bool) -> CliError {
         ClientError::Protocol { .. } => {
             plain(Exit::Error, "compare versions and feature levels with `quorate autopilot state`")
         }
-        _ => unlisted_variant(),
+        _ => plain(Exit::Error, "report this as a bug"),
     };
     let outcome = match error.effect() {
         _ if !writes => Outcome::None,

@@ -11,7 +11,6 @@ use super::{Global, confirm, switch};
 use clap::{Args, Subcommand};
 use quorate_client::client::Client;
 use quorate_protocol::limits::{check_readable_stream, printable};
-use quorate_protocol::unlisted_variant;
 use quorate_view::view::{Database, Mapping, Position, Postgres, Sqlite, TableComparison, View, ViewError};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -370,7 +369,7 @@ fn view_error(error: ViewError) -> CliError {
         | ViewError::OtherStream { .. }
         | ViewError::AheadOfLog { .. } => (Exit::Refused, None),
         ViewError::Fenced | ViewError::Rebuilt => (Exit::Conflict, None),
-        _ => unlisted_variant(),
+        _ => (Exit::Error, None),
     };
     CliError { specific_code: code, ..CliError::from_parts(exit, error.what_and_next()) }
 }

@@ -6,7 +6,6 @@ use super::output::{self, CliError, Exit, Ui};
 use clap::Args;
 use quorate_protocol::events::{Event, EventObject, Filter};
 use quorate_protocol::limits::printable;
-use quorate_protocol::unlisted_variant;
 
 /// Arguments of `quorate watch`.
 #[derive(Debug, Args)]
@@ -81,7 +80,7 @@ pub(super) fn describe_event(event: &Event) -> String {
         Event::Service { service, .. } => (service.name.as_str(), format!("{} {}", service.address, service.reason)),
         Event::Fact(fact) => (fact.key.as_str(), fact.value.clone().unwrap_or_else(|| "(deleted)".into())),
         Event::QuorumLost | Event::Missed { .. } => ("-", String::new()),
-        _ => unlisted_variant(),
+        _ => ("-", String::new()),
     };
     let text = format!("{}  {}  {}", event.kind(), printable(name), printable(&detail));
     text.trim_end().to_owned()

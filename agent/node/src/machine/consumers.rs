@@ -10,7 +10,6 @@ use super::traits::{ApplyContext, Machine};
 use quorate_protocol::codec;
 use quorate_protocol::consumers::{Commit, ConsumerRequest, LEASE_DEFAULT};
 use quorate_protocol::record::{self, dedup_header::ConsumerCommit};
-use quorate_protocol::unlisted_variant;
 use quorate_raft::mutant;
 use quorate_raft::wal::Entry;
 use serde::{Deserialize, Serialize};
@@ -239,7 +238,8 @@ impl Consumers {
             }
             ConsumerRequest::Drop { name } => self.remove(id_of(&name)),
             ConsumerRequest::List { .. } => {}
-            _ => unlisted_variant(),
+            // The leader refuses any other request, and does not propose it.
+            _ => {}
         }
     }
 

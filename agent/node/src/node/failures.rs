@@ -15,6 +15,12 @@ pub(crate) fn not_applied(code: Code, what: impl Into<String>, hint: impl Into<S
     Failure { code, effect: Effect::NotApplied, what: what.into(), hint: hint.into() }
 }
 
+/// Refuses a request that the `match` which should serve it does not list.
+#[cold]
+pub(crate) fn unlisted_variant() -> Failure {
+    not_applied(Code::Refused, "this agent does not support the request", "report this as a bug")
+}
+
 /// The hint for an idempotent command that has an unknown outcome.
 pub(crate) const REPEAT_HINT: &str = "repeat the command: that is safe, even if the first one was carried out";
 

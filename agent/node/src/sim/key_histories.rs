@@ -10,7 +10,6 @@ use porcupine_rs::{Model, check_operations};
 use quorate_protocol::api::ReadLevel;
 use quorate_protocol::kv::request::{Action, Body, Mutation, Operation, Outcome, Query, Txn};
 use quorate_protocol::kv::{Compare, KeyValue, OperationResult};
-use quorate_protocol::unlisted_variant;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An operation with its result.
@@ -42,7 +41,7 @@ impl Store {
             Compare::Revision { key, revision } => Some(self.keys.get(key).is_some_and(|(r, _)| r == revision)),
             Compare::Value { key, value } => Some(self.keys.get(key).is_some_and(|(_, v)| v == value)),
             Compare::Held { .. } => None,
-            _ => unlisted_variant(),
+            _ => Some(false),
         }
     }
 

@@ -7,7 +7,6 @@ use axum::response::{IntoResponse, Response};
 use quorate_client::client::{ClientError, Code, Conflict, Effect, Failure};
 use quorate_protocol::kv::is_too_large;
 use quorate_protocol::limits::Illegal;
-use quorate_protocol::unlisted_variant;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
@@ -179,7 +178,7 @@ impl Problem {
             ClientError::Expired { .. } => ProblemCode::NotFound,
             ClientError::Corrupt { .. } => ProblemCode::Corrupt,
             ClientError::Protocol { .. } => ProblemCode::Error,
-            _ => unlisted_variant(),
+            _ => ProblemCode::Error,
         };
         let [what, hint] = error.what_and_next();
         let hint = match code {

@@ -5,7 +5,6 @@ use super::record::{ValueField, Values};
 use super::txn_input::Transaction;
 use quorate_protocol::kv::{Compare, Compared, KeyValue, OperationResult, TxnResult};
 use quorate_protocol::limits::shown;
-use quorate_protocol::unlisted_variant;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -81,11 +80,12 @@ impl<'a> TxnObject<'a> {
     pub fn new(txn: &'a Transaction, result: &'a TxnResult, values: Values) -> Self {
         let current = |entry: &'a Option<KeyValue>| CurrentFields::new(entry.as_ref(), values);
         #[deny(clippy::wildcard_enum_match_arm)]
-        let results = txn.operations.iter().zip(&result.results).map(|((key, _), result)| match result {
-            OperationResult::Put(revision) => ResultObject::Put { put: key, revision: *revision },
-            OperationResult::Delete(revision) => ResultObject::Delete { delete: key, revision: *revision },
-            OperationResult::Get(entry) => ResultObject::Get(ReadObject { get: key, current: current(entry) }),
-            _ => unlisted_variant(),
+        let results = txn.operations.iter().zip(&result.results).map_while(|((key, _), result)| match result {
+            OperationResult::Put(revision) => Some(ResultObject::Put { put: key, revision: *revision }),
+            OperationResult::Delete(revision) => Some(ResultObject::Delete { delete: key, revision: *revision }),
+            OperationResult::Get(entry) => Some(ResultObject::Get(ReadObject { get: key, current: current(entry) })),
+            // Skipping only this result would shift the positions of the later ones.
+            _ => None,
         });
         let compared = txn.compares.iter().zip(&result.compared).map(|(compare, compared)| match compare {
             Compare::Held { lock, .. } => ComparedObject::Lock { lock, holds: compared.holds },
@@ -114,7 +114,7 @@ pub fn subject(compare: &Compare) -> &str {
     match compare {
         Compare::Revision { key, .. } | Compare::Value { key, .. } | Compare::Absent { key } => key,
         Compare::Held { lock, .. } => lock,
-        _ => quorate_protocol::unlisted_variant(),
+        _ => "unknown",
     }
 }
 

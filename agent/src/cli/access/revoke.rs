@@ -14,7 +14,6 @@ use quorate_protocol::access::{
 use quorate_protocol::api::{Code, Effect, Failure};
 use quorate_protocol::fields;
 use quorate_protocol::limits::printable;
-use quorate_protocol::unlisted_variant;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -186,7 +185,7 @@ fn is_identity(target: &RevokeTarget, identity: &Identity) -> bool {
         RevokeTarget::Name(name) => *name == identity.principal().name(),
         RevokeTarget::Id(short) => *short == own.short(),
         RevokeTarget::Key { id, .. } => *id == own,
-        _ => unlisted_variant(),
+        _ => true,
     }
 }
 
@@ -197,7 +196,7 @@ fn is_affected(target: &RevokeTarget, info: &CredentialInfo) -> bool {
         RevokeTarget::Name(name) => info.name == *name || is_unused_token && info.by == *name,
         RevokeTarget::Id(short) => info.id.is_some_and(|id| id.short() == *short),
         RevokeTarget::Key { id, .. } => info.id == Some(*id),
-        _ => unlisted_variant(),
+        _ => true,
     }
 }
 
@@ -219,7 +218,7 @@ async fn describe(
             let of_agent = listed.iter().find(|info| info.role == Some(OwnerRole::Agent));
             (hex::encode(short), of_agent.map(|info| &info.name))
         }
-        _ => unlisted_variant(),
+        _ => (format!("{target:?}"), None),
     };
     let has_renewals = !is_name(target) && !is_outside && listed.iter().all(|info| info.kind == CredentialKind::Key);
     if has_renewals {

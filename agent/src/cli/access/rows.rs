@@ -4,7 +4,6 @@ use crate::cli::output::time;
 use crate::cli::table::{cell, table};
 use quorate_protocol::access::{CredentialInfo, CredentialKind, CredentialState, Grant, OwnerRole};
 use quorate_protocol::limits::printable;
-use quorate_protocol::unlisted_variant;
 use serde::Serialize;
 
 #[derive(Serialize)]
@@ -31,7 +30,7 @@ impl<'a> CredentialObject<'a> {
                 CredentialKind::JoinToken => "join_token",
                 CredentialKind::ApiToken => "api_token",
                 CredentialKind::Name => "name",
-                _ => unlisted_variant(),
+                _ => "unknown",
             },
             name: Some(info.name.as_str()).filter(|name| !name.is_empty()),
             role: info.role.map(OwnerRole::as_str),
@@ -41,7 +40,7 @@ impl<'a> CredentialObject<'a> {
                 CredentialState::Used => "used",
                 CredentialState::Expired => "expired",
                 CredentialState::Revoked => "revoked",
-                _ => unlisted_variant(),
+                _ => "unknown",
             },
             expires: info.expires.map(date),
             by: &info.by,

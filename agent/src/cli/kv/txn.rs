@@ -8,7 +8,6 @@ use crate::cli::record::printable_value;
 use crate::cli::table::{cell, table};
 use quorate_protocol::kv::{Compare, Compared, KeyValue, OperationResult, TXN_BYTES_MAX};
 use quorate_protocol::limits::printable;
-use quorate_protocol::unlisted_variant;
 use quorate_server::json::record::Values;
 use quorate_server::json::txn::{TxnObject, subject, why_failed};
 use quorate_server::json::txn_input::{Transaction, parse};
@@ -68,7 +67,7 @@ fn results_table(txn: &Transaction, results: &[OperationResult]) -> String {
             OperationResult::Put(revision) => ("put", (Some(*revision), String::new())),
             OperationResult::Delete(revision) => ("delete", (*revision, String::new())),
             OperationResult::Get(entry) => ("get", revision_and_value(entry.as_ref())),
-            _ => unlisted_variant(),
+            _ => ("unknown", (None, String::new())),
         };
         ([operation.into(), printable(key), cell(revision)], value)
     });

@@ -6,7 +6,6 @@ use crate::machine::access_command::Rejection;
 use quorate_protocol::access::{
     CredentialId, CredentialKind, LEVEL_RENEWAL_CHAINS, REVOCATIONS_MAX, RevokeTarget, RowKey,
 };
-use quorate_protocol::unlisted_variant;
 use quorate_raft::mutant;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,7 +69,7 @@ impl AccessTable {
                 .chain(self.revocations_of(target).map(|it| it.id))
                 .collect(),
             RevokeTarget::Key { id, .. } => BTreeSet::from([*id]),
-            _ => unlisted_variant(),
+            _ => BTreeSet::new(),
         };
         if level >= LEVEL_RENEWAL_CHAINS && !mutant!(RenewalsNotRevoked) { self.with_renewals(named) } else { named }
     }
@@ -105,7 +104,7 @@ impl AccessTable {
             RevokeTarget::Name(name) => it.owner.name == *name || it.creator.as_ref() == Some(name),
             RevokeTarget::Id(short) => it.id.short() == *short,
             RevokeTarget::Key { id, .. } => it.id == *id,
-            _ => unlisted_variant(),
+            _ => false,
         };
         let chain = self.revocations().find(is_named).and_then(|it| it.chain);
         self.revocations().filter(move |it| is_named(it) || chain.is_some() && it.chain == chain)

@@ -8,7 +8,6 @@ use quorate_protocol::access::{AccessResponse, RevokeTarget};
 use quorate_protocol::api::Code;
 use quorate_protocol::fields;
 use quorate_protocol::limits::printable;
-use quorate_protocol::unlisted_variant;
 use quorate_raft::{Mono, NodeId};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,7 +51,7 @@ fn describe(target: &RevokeTarget) -> String {
         RevokeTarget::Name(name) => printable(name),
         RevokeTarget::Id(short) => format!("the id {}", hex::encode(short)),
         RevokeTarget::Key { id, owner, .. } => format!("the key {id} of {}", printable(&owner.name)),
-        _ => unlisted_variant(),
+        _ => "an unknown target".into(),
     }
 }
 

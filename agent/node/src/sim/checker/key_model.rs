@@ -6,7 +6,6 @@ use quorate_protocol::api::{Code, Effect, Failure};
 use quorate_protocol::fields;
 use quorate_protocol::kv::request::{Body, Mutation, Operation, Outcome, Query, Txn};
 use quorate_protocol::kv::{Compare, Compared, KEY_OVERHEAD_BYTES, KeyValue, OperationResult, TOTAL_BYTES_DEFAULT};
-use quorate_protocol::unlisted_variant;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -154,7 +153,7 @@ impl KeyModel {
                 Compare::Absent { key } => (key, &|current| current.is_none()),
                 Compare::Revision { key, revision } => (key, &move |v| v.is_some_and(|v| v.revision == *revision)),
                 Compare::Value { key, value } => (key, &move |v| v.is_some_and(|v| v.value == *value)),
-                _ => unlisted_variant(),
+                _ => return fields::Compared { holds: false, current: None }.build(),
             };
             let mut current = self.get(store, key, offset);
             let holds = holds(current.as_ref());

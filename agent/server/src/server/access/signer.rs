@@ -9,7 +9,6 @@ use quorate_node::machine::access::Authority;
 use quorate_node::node::{InitialAuthority, Secret, Signer, SigningBoot, SigningKey};
 use quorate_protocol::access::{ApiCertificateRequest, CredentialId, Owner, OwnerRole};
 use quorate_protocol::log;
-use quorate_protocol::unlisted_variant;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
@@ -107,7 +106,7 @@ fn principal(cluster: ClusterId, owner: &Owner) -> Result<Principal, String> {
             let name = AgentName::new(&owner.name).map_err(|error| error.to_string())?;
             return Ok(Subject::agent(cluster, name).into());
         }
-        _ => unlisted_variant(),
+        _ => return Err("this agent cannot issue a certificate with this role".into()),
     };
     Principal::client(cluster, role, &owner.name).map_err(|error| error.to_string())
 }

@@ -4,8 +4,8 @@
 
 use super::call::HandlerCall;
 use quorate_protocol::events::{Event, EventMember, MemberChange, ServiceChange, UserEvent};
+use quorate_protocol::log;
 use quorate_protocol::services::Service;
-use quorate_protocol::unlisted_variant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -166,7 +166,10 @@ impl Coalescer {
             let (from, to) = match change {
                 ServiceChange::Failed => (&mut self.healthy, &mut self.failed),
                 ServiceChange::Back => (&mut self.failed, &mut self.healthy),
-                _ => unlisted_variant(),
+                _ => {
+                    log::warn!("no handler runs for the change {change:?} of the service {}", service.name);
+                    continue;
+                }
             };
             from.remove(&key);
             if to.insert(key) {

@@ -3,13 +3,12 @@
 use crate::machine::consumers::id_of;
 use crate::machine::dedup::hash_of;
 use crate::machine::pins::reserved_for;
-use crate::node::failures::not_applied;
+use crate::node::failures::{not_applied, unlisted_variant};
 use quorate_protocol::api::progress::LEVEL_PROGRESS;
 use quorate_protocol::api::{Append, AppendOptions, Code, Commit, Expect, Failure, Idempotency};
 use quorate_protocol::limits;
 use quorate_protocol::record;
 use quorate_protocol::record::dedup_header::{ConsumerCommit, DedupHeader, DedupSource, can_add_header};
-use quorate_protocol::unlisted_variant;
 use quorate_raft::Mono;
 
 /// The maximum number of preconditions per append.
@@ -110,7 +109,8 @@ impl Pending {
             Idempotency::Producer { name, token, at } => {
                 DedupSource::Producer { id: hash_of(&self.append.on_behalf_of, name), token: *token, at: *at }
             }
-            _ => unlisted_variant(),
+            // `check_options` has refused the append.
+            _ => return,
         };
         let consumer_commit = on.options.commit.as_ref().map(|Commit { consumer, token, position, number }| {
             ConsumerCommit { id: id_of(consumer), token: *token, position: *position, number: *number }
@@ -132,14 +132,16 @@ impl Pending {
 /// Validates the append options against their limits and against `batch`.
 pub(super) fn check_options(options: &AppendOptions, batch: &[u8]) -> Result<(), Failure> {
     let invalid = |what: String, hint: &str| Err(not_applied(Code::Invalid, what, hint));
-    #[deny(clippy::wildcard_enum_match_arm)]
-    let checked = options.once.as_ref().map_or(Ok(()), |once| match once {
-        Idempotency::Id { id, .. } => limits::check_id("id", id),
-        Idempotency::Producer { name, .. } => limits::check_id("producer name", name),
-        _ => unlisted_variant(),
-    });
-    if let Err(illegal) = checked {
-        return invalid(illegal.to_string(), "");
+    if let Some(once) = &options.once {
+        #[deny(clippy::wildcard_enum_match_arm)]
+        let checked = match once {
+            Idempotency::Id { id, .. } => limits::check_id("id", id),
+            Idempotency::Producer { name, .. } => limits::check_id("producer name", name),
+            _ => return Err(unlisted_variant()),
+        };
+        if let Err(illegal) = checked {
+            return invalid(illegal.to_string(), "");
+        }
     }
     if options.expect.len() > EXPECT_MAX {
         return invalid(format!("an append has {} conditions", options.expect.len()), "use at most 64");

@@ -15,14 +15,13 @@ use crate::machine::dedup::{AppendPosition, SHORT_LIVED_WINDOW_S};
 use crate::machine::log::{AssignedNumbers, InFlight, LogMachine, Refused};
 use crate::node::context::Context;
 use crate::node::context::leases::LockStatus;
-use crate::node::failures::not_applied;
+use crate::node::failures::{not_applied, unlisted_variant};
 use crate::node::host::Host;
 use crate::node::replica::shares::{CountCache, RetainedIds, Scope, Share, TableVersion};
 use crate::node::replica::verdict;
 use bytes::Bytes;
 use quorate_protocol::api::{Appended, Code, Conflict, Expect, Failure, OpenProducerResponse};
 use quorate_protocol::record::dedup_header::{self, DedupSource};
-use quorate_protocol::unlisted_variant;
 use quorate_raft::wal::EntryHeader;
 use quorate_raft::{LogIndex, mutant};
 use std::collections::{BTreeMap, BTreeSet};
@@ -295,7 +294,7 @@ impl AppendValidator {
                 let what = Conflict::touched(key.clone(), *since, Some(end_of_key));
                 return Verdict::Refused(conflict(what));
             }
-            _ => unlisted_variant(),
+            _ => return Verdict::Refused(unlisted_variant()),
         };
         if expected == next {
             Verdict::Write(())

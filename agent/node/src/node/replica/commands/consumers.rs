@@ -5,14 +5,13 @@ use super::validator::Validator;
 use crate::machine::consumers::{CONSUMERS_MAX, Consumer, id_of};
 use crate::machine::internal_command::{Committed, InternalCommand};
 use crate::node::context::Context;
-use crate::node::failures::not_applied;
+use crate::node::failures::{not_applied, unlisted_variant};
 use crate::node::replica::verdict::Verdict;
 use quorate_protocol::api::{CONSUMERS_PAGE_MAX, Code, Commit, ConsumerInfo, ConsumerRequest, Effect, Failure};
 use quorate_protocol::consumers::check_lease;
 use quorate_protocol::fields;
 use quorate_protocol::limits::{check_id, check_readable_stream, printable};
 use quorate_protocol::record::dedup_header::ConsumerCommit;
-use quorate_protocol::unlisted_variant;
 
 /// Checks that the consumer and stream names in `request` are valid. For a `List` request, which needs no log entry,
 /// returns the response instead.
@@ -210,7 +209,7 @@ fn check(validator: &Validator<'_>, request: &ConsumerRequest, arrived_us: u64) 
             Some(consumer) if validator.is_owned(consumer) => owned(name),
             Some(_) => Verdict::Write(()),
         },
-        _ => unlisted_variant(),
+        _ => Verdict::Refused(unlisted_variant()),
     }
 }
 

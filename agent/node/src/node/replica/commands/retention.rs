@@ -5,13 +5,12 @@ use super::validator::Validator;
 use crate::machine::internal_command::{Hold, InternalCommand, StreamRetention};
 use crate::machine::pins::PinOwner;
 use crate::machine::retention::STREAM_POLICIES_MAX;
-use crate::node::failures::not_applied;
+use crate::node::failures::{not_applied, unlisted_variant};
 use crate::node::replica::log::{RetentionChange, retention_status};
 use crate::node::replica::verdict::Verdict;
 use quorate_protocol::api::{Code, Failure};
 use quorate_protocol::limits::{check_stream, printable};
 use quorate_protocol::retention::{DedupRetention, RetentionRequest, RetentionStatus};
-use quorate_protocol::unlisted_variant;
 
 pub(super) fn validate(validator: &Validator<'_>, request: &RetentionRequest) -> Verdict<RetentionStatus, Write> {
     let Validator { host, cx, .. } = *validator;
@@ -97,7 +96,7 @@ pub(super) fn validate(validator: &Validator<'_>, request: &RetentionRequest) ->
         }
         RetentionRequest::Release { name } if retention.holds().all(|hold| hold.name != *name) => done(),
         RetentionRequest::Release { name } => write(Object::Hold(name.clone()), InternalCommand::Release(name.clone())),
-        _ => unlisted_variant(),
+        _ => Verdict::Refused(unlisted_variant()),
     }
 }
 

@@ -14,7 +14,6 @@ use quorate_protocol::kv::request::{Body, IdempotencyKey, Mutation, Operation, O
 use quorate_protocol::kv::{Compare, KeyValue, OperationResult, TXN_BYTES_MAX};
 use quorate_protocol::record::kv::Kind;
 use quorate_protocol::record::kv_codec::{Ttl, WriteId};
-use quorate_protocol::unlisted_variant;
 use quorate_raft::mutant;
 
 /// The leader's decision about a write. The outcome of a plan is valid once the plan's entry is committed.
@@ -158,7 +157,8 @@ impl<'s, I: Iterator<Item = &'s Effects> + Clone> Validator<'s, I> {
                 LockStatus::NotHeld => false,
                 LockStatus::Releasing => return None,
             },
-            _ => unlisted_variant(),
+            // A false comparison makes the transaction fail without a write.
+            _ => false,
         })
     }
 
@@ -177,7 +177,7 @@ impl<'s, I: Iterator<Item = &'s Effects> + Clone> Validator<'s, I> {
                     self.state.get(store, key)
                 }
                 Compare::Held { .. } => None,
-                _ => unlisted_variant(),
+                _ => None,
             };
             let current = current.map(|v| if txn.returns_values { v } else { Version { value: &[], ..v } });
             compared.push(fields::Compared { holds, current: reader.read(current)? }.build());

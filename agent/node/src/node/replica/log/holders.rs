@@ -8,7 +8,6 @@ use crate::node::context::Context;
 use crate::node::host::Host;
 use quorate_protocol::fields;
 use quorate_protocol::retention::{Holder, HolderKind, RetentionStatus};
-use quorate_protocol::unlisted_variant;
 use quorate_raft::{LogIndex, Now};
 use std::time::Duration;
 
@@ -29,7 +28,7 @@ pub(super) fn is_overridden(cx: &Context, now: Now, kind: HolderKind) -> bool {
         HolderKind::Member => cx.disk.is_low(),
         HolderKind::Consumer => full_for.is_some(),
         HolderKind::Backup => full_for >= Some(BACKUP_OVERRIDE_DELAY),
-        _ => unlisted_variant(),
+        _ => false,
     }
 }
 
