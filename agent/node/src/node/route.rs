@@ -2,7 +2,7 @@
 
 use super::broadcast::ClientQuery;
 use super::context::{Requester, Signal};
-use super::failures::{not_applied, not_leading};
+use super::failures::{not_applied, not_leading, unlisted_variant};
 use super::io::{Input, Output, Peer, Reply, Request};
 use super::message::{LeaderRequest, LeaderResponse, PeerMessage};
 use super::signing_io::SigningInput;
@@ -302,6 +302,7 @@ impl Node {
             RequestKind::Autopilot { ask, .. } => {
                 self.route_to_leader(now, operator, deadline, LeaderRequest::Autopilot(ask))
             }
+            // A replica serves the requests about its log.
             RequestKind::Barrier
             | RequestKind::Await { .. }
             | RequestKind::Streams(_)
@@ -313,7 +314,7 @@ impl Node {
             | RequestKind::Machine { .. }
             | RequestKind::Keys { .. }
             | RequestKind::Workers { .. }
-            | RequestKind::Transfer { .. } => unreachable!("a replica serves the requests about its log"),
+            | RequestKind::Transfer { .. } => self.replica.cx.answer(id, Err(unlisted_variant())),
         }
     }
 

@@ -43,7 +43,39 @@ impl Replica {
             Output::ForgetStates => checkpoints(CheckpointCommand::Discard),
             Output::MarkState { is_confirmed } => checkpoints(CheckpointCommand::SetConfirmed { is_confirmed }),
             Output::Published(published) => drop(self.published.send_replace(published)),
-            other => unreachable!("this output does not concern a log: {other:?}"),
+            // Listed, so that a new output is a compile error.
+            Output::Pledge { .. }
+            | Output::Send { .. }
+            | Output::Datagram { .. }
+            | Output::Exchange { .. }
+            | Output::ExchangeReply { .. }
+            | Output::DialSeed { .. }
+            | Output::Keep { .. }
+            | Output::Unkeep { .. }
+            | Output::Dial { .. }
+            | Output::Release { .. }
+            | Output::CutOff { .. }
+            | Output::Free(_)
+            | Output::BeginAnew(_)
+            | Output::Answer { .. }
+            | Output::Told { .. }
+            | Output::Happened(_)
+            | Output::Asked { .. }
+            | Output::Services(_)
+            | Output::ServiceAddress(_)
+            | Output::StoppedServices(_)
+            | Output::JoinedLog { .. }
+            | Output::Remember(_)
+            | Output::SaveTags { .. }
+            | Output::SaveFacts { .. }
+            | Output::Stopped
+            | Output::Departed
+            | Output::Note { .. }
+            | Output::Shard { .. }
+            | Output::Shards(_)
+            | Output::Access(_)
+            | Output::SaveSigningKeys(_)
+            | Output::SendSecret { .. } => unreachable!("this output does not concern a log: {output:?}"),
         }
     }
 

@@ -8,7 +8,7 @@ use crate::checkpoint::Checkpoint;
 use crate::machine::State;
 use crate::machine::streams::StreamsQuery;
 use crate::node::context::Requester;
-use crate::node::failures::not_applied;
+use crate::node::failures::{not_applied, unlisted_variant};
 use crate::node::host::Host;
 use crate::node::io::{Reply, RequestBody};
 use crate::node::level::LEVEL_DEDUP;
@@ -56,8 +56,9 @@ impl Replica {
             if let Some(failure) = self.cx.refusal_for_clients(host).filter(|_| is_outside) {
                 return self.cx.reply(id, Err(failure));
             }
-            let unserved = self.route_to_leader(host, now, operator, request);
-            assert!(unserved.is_none(), "a replica serves the requests about its log");
+            if self.route_to_leader(host, now, operator, request).is_some() {
+                self.cx.reply(id, Err(unlisted_variant()));
+            }
         };
         match kind {
             RequestKind::Keep { ask, .. } => to_leader(LeaderRequest::Keep(ask)),

@@ -1,4 +1,6 @@
 //! Routes the results of disk operations, peer messages and signals to the components of a replica.
+//!
+//! Each `match` lists the variants that `Node` does not pass here, so that a new variant is a compile error.
 
 use super::Replica;
 use super::confirmations::Waiter;
@@ -35,7 +37,33 @@ impl Replica {
             Input::StateRead { token, found } => self.log.snapshots.chunk_read(host, cx, token, found),
             Input::StateChecked { id, result } => self.log.snapshot_decoded(host, cx, now, id, result),
             Input::StatesDamaged { kept, damaged } => self.log.checkpoints.damaged(cx, kept, &damaged),
-            _ => unreachable!("the node passes only storage inputs"),
+            Input::Timeout
+            | Input::PeerUp(_)
+            | Input::PeerDown { .. }
+            | Input::FramesLost { .. }
+            | Input::Peer { .. }
+            | Input::Malformed { .. }
+            | Input::Datagram { .. }
+            | Input::Exchange { .. }
+            | Input::ExchangeReply { .. }
+            | Input::Resolved { .. }
+            | Input::SeedAnswered { .. }
+            | Input::SeedFailed { .. }
+            | Input::TurnedAway { .. }
+            | Input::PledgeKept { .. }
+            | Input::DialFailed { .. }
+            | Input::TagsSaved { .. }
+            | Input::QueryAnswered { .. }
+            | Input::QueryAnsweredInPart { .. }
+            | Input::LocalAddress(_)
+            | Input::Offered(_)
+            | Input::FactsSaved { .. }
+            | Input::Request(_)
+            | Input::Stop
+            | Input::Shard { .. }
+            | Input::Shards(_)
+            | Input::Access(_)
+            | Input::Signing(_) => unreachable!("the node passes only storage inputs"),
         }
     }
 
@@ -75,7 +103,16 @@ impl Replica {
                 }
                 message => self.log.handle_state_message(host, cx, now, node, seed, message),
             },
-            _ => unreachable!("the node passes only messages about the log"),
+            PeerMessage::Ask { .. }
+            | PeerMessage::View(_)
+            | PeerMessage::Joined { .. }
+            | PeerMessage::Missed { .. }
+            | PeerMessage::Founding(_)
+            | PeerMessage::News(_)
+            | PeerMessage::Shard { .. }
+            | PeerMessage::Shards(_)
+            | PeerMessage::Access(_)
+            | PeerMessage::SigningKey(_) => unreachable!("the node passes only messages about the log"),
         }
     }
 
@@ -149,7 +186,18 @@ impl Replica {
                 self.leadership.transfer_to_one_of(host, cx, now, &successors, reason);
             }
             Signal::Checkpoint { durable } => self.log.checkpoints.save_soon(host, cx, now.mono, durable),
-            _ => unreachable!("the node passes only signals for the replica"),
+            Signal::Ended { .. }
+            | Signal::AccessConfirmation { .. }
+            | Signal::RoleChanged
+            | Signal::Applied { .. }
+            | Signal::JoinedLog
+            | Signal::RequestLeader { .. }
+            | Signal::Answered { .. }
+            | Signal::SendToMember { .. }
+            | Signal::Member(_)
+            | Signal::SeedsWanted
+            | Signal::LeaveAnnounced
+            | Signal::Stopped => unreachable!("the node passes only signals for the replica"),
         }
     }
 
