@@ -3,3 +3,4 @@
 
 mod cancel_safety;
 mod imports;
+mod wildcards;
