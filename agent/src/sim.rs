@@ -4,15 +4,17 @@
 //! [`quorate_node::sim`] has the details.
 
 pub use quorate_node::sim::{
-    Action, AgentPlan, Asked, Call, Campaign, ConsumerPlan, Counters, FAULTS, Faults, Founded, Invariant, Knobs,
-    MoveFault, MovePhase, MoveVictim, Plan, Report, Role, Shrunk, Step, Totals, Violation, campaign, founding, run,
-    shrink,
+    Action, AgentPlan, Asked, BootstrapOutcome, Call, Campaign, ConsumerPlan, Counters, FAULTS, Faults, Invariant,
+    Knobs, MoveFault, MovePhase, MoveVictim, Plan, Report, Role, Shrunk, Step, Totals, Violation, campaign, run,
+    run_bootstrap, shrink,
 };
 
 // The names of earlier releases.
 #[cfg(feature = "mutants")]
 #[doc(hidden)]
 pub use self::mutation as bite;
+#[doc(hidden)]
+pub use self::{BootstrapOutcome as Founded, run_bootstrap as founding};
 
 #[cfg(feature = "mutants")]
 pub mod mutation {

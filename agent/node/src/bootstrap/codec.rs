@@ -140,15 +140,15 @@ fn put_statements(out: &mut Vec<u8>, proposal: &Proposal, statements: &Statement
     }
 }
 
-fn words(rest: &mut Cursor<'_>, proposal: &Proposal) -> Read<StatementSet> {
-    let mut words = StatementSet::default();
+fn statements(rest: &mut Cursor<'_>, proposal: &Proposal) -> Read<StatementSet> {
+    let mut statements = StatementSet::default();
     for member in proposal.founders() {
         let bits = rest.u8()?;
         if bits > 7 {
             return rest.malformed();
         }
         if bits & 1 != 0 {
-            words.insert(member.node, Statement::Pledged, rest.take()?);
+            statements.insert(member.node, Statement::Pledged, rest.take()?);
         }
         if bits & 2 != 0 {
             let ballot = Ballot(rest.u64()?);
@@ -158,15 +158,15 @@ fn words(rest: &mut Cursor<'_>, proposal: &Proposal) -> Read<StatementSet> {
                 None if at == Ballot::FOUNDING => None,
                 None => return rest.malformed(),
             };
-            words.insert(member.node, Statement::Promised { ballot, voted }, rest.take()?);
+            statements.insert(member.node, Statement::Promised { ballot, voted }, rest.take()?);
         }
         if bits & 4 != 0 {
             let ballot = Ballot(rest.u64()?);
             let Some(verdict) = vote(rest)? else { return rest.malformed() };
-            words.insert(member.node, Statement::Voted { ballot, verdict }, rest.take()?);
+            statements.insert(member.node, Statement::Voted { ballot, verdict }, rest.take()?);
         }
     }
-    Ok(words)
+    Ok(statements)
 }
 
 impl Record {
@@ -229,11 +229,14 @@ impl Record {
             _ => return rest.malformed(),
         }
         let proposal = proposal(&mut rest)?;
-        let words = words(&mut rest, &proposal)?;
+        let statements = statements(&mut rest, &proposal)?;
         rest.expect_end()?;
         Ok((
             node,
-            Self { floor, pledge: Some(BootstrapVote { proposal, words, lives: stage >= 2, founded: stage == 3 }) },
+            Self {
+                floor,
+                pledge: Some(BootstrapVote { proposal, words: statements, lives: stage >= 2, founded: stage == 3 }),
+            },
         ))
     }
 }
@@ -252,9 +255,9 @@ impl Report {
         if let Some(log) = self.log {
             out.extend_from_slice(&log);
         }
-        if let Some((proposal, words)) = &self.pledge {
+        if let Some((proposal, statements)) = &self.pledge {
             put_content(&mut out, proposal.content());
-            put_statements(&mut out, proposal, words);
+            put_statements(&mut out, proposal, statements);
         }
         if let Some((id, signature)) = &self.never {
             out.extend_from_slice(id);
@@ -277,13 +280,13 @@ impl Report {
         let log = if bits & 1 != 0 { Some(rest.take()?) } else { None };
         let vote = if bits & 2 != 0 {
             let proposal = proposal(&mut rest)?;
-            let words = words(&mut rest, &proposal)?;
-            Some((proposal, words))
+            let statements = statements(&mut rest, &proposal)?;
+            Some((proposal, statements))
         } else {
             None
         };
-        let never = if bits & 4 != 0 { Some((rest.take()?, rest.take::<64>()? as Signature)) } else { None };
+        let rejection = if bits & 4 != 0 { Some((rest.take()?, rest.take::<64>()? as Signature)) } else { None };
         rest.expect_end()?;
-        Ok(Self { key, expect, record_bytes_max, floor, log, pledge: vote, never })
+        Ok(Self { key, expect, record_bytes_max, floor, log, pledge: vote, never: rejection })
     }
 }

@@ -107,7 +107,7 @@ pub enum Output {
 pub struct Bootstrapper {
     options: Options,
     pub(super) member: Member,
-    pub(super) scene: PeerView,
+    pub(super) peer_view: PeerView,
     pub(super) reports: BTreeMap<u64, PeerReport>,
     /// The current candidates for initial members, and the time at which this node proposes them.
     pending_proposal: Option<(Vec<u64>, Mono)>,
@@ -128,7 +128,7 @@ impl Bootstrapper {
         let mut bootstrapper = Self {
             options,
             member,
-            scene: PeerView::default(),
+            peer_view: PeerView::default(),
             reports: BTreeMap::new(),
             pending_proposal: None,
             abort_deadline: None,
@@ -159,7 +159,7 @@ impl Bootstrapper {
     /// has no log yet.
     #[must_use]
     pub fn is_bound_peer(&self, node: u64) -> bool {
-        self.reports.get(&node).is_some_and(|h| h.report.pledge.is_some() && h.report.log.is_none())
+        self.reports.get(&node).is_some_and(|peer| peer.report.pledge.is_some() && peer.report.log.is_none())
     }
 
     /// Returns the id of the log that this node belongs to.
@@ -178,10 +178,10 @@ impl Bootstrapper {
     pub fn handle(&mut self, now: Mono, input: Input) {
         match input {
             Input::Timeout => {}
-            Input::Scene(scene) => {
-                self.reports.retain(|node, _| scene.peers.contains_key(node));
-                self.last_reported.retain(|node, _| scene.peers.contains_key(node));
-                self.scene = scene;
+            Input::Scene(peer_view) => {
+                self.reports.retain(|node, _| peer_view.peers.contains_key(node));
+                self.last_reported.retain(|node, _| peer_view.peers.contains_key(node));
+                self.peer_view = peer_view;
             }
             Input::Heard { from, name, report } => self.handle_report(from, name, *report),
             Input::Saved { change } => self.member.saved(change),
@@ -208,7 +208,7 @@ impl Bootstrapper {
     }
 
     pub(super) fn preconditions(&self) -> BootstrapPreconditions<'_> {
-        BootstrapPreconditions { member: &self.member, scene: &self.scene, reports: &self.reports }
+        BootstrapPreconditions { member: &self.member, scene: &self.peer_view, reports: &self.reports }
     }
 
     fn handle_report(&mut self, from: u64, name: String, report: Report) {
@@ -219,8 +219,8 @@ impl Bootstrapper {
         // all peers, including the sender.
         self.reports.insert(from, PeerReport { name, report: report.clone() });
         let proposal_id = report.pledge.as_ref().map(|(proposal, _)| proposal.id());
-        let may_found = proposal_id.is_some_and(|id| self.preconditions().may_found(Some(&id)));
-        let response = self.member.hear(from, &report, may_found);
+        let may_sign = proposal_id.is_some_and(|id| self.preconditions().may_found(Some(&id)));
+        let response = self.member.hear(from, &report, may_sign);
         // Decide whether to reply. While this node has no log, it sends periodic reports anyway, so it replies only to
         // reject a proposal. Once it has a log, the periodic reports stop. It then also replies if the sender is
         // missing signed votes or promises.
@@ -262,9 +262,9 @@ impl Bootstrapper {
             self.pending_proposal = None;
             return;
         };
-        let nodes: Vec<u64> = members.iter().map(|f| f.node).collect();
+        let nodes: Vec<u64> = members.iter().map(|member| member.node).collect();
         let rank = nodes.iter().position(|node| *node == self.member.me().node).unwrap_or_default();
-        let settle = if self.scene.silent.is_empty() { self.options.settle_all } else { self.options.settle };
+        let settle = if self.peer_view.silent.is_empty() { self.options.settle_all } else { self.options.settle };
         let at = match &self.pending_proposal {
             Some((known, at)) if *known == nodes => *at,
             _ => now.after(settle + self.options.rank_step * rank as u32),
@@ -306,7 +306,7 @@ impl Bootstrapper {
             self.retransmit_at = now.after(self.options.tell_again);
         }
         let due: Vec<u64> = self
-            .scene
+            .peer_view
             .peers
             .keys()
             .copied()

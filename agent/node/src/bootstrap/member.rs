@@ -174,12 +174,12 @@ impl Member {
         }
     }
 
-    /// Handles a report from node `from`. `may_found` is whether the known state of the peers allows this node to sign
+    /// Handles a report from node `from`. `may_sign` is whether the known state of the peers allows this node to sign
     /// the reported proposal.
-    pub fn hear(&mut self, from: u64, report: &Report, may_found: bool) -> ReportResponse {
+    pub fn hear(&mut self, from: u64, report: &Report, may_sign: bool) -> ReportResponse {
         let mut response = ReportResponse::default();
         if let Some((proposal, statements)) = &report.pledge {
-            response = self.handle_proposal(proposal, statements, may_found);
+            response = self.handle_proposal(proposal, statements, may_sign);
         }
         if let Some((id, signature)) = &report.never {
             self.handle_rejection(from, id, signature);
@@ -187,7 +187,7 @@ impl Member {
         response
     }
 
-    fn handle_proposal(&mut self, proposal: &Proposal, statements: &StatementSet, may_found: bool) -> ReportResponse {
+    fn handle_proposal(&mut self, proposal: &Proposal, statements: &StatementSet, may_sign: bool) -> ReportResponse {
         let id = proposal.id();
         if let Some(own_vote) = self.record.pledge.as_mut().filter(|own_vote| own_vote.proposal == *proposal) {
             if own_vote.words.merge(&*self.keys, proposal, statements, self.me.node) {
@@ -197,7 +197,7 @@ impl Member {
             let lacks = self.record.pledge.as_ref().is_some_and(|own_vote| statements.lacks(&own_vote.words));
             return ReportResponse { never: None, lacks: lacks || self.record.pledge.is_none() };
         }
-        let includes_me = proposal.founder(self.me.node).is_some_and(|f| f.key == self.me.key);
+        let includes_me = proposal.founder(self.me.node).is_some_and(|member| member.key == self.me.key);
         let is_valid = includes_me && proposal.cluster() == self.cluster && proposal.is_proven(&*self.keys);
         if !is_valid || self.log == Some(id) {
             return ReportResponse::default();
@@ -219,7 +219,7 @@ impl Member {
         }
         let matches_config =
             proposal.founders().len() == self.expect && proposal.record_bytes_max() == self.record_bytes_max;
-        if self.is_free() && matches_config && may_found {
+        if self.is_free() && matches_config && may_sign {
             self.vote(proposal.clone(), statements);
         }
         ReportResponse::default()

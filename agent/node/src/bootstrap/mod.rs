@@ -38,6 +38,23 @@
 //! voted. The others wait and report this, and the operator must wipe them. No data is lost, because no log was
 //! written.
 //!
+//! # Released names
+//! Public fields, variants and methods keep the names with which they were released.
+//!
+//! | name | meaning |
+//! |---|---|
+//! | `pledge`, `Pledged` | bootstrap vote |
+//! | `founder` | initial member; in [`PeerView`], an agent that bootstraps alone |
+//! | `Found`, `founds`, `founded`, `may_found` | create the log |
+//! | `FOUNDING` | ballot 0 |
+//! | `Lives`, `lives` | commit |
+//! | `Dead`, `call_off` | abort |
+//! | `Never`, `never` | rejection |
+//! | `words` | signed statements |
+//! | `Scene`, `scene` | [`PeerView`] |
+//! | `Tell`, `tell_again`, `Heard`, `hear` | send, resend and receive a [`Report`] |
+//!
+//! # Files
 //! | file | contents |
 //! |---|---|
 //! | `content`, `proposal` | the initial members of a log, and its id |

@@ -53,7 +53,10 @@ impl Proposal {
     /// Returns whether every initial member's node id matches its public key.
     #[must_use]
     pub fn is_proven(&self, keys: &dyn Keys) -> bool {
-        self.content.initial_members.iter().all(|f| f.node != 0 && keys.node_of(&f.key) == Some(f.node))
+        self.content
+            .initial_members
+            .iter()
+            .all(|member| member.node != 0 && keys.node_of(&member.key) == Some(member.node))
     }
 
     pub(super) fn content(&self) -> &ProposalContent {
@@ -92,11 +95,11 @@ impl Proposal {
     /// Returns the index of `node` among the initial members.
     #[must_use]
     pub fn rank(&self, node: u64) -> Option<usize> {
-        self.content.initial_members.iter().position(|f| f.node == node)
+        self.content.initial_members.iter().position(|member| member.node == node)
     }
     /// Returns the initial member with this node id.
     #[must_use]
     pub fn founder(&self, node: u64) -> Option<&InitialMember> {
-        self.content.initial_members.iter().find(|f| f.node == node)
+        self.content.initial_members.iter().find(|member| member.node == node)
     }
 }

@@ -81,7 +81,7 @@ impl StatementSet {
         let mut changed = false;
         for (by, signed) in &theirs.0 {
             // Do not accept this node's own votes and promises from a peer.
-            let Some(member) = proposal.founder(*by).filter(|f| f.node != me) else { continue };
+            let Some(member) = proposal.founder(*by).filter(|member| member.node != me) else { continue };
             for (statement, signature) in signed.words() {
                 let known = self.0.get(by);
                 if known.is_none_or(|known| known.is_new(&statement))

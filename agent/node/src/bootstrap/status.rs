@@ -35,7 +35,8 @@ impl Bootstrapper {
             };
             return Status { waits: Some(waits), because: Vec::new() };
         }
-        let mut names: Vec<String> = self.preconditions().candidates().into_iter().map(|(f, _)| f.name).collect();
+        let mut names: Vec<String> =
+            self.preconditions().candidates().into_iter().map(|(member, _)| member.name).collect();
         names.sort();
         let expect = self.member.expect();
         let mut because: Vec<String> = Vec::new();
@@ -43,9 +44,9 @@ impl Bootstrapper {
         for blocker in &blockers {
             because.extend(self.reason(blocker));
         }
-        because.extend(self.scene.silent.iter().cloned());
+        because.extend(self.peer_view.silent.iter().cloned());
         if blockers.contains(&Blocker::TooManyUnreachable) {
-            because.push(match self.scene.silent.len() {
+            because.push(match self.peer_view.silent.len() {
                 1 => "one join address does not answer, and the agent there could belong to a second log: start it, or \
                       remove the address from --join"
                     .to_owned(),
@@ -62,20 +63,22 @@ impl Bootstrapper {
 
     fn pending_vote_status(&self, open: &super::BootstrapVote) -> Status {
         let members = open.proposal.founders();
-        let name_of = |node: u64| open.proposal.founder(node).map_or_else(String::new, |f| f.name.clone());
-        let names: Vec<String> = members.iter().map(|f| f.name.clone()).collect();
+        let name_of = |node: u64| open.proposal.founder(node).map_or_else(String::new, |member| member.name.clone());
+        let names: Vec<String> = members.iter().map(|member| member.name.clone()).collect();
         let missing: Vec<String> = members
             .iter()
-            .filter(|f| !open.words.pledged().any(|node| node == f.node))
-            .map(|f| f.name.clone())
+            .filter(|member| !open.words.pledged().any(|node| node == member.node))
+            .map(|member| member.name.clone())
             .collect();
         let me = self.member.me().node;
-        let unreachable = members.iter().filter(|f| f.node != me && !self.scene.peers.contains_key(&f.node));
-        let unreachable: Vec<String> = unreachable.map(|f| f.name.clone()).collect();
+        let unreachable =
+            members.iter().filter(|member| member.node != me && !self.peer_view.peers.contains_key(&member.node));
+        let unreachable: Vec<String> = unreachable.map(|member| member.name.clone()).collect();
         // If a peer has an initial member's name but a different node id, it has lost its disk. A new data directory
         // always gets a new node id.
-        let replaced = self.scene.peers.iter().filter(|(node, name)| {
-            open.proposal.founder(**node).is_none() && members.iter().any(|f| f.node != me && f.name == **name)
+        let replaced = self.peer_view.peers.iter().filter(|(node, name)| {
+            open.proposal.founder(**node).is_none()
+                && members.iter().any(|member| member.node != me && member.name == **name)
         });
         let mut because: Vec<String> = Vec::new();
         if !missing.is_empty() {

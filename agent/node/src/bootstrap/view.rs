@@ -75,7 +75,7 @@ impl BootstrapPreconditions<'_> {
     pub(super) fn blockers(&self, toward: Option<&ProposalId>) -> Vec<Blocker> {
         let mut all = Vec::new();
         let peer_reports = || self.scene.peers.keys().filter_map(|node| self.reports.get(node));
-        if self.scene.sees_log || peer_reports().any(|h| h.report.log.is_some()) {
+        if self.scene.sees_log || peer_reports().any(|peer| peer.report.log.is_some()) {
             all.push(Blocker::LogExists);
         }
         all.extend(self.scene.founder.clone().map(Blocker::SoloBootstrap));
@@ -107,7 +107,7 @@ impl BootstrapPreconditions<'_> {
             return Some(Blocker::RecordSizeMismatch(name, report.record_bytes_max));
         }
         let (proposal, _) = report.pledge.as_ref().filter(|(p, _)| Some(&p.id()) != toward)?;
-        let others = proposal.founders().iter().map(|f| f.name.clone()).filter(|n| *n != name).collect();
+        let others = proposal.founders().iter().map(|member| member.name.clone()).filter(|n| *n != name).collect();
         Some(Blocker::OtherProposal(name, others))
     }
 
@@ -133,8 +133,8 @@ impl BootstrapPreconditions<'_> {
         let mut chosen = self.candidates();
         chosen.truncate(self.member.expect());
         let is_ready = chosen.len() == self.member.expect() && self.member.is_free() && self.may_found(None);
-        let includes_me = chosen.iter().any(|(f, _)| f.node == self.member.me().node);
+        let includes_me = chosen.iter().any(|(member, _)| member.node == self.member.me().node);
         let floor = chosen.iter().map(|(_, floor)| *floor).max()?;
-        (is_ready && includes_me).then(|| (chosen.into_iter().map(|(f, _)| f).collect(), floor))
+        (is_ready && includes_me).then(|| (chosen.into_iter().map(|(member, _)| member).collect(), floor))
     }
 }

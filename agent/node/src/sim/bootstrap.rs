@@ -24,7 +24,7 @@ const CONVERGE_WITHIN_US: u64 = 240 * SECOND;
 
 /// The result of one bootstrap simulation.
 #[derive(Clone, Debug)]
-pub struct Founded {
+pub struct BootstrapOutcome {
     /// The number of distinct logs that agents created or joined.
     pub histories: usize,
     /// The time at which the first agent joined a log, in microseconds.
@@ -45,7 +45,7 @@ pub struct Founded {
 
 /// Runs the bootstrap simulation for `seed`.
 #[must_use]
-pub fn founding(seed: u64) -> Founded {
+pub fn run_bootstrap(seed: u64) -> BootstrapOutcome {
     let mut random = Random::new(seed ^ 0x666f_756e_6469_6e67);
     let mut w = World::new(plan(seed, &mut random));
     // Choose the machine that loses power and the machine that loses its disk. In half of the runs (`near`), each fault
@@ -55,7 +55,7 @@ pub fn founding(seed: u64) -> Founded {
     let mut faults = [(random_fault_time(&mut random), true), (random_fault_time(&mut random), false)];
     faults.sort_unstable();
     let down_us = [random.between(100 * MS, DOWN_US_MAX), random.between(100 * MS, DOWN_US_MAX / 2)];
-    let mut report = Founded {
+    let mut report = BootstrapOutcome {
         histories: 0,
         founded_at_us: 0,
         agreed_at_us: 0,
@@ -164,7 +164,7 @@ mod tests {
     #[test]
     fn bootstrap_creates_one_log_despite_power_loss_and_disk_loss() {
         for seed in 0..2 {
-            let report = founding(seed);
+            let report = run_bootstrap(seed);
             assert_eq!(report.wrong, None, "seed {seed}: {}", report.trace.join("\n"));
         }
     }

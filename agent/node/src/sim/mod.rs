@@ -146,7 +146,7 @@ mod trace;
 mod world;
 
 pub use action::{Action, MoveFault, MovePhase, MoveVictim};
-pub use bootstrap::{Founded, founding};
+pub use bootstrap::{BootstrapOutcome, run_bootstrap};
 pub use campaign::{Campaign, Totals, campaign};
 pub use counters::{Counters, FAULTS, Role};
 pub use invariant::{Invariant, Violation};

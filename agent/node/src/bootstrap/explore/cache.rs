@@ -213,9 +213,9 @@ impl TransitionCache {
                 changed.hear(0, &report, allowed);
                 self.outcomes(machine, changed, &mut into);
             }
-            for (from, never) in &sent.rejections {
+            for (from, signature) in &sent.rejections {
                 let mut changed = member.clone();
-                changed.hear(*from, &report(None, Some((sent.proposal.id(), *never))), false);
+                changed.hear(*from, &report(None, Some((sent.proposal.id(), *signature))), false);
                 self.outcomes(machine, changed, &mut into);
             }
         }
@@ -309,7 +309,7 @@ impl TransitionCache {
 
 fn report(
     vote: Option<(super::super::Proposal, super::super::StatementSet)>,
-    never: Option<(ProposalId, Signature)>,
+    rejection: Option<(ProposalId, Signature)>,
 ) -> Report {
-    Report { key: [0; 32], expect: 0, record_bytes_max: 0, floor: 0, log: None, pledge: vote, never }
+    Report { key: [0; 32], expect: 0, record_bytes_max: 0, floor: 0, log: None, pledge: vote, never: rejection }
 }

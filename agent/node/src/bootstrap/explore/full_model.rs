@@ -81,7 +81,7 @@ impl FullState {
     fn finish_step(&mut self, at: usize, mut member: Member) {
         save(&mut member);
         if let Some(proposal) = member.founds().cloned() {
-            let initial_members = proposal.founders().iter().map(|f| f.node).collect();
+            let initial_members = proposal.founders().iter().map(|member| member.node).collect();
             Arc::make_mut(&mut self.logs).insert(proposal.id(), initial_members);
             member.joined(proposal.id());
             save(&mut member);
@@ -153,14 +153,14 @@ impl FullState {
     ) {
         let proposal_id = sent.report.pledge.as_ref().map(|(p, _)| p.id());
         let to_sign = proposal_id.filter(|_| member.is_free());
-        let may_found = to_sign.is_some_and(|id| may_bootstrap(&self.machines, at, &id, visibility));
+        let may_sign = to_sign.is_some_and(|id| may_bootstrap(&self.machines, at, &id, visibility));
         let mut changed = member.clone();
-        let response = changed.hear(sent.from, &sent.report, may_found);
+        let response = changed.hear(sent.from, &sent.report, may_sign);
         let step = Step::Deliver { to: at as u8, from: sent.from };
-        if let Some(never) = response.never.filter(|_| changed.changes() == member.changes()) {
+        if let Some(rejection) = response.never.filter(|_| changed.changes() == member.changes()) {
             let mut next = self.clone();
             if let Some(report) = member.report() {
-                next.send(member.me().node, Report { pledge: None, never: Some(never), ..report });
+                next.send(member.me().node, Report { pledge: None, never: Some(rejection), ..report });
             }
             emit(step, next);
         }

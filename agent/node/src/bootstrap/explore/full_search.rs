@@ -141,14 +141,14 @@ pub(super) fn visit_random_walks(
 /// violation.
 #[must_use]
 pub fn find_violation() -> Option<(usize, String)> {
-    let bounds = |machines, looking| Bounds {
+    let bounds = |machines, visibility| Bounds {
         machines,
         expect: 3,
         crashes: 2,
         wipes: 1,
         call_offs: 3,
         rounds: u64::MAX,
-        looking,
+        looking: visibility,
         reborn_low: true,
         states_max: 0,
         probe_every: 0,
@@ -156,8 +156,8 @@ pub fn find_violation() -> Option<(usize, String)> {
     let configs = [(3, Visibility::Blind), (4, Visibility::Blind), (5, Visibility::Blind), (5, Visibility::True)];
     let mut steps = 0;
     for round in 0..WALK_ROUNDS {
-        for (machines, looking) in configs {
-            let walked = random_walks(&bounds(machines, looking), WALKS_PER_ROUND, 1 + round * WALKS_PER_ROUND);
+        for (machines, visibility) in configs {
+            let walked = random_walks(&bounds(machines, visibility), WALKS_PER_ROUND, 1 + round * WALKS_PER_ROUND);
             steps += walked.steps;
             if let Some(what) = walked.violation {
                 return Some((steps as usize, what));

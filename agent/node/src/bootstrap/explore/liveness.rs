@@ -45,7 +45,7 @@ impl FaultFreeRun {
     fn persist(&mut self, at: usize, mut member: super::super::member::Member) {
         save(&mut member);
         if let Some(proposal) = member.founds().cloned() {
-            self.logs.insert(proposal.id(), proposal.founders().iter().map(|f| f.node).collect());
+            self.logs.insert(proposal.id(), proposal.founders().iter().map(|member| member.node).collect());
             member.joined(proposal.id());
             save(&mut member);
         }
@@ -59,13 +59,13 @@ impl FaultFreeRun {
         for (from, peer) in &reports {
             let proposal_id = peer.report.pledge.as_ref().map(|(p, _)| p.id());
             let preconditions = BootstrapPreconditions { member: &member, scene: &view, reports: &reports };
-            let may_found = proposal_id.is_some_and(|id| preconditions.may_found(Some(&id)));
-            let response = member.hear(*from, &peer.report, may_found);
+            let may_sign = proposal_id.is_some_and(|id| preconditions.may_found(Some(&id)));
+            let response = member.hear(*from, &peer.report, may_sign);
             save(&mut member);
             let sender = self.machines.iter().position(|m| m.node() == *from);
-            if let (Some(never), Some(sender), Some(report)) = (response.never, sender, member.report()) {
+            if let (Some(rejection), Some(sender), Some(report)) = (response.never, sender, member.report()) {
                 let mut sender_member = self.machines[sender].member.clone();
-                sender_member.hear(member.me().node, &Report { never: Some(never), pledge: None, ..report }, false);
+                sender_member.hear(member.me().node, &Report { never: Some(rejection), pledge: None, ..report }, false);
                 self.persist(sender, sender_member);
             }
         }

@@ -192,7 +192,7 @@ pub(super) fn safety_violation(logs: &Logs, visibility: Visibility) -> Option<St
 pub(super) fn is_blocked(machines: &[Arc<Machine>]) -> bool {
     let exists = |node: u64| machines.iter().any(|m| m.node() == node);
     machines.iter().filter_map(|m| m.member.open()).any(|open| {
-        let left = open.proposal.founders().iter().filter(|f| exists(f.node)).count();
+        let left = open.proposal.founders().iter().filter(|member| exists(member.node)).count();
         left < open.proposal.quorum()
     })
 }
@@ -203,7 +203,7 @@ pub(super) fn describe(member: &Member) -> String {
     match (&record.pledge, member.log()) {
         (_, Some(log)) => format!("{node} belongs to log {}", hex::encode(&log[..2])),
         (Some(p), None) => {
-            let initial_members: Vec<u64> = p.proposal.founders().iter().map(|f| f.node).collect();
+            let initial_members: Vec<u64> = p.proposal.founders().iter().map(|member| member.node).collect();
             let output = p
                 .words
                 .of(node)

@@ -181,7 +181,7 @@ impl ReducedState {
             return;
         };
         let mut logs = (*cache.logs.get(self.logs)).clone();
-        logs.insert(vote.proposal.id(), vote.proposal.founders().iter().map(|f| f.node).collect());
+        logs.insert(vote.proposal.id(), vote.proposal.founders().iter().map(|member| member.node).collect());
         self.logs = cache.intern_logs(logs);
     }
 

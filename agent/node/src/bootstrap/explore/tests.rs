@@ -55,12 +55,12 @@ fn reduced_outcomes(bounds: &Bounds) -> (Explored, BTreeSet<u64>) {
 /// outcomes are equal.
 #[test]
 fn reduced_model_reaches_same_outcomes_as_full_model() {
-    let of = |crashes, wipes, call_offs, rounds, bounds| Bounds { crashes, wipes, call_offs, rounds, ..bounds };
-    let (sighted, blind) = (fault_free(3, Visibility::True), fault_free(3, Visibility::Blind));
+    let of = |crashes, wipes, aborts, rounds, bounds| Bounds { crashes, wipes, call_offs: aborts, rounds, ..bounds };
+    let (visible, blind) = (fault_free(3, Visibility::True), fault_free(3, Visibility::Blind));
     let configs = [
-        (of(0, 0, 0, 3, sighted), true),
-        (of(1, 0, 0, 3, sighted), true),
-        (of(1, 1, 1, 3, sighted), false),
+        (of(0, 0, 0, 3, visible), true),
+        (of(1, 0, 0, 3, visible), true),
+        (of(1, 1, 1, 3, visible), false),
         (of(1, 1, 1, 1, blind), false),
     ];
     for (bounds, is_small) in configs {
@@ -79,21 +79,21 @@ fn reduced_model_reaches_same_outcomes_as_full_model() {
         };
         let searched = visit_full(&bounds, &mut look);
         visit_random_walks(&bounds, if is_small { 0 } else { 150 }, 11, &mut look);
-        println!("{bounds:?}\n lean: {reduced}\nplain: {searched}, {} of {} outcomes", full.len(), outcomes.len());
-        assert_eq!(missing, None, "the lean world lacks this");
+        println!("{bounds:?}\nreduced: {reduced}\n   full: {searched}, {} of {} outcomes", full.len(), outcomes.len());
+        assert_eq!(missing, None, "the reduced model lacks this outcome");
         assert_eq!(searched.is_whole, is_small);
-        assert!(!is_small || full == outcomes, "the lean world invents something");
+        assert!(!is_small || full == outcomes, "the reduced model has an outcome that the full model lacks");
     }
 }
 
 #[test]
 fn bootstrap_creates_exactly_one_log_in_all_explored_states() {
-    let sighted = fault_free(3, Visibility::True);
+    let visible = fault_free(3, Visibility::True);
     let blind = fault_free(4, Visibility::Blind);
     let configs = [
-        Bounds { crashes: 1, wipes: 1, call_offs: 1, reborn_low: true, probe_every: 20, ..sighted },
-        Bounds { machines: 4, crashes: 1, wipes: 1, probe_every: 50, ..sighted },
-        Bounds { machines: 5, crashes: 1, probe_every: 10, ..sighted },
+        Bounds { crashes: 1, wipes: 1, call_offs: 1, reborn_low: true, probe_every: 20, ..visible },
+        Bounds { machines: 4, crashes: 1, wipes: 1, probe_every: 50, ..visible },
+        Bounds { machines: 5, crashes: 1, probe_every: 10, ..visible },
         Bounds { crashes: 1, rounds: 2, ..blind },
     ];
     for bounds in configs {
@@ -148,7 +148,7 @@ fn model_checker_catches_injected_bugs() {
 #[test]
 #[ignore = "searches a million states; `.ci/nightly` runs it"]
 fn model_checker_catches_injected_bugs_with_long_traces() {
-    let (sighted, blind) = (fault_free(5, Visibility::True), fault_free(3, Visibility::Blind));
+    let (visible, blind) = (fault_free(5, Visibility::True), fault_free(3, Visibility::Blind));
     assert_caught(Mutant::VoteNotTold, &Bounds { rounds: 2, wipes: 1, call_offs: 1, ..blind });
-    assert_caught(Mutant::SilenceIsEmpty, &Bounds { rounds: 1, wipes: 1, probe_every: 0, ..sighted });
+    assert_caught(Mutant::SilenceIsEmpty, &Bounds { rounds: 1, wipes: 1, probe_every: 0, ..visible });
 }

@@ -96,7 +96,7 @@ impl JointBootstrap {
         let before = std::mem::replace(&mut self.last_logged, id);
         match &record.pledge {
             Some(vote) if before != id => {
-                let names: Vec<&str> = vote.proposal.founders().iter().map(|f| f.name.as_str()).collect();
+                let names: Vec<&str> = vote.proposal.founders().iter().map(|member| member.name.as_str()).collect();
                 let id = hex::encode(vote.proposal.id());
                 cx.note(Level::Info, format!("agreed to bootstrap log {id} with {}", names.join(", ")));
             }
@@ -111,12 +111,12 @@ impl JointBootstrap {
 /// Builds the protocol's input: the connected peers, the unresponsive ones, and whether an existing log is visible.
 fn observe_peers(host: &Host, cx: &Context, seeds: &Seeds) -> PeerView {
     let peers = host.peers.up().filter(|p| p.expects).map(|p| (p.node, p.name.clone())).collect();
-    let initial_member = host.peers.up().find(|p| p.founder && p.log_id.is_none()).map(|p| p.name.clone());
+    let solo_bootstrapper = host.peers.up().find(|p| p.founder && p.log_id.is_none()).map(|p| p.name.clone());
     // An agent that has ever received a message from a Raft leader or candidate knows that a log exists, even if no
     // member of that log is connected now.
     let has_seen_raft = cx.view.is_some() || (cx.log_id.is_none() && cx.raft.term() != Term::ZERO);
     let sees_log = has_seen_raft || host.shards.was_on_disk || host.peers.up().any(|p| p.log_id.is_some());
-    PeerView { peers, silent: silent(host, cx, seeds), sees_log, founder: initial_member }
+    PeerView { peers, silent: silent(host, cx, seeds), sees_log, founder: solo_bootstrapper }
 }
 
 /// Returns one description for each join address or known member that does not respond. A member gets a new node id

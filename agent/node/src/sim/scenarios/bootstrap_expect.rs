@@ -15,10 +15,10 @@ fn identical(agents: usize, expect: usize) -> Plan {
 
 impl World {
     #[track_caller]
-    fn assert_problems_contain(&mut self, agent: usize, words: &[&str]) {
+    fn assert_problems_contain(&mut self, agent: usize, expected: &[&str]) {
         let problems = self.status(agent).expect("it is up").problems.join(" | ");
-        for word in words {
-            assert!(problems.contains(word), "{word:?} is not in {problems:?}");
+        for text in expected {
+            assert!(problems.contains(text), "{text:?} is not in {problems:?}");
         }
     }
 
