@@ -1,19 +1,15 @@
 //! The command-line interface: argument parsing and dispatch, with one module per command.
 //!
-//! It contains no cluster logic. A command either acts as a client or passes options to the server.
+//! It contains no cluster logic. A command either acts as a client or passes options to the server. A release build does
+//! not optimise this crate: code that runs for each record belongs in `quorate_cli`.
 
 mod access;
 mod agent;
-mod append;
-#[cfg(unix)]
-mod as_owner;
 mod autopilot;
-mod backlog;
 mod backup;
 mod certs;
 mod confirm;
 mod console;
-mod consume;
 mod consumer;
 mod deletion;
 mod departure;
@@ -22,72 +18,50 @@ mod doctor;
 mod drain;
 mod event;
 mod explain;
-mod export;
 mod facts;
-mod find;
 mod forget;
 mod generate;
-mod global;
 mod help;
-mod import;
 mod inherited;
 #[cfg(unix)]
 mod init;
-mod interrupt;
 mod keep;
 mod kv;
 mod leave;
-mod left_out;
 mod limit_sources;
 #[cfg(unix)]
 mod lock;
 mod locks;
 mod log;
-mod logging;
 mod login;
 mod machine;
-mod machine_streams;
 mod measuring;
 mod members;
-mod merge;
 mod monitor;
-mod new_file;
 mod next_machine;
-mod online;
 mod operate;
-mod output;
 mod pins;
 mod promote;
 mod query;
 mod reachability;
-mod record;
 mod recover;
 mod remember;
 mod remove;
-mod renewal;
 mod restore;
-mod resume;
 mod rtt;
 mod service;
 mod services;
 mod shard_moves;
-mod shards;
-mod spread;
-mod starting;
 mod status;
 mod stopped_log;
 mod stream;
-mod table;
 mod tags;
-mod tail;
-mod target;
 mod tools;
 mod top;
 mod topic;
 mod transfer;
 mod trim;
 mod unlock;
-mod unquoted;
 mod verify;
 mod view;
 mod watch;
@@ -96,8 +70,13 @@ mod worker_groups;
 use clap::error::ContextValue;
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-pub(crate) use global::{Global, address, name, pair, runtime, switch};
+use global::{Global, address, name, pair, switch};
 use output::{CliError, Exit, Format, Ui};
+use quorate_cli::runtime::runtime;
+use quorate_cli::{
+    append, as_owner, consume, export, find, global, import, interrupt, left_out, logging, new_file, online, output,
+    record, renewal, shards, spread, starting, table, tail, target, unquoted,
+};
 use quorate_protocol::limits::printable;
 use quorate_server::config::paths;
 use quorate_server::config::token::{resembles_token, without_tokens};
@@ -336,7 +315,11 @@ fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
         #[cfg(unix)]
         Command::Torture(args) => torture::run(&global, &args, ui),
         Command::View(command) => online::run_with_lease(&global, view::run(&global, &command, ui)),
-        Command::Consume(args) => online::run_with_lease(&global, consume::run(&global, &args, ui)),
+        Command::Append(args) => append::run(&global, args, ui),
+        Command::Tail(args) => tail::run(&global, &args, ui),
+        Command::Export(args) => export::run(&global, &args, ui),
+        Command::Import(args) => import::run(&global, &args, ui),
+        Command::Consume(args) => consume::run(&global, &args, ui),
         #[cfg(unix)]
         Command::Lock(args) => lock::run(&global, &args, ui),
         command => online::run(&global, async {
@@ -346,8 +329,6 @@ fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
                 Command::Tags(args) => tags::run(&global, &args, ui).await,
                 Command::Status(args) => status::run(&global, &args, ui).await,
                 Command::Doctor(args) => doctor::run(&global, &args, ui).await,
-                Command::Append(args) => append::run(&global, args, ui).await,
-                Command::Tail(args) => tail::run(&global, &args, ui).await,
                 Command::Consumer(args) => consumer::run(&global, &args, ui).await,
                 Command::Stream(args) => stream::run(&global, &args, ui).await,
                 Command::Topic(command) => topic::run(&global, &command, ui).await,
@@ -367,8 +348,6 @@ fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
                 Command::Reachability(args) => reachability::run(&global, &args, ui).await,
                 Command::Rtt(args) => rtt::run(&global, &args, ui).await,
                 Command::Backup(args) => backup::run(&global, &args, ui).await,
-                Command::Export(args) => export::run(&global, &args, ui).await,
-                Command::Import(args) => import::run(&global, &args, ui).await,
                 Command::Leave => leave::run(&global, ui).await,
                 Command::Forget(args) => forget::run(&global, &args, ui).await,
                 Command::Transfer(args) => transfer::run(&global, &args, ui).await,
@@ -392,6 +371,10 @@ fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
                 | Command::Explain(_)
                 | Command::Generate(_)
                 | Command::Log(_)
+                | Command::Append(_)
+                | Command::Tail(_)
+                | Command::Export(_)
+                | Command::Import(_)
                 | Command::Consume(_)
                 | Command::View(_)
                 | Command::Restore(_)
@@ -450,17 +433,6 @@ fn printable_usage(mut error: clap::Error) -> clap::Error {
         error.insert(kind, value);
     }
     error
-}
-
-/// Stubs for systems without Unix users.
-#[cfg(not(unix))]
-mod as_owner {
-    pub(crate) fn sudo_hint() -> Option<String> {
-        None
-    }
-    pub(crate) fn owner_description() -> String {
-        "yours".into()
-    }
 }
 
 /// Makes an argument that takes a path expand it as the configuration file does.

@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use syn::visit::{self, Visit};
 
-const CRATES: [&str; 11] = [
+const CRATES: [&str; 12] = [
     "agent",
+    "agent/cli",
     "agent/client",
     "agent/node",
     "agent/protocol",
@@ -392,7 +393,7 @@ fn node_components_do_not_take_whole_node_mutably() {
 /// Operators filter logs by targets such as `quorate::server`, which only the macros of `quorate_protocol::log` set.
 #[test]
 fn internal_crates_do_not_call_the_macros_of_tracing() {
-    for name in ["agent/client", "agent/server", "agent/view"] {
+    for name in ["agent/cli", "agent/client", "agent/server", "agent/view"] {
         let index = &INDEXES[name];
         let imported = index.imports.iter().flat_map(|(module, names)| names.values().map(move |path| (module, path)));
         for (module, path) in imported.chain(index.paths.iter().map(|(module, path)| (module, path))) {

@@ -5,8 +5,9 @@ use crate::cli::find::{self, AgentTarget};
 use crate::cli::output::CliError;
 use crate::cli::target::OneLog;
 use clap::Args;
+use quorate_cli::global::parse_store;
 use quorate_client::client::Client;
-use quorate_protocol::kv::{STORE_DEFAULT, check_key, check_prefix, check_store};
+use quorate_protocol::kv::{STORE_DEFAULT, check_key, check_prefix};
 use quorate_protocol::limits::Illegal;
 
 /// The flag that selects a store.
@@ -16,10 +17,6 @@ pub(in crate::cli) struct StoreArg {
     #[arg(long, global = true, env = "QUORATE_STORE", hide_env = true, value_name = "STORE", default_value = STORE_DEFAULT,
         value_parser = parse_store)]
     pub(in crate::cli) store: String,
-}
-
-pub(in crate::cli) fn parse_store(text: &str) -> Result<String, Illegal> {
-    check_store(text).map(|()| text.to_owned())
 }
 
 pub(super) fn parse_key(text: &str) -> Result<String, Illegal> {

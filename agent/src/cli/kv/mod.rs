@@ -16,7 +16,7 @@ use super::Global;
 use super::output::{CliError, Ui};
 use super::target::OneLog;
 use arguments::Target;
-pub(super) use arguments::{StoreArg, parse_prefix, parse_store};
+pub(super) use arguments::{StoreArg, parse_prefix};
 use clap::{Args, Subcommand};
 
 /// Arguments of `quorate kv`.

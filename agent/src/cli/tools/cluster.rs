@@ -3,7 +3,6 @@
 //! It kills only processes that it started, and never leaves one running.
 
 use super::agent::{Agent, certs_error, client_identity, create_layout};
-use super::connect;
 use super::interrupt::{AGENTS_STOPPED, unless_interrupted};
 use super::launcher::command::{ANY_PORT, Launch};
 use super::launcher::layout::Layout;
@@ -12,6 +11,8 @@ use super::process::{Process, kill_agents_on_panic};
 use crate::cli::find::{self, Route};
 use crate::cli::output::{CliError, Exit};
 use quorate_certs::{Identity, Role};
+use quorate_cli::connect;
+use quorate_cli::runtime::block_on;
 use quorate_client::client::Client;
 use quorate_protocol::api::Member;
 use quorate_protocol::limits::printable;
@@ -54,7 +55,7 @@ impl Cluster {
         // A panic aborts without unwinding, so no destructor would stop the agents.
         kill_agents_on_panic(home);
         let mut cluster = Self::prepare(home, nodes)?;
-        runtime.block_on(async {
+        block_on(runtime, async {
             let result = unless_interrupted(Box::pin(steps(&mut cluster)), AGENTS_STOPPED).await;
             cluster.shutdown().await;
             result

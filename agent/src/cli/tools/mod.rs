@@ -3,7 +3,6 @@
 mod agent;
 pub(super) mod bench;
 mod cluster;
-mod connect;
 pub(super) mod demo;
 mod home;
 mod interrupt;

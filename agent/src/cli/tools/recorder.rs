@@ -2,7 +2,7 @@
 
 use super::mutex::lock;
 use quorate_client::client::{Appended, ClientError};
-use quorate_protocol::api::{Code, Effect};
+use quorate_protocol::api::Effect;
 use quorate_protocol::history::{Append, History, Outcome, Span};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -61,15 +61,6 @@ pub(crate) fn outcome(result: &Result<Appended, ClientError>) -> Outcome {
         Ok(acked) => Outcome::Acked(acked.first),
         Err(error) if error.effect() == Effect::Unknown => Outcome::Unknown,
         Err(_) => Outcome::NotApplied,
-    }
-}
-
-/// Returns whether `error` is permanent, so that later appends would fail too.
-pub(crate) fn is_permanent(error: &ClientError) -> bool {
-    match error {
-        ClientError::NotAuthorised { .. } | ClientError::Invalid { .. } => true,
-        ClientError::Failed(failure) => matches!(failure.code, Code::NotAuthorised | Code::Invalid),
-        _ => false,
     }
 }
 

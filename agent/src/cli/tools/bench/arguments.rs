@@ -2,14 +2,14 @@
 //!
 //! Validation does not contact a cluster, so invalid arguments are rejected before anything is changed.
 
-use super::generator::{Pace, Workload};
-use super::payload::{SIZE_MAX, SIZE_MIN, batch_bytes};
-use super::shards::KEY_BYTES;
 use crate::cli::global::span;
 use crate::cli::output::{CliError, Exit};
 use crate::cli::switch;
 use crate::cli::target::{parse_shard, parse_topic};
 use clap::Args;
+use quorate_cli::load::generator::{Pace, Workload};
+use quorate_cli::load::payload::{SIZE_MAX, SIZE_MIN, batch_bytes};
+use quorate_cli::load::shards::KEY_BYTES;
 use quorate_protocol::kv::VALUE_BYTES_MAX;
 use quorate_protocol::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
 use quorate_protocol::topics::TopicFilter;

@@ -5,20 +5,20 @@
 
 use super::arguments::{BenchArgs, Via};
 use super::floor::{Floor, FloorConfig};
-use super::generator::{Job, LoadGenerator, Pace, Workload};
-use super::keys::{KeySpace, STORE};
-use super::load::{Measurements, Window};
 use super::notes;
 use super::processes::Workers;
 use super::progress::Progress;
 use super::report::{AgentObject, ClusterObject, LoadObject, Report, Row, ShardRow, Summary};
-use super::shards::LoadedShard;
 use super::table;
 use super::target::{RunTarget, Target};
 use super::usage;
 use super::verify::{self, Checker, VerifyResult};
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Ui, thousands};
+use quorate_cli::load::generator::{Job, LoadGenerator, Pace, Workload};
+use quorate_cli::load::keys::{KeySpace, STORE};
+use quorate_cli::load::run::{Measurements, Window};
+use quorate_cli::load::shards::LoadedShard;
 use quorate_protocol::limits::printable;
 
 /// Maximum number of append outcomes recorded per run, across all processes and logs. Each takes 32 bytes during verification.

@@ -5,18 +5,11 @@
 
 mod arguments;
 mod floor;
-mod generator;
-mod keys;
-mod latency;
-mod load;
 mod measure;
 mod notes;
-mod pacer;
-mod payload;
 mod processes;
 mod progress;
 mod report;
-mod shards;
 mod table;
 mod target;
 mod usage;
@@ -31,10 +24,11 @@ use crate::cli::Global;
 use crate::cli::find::{self, AgentTarget};
 use crate::cli::output::{CliError, Exit, Ui};
 use floor::FloorConfig;
-use generator::Pace;
-use keys::KeySpace;
 use measure::Bench;
 use progress::Progress;
+use quorate_cli::load::generator::Pace;
+use quorate_cli::load::keys::KeySpace;
+use quorate_cli::runtime::block_on;
 use quorate_server::descriptor;
 use report::Report;
 use std::path::PathBuf;
@@ -54,8 +48,8 @@ pub(crate) fn run(global: &Global, args: &BenchArgs, ui: &Ui) -> Result<(), CliE
     }
     let runtime = crate::cli::runtime()?;
     let result = match args.nodes {
-        _ if args.worker => runtime.block_on(processes::worker_main()),
-        None => runtime.block_on(bench_existing_cluster(global, args, &paces, ui)),
+        _ if args.worker => block_on(&runtime, processes::worker_main()),
+        None => block_on(&runtime, bench_existing_cluster(global, args, &paces, ui)),
         Some(nodes) => bench_temporary_cluster(global, args, nodes, &paces, ui, &runtime),
     };
     // Do not wait for background work: a hung DNS lookup or an unfinished disk or network baseline measurement must not

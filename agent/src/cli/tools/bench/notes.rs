@@ -155,11 +155,11 @@ fn is_in_memory(_: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::generator::Workload;
-    use super::super::latency::Percentiles;
     use super::super::report::{ClusterObject, Summary};
     use super::super::usage::CpuUsage;
     use super::*;
+    use quorate_cli::load::generator::Workload;
+    use quorate_cli::load::latency::Percentiles;
 
     fn floor_of(sync: f64) -> Floor {
         let of = |p50_us| Some(Percentiles { p50_us, ..Percentiles::default() });

@@ -2,12 +2,12 @@
 //!
 //! Only processes started here are ever killed. A worker exits by itself when its stdin closes.
 
-use super::generator::{Job, LoadGenerator};
-use super::load::{Measurements, Window};
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit};
 use crate::cli::tools::launcher::command::isolated;
 use quorate_certs::Identity;
+use quorate_cli::load::generator::{Job, LoadGenerator};
+use quorate_cli::load::run::{Measurements, Window};
 use quorate_protocol::limits::printable;
 use serde::{Deserialize, Serialize};
 use std::process::Stdio;

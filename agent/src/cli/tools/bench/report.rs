@@ -3,11 +3,11 @@
 //! Values are not rounded, and failures are always included.
 
 use super::floor::Floor;
-use super::generator::{Pace, Workload};
-use super::latency::Percentiles;
-use super::load::Measurements;
 use super::usage::{CpuUsage, Process};
 use super::verify::VerifyResult;
+use quorate_cli::load::generator::{Pace, Workload};
+use quorate_cli::load::latency::Percentiles;
+use quorate_cli::load::run::Measurements;
 use quorate_protocol::api::AppendStages;
 use serde::Serialize;
 use std::time::Duration;

@@ -3,10 +3,10 @@
 //! All values come from the report; none is computed here.
 
 use super::floor::Floor;
-use super::latency::Percentiles;
 use super::report::{AgentObject, Row, ShardRow, Spread, Summary};
 use super::verify::VerifyResult;
 use crate::cli::output::{bytes, thousands};
+use quorate_cli::load::latency::Percentiles;
 use quorate_protocol::api::{AppendStages, Latency};
 use quorate_protocol::limits::printable;
 

@@ -4,12 +4,12 @@
 //! so.
 
 use super::arguments::{BenchArgs, Via};
-use super::shards::Selection;
 use crate::cli::find::{self, Route};
 use crate::cli::output::{CliError, Exit};
-use crate::cli::tools::connect;
 use crate::cli::tools::launcher::wait::has_vote;
 use quorate_certs::Identity;
+use quorate_cli::connect;
+use quorate_cli::load::shards::Selection;
 use quorate_client::client::Client;
 use quorate_protocol::api::{Member, Status};
 use quorate_protocol::limits::printable;

@@ -2,7 +2,7 @@
 //!
 //! Nothing is estimated: a process that cannot be read is omitted, and so is any sum that would include it.
 
-use super::load::Window;
+use quorate_cli::load::run::Window;
 use serde::Serialize;
 use tokio::time::sleep_until;
 

@@ -2,11 +2,11 @@
 //!
 //! Counting records is not enough, so the offset and the bytes of each record are checked.
 
-use super::keys::{KeyRange, STORE};
-use super::load::Outcome;
-use super::payload::{Payload, STREAM};
 use crate::cli::find;
 use crate::cli::output::CliError;
+use quorate_cli::load::keys::{KeyRange, STORE};
+use quorate_cli::load::payload::{Payload, STREAM};
+use quorate_cli::load::run::Outcome;
 use quorate_client::client::Client;
 use quorate_protocol::api::{ReadLevel, Start, TailFrom};
 use quorate_protocol::kv::KeyValue;

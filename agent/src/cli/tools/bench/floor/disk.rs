@@ -2,7 +2,7 @@
 //!
 //! The files are anonymous temporary files, so none is ever left behind.
 
-use crate::cli::bench::latency::Latencies;
+use quorate_cli::load::latency::Latencies;
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom, Write};
 use std::path::Path;

@@ -6,7 +6,7 @@
 mod disk;
 mod network;
 
-use super::latency::Percentiles;
+use quorate_cli::load::latency::Percentiles;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -3,10 +3,10 @@
 //! It bypasses Quorate's transport, because a baseline that included our own overhead would flatter the results. It
 //! uses throwaway certificates.
 
-use crate::cli::bench::latency::Latencies;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{ClientConfig, Endpoint, RecvStream, SendStream, ServerConfig};
 use quorate_certs::{AgentName, Authority, ClusterId, Identity, Subject, Tls, Validity, Verdict};
+use quorate_cli::load::latency::Latencies;
 use std::error::Error;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;

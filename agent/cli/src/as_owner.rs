@@ -1,0 +1,241 @@
+//! Access to agents that run as another user.
+//!
+//! A command run by root switches to the privileges of the agents' user. Any other user is shown the `sudo` command to
+//! run.
+//!
+//! The switch protects root. Local commands find an agent through its descriptor file, which names files to read and an
+//! address to connect to. The agents' user controls that file, so it must never be used with root privileges. The real
+//! user id stays root, so the agents' user can neither stop the process nor access its terminal.
+
+use super::Global;
+use super::output::{CliError, Exit};
+use quorate_server::descriptor;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+/// Maximum number of bytes read from `/etc/passwd` or `/etc/group`.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// Maximum number of entries scanned per directory.
+const ENTRIES_MAX: usize = 4096;
+
+/// The owner of a runtime directory that is private to another user.
+#[derive(Debug, PartialEq, Eq)]
+struct Owner {
+    dir: PathBuf,
+    uid: u32,
+    gid: u32,
+    name: Option<String>,
+}
+
+impl Owner {
+    /// Returns the user in the form that `sudo -u` accepts.
+    fn for_sudo(&self) -> String {
+        self.name.clone().unwrap_or_else(|| format!("'#{}'", self.uid))
+    }
+}
+
+/// Switches to the user account under which the local agents run. Does so only if the command runs as root and no agent
+/// runs as root.
+pub(crate) fn for_agents(global: &Global) -> Result<(), CliError> {
+    // Local agents are normally found through the descriptor files that they publish. A command with `--addr` or
+    // `--certs` does not need those files, so it does not switch users.
+    if !is_root() || global.addr.is_some() || global.certs.is_some() || !descriptor::find().alive.is_empty() {
+        return Ok(());
+    }
+    owner().map_or(Ok(()), |owner| act_as(&owner))
+}
+
+/// Switches from root to the owner of the data directory, before a command writes to that directory. Otherwise the new
+/// files would belong to root, and the owner's agent could not read them.
+pub fn for_directory(data: &Path) -> Result<(), CliError> {
+    let Some(owner) = owner_of(data.to_owned()).filter(|_| is_root()) else { return Ok(()) };
+    act_as(&owner)?;
+    // Switch back to root if the owner cannot access the data directory. This happens, for example, if the directory
+    // was copied into one of root's private directories.
+    if std::fs::read_dir(data).is_err() { restore_root() } else { Ok(()) }
+}
+
+fn is_root() -> bool {
+    rustix::process::geteuid().is_root()
+}
+
+fn act_as(owner: &Owner) -> Result<(), CliError> {
+    switch_user(owner).map_err(|error| {
+        let what = format!("{} belongs to the user {} ({error})", owner.dir.display(), display_name(owner));
+        CliError::new(Exit::Error, what, format!("run: {}", sudo_command(owner, std::env::args().collect())))
+    })
+}
+
+/// Returns a hint with the command that reaches another user's agents, if such agents may exist.
+pub(crate) fn sudo_hint() -> Option<String> {
+    let typed = |owner: &Owner| sudo_command(owner, std::env::args().collect());
+    let Some(owner) = owner() else {
+        let owner = other_runtime_dir_owner()?;
+        let start = "start one with `quorate agent`";
+        return Some(format!("{start}; if the user {} runs an agent, ask it: {}", display_name(&owner), typed(&owner)));
+    };
+    Some(format!(
+        "{} belongs to the user {}; to ask the agents of that user, run {}",
+        owner.dir.display(),
+        display_name(&owner),
+        typed(&owner)
+    ))
+}
+
+/// Finds another user with a runtime directory under `/run/user` or the temporary directory.
+///
+/// The result is only used in a hint, because any user can create such a directory and it may be stale.
+fn other_runtime_dir_owner() -> Option<Owner> {
+    if std::env::var_os(descriptor::RUNTIME_DIR_VARIABLE).is_some_and(|dir| !dir.is_empty()) {
+        return None;
+    }
+    let names = |dir: &Path| {
+        let entries = std::fs::read_dir(dir).into_iter().flatten().take(ENTRIES_MAX).flatten();
+        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect::<Vec<_>>()
+    };
+    let (sessions, temporary) = (Path::new("/run/user"), std::env::temp_dir());
+    let session_dirs = names(sessions).into_iter().map(|uid| (uid.parse(), sessions.join(uid).join("quorate")));
+    let temp_dirs = names(&temporary).into_iter().filter_map(|name| {
+        let uid = name.strip_prefix("quorate-")?.parse::<u32>();
+        Some((uid, temporary.join(name)))
+    });
+    let all = session_dirs.chain(temp_dirs).filter_map(|(uid, dir)| owner_of(dir).filter(|owner| Ok(owner.uid) == uid));
+    all.min_by_key(|owner| owner.uid)
+}
+
+/// Describes the user whose agents this command looks for, for use in messages: "yours" or "the user NAME".
+pub(crate) fn owner_description() -> String {
+    let (own, effective_uid) = (rustix::process::getuid(), rustix::process::geteuid().as_raw());
+    if own.as_raw() == effective_uid { "yours".into() } else { format!("the user {}", name_of(effective_uid)) }
+}
+
+fn name_of(uid: u32) -> String {
+    lines("/etc/passwd").iter().find_map(|line| user(line, uid)).unwrap_or_else(|| uid.to_string())
+}
+
+fn display_name(owner: &Owner) -> String {
+    owner.name.clone().unwrap_or_else(|| owner.uid.to_string())
+}
+
+/// Searches the possible runtime directories, where agents publish their addresses. Returns the owner of the first one
+/// that is private to another user. A directory under the system's temporary directory counts only if it was configured
+/// explicitly, because any user can create a directory there.
+fn owner() -> Option<Owner> {
+    let is_configured = std::env::var_os(descriptor::RUNTIME_DIR_VARIABLE).is_some_and(|dir| !dir.is_empty());
+    let is_private = |dir: &Path| std::fs::symlink_metadata(dir).is_ok_and(|meta| meta.mode() & 0o077 == 0);
+    let is_eligible = |dir: &PathBuf| is_private(dir) && (is_configured || !dir.starts_with(std::env::temp_dir()));
+    descriptor::candidates().into_iter().filter(is_eligible).find_map(owner_of)
+}
+
+/// Returns the owner of `dir` if that is another user. Does not follow symlinks, since the link's creator could then
+/// choose the user.
+fn owner_of(dir: PathBuf) -> Option<Owner> {
+    let meta = std::fs::symlink_metadata(&dir).ok().filter(std::fs::Metadata::is_dir)?;
+    let uid = meta.uid();
+    if uid == rustix::process::geteuid().as_raw() {
+        return None;
+    }
+    let name = lines("/etc/passwd").iter().find_map(|line| user(line, uid));
+    Some(Owner { dir, uid, gid: meta.gid(), name })
+}
+
+/// Returns the user name in a line of `/etc/passwd`, if the line is for `uid`.
+fn user(line: &str, uid: u32) -> Option<String> {
+    let mut fields = line.split(':');
+    let name = fields.next()?;
+    (fields.nth(1)?.parse() == Ok(uid)).then(|| name.to_owned())
+}
+
+/// Returns the group id in a line of `/etc/group`, if the user `name` is a member.
+fn group_of(line: &str, name: &str) -> Option<u32> {
+    let mut fields = line.split(':');
+    let gid = fields.nth(2)?.parse().ok()?;
+    fields.next()?.trim_end().split(',').any(|member| member == name).then_some(gid)
+}
+
+fn lines(file: &str) -> Vec<String> {
+    use std::io::Read;
+    let mut text = Vec::new();
+    let read = std::fs::File::open(file).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut text));
+    if read.is_err() {
+        return Vec::new();
+    }
+    String::from_utf8_lossy(&text).lines().map(str::to_owned).collect()
+}
+
+/// Sets the effective user and groups to those of `owner`, so that files are opened and created as that user.
+#[cfg(target_os = "linux")]
+fn switch_user(owner: &Owner) -> std::io::Result<()> {
+    use rustix::process::{Gid, Uid};
+    use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+    // Adopt the user's supplementary groups too: a private key may be readable only through one of them, as in
+    // /etc/ssl/private.
+    let name = owner.name.as_deref().unwrap_or_default();
+    let groups =
+        lines("/etc/group").iter().filter_map(|line| group_of(line, name)).map(Gid::from_raw).collect::<Vec<_>>();
+    // These calls affect only this thread. No other thread exists yet, and later threads inherit its credentials.
+    set_thread_groups(&groups)?;
+    set_thread_res_gid(None, Gid::from_raw(owner.gid), None)?;
+    set_thread_res_uid(None, Uid::from_raw(owner.uid), None)?;
+    Ok(())
+}
+
+/// Restores root privileges, which is possible because the real user id is still root.
+#[cfg(target_os = "linux")]
+fn restore_root() -> Result<(), CliError> {
+    use rustix::process::{Gid, Uid};
+    let result = rustix::thread::set_thread_res_uid(None, Uid::ROOT, None)
+        .and_then(|()| rustix::thread::set_thread_res_gid(None, Gid::ROOT, None));
+    result.map_err(|error| CliError::system("cannot act as root again", &error, "report this"))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn restore_root() -> Result<(), CliError> {
+    Ok(())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn switch_user(_owner: &Owner) -> std::io::Result<()> {
+    Err(std::io::Error::other("this system does not let a command act as another user"))
+}
+
+/// Returns the current command line as a `sudo` command that runs as `owner`.
+fn sudo_command(owner: &Owner, args: Vec<String>) -> String {
+    let quoted = |word: &String| {
+        let is_plain =
+            !word.is_empty() && word.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_./=:,@+%".contains(&b));
+        if is_plain { word.clone() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+    };
+    let variable = std::env::var(descriptor::RUNTIME_DIR_VARIABLE).ok().filter(|dir| Path::new(dir) == owner.dir);
+    let variable = variable.map(|dir| quoted(&format!("{}={dir}", descriptor::RUNTIME_DIR_VARIABLE)));
+    let words = variable.into_iter().chain(args.iter().map(quoted));
+    format!("sudo -u {} {}", owner.for_sudo(), words.collect::<Vec<_>>().join(" "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn owner(name: Option<&str>) -> Owner {
+        Owner { dir: "/run/quorate".into(), uid: 991, gid: 990, name: name.map(str::to_owned) }
+    }
+
+    #[test]
+    fn sudo_hint_is_shell_quoted() {
+        let typed = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
+        let known = sudo_command(&owner(Some("quorate")), typed(&["quorate", "append", "it's", "--key", "a"]));
+        assert_eq!(known, r"sudo -u quorate quorate append 'it'\''s' --key a");
+        assert_eq!(sudo_command(&owner(None), typed(&["quorate", "members"])), "sudo -u '#991' quorate members");
+    }
+
+    #[test]
+    fn parses_passwd_and_group_lines() {
+        let line = "quorate:x:991:990::/var/lib/quorate:/usr/sbin/nologin";
+        assert_eq!(user(line, 991).as_deref(), Some("quorate"));
+        assert_eq!(user(line, 990), None);
+        assert_eq!(group_of("ssl-cert:x:110:postgres,quorate", "quorate"), Some(110));
+        assert_eq!(group_of("quorate:x:990:", "quorate"), None);
+        assert_eq!(group_of("broken", "quorate"), None);
+    }
+}

@@ -1,0 +1,114 @@
+//! `quorate consume`: reads records from a named consumer's committed offset, and prints them or passes them to a
+//! command.
+//!
+//! A record counts as processed once it has been printed or its command has succeeded.
+
+mod arguments;
+mod batch;
+mod dead_letter;
+mod errors;
+mod exec;
+mod group;
+
+pub use arguments::ConsumeArgs;
+pub use arguments::parse_start;
+pub use errors::{consumer_error, usage_error};
+
+use super::Global;
+use super::find::{self, AgentTarget};
+use super::left_out::checking_stream;
+use super::output::{CliError, Ui};
+use super::target::Logs;
+use arguments::check_dead_letter;
+use batch::Processor;
+use errors::interrupted;
+use quorate_client::client::Client;
+use quorate_protocol::api::WriteEffect;
+use quorate_protocol::limits::{check_id, check_readable_stream, check_stream};
+use quorate_server::server::lifecycle::children::GRACE;
+use std::time::Duration;
+
+/// Consumes records until interrupted, or until the limit set by `--number` or `--until-end`.
+pub fn run(global: &Global, args: &ConsumeArgs, ui: &Ui) -> Result<(), CliError> {
+    crate::online::run_with_lease(global, consume(global, args, ui))
+}
+
+async fn consume(global: &Global, args: &ConsumeArgs, ui: &Ui) -> Result<(), CliError> {
+    check_id("consumer name", &args.name).map_err(usage_error)?;
+    args.stream.as_deref().map_or(Ok(()), check_readable_stream).map_err(usage_error)?;
+    args.dead_letter.as_deref().map_or(Ok(()), check_stream).map_err(usage_error)?;
+    check_dead_letter(args, args.stream.as_deref())?;
+    let is_group = args.target.topic.is_some() && args.target.shard.is_none();
+    if is_group {
+        group::check_flags(args)?;
+    }
+    let command = async |logs| match logs {
+        Logs::Topic(shards) if is_group => group::run(&shards, args, ui).await,
+        Logs::Topic(shards) => open_and_consume(shards.require_one("a consumer")?, args, ui).await,
+        Logs::One(log) => {
+            checking_stream(&log, (&args.target, args.stream.as_deref()), ui, open_and_consume(&log, args, ui)).await
+        }
+    };
+    args.target.run_with(args.spread.apply(find::client(global, AgentTarget::Any)?), ui, command).await
+}
+
+async fn open_and_consume(client: &Client, args: &ConsumeArgs, ui: &Ui) -> Result<(), CliError> {
+    // Validate `--dead-letter` before opening the consumer. Otherwise `--take-over` could displace the current owner,
+    // only for this command to fail afterwards.
+    if args.dead_letter.is_some() {
+        let existing = client.consumer_info(&args.name).await.map_err(|error| consumer_error(error, false))?;
+        check_dead_letter(args, existing.and_then(|info| info.stream).as_deref())?;
+    }
+    let mut builder = client.consumer(&args.name).lease(args.lease);
+    if let Some(stream) = &args.stream {
+        builder = builder.stream(stream);
+    }
+    if let Some(position) = args.offset {
+        builder = builder.begin(position.start);
+    }
+    if args.hold_back {
+        builder = builder.hold_back();
+    }
+    let mut stopped = std::pin::pin!(super::interrupt::interrupted());
+    let opening = async { if args.take_over { builder.take_over().await } else { builder.open().await } };
+    let opened = tokio::select! {
+        opened = with_waiting_note(opening, ui) => opened,
+        _ = &mut stopped => return Err(interrupted()),
+    };
+    let mut consumer = opened.map_err(|error| consumer_error(error, args.offset.is_none()))?;
+    if args.until_end {
+        let bounded = consumer.until_end().await;
+        consumer = bounded.map_err(|error| consumer_error(error, false).after(WriteEffect::Applied))?;
+    }
+    let gone = ui.stdout_closed();
+    let mut child = None;
+    let mut processor = Processor { args, ui, child: &mut child, stopping: None };
+    let result = tokio::select! {
+        // Check for a signal first: the `--exec` command may have received the same signal, which makes its exit status
+        // meaningless.
+        biased;
+        _ = &mut stopped => Err(interrupted()),
+        result = processor.process_all(&mut consumer) => result,
+        () = gone => Ok(()),
+    };
+    // Keep the consumer's lease until the `--exec` command has exited, so that the command never runs concurrently with
+    // the consumer's next owner.
+    if let Some(child) = &mut child {
+        child.terminate(GRACE).await;
+    }
+    // Commit the processed records, however the loop ended.
+    let closed = consumer.close().await.map_err(|error| consumer_error(error, false));
+    result.and(closed)
+}
+
+/// Awaits `opening`. If that takes more than two seconds, prints a note that the command is waiting for the consumer's
+/// current owner.
+async fn with_waiting_note<T>(opening: impl Future<Output = T>, ui: &Ui) -> T {
+    let mut opening = std::pin::pin!(opening);
+    tokio::select! {
+        opened = &mut opening => return opened,
+        () = tokio::time::sleep(Duration::from_secs(2)) => {}
+    }
+    ui.note("waiting for the current owner of this consumer to stop; --take-over takes it immediately");
+    opening.await
+}

@@ -1,0 +1,292 @@
+//! `quorate export`: writes records losslessly as JSON lines.
+
+use super::machine_streams::MachineStreams;
+use super::merge::{self, Merge};
+use super::new_file::{self, NewFile};
+use super::output::{self, CliError, Exit, Ui, now};
+use super::record::RecordObject;
+use super::shards::{Shards, in_shard, of_shard};
+use super::target::{Logs, Target};
+use super::{Global, find, left_out};
+use clap::Args;
+use find::AgentTarget;
+use quorate_client::client::last::{self, Newest};
+use quorate_client::client::{Client, ClientError, Item, ReadLevel, RecordFilter, Start, TailFrom};
+use quorate_protocol::hints;
+use quorate_protocol::limits::{Illegal, is_reserved_stream};
+use quorate_protocol::offsets::{self, LogPosition};
+use quorate_protocol::streams::StreamsRequest;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::io::{self, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+
+/// Arguments of `quorate export`.
+#[derive(Debug, Args)]
+pub struct ExportArgs {
+    /// The file to create; - for standard output
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Where to start, as for `quorate tail`: an offset, -N (the last N that match), A:B, or a time such as @-1h
+    #[arg(short, long, env = "QUORATE_OFFSET", hide_env = true, value_name = "PLACE", default_value = "start",
+        allow_hyphen_values = true, value_parser = parse_position)]
+    offset: LogPosition,
+    /// Only records of this stream. Streams that begin with $, and those of state machines, are exported only if they are named here
+    #[arg(long, env = "QUORATE_STREAM", hide_env = true, value_name = "STREAM", value_parser = stream)]
+    stream: Option<String>,
+    /// Only records with this key; with --topic, only its shard is read
+    #[arg(long, value_name = "KEY", value_parser = key)]
+    key: Option<String>,
+    #[command(flatten)]
+    target: Target,
+}
+
+fn parse_position(text: &str) -> Result<LogPosition, offsets::OffsetError> {
+    offsets::parse(text, now())
+}
+
+fn stream(text: &str) -> Result<String, Illegal> {
+    quorate_protocol::limits::check_readable_stream(text).map(|()| text.to_owned())
+}
+
+fn key(text: &str) -> Result<String, Illegal> {
+    quorate_protocol::limits::check_key(text).map(|()| text.to_owned())
+}
+
+#[derive(Serialize)]
+struct ExportObject {
+    v: u32,
+    records: u64,
+}
+
+/// Writes the selected records and prints their number.
+pub fn run(global: &Global, args: &ExportArgs, ui: &Ui) -> Result<(), CliError> {
+    crate::online::run(global, run_export(global, args, ui))
+}
+
+async fn run_export(global: &Global, args: &ExportArgs, ui: &Ui) -> Result<(), CliError> {
+    let client = find::client(global, AgentTarget::Any)?;
+    let mut output = Output::create(args, ui)?;
+    match args.target.resolve(&client, ui).await? {
+        Logs::One(log) => {
+            let selected = (&args.target, args.stream.as_deref());
+            left_out::checking_stream(&log, selected, ui, export_log(&log, &mut output)).await?;
+            if args.target.is_default() && args.stream.is_none() {
+                left_out::warn_of_topics(&log, "the export has no records of", "--topic NAME exports one", ui).await;
+            }
+        }
+        Logs::Topic(mut shards) => {
+            shards.select_key(args.key.as_deref(), ui);
+            merge::check_range(&shards, &args.range(ReadLevel::Committed))?;
+            match shards.only() {
+                Some(shard) => export_log(shard, &mut output).await?,
+                None => export_shards(&shards, &mut output).await?,
+            }
+        }
+    }
+    let Output { file, records, omitted, of_machines, .. } = output;
+    file.finish().map_err(|error| match error.kind() {
+        io::ErrorKind::AlreadyExists => new_file::already_exists_error(&args.file),
+        _ => write_error(error),
+    })?;
+    if let Some((shard, omitted)) = omitted {
+        let what = format!("left out {} of the key-value store's $ streams", output::records(omitted));
+        ui.warn("excluded", &format!("{what}; {}", hints::for_shard("`quorate kv export` exports the keys", shard)));
+    }
+    if let Some((shard, of_machines)) = of_machines {
+        let what =
+            format!("left out {} of state machines, which an import cannot recreate", output::records(of_machines));
+        let hint = "`quorate backup` saves machines, and --stream exports one of their streams";
+        ui.warn("excluded", &format!("{what}; {}", hints::for_shard(hint, shard)));
+    }
+    let summary = output::records(records);
+    match (args.file == Path::new("-"), ui.is_json()) {
+        (true, _) => ui.note(&summary),
+        (false, true) => ui.json(&ExportObject { v: 1, records })?,
+        (false, false) => ui.line(&summary)?,
+    }
+    Ok(())
+}
+
+impl ExportArgs {
+    fn range(&self, read: ReadLevel) -> TailFrom {
+        let LogPosition { start, until } = self.offset;
+        TailFrom { start, until, stream: self.stream.clone(), key: self.key.clone(), read, ..TailFrom::default() }
+    }
+}
+
+/// The file, and the numbers of records that were written or left out.
+struct Output<'a> {
+    args: &'a ExportArgs,
+    ui: &'a Ui,
+    file: NewFile,
+    /// Control characters are escaped only for a terminal. A file must be exact, and escaping would change the bytes of
+    /// record values that are embedded as JSON.
+    is_terminal: bool,
+    records: u64,
+    /// The first shard with records of the key-value store, and the number of such records in all shards.
+    omitted: Option<(u32, u64)>,
+    /// The first shard with records of state machines, and the number of such records in all shards.
+    of_machines: Option<(u32, u64)>,
+}
+
+impl<'a> Output<'a> {
+    fn create(args: &'a ExportArgs, ui: &'a Ui) -> Result<Self, CliError> {
+        let is_terminal = args.file == Path::new("-") && io::stdout().is_terminal();
+        let file = NewFile::create(&args.file)?;
+        Ok(Self { args, ui, file, is_terminal, records: 0, omitted: None, of_machines: None })
+    }
+
+    /// Writes `item` unless it is left out. `machines` are those of its log.
+    fn write(&mut self, item: &Item, machines: &MachineStreams) -> Result<(), CliError> {
+        // Released versions of `import` reject a whole file that has such a record.
+        if self.args.stream.is_none() && is_reserved_stream(&item.stored.record.stream) {
+            self.omitted.get_or_insert((item.shard, 0)).1 += 1;
+            return Ok(());
+        }
+        // Events and snapshots refer to offsets and times, which an import changes. Commands alone would give another
+        // state without notice if the first ones were trimmed.
+        if machines.contains(&item.stored.record.stream) {
+            self.of_machines.get_or_insert((item.shard, 0)).1 += 1;
+            return Ok(());
+        }
+        self.records += 1;
+        let object = RecordObject::exact(item);
+        if self.is_terminal {
+            return self.ui.json(&object);
+        }
+        serde_json::to_writer(&mut self.file, &object).map_err(io::Error::from).map_err(write_error)?;
+        self.file.write_all(b"\n").map_err(write_error)
+    }
+}
+
+/// The records to export from one log.
+struct Selection {
+    from: TailFrom,
+    machines: MachineStreams,
+}
+
+impl Selection {
+    async fn read(client: &Client, args: &ExportArgs, ui: &Ui) -> Result<Self, ClientError> {
+        let read = read_level(client, ui).await?;
+        // Only a quorum can list the machines. Without one, the export has been reported as incomplete, or the log is
+        // empty.
+        let machines = match (&args.stream, read) {
+            (None, ReadLevel::After(_)) => MachineStreams::read(client).await?,
+            _ => MachineStreams::default(),
+        };
+        Ok(Self { from: args.range(read), machines })
+    }
+
+    /// Returns a test for the streams that are left out, or `None` if the log has no such stream.
+    async fn omitted_streams(&self, client: &Client) -> Option<Box<last::StreamPredicate<'_>>> {
+        if self.from.stream.is_some() || (self.machines.is_empty() && !has_reserved_streams(client).await) {
+            return None;
+        }
+        Some(Box::new(|stream: &str| is_reserved_stream(stream) || self.machines.contains(stream)))
+    }
+}
+
+fn read_error(error: ClientError) -> CliError {
+    find::error(error, false)
+}
+
+fn note_future_start(start: Start, ui: &Ui) {
+    if let Start::Time(time) = start
+        && time > now()
+    {
+        ui.note(&format!("{} is in the future", output::time(time, 3)));
+    }
+}
+
+/// Exports one log. `-o` selects records as it does for `tail`.
+async fn export_log(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let selection = Selection::read(client, output.args, output.ui).await.map_err(read_error)?;
+    let mut from = selection.from.clone();
+    note_future_start(from.start, output.ui);
+    match from.start {
+        Start::Offset(first) if from.until.is_some_and(|until| first >= until) => return Ok(()),
+        Start::BeforeEnd(n) => {
+            let (is_omitted, all) = (selection.omitted_streams(client).await, RecordFilter::default());
+            let last = last::offset_range_without(client, (&from, &all), is_omitted.as_deref(), n).await;
+            let last = last.map_err(read_error)?;
+            (from.start, from.until) = (Start::Offset(last.from), Some(last.end));
+        }
+        _ => {}
+    }
+    let mut tail = client.tail(from);
+    while let Some(item) = tail.next().await.transpose().map_err(read_error)? {
+        output.write(&item, &selection.machines)?;
+    }
+    Ok(())
+}
+
+/// Exports the merged records of several shards. Fails as soon as one of them does, because the file would be incomplete.
+async fn export_shards(shards: &Shards, output: &mut Output<'_>) -> Result<(), CliError> {
+    let (args, ui) = (output.args, output.ui);
+    note_future_start(args.offset.start, ui);
+    let newest = if let Start::BeforeEnd(n) = args.offset.start { Some(Newest::new(n)) } else { None };
+    let select = async |shard: &Client| {
+        let selection = Selection::read(shard, args, ui).await.map_err(read_error)?;
+        let Some(newest) = &newest else { return Ok((selection, 0)) };
+        let is_omitted = selection.omitted_streams(shard).await;
+        let end = newest.read(shard, (&selection.from, &RecordFilter::default()), is_omitted.as_deref()).await;
+        drop(is_omitted);
+        Ok((selection, end.map_err(read_error)?))
+    };
+    let (selections, failures) = shards.each(select).await.into_parts();
+    failures.into_result()?;
+    let (mut ranges, mut machines_of) = (Vec::new(), BTreeMap::new());
+    for (shard, (Selection { from, machines }, end)) in selections {
+        let number = shard.shard_number();
+        let from = newest.as_ref().map_or_else(|| Some(from.clone()), |newest| newest.narrow(&from, number, end));
+        ranges.extend(from.map(|from| (shard, from)));
+        machines_of.insert(number, machines);
+    }
+    let (mut merged, no_machines) = (Merge::new(ranges, &RecordFilter::default()), MachineStreams::default());
+    while let Some(item) = merged.next().await {
+        let item = item.map_err(|(shard, error)| in_shard(shard, read_error(error)))?;
+        output.write(&item, machines_of.get(&item.shard).unwrap_or(&no_machines))?;
+    }
+    Ok(())
+}
+
+/// Returns a read level that includes every acknowledged record. If no quorum confirms the end of the log, warns and
+/// falls back to the records that the agent knows to be committed.
+async fn read_level(client: &Client, ui: &Ui) -> Result<ReadLevel, ClientError> {
+    match client.barrier().await {
+        // Use `ReadLevel::After` with the offset that the quorum has just confirmed. `ReadLevel::Linear` would need
+        // another confirmation if the export fails over to another agent.
+        Ok(next) => Ok(next.checked_sub(1).map_or(ReadLevel::Committed, ReadLevel::After)),
+        Err(error) if error.is_temporary() && !matches!(error, ClientError::Unreachable { .. }) => {
+            let name = client.status().await?.name;
+            let (shard, of_shard) = (client.shard_number(), of_shard(client));
+            let hint = hints::for_shard("repeat it when `quorate status` shows a leader", shard);
+            let what = format!(
+                "the export may lack acknowledged records{of_shard}: it has only those that {name} knows to be committed"
+            );
+            ui.warn("incomplete", &format!("{what} ({}); {hint}", error.what()));
+            Ok(ReadLevel::Committed)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns whether the log may have records of the key-value store. Without them, the last records need no search.
+async fn has_reserved_streams(client: &Client) -> bool {
+    // A team reads the records of its keys, although the stream of their store is not listed for it.
+    if client.team().is_some() {
+        return true;
+    }
+    match client.streams(&StreamsRequest { prefix: "$".into(), limit: 1, ..StreamsRequest::default() }).await {
+        Ok(streams) => !streams.is_empty(),
+        // An agent that is too old to list streams has no keys.
+        Err(error) => error.is_temporary(),
+    }
+}
+
+fn write_error(error: io::Error) -> CliError {
+    // A broken pipe means that the reader wants no more records, which is not an error.
+    let exit = if error.kind() == io::ErrorKind::BrokenPipe { Exit::Ok } else { Exit::Error };
+    CliError::new(exit, format!("cannot write the records ({error})"), "free up disk space, or give another file")
+}

@@ -1,0 +1,103 @@
+//! A regular file as the input of an import. It is validated completely before anything is appended.
+
+use super::source::{Selection, Source};
+use crate::output::{CliError, Exit, Outcome};
+use quorate_protocol::api::progress::Progress;
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Read, Seek, Take};
+use xxhash_rust::xxh3::Xxh3;
+
+/// Number of leading records that identify a file imported without `--id`. One is too few, because unrelated files
+/// often share a header record.
+pub(super) const HEAD_RECORDS: u64 = 2;
+
+/// The result of the validation pass over a file. The fields `head`, `tail` and `streams` ignore durable events (user
+/// events that are stored in the log), unless this run imports the stream of those events. See [`Selection::scope`].
+#[derive(Debug)]
+pub(super) struct CheckedFile {
+    file: File,
+    /// Number of bytes validated. Data appended to the file since then is left for the next run.
+    len: u64,
+    /// The hash of the first `len` bytes.
+    pub(super) hash: u128,
+    /// The record count and hash of the file's first record alone. The next field, `head`, holds the count and hash of
+    /// the first [`HEAD_RECORDS`] records.
+    pub(super) first: Progress,
+    pub(super) head: Progress,
+    /// The record count and hash of all records after the first [`HEAD_RECORDS`].
+    pub(super) tail: Progress,
+    pub(super) streams: BTreeSet<String>,
+    /// The size in bytes of the largest value among the records selected for import.
+    largest: usize,
+}
+
+impl CheckedFile {
+    pub(super) fn read(file: File, selection: &Selection) -> Result<Self, CliError> {
+        let mut hashed = HashingReader { file: &file, hash: Xxh3::new(), len: 0 };
+        let [mut first, mut head, mut tail] = [Progress::default(); 3];
+        let (mut streams, mut largest) = (BTreeSet::new(), 0);
+        let (mut source, scope) = (Source::new(&mut hashed), selection.scope());
+        while let Some(line) = source.next(|| {})? {
+            if selection.includes(&line.record.stream) {
+                largest = largest.max(line.record.value.len());
+            }
+            if scope.includes(&line.record.stream) {
+                if head.lines < HEAD_RECORDS { &mut head } else { &mut tail }.advance(source.text());
+                if head.lines == 1 {
+                    first = head;
+                }
+                streams.insert(line.record.stream);
+            }
+        }
+        let (len, hash) = (hashed.len, hashed.hash.digest128());
+        Ok(Self { file, len, hash, first, head, tail, streams, largest })
+    }
+
+    /// Starts another pass over the file. Passes share the file position, so the previous one must have finished.
+    pub(super) fn pass(&self) -> Result<Source<Take<File>>, CliError> {
+        let rewound = self.file.try_clone().and_then(|mut file| file.rewind().map(|()| file));
+        let file = rewound.map_err(|e| CliError::system("cannot read the file again", &e, "nothing was appended"))?;
+        Ok(Source::new(file.take(self.len)))
+    }
+
+    /// Rejects the file if a selected value is larger than the cluster accepts.
+    pub(super) fn check_values(&self, selection: &Selection, value_max: usize) -> Result<(), CliError> {
+        if self.largest <= value_max {
+            return Ok(());
+        }
+        let mut source = self.pass()?;
+        while let Some(line) = source.next_of(selection)? {
+            if let Err(why) = line.record.check(value_max) {
+                let what = format!("line {} was refused ({why})", source.number());
+                let hint = "nothing was appended; shorten it and run the command again";
+                return Err(CliError::new(Exit::Error, what, hint).outcome(Outcome::NotApplied));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Runs a pass over the file on a blocking thread, so that the connection to the agent stays alive.
+pub(super) async fn blocking<T: Send + 'static>(
+    pass: impl FnOnce() -> Result<T, CliError> + Send + 'static,
+) -> Result<T, CliError> {
+    let result = tokio::task::spawn_blocking(pass).await;
+    result.map_err(|error| CliError::system("cannot read the file", &error, "report this as a bug"))?
+}
+
+/// A reader that hashes and counts the bytes read through it.
+struct HashingReader<'a> {
+    file: &'a File,
+    hash: Xxh3,
+    len: u64,
+}
+
+impl Read for HashingReader<'_> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let read = self.file.read(into)?;
+        self.hash.update(into.get(..read).unwrap_or_default());
+        self.len += read as u64;
+        Ok(read)
+    }
+}
