@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
-use utoipa::ToSchema;
 
 /// The limit of a body in JSON, whose values may be escaped or in Base64.
 pub(super) const JSON_LIMIT: Limit = Limit { what: "a body", bytes: 8 << 20, hint: "split it" };
@@ -39,7 +38,8 @@ impl Limit {
 }
 
 /// Any bytes.
-#[derive(ToSchema)]
+#[cfg(test)]
+#[derive(utoipa::ToSchema)]
 #[schema(value_type = String, format = Binary)]
 #[expect(dead_code, reason = "it only describes a body")]
 pub(super) struct RawBody(Vec<u8>);

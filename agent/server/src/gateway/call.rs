@@ -21,7 +21,6 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use utoipa::IntoParams;
 
 pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// The range of the parameter `timeout`. Proxies usually wait for a minute.
@@ -38,16 +37,17 @@ pub(super) struct Scope {
 }
 
 /// The parameters of every route.
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(super) struct CommonParams {
     /// How long the agent tries to serve the request: 100ms to 60s, and 10s by default.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     timeout: Option<DurationParam>,
 }
 
 /// The header `Idempotency-Key`, for the descriptions of routes.
-#[derive(IntoParams)]
+#[cfg(test)]
+#[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Header)]
 #[expect(dead_code, reason = "it only describes the header")]
 pub(super) struct IdempotencyHeader {

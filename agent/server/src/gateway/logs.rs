@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
-use utoipa::IntoParams;
 
 /// How long a topic's handle is used without checking that the name still means this topic.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -17,8 +16,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const UNUSED_MAX: Duration = Duration::from_secs(60);
 
 /// The parameters that select a log other than the main one.
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(super) struct TargetParams {
     /// A topic, in place of the main log.
     pub(super) topic: Option<String>,

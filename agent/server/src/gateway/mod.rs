@@ -7,7 +7,7 @@
 //! | `auth` | tokens, and requests without one |
 //! | `backend`, `caller` | what serves the requests of each caller, and its limits |
 //! | `call`, `query`, `body`, `preconditions` | the parts of a request |
-//! | `routes`, `openapi` | the operations and their description |
+//! | `routes`, `route_table`, `openapi` | the operations and their description |
 //! | `probes` | the health probes |
 //! | `reader`, `cursor`, `sse` | reading logs in pages and as events |
 //! | `problem`, `response`, `reserved` | responses |
@@ -35,6 +35,7 @@ pub mod quota;
 mod reader;
 mod reserved;
 mod response;
+mod route_table;
 mod routes;
 mod selection;
 mod sse;
@@ -62,8 +63,9 @@ const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(600);
 pub fn router(backend: Arc<dyn Backend>, origins: &[String], stop: watch::Receiver<bool>) -> Router {
     let origins: Vec<HeaderValue> = origins.iter().filter_map(|origin| origin.parse().ok()).collect();
     let gate = Arc::new(auth::Gate { backend: Arc::clone(&backend), origins: origins.clone(), stop });
-    let document = async || ([(header::CONTENT_TYPE, response::JSON)], openapi::document());
-    let router = Router::from(routes::all())
+    let document = async || ([(header::CONTENT_TYPE, response::JSON)], openapi::DOCUMENT);
+    let router = routes::all()
+        .router
         .route_layer(middleware::from_fn(refuse_unexpected_json))
         .route_layer(middleware::from_fn_with_state(gate, auth::serve_authenticated))
         .route("/v1/openapi.json", get(document))

@@ -14,7 +14,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
-use utoipa::{IntoParams, ToSchema};
 
 const RECORDS_DEFAULT: u32 = 100;
 const RECORDS_MAX: u32 = 10_000;
@@ -26,7 +25,8 @@ const SEARCH_TIME: Duration = Duration::from_secs(1);
 const RESERVATION_BYTES: usize = 64 << 10;
 
 /// A page of records.
-#[derive(ToSchema)]
+#[cfg(test)]
+#[derive(utoipa::ToSchema)]
 #[expect(dead_code, reason = "a page is written record by record, and this only describes it")]
 pub(super) struct PageObject<'a> {
     v: u32,
@@ -38,24 +38,25 @@ pub(super) struct PageObject<'a> {
 }
 
 /// A record of a page.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct PageRecord<'a> {
     #[serde(flatten)]
     record: RecordObject<'a>,
     /// In a consumer's page: the cursor after this record.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(test, schema(nullable = false))]
     cursor: Option<String>,
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(super) struct PageParams {
     /// The maximum number of records.
-    #[param(minimum = 1, maximum = 10_000, default = 100)]
+    #[cfg_attr(test, param(minimum = 1, maximum = 10_000, default = 100))]
     limit: Option<u32>,
     /// How long to wait for a record if there is none: at most 60s, and for a consumer half of its lease.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     wait: Option<DurationParam>,
 }
 

@@ -10,7 +10,6 @@ use quorate_protocol::limits::Illegal;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
-use utoipa::ToSchema;
 
 pub(super) const PROBLEM_JSON: &str = "application/problem+json";
 pub(super) const ROLE_HINT: &str = "use a token whose role allows it; `quorate token create api` creates one";
@@ -21,7 +20,8 @@ pub(super) fn is_about_role(hint: &str) -> bool {
 }
 
 /// The machine-readable cause of a problem.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub(super) enum ProblemCode {
     Usage,
@@ -65,7 +65,8 @@ impl ProblemCode {
 }
 
 /// Whether this attempt has changed anything.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 enum Outcome {
     NotApplied,
@@ -77,8 +78,8 @@ enum Outcome {
 pub(super) struct Problem(Box<ProblemObject>);
 
 /// The reason why a request has failed. Some have further fields, such as `line`, `first`, `current` or `revision`.
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Problem)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Problem))]
 pub(super) struct ProblemObject {
     v: u32,
     r#type: &'static str,
@@ -91,7 +92,7 @@ pub(super) struct ProblemObject {
     /// The next step.
     hint: String,
     #[serde(flatten)]
-    #[schema(ignore = true, value_type = Object)]
+    #[cfg_attr(test, schema(ignore = true, value_type = Object))]
     extensions: BTreeMap<&'static str, Box<RawValue>>,
 }
 

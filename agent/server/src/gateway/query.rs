@@ -13,12 +13,11 @@ use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, Error as 
 use serde::{Deserialize, forward_to_deserialize_any};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use utoipa::ToSchema;
 
 /// A duration: a number of seconds, or a number with a unit, such as `500ms`, `10s` or `1h30m`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-#[schema(as = Duration, value_type = String, pattern = "^[0-9]+(ms|s|m|h|d)?([0-9]+(ms|s|m|h))*$")]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Duration, value_type = String, pattern = "^[0-9]+(ms|s|m|h|d)?([0-9]+(ms|s|m|h))*$"))]
 pub(super) struct DurationParam(pub(super) Duration);
 
 impl TryFrom<String> for DurationParam {
@@ -41,9 +40,9 @@ impl DurationParam {
 
 /// How current a read is: `linear` sees every acknowledged write, `committed` what this agent has, and `after=OFFSET` at
 /// least that record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-#[schema(as = ReadLevel, value_type = String, pattern = "^(linear|committed|after=[0-9]+)$")]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = ReadLevel, value_type = String, pattern = "^(linear|committed|after=[0-9]+)$"))]
 pub(super) struct ReadParam(pub(super) ReadLevel);
 
 impl Default for ReadParam {

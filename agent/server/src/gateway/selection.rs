@@ -14,13 +14,12 @@ use quorate_client::client::{Client, ClientError, ReadLevel, RecordFilter, Start
 use quorate_protocol::limits::{check_key, check_readable_stream};
 use quorate_protocol::offsets::{self, LogPosition};
 use serde::Deserialize;
-use utoipa::IntoParams;
 
 /// The largest N in `offset=-N` for several shards. The positions of that many records are held in memory.
 const NEWEST_MAX: u64 = 10_000;
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(super) struct ReadParams {
     /// Where to start: `start` (the default), `end`, an offset, `-N` (the last N that match), `A:B`, or a time such as
     /// `@2026-11-20T15:00:00Z` or `@-1h`.
@@ -35,13 +34,13 @@ pub(super) struct ReadParams {
     r#type: Option<String>,
     /// Only records with this header, as `NAME=VALUE`. It may be repeated.
     #[serde(default)]
-    #[param(required = false)]
+    #[cfg_attr(test, param(required = false))]
     header: Vec<String>,
     /// Only records with this correlation id.
     correlation: Option<String>,
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     read: Option<ReadParam>,
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     pub(super) values: Option<Values>,
 }
 

@@ -6,15 +6,14 @@ use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use tokio::time::{Instant, timeout_at};
-use utoipa::ToSchema;
 
 /// Maximum number of consumers for which a listing shows the age of the oldest unprocessed record. The number is
 /// limited because finding each age requires a read from the log. The consumers with the lowest offsets have priority.
 const AGES_MAX: usize = 100;
 
 /// The consumers that a request concerns.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Consumers)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Consumers))]
 #[doc(hidden)]
 pub struct ConsumersObject {
     pub v: u32,
@@ -32,24 +31,24 @@ pub struct ShardConsumerObject {
 }
 
 /// A named reader whose position is stored in the log.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Consumer)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Consumer))]
 #[doc(hidden)]
 pub struct ConsumerObject {
     pub name: String,
     /// The stream that the consumer reads, or null for the whole log.
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     pub stream: Option<String>,
     /// The offset from which the consumer continues.
     pub position: u64,
     /// The number of unprocessed records, or null if it is unknown.
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     pub lag: Option<u64>,
     /// Age of the oldest unprocessed record, in seconds, or null if it was not read.
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     pub age_s: Option<u64>,
     /// The client that holds the lease, if any.
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     pub owner: Option<String>,
     /// Whether retention spares the records that the consumer has not processed.
     pub holds_back: bool,

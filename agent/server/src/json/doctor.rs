@@ -9,35 +9,34 @@ use quorate_protocol::diagnostics::{ClusterDiagnostics, Problem};
 use serde::Serialize;
 use std::time::Duration;
 use tokio::time::Instant;
-use utoipa::ToSchema;
 
 /// What is wrong with the cluster, and what to do about it.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Diagnosis)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Diagnosis))]
 pub struct DoctorObject<'a> {
     v: u32,
     /// The agent that was asked.
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     agent: Option<&'a str>,
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     leader: Option<&'a str>,
     healthy: bool,
     /// A summary of the state, as lines of text.
     state: &'a [String],
     findings: Vec<FindingObject<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(test, schema(nullable = false))]
     shards: Option<ShardCounts>,
 }
 
 /// One problem. Causes come before their consequences.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Finding)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Finding))]
 struct FindingObject<'a> {
     /// The code for `quorate explain`, such as `E0101`.
     code: String,
     /// `warning`, `error` or `critical`.
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     severity: Severity,
     title: &'a str,
     /// The agent or object that the finding concerns.

@@ -1,11 +1,10 @@
 //! The results of sending an event, as JSON.
 
 use serde::Serialize;
-use utoipa::ToSchema;
 
 /// An event that is being broadcast.
-#[derive(Serialize, ToSchema)]
-#[schema(as = EventSent)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = EventSent))]
 #[doc(hidden)]
 pub struct SentObject {
     pub v: u32,
@@ -14,8 +13,8 @@ pub struct SentObject {
 }
 
 /// A durable event that is committed.
-#[derive(Serialize, ToSchema)]
-#[schema(as = EventAppended)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = EventAppended))]
 #[doc(hidden)]
 pub struct DurableObject {
     pub v: u32,
@@ -23,6 +22,6 @@ pub struct DurableObject {
     pub offset: u64,
     /// With an idempotency key: whether this is the result of an earlier request.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(test, schema(nullable = false))]
     pub deduped: Option<bool>,
 }

@@ -4,14 +4,14 @@ use super::record::{ValueField, Values};
 use quorate_protocol::kv::{Change, ChangeKind, KeyValue};
 use serde::Serialize;
 use std::time::Duration;
-use utoipa::ToSchema;
 
 /// A key with its value.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct KeyObject<'a> {
     /// The version of the format, unless the key is part of another object.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(ignore)]
+    #[cfg_attr(test, schema(ignore))]
     v: Option<u32>,
     key: &'a str,
     #[serde(flatten)]
@@ -36,7 +36,8 @@ impl<'a> KeyObject<'a> {
 }
 
 /// The result of a put.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[doc(hidden)]
 pub struct WrittenObject<'a> {
     pub v: u32,
@@ -45,25 +46,27 @@ pub struct WrittenObject<'a> {
     pub revision: u64,
     /// With an idempotency key: whether this is the result of an earlier request.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(test, schema(nullable = false))]
     pub deduped: Option<bool>,
 }
 
 /// The result of a delete.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[doc(hidden)]
 pub struct DeletedObject {
     pub v: u32,
     /// The number of deleted keys. Absent if the repeated deletion of a prefix has a team's token, or comes after a trim.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(test, schema(nullable = false))]
     pub deleted: Option<u64>,
     /// The revision of the deletion. If nothing was deleted, the newest revision that the request saw.
     pub revision: u64,
 }
 
 /// A change that a watch reports.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ChangeObject<'a> {
     v: u32,
     key: &'a str,

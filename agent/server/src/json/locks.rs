@@ -3,17 +3,18 @@
 use super::record::{ValueField, Values};
 use quorate_protocol::kv::LockInfo;
 use serde::Serialize;
-use utoipa::ToSchema;
 
 /// The locks that are held, in the order of their names.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct LocksObject<'a> {
     v: u32,
     locks: Vec<LockObject<'a>>,
 }
 
 /// A lock that is held.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct LockObject<'a> {
     name: &'a str,
     /// The name of the client that holds the lock.

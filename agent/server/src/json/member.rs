@@ -5,14 +5,13 @@ use crate::config::tags::TagList;
 use quorate_client::client::Member;
 use serde::Serialize;
 use std::collections::BTreeMap;
-use utoipa::ToSchema;
 
 /// The gossip states, plus `unseen` for a member of the Raft group that gossip has not seen yet.
 pub const STATES: [&str; 6] = ["alive", "suspect", "leaving", "left", "failed", "unseen"];
 
 /// The members as one agent sees them, sorted by name.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Members)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Members))]
 #[doc(hidden)]
 pub struct MembersObject<'a> {
     pub v: u32,
@@ -20,8 +19,8 @@ pub struct MembersObject<'a> {
 }
 
 /// An agent of the cluster.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Member)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Member))]
 pub struct MemberObject<'a> {
     name: &'a str,
     /// The node id, in hexadecimal.
@@ -32,17 +31,17 @@ pub struct MemberObject<'a> {
     /// `leader`, `voter`, `learner` or `none`.
     raft: &'a str,
     /// The entries by which the member lags behind the leader. Null if the leader has not reported it.
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     lag: Option<u64>,
     /// The round-trip time from the responding agent.
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     rtt_ms: Option<f64>,
     version: &'a str,
-    #[schema(value_type = BTreeMap<String, String>)]
+    #[cfg_attr(test, schema(value_type = BTreeMap<String, String>))]
     tags: &'a BTreeMap<String, String>,
     draining: bool,
     /// The role that an operator has pinned, if any: `voter` or `learner`.
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     pinned: Option<&'a str>,
 }
 

@@ -5,13 +5,13 @@ use quorate_protocol::limits::printable;
 use serde::Serialize;
 use std::fmt;
 use std::time::Duration;
-use utoipa::ToSchema;
 
 /// The maximum number of pins that a summary names.
 const NAMED_MAX: usize = 8;
 
 /// Whether a pin belongs to a state machine or was set by name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 #[doc(hidden)]
 pub enum PinKind {
@@ -30,7 +30,8 @@ impl PinKind {
 }
 
 /// The pin of a state machine, or a named pin.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[doc(hidden)]
 pub struct Pin {
     pub kind: PinKind,

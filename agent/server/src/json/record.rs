@@ -8,11 +8,11 @@ use quorate_protocol::codec::base64;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
-use utoipa::ToSchema;
 
 /// How values are represented. `json` embeds a value that is JSON, and gives other text as a string. `text` always gives
 /// a string. Both add `value_b64` for a value that is not UTF-8, and `b64` gives only that.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 #[doc(hidden)]
 pub enum Values {
@@ -23,7 +23,8 @@ pub enum Values {
 }
 
 /// A record in the documented JSON format.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct RecordObject<'a> {
     offset: u64,
     shard: u32,
@@ -38,13 +39,13 @@ pub struct RecordObject<'a> {
     /// All headers in their original order. Present only if a name is repeated, or in an export if `headers` would change
     /// the order.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<Vec<Vec<String>>>)]
+    #[cfg_attr(test, schema(value_type = Option<Vec<Vec<String>>>))]
     headers_all: Option<Vec<(&'a str, &'a str)>>,
     correlation_id: Option<&'a str>,
     causation_id: Option<&'a str>,
     producer: Option<ProducerObject>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = serde_json::Value, required = false)]
+    #[cfg_attr(test, schema(value_type = serde_json::Value, required = false))]
     value: Option<Value<'a>>,
     /// The value in Base64, if it is not UTF-8 or that was requested.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -52,10 +53,11 @@ pub struct RecordObject<'a> {
 }
 
 /// The field `value` or `value_b64` of an object other than a record, to be flattened into it.
-#[derive(Default, Serialize, ToSchema)]
+#[derive(Default, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ValueField<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = serde_json::Value, required = false)]
+    #[cfg_attr(test, schema(value_type = serde_json::Value, required = false))]
     value: Option<Value<'a>>,
     /// The value in Base64, if it is not UTF-8 or that was requested.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -95,7 +97,8 @@ impl<'a> ValueField<'a> {
     }
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct ProducerObject {
     session: String,
     seq: u64,

@@ -2,21 +2,22 @@
 
 use quorate_protocol::events::ServiceObject;
 use serde::Serialize;
+#[cfg(test)]
 use std::collections::BTreeMap;
-use utoipa::ToSchema;
 
 /// The service instances that one agent knows.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Services)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Services))]
 #[doc(hidden)]
 pub struct ServicesObject<'a> {
     pub v: u32,
-    #[schema(value_type = Vec<ServiceSchema>)]
+    #[cfg_attr(test, schema(value_type = Vec<ServiceSchema>))]
     pub services: Vec<ServiceObject<'a>>,
 }
 
 /// An instance of a service.
-#[derive(ToSchema)]
+#[cfg(test)]
+#[derive(utoipa::ToSchema)]
 #[schema(as = Service)]
 #[expect(dead_code, reason = "it only describes the JSON of `ServiceObject`")]
 struct ServiceSchema {

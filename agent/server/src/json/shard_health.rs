@@ -10,7 +10,6 @@ use std::fmt;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
-use utoipa::ToSchema;
 
 /// Asks the connected agent about all topics. This needs no leader. The result is empty for an agent that is too old.
 pub async fn fetch(client: &Client, timeout: Duration) -> Result<ShardCase, ClientError> {
@@ -57,7 +56,8 @@ pub fn holds(shard: &ShardInfo, name: &str) -> bool {
 }
 
 /// The numbers of shards, without those that are being deleted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ShardCounts {
     /// All shards.
     pub total: u64,

@@ -12,7 +12,6 @@ use quorate_protocol::diagnosis::shards::ShardCase;
 use quorate_protocol::kv::{LEVEL_KEYS, STORE_DEFAULT, TOTAL_BYTES_DEFAULT, Usage};
 use serde::Serialize;
 use std::time::Duration;
-use utoipa::ToSchema;
 
 /// Timeout for asking the leader which consumers and backups keep the retention policy from deleting old records.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -82,43 +81,44 @@ impl Gathered {
 }
 
 /// The status of the cluster or of one shard, as one agent sees it.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Status)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Status))]
 pub struct Report<'a> {
     #[serde(flatten)]
-    #[schema(inline)]
+    #[cfg_attr(test, schema(inline))]
     status: StatusObject<'a>,
     /// The consumers and backups that keep the retention policy from deleting old records, or null if no leader
     /// responded.
-    #[schema(value_type = Option<Vec<HolderSchema>>, required)]
+    #[cfg_attr(test, schema(value_type = Option<Vec<HolderSchema>>, required))]
     held_by: Option<&'a [Holder]>,
     version: &'a str,
     /// The highest feature level (cluster-wide format version) that the agent supports. It distinguishes builds that
     /// report the same release number.
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     feature_level_supported: Option<u64>,
     /// The size of all stores, or null if keys and locks are not in use or the agent cannot report them.
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     keys: Option<KeysObject>,
     /// The pins of state machines and the named pins, or null if no leader responded or the log does not support them.
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     pins: Option<&'a [Pin]>,
     /// The shard that the other fields describe. Absent for the main log.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(test, schema(nullable = false))]
     shard: Option<u32>,
     /// The numbers of shards. Absent if there are no topics.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(test, schema(nullable = false))]
     shards: Option<ShardCounts>,
     /// Absent if there are none.
     #[serde(skip_serializing_if = "<[Notice]>::is_empty")]
-    #[schema(required = false)]
+    #[cfg_attr(test, schema(required = false))]
     notices: &'a [Notice],
 }
 
 /// A problem of a consumer, a pin or a state machine. It does not make the cluster unhealthy.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[doc(hidden)]
 pub struct Notice {
     /// The code for `quorate explain`.
@@ -127,7 +127,8 @@ pub struct Notice {
 }
 
 /// A consumer, backup or member that keeps retention from deleting old records.
-#[derive(ToSchema)]
+#[cfg(test)]
+#[derive(utoipa::ToSchema)]
 #[schema(as = RetentionHolder)]
 #[expect(dead_code, reason = "it only describes the JSON of `Holder`")]
 struct HolderSchema {
@@ -139,8 +140,8 @@ struct HolderSchema {
     from: Option<u64>,
 }
 
-#[derive(Serialize, ToSchema)]
-#[schema(as = KeysUsage)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = KeysUsage))]
 struct KeysObject {
     count: u64,
     bytes: u64,
@@ -155,17 +156,17 @@ impl From<Usage> for KeysObject {
     }
 }
 
-#[derive(Serialize, ToSchema)]
-#[schema(as = AgentStatus)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = AgentStatus))]
 #[doc(hidden)]
 pub struct StatusObject<'a> {
     v: u32,
     cluster: &'a str,
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     log_id: Option<&'a str>,
     /// The responding agent.
     name: &'a str,
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     leader: Option<&'a str>,
     term: u64,
     healthy: bool,
@@ -187,14 +188,14 @@ pub struct StatusObject<'a> {
 }
 
 /// The depth and size of a queue, with their limits. A value is null if there is no limit or it is unknown.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Queue)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Queue))]
 struct QueueObject<'a> {
     name: &'a str,
     depth: u64,
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     depth_max: Option<u64>,
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     bytes: Option<u64>,
     bytes_max: u64,
     dropped: u64,
@@ -208,31 +209,31 @@ impl<'a> From<&'a QueueLoad> for QueueObject<'a> {
 }
 
 /// Disk space in bytes. A value is null if the operating system does not report it.
-#[derive(Serialize, ToSchema)]
-#[schema(as = DiskSpace)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = DiskSpace))]
 struct SpaceObject {
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     free: Option<u64>,
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     total: Option<u64>,
     reserve: u64,
     full: bool,
 }
 
 /// The health of the log on the agent's disk: corruption, repairs and scrubbing.
-#[derive(Serialize, ToSchema)]
-#[schema(as = DiskHealth)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = DiskHealth))]
 struct DiskObject<'a> {
     damaged_ranges: u64,
     damaged: Vec<DamagedObject<'a>>,
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     suspect_index: Option<u64>,
     repaired: RepairedObject,
     scrub: ScrubObject,
 }
 
-#[derive(Serialize, ToSchema)]
-#[schema(as = DamagedRange)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = DamagedRange))]
 struct DamagedObject<'a> {
     file: &'a str,
     offset: u64,
@@ -242,15 +243,15 @@ struct DamagedObject<'a> {
     lost: bool,
 }
 
-#[derive(Serialize, ToSchema)]
-#[schema(as = Repaired)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Repaired))]
 struct RepairedObject {
     entries: u64,
     bytes: u64,
 }
 
-#[derive(Serialize, ToSchema)]
-#[schema(as = Scrub)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Scrub))]
 struct ScrubObject {
     cycles: u64,
     cycle_bytes: u64,
@@ -281,8 +282,8 @@ impl<'a> From<&'a DiskHealth> for DiskObject<'a> {
 }
 
 /// Append latency by stage, in microseconds, over the last 30 to 60 seconds.
-#[derive(Serialize, ToSchema)]
-#[schema(as = AppendLatency)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = AppendLatency))]
 struct AppendObject {
     queue: LatencyObject,
     fsync: LatencyObject,
@@ -290,8 +291,8 @@ struct AppendObject {
     total: LatencyObject,
 }
 
-#[derive(Serialize, ToSchema)]
-#[schema(as = Latency)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Latency))]
 struct LatencyObject {
     count: u64,
     p50_us: u64,
@@ -307,8 +308,8 @@ impl From<&Latency> for LatencyObject {
     }
 }
 
-#[derive(Serialize, ToSchema)]
-#[schema(as = LogStatus)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = LogStatus))]
 struct LogObject {
     /// The first offset that was not trimmed.
     first: u64,

@@ -5,7 +5,6 @@ use quorate_protocol::api::{Policy, RetentionRequest, Start, StreamInfo, Streams
 use quorate_protocol::streams::STREAMS_PAGE_MAX;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
-use utoipa::ToSchema;
 
 /// Maximum number of log reads for one `stream list`. Once old records have been deleted, each stream needs a read to
 /// find its first remaining record.
@@ -19,35 +18,35 @@ pub struct StreamsObject {
 }
 
 /// A stream with its statistics.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Stream)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Stream))]
 #[doc(hidden)]
 pub struct StreamObject {
     pub name: String,
     /// The sequence number of the stream's first readable record, if there is one and it could be determined.
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     pub first: Option<u64>,
     /// The sequence number of the stream's last record.
     pub last: u64,
     /// The number of readable records, or null if it could not be determined.
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     pub records: Option<u64>,
     /// The total size of all records ever appended to the stream.
     pub bytes: u64,
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     pub(crate) last_offset: Option<u64>,
-    #[schema(format = DateTime, required)]
+    #[cfg_attr(test, schema(format = DateTime, required))]
     pub last_time: Option<String>,
     pub(crate) keep: RetentionObject,
 }
 
 /// The limits beyond which the records of a stream are hidden. Null means no limit.
-#[derive(Serialize, ToSchema)]
-#[schema(as = StreamRetention)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = StreamRetention))]
 pub struct RetentionObject {
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     age_s: Option<u64>,
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     records: Option<u64>,
 }
 

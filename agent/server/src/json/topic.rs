@@ -3,11 +3,10 @@
 use quorate_client::client::Client;
 use quorate_protocol::topics::{MoveInfo, ShardInfo, TopicInfo, TopicState};
 use serde::Serialize;
-use utoipa::ToSchema;
 
 /// All topics, sorted by name.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Topics)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Topics))]
 #[doc(hidden)]
 pub struct TopicsObject<'a> {
     pub(crate) v: u32,
@@ -15,21 +14,21 @@ pub struct TopicsObject<'a> {
 }
 
 /// A topic without the details of its shards.
-#[derive(Serialize, ToSchema)]
-#[schema(as = TopicSummary)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = TopicSummary))]
 #[doc(hidden)]
 pub struct TopicRow<'a> {
     pub name: &'a str,
     /// The cluster-wide numbers of the topic's shards.
     pub shards: Vec<u32>,
     pub replicas: u32,
-    #[schema(value_type = StateSchema)]
+    #[cfg_attr(test, schema(value_type = StateSchema))]
     pub state: TopicState,
     /// The size of one replica of each shard that has a leader.
     pub bytes: u64,
     /// The shards without a leader, whose sizes are unknown.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schema(required = false)]
+    #[cfg_attr(test, schema(required = false))]
     pub(crate) uncounted_shards: Vec<u32>,
     /// The number of shards that move.
     pub moving: usize,
@@ -38,28 +37,28 @@ pub struct TopicRow<'a> {
 }
 
 /// A topic with its shards.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Topic)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Topic))]
 #[doc(hidden)]
 pub struct TopicObject<'a> {
     pub(crate) v: u32,
     pub(crate) name: &'a str,
-    #[schema(value_type = StateSchema)]
+    #[cfg_attr(test, schema(value_type = StateSchema))]
     pub(crate) state: TopicState,
     pub(crate) replicas: u32,
     pub shards: Vec<ShardObject<'a>>,
 }
 
 /// One log of a topic. `first`, `next` and `bytes` are null while it has no leader.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Shard)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Shard))]
 #[doc(hidden)]
 pub struct ShardObject<'a> {
     pub shard: u32,
     pub(crate) log_id: String,
-    #[schema(value_type = StateSchema)]
+    #[cfg_attr(test, schema(value_type = StateSchema))]
     pub state: TopicState,
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     pub leader: Option<&'a str>,
     pub voters: &'a [String],
     pub learners: &'a [String],
@@ -67,22 +66,23 @@ pub struct ShardObject<'a> {
     pub target: &'a [String],
     /// The agents that have a replica but were removed from the cluster.
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
-    #[schema(required = false)]
+    #[cfg_attr(test, schema(required = false))]
     pub removed: &'a [String],
     /// The number of further failures that the shard tolerates.
     pub tolerates: u32,
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     pub first: Option<u64>,
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     pub next: Option<u64>,
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     pub bytes: Option<u64>,
-    #[schema(value_type = Option<MoveSchema>, required)]
+    #[cfg_attr(test, schema(value_type = Option<MoveSchema>, required))]
     pub moving: Option<&'a MoveInfo>,
 }
 
 /// The condition of a topic or a shard.
-#[derive(ToSchema)]
+#[cfg(test)]
+#[derive(utoipa::ToSchema)]
 #[schema(as = TopicState, rename_all = "lowercase")]
 #[expect(dead_code, reason = "it only describes the JSON of `TopicState`")]
 enum StateSchema {
@@ -95,7 +95,8 @@ enum StateSchema {
 }
 
 /// A move of a shard's replicas to other agents.
-#[derive(ToSchema)]
+#[cfg(test)]
+#[derive(utoipa::ToSchema)]
 #[schema(as = ShardMove)]
 #[expect(dead_code, reason = "it only describes the JSON of `MoveInfo`")]
 struct MoveSchema {

@@ -6,10 +6,10 @@ use super::txn_input::Transaction;
 use quorate_protocol::kv::{Compare, Compared, KeyValue, OperationResult, TxnResult};
 use quorate_protocol::limits::shown;
 use serde::Serialize;
-use utoipa::ToSchema;
 
 /// The result of a transaction.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct TxnObject<'a> {
     v: u32,
     succeeded: bool,
@@ -21,11 +21,12 @@ pub struct TxnObject<'a> {
     pub(crate) compared: Vec<ComparedObject<'a>>,
     /// With an idempotency key: whether this is the result of an earlier request.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(test, schema(nullable = false))]
     pub(crate) deduped: Option<bool>,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(untagged)]
 enum ResultObject<'a> {
     Put { put: &'a str, revision: u64 },
@@ -34,14 +35,16 @@ enum ResultObject<'a> {
 }
 
 // Some generators of clients cannot flatten a field inside a variant, so such variants are structs.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct ReadObject<'a> {
     get: &'a str,
     #[serde(flatten)]
     current: CurrentFields<'a>,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ComparedKeyObject<'a> {
     key: &'a str,
     holds: bool,
@@ -49,7 +52,8 @@ pub(crate) struct ComparedKeyObject<'a> {
     current: CurrentFields<'a>,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(untagged)]
 pub(crate) enum ComparedObject<'a> {
     Key(ComparedKeyObject<'a>),
@@ -57,7 +61,8 @@ pub(crate) enum ComparedObject<'a> {
 }
 
 /// The state of a key. All fields are `null` if it does not exist.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct CurrentFields<'a> {
     #[serde(flatten)]
     value: ValueField<'a>,

@@ -9,18 +9,17 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error as _};
 use serde_json::value::RawValue;
 use std::time::Duration;
-use utoipa::ToSchema;
 
 /// A transaction. If all comparisons in `when` are true, the operations in `then` are applied atomically and in order.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-#[schema(as = Transaction, examples(json!({"when": [{"key": "a", "absent": true}], "then": [{"put": "a", "value": "x"}]})))]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Transaction, examples(json!({"when": [{"key": "a", "absent": true}], "then": [{"put": "a", "value": "x"}]}))))]
 pub(crate) struct TxnFields<'a> {
     #[serde(default, borrow)]
-    #[schema(value_type = Vec<CompareFields<'a>>, max_items = 128)]
+    #[cfg_attr(test, schema(value_type = Vec<CompareFields<'a>>, max_items = 128))]
     when: Bounded<Object<CompareFields<'a>>, TXN_OPERATIONS_MAX>,
     #[serde(default, borrow)]
-    #[schema(value_type = Vec<OperationFields<'a>>, max_items = 128)]
+    #[cfg_attr(test, schema(value_type = Vec<OperationFields<'a>>, max_items = 128))]
     then: Bounded<Object<OperationFields<'a>>, TXN_OPERATIONS_MAX>,
 }
 
@@ -28,44 +27,44 @@ pub(crate) struct TxnFields<'a> {
 ///
 /// A `null` is an error except in `value`: it usually comes from a failed lookup in a script, and ignoring it would
 /// weaken the condition.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-#[schema(as = Comparison)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Comparison))]
 struct CompareFields<'a> {
     #[serde(default, deserialize_with = "present")]
-    #[schema(value_type = String, required = false)]
+    #[cfg_attr(test, schema(value_type = String, required = false))]
     key: Option<String>,
     #[serde(default, deserialize_with = "present")]
-    #[schema(value_type = u64, required = false)]
+    #[cfg_attr(test, schema(value_type = u64, required = false))]
     revision: Option<Integer>,
     #[serde(default, borrow, deserialize_with = "present")]
-    #[schema(value_type = serde_json::Value, required = false)]
+    #[cfg_attr(test, schema(value_type = serde_json::Value, required = false))]
     value: Option<&'a RawValue>,
     #[serde(default, deserialize_with = "present")]
-    #[schema(value_type = String, required = false)]
+    #[cfg_attr(test, schema(value_type = String, required = false))]
     value_b64: Option<String>,
     #[serde(default, deserialize_with = "present")]
-    #[schema(value_type = bool, required = false)]
+    #[cfg_attr(test, schema(value_type = bool, required = false))]
     absent: Option<bool>,
     #[serde(default, deserialize_with = "present")]
-    #[schema(value_type = String, required = false)]
+    #[cfg_attr(test, schema(value_type = String, required = false))]
     lock: Option<String>,
     #[serde(default, deserialize_with = "present")]
-    #[schema(value_type = u64, required = false)]
+    #[cfg_attr(test, schema(value_type = u64, required = false))]
     token: Option<Integer>,
 }
 
 /// An operation: `put` with `value` or `value_b64` and optionally `ttl`, or only `delete`, or only `get`. A string is
 /// stored without its quotes, and any other JSON as written.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-#[schema(as = Operation)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Operation))]
 struct OperationFields<'a> {
     put: Option<String>,
     delete: Option<String>,
     get: Option<String>,
     #[serde(default, borrow, deserialize_with = "present")]
-    #[schema(value_type = serde_json::Value, required = false)]
+    #[cfg_attr(test, schema(value_type = serde_json::Value, required = false))]
     value: Option<&'a RawValue>,
     value_b64: Option<String>,
     ttl: Option<String>,

@@ -13,7 +13,7 @@ const APPEND: [&str; 2] = ["--role", "append"];
 fn openapi_document_in_the_manual_is_current() {
     let printed = Cluster::new().command(&["generate", "openapi"]).output().unwrap().stdout;
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/openapi.json");
-    assert!(std::fs::read(path).unwrap() == printed, "run `quorate generate openapi > docs/openapi.json`");
+    assert!(std::fs::read(path).unwrap() == printed, "docs/openapi.json is not the document that is served");
 }
 
 #[test]

@@ -1,12 +1,17 @@
 //! Appends records, and opens producers.
 
-use crate::gateway::body::{JSON_LIMIT, Limit, RawBody};
-use crate::gateway::call::{Call, IdempotencyHeader};
+#[cfg(test)]
+use crate::gateway::body::RawBody;
+use crate::gateway::body::{JSON_LIMIT, Limit};
+use crate::gateway::call::Call;
+#[cfg(test)]
+use crate::gateway::call::IdempotencyHeader;
 use crate::gateway::logs::{Logs, TargetParams};
 use crate::gateway::preconditions::refuse_all;
 use crate::gateway::problem::Problem;
 use crate::gateway::query::header_pairs;
 use crate::gateway::response::Json;
+use crate::gateway::route_table::{Routes, routes};
 use crate::json::record_input::{Decoded, decode_all};
 use crate::json::time::time;
 use axum::body::Body;
@@ -17,16 +22,17 @@ use quorate_protocol::kv::{STORE_DEFAULT, check_store};
 use quorate_protocol::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, STREAM_DEFAULT, check_id, check_stream, shown};
 use quorate_protocol::record::{self, Record, add_to_batch, encode_batch, outlines};
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
-pub(super) fn routes() -> OpenApiRouter {
-    OpenApiRouter::new().routes(routes!(append)).routes(routes!(append_batch)).routes(routes!(open_producer))
+pub(super) fn routes() -> Routes {
+    routes! {
+        post "/v1/records" => append,
+        post "/v1/records/batch" => append_batch,
+        post "/v1/producers/open" => open_producer,
+    }
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct RecordParams {
     /// The record's stream; `default` by default.
     stream: Option<String>,
@@ -36,22 +42,22 @@ struct RecordParams {
     r#type: Option<String>,
     /// A header of the record, as `NAME=VALUE`. It may be repeated.
     #[serde(default)]
-    #[param(required = false)]
+    #[cfg_attr(test, param(required = false))]
     header: Vec<String>,
     /// Identifies the request that the record belongs to.
     correlation: Option<String>,
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct BatchParams {
     /// The stream of the records that name none; `default` by default.
     stream: Option<String>,
 }
 
 /// The producer and the conditions of an append. Those about a stream or key mean the first record's.
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct OptionParams {
     /// The name of an open producer, which needs `fence` and `at`.
     producer: Option<String>,
@@ -74,7 +80,8 @@ struct OptionParams {
 }
 
 /// Committed records.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct AppendedObject {
     v: u32,
     /// The offset of the first record.
@@ -92,12 +99,12 @@ struct AppendedObject {
 /// Appends one record.
 ///
 /// The body is its value, whatever the `Content-Type`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/records", tag = "records", operation_id = "append_record",
     params(RecordParams, OptionParams, TargetParams, IdempotencyHeader),
     request_body(content = inline(RawBody), content_type = "application/octet-stream", description = "The value."),
     responses((status = OK, description = "The record is durable on a quorum.", body = AppendedObject))
-)]
+))]
 async fn append(
     call: Call<(RecordParams, OptionParams, TargetParams)>,
     body: Body,
@@ -123,7 +130,7 @@ async fn append(
 ///
 /// The body has one JSON object for each record, with `value` or `value_b64`, and optionally `stream`, `key`, `type`,
 /// `headers`, `correlation_id` and `causation_id`. In a topic, all keys must belong to one shard.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/records/batch", tag = "records", operation_id = "append_batch",
     params(BatchParams, OptionParams, TargetParams, IdempotencyHeader),
     request_body(content(
@@ -131,7 +138,7 @@ async fn append(
         (inline(RawBody) = "application/octet-stream"),
     )),
     responses((status = OK, description = "The records are durable on a quorum.", body = AppendedObject))
-)]
+))]
 async fn append_batch(
     call: Call<(BatchParams, OptionParams, TargetParams)>,
     body: Body,
@@ -258,8 +265,8 @@ fn choose_log(logs: Logs, batch: &[u8], options: &AppendOptions) -> Result<Clien
     Ok(shard.with_timeout(timeout))
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct ProducerParams {
     /// The producer's name. Each client name has its own producers.
     name: String,
@@ -269,7 +276,8 @@ struct ProducerParams {
 }
 
 /// An open producer.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct OpenedProducerObject {
     v: u32,
     fence: u64,
@@ -282,11 +290,11 @@ struct OpenedProducerObject {
 /// Opens a producer, and fences its previous owner.
 ///
 /// Its appends are idempotent without using the log's limited memory for keys. Send them one at a time.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/producers/open", tag = "records", operation_id = "open_producer",
     params(ProducerParams, TargetParams, IdempotencyHeader),
     responses((status = OK, description = "The producer is open.", body = OpenedProducerObject))
-)]
+))]
 async fn open_producer(call: Call<(ProducerParams, TargetParams)>) -> Result<Json<OpenedProducerObject>, Problem> {
     let (ProducerParams { name, key }, target) = &call.params;
     check_id("producer name", name)?;

@@ -7,6 +7,7 @@ use crate::gateway::call::Call;
 use crate::gateway::logs::{Logs, TargetParams};
 use crate::gateway::problem::Problem;
 use crate::gateway::response::Json;
+use crate::gateway::route_table::{Routes, routes};
 use crate::json::doctor::{DoctorObject, Examination, diagnose};
 use crate::json::member::{self, MembersObject, STATES};
 use crate::json::service::ServicesObject;
@@ -23,9 +24,6 @@ use quorate_protocol::topics::{TopicFilter, check_topic_name};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 /// The maximum size of the compiled expression of `match`. It bounds the time that compiling takes.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
@@ -34,22 +32,23 @@ const CONSUMERS_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The interval at which the doctor checks whether it should go on waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(super) fn routes() -> OpenApiRouter {
-    OpenApiRouter::new()
-        .routes(routes!(members))
-        .routes(routes!(status))
-        .routes(routes!(list_services))
-        .routes(routes!(topics))
-        .routes(routes!(doctor))
+pub(super) fn routes() -> Routes {
+    routes! {
+        get "/v1/members" => members,
+        get "/v1/status" => status,
+        get "/v1/services" => list_services,
+        get "/v1/topics" => topics,
+        get "/v1/doctor" => doctor,
+    }
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct MembersParams {
     /// Only this member. The status is 404 if none is left.
     name: Option<String>,
     /// Only members in this state.
-    #[param(pattern = "^(alive|suspect|leaving|left|failed|unseen)$")]
+    #[cfg_attr(test, param(pattern = "^(alive|suspect|leaving|left|failed|unseen)$"))]
     state: Option<String>,
     /// Only members with the tag `KEY=VALUE`, or with all of several separated by commas. Write a comma in a value as `\,`.
     tag: Option<String>,
@@ -61,10 +60,10 @@ struct MembersParams {
 /// Lists the members, as this agent sees them.
 ///
 /// Unlike the command, it has the lags also if another agent leads. They are then up to a second old.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/members", tag = "cluster", operation_id = "list_members", params(MembersParams),
     responses((status = OK, description = "The members.", body = MembersObject))
-)]
+))]
 async fn members(call: Call<MembersParams>) -> Result<Response, Problem> {
     let MembersParams { name, state, tag, pattern } = &call.params;
     name.as_deref().map(check_name).transpose()?;
@@ -87,7 +86,8 @@ async fn members(call: Call<MembersParams>) -> Result<Response, Problem> {
 }
 
 /// A part of a report that could not be checked. The command prints it as a warning.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Warning {
     /// `shards_unchecked` or `consumers_unchecked`.
     code: &'static str,
@@ -107,22 +107,23 @@ impl Warning {
 }
 
 /// The status of the cluster or of one shard, as one agent sees it.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct StatusReport<'a> {
     #[serde(flatten)]
     report: Report<'a>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schema(required = false)]
+    #[cfg_attr(test, schema(required = false))]
     warnings: Vec<Warning>,
 }
 
 /// Reports the state of the cluster, or with `shard` that of one shard.
 ///
 /// The status is 200 also if the cluster is unhealthy or has no leader: see `healthy` and `state`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/status", tag = "cluster", operation_id = "get_status", params(TargetParams),
     responses((status = OK, description = "The report.", body = StatusReport))
-)]
+))]
 async fn status(call: Call<TargetParams>) -> Result<Response, Problem> {
     let Logs::One(client) = call.logs(call.params.topic.as_deref(), call.params.shard).await? else {
         return Err(Problem::usage("a status describes one log", "add `shard`; GET /v1/topics?name= lists the shards"));
@@ -132,8 +133,8 @@ async fn status(call: Call<TargetParams>) -> Result<Response, Problem> {
     Ok(Json(StatusReport { report: gathered.report(), warnings }).into_response())
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct ServicesParams {
     /// Only this service. The status is 404 if no instance is left.
     name: Option<String>,
@@ -142,10 +143,10 @@ struct ServicesParams {
 }
 
 /// Lists the healthy instances of services.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/services", tag = "cluster", operation_id = "list_services", params(ServicesParams),
     responses((status = OK, description = "The instances.", body = ServicesObject))
-)]
+))]
 async fn list_services(call: Call<ServicesParams>) -> Result<Response, Problem> {
     let (name, all) = (call.params.name.as_deref(), call.params.all.unwrap_or(false));
     name.map(services::check_name).transpose()?;
@@ -161,15 +162,16 @@ async fn list_services(call: Call<ServicesParams>) -> Result<Response, Problem> 
     Ok(Json(ServicesObject { v: 1, services }).into_response())
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct TopicsParams {
     /// Describe this topic and its shards, in place of the list.
     name: Option<String>,
 }
 
 /// The list of topics, or with `name` one topic.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(untagged)]
 enum TopicsReport<'a> {
     List(TopicsObject<'a>),
@@ -177,10 +179,10 @@ enum TopicsReport<'a> {
 }
 
 /// Lists the topics, or describes one.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics", tag = "cluster", operation_id = "list_topics", params(TopicsParams),
     responses((status = OK, description = "The topics, or the named one.", body = TopicsReport))
-)]
+))]
 async fn topics(call: Call<TopicsParams>) -> Result<Response, Problem> {
     let Some(name) = &call.params.name else {
         let topics = call.client.topics().await.map_err(Problem::of_read)?;
@@ -198,12 +200,13 @@ async fn topics(call: Call<TopicsParams>) -> Result<Response, Problem> {
 }
 
 /// What is wrong with the cluster, and what to do about it.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct DoctorReport<'a> {
     #[serde(flatten)]
     report: DoctorObject<'a>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schema(required = false)]
+    #[cfg_attr(test, schema(required = false))]
     warnings: Vec<Warning>,
 }
 
@@ -211,10 +214,10 @@ struct DoctorReport<'a> {
 ///
 /// The status is 200 also if the cluster is unhealthy or has no leader. A silent agent delays the answer by 2 s. A pin
 /// that blocks retention delays it by up to 6 s, because it is reported only if it does not move.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/doctor", tag = "cluster", operation_id = "diagnose",
     responses((status = OK, description = "The report.", body = DoctorReport))
-)]
+))]
 async fn doctor(call: Call<()>) -> Result<Response, Problem> {
     let client = &call.client;
     let deadline = Instant::now() + client.timeout();

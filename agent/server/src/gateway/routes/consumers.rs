@@ -2,13 +2,18 @@
 //!
 //! With a topic, one client owns the consumer in all shards. Its cursor then carries each shard's fencing token.
 
-use crate::gateway::call::{Call, IdempotencyHeader};
+use crate::gateway::call::Call;
+#[cfg(test)]
+use crate::gateway::call::IdempotencyHeader;
 use crate::gateway::cursor::{Cursor, LogTag, Position};
 use crate::gateway::logs::TargetParams;
-use crate::gateway::page::{PageObject, PageParams};
+#[cfg(test)]
+use crate::gateway::page::PageObject;
+use crate::gateway::page::PageParams;
 use crate::gateway::problem::{Problem, ProblemCode};
 use crate::gateway::query::DurationParam;
 use crate::gateway::response::Json;
+use crate::gateway::route_table::{Routes, routes};
 use crate::gateway::selection::{Located, Selection, check_position, parse_offset};
 use crate::json::consumer::{ConsumerObject, describe};
 use crate::json::record::Values;
@@ -21,26 +26,29 @@ use quorate_protocol::limits::{check_id, check_readable_stream, shown};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::Instant;
-use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-pub(super) fn routes() -> OpenApiRouter {
-    let owner = OpenApiRouter::new().routes(routes!(open)).routes(routes!(poll)).routes(routes!(close));
-    owner.routes(routes!(renew)).routes(routes!(seek)).routes(routes!(delete))
+pub(super) fn routes() -> Routes {
+    routes! {
+        post "/v1/consumers/open" => open,
+        post "/v1/consumers/poll" => poll,
+        post "/v1/consumers/close" => close,
+        post "/v1/consumers/renew" => renew,
+        post "/v1/consumers/seek" => seek,
+        post "/v1/consumers/drop" => delete,
+    }
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct NameParams {
     /// The consumer's name.
     name: String,
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct OpenParams {
     /// The one stream that a new consumer reads.
     stream: Option<String>,
@@ -51,15 +59,15 @@ struct OpenParams {
     /// Makes retention spare the records that the consumer has not processed.
     hold_back: Option<bool>,
     /// How long to wait for another owner to release the consumer: at most 60s.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     wait: Option<DurationParam>,
     /// How long the caller keeps the consumer without a request: 2s to 1h, and 10s by default.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     lease: Option<DurationParam>,
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct OwnerParams {
     /// The fencing token from `open`.
     fence: u64,
@@ -67,22 +75,23 @@ struct OwnerParams {
     cursor: String,
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct ValuesParams {
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     values: Option<Values>,
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct SeekParams {
     /// The new position: `start`, `end`, an offset, `-N` or a time.
     offset: String,
 }
 
 /// An open consumer.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct OpenedConsumerObject {
     v: u32,
     /// The fencing token, which is larger than that of every previous owner.
@@ -92,13 +101,15 @@ struct OpenedConsumerObject {
 }
 
 /// The consumer in each log that the request concerns.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct ChangedConsumersObject {
     v: u32,
     consumers: Vec<ChangedConsumerObject>,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct ChangedConsumerObject {
     /// The shard, or 0 for the main log.
     shard: u32,
@@ -121,11 +132,11 @@ fn parse_start(offset: &str, logs: usize) -> Result<Start, Problem> {
 }
 
 /// Opens a consumer, and acquires its lease.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/consumers/open", tag = "consumers", operation_id = "open_consumer",
     params(NameParams, OpenParams, TargetParams, IdempotencyHeader),
     responses((status = OK, description = "The caller owns the consumer.", body = OpenedConsumerObject))
-)]
+))]
 async fn open(call: Call<(NameParams, OpenParams, TargetParams)>) -> Result<Json<OpenedConsumerObject>, Problem> {
     let (NameParams { name }, OpenParams { stream, offset, take_over, hold_back, wait, lease }, target) = &call.params;
     stream.as_deref().map_or(Ok(()), check_readable_stream)?;
@@ -256,11 +267,11 @@ fn all_applied(results: Vec<Result<(), ClientError>>) -> Result<(), Problem> {
 ///
 /// Process the records, and poll again with the page's cursor before the lease ends. If they take longer, renew it with
 /// the cursor of the last processed record. A repeated poll returns the same records.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/consumers/poll", tag = "consumers", operation_id = "poll_consumer",
     params(NameParams, OwnerParams, PageParams, ValuesParams, TargetParams),
     responses((status = OK, description = "The cursor is committed, and these records follow it.", body = PageObject))
-)]
+))]
 async fn poll(
     call: Call<(NameParams, OwnerParams, PageParams, ValuesParams, TargetParams)>,
 ) -> Result<Response, Problem> {
@@ -284,11 +295,11 @@ async fn poll(
 }
 
 /// Commits a cursor and renews the lease, without reading.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/consumers/renew", tag = "consumers", operation_id = "renew_consumer",
     params(NameParams, OwnerParams, TargetParams),
     responses((status = OK, description = "The caller still owns the consumer.", body = OpenedConsumerObject))
-)]
+))]
 async fn renew(call: Call<(NameParams, OwnerParams, TargetParams)>) -> Result<Json<OpenedConsumerObject>, Problem> {
     commit_requested(&call, false).await?;
     let OwnerParams { fence, cursor } = call.params.1;
@@ -308,22 +319,22 @@ async fn commit_requested(
 }
 
 /// Commits a cursor, and releases the lease.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/consumers/close", tag = "consumers", operation_id = "close_consumer",
     params(NameParams, OwnerParams, TargetParams),
     responses((status = OK, description = "The consumer has no owner.", body = ChangedConsumersObject))
-)]
+))]
 async fn close(call: Call<(NameParams, OwnerParams, TargetParams)>) -> Result<Json<ChangedConsumersObject>, Problem> {
     let logs = commit_requested(&call, true).await?;
     state_of(&logs, &call.params.0.name).await.map(Json).map_err(|error| Problem::unknown(error.what()))
 }
 
 /// Moves a consumer that has no owner.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/consumers/seek", tag = "consumers", operation_id = "seek_consumer",
     params(NameParams, SeekParams, TargetParams),
     responses((status = OK, description = "The consumer is moved.", body = ChangedConsumersObject))
-)]
+))]
 async fn seek(call: Call<(NameParams, SeekParams, TargetParams)>) -> Result<Json<ChangedConsumersObject>, Problem> {
     let (NameParams { name }, SeekParams { offset }, target) = &call.params;
     let (_, logs) = logs_of(&call, name, target).await?;
@@ -335,11 +346,11 @@ async fn seek(call: Call<(NameParams, SeekParams, TargetParams)>) -> Result<Json
 }
 
 /// Deletes a consumer that has no owner.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/consumers/drop", tag = "consumers", operation_id = "drop_consumer",
     params(NameParams, TargetParams),
     responses((status = OK, description = "The consumer is deleted.", body = ChangedConsumersObject))
-)]
+))]
 async fn delete(call: Call<(NameParams, TargetParams)>) -> Result<Json<ChangedConsumersObject>, Problem> {
     let (NameParams { name }, target) = &call.params;
     let logs = unowned(logs_of(&call, name, target).await?.1, name).await?;

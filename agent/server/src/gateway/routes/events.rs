@@ -1,9 +1,14 @@
 //! The routes that send an event to all members, and that stream the events which this agent observes.
 
-use crate::gateway::body::{Limit, RawBody};
-use crate::gateway::call::{Call, IdempotencyHeader};
+use crate::gateway::body::Limit;
+#[cfg(test)]
+use crate::gateway::body::RawBody;
+use crate::gateway::call::Call;
+#[cfg(test)]
+use crate::gateway::call::IdempotencyHeader;
 use crate::gateway::problem::Problem;
 use crate::gateway::response::Json;
+use crate::gateway::route_table::{Routes, routes};
 use crate::gateway::sse::{self, POSITION_INTERVAL, Sink};
 use crate::json::event::{DurableObject, SentObject};
 use crate::json::time::now;
@@ -14,9 +19,6 @@ use quorate_client::client::{Appended, Watch, durable_event_record};
 use quorate_protocol::events::{self, Event, EventObject, Filter, PAYLOAD_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
-use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 /// The number of events that wait for one slow client. Further ones wait in the buffer that the agent shares among all
 /// its watchers, and are reported as missed once it has dropped them.
@@ -29,12 +31,15 @@ const PAYLOAD_LIMIT: Limit = Limit {
     hint: "put large data into the log: POST /v1/records",
 };
 
-pub(super) fn routes() -> OpenApiRouter {
-    OpenApiRouter::new().routes(routes!(watch, send))
+pub(super) fn routes() -> Routes {
+    routes! {
+        get "/v1/events" => watch,
+        post "/v1/events" => send,
+    }
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct WatchParams {
     /// Only events of these comma-separated types: `member`, `user`, `query`, `leader`, `service`, or a filter of a
     /// handler, such as `member-failed`, `user:deploy`, `record:orders` or `fact`.
@@ -48,10 +53,10 @@ struct WatchParams {
 ///
 /// The data of each event is a line of `quorate watch --format json`. The stream cannot be resumed. A client that reads
 /// too slowly loses events, and gets one with the type `missed` and their `count`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/events", tag = "events", operation_id = "watch_events", params(WatchParams),
     responses((status = OK, description = "Server-Sent Events.", content_type = "text/event-stream", body = String))
-)]
+))]
 async fn watch(call: Call<WatchParams>) -> Result<Response, Problem> {
     let filter = call.params.kinds.as_deref().map(Filter::with_groups).transpose();
     let hint = "use member, user, query, leader or service, or a filter such as user:deploy";
@@ -93,11 +98,11 @@ async fn forward(mut watch: Watch, filter: &Filter, mut remaining: u64, mut sink
     Ok(())
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct SendParams {
     /// The name of the event, such as `deploy`.
-    #[param(min_length = 1)]
+    #[cfg_attr(test, param(min_length = 1))]
     name: String,
     /// If several events with this name arrive within a second, handlers receive only the last one.
     coalesce: Option<bool>,
@@ -107,7 +112,8 @@ struct SendParams {
 }
 
 /// The Lamport time of the event, or with `durable` its offset.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(untagged)]
 enum EventReceipt {
     Sent(SentObject),
@@ -115,11 +121,11 @@ enum EventReceipt {
 }
 
 /// Sends an event to all members. This needs the role `admin`, because agents run their handlers for it.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/events", tag = "events", operation_id = "send_event", params(SendParams, IdempotencyHeader),
     request_body(content = inline(RawBody), description = "The payload, up to 64 KiB.", content_type = "application/octet-stream"),
     responses((status = OK, description = "The event is sent.", body = EventReceipt))
-)]
+))]
 async fn send(call: Call<SendParams>, body: Body) -> Result<Json<EventReceipt>, Problem> {
     let SendParams { name, coalesce, durable } = &call.params;
     let (coalesce, durable, id) = (coalesce.unwrap_or(false), durable.unwrap_or(false), call.idempotency_key()?);

@@ -4,45 +4,47 @@ use crate::gateway::call::Call;
 use crate::gateway::logs::TargetParams;
 use crate::gateway::problem::{Problem, ProblemCode};
 use crate::gateway::response::Json;
+use crate::gateway::route_table::{Routes, routes};
 use crate::json::consumer::{self, ConsumerObject, ShardConsumerObject};
 use crate::json::stream::{self, StreamObject};
 use futures_util::future::join_all;
 use quorate_client::client::{Client, ClientError};
 use quorate_protocol::api::{ConsumerInfo, StreamInfo};
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 const ROWS_DEFAULT: u32 = 100;
 const ROWS_MAX: u32 = 10_000;
 /// The number of rows that are fetched from all shards together, to choose a page from them.
 const CANDIDATES_MAX: usize = 2 * ROWS_MAX as usize;
 
-pub(super) fn routes() -> OpenApiRouter {
-    OpenApiRouter::new().routes(routes!(streams)).routes(routes!(consumers))
+pub(super) fn routes() -> Routes {
+    routes! {
+        get "/v1/streams" => streams,
+        get "/v1/consumers" => consumers,
+    }
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct PageParams {
     /// Only names that sort after this one: the last name of the previous page.
     after: Option<String>,
     /// The maximum number of rows. The rows of one name in the shards of a topic are never split between pages, even if
     /// they exceed it. Only `more` says whether the list goes on.
-    #[param(minimum = 1, maximum = 10_000, default = 100)]
+    #[cfg_attr(test, param(minimum = 1, maximum = 10_000, default = 100))]
     limit: Option<u32>,
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct StreamsParams {
     /// Only streams whose names begin with this.
     prefix: Option<String>,
 }
 
 /// A shard whose rows are missing from a page.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct FailedShard {
     shard: u32,
     code: ProblemCode,
@@ -52,61 +54,65 @@ struct FailedShard {
 }
 
 /// A page of streams, sorted by name and then by shard.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct StreamsPage {
     v: u32,
     streams: Vec<StreamRow>,
     /// With `topic`: the shards that did not answer.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(test, schema(nullable = false))]
     failed: Option<Vec<FailedShard>>,
     /// Whether there are streams after the last one of this page.
     more: bool,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct StreamRow {
     /// With `topic`: the shard that the row describes.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(test, schema(nullable = false))]
     shard: Option<u32>,
     #[serde(flatten)]
     stream: StreamObject,
 }
 
 /// A page of consumers, sorted by name and then by shard.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct ConsumersPage {
     v: u32,
     consumers: Vec<ConsumerRow>,
     /// With `topic`: the shards that did not answer.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(test, schema(nullable = false))]
     failed: Option<Vec<FailedShard>>,
     /// Whether there are consumers after the last one of this page.
     more: bool,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct ConsumerRow {
     /// With `topic`: the shard that the row describes.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(test, schema(nullable = false))]
     shard: Option<u32>,
     #[serde(flatten)]
     consumer: ConsumerObject,
     /// With `topic`: the id of the group's worker that owns the consumer, or null.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
     worker: Option<Option<String>>,
 }
 
 /// Lists streams with their record counts and sizes.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/streams", tag = "cluster", operation_id = "list_streams",
     params(StreamsParams, TargetParams, PageParams),
     responses((status = OK, description = "A page of streams.", body = StreamsPage))
-)]
+))]
 async fn streams(call: Call<(StreamsParams, TargetParams, PageParams)>) -> Result<Json<StreamsPage>, Problem> {
     let (StreamsParams { prefix }, target, page) = &call.params;
     let table = Streams { prefix: prefix.as_deref().unwrap_or_default() };
@@ -115,10 +121,10 @@ async fn streams(call: Call<(StreamsParams, TargetParams, PageParams)>) -> Resul
 }
 
 /// Lists consumers with their positions and lag.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/consumers", tag = "consumers", operation_id = "list_consumers", params(TargetParams, PageParams),
     responses((status = OK, description = "A page of consumers.", body = ConsumersPage))
-)]
+))]
 async fn consumers(call: Call<(TargetParams, PageParams)>) -> Result<Json<ConsumersPage>, Problem> {
     let (target, page) = &call.params;
     let Page { rows, failed, more } = read_page(&call, &Consumers, target, page).await?;

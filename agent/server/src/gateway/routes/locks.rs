@@ -1,10 +1,13 @@
 //! Acquires, renews, releases and lists locks. The gateway keeps no state between these requests.
 
 use super::store::StoreParams;
-use crate::gateway::call::{Call, IdempotencyHeader};
+use crate::gateway::call::Call;
+#[cfg(test)]
+use crate::gateway::call::IdempotencyHeader;
 use crate::gateway::problem::{Problem, ProblemCode};
 use crate::gateway::query::DurationParam;
 use crate::gateway::response::{JSON, Json};
+use crate::gateway::route_table::{Routes, routes};
 use crate::gateway::{preconditions, reserved};
 use crate::json::locks::LocksObject;
 use crate::json::record::Values;
@@ -15,71 +18,74 @@ use quorate_protocol::limits::shown;
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU32;
 use std::time::Duration;
-use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const PAGE_LOCKS_MAX: u32 = 1_000;
 const NO_CONDITIONS_HINT: &str = "remove it; the fence is the condition of a lock";
 
-pub(super) fn routes() -> OpenApiRouter {
-    OpenApiRouter::new().routes(routes!(list)).routes(routes!(acquire)).routes(routes!(renew)).routes(routes!(release))
+pub(super) fn routes() -> Routes {
+    routes! {
+        get "/v1/locks" => list,
+        post "/v1/locks/acquire" => acquire,
+        post "/v1/locks/renew" => renew,
+        post "/v1/locks/release" => release,
+    }
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct NameParams {
     /// The lock's name: at most 256 bytes, without control characters.
-    #[param(min_length = 1, max_length = 256)]
+    #[cfg_attr(test, param(min_length = 1, max_length = 256))]
     name: String,
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct AcquireParams {
     /// The time after which the lock expires unless it is renewed: 1s to 24h, and 10s by default.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     ttl: Option<DurationParam>,
     /// How long to wait in the queue if the lock is held: at most 60s, and 0 by default.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     wait: Option<DurationParam>,
     /// Text that others see while the lock is held, such as the holder's address. At most 4 KiB.
     value: Option<String>,
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct FenceParams {
     /// The fencing token with which the lock was acquired.
     fence: u64,
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct RenewParams {
     /// The time for which this request renews the lock; by default that with which it was acquired.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     ttl: Option<DurationParam>,
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct ListParams {
     /// Only locks whose names start with this prefix.
     prefix: Option<String>,
     /// Starts after this name. For the next page, give the last name of this one.
     after: Option<String>,
     /// The number of locks. A page never has more than 1,000, which is the default.
-    #[param(value_type = Option<u32>, minimum = 1)]
+    #[cfg_attr(test, param(value_type = Option<u32>, minimum = 1))]
     limit: Option<NonZeroU32>,
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     values: Option<Values>,
 }
 
 /// A lock that the caller holds.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct HeldObject {
     v: u32,
     /// The fencing token, which is larger than that of every earlier holder.
@@ -89,7 +95,8 @@ struct HeldObject {
 }
 
 /// The result of releasing a lock.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct ReleasedObject {
     v: u32,
     /// False if the lock was not held with this fence any more: it has expired, or an earlier attempt has released it.
@@ -97,7 +104,8 @@ struct ReleasedObject {
 }
 
 /// A page of locks.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct LocksPageObject<'a> {
     #[serde(flatten)]
     locks: LocksObject<'a>,
@@ -110,11 +118,11 @@ struct LocksPageObject<'a> {
 /// If it is still held after `wait`, the response is the problem `conflict`. Waiters get the lock in the order of their
 /// arrival. While the lock is held, a repetition with the same `Idempotency-Key` and `value` renews it and gets the same
 /// fence, so contenders must differ in one of them.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/locks/acquire", tag = "locks", operation_id = "acquire_lock",
     params(NameParams, AcquireParams, StoreParams, IdempotencyHeader),
     responses((status = OK, description = "The caller holds the lock.", body = HeldObject))
-)]
+))]
 async fn acquire(call: Call<(NameParams, AcquireParams, StoreParams)>) -> Result<Json<HeldObject>, Problem> {
     let (NameParams { name }, AcquireParams { ttl, wait, value }, store) = &call.params;
     preconditions::refuse_all(&call, NO_CONDITIONS_HINT)?;
@@ -131,11 +139,11 @@ async fn acquire(call: Call<(NameParams, AcquireParams, StoreParams)>) -> Result
 ///
 /// If it is no longer held with `fence`, the response is the problem `fenced`. Only a client with the holder's name can
 /// renew it.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/locks/renew", tag = "locks", operation_id = "renew_lock",
     params(NameParams, FenceParams, RenewParams, StoreParams),
     responses((status = OK, description = "The caller still holds the lock.", body = HeldObject))
-)]
+))]
 async fn renew(call: Call<(NameParams, FenceParams, RenewParams, StoreParams)>) -> Result<Json<HeldObject>, Problem> {
     let (NameParams { name }, FenceParams { fence }, RenewParams { ttl }, store) = &call.params;
     preconditions::refuse_all(&call, NO_CONDITIONS_HINT)?;
@@ -147,11 +155,11 @@ async fn renew(call: Call<(NameParams, FenceParams, RenewParams, StoreParams)>) 
 /// Releases a lock.
 ///
 /// A repetition is no error, and never affects a later holder. Only a client with the holder's name can release it.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/locks/release", tag = "locks", operation_id = "release_lock",
     params(NameParams, FenceParams, StoreParams),
     responses((status = OK, description = "The lock is not held with this fence any more.", body = ReleasedObject))
-)]
+))]
 async fn release(call: Call<(NameParams, FenceParams, StoreParams)>) -> Result<Json<ReleasedObject>, Problem> {
     let (NameParams { name }, FenceParams { fence }, store) = &call.params;
     preconditions::refuse_all(&call, NO_CONDITIONS_HINT)?;
@@ -160,11 +168,11 @@ async fn release(call: Call<(NameParams, FenceParams, StoreParams)>) -> Result<J
 }
 
 /// Lists the locks that are held.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/locks", tag = "locks", operation_id = "list_locks",
     params(ListParams, StoreParams),
     responses((status = OK, description = "A page of locks.", body = LocksPageObject))
-)]
+))]
 async fn list(call: Call<(ListParams, StoreParams)>) -> Result<Response, Problem> {
     let (ListParams { prefix, after, limit, values }, store) = &call.params;
     let (kv, prefix) = (&store.open(&call.client)?, prefix.as_deref().unwrap_or_default());

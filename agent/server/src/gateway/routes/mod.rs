@@ -10,11 +10,11 @@ mod locks;
 mod read;
 mod store;
 
-use utoipa_axum::router::OpenApiRouter;
+use crate::gateway::route_table::Routes;
 
-/// Returns all routes that need a token, with their descriptions.
-pub(super) fn all() -> OpenApiRouter {
-    OpenApiRouter::new()
+/// Returns all routes that need a token.
+pub(super) fn all() -> Routes {
+    Routes::default()
         .merge(append::routes())
         .merge(consumers::routes())
         .merge(read::routes())

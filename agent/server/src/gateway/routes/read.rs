@@ -3,10 +3,13 @@
 use crate::gateway::call::Call;
 use crate::gateway::cursor::Cursor;
 use crate::gateway::logs::TargetParams;
-use crate::gateway::page::{PageObject, PageParams};
+#[cfg(test)]
+use crate::gateway::page::PageObject;
+use crate::gateway::page::PageParams;
 use crate::gateway::problem::Problem;
 use crate::gateway::quota::Quota;
 use crate::gateway::reader::Reader;
+use crate::gateway::route_table::{Routes, routes};
 use crate::gateway::selection::{Located, ReadParams, Selection};
 use crate::gateway::sse::{self, LAST_EVENT_ID, POSITION_INTERVAL, Sink};
 use crate::json::record::{RecordObject, Values};
@@ -15,26 +18,27 @@ use quorate_client::client::{ReadLevel, Start, TailFrom};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// How long a stream reads old records before it lets those that wait do so.
 const TURN: Duration = Duration::from_millis(250);
 
-pub(super) fn routes() -> OpenApiRouter {
-    OpenApiRouter::new().routes(routes!(read)).routes(routes!(follow))
+pub(super) fn routes() -> Routes {
+    routes! {
+        get "/v1/records" => read,
+        get "/v1/records/follow" => follow,
+    }
 }
 
 /// Reads a page of records.
 ///
 /// A page ends after `limit` records, 4 MiB or a second of search. Pass its `cursor` back, with the same filters, until
 /// `at_end` is true.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/records", tag = "records", operation_id = "read_records",
     params(ReadParams, PageParams, TargetParams),
     responses((status = OK, description = "A page of records.", body = PageObject))
-)]
+))]
 async fn read(call: Call<(ReadParams, PageParams, TargetParams)>) -> Result<Response, Problem> {
     let (read, page, target) = &call.params;
     let page = page.start((&call.caller.quota, call.client.timeout()), WAIT_MAX, read.values)?;
@@ -45,14 +49,14 @@ async fn read(call: Call<(ReadParams, PageParams, TargetParams)>) -> Result<Resp
 ///
 /// A record is an unnamed event whose `id` is a cursor. The event `position` comes first and every 15 s. An error is the
 /// event `problem`, after which the stream ends.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/records/follow", tag = "records", operation_id = "follow_records",
     params(
         ReadParams, TargetParams,
         ("Last-Event-ID" = Option<String>, Header, nullable = false, description = "A cursor that overrides the start."),
     ),
     responses((status = OK, description = "The events.", body = String, content_type = "text/event-stream"))
-)]
+))]
 async fn follow(call: Call<(ReadParams, TargetParams)>) -> Response {
     let (read, target) = &call.params;
     let open = async {

@@ -6,13 +6,12 @@ use crate::gateway::problem::Problem;
 use quorate_client::client::{Client, Kv};
 use quorate_protocol::kv::{STORE_DEFAULT, check_store};
 use serde::Deserialize;
-use utoipa::IntoParams;
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(super) struct StoreParams {
     /// The store; `default` by default. Each store has its own keys and locks.
-    #[param(pattern = "^[A-Za-z0-9._:/-]{1,64}$")]
+    #[cfg_attr(test, param(pattern = "^[A-Za-z0-9._:/-]{1,64}$"))]
     store: Option<String>,
 }
 

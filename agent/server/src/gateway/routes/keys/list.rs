@@ -7,6 +7,7 @@ use crate::gateway::problem::Problem;
 use crate::gateway::query::ReadParam;
 use crate::gateway::reserved;
 use crate::gateway::response::JSON;
+use crate::gateway::route_table::{Routes, routes};
 use crate::gateway::routes::store::{StoreParams, bind};
 use crate::json::keys::KeyObject;
 use crate::json::record::Values;
@@ -15,41 +16,41 @@ use axum::response::{IntoResponse, Response};
 use quorate_client::client::ListBuilder;
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU32;
-use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 const LIMIT_DEFAULT: u32 = 100;
 
-pub(super) fn routes() -> OpenApiRouter {
-    OpenApiRouter::new().routes(routes!(list))
+pub(super) fn routes() -> Routes {
+    routes! {
+        get "/v1/kv/list" => list,
+    }
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct ListParams {
     /// Only keys that start with this prefix.
     prefix: Option<String>,
     /// Starts after this key. For the next page, give the last key of this one.
     after: Option<String>,
     /// The number of keys; 100 by default. A page never has more than 1,000, and ends at about 1 MiB.
-    #[param(value_type = Option<u32>, minimum = 1)]
+    #[cfg_attr(test, param(value_type = Option<u32>, minimum = 1))]
     limit: Option<NonZeroU32>,
     /// Omits the values.
     keys_only: Option<bool>,
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     read: Option<ReadParam>,
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     values: Option<Values>,
 }
 
 /// A page of keys, in the order of their bytes.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct KeyPageObject<'a> {
     v: u32,
     keys: Vec<TaggedKeyObject<'a>>,
     /// The newest revision that the page reflects. Null if the log is empty.
-    #[schema(required = true)]
+    #[cfg_attr(test, schema(required = true))]
     revision: Option<u64>,
     /// The offset of the log's next record when the page was read.
     next_revision: u64,
@@ -60,23 +61,24 @@ struct KeyPageObject<'a> {
 }
 
 /// A key with its value and its ETag.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct TaggedKeyObject<'a> {
     #[serde(flatten)]
     key: KeyObject<'a>,
     /// The value for `If-Match`.
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     etag: ETag,
 }
 
 /// Lists keys.
 ///
 /// Each page is a snapshot. While `more` is true, pass the last key as `after`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/kv/list", tag = "keys", operation_id = "list_keys",
     params(ListParams, StoreParams),
     responses((status = OK, description = "A page of keys.", body = KeyPageObject))
-)]
+))]
 async fn list(call: Call<(ListParams, StoreParams)>) -> Result<Response, Problem> {
     let (ListParams { prefix, after, limit, keys_only, read, values }, store) = &call.params;
     let values = (*keys_only != Some(true)).then(|| values.unwrap_or_default());

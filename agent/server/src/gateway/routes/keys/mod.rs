@@ -5,8 +5,8 @@ mod single;
 mod txn;
 mod watch;
 
-use utoipa_axum::router::OpenApiRouter;
+use crate::gateway::route_table::Routes;
 
-pub(super) fn routes() -> OpenApiRouter {
-    OpenApiRouter::new().merge(single::routes()).merge(list::routes()).merge(watch::routes()).merge(txn::routes())
+pub(super) fn routes() -> Routes {
+    Routes::default().merge(single::routes()).merge(list::routes()).merge(watch::routes()).merge(txn::routes())
 }

@@ -1,13 +1,20 @@
 //! Reads and writes one key, and deletes a key or a prefix.
 
-use crate::gateway::body::{Limit, RawBody};
-use crate::gateway::call::{Call, IdempotencyHeader};
+use crate::gateway::body::Limit;
+#[cfg(test)]
+use crate::gateway::body::RawBody;
+use crate::gateway::call::Call;
+#[cfg(test)]
+use crate::gateway::call::IdempotencyHeader;
 use crate::gateway::cursor::LogTag;
 use crate::gateway::preconditions::{self, ETag, Preconditions};
-use crate::gateway::problem::{Problem, ProblemObject};
+use crate::gateway::problem::Problem;
+#[cfg(test)]
+use crate::gateway::problem::ProblemObject;
 use crate::gateway::query::{DurationParam, ReadParam};
 use crate::gateway::reserved;
 use crate::gateway::response::Json;
+use crate::gateway::route_table::{Routes, routes};
 use crate::gateway::routes::store::{StoreParams, bind};
 use crate::json::keys::{DeletedObject, WrittenObject};
 use axum::body::Body;
@@ -21,44 +28,45 @@ use quorate_protocol::limits::shown;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::Instant;
-use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 const VALUE_LIMIT: Limit = Limit { what: "a value", bytes: VALUE_BYTES_MAX, hint: "split it over several keys" };
 
-pub(super) fn routes() -> OpenApiRouter {
-    OpenApiRouter::new().routes(routes!(get, put, delete))
+pub(super) fn routes() -> Routes {
+    routes! {
+        get "/v1/kv" => get,
+        put "/v1/kv" => put,
+        delete "/v1/kv" => delete,
+    }
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct KeyParams {
     /// The key: at most 1,024 bytes, without control characters.
-    #[param(min_length = 1, max_length = 1024)]
+    #[cfg_attr(test, param(min_length = 1, max_length = 1024))]
     key: String,
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct GetParams {
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     read: Option<ReadParam>,
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct PutParams {
     /// Deletes the key after this time, unless it is written again.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     ttl: Option<DurationParam>,
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct DeleteParams {
     /// The key.
-    #[param(min_length = 1, max_length = 1024)]
+    #[cfg_attr(test, param(min_length = 1, max_length = 1024))]
     key: Option<String>,
     /// Atomically deletes all keys that start with this prefix, which must not be empty.
     prefix: Option<String>,
@@ -66,7 +74,8 @@ struct DeleteParams {
     all: Option<bool>,
 }
 
-#[derive(IntoParams)]
+#[cfg(test)]
+#[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Header)]
 #[expect(dead_code, reason = "it only describes the headers")]
 struct ConditionHeaders {
@@ -79,24 +88,25 @@ struct ConditionHeaders {
 }
 
 /// The result of deleting a key or a prefix.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct KeyDeletedObject<'a> {
     #[serde(flatten)]
     result: DeletedObject,
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(test, schema(nullable = false))]
     key: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(test, schema(nullable = false))]
     prefix: Option<&'a str>,
     /// With an `Idempotency-Key`: whether this is the result of an earlier request.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
+    #[cfg_attr(test, schema(nullable = false))]
     deduped: Option<bool>,
 }
 
 /// Reads the value of a key.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/kv", tag = "keys", operation_id = "get_key",
     params(KeyParams, StoreParams, GetParams, ConditionHeaders),
     responses(
@@ -106,7 +116,7 @@ struct KeyDeletedObject<'a> {
         (status = PRECONDITION_FAILED, description = "`If-Match` has failed.", body = ProblemObject,
             content_type = "application/problem+json"),
     )
-)]
+))]
 async fn get(call: Call<(KeyParams, StoreParams, GetParams)>) -> Result<Response, Problem> {
     let (KeyParams { key }, store, GetParams { read }) = &call.params;
     check_key(key)?;
@@ -137,7 +147,7 @@ async fn get(call: Call<(KeyParams, StoreParams, GetParams)>) -> Result<Response
 /// Writes a key.
 ///
 /// The body is its value, whatever the `Content-Type`. For a compare-and-swap, send the key's ETag as `If-Match`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put, path = "/v1/kv", tag = "keys", operation_id = "put_key",
     params(KeyParams, StoreParams, PutParams, ConditionHeaders, IdempotencyHeader),
     request_body(content = inline(RawBody), content_type = "application/octet-stream", description = "At most 512 KiB."),
@@ -147,7 +157,7 @@ async fn get(call: Call<(KeyParams, StoreParams, GetParams)>) -> Result<Response
         (status = PRECONDITION_FAILED, description = "A condition has failed. `revision` and `etag` are the current ones.",
             body = ProblemObject, content_type = "application/problem+json"),
     )
-)]
+))]
 async fn put(call: Call<(KeyParams, StoreParams, PutParams)>, body: Body) -> Result<Response, Problem> {
     let (KeyParams { key }, store, PutParams { ttl }) = &call.params;
     check_key(key)?;
@@ -170,7 +180,7 @@ async fn put(call: Call<(KeyParams, StoreParams, PutParams)>, body: Body) -> Res
 /// Deletes a key, or all keys with a prefix.
 ///
 /// Without a condition, it is no error if there is no such key.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/kv", tag = "keys", operation_id = "delete_key",
     params(DeleteParams, StoreParams, ConditionHeaders, IdempotencyHeader),
     responses(
@@ -178,7 +188,7 @@ async fn put(call: Call<(KeyParams, StoreParams, PutParams)>, body: Body) -> Res
         (status = PRECONDITION_FAILED, description = "A condition has failed. `revision` and `etag` are the current ones.",
             body = ProblemObject, content_type = "application/problem+json"),
     )
-)]
+))]
 async fn delete(call: Call<(DeleteParams, StoreParams)>) -> Result<Response, Problem> {
     let (DeleteParams { key, prefix, all }, store) = &call.params;
     let id = call.idempotency_key()?.map(str::to_owned);

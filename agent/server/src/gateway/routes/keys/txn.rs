@@ -1,30 +1,34 @@
 //! Runs transactions.
 
 use crate::gateway::body::JSON_LIMIT;
-use crate::gateway::call::{Call, IdempotencyHeader};
+use crate::gateway::call::Call;
+#[cfg(test)]
+use crate::gateway::call::IdempotencyHeader;
 use crate::gateway::problem::Problem;
 use crate::gateway::response::Json;
+use crate::gateway::route_table::{Routes, routes};
 use crate::gateway::routes::store::StoreParams;
 use crate::gateway::{preconditions, reserved};
 use crate::json::record::Values;
 use crate::json::txn::{TxnObject, why_failed};
-use crate::json::txn_input::{self, Action, InvalidTxn, TxnFields};
+#[cfg(test)]
+use crate::json::txn_input::TxnFields;
+use crate::json::txn_input::{self, Action, InvalidTxn};
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use quorate_protocol::kv::{Compare, TXN_BYTES_MAX, VALUE_BYTES_MAX};
 use serde::Deserialize;
-use utoipa::IntoParams;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
-pub(super) fn routes() -> OpenApiRouter {
-    OpenApiRouter::new().routes(routes!(commit))
+pub(super) fn routes() -> Routes {
+    routes! {
+        post "/v1/kv/txn" => commit,
+    }
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct TxnParams {
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     values: Option<Values>,
 }
 
@@ -35,12 +39,12 @@ struct TxnParams {
 ///
 /// A repetition with the same `Idempotency-Key` gets the first answer. If the transaction had a `get` or deleted an
 /// absent key, that answer has no `results` for a team's token or after a trim.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/kv/txn", tag = "keys", operation_id = "commit_transaction",
     params(StoreParams, TxnParams, IdempotencyHeader),
     request_body(content = TxnFields, content_type = "application/json"),
     responses((status = OK, description = "The operations were applied.", body = TxnObject))
-)]
+))]
 async fn commit(call: Call<(StoreParams, TxnParams)>, body: Body) -> Result<Response, Problem> {
     let (store, TxnParams { values }) = &call.params;
     let (kv, id) = (store.open(&call.client)?, call.idempotency_key()?.map(str::to_owned));

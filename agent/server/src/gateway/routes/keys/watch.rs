@@ -3,6 +3,7 @@
 use crate::gateway::call::Call;
 use crate::gateway::cursor::{Cursor, LogTag};
 use crate::gateway::problem::Problem;
+use crate::gateway::route_table::{Routes, routes};
 use crate::gateway::routes::store::{StoreParams, bind};
 use crate::gateway::sse::{self, LAST_EVENT_ID, POSITION_INTERVAL, Sink};
 use crate::json::keys::ChangeObject;
@@ -12,20 +13,19 @@ use quorate_client::client::{Changes, ClientError};
 use serde::Deserialize;
 use std::time::Duration;
 use tokio::time::Instant;
-use utoipa::IntoParams;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 /// How long a watch retries after a failure, and the interval at which it checks that its agent is up to date. Its
 /// client can then try another agent.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) fn routes() -> OpenApiRouter {
-    OpenApiRouter::new().routes(routes!(watch))
+pub(super) fn routes() -> Routes {
+    routes! {
+        get "/v1/kv/watch" => watch,
+    }
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct WatchParams {
     /// Only keys that start with this prefix.
     prefix: Option<String>,
@@ -33,7 +33,7 @@ struct WatchParams {
     cursor: Option<String>,
     /// Starts with the existing keys, unless `Last-Event-ID` resumes the watch. They come before the first `position`.
     initial: Option<bool>,
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     values: Option<Values>,
 }
 
@@ -42,14 +42,14 @@ struct WatchParams {
 /// A change is an unnamed event whose `id` is a cursor, with `key`, `value`, `revision`, `deleted`, `expired`, `prefix`,
 /// which means that all keys that start with `key` were deleted, and `is_last`, which marks a consistent state. The event
 /// `position` comes first and every 15 s. An error is the event `problem`, after which the stream ends.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/kv/watch", tag = "keys", operation_id = "watch_keys",
     params(
         WatchParams, StoreParams,
         ("Last-Event-ID" = Option<String>, Header, nullable = false, description = "A cursor that overrides `cursor`."),
     ),
     responses((status = OK, description = "The events.", body = String, content_type = "text/event-stream"))
-)]
+))]
 async fn watch(call: Call<(WatchParams, StoreParams)>) -> Response {
     let values = call.params.0.values.unwrap_or_default();
     sse::respond(&call, open(&call), |(log, changes), sink| send_changes(log, changes, values, sink)).await

@@ -1,11 +1,9 @@
-//! The OpenAPI document: the descriptions of the routes, and what all of them have in common.
+//! Generates the OpenAPI document from the descriptions of the routes, and compares it with the committed file.
 
-use super::call::CommonParams;
-use super::problem::{PROBLEM_JSON, ProblemCode, ProblemObject};
-use super::routes;
-use axum::http::Method;
-use std::sync::LazyLock;
-use utoipa::openapi::path::{Operation, PathItem};
+use crate::gateway::call::CommonParams;
+use crate::gateway::problem::{PROBLEM_JSON, ProblemCode, ProblemObject};
+use crate::gateway::routes;
+use utoipa::openapi::path::Operation;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa::openapi::{Content, Ref, RefOr, Response, ResponseBuilder};
 use utoipa::{IntoParams, OpenApi};
@@ -37,32 +35,18 @@ const OF_WRITES: [&str; 3] = ["413", "422", "504"];
 )]
 struct Head;
 
-/// Returns whether the route reads the body of a request.
-pub(super) fn takes_body(method: &Method, path: &str) -> bool {
-    static WITH_BODY: LazyLock<Vec<(Method, String)>> = LazyLock::new(|| {
-        let with_body = |(path, item): (String, PathItem)| {
-            let writes = [(Method::POST, item.post), (Method::PUT, item.put)].into_iter();
-            writes.filter_map(move |(method, operation)| operation?.request_body.map(|_| (method, path.clone())))
-        };
-        routes::all().into_openapi().paths.paths.into_iter().flat_map(with_body).collect()
-    });
-    WITH_BODY.iter().any(|route| route.0 == method && route.1 == path)
-}
-
 /// Returns the document as JSON.
-pub fn document() -> &'static str {
-    static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
-        let mut document = Head::openapi().merge_from(routes::all().into_openapi());
-        let components = document.components.get_or_insert_default();
-        components.add_security_scheme("token", SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer)));
-        components.responses.extend(PROBLEMS.map(|(_, name, meaning)| (name.into(), problem(meaning).into())));
-        for item in document.paths.paths.values_mut() {
-            item.get.iter_mut().for_each(|operation| complete(operation, false));
-            [&mut item.post, &mut item.put, &mut item.delete].into_iter().flatten().for_each(|it| complete(it, true));
-        }
-        document.to_pretty_json().unwrap_or_default() + "\n"
-    });
-    &DOCUMENT
+fn generate() -> String {
+    let mut document = Head::openapi();
+    routes::all().operations.into_iter().for_each(|(.., operation)| document.merge(operation));
+    let components = document.components.get_or_insert_default();
+    components.add_security_scheme("token", SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer)));
+    components.responses.extend(PROBLEMS.map(|(_, name, meaning)| (name.into(), problem(meaning).into())));
+    for item in document.paths.paths.values_mut() {
+        item.get.iter_mut().for_each(|operation| complete(operation, false));
+        [&mut item.post, &mut item.put, &mut item.delete].into_iter().flatten().for_each(|it| complete(it, true));
+    }
+    document.to_pretty_json().unwrap() + "\n"
 }
 
 fn problem(meaning: &str) -> Response {
@@ -76,4 +60,29 @@ fn complete(operation: &mut Operation, is_write: bool) {
     for (status, name, _) in PROBLEMS.into_iter().filter(|(status, ..)| is_write || !OF_WRITES.contains(status)) {
         operation.responses.responses.entry(status.into()).or_insert(RefOr::Ref(Ref::from_response_name(name)));
     }
+}
+
+#[test]
+fn committed_document_is_current() {
+    let generated = generate();
+    if std::env::var("QUORATE_GOLDEN").as_deref() == Ok("write") {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/gateway/openapi/openapi.json");
+        return std::fs::write(path, generated).unwrap();
+    }
+    assert!(generated == super::DOCUMENT, "run `QUORATE_GOLDEN=write cargo test --workspace --lib openapi`");
+}
+
+#[test]
+fn routes_are_served_where_they_are_described() {
+    for (method, path, description) in routes::all().operations {
+        let described = serde_json::to_value(description).unwrap();
+        assert!(described["paths"][path][method].is_object(), "{method} {path} has {}", described["paths"]);
+    }
+}
+
+#[test]
+fn only_routes_with_a_described_body_take_one() {
+    use axum::http::Method;
+    assert!(super::takes_body(&Method::PUT, "/v1/kv") && super::takes_body(&Method::POST, "/v1/records/batch"));
+    assert!(!super::takes_body(&Method::DELETE, "/v1/kv") && !super::takes_body(&Method::POST, "/v1/locks/acquire"));
 }
