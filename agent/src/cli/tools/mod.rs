@@ -17,3 +17,6 @@ mod spread;
 mod timeline;
 #[cfg(unix)]
 pub(super) mod torture;
+
+/// Whether this program was built with optimisation. Only the profiles for development and tests enable debug assertions.
+const IS_OPTIMISED: bool = !cfg!(debug_assertions);

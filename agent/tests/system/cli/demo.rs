@@ -27,6 +27,9 @@ fn demo_succeeds_and_removes_temporary_files() {
     for metric in ["formed_ms", "failover_ms"] {
         assert!(report[metric].is_u64(), "{metric} in {report}");
     }
+    // An unoptimised build says so, and shows no rate.
+    let says = ["not optimised", "per second"].map(|text| err.contains(text));
+    assert_eq!(says, [cfg!(debug_assertions), !cfg!(debug_assertions)], "{err}");
     println!("{report}");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "the temporary directory is empty again");
 }

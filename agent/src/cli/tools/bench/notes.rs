@@ -5,6 +5,7 @@
 use super::floor::{Floor, FloorConfig};
 use super::report::{LoadObject, Report, Row, Spread};
 use super::table::format_micros;
+use crate::cli::tools::IS_OPTIMISED;
 use std::path::Path;
 
 /// If repeated measurements of the raw disk or network latency (the floor) vary by more than this fraction, a note
@@ -24,7 +25,7 @@ const RATE_ACHIEVED_MIN: f64 = 0.99;
 /// Returns the notes for `report`, one sentence each. May be empty.
 pub(super) fn for_report(report: &Report, floor_config: &FloorConfig) -> Vec<String> {
     let mut notes = Vec::new();
-    if cfg!(debug_assertions) {
+    if !IS_OPTIMISED {
         notes.push("this program was built without optimisation, so the figures are not meaningful".into());
     }
     failures(&report.runs, report.load.workload.name(), &mut notes);

@@ -7,6 +7,7 @@ mod grid;
 mod load;
 mod topics;
 
+use super::IS_OPTIMISED;
 use super::cluster::{Cluster, LOG_LINES};
 use super::home::ClusterDir;
 use super::replica;
@@ -98,6 +99,9 @@ pub(crate) fn run(global: &Global, args: &DemoArgs, ui: &Ui) -> Result<(), CliEr
         None => ClusterDir::temporary("quorate-demo-", None, "use --keep DIR")?,
     };
     let narrator = Timeline::begin(ui);
+    if !IS_OPTIMISED {
+        narrator.step("this build is not optimised, so it runs much slower than one from `cargo install` or a package");
+    }
     let result = Cluster::run(&crate::cli::runtime()?, home.path(), args.nodes.into(), async |cluster| {
         if args.topics {
             return topics::run_steps(cluster, &narrator).await.map(AnyReport::Topics);
@@ -174,11 +178,11 @@ async fn append(args: &DemoArgs, load: &Load, narrator: &Timeline<'_>) -> Result
     }
     let seconds = began.elapsed().as_secs_f64();
     let rate = (load.acked() as f64 / seconds) as u64;
+    let rate = if IS_OPTIMISED { format!(": {} per second", thousands(rate)) } else { String::new() };
     narrator.done(&format!(
-        "{} clients appended {} records, each synced to a majority of disks before it was acknowledged: {} per second",
+        "{} clients appended {} records, each synced to a majority of disks before it was acknowledged{rate}",
         load::CLIENTS,
-        thousands(load.acked()),
-        thousands(rate)
+        thousands(load.acked())
     ));
     Ok(())
 }
