@@ -1,6 +1,5 @@
 //! Tests that identity files on disk are never overwritten, are created with private permissions, and are validated on
 //! load.
-#![allow(clippy::unwrap_used)]
 
 use std::fs;
 use std::path::Path;

@@ -1,6 +1,5 @@
 //! Tests for certificate files assembled by hand, with `cat` or an editor. Either all their contents are used, or the
 //! error says what is wrong with the file.
-#![allow(clippy::unwrap_used)]
 
 use std::fs;
 use std::path::{Path, PathBuf};

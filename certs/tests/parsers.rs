@@ -1,5 +1,4 @@
 //! Tests and fuzzes the decoders of tokens, principals, signing requests and proofs.
-#![allow(clippy::unwrap_used)]
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;

@@ -1,7 +1,4 @@
 //! Tests handshakes under a policy: revocation, teams, rotated authorities, joining, and proofs of renewed certificates.
-#![allow(clippy::unwrap_used)]
-
-mod shake;
 
 use std::process::Command;
 use std::sync::Arc;
@@ -138,7 +135,7 @@ fn handshake(server: &Tls, client: impl FnOnce(&Verdict) -> ClientConfig) -> Out
     let name = server.server_name().try_into().unwrap();
     let client = ClientConnection::new(Arc::new(client(&at_client)), name).unwrap();
     let config = server.server(&[PEER, RPC, JOIN_ALPN], &at_server).unwrap();
-    let results = shake::run_handshake(client, ServerConnection::new(Arc::new(config)).unwrap());
+    let results = crate::shake::run_handshake(client, ServerConnection::new(Arc::new(config)).unwrap());
     match (at_client.refusal(), results) {
         (None, (Ok(()), Ok(()))) => Accepted,
         (Some(why), (Err(_), _)) => ClientRefuses(why),

@@ -5,15 +5,13 @@
 //! `zoo/ours` holds Quorate's, and `zoo/exceptions` lists where they differ and why. `QUORATE_ZOO` selects another
 //! corpus directory (`.ci/zoo` regenerates the corpus and compares). If `QUORATE_ZOO_BLESS` is set, `zoo/ours` is
 //! rewritten instead of compared.
-#![allow(clippy::unwrap_used)]
-
-mod shake;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::shake::run_handshake;
 use quorate_certs::{
     Finding, Identity, Issued, KeyHash, KeyStatus, Policy, Principal, Refusal, Severity, Tls, Verdict, inspect,
     provider, verify,
@@ -23,7 +21,6 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConnection, DigitallySignedStruct, ServerConnection, SignatureScheme};
-use shake::run_handshake;
 
 const ALPN: &[u8] = b"zoo/1";
 const DNS: &str = "agent.5a005a005a005a005a005a005a005a00.quorate.internal";

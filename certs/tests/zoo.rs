@@ -1,11 +1,9 @@
 //! Runs in-memory TLS handshakes with invalid certificates, as client and as server. Both sides must report the correct
 //! reason.
-#![allow(clippy::unwrap_used)]
-
-mod shake;
 
 use std::sync::Arc;
 
+use crate::shake::run_handshake;
 use quorate_certs::{
     AgentName, Authority, CertsError, ClusterId, Date, Fault, Identity, Issued, Refusal, Role, Subject, Tls, Validity,
     Verdict, provider,
@@ -15,7 +13,6 @@ use rcgen::{
     KeyUsagePurpose, SanType,
 };
 use rustls::{ClientConnection, ServerConnection};
-use shake::run_handshake;
 
 const ALPN: &[u8] = b"test/1";
 

@@ -1,15 +1,12 @@
 //! Tests that a crashed agent is detected by its closed port. All timeouts are longer than the tests wait.
 #![cfg(target_os = "linux")]
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::net::SocketAddr;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use crate::common::{Agent, PersistentState, TEST_TIMEOUT, TestPki, loopback, with_timeout};
 use bytes::Bytes;
-use common::{Agent, PersistentState, TEST_TIMEOUT, TestPki, loopback, with_timeout};
 use quorate_certs::Role;
 use quorate_transport::rpc::{RpcClient, RpcError};
 use quorate_transport::{Event, Limits, Reason};
@@ -35,7 +32,7 @@ struct Victim {
 
 impl Victim {
     async fn start(pki: &TestPki) -> Self {
-        let mut options = common::options(pki.agent("victim"), &mut PersistentState::new("victim"), loopback());
+        let mut options = crate::common::options(pki.agent("victim"), &mut PersistentState::new("victim"), loopback());
         options.limits = without_timeouts();
         let ((started, addr), (kill, mut killed)) = (oneshot::channel(), oneshot::channel());
         let thread = std::thread::spawn(move || {

@@ -1,13 +1,10 @@
 //! Tests certificates that expire while connections are open. Peer and client connections are closed with a reason, and
 //! a renewed certificate is accepted immediately.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use common::{Agent, PersistentState, TestPki, loopback, options, with_timeout};
+use crate::common::{Agent, PersistentState, TestPki, loopback, options, with_timeout};
 use quorate_certs::{AgentName, Date, Identity, Issued, Role, Subject, Validity};
 use quorate_transport::rpc::RpcClient;
 use quorate_transport::{Code, Event, Limits, Reason};

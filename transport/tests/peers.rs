@@ -1,10 +1,7 @@
 //! Tests of agents that connect, exchange data, disconnect and reconnect.
-#![allow(clippy::unwrap_used)]
 
-mod common;
-
+use crate::common::{Agent, PersistentState, TestPki, loopback, with_timeout};
 use bytes::Bytes;
-use common::{Agent, PersistentState, TestPki, loopback, with_timeout};
 use quorate_certs::Role;
 use quorate_transport::rpc::RpcClient;
 use quorate_transport::{Code, DialError, Event, Limits, Reason, SendError};
@@ -52,7 +49,7 @@ async fn rpc_client_exchanges_frames_with_agent() {
     let pki = TestPki::new();
     let mut a = Agent::start(&pki, "a");
     let client = RpcClient::new(&pki.client(Role::Append, "ci"), "test", 0, Limits::default()).unwrap();
-    let connection = client.connect(a.addr, common::TEST_TIMEOUT).await.unwrap();
+    let connection = client.connect(a.addr, crate::common::TEST_TIMEOUT).await.unwrap();
     assert_eq!(connection.welcome().node, a.node);
     assert_eq!(connection.who().name().as_str(), "a");
     let mut stream = connection.open().await.unwrap();
@@ -158,7 +155,7 @@ async fn simultaneous_dials_result_in_single_peer() {
 #[tokio::test]
 async fn agents_that_keep_each_other_connected_share_one_connection() {
     let pki = TestPki::new();
-    let limits = || Limits { dial_courtesy: common::TEST_TIMEOUT * 10, ..Limits::default() };
+    let limits = || Limits { dial_courtesy: crate::common::TEST_TIMEOUT * 10, ..Limits::default() };
     let (mut a, mut b) = (Agent::with_limits(&pki, "a", limits()), Agent::with_limits(&pki, "b", limits()));
     a.endpoint.keep(b.node, b.addr);
     b.endpoint.keep(a.node, a.addr);
@@ -193,7 +190,7 @@ async fn unacknowledged_data_closes_connection_to_dead_peer() {
     a.endpoint.dial(idle_peer.addr, None).await.unwrap();
     a.wait_peer_up().await;
     // Run the peer on its own thread, which is then blocked to simulate a frozen machine.
-    let options = common::options(pki.agent("c"), &mut PersistentState::new("c"), loopback());
+    let options = crate::common::options(pki.agent("c"), &mut PersistentState::new("c"), loopback());
     let target = a.addr;
     let (freeze, frozen) = tokio::sync::oneshot::channel();
     let (thaw, thawed) = std::sync::mpsc::channel::<()>();
@@ -242,7 +239,7 @@ async fn peer_crash_and_restart_is_detected_by_stateless_reset() {
     let mut a = Agent::with_limits(&pki, "a", limits);
     let mut disk = PersistentState::new("b");
     // Run the victim on its own thread and runtime. Dropping the runtime simulates a crash, with no close frame.
-    let options = common::options(pki.agent("b"), &mut disk, loopback());
+    let options = crate::common::options(pki.agent("b"), &mut disk, loopback());
     let (started, start) = tokio::sync::oneshot::channel();
     let (kill, killed) = tokio::sync::oneshot::channel::<()>();
     let victim = std::thread::spawn(move || {
@@ -326,7 +323,7 @@ async fn node_at_new_address_replaces_unresponsive_old_instance() {
     let mut a = Agent::with_limits(&pki, "a", limits);
     let mut disk = PersistentState::new("b");
     // Run the original on its own thread, which is then blocked to simulate a frozen machine.
-    let options = common::options(pki.agent("b"), &mut disk, loopback());
+    let options = crate::common::options(pki.agent("b"), &mut disk, loopback());
     let target = a.addr;
     let (freeze, frozen) = tokio::sync::oneshot::channel::<()>();
     let (thaw, thawed) = std::sync::mpsc::channel::<()>();
@@ -466,7 +463,7 @@ async fn agent_can_connect_as_rpc_client_with_own_identity() {
     let pki = TestPki::new();
     let (a, mut b) = (Agent::start(&pki, "a"), Agent::start(&pki, "b"));
     b.endpoint.set_log_id([8; 16]);
-    let connection = a.endpoint.rpc_client().connect(b.addr, common::TEST_TIMEOUT).await.unwrap();
+    let connection = a.endpoint.rpc_client().connect(b.addr, crate::common::TEST_TIMEOUT).await.unwrap();
     assert_eq!((connection.welcome().log(), connection.welcome().observed), (Some([8; 16]), a.addr));
     connection.open().await.unwrap().send(vec![Bytes::from_static(b"x")]).await.unwrap();
     let served = b
@@ -517,8 +514,11 @@ fn loopback_v6(port: u16) -> std::net::SocketAddr {
 #[tokio::test]
 async fn persistent_peer_is_redialled_immediately_at_new_address() {
     let pki = TestPki::new();
-    let limits =
-        Limits { redial_max: common::TEST_TIMEOUT * 10, redial_min: common::TEST_TIMEOUT * 10, ..Limits::default() };
+    let limits = Limits {
+        redial_max: crate::common::TEST_TIMEOUT * 10,
+        redial_min: crate::common::TEST_TIMEOUT * 10,
+        ..Limits::default()
+    };
     let mut a = Agent::with_limits(&pki, "a", limits);
     let (b, wrong) = (Agent::start(&pki, "b"), Agent::start(&pki, "c"));
     a.endpoint.keep(b.node, wrong.addr);
@@ -584,17 +584,17 @@ async fn connections_per_client_are_limited() {
     let a = Agent::with_limits(&pki, "a", limits);
     let client = |name| RpcClient::new(&pki.client(Role::Read, name), "test", 0, Limits::default()).unwrap();
     let (greedy, modest) = (client("greedy"), client("modest"));
-    let first = greedy.connect(a.addr, common::TEST_TIMEOUT).await.unwrap();
-    let _second = greedy.connect(a.addr, common::TEST_TIMEOUT).await.unwrap();
-    let error = greedy.connect(a.addr, common::TEST_TIMEOUT).await.unwrap_err();
+    let first = greedy.connect(a.addr, crate::common::TEST_TIMEOUT).await.unwrap();
+    let _second = greedy.connect(a.addr, crate::common::TEST_TIMEOUT).await.unwrap();
+    let error = greedy.connect(a.addr, crate::common::TEST_TIMEOUT).await.unwrap_err();
     assert_eq!(error.code(), Some(Code::Busy), "{error}");
-    modest.connect(a.addr, common::TEST_TIMEOUT).await.unwrap();
+    modest.connect(a.addr, crate::common::TEST_TIMEOUT).await.unwrap();
     // Closing a connection frees its slot in the quota.
     first.close();
-    with_timeout(async { while greedy.connect(a.addr, common::TEST_TIMEOUT).await.is_err() {} }).await;
+    with_timeout(async { while greedy.connect(a.addr, crate::common::TEST_TIMEOUT).await.is_err() {} }).await;
     // Closing a client that shares an agent's port must not close that port.
     a.endpoint.rpc_client().close().await;
-    modest.connect(a.addr, common::TEST_TIMEOUT).await.unwrap();
+    modest.connect(a.addr, crate::common::TEST_TIMEOUT).await.unwrap();
 }
 
 /// Returns whether the peer closed the connection gracefully.

@@ -1,17 +1,14 @@
 //! Tests of streams that share a connection or an endpoint: responses during a bulk transfer, frames that wait for the
 //! receive budget, and flushing on close.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::pin;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
+use crate::common::relay::Relay;
+use crate::common::{Agent, PersistentState, TestPki, options, with_timeout};
 use bytes::Bytes;
-use common::relay::Relay;
-use common::{Agent, PersistentState, TestPki, options, with_timeout};
 use quorate_certs::Role;
 use quorate_transport::rpc::{RpcClient, RpcConnection, RpcStream};
 use quorate_transport::{Code, Event, Limits, Refused};

@@ -1,13 +1,10 @@
 //! Tests that invalid certificates are rejected on every protocol, in both directions, and that both sides report the
 //! same reason.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use common::{Agent, PersistentState, TestPki, loopback, options};
+use crate::common::{Agent, PersistentState, TestPki, loopback, options};
 use quorate_certs::{AgentName, Authority, ClusterId, Date, Identity, Refusal, Role, Subject, Tls, Validity, Verdict};
 use quorate_transport::rpc::{self, RpcClient};
 use quorate_transport::{Code, DialError, Endpoint, Limits};
@@ -19,9 +16,9 @@ async fn connect_until_error(agent: &Agent, tls: rustls::ClientConfig, server_na
     let crypto = quinn::crypto::rustls::QuicClientConfig::try_from(tls).unwrap();
     let config = quinn::ClientConfig::new(Arc::new(crypto));
     let endpoint = quinn::Endpoint::client(loopback()).unwrap();
-    match common::with_timeout(endpoint.connect_with(config, agent.addr, server_name).unwrap()).await {
+    match crate::common::with_timeout(endpoint.connect_with(config, agent.addr, server_name).unwrap()).await {
         Err(error) => error,
-        Ok(conn) => common::with_timeout(conn.closed()).await,
+        Ok(conn) => crate::common::with_timeout(conn.closed()).await,
     }
 }
 
@@ -192,7 +189,7 @@ async fn client_certificate_cannot_act_as_agent() {
         assert!(Endpoint::bind(options(client.clone(), &mut disk, loopback())).is_err());
         // The client certificate can still be used to open RPC connections.
         let dialling = RpcClient::new(&client, "test", 0, Limits::default()).unwrap();
-        dialling.connect(good.addr, common::TEST_TIMEOUT).await.unwrap();
+        dialling.connect(good.addr, crate::common::TEST_TIMEOUT).await.unwrap();
     }
     // A server that presents a client certificate is rejected too.
     let client = pki.client(Role::Admin, "ci");

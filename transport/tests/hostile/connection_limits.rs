@@ -5,9 +5,9 @@ use quorate_certs::Role;
 use quorate_transport::rpc::{RpcClient, RpcConnection};
 use quorate_transport::{Code, DialError, Limits};
 
+use super::honest_pair::HonestPair;
+use super::raw_peer::{RawPeer, close_code};
 use crate::common::{Agent, TEST_TIMEOUT, TestPki, with_timeout};
-use crate::honest_pair::HonestPair;
-use crate::raw_peer::{RawPeer, close_code};
 
 async fn connect(client: &RpcClient, pair: &HonestPair) -> Result<RpcConnection, DialError> {
     client.connect(pair.addr, TEST_TIMEOUT).await

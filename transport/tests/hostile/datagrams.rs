@@ -6,10 +6,10 @@ use bytes::Bytes;
 use quorate_transport::rpc;
 use quorate_transport::{Code, Limits, SendError};
 
+use super::frames::raw_rpc_client;
+use super::honest_pair::HonestPair;
+use super::raw_peer::{RawPeer, close_code, raw_connect};
 use crate::common::{Agent, TestPki};
-use crate::frames::raw_rpc_client;
-use crate::honest_pair::HonestPair;
-use crate::raw_peer::{RawPeer, close_code, raw_connect};
 
 /// Only `quorate-peer/1` allows datagrams. On other protocols, a datagram closes the connection.
 #[tokio::test]

@@ -9,11 +9,11 @@ use quorate_certs::{Tls, Verdict};
 use quorate_transport::{Code, DialError, Event, Limits, Reason};
 use rustls::Side;
 
+use super::honest_pair::HonestPair;
+use super::raw::{RawSocket, close_frame, initial_with};
+use super::raw_peer::{PEER, RawPeer, raw_connect};
+use super::unauthenticated::agent_at;
 use crate::common::{Agent, TestPki, loopback};
-use crate::honest_pair::HonestPair;
-use crate::raw::{RawSocket, close_frame, initial_with};
-use crate::raw_peer::{PEER, RawPeer, raw_connect};
-use crate::unauthenticated::agent_at;
 
 const MALICIOUS_TEXT: &[u8] = b"\x1b]0;pwn\x07\nFAKE \x9b31m \xe2\x80\xae";
 

@@ -7,9 +7,9 @@ use quorate_certs::Role;
 use quorate_transport::rpc::{self, RpcClient, RpcError};
 use quorate_transport::{Code, Event, Limits};
 
+use super::honest_pair::HonestPair;
+use super::raw_peer::{PEER, RawPeer, close_code, framed, raw_connect};
 use crate::common::{Agent, TestPki, with_timeout};
-use crate::honest_pair::HonestPair;
-use crate::raw_peer::{PEER, RawPeer, close_code, framed, raw_connect};
 
 const BULK: &[u8] = b"quorate-bulk/1";
 

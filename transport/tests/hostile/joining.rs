@@ -8,10 +8,10 @@ use quorate_certs::{JOIN_ALPN, JoinToken, Joiner, Refusal, Tls, Verdict};
 use quorate_transport::{Code, DialError, Event, Limits, join};
 use tokio::sync::oneshot;
 
+use super::honest_pair::HonestPair;
+use super::own_cluster::OwnCluster;
+use super::raw_peer::{PEER, close_code, framed};
 use crate::common::{Agent, TEST_TIMEOUT, loopback, with_timeout};
-use crate::honest_pair::HonestPair;
-use crate::own_cluster::OwnCluster;
-use crate::raw_peer::{PEER, close_code, framed};
 
 async fn request(addr: SocketAddr, token: JoinToken) -> Result<Bytes, DialError> {
     join::request(addr, &Joiner::with_token(&token).unwrap(), "request".into(), TEST_TIMEOUT).await

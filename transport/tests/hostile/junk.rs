@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use quorate_transport::Limits;
 
+use super::honest_pair::HonestPair;
+use super::raw::{INITIAL_BYTES, RawSocket, garbage_initial};
+use super::unauthenticated::agent_at;
 use crate::common::TestPki;
-use crate::honest_pair::HonestPair;
-use crate::raw::{INITIAL_BYTES, RawSocket, garbage_initial};
-use crate::unauthenticated::agent_at;
 
 /// A deterministic xorshift random number generator.
 struct XorShift(u64);

@@ -9,8 +9,8 @@ use quorate_certs::{Role, Tls, Verdict};
 use quorate_transport::rpc::{self, RpcClient};
 use quorate_transport::{Code, DialError, Event, Limits, NodeKey, node_id};
 
+use super::raw_peer::{PEER, RawPeer, close_code, framed, raw_connect, raw_connect_from};
 use crate::common::{self, Agent, TestPki, loopback, with_timeout};
-use crate::raw_peer::{PEER, RawPeer, close_code, framed, raw_connect, raw_connect_from};
 
 /// An independent implementation of the documented handshake is accepted as a peer.
 #[tokio::test]

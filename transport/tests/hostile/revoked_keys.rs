@@ -6,10 +6,10 @@ use quorate_certs::{Identity, KeyHash, KeyStatus, Policy, Principal, Refusal, Tl
 use quorate_transport::rpc::{RpcClient, RpcError};
 use quorate_transport::{Code, DialError, Endpoint, Event, Limits, Reason, SendError};
 
+use super::honest_pair::HonestPair;
+use super::own_cluster::{OwnCluster, Table};
+use super::raw_peer::{RawPeer, framed};
 use crate::common::{Agent, TEST_TIMEOUT, TestPki, with_timeout};
-use crate::honest_pair::HonestPair;
-use crate::own_cluster::{OwnCluster, Table};
-use crate::raw_peer::{RawPeer, framed};
 
 fn rpc(identity: &Identity) -> RpcClient {
     RpcClient::new(identity, "test", 0, Limits::default()).unwrap()

@@ -11,9 +11,9 @@ use quorate_transport::rpc::{self, RpcClient};
 use rustls::client::{ClientSessionStore, Resumption, Tls12ClientSessionValue, Tls13ClientSessionValue};
 use rustls::{NamedGroup, pki_types::ServerName};
 
+use super::honest_pair::HonestPair;
+use super::raw_peer::PEER;
 use crate::common::{Agent, TEST_TIMEOUT, TestPki, loopback, with_timeout};
-use crate::honest_pair::HonestPair;
-use crate::raw_peer::PEER;
 
 /// A session store that counts the tickets that a server issues.
 #[derive(Debug, Default)]
@@ -66,7 +66,7 @@ async fn server_offers_no_session_tickets_or_0rtt() {
     pair.assert_undisturbed().await;
 }
 
-const CHILD: &str = "secrets::handshake_with_sslkeylogfile_set";
+const CHILD: &str = "hostile::secrets::handshake_with_sslkeylogfile_set";
 
 /// The endpoint ignores the environment variable `SSLKEYLOGFILE`, because honouring it would write every connection's
 /// keys to a file. The variable must be set at process start, so the handshakes run in a child process.

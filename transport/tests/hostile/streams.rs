@@ -16,10 +16,10 @@ use quorate_certs::Role;
 use quorate_transport::Limits;
 use quorate_transport::rpc::{self, RpcClient};
 
+use super::frames::{raw_rpc_client, rpc_handshake};
+use super::honest_pair::HonestPair;
+use super::raw_peer::{PEER, RawPeer, raw_connect_with};
 use crate::common::{TestPki, loopback, with_timeout};
-use crate::frames::{raw_rpc_client, rpc_handshake};
-use crate::honest_pair::HonestPair;
-use crate::raw_peer::{PEER, RawPeer, raw_connect_with};
 
 /// A client that holds the maximum number of idle or unfinished streams cannot open more, and another client is still
 /// served.

@@ -9,10 +9,10 @@ use quorate_certs::{Role, Tls, Verdict};
 use quorate_transport::rpc::RpcClient;
 use quorate_transport::{Code, Endpoint, Limits};
 
+use super::honest_pair::HonestPair;
+use super::raw::{InitialGenerator, RawSocket};
+use super::raw_peer::{PEER, close_code};
 use crate::common::{Agent, PersistentState, TestPki, options, with_timeout};
-use crate::honest_pair::HonestPair;
-use crate::raw::{InitialGenerator, RawSocket};
-use crate::raw_peer::{PEER, close_code};
 
 /// Returns `127.0.0.host`. These tests use IPv4 because its loopback range has many addresses.
 fn v4(host: u8) -> SocketAddr {
@@ -249,7 +249,7 @@ fn options_with_default_limits(pki: &TestPki, disk: &mut PersistentState) -> quo
 async fn flow_control_window_is_small_before_handshake() {
     let pki = TestPki::new();
     let pair = HonestPair::start(&pki, Limits::default()).await;
-    let conn = crate::raw_peer::raw_connect(&pki, pair.addr, PEER).await;
+    let conn = super::raw_peer::raw_connect(&pki, pair.addr, PEER).await;
     let (mut send, _recv) = conn.open_bi().await.unwrap();
     // Write as much data as flow control allows, without completing the handshake.
     let written = async {

@@ -1,9 +1,6 @@
 //! Attacks by unauthenticated peers and misbehaving members. Each test checks
 //! what the attacker receives, and that a pair of honest agents is unaffected.
-#![allow(clippy::unwrap_used, unreachable_pub)]
-
-#[path = "../common/mod.rs"]
-mod common;
+#![allow(unreachable_pub)]
 
 mod honest_pair;
 mod own_cluster;

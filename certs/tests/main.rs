@@ -1,0 +1,11 @@
+//! Tests of certificates, their files and their handshakes. They are one program, so that they are linked once.
+#![allow(clippy::unwrap_used)]
+
+mod shake;
+
+mod files;
+mod hand_edited_files;
+mod parsers;
+mod policy;
+mod verdicts;
+mod zoo;

@@ -1,0 +1,11 @@
+//! Tests with real endpoints on loopback. They are one program, so that they share the build of their fixtures.
+#![allow(clippy::unwrap_used)]
+
+mod common;
+
+mod crashes;
+mod expiry;
+mod hostile;
+mod peers;
+mod streams;
+mod trust;
