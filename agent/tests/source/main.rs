@@ -3,4 +3,5 @@
 
 mod cancel_safety;
 mod imports;
+mod profiles;
 mod wildcards;
