@@ -250,7 +250,7 @@ fn check_in_tests(mutant: Mutant, targets: &[&str], filter: &str) -> Row {
     let tests = |chosen: &str| {
         let mut tests = Command::new(&cargo);
         tests.args(["test", "-q", "--workspace"]).args(targets).arg(filter);
-        tests.env("QUORATE_MUTANT", chosen).stdout(Stdio::null()).stderr(Stdio::null());
+        tests.env("QUORATE_MUTANT", chosen).env("QUORATE_SWEEP", "1").stdout(Stdio::null()).stderr(Stdio::null());
         tests.status().is_ok_and(|status| status.success())
     };
     // Run without the mutant first: a test that fails anyway, or does not compile, proves nothing.

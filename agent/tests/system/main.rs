@@ -1,4 +1,6 @@
 //! Tests with real processes. They are one program, so that the tests of all areas run side by side.
+//!
+//! `.ci/full-tests` runs this program. `smoke.rs` selects the tests for `cargo test --workspace`.
 #![allow(clippy::unwrap_used)]
 
 #[path = "../harness/mod.rs"]

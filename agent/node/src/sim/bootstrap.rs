@@ -162,6 +162,7 @@ mod tests {
 
     /// Runs a few of the thousand seeds that `examples/founding.rs` runs.
     #[test]
+    #[ignore = "`.ci/full-tests` runs it"]
     fn bootstrap_creates_one_log_despite_power_loss_and_disk_loss() {
         for seed in 0..2 {
             let report = run_bootstrap(seed);

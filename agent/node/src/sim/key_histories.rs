@@ -181,6 +181,7 @@ fn make_one_read_stale(history: &mut History) -> bool {
 }
 
 #[test]
+#[ignore = "`.ci/full-tests` runs it"]
 fn histories_of_keys_are_linearizable_unless_a_read_is_falsified() {
     let (mut operations, mut falsified) = (0, 0);
     for plan in (0..).map(Plan::draw).filter(|plan| plan.knobs.keys_us > 0).take(8) {

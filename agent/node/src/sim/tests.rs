@@ -5,7 +5,9 @@ use std::ops::Range;
 use std::path::Path;
 
 /// The seeds of a normal test run. `QUORATE_SEEDS=A..B` selects others.
-const SEEDS: Range<u64> = 0..60;
+const SEEDS: Range<u64> = 0..8;
+/// The seeds of the run that must inject most kinds of faults.
+const MANY_SEEDS: Range<u64> = 0..60;
 /// The seeds of the runs with topics.
 const TOPIC_SEEDS: Range<u64> = 0..3;
 /// The seeds of the runs with many moves.
@@ -26,6 +28,7 @@ fn selected_seeds(default: Range<u64>) -> Range<u64> {
 /// Each regression plan reproduced an invariant violation in the past. It is the shortest simulation plan that was
 /// found for that violation.
 #[test]
+#[ignore = "`.ci/full-tests` runs it"]
 fn regression_plans_violate_no_invariant() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/sim/regressions");
     let mut files: Vec<_> = std::fs::read_dir(&directory).expect("it is there").map(|f| f.unwrap().path()).collect();
@@ -42,9 +45,21 @@ fn regression_plans_violate_no_invariant() {
 
 #[test]
 fn random_fault_simulations_violate_no_invariant() {
-    let seeds = selected_seeds(SEEDS);
+    simulate_random_faults(selected_seeds(SEEDS));
+}
+
+#[test]
+#[ignore = "`.ci/full-tests` runs it"]
+fn many_simulations_inject_most_kinds_of_faults() {
+    // Rare faults need more runs. The nightly campaign requires each kind a hundred times.
+    let missing = simulate_random_faults(MANY_SEEDS).rarer_than(1);
+    assert!(5 * missing.len() <= super::FAULTS.concat().len(), "never happened: {missing:?}");
+}
+
+/// Runs a simulation for each seed, and returns what happened in them. Panics if one violates an invariant.
+fn simulate_random_faults(seeds: Range<u64>) -> Counters {
     let jobs = std::thread::available_parallelism().map_or(2, |n| n.get().clamp(2, 4));
-    let all = Campaign { seeds: seeds.clone(), faults: Faults::All, jobs, within: None, check_determinism_every: 0 };
+    let all = Campaign { seeds, faults: Faults::All, jobs, within: None, check_determinism_every: 0 };
     let totals = campaign(&all, |seed, violation| println!("seed {seed}: {violation}"));
     println!("{}", totals.counters);
     if let Some((seed, violation)) = totals.failures.iter().min_by_key(|(seed, _)| *seed) {
@@ -55,15 +70,12 @@ fn random_fault_simulations_violate_no_invariant() {
         }
         panic!("{} of {} worlds broke a promise; seed {seed}: {violation}", totals.failed, totals.worlds);
     }
-    if seeds == SEEDS {
-        // Rare faults need more runs. The nightly campaign requires each kind a hundred times.
-        let missing = totals.counters.rarer_than(1);
-        assert!(5 * missing.len() <= super::FAULTS.concat().len(), "never happened: {missing:?}");
-    }
+    totals.counters
 }
 
 /// Runs simulations in which members fail, join and leave, with no disk or clock faults.
 #[test]
+#[ignore = "`.ci/full-tests` runs it"]
 fn membership_churn_simulations_violate_no_invariant() {
     let jobs = std::thread::available_parallelism().map_or(2, |n| n.get().clamp(2, 4));
     let all = Campaign { seeds: 0..24, faults: Faults::Membership, jobs, within: None, check_determinism_every: 0 };
@@ -118,6 +130,7 @@ fn simulations_with_an_own_authority_violate_no_invariant() {
 }
 
 #[test]
+#[ignore = "`.ci/full-tests` runs it"]
 fn simulations_with_slow_disks_or_links_violate_no_invariant() {
     let seeds = selected_seeds(SLOW_SEEDS);
     let all = Campaign { seeds, faults: Faults::Slow, jobs: 2, within: None, check_determinism_every: 0 };

@@ -16,9 +16,9 @@ static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
     if is_fresh(&program) == Some(true) {
         return program;
     }
-    let profile = profile_dir.file_name().unwrap().to_str().filter(|name| *name != "debug").unwrap_or("dev");
+    let profile = profile_dir.file_name().unwrap().to_str().filter(|name| *name != "debug").unwrap_or("test");
     let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["build", "-p", "quorate", "--example", "ledger", "--profile", profile]);
+    cargo.args(["build", "--workspace", "--example", "ledger", "--profile", profile]);
     // Build scripts watch some of the variables that cargo sets for a test, and would run again.
     for (name, _) in std::env::vars_os() {
         let prefixes = ["CARGO_PKG_", "CARGO_MANIFEST_"];

@@ -36,9 +36,9 @@ pub(super) fn meta() -> Meta {
     Meta::new([7; 16], NodeId::new(42).unwrap())
 }
 
-/// Selects every `n`th case of an exhaustive test, where `n` is the environment variable `QUORATE_SWEEP` (default 1).
-/// The script `.ci/mutants` runs these tests hundreds of times, so it sets the variable. Choose a prime `n`, so that
-/// the selected cases do not line up with sector sizes or with the number of subsets that a test tries.
+/// Selects every `n`th case of an exhaustive test, where `n` is the environment variable `QUORATE_SWEEP` (default 11).
+/// `.ci/full-tests` sets it to 1. Choose a prime `n`, so that the selected cases do not line up with sector sizes or with
+/// the number of subsets that a test tries.
 pub(super) struct Sweep {
     pub(super) every: u64,
     seen: u64,
@@ -46,7 +46,7 @@ pub(super) struct Sweep {
 
 impl Sweep {
     pub(super) fn new() -> Self {
-        let every = std::env::var("QUORATE_SWEEP").map_or(1, |text| text.parse().expect("QUORATE_SWEEP=N"));
+        let every = std::env::var("QUORATE_SWEEP").map_or(11, |text| text.parse().expect("QUORATE_SWEEP=N"));
         assert_ne!(every, 0);
         Self { every, seen: 0 }
     }

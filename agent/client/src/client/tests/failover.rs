@@ -39,7 +39,7 @@ async fn connect_to_first(client: &Client) {
     client.shared.adopt(&addr, Session::start(connection).await.unwrap()).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn readers_switch_from_partitioned_agent_only_if_another_is_up_to_date() {
     let cluster = MockCluster::new();
     let is_current = Arc::new(AtomicBool::new(false));

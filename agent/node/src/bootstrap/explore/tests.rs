@@ -54,6 +54,7 @@ fn reduced_outcomes(bounds: &Bounds) -> (Explored, BTreeSet<u64>) {
 /// Every outcome of the full model occurs in the reduced model. Where the full model can be searched completely, the
 /// outcomes are equal.
 #[test]
+#[ignore = "`.ci/full-tests` runs it"]
 fn reduced_model_reaches_same_outcomes_as_full_model() {
     let of = |crashes, wipes, aborts, rounds, bounds| Bounds { crashes, wipes, call_offs: aborts, rounds, ..bounds };
     let (visible, blind) = (fault_free(3, Visibility::True), fault_free(3, Visibility::Blind));
@@ -87,6 +88,7 @@ fn reduced_model_reaches_same_outcomes_as_full_model() {
 }
 
 #[test]
+#[ignore = "`.ci/full-tests` runs it"]
 fn bootstrap_creates_exactly_one_log_in_all_explored_states() {
     let visible = fault_free(3, Visibility::True);
     let blind = fault_free(4, Visibility::Blind);

@@ -276,6 +276,7 @@ fn thinning_preserves_trim_point_at_log_start() {
 /// Each checkpoint marker entry creates a trim point. Here, the retained part of the log contains far more markers than
 /// the table of trim points can store.
 #[test]
+#[ignore = "`.ci/full-tests` runs it"]
 fn very_long_log_is_trimmed_close_to_retention_limit() {
     let hours = 5 * TRIM_POINTS_MAX as u64;
     for policy in [Policy::new(None, None, Some(10 * hours)), Policy::new(Some(hours * HOUR), None, None)] {

@@ -136,6 +136,7 @@ fn agent_with_expect_flag_joins_existing_log() {
 /// vote still binds the member to that bootstrap attempt, so the other members cancel the attempt. The next attempt
 /// creates a log that includes the member with its new disk.
 #[test]
+#[ignore = "`.ci/full-tests` runs it"]
 fn bootstrap_is_retried_after_member_loses_disk_with_its_vote() {
     let mut slow_bootstraps = 0;
     for after_us in [0, 2, 5, 9, 14, 20, 30, 45, 60] {

@@ -209,6 +209,7 @@ fn retention_on_full_disks_waits_longer_for_backup_than_for_consumer() {
 }
 
 #[test]
+#[ignore = "`.ci/full-tests` runs it"]
 fn commits_of_10000_consumers_share_a_bounded_number_of_entries() {
     let mut w = World::formed(1);
     let names = (0..10_000).map(Name::Consumer);

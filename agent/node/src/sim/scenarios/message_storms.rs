@@ -12,6 +12,7 @@ const BUSY_EVENTS: u64 = 12_000;
 /// member refutes that with increasing backoff. Meanwhile the agents keep sending each other hints that the member is
 /// alive. Each agent acts on such a hint at most once per second, so traffic does not spike.
 #[test]
+#[ignore = "`.ci/full-tests` runs it"]
 fn repeated_false_failure_detection_causes_no_message_storm() {
     for agents in [3, 6] {
         let mut low_latency = plan(agents);

@@ -87,6 +87,7 @@ fn stopping_agent_withdraws_its_services() {
 /// A service is removed during a partition. By the time the partition heals, its agent has dropped the tombstone (the
 /// record of the removal). The other agents must still learn that the service is gone.
 #[test]
+#[ignore = "`.ci/full-tests` runs it"]
 fn partitioned_agent_learns_of_service_removal_after_tombstone_is_gone() {
     use quorate_protocol::services::{Offer, SERVICES_MAX};
     let mut w = World::formed(3);

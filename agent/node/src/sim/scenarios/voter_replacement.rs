@@ -115,6 +115,7 @@ fn live_voter_declared_dead_by_gossip_is_not_replaced() {
 /// A voter is partitioned for an hour and replaced by a standby learner. After healing it rejoins as a learner, without
 /// causing an election.
 #[test]
+#[ignore = "`.ci/full-tests` runs it"]
 fn voter_returning_from_hour_long_partition_causes_no_election() {
     let mut w = World::formed(4);
     let (followers, learners) = w.followers_and_learners();
@@ -135,6 +136,7 @@ fn voter_returning_from_hour_long_partition_causes_no_election() {
 /// Two of five voters are partitioned for a long time, and there is no standby learner. No voter is removed
 /// (consul#5922 removed one after another), and all five are back immediately after healing.
 #[test]
+#[ignore = "`.ci/full-tests` runs it"]
 fn partitioned_voters_are_not_removed_without_standby_learner() {
     let mut w = World::formed_with(plan_with_replace_after(5, 10 * SECOND));
     let (followers, _) = w.followers_and_learners();

@@ -335,6 +335,7 @@ fn run_scenario(n: u64, capacity: usize, quiet_period: u64) {
 }
 
 #[test]
+#[ignore = "`.ci/full-tests` runs it"]
 fn seventy_agents_converge_with_sixteen_connections_each() {
     run_scenario(70, 16, 20 * S);
 }
