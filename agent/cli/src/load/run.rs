@@ -29,13 +29,13 @@ pub(crate) trait Sink: Clone + Send + 'static {
 
 /// A [`Sink`] that generates records and appends them through a client.
 #[derive(Clone)]
-pub struct Appender {
-    pub client: Client,
-    pub payload: Arc<Payload>,
+pub(crate) struct Appender {
+    pub(crate) client: Client,
+    pub(crate) payload: Arc<Payload>,
     /// Records per append.
-    pub batch: u64,
+    pub(crate) batch: u64,
     /// If set, appends are sent through this producer, in order.
-    pub producer: Option<Arc<tokio::sync::Mutex<Producer>>>,
+    pub(crate) producer: Option<Arc<tokio::sync::Mutex<Producer>>>,
 }
 
 impl Sink for Appender {
