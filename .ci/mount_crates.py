@@ -31,7 +31,7 @@ def dependencies_of(manifest: Manifest) -> Iterator[tuple[str, Manifest]]:
 
 
 def internal_crates(agent: Path) -> dict[str, Path]:
-    """Returns the directories of the crates below `agent` that `quorate` depends on, also indirectly, by package name."""
+    """Returns the directories below `agent` of the crates that `quorate` depends on, also indirectly, by name."""
     candidates = {read_manifest(file.parent)["package"]["name"]: file.parent for file in agent.glob("*/Cargo.toml")}
     internal, pending = {}, [agent]
     while pending:
@@ -43,7 +43,7 @@ def internal_crates(agent: Path) -> dict[str, Path]:
 
 
 def rewrite_paths(sources: Path, root: str, modules: Iterable[str]) -> None:
-    """Makes the paths in `sources` valid once their crate is the module `root`, and the internal crates are `modules`."""
+    """Makes the paths in `sources` valid once their crate is the module `root` and the internal ones are `modules`."""
     internal_path = re.compile(rf"(?<!crate::)\b((?:{'|'.join(modules)})::)")
     for file in sources.rglob("*.rs"):
         file.write_text(internal_path.sub(r"crate::\1", OWN_PATH.sub(root, file.read_text())))
