@@ -376,6 +376,7 @@ fn client_quota_limits(limits: &Limits) -> QuotaLimits {
     let (window_min, window_max) = (limits.guest_window_bytes_min, limits.guest_window_bytes_max);
     QuotaLimits {
         connections_max,
+        agent_reserve: limits.connections_reserved / 2,
         identity_connections_max: limits.connections_per_client_max,
         window_bytes: (window_min, window_max.max(window_min)),
         // Every possible connection has its minimum flow-control window reserved. The remaining bytes can be
@@ -392,6 +393,7 @@ fn client_quota_limits(limits: &Limits) -> QuotaLimits {
 fn agent_quota_limits(limits: &Limits) -> QuotaLimits {
     QuotaLimits {
         connections_max: limits.connections_max,
+        agent_reserve: 0,
         identity_connections_max: limits.connections_per_agent_max,
         window_bytes: (0, 0),
         extra_bytes_max: 0,

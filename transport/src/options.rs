@@ -127,7 +127,7 @@ impl Gate for OpenGate {
     }
 }
 
-/// Resource limits and timeouts of an endpoint. The defaults suit a cluster of a few hundred agents on a LAN.
+/// Resource limits and timeouts of an endpoint. The defaults suit a cluster of up to 1,000 agents on a LAN.
 #[derive(Debug, Clone)]
 pub struct Limits {
     /// Maximum number of concurrent incoming handshakes.
@@ -154,7 +154,8 @@ pub struct Limits {
     pub exchange_deadline: Duration,
     /// Maximum number of concurrent connections of all kinds.
     pub connections_max: usize,
-    /// The part of `connections_max` that is reserved for agents, so that clients cannot lock them out.
+    /// The part of `connections_max` that is reserved for agents, so that clients cannot lock them out. Agents'
+    /// RPC connections may use half of it, and then share the clients' part.
     pub connections_reserved: usize,
     /// Maximum number of concurrent connections per client identity.
     pub connections_per_client_max: usize,
@@ -165,7 +166,8 @@ pub struct Limits {
     pub guest_window_bytes_min: u64,
     /// Maximum flow control window of a client connection, per direction. Applies when few clients are connected.
     pub guest_window_bytes_max: u64,
-    /// Maximum sum of the flow control windows of all client connections, per direction.
+    /// Maximum sum of the flow control windows of all client connections, per direction. The RPC connections of
+    /// agents are counted separately.
     pub guest_windows_bytes_max: u64,
     /// Maximum number of extra flow control window bytes for one client identity, per direction, summed over that
     /// identity's connections. Extra bytes are those beyond the minimum window, which every client connection gets.
@@ -240,8 +242,8 @@ impl Default for Limits {
             dial_deadline: Duration::from_secs(3),
             probe_deadline: Duration::from_secs(1),
             exchange_deadline: Duration::from_secs(5),
-            connections_max: 4_096,
-            connections_reserved: 512,
+            connections_max: 8_192,
+            connections_reserved: 4_608,
             connections_per_client_max: 1_024,
             connections_per_agent_max: 16,
             guest_window_bytes_min: 64 * KIB,

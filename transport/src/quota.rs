@@ -13,14 +13,16 @@ use crate::{Code, Refused};
 /// The total and per-identity limits that `ConnectionQuotas` enforces.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct QuotaLimits {
-    /// Maximum number of connections in total.
+    /// Maximum number of connections that clients and agents share.
     pub(crate) connections_max: usize,
+    /// Number of further connections that only agents get. Agents use these first.
+    pub(crate) agent_reserve: usize,
     /// Maximum number of connections per identity.
     pub(crate) identity_connections_max: usize,
     /// Minimum and maximum flow control window of a connection, per direction.
     pub(crate) window_bytes: (u64, u64),
     /// Maximum number of extra flow control window bytes, beyond each connection's minimum window, summed over all
-    /// connections.
+    /// connections of clients. Agents have the same number again.
     pub(crate) extra_bytes_max: u64,
     /// Maximum number of extra flow control window bytes, beyond each connection's minimum window, summed over the
     /// connections of one identity.
@@ -41,6 +43,12 @@ struct QuotaState {
     frames: Budget,
     streams: Budget,
     by_identity: BTreeMap<Principal, IdentityUsage>,
+    clients: TotalUsage,
+    agents: TotalUsage,
+}
+
+#[derive(Debug, Default)]
+struct TotalUsage {
     connections: usize,
     extra: u64,
 }
@@ -69,7 +77,8 @@ pub(crate) struct ConnectionPermit {
 
 impl ConnectionQuotas {
     pub(crate) fn new(limits: QuotaLimits, frames: Budget, streams: Budget) -> Self {
-        let state = QuotaState { limits, frames, streams, by_identity: BTreeMap::new(), connections: 0, extra: 0 };
+        let (clients, agents) = (TotalUsage::default(), TotalUsage::default());
+        let state = QuotaState { limits, frames, streams, by_identity: BTreeMap::new(), clients, agents };
         Self(Arc::new(Mutex::new(state)))
     }
 
@@ -77,10 +86,13 @@ impl ConnectionQuotas {
     /// remaining capacity, so that some is always left for the next connection.
     pub(crate) fn acquire(&self, who: &Principal) -> Result<ConnectionPermit, Refused> {
         let mut guard = lock(&self.0);
-        let QuotaState { limits, frames, streams, by_identity, connections, extra } = &mut *guard;
-        if *connections >= limits.connections_max {
+        let QuotaState { limits, frames, streams, by_identity, clients, agents } = &mut *guard;
+        let is_reserved = who.is_agent() && agents.connections < limits.agent_reserve;
+        let shared = clients.connections + agents.connections.saturating_sub(limits.agent_reserve);
+        if !is_reserved && shared >= limits.connections_max {
             return Err(Refused::new(Code::Busy, "too many connections, try again in 1 s"));
         }
+        let TotalUsage { connections, extra } = if who.is_agent() { agents } else { clients };
         let fresh = || IdentityUsage {
             connections: 0,
             extra: 0,
@@ -113,14 +125,16 @@ impl ConnectionQuotas {
     /// Returns the number of connections and the sum of their windows, in bytes per direction.
     pub(crate) fn granted(&self) -> (usize, u64) {
         let state = lock(&self.0);
-        (state.connections, state.extra + state.connections as u64 * state.limits.window_bytes.0)
+        let connections = state.clients.connections + state.agents.connections;
+        (connections, state.clients.extra + state.agents.extra + connections as u64 * state.limits.window_bytes.0)
     }
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut guard = lock(&self.quotas.0);
-        let QuotaState { by_identity, connections, extra, .. } = &mut *guard;
+        let QuotaState { by_identity, clients, agents, .. } = &mut *guard;
+        let TotalUsage { connections, extra } = if self.who.is_agent() { agents } else { clients };
         *connections -= 1;
         *extra -= self.extra;
         if let Some(usage) = by_identity.get_mut(&self.who) {
@@ -135,7 +149,7 @@ impl Drop for ConnectionPermit {
 
 #[cfg(test)]
 mod tests {
-    use quorate_certs::{ClusterId, Role};
+    use quorate_certs::{AgentName, ClusterId, Role, Subject};
 
     use super::*;
 
@@ -144,6 +158,7 @@ mod tests {
     fn quotas() -> ConnectionQuotas {
         let limits = QuotaLimits {
             connections_max: 100,
+            agent_reserve: 20,
             identity_connections_max: 60,
             window_bytes: (64 * KIB, 1024 * KIB),
             extra_bytes_max: 8192 * KIB,
@@ -179,5 +194,19 @@ mod tests {
         assert_eq!(quotas.granted(), (0, 0));
         assert!(lock(&quotas.0).by_identity.is_empty());
         assert_eq!(quotas.acquire(&greedy).unwrap().window, 1024 * KIB);
+    }
+
+    #[test]
+    fn clients_and_agents_have_separate_budgets() {
+        let quotas = quotas();
+        let agent: Principal = Subject::agent(ClusterId::random().unwrap(), AgentName::new("a").unwrap()).into();
+        let mut clients: Vec<_> = std::iter::from_fn(|| quotas.acquire(&client("c")).ok()).collect();
+        let agents: Vec<_> = std::iter::from_fn(|| quotas.acquire(&agent).ok()).collect();
+        assert_eq!((clients.len(), agents.len(), agents[0].window), (100, 20, 1024 * KIB));
+        clients.truncate(99);
+        drop(quotas.acquire(&client("c")).unwrap());
+        // Beyond their reserve, agents compete with clients.
+        let _shared = quotas.acquire(&agent).unwrap();
+        assert_eq!(quotas.acquire(&client("c")).unwrap_err().code, Code::Busy);
     }
 }
