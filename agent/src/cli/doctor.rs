@@ -285,6 +285,7 @@ async fn probe(global: &Global, args: &DoctorArgs, case: &mut Case) {
         addr: addr.clone(),
         ..PeerDiagnostics::default()
     });
+    peers.truncate(PROBES_MAX.saturating_sub(joins.clone().count()));
     peers.extend(joins);
     peers.truncate(PROBES_MAX);
     let Some(rpc) = dir.as_deref().and_then(rpc_client).filter(|_| !peers.is_empty()) else { return };

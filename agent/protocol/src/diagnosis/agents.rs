@@ -305,6 +305,7 @@ pub(super) fn add_reported_problems(view: &CaseView<'_>, out: &mut Vec<Finding>)
                 | Cause::PinBlocksRetention
                 | Cause::HolderDeparted
                 | Cause::KeyReused
+                | Cause::ClusterTooLarge
         );
         let about = if is_common { "log" } else { &diagnostics.name };
         // The problem text says "this agent", so prefix it with the reporter's name.

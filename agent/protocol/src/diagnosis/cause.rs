@@ -213,6 +213,8 @@ causes! {
     ForeignToken = 187, Error, "an agent has a token of another cluster";
     /// An agent's certificate chain is accepted here, but OpenSSL refuses it for TLS.
     CertificateNotForTls = 188, Warning, "a certificate or its authority is not meant for TLS";
+    /// The cluster has more live members than the largest tested one.
+    ClusterTooLarge = 189, Warning, "the cluster is larger than the tested size";
     /// The agent reports a problem that has no dedicated code.
     Reported = 190, Warning, "an agent reports a problem";
 }

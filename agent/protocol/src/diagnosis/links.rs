@@ -5,6 +5,7 @@
 use super::case::CaseView;
 use super::humanize::format_duration;
 use super::{Cause, Finding, Severity};
+use crate::cluster_size::IMMEDIATE_MESH_MAX;
 use crate::diagnostics::{AgentDiagnostics, MemberDiagnostics};
 
 /// If a member of the Raft group has had no leader for this many milliseconds, the diagnosis assumes that the leader's
@@ -85,6 +86,15 @@ fn raft_messages_lost(
         ))
         .next("if they do not arrive: set the MTU of every interface, tunnel and bridge between the two to 1,280 bytes or more")
         .next(format!("if they arrive: check the CPU and the disk of {name}: `quorate doctor --agent {name}` on its machine"))
+}
+
+/// Returns whether `member` is alive, and not connected only because `agent` has had no reason to dial it.
+pub(super) fn is_undialled(agent: &AgentDiagnostics, member: &MemberDiagnostics) -> bool {
+    let raft = &agent.raft;
+    let is_in_group = raft.voters.contains(&member.node) || raft.learners.contains(&member.node);
+    let is_needed = (raft.member && is_in_group) || raft.leader == Some(agent.node) || raft.leader == Some(member.node);
+    let is_optional = agent.members.len() >= IMMEDIATE_MESH_MAX && !is_needed;
+    is_optional && !member.connected && member.trouble.is_none() && member.state == "alive"
 }
 
 /// Returns evidence, if there is any, that `member` is alive even though this agent cannot reach that member.

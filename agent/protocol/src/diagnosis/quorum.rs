@@ -4,8 +4,9 @@
 use super::advice::start_command;
 use super::case::CaseView;
 use super::humanize::{format_duration, list, path};
-use super::links::liveness_evidence;
+use super::links::{is_undialled, liveness_evidence};
 use super::{Cause, Finding, Severity};
+use crate::cluster_size::MESH_MAX;
 use crate::diagnostics::{AgentDiagnostics, ConnectFailure, MemberDiagnostics};
 use std::collections::BTreeSet;
 
@@ -19,7 +20,8 @@ const FIRST_ENTRY_TIMEOUTS: u64 = 4;
 struct VoterStatus<'a> {
     node: u64,
     name: String,
-    /// Whether the voter is the queried agent itself, or is connected, not marked as failed and responsive.
+    /// Whether the voter is the queried agent itself, or is responsive, not marked as failed, and connected if it
+    /// should be.
     reached: bool,
     /// The reason why the voter did not respond to the diagnostics request. A missing response is the earliest sign of
     /// a failure, because a connection stays open for seconds after the peer's process is killed.
@@ -54,7 +56,8 @@ fn voters<'a>(view: &CaseView<'a>, own: &'a AgentDiagnostics, nodes: &[u64]) -> 
     let voter = |node: &u64| {
         let member = own.members.iter().find(|m| m.node == *node);
         let unanswered = member.and_then(|member| unanswered(view, own, member));
-        let reached = *node == own.node || (member.is_some_and(is_reached) && unanswered.is_none());
+        let is_up = member.is_some_and(|member| is_reached(member) || is_undialled(own, member));
+        let reached = *node == own.node || (is_up && unanswered.is_none());
         VoterStatus { node: *node, name: view.name_of(*node), reached, unanswered, member }
     };
     nodes.iter().map(voter).collect()
@@ -341,6 +344,10 @@ pub(super) fn headline(view: &CaseView<'_>) -> (bool, Vec<String>) {
     } else {
         let (total, reached) = (voters.len(), voters.iter().filter(|voter| voter.reached).count());
         lines.push(format!("quorum    needs {} of {total} voters, {} reaches {reached}", total / 2 + 1, source.name));
+    }
+    if own.members.len() >= MESH_MAX {
+        let count = view.all().count();
+        lines.push(format!("checked   {count} of the agents; to check another, run `quorate doctor` on its machine"));
     }
     (view.is_leaderless(), lines)
 }

@@ -96,6 +96,7 @@ pub(super) fn with_steps(finding: Finding) -> Finding {
             .next(format!("if {about} is in the right cluster, restart it without the token"))
             .next(format!("otherwise start {about} with the token and a new, empty --data; keep its old directory, which may have the only copy of its records")),
         Cause::CertificateNotForTls => finding.next("replace it with a certificate of an authority for TLS"),
+        Cause::ClusterTooLarge => finding.next("read about the limits in docs/large-clusters.md"),
         Cause::KeyReused => {
             finding.next("revoke the name, and give each copy a new token: `quorate revoke NAME`")
         }

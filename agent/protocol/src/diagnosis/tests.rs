@@ -3,6 +3,7 @@
 
 mod advice;
 mod directories;
+mod large;
 mod restored;
 mod shards;
 mod upkeep;

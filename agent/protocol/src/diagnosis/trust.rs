@@ -178,6 +178,7 @@ fn check_connections(view: &CaseView<'_>, diagnostics: &AgentDiagnostics, out: &
         }
         let known = |m: &&MemberDiagnostics| {
             !m.connected
+                && !super::links::is_undialled(diagnostics, m)
                 && m.addr.rsplit_once(':').is_some_and(|(host, _)| host.trim_matches(['[', ']']) == attempt.from)
         };
         if cause == Cause::CertificateRevoked && diagnostics.members.iter().filter(known).any(has_left) {

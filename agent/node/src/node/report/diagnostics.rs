@@ -9,6 +9,7 @@ use crate::node::group::Group;
 use crate::node::replica::recent_events::RecentEvents;
 use crate::node::replica::tolerance::Tolerance;
 use quorate_protocol::api::Status;
+use quorate_protocol::cluster_size::TESTED_MAX;
 use quorate_protocol::diagnosis::Cause;
 use quorate_protocol::diagnostics::{
     AgentDiagnostics, AutopilotDiagnostics, ClockDiagnostics, ClusterDiagnostics, DiskDiagnostics, LevelDiagnostics,
@@ -49,7 +50,8 @@ pub(crate) fn diagnostics(
     let Status { problems, codes, .. } = status(parts, tolerance);
     let problem = |(text, code)| quorate_protocol::diagnostics::Problem { code, text };
     let near_limit = super::keys::near_limit(parts).map(|text| (text, Some(Cause::KeysNearLimit.code())));
-    let problems = problems.into_iter().zip(codes).chain(near_limit).map(problem);
+    let live = host.members.members().filter(|m| m.state.is_present()).count();
+    let problems = problems.into_iter().zip(codes).chain(near_limit).map(problem).chain(too_large(live));
     let own = AgentDiagnostics {
         cluster: String::new(),
         name: host.options.name.clone(),
@@ -151,7 +153,18 @@ fn members_diagnostics(parts: ReportSources<'_>) -> Vec<MemberDiagnostics> {
     let group = Group::new(host, cx, parts.now);
     let (voters, learners) = cx.group(host);
     let gossip: BTreeSet<u64> = host.members.members().map(|m| m.node).collect();
-    let rest = gossip.into_iter().filter(|node| !voters.contains(node) && !learners.contains(node));
+    let mut rest: Vec<u64> =
+        gossip.into_iter().filter(|node| !voters.contains(node) && !learners.contains(node)).collect();
+    if voters.len() + learners.len() + rest.len() > MEMBERS_MAX {
+        // Not all fit, so prefer those that a rule may report. The leader's connections distinguish no member.
+        let log_id = cx.followed_log_id(host);
+        rest.sort_by_cached_key(|node| match host.peers.get(*node) {
+            Some(peer) if peer.log_id.is_some() && peer.log_id != log_id => 0,
+            Some(peer) if peer.supports != host.options.feature_level || !cx.raft.is_leader() => 1,
+            _ if !host.members.is_alive(*node) => 2,
+            _ => 3,
+        });
+    }
     let all = voters.iter().chain(&learners).copied().chain(rest).filter(|node| *node != host.me.get());
     all.take(MEMBERS_MAX).map(|node| member_diagnostics(&group, node)).collect()
 }
@@ -210,6 +223,14 @@ fn rejected_peer_diagnostics(parts: ReportSources<'_>) -> Vec<RejectedAgent> {
     parts.links.rejected_peers.recent(parts.host, parts.now).map(to_rejected_agent).collect()
 }
 
+/// Reports more `live` members than were tested. `status` does not list this as a problem, because the cluster works.
+fn too_large(live: usize) -> Option<quorate_protocol::diagnostics::Problem> {
+    (live > TESTED_MAX).then(|| quorate_protocol::diagnostics::Problem {
+        code: Some(Cause::ClusterTooLarge.code()),
+        text: format!("the cluster has {live} live members, and the tested size is {TESTED_MAX}"),
+    })
+}
+
 /// Returns a problem if the newest entry's timestamp is far ahead of the voters' clocks. `status` does not list this as
 /// a problem, because only waiting fixes it.
 fn log_ahead(parts: ReportSources<'_>) -> Option<quorate_protocol::diagnostics::Problem> {
@@ -251,5 +272,16 @@ fn clock_diagnostics(parts: ReportSources<'_>, recent: &RecentEvents) -> ClockDi
         sick: parts.leadership.fitness.is_clock_off(),
         jumped: recent.jumped(now.mono).map(|(by, ago)| (by, ms(ago))),
         stalled: recent.stalled(now.mono).map(|(pause, ago)| (ms(pause), ms(ago))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_clusters_above_the_tested_size_are_reported() {
+        assert_eq!(too_large(TESTED_MAX), None);
+        assert_eq!(too_large(TESTED_MAX + 1).unwrap().code.as_deref(), Some("E0189"));
     }
 }

@@ -1,6 +1,7 @@
 //! Explains from one agent's point of view why there is no leader, and which agents the operator should start.
 //!
-//! A voter counts as reachable only if this agent is connected to it, regardless of gossip.
+//! A voter counts as reachable only if this agent is connected to it. Outside the Raft group of a large cluster, an
+//! agent does not dial most voters, and relies on gossip.
 
 use crate::node::context::Context;
 use crate::node::denied::Denied;
@@ -15,18 +16,19 @@ use std::collections::BTreeSet;
 const NAMED_MAX: usize = 4;
 
 pub(super) fn leaderless(host: &Host, cx: &Context, links: &Links, now: Now) -> (Cause, String) {
-    let reached = |voters: &BTreeSet<u64>| voters.iter().filter(|node| is_reached(host, **node)).count();
+    let uses_gossip = host.peers.is_sparse() && !cx.in_raft(host) && !host.peers.is_empty();
+    let is_up = |node: u64| is_reached(host, node) || (uses_gossip && host.members.is_alive(node));
+    let reached = |voters: &BTreeSet<u64>| voters.iter().filter(|node| is_up(**node)).count();
     // In a joint configuration, pick the voter set that lacks a quorum.
     let lacking = cx.quorum_groups(host).into_iter().min_by_key(|voters| reached(voters) > voters.len() / 2);
     let voters = lacking.unwrap_or_default();
     let needed = voters.len() / 2 + 1;
-    let (reachable, unreachable): (BTreeSet<u64>, BTreeSet<u64>) =
-        voters.iter().partition(|node| is_reached(host, **node));
+    let (reachable, unreachable): (BTreeSet<u64>, BTreeSet<u64>) = voters.iter().partition(|node| is_up(**node));
     let total = voters.len();
     if reachable.len() >= needed {
-        let reachable = reachable.len();
+        let (reachable, state) = (reachable.len(), if uses_gossip { "alive" } else { "connected" });
         let text = format!(
-            "no leader, although {reachable} of {total} voters are connected: an election may be in progress, or this agent cannot reach the leader"
+            "no leader, although {reachable} of {total} voters are {state}: an election may be in progress, or this agent cannot reach the leader"
         );
         return (Cause::NoLeader, text);
     }

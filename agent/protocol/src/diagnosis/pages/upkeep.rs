@@ -147,3 +147,13 @@ pub(in crate::diagnosis) const LeftInGossip: Page = Page {
     ],
     avoid: "Do not wipe its disk before it is removed: until then the cluster may need the entries on it.",
 };
+
+pub(in crate::diagnosis) const ClusterTooLarge: Page = Page {
+    meaning: "The cluster has more members than Quorate was tested with. It may work, but the leader is connected to every agent, so its load grows with each one.",
+    detection: "An agent lists more than 1,000 live members.",
+    steps: &[
+        "Read docs/large-clusters.md, and watch the CPU and the memory of the leader.",
+        "Divide the agents among several clusters. A machine that only appends and reads needs no agent of its own.",
+    ],
+    avoid: "Do not start many more agents at once: each of them needs a handshake with the leader.",
+};
