@@ -3,9 +3,12 @@
 use super::Global;
 use super::event::payload;
 use super::find::{self, AgentTarget};
+use super::measuring::query_timeout;
 use super::output::{CliError, Exit, Ui};
 use clap::Args;
-use quorate_client::client::{Client, Query};
+use quorate_client::client::Query;
+use quorate_protocol::api::Member;
+use quorate_protocol::cluster_size;
 use quorate_protocol::events::{PAYLOAD_BYTES_MAX, PayloadObject, QueryEnd, QueryFailure, QueryReply};
 use quorate_protocol::limits::{printable, push_printable};
 use quorate_server::json::matching::{self, Pattern};
@@ -67,8 +70,10 @@ struct EndObject<'a> {
 pub(crate) async fn run(global: &Global, args: QueryArgs, ui: &Ui) -> Result<(), CliError> {
     let payload = payload("query", &args.name, args.payload)?;
     let client = find::client(global, AgentTarget::Any)?;
-    let members = target_members(&client, args.member, &args.matching).await?;
     let failed = |error| find::error(error, false);
+    let known = client.members().await.map_err(failed)?;
+    let members = target_members(&known, args.member, &args.matching)?;
+    let client = client.with_timeout(query_timeout(global, cluster_size::live(&known)));
     let mut replies = client.query(Query { name: args.name, payload, members }).await.map_err(failed)?;
     // The exit code of --require must not depend on whether stdout is still being read.
     let ignore_closed_stdout = |result: Result<(), CliError>| match result {
@@ -139,15 +144,10 @@ fn summarize(end: &QueryEnd, failures: &[QueryFailure], ui: &Ui) -> Result<(), C
 }
 
 /// Returns the names of the members to query. An empty list means all members.
-async fn target_members(
-    client: &Client,
-    mut names: Vec<String>,
-    patterns: &[Pattern],
-) -> Result<Vec<String>, CliError> {
+fn target_members(members: &[Member], mut names: Vec<String>, patterns: &[Pattern]) -> Result<Vec<String>, CliError> {
     if patterns.is_empty() {
         return Ok(names);
     }
-    let members = client.members().await.map_err(|error| find::error(error, false))?;
     let is_match = |name: &String| members.iter().any(|m| m.name == *name && matching::matches_all(patterns, &m.tags));
     if names.is_empty() {
         names = members.iter().filter(|member| member.state == "alive").map(|member| member.name.clone()).collect();

@@ -2,11 +2,12 @@
 
 use super::Global;
 use super::find::{self, AgentTarget};
-use super::measuring::measure;
+use super::measuring::{measure, query_timeout};
 use super::output::{CliError, Exit, Ui};
 use clap::Args;
 use comfy_table::Table;
-use quorate_protocol::events::PathsSeen;
+use quorate_protocol::cluster_size::{self, MESH_MAX};
+use quorate_protocol::events::{PathsSeen, SeenFrom, SeenTo};
 use quorate_protocol::limits::printable;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,7 +56,9 @@ impl PathObject<'_> {
 pub(crate) async fn run(global: &Global, args: &ReachabilityArgs, ui: &Ui) -> Result<(), CliError> {
     let client = find::client(global, AgentTarget::Any)?;
     let members = client.members().await.map_err(|error| find::error(error, false))?;
-    let (seen, silent) = measure(&client, Vec::new()).await?;
+    let live = cluster_size::live(&members);
+    let is_large = live > MESH_MAX;
+    let (seen, silent) = measure(&client.with_timeout(query_timeout(global, live)), Vec::new()).await?;
     client.close().await;
     let names: BTreeSet<&str> =
         members.iter().filter(|member| member.state != "left").map(|member| member.name.as_str()).collect();
@@ -63,14 +66,23 @@ pub(crate) async fn run(global: &Global, args: &ReachabilityArgs, ui: &Ui) -> Re
         let what = format!("no agent {} is known", printable(name));
         return Err(CliError::new(Exit::NotFound, what, "list all with `quorate members`"));
     }
-    let mut paths = paths(&names, &seen);
+    let mut paths = if is_large { connected_paths(&seen) } else { paths(&names, &seen) };
     paths.retain(|path| args.name.as_deref().is_none_or(|name| path.from == name || path.to == name));
     if ui.is_json() {
         return ui.json(&PathsObject { v: 1, paths: &paths, silent: &silent });
     }
-    ui.line(&table(&names, &paths))?;
     let is_bad = |path: &PathObject<'_>| path.label() != "ok";
-    if paths.iter().any(is_bad) {
+    if is_large {
+        for path in paths.iter().filter(|path| args.name.is_some() || is_bad(path)) {
+            ui.line(&format!("{} to {}: {}", printable(path.from), printable(path.to), path.label()))?;
+        }
+        let working = paths.iter().filter(|path| !is_bad(path)).count();
+        ui.line(&format!("{working} of {} paths are ok", paths.len()))?;
+        ui.note("in a large cluster, only connected pairs are tested; small: large packets are lost; streams: no datagram arrives");
+    } else {
+        ui.line(&table(&names, &paths))?;
+    }
+    if !is_large && paths.iter().any(is_bad) {
         ui.note("from the agent on the left to the one above: ok; small: large packets are lost; streams: no datagram arrives; none: not connected; ?: no answer");
     }
     if !silent.is_empty() {
@@ -88,18 +100,35 @@ fn paths<'a>(names: &BTreeSet<&'a str>, seen: &BTreeMap<String, PathsSeen>) -> V
             let link = seen.get(*from).map(|seen| seen.to.iter().find(|link| link.name == **to));
             let received = seen.get(*to).map(|seen| seen.from.iter().find(|received| received.name == **from));
             let (Some(link), Some(received)) = (link, received) else { continue };
-            let arrived = |arrived: Option<f64>| arrived.is_some_and(|arrived| arrived > 0.0);
-            all.push(PathObject {
-                from,
-                to,
-                datagrams: arrived(received.map(|received| received.small)),
-                large: arrived(received.map(|received| received.large)),
-                streams: link.is_some(),
-                rtt_ms: link.and_then(|link| link.rtt_ms).map(|ms| (ms * 1_000.0).round() / 1_000.0),
-            });
+            all.push(path(from, to, link, received));
         }
     }
     all
+}
+
+/// Returns the paths whose connection both ends report. A connection that opened during the measurement got no probes.
+fn connected_paths(seen: &BTreeMap<String, PathsSeen>) -> Vec<PathObject<'_>> {
+    let mut all = Vec::new();
+    for (from, sender) in seen {
+        for link in &sender.to {
+            let received = seen.get(&link.name).and_then(|seen| seen.from.iter().find(|it| it.name == *from));
+            all.extend(received.map(|received| path(from, &link.name, Some(link), Some(received))));
+        }
+    }
+    all.sort_by_key(|path| (path.from, path.to));
+    all
+}
+
+fn path<'a>(from: &'a str, to: &'a str, link: Option<&SeenTo>, received: Option<&SeenFrom>) -> PathObject<'a> {
+    let arrived = |arrived: Option<f64>| arrived.is_some_and(|arrived| arrived > 0.0);
+    PathObject {
+        from,
+        to,
+        datagrams: arrived(received.map(|received| received.small)),
+        large: arrived(received.map(|received| received.large)),
+        streams: link.is_some(),
+        rtt_ms: link.and_then(|link| link.rtt_ms).map(|ms| (ms * 1_000.0).round() / 1_000.0),
+    }
 }
 
 fn table(names: &BTreeSet<&str>, paths: &[PathObject<'_>]) -> String {
@@ -125,7 +154,6 @@ fn table(names: &BTreeSet<&str>, paths: &[PathObject<'_>]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_protocol::events::{SeenFrom, SeenTo};
 
     #[test]
     fn reachability_matrix_shows_one_way_datagram_loss() {
@@ -151,5 +179,19 @@ mod tests {
         let output = table(&names, &paths);
         let lines: Vec<String> = output.lines().map(|l| l.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
         assert_eq!(lines, ["FROM \\ TO a b", "a - streams", "b ok -"]);
+    }
+
+    #[test]
+    fn large_cluster_lists_only_pairs_that_both_ends_report() {
+        let report = |(name, peer): (&str, &str)| {
+            let (mut seen, mut to, mut from) = (PathsSeen::default(), SeenTo::default(), SeenFrom::default());
+            (to.name, from.name, from.small) = (peer.into(), peer.into(), 1.0);
+            seen.to.push(to);
+            seen.from.push(from);
+            (name.to_owned(), seen)
+        };
+        let seen = BTreeMap::from([("a", "b"), ("b", "a"), ("c", "a")].map(report));
+        let listed: Vec<_> = connected_paths(&seen).iter().map(|path| (path.from, path.to, path.label())).collect();
+        assert_eq!(listed, [("a", "b", "small"), ("b", "a", "small")]);
     }
 }

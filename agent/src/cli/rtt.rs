@@ -6,6 +6,7 @@ use super::measuring::measure;
 use super::output::{CliError, Exit, Ui};
 use clap::Args;
 use quorate_client::client::Client;
+use quorate_protocol::cluster_size::IMMEDIATE_MESH_MAX;
 use quorate_protocol::limits::printable;
 use serde::Serialize;
 
@@ -37,7 +38,14 @@ pub(crate) async fn run(global: &Global, args: &RttArgs, ui: &Ui) -> Result<(), 
 }
 
 async fn rtt(client: &Client, args: &RttArgs) -> Result<(f64, bool), CliError> {
-    let members = client.members().await.map_err(|error| find::error(error, false))?;
+    let mut members = client.members().await.map_err(|error| find::error(error, false))?;
+    let named = members.iter().filter(|it| it.name == args.a || args.b.as_ref() == Some(&it.name));
+    let unconnected: Vec<String> =
+        named.filter(|it| it.state == "alive" && it.rtt_ms.is_none()).map(|it| it.name.clone()).collect();
+    // A member connects to the queried agent in order to reply. Only an admin may send the query.
+    if members.len() > IMMEDIATE_MESH_MAX && !unconnected.is_empty() && measure(client, unconnected).await.is_ok() {
+        members = client.members().await.map_err(|error| find::error(error, false))?;
+    }
     let rtt_from_queried = |name: &str| members.iter().find(|member| member.name == name).map(|member| member.rtt_ms);
     let unknown = |name: &str| {
         CliError::new(

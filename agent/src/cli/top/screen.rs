@@ -4,6 +4,7 @@
 use super::view::View;
 use crate::cli::output::{bytes, thousands, time};
 use quorate_protocol::api::{Latency, Member};
+use quorate_protocol::cluster_size::MESH_MAX;
 use quorate_protocol::limits::printable;
 use quorate_protocol::services::{Service, ServiceState};
 use quorate_protocol::units::format_latency;
@@ -125,7 +126,13 @@ fn draw_agents(frame: &mut Frame<'_>, area: Rect, view: &View) {
     let widths = widths.map(Constraint::Length).chain([Constraint::Fill(1)]);
     let titles = ["AGENT", "STATE", "RAFT", "LAG", "RTT", "APPENDS/s", "SYNC p99", "FREE"];
     let header = Row::new(titles.into_iter().chain(has_shards.then_some("LED/HELD"))).style(title());
-    let table = Table::new(view.cluster.members.iter().map(row), widths).header(header.top_margin(1));
+    let mut listed: Vec<&Member> = members.iter().collect();
+    if listed.len() > MESH_MAX {
+        // Few rows fit on the screen. The first line counts all members.
+        listed.sort_by_key(|member| (member.raft == "none", member.state == "left", member.state == "alive"));
+    }
+    let table =
+        Table::new(listed.into_iter().take(usize::from(area.height)).map(row), widths).header(header.top_margin(1));
     frame.render_widget(table, area);
 }
 

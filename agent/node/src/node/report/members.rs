@@ -15,7 +15,8 @@ const TAGS_LISTED_BYTES_MAX: usize = 3 << 20;
 const TAGS_SHORT_MAX: usize = 32;
 const TAG_SHORT_BYTES: usize = 255;
 
-fn tags_within_budget(tags: &BTreeMap<String, String>, budget: &mut usize) -> BTreeMap<String, String> {
+/// Returns all `tags` if they fit in `budget`, and otherwise short ones of at most `share` bytes together.
+fn tags_within_budget(tags: &BTreeMap<String, String>, budget: &mut usize, share: usize) -> BTreeMap<String, String> {
     let total: usize = tags.iter().map(|(k, v)| k.len() + v.len()).sum();
     if total <= *budget {
         *budget -= total;
@@ -23,6 +24,11 @@ fn tags_within_budget(tags: &BTreeMap<String, String>, budget: &mut usize) -> BT
     }
     *budget = 0;
     let short = tags.iter().filter(|(_, v)| v.len() <= TAG_SHORT_BYTES).take(TAGS_SHORT_MAX);
+    let mut used = 0;
+    let short = short.take_while(|(k, v)| {
+        used += k.len() + v.len();
+        used <= share
+    });
     short.map(|(k, v)| (k.clone(), v.clone())).collect()
 }
 
@@ -31,6 +37,7 @@ pub(crate) fn members(parts: ReportSources<'_>) -> Vec<Member> {
     let is_out = is_permanently_removed(parts);
     let status = cx.raft.is_leader().then(|| cx.raft.status());
     let mut tags_left = TAGS_LISTED_BYTES_MAX;
+    let share = TAGS_LISTED_BYTES_MAX / host.members.members().count().max(1);
     let present = host.members.members().filter(|m| m.state.is_present());
     let present_names: BTreeSet<String> = present.map(|m| cx.name_of(host, m.node)).collect();
     let listed = host.members.members().filter(|m| !is_replaced(host, cx, m, &present_names));
@@ -51,7 +58,7 @@ pub(crate) fn members(parts: ReportSources<'_>) -> Vec<Member> {
                 raft: role_of(host, cx, is_out, m.node).into(),
                 lag,
                 version: m.version.into(),
-                tags: tags_within_budget(m.tags.as_map(), &mut tags_left),
+                tags: tags_within_budget(m.tags.as_map(), &mut tags_left, share),
                 ..member(host, cx, m.node)
             }
         })
@@ -118,4 +125,16 @@ fn is_replaced(
     let (voters, learners) = cx.group(host);
     let is_needed = voters.contains(&node) || learners.contains(&node);
     !is_needed && (cx.state.registry.superseded_by(node).is_some() || present_names.contains(&cx.name_of(host, node)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_tags_are_limited_to_the_share_of_a_member() {
+        let tags: BTreeMap<String, String> = (10..40).map(|key| (key.to_string(), "v".repeat(98))).collect();
+        assert_eq!(tags_within_budget(&tags, &mut 3_000, 500), tags);
+        assert_eq!(tags_within_budget(&tags, &mut 2_999, 500).len(), 5);
+    }
 }

@@ -5,7 +5,7 @@ import { SeriesByKey } from "./chart.js";
 import { h } from "./dom.js";
 import { NONE, bytes, count, millis, plural, rate } from "./format.js";
 import { picture, roleOf, stateOf } from "./picture.js";
-import { poll } from "./poll.js";
+import { poll, sleep } from "./poll.js";
 import { appendRate, latency, status } from "./status.js";
 import { badge, card, loaded, notice, prose, sparkline, stat, table, tagList, trend } from "./widgets.js";
 
@@ -15,8 +15,12 @@ const PROBLEMS_MAX = 4;
 /** @type {import("./screen.js").Page} */
 export function clusterPage(_params, signal) {
   const lags = new SeriesByKey();
+  let size = 0;
   const members = poll(signal, 500, async () => {
+    // A long list is expensive for the agent and the leader, so it is requested less often.
+    if (size > 64) await sleep(3 * size);
     const { members: all } = await get("members", {}, signal);
+    size = all.length;
     lags.retain(all.map((member) => member.id));
     for (const member of all) lags.get(member.id).add(member.lag);
     return all;

@@ -1,13 +1,13 @@
 //! On-demand measurement of the network paths between this agent and the others.
 //!
 //! A cluster-wide query starts the measurement on all agents at once. Each agent sends small and large datagrams to all
-//! others, and counts the datagrams that it receives. This reveals paths that work in only one direction or that drop
+//! peers, and counts the datagrams that it receives. This reveals paths that work in only one direction or that drop
 //! large packets.
 
 use bytes::Bytes;
 use quorate_node::node::level;
 use quorate_protocol::codec::{decode, encode};
-use quorate_protocol::events::PATHS_QUERY;
+use quorate_protocol::events::{PATHS_QUERY, PAYLOAD_BYTES_MAX, PathsSeen};
 use quorate_protocol::fields;
 use quorate_transport::Endpoint;
 use std::collections::{BTreeMap, VecDeque};
@@ -88,6 +88,8 @@ impl PathProber {
                     // Ignore send errors: the peer sees them as packet loss.
                     let _ = endpoint.datagram(peer.node, Bytes::from(datagram));
                 }
+                // A leader may have a thousand peers, and its heartbeats must not wait for all their probes.
+                tokio::task::coop::consume_budget().await;
             }
             sleep(ROUND_INTERVAL).await;
         }
@@ -104,7 +106,22 @@ impl PathProber {
         };
         let result =
             fields::PathsSeen { to: peers.iter().map(to).collect(), from: peers.iter().map(from).collect() }.build();
-        Some(encode(&result))
+        Some(encode_within_limit(result))
+    }
+}
+
+/// Encodes `seen` as a query response. If it is too large, the incoming paths that work are omitted first.
+fn encode_within_limit(mut seen: PathsSeen) -> Vec<u8> {
+    if encode(&seen).len() > PAYLOAD_BYTES_MAX {
+        seen.from.retain(|from| from.small.min(from.large) <= 0.0);
+    }
+    loop {
+        let bytes = encode(&seen);
+        if bytes.len() <= PAYLOAD_BYTES_MAX {
+            return bytes;
+        }
+        seen.to.truncate(seen.to.len() * 7 / 8);
+        seen.from.truncate(seen.to.len());
     }
 }
 
@@ -131,5 +148,16 @@ mod tests {
         (0..3 * MEASUREMENTS_MAX as u64).rev().for_each(|id| assert!(paths.handle_probe(1, &probe(id))));
         assert_eq!(paths.counts().len(), MEASUREMENTS_MAX);
         assert_eq!(paths.take_counts(0), [(1, [1, 0])].into());
+    }
+
+    #[test]
+    fn response_for_a_thousand_peers_fits_and_keeps_broken_paths() {
+        let to = |n: u32| fields::SeenTo { name: format!("{n:040}"), rtt_ms: Some(0.5) }.build();
+        let from = |n: u32| {
+            fields::SeenFrom { name: format!("{n:040}"), small: 1.0, large: f64::from(u8::from(n != 999)) }.build()
+        };
+        let seen = fields::PathsSeen { to: (0..1_000).map(to).collect(), from: (0..1_000).map(from).collect() }.build();
+        let sent: PathsSeen = decode(&encode_within_limit(seen), "paths").unwrap();
+        assert_eq!((sent.to.len(), sent.from), (1_000, vec![from(999)]));
     }
 }
