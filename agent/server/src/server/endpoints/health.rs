@@ -6,6 +6,7 @@ use crate::server::rpc::context::Context;
 use crate::server::rpc::diagnostics::leader_status::LeaderStatusCache;
 use quorate_node::node::Published;
 use quorate_protocol::api::{Failure, RequestKind, ResponseKind, Status};
+use quorate_protocol::cluster_size::{self, MESH_MAX};
 use quorate_protocol::wire::rpc::Response;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,7 +62,10 @@ impl Health {
     async fn status(&self) -> Option<Arc<Status>> {
         let request = async {
             match self.context.request(RequestKind::Overview, REQUEST_TIMEOUT).await {
-                Some(Response::Overview(overview)) => Some(Arc::new(overview.status)),
+                Some(Response::Overview(overview)) => {
+                    self.leader_status.set_large(cluster_size::live(&overview.members) > MESH_MAX);
+                    Some(Arc::new(overview.status))
+                }
                 _ => None,
             }
         };

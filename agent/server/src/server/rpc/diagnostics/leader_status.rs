@@ -8,19 +8,24 @@ use quorate_protocol::api::{RequestKind, ResponseKind, Status};
 use quorate_protocol::diagnosis::Cause;
 use quorate_protocol::topics::Bind;
 use quorate_protocol::wire::rpc::{Request, Response};
-use quorate_transport::rpc::RpcClient;
+use quorate_transport::rpc::{RpcClient, RpcConnection};
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, watch};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 /// Timeout for the leader's status. An agent must report its own status even if the leader hangs.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for the offsets from which readers start. It includes a handshake, which takes several round trips.
 const OFFSETS_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a response or a failure is cached. Each request costs a handshake.
+/// How long a response or a failure is cached. Each request may cost a handshake.
 const CACHE_TTL: Duration = Duration::from_secs(1);
+/// How long an agent of a large cluster reuses a connection. Probes and scrapes of 1,000 agents then cost the leader
+/// about three handshakes a second.
+const REUSE_FOR: Duration = Duration::from_secs(300);
 
 /// A cache of the leader's most recent status. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -34,6 +39,27 @@ struct CacheState {
     cached: Mutex<Option<CachedStatus>>,
     /// The log offsets from the most recent status that any replica reported.
     offsets: watch::Sender<Option<Offsets>>,
+    is_large: AtomicBool,
+    reusable: Mutex<Option<Reusable>>,
+}
+
+/// A connection that stays open for [`REUSE_FOR`], or until this is dropped.
+#[derive(Debug)]
+struct Reusable {
+    source: SocketAddr,
+    connection: Weak<RpcConnection>,
+    _owner: JoinSet<()>,
+}
+
+impl Reusable {
+    fn new(source: SocketAddr, connection: RpcConnection) -> Self {
+        let (owned, mut owner) = (Arc::new(connection), JoinSet::new());
+        let connection = Arc::downgrade(&owned);
+        owner.spawn(async move {
+            let _ = timeout(REUSE_FOR, owned.closed()).await;
+        });
+        Self { source, connection, _owner: owner }
+    }
 }
 
 #[derive(Debug)]
@@ -58,9 +84,25 @@ impl CachedStatus {
 }
 
 impl CacheState {
+    async fn request(&self, rpc: &RpcClient, source: SocketAddr, limit: Duration) -> Option<Box<Status>> {
+        let mut slot = self.reusable.lock().await;
+        // The slot is empty during the request, so that a timeout discards the connection.
+        if let Some(reusable) = slot.take().filter(|reusable| reusable.source == source)
+            && let Some(connection) = reusable.connection.upgrade()
+            && let Some(status) = fetch_status(&connection, self.shard.clone()).await
+        {
+            *slot = Some(reusable);
+            return Some(status);
+        }
+        let connection = rpc.connect(source, limit).await.ok()?;
+        let status = fetch_status(&connection, self.shard.clone()).await?;
+        *slot = self.is_large.load(Ordering::Relaxed).then(|| Reusable::new(source, connection));
+        Some(status)
+    }
+
     async fn fetch(&self, rpc: &RpcClient, source: SocketAddr, limit: Duration) -> CachedStatus {
         let requested_at = Instant::now();
-        let status = timeout(limit, fetch_status(rpc, source, self.shard.clone(), limit)).await.ok().flatten();
+        let status = timeout(limit, self.request(rpc, source, limit)).await.ok().flatten();
         if let Some(status) = &status {
             let offsets = Offsets { log_id: status.log_id.clone(), first: status.first, next: status.next };
             self.offsets.send_replace(Some(offsets));
@@ -91,6 +133,12 @@ impl LeaderStatusCache {
     /// Creates a cache for the status of the shard that `bind` names. The default is one for the main log.
     pub(in crate::server) fn of_shard(bind: Bind) -> Self {
         Self(Arc::new(CacheState { shard: Some(bind), ..CacheState::default() }))
+    }
+
+    /// Sets whether the cluster is so large that requests should share a connection. An open connection takes a part of
+    /// the leader's flow control windows, so small clusters pay for a handshake instead.
+    pub(in crate::server) fn set_large(&self, is_large: bool) {
+        self.0.is_large.store(is_large, Ordering::Relaxed);
     }
 
     /// Merges the status of the leader at address `leader` into `own`.
@@ -126,15 +174,9 @@ impl LeaderStatusCache {
     }
 }
 
-async fn fetch_status(
-    rpc: &RpcClient,
-    leader: SocketAddr,
-    shard: Option<Bind>,
-    limit: Duration,
-) -> Option<Box<Status>> {
-    let connection = rpc.connect(leader, limit).await.ok()?;
+async fn fetch_status(connection: &RpcConnection, shard: Option<Bind>) -> Option<Box<Status>> {
     let mut stream = match shard {
-        Some(bind) => match send_bind(&connection, bind).await? {
+        Some(bind) => match send_bind(connection, bind).await? {
             (stream, Response::Bound { .. }) => stream,
             _ => return None,
         },
