@@ -23,6 +23,8 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 const STAGGER: Duration = Duration::from_millis(500);
 /// The delay between two passes over all addresses.
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
+/// The maximum random delay that is added while the agents are busy or unreachable.
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// The maximum number of addresses that are tried in one pass.
 const ADDRESSES_MAX: usize = 64;
 /// How long agents must reject a handshake before that is final. A new token, or the renewal that follows a rotation, may
@@ -187,7 +189,7 @@ impl Enrolment<'_> {
     #[doc(hidden)]
     pub async fn repeat(&self, timeout: Duration) -> Result<Identity, EnrolError> {
         let (started, timeout) = (Instant::now(), super::attempts::bounded(timeout));
-        let mut earlier = None;
+        let (mut earlier, mut failures) = (None, 0);
         loop {
             let error = match self.attempt(started + timeout).await {
                 Ok(identity) => return Ok(identity),
@@ -202,8 +204,17 @@ impl Enrolment<'_> {
             if error.is_decisive() || started.elapsed() + ROUND_PAUSE >= limit {
                 return Err(error);
             }
+            // An agent serves only a few requests of one token at once, and each refusal costs it a handshake.
+            let may_be_busy = matches!(
+                error,
+                EnrolError::Unreachable(_)
+                    | EnrolError::Unanswered(_)
+                    | EnrolError::Failed(Failure { code: Code::Busy, .. })
+            );
+            failures = if may_be_busy { failures + 1 } else { 0 };
             earlier = Some(error);
-            sleep(ROUND_PAUSE).await;
+            let spare = limit.saturating_sub(started.elapsed() + 2 * ROUND_PAUSE);
+            sleep(ROUND_PAUSE + backoff(failures, getrandom::u32().unwrap_or(u32::MAX)).min(spare)).await;
         }
     }
 
@@ -289,6 +300,11 @@ pub fn block_on<T: Send>(future: impl Future<Output = T> + Send) -> std::io::Res
     })
 }
 
+/// Returns a random delay, whose bound grows with the number of consecutive `failures`.
+fn backoff(failures: u32, random: u32) -> Duration {
+    ROUND_PAUSE.saturating_mul(2).saturating_mul(failures).min(BACKOFF_MAX) * random / u32::MAX
+}
+
 fn more_informative(known: Option<EnrolError>, new: EnrolError) -> EnrolError {
     known.filter(|known| known.rank() >= new.rank()).unwrap_or(new)
 }
@@ -330,4 +346,15 @@ pub fn retry_pause(identity: &Identity, attempts: u32) -> Duration {
 /// Returns the time until `date` by the system clock, or zero if it has passed.
 pub fn time_until(date: Date) -> Duration {
     Duration::from_secs(date.unix().saturating_sub(Date::now().unix()).try_into().unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backoff_grows_to_its_bound() {
+        assert_eq!([0, 1, 2, 99].map(|failures| backoff(failures, u32::MAX).as_millis()), [0, 400, 800, 2_000]);
+        assert_eq!(backoff(99, 0), Duration::ZERO);
+    }
 }

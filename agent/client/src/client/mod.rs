@@ -112,7 +112,7 @@ pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// The idle timeout of a connection. It bounds how long a tail (a streaming read of the log) waits for an unresponsive
 /// agent.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The maximum number of agent addresses that the client remembers.
+/// The maximum number of agent addresses that the client remembers. Members of the Raft group may double it.
 const ADDRESSES_MAX: usize = 64;
 /// The interval at which the client refreshes the member list. Refreshing is needed because all other members may be
 /// replaced while the client stays connected to one agent.
@@ -667,7 +667,9 @@ impl Shared {
         // Skip agents that are being drained for maintenance, because they would only redirect the client.
         for member in members.iter().filter(|member| member.state == "alive" && !member.draining) {
             let is_dialable = member.addr.contains(':') && !is_unspecified(&member.addr);
-            if addrs.len() < ADDRESSES_MAX && !addrs.contains(&member.addr) && is_dialable {
+            // `prefer_leader` needs the address of the leader, wherever it is in the list.
+            let max = if member.raft == "none" { ADDRESSES_MAX } else { 2 * ADDRESSES_MAX };
+            if addrs.len() < max && !addrs.contains(&member.addr) && is_dialable {
                 addrs.push(member.addr.clone());
             }
         }
@@ -688,13 +690,18 @@ async fn refresh_members(shared: std::sync::Weak<Shared>, session: std::sync::We
         let deadline = Instant::now() + TIMEOUT_DEFAULT;
         let answer = current.call(|id| Request::Ask(RequestKind::Members).encode(id), deadline).await;
         let Some(shared) = shared.upgrade() else { return };
+        let mut pause = MEMBER_REFRESH_INTERVAL;
         match answer {
-            Ok(Response::Answer(ResponseKind::Members(members))) => shared.update_addrs(&members),
+            Ok(Response::Answer(ResponseKind::Members(members))) => {
+                shared.update_addrs(&members);
+                // The traffic of an idle client must not grow with the cluster.
+                pause *= u32::try_from(members.len() / ADDRESSES_MAX).unwrap_or(1).max(1);
+            }
             Ok(_) | Err(CallError::TimedOut { .. }) => {}
             Err(CallError::Sent(_) | CallError::NotSent(_)) => return,
         }
         drop((current, shared));
-        sleep(MEMBER_REFRESH_INTERVAL).await;
+        sleep(pause).await;
     }
 }
 
