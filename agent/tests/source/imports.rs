@@ -35,6 +35,7 @@ const LAYERS: [(&str, &[&str]); 4] = [
             "diagnostics events kv record streams topics api/ages api/pins",
             "access",
             "api",
+            "cluster_size",
             "diagnosis fields offsets wire",
         ],
     ),
