@@ -66,6 +66,7 @@ export function picture(members) {
   const leader = members.find((member) => member.raft === "leader");
   const voters = members.filter((member) => member.raft === "voter");
   const rest = members.filter((member) => member !== leader && member.raft !== "voter" && member.state !== "left");
+  if (members.length > 64) rest.sort((a, b) => Number(a.raft === "none") - Number(b.raft === "none"));
   const others = rest.slice(0, SIDE_MAX);
   const { width, height, parts } = narrow.matches ? column(leader, [...voters, ...others]) : fan(leader, voters, others);
   const label = `Leader: ${leader?.name ?? "none"}. The table of members has the details.`;
