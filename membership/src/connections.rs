@@ -5,9 +5,11 @@
 use crate::compact_addr::is_dialable;
 use crate::entry::Contact;
 use crate::identity::Identity;
+use crate::in_flight::Stage;
 use crate::io::Output;
 use crate::member::{is_name, is_version};
 use crate::membership::Membership;
+use crate::roster::MANY_UNVERIFIED;
 use rand::RngExt;
 
 /// The cluster size, in live members, up to which every new connection triggers a push/pull exchange of member tables.
@@ -50,7 +52,7 @@ impl Membership {
         let identity =
             known.map_or(Identity { node, run, renewal: 0, compact_addr: addr.into() }, |seen| seen.identity);
         if let Some(gossiped) = gossiped {
-            let effects = self.swim.replace(gossiped.identity, identity);
+            let effects = self.swim.replace(gossiped.identity, foca::Member::alive(identity));
             self.apply_effects(effects);
         } else if known.is_none() {
             let effects = self.swim.apply(vec![foca::Member::alive(identity)], true);
@@ -62,9 +64,12 @@ impl Membership {
             let effects = self.swim.announce(identity);
             self.apply_effects(effects);
         }
-        if !was_present || self.roster.present() <= SMALL_CLUSTER {
+        // One peer may introduce only some of a large cluster's members, so a newcomer needs its neighbours' tables too.
+        let is_small = self.roster.present() <= SMALL_CLUSTER && !self.is_sparse();
+        if !was_present || is_small || self.neighbours().contains(&node) {
             self.exchange_with(node);
         }
+        self.on_neighbour_heard(node);
         self.resend_probes(node);
     }
 
@@ -77,8 +82,13 @@ impl Membership {
 
     pub(crate) fn handle_connection_lost(&mut self, node: u64) {
         self.roster.lost(node);
-        if !self.departed {
-            self.suspect_if_probes_are_late(node);
+        if !self.departed && self.may_probe(node) {
+            if self.is_sparse() {
+                self.probe_neighbour(node, Stage::Stream);
+            } else if self.roster.unverified() > MANY_UNVERIFIED {
+                // A malicious peer may have fabricated those members, and probing them delays the regular probe.
+                self.stream_probe(node, true);
+            }
         }
         if !self.departed
             && let Some(entry) = self.roster.get(node)

@@ -5,6 +5,7 @@
 
 use crate::broadcast::Priority;
 use crate::entry::SwimState;
+use crate::identity::Identity;
 use crate::io::{Event, Output};
 use crate::membership::Membership;
 use crate::packet;
@@ -55,8 +56,14 @@ impl Membership {
         for (identity, incarnation) in failed {
             self.own_probe_failed(identity, incarnation);
         }
-        for (header, foca) in effects.packets {
-            let to = header.dst.node;
+        for (header, mut foca) in effects.packets {
+            let mut to = header.dst.node;
+            if header.message == Message::Gossip
+                && let Some(partner) = self.redirect_gossip(to)
+                && let Some(readdressed) = packet::readdress(&foca, partner)
+            {
+                (to, foca) = (partner.node, readdressed);
+            }
             // An indirect probe request can name any target, so send only to known members.
             let Some(entry) = self.roster.get(to).filter(|entry| entry.swim.is_some()) else { continue };
             let addr = entry.addr();
@@ -84,6 +91,15 @@ impl Membership {
         }
     }
 
+    /// Sends a member a datagram without updates, bypassing foca.
+    pub(crate) fn send_bare(&mut self, to: u64, message: Message<Identity>) {
+        let Some(entry) = self.roster.get(to) else { return };
+        if let Some(bytes) = entry.swim.and_then(|seen| self.swim.bare(seen.identity, message)) {
+            self.counters.datagrams_sent += 1;
+            self.outbox.push_back(Output::Datagram { to, addr: entry.addr(), bytes: packet::wrap(&bytes) });
+        }
+    }
+
     /// Turns pending changes in the member table into outputs.
     pub(crate) fn emit_events(&mut self) {
         for node in self.roster.take_suspected() {
@@ -104,6 +120,6 @@ impl Membership {
         if self.roster.take_addresses_changed() {
             self.outbox.push_back(Output::SaveMembers);
         }
-        self.swim.resize(self.roster.present(), &self.options);
+        self.swim.resize(self.audience(), &self.options);
     }
 }

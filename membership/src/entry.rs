@@ -25,6 +25,12 @@ pub(crate) struct SwimState {
     pub(crate) liveness: Liveness,
 }
 
+impl From<SwimState> for foca::Member<Identity> {
+    fn from(state: SwimState) -> Self {
+        Self::new(state.identity, state.incarnation, state.liveness)
+    }
+}
+
 /// The properties of a node that a connection's handshake has authenticated.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Contact {
@@ -82,6 +88,8 @@ pub(crate) struct Entry {
     pub(crate) connected: bool,
     /// Whether the node is known only from other peers and has never authenticated.
     pub(crate) is_unverified: bool,
+    /// Whether the caller has tried to connect to the node's current process.
+    pub(crate) was_dialled: bool,
 }
 
 impl Entry {
@@ -102,6 +110,7 @@ impl Entry {
             state: State::Failed,
             connected: false,
             is_unverified: false,
+            was_dialled: false,
         }
     }
 
@@ -216,6 +225,7 @@ impl Entry {
             return;
         };
         let run = swim.identity.run;
+        self.was_dialled &= Some(run) == was;
         let record = self.record.clone().filter(|record| record.run == run);
         let state = match (swim.liveness, record.as_ref().is_some_and(|record| record.leaving)) {
             (Liveness::Down, true) => State::Left,

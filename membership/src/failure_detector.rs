@@ -7,6 +7,7 @@
 use crate::entry::SwimState;
 use crate::identity::Identity;
 use crate::io::Output;
+use crate::member;
 use crate::membership::Membership;
 use crate::packet;
 use crate::stream_message;
@@ -14,11 +15,13 @@ use crate::suspicion::{CONFIRMATIONS, NOTIFIED_MAX, Suspicion};
 use crate::swim::{Channel, ProbeResult};
 use crate::timers::TimerKind;
 use crate::trust::is_implausible;
-use foca::{Member, State};
+use foca::{Member, Message, State};
 use std::time::Duration;
 
 /// Number of peers asked to confirm a suspicion. Two confirmations suffice, but some of the peers may have failed too.
 const CONFIRMERS_ASKED: usize = 8;
+/// Number of the suspect's neighbours that are asked at a time in a large cluster, where each request costs a handshake.
+const NEIGHBOURS_ASKED: usize = 3;
 /// Maximum number of pending probes over streams. A limit is needed because a partition makes many members unresponsive
 /// at once. The regular SWIM probes detect the failures beyond the limit.
 const STREAM_PROBES_MAX: usize = 64;
@@ -101,6 +104,7 @@ impl Membership {
     /// Records that a message was received from `node`, which completes any pending stream probe.
     pub(crate) fn on_message_from(&mut self, node: u64) {
         self.reset_ring_probe(node);
+        self.on_neighbour_heard(node);
         if let Some(suspicion) = self.suspicions.get_mut(&node)
             && suspicion.probe_deadline.take().is_some()
             && !suspicion.own_probe_failed
@@ -109,7 +113,7 @@ impl Membership {
         }
     }
 
-    /// Handles a failed foca probe: the member answered neither directly, indirectly, nor over a stream.
+    /// Handles a failed probe: the member answered neither directly, indirectly, nor over a stream.
     pub(crate) fn own_probe_failed(&mut self, identity: Identity, incarnation: u16) {
         let suspected = SwimState { identity, incarnation, liveness: State::Suspect };
         let known = self.roster.get(identity.node).and_then(|entry| entry.swim);
@@ -123,10 +127,15 @@ impl Membership {
     /// node raised the suspicion itself, not in response to a peer's report.
     fn confirm_locally(&mut self, suspected: SwimState, unprompted: bool) {
         let node = suspected.identity.node;
+        let delay = self.is_sparse().then(|| self.confirmation_delay(unprompted));
         let suspicion = self.suspicion_of(suspected);
         suspicion.probe_deadline = None;
         suspicion.own_probe_failed = true;
-        if unprompted && !suspicion.confirmations_requested {
+        if let Some(delay) = delay {
+            if !std::mem::replace(&mut suspicion.confirmations_requested, true) {
+                suspicion.request_at = Some(suspicion.since.after(delay));
+            }
+        } else if unprompted && !suspicion.confirmations_requested {
             suspicion.confirmations_requested = true;
             self.select_confirmers(node);
         }
@@ -136,6 +145,31 @@ impl Membership {
             self.send_suspicion_report(peer, suspected);
         }
         self.schedule_suspicion(node);
+    }
+
+    /// Returns how long a suspicion in a large cluster must last before this node dials for confirmations. Most are
+    /// refuted sooner. A node that did not raise the suspicion asks only if the one that did has not succeeded.
+    fn confirmation_delay(&self, unprompted: bool) -> Duration {
+        let min_timeout = self.min_suspicion_timeout();
+        if unprompted { min_timeout / 2 } else { min_timeout + self.options.probe_period * 2 }
+    }
+
+    /// Asks more of the suspect's neighbours for confirmation, if that is due and still necessary.
+    fn request_confirmations(&mut self, node: u64) {
+        let (now, interval) = (self.now.mono, self.health.scale(self.options.probe_period));
+        let Some(suspicion) = self.suspicions.get_mut(&node) else { return };
+        if suspicion.request_at.take_if(|at| *at <= now).is_none() || suspicion.confirmed_by.len() >= CONFIRMATIONS {
+            return;
+        }
+        let mut peers = self.neighbours_of(node);
+        peers.retain(|peer| self.state_of(*peer) == Some(member::State::Alive));
+        let Some(suspicion) = self.suspicions.get_mut(&node) else { return };
+        peers.retain(|peer| !suspicion.notified.contains(peer));
+        suspicion.request_at = (peers.len() > NEIGHBOURS_ASKED).then(|| now.after(interval));
+        let suspected = suspicion.suspected;
+        for peer in peers.into_iter().take(NEIGHBOURS_ASKED) {
+            self.send_suspicion_report(peer, suspected);
+        }
     }
 
     /// Selects random peers to ask for confirmation of the suspicion.
@@ -188,15 +222,16 @@ impl Membership {
         }
         if suspicion.own_probe_failed {
             self.confirm_locally(suspected, false);
-        } else if suspicion.probe_deadline.is_none() {
+        } else if suspicion.probe_deadline.is_none() && (self.is_sparse() || self.may_probe(node)) {
             self.stream_probe(node, true);
         }
     }
 
-    /// Probes a member that has just become suspect, and notifies it of the suspicion. In a large cluster, only a
-    /// random sample of nodes does this.
+    /// Probes a member that has just become suspect, and notifies it of the suspicion. In a large cluster, only its
+    /// neighbours or a random sample of nodes do this.
     pub(crate) fn on_suspected(&mut self, node: u64) {
-        if self.departed || !self.is_sampled() {
+        let is_responsible = self.may_probe(node) && (self.is_sparse() || self.is_sampled());
+        if self.departed || !is_responsible && !bug!(self, AllProbeTheSuspect) {
             return;
         }
         self.stream_probe(node, true);
@@ -213,7 +248,7 @@ impl Membership {
             let end = suspicion.ends_at(min_timeout, eligible);
             if suspicion.final_probe_sent { end } else { end.before(self.final_probe_lead(min_timeout)) }
         });
-        self.timers.set_at_latest(TimerKind::Suspicion, at);
+        self.timers.set_at_latest(TimerKind::Suspicion, suspicion.request_at.map_or(at, |other| other.min(at)));
     }
 
     /// Returns how long before a suspicion expires to send the final probe. That probe gives a suspect that was only
@@ -279,6 +314,7 @@ impl Membership {
                 }
             }
         }
+        self.request_confirmations(node);
         self.schedule_suspicion(node);
     }
 
@@ -288,11 +324,7 @@ impl Membership {
         self.suspicions.remove(&identity.node);
         let effects = self.swim.apply(vec![Member::new(identity, incarnation, State::Down)], true);
         self.apply_effects(effects);
-        let Some(addr) = self.roster.get(identity.node).map(|entry| entry.addr()) else { return };
-        if let Some(bytes) = self.swim.down_notice(identity) {
-            self.counters.datagrams_sent += 1;
-            self.outbox.push_back(Output::Datagram { to: identity.node, addr, bytes: packet::wrap(&bytes) });
-        }
+        self.send_bare(identity.node, Message::TurnUndead);
     }
 
     /// Applies the result of a regular SWIM probe. The result updates this node's health score and its record of
@@ -332,6 +364,10 @@ impl Membership {
         for report in self.failure_reports.values_mut() {
             report.until = report.until.after(by);
         }
+        for probe in self.neighbour_probes.pending.values_mut() {
+            probe.deadline = probe.deadline.after(by);
+        }
+        self.neighbour_probes.next_round = self.neighbour_probes.next_round.after(by);
         self.ring_probe.restart(self.now.mono);
     }
 }

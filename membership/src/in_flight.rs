@@ -4,9 +4,13 @@
 //! - tag fetches
 //! - tests of whether datagrams reach a member
 //! - the ring probe, which monitors the next member in node id order
+//! - the neighbours in a large cluster, and their probes
 //!
-//! The logic is in `push_pull`, `tag_fetch`, `datagram_paths` and `ring_probe`.
+//! The logic is in `push_pull`, `tag_fetch`, `datagram_paths`, `ring_probe`, `neighbours` and `neighbour_probes`.
 
+use crate::entry::SwimState;
+use crate::timers::FocaTimer;
+use crate::topology::Topology;
 use crate::types::Mono;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -128,4 +132,51 @@ impl RingProbe {
     pub(crate) fn restart(&mut self, now: Mono) {
         (self.last_received, self.pinged_at) = (now, None);
     }
+}
+
+/// This node's place in the topology.
+#[derive(Debug, Default)]
+pub(crate) struct Neighbours {
+    pub(crate) topology: Option<Topology>,
+    pub(crate) is_sparse: bool,
+    /// The successor on the first ring, and then the other neighbours. Empty in a mesh.
+    pub(crate) nodes: Vec<u64>,
+    /// The roster's version from which `nodes` was computed, and the earliest time to compute it again.
+    pub(crate) computed: (u64, Mono),
+    /// Count the gossip packets and the comparisons, so that each goes to the partners in turn.
+    pub(crate) gossip_turn: usize,
+    pub(crate) sync_turn: usize,
+    pub(crate) syncs_left: u8,
+    /// The timers that resume foca's random probes when the cluster is a mesh again.
+    pub(crate) withheld: Vec<FocaTimer>,
+}
+
+/// The probes of this node's neighbours.
+#[derive(Debug, Default)]
+pub(crate) struct NeighbourProbes {
+    pub(crate) pending: BTreeMap<u64, NeighbourProbe>,
+    /// When each neighbour last sent a message or had its turn.
+    pub(crate) heard: BTreeMap<u64, Mono>,
+    pub(crate) next_round: Mono,
+}
+
+#[derive(Debug)]
+pub(crate) struct NeighbourProbe {
+    /// The neighbour's state when the stage began. The probe is void once that changes.
+    pub(crate) target: SwimState,
+    pub(crate) stage: Stage,
+    pub(crate) deadline: Mono,
+}
+
+/// The response that a probe of a neighbour is waiting for.
+#[derive(Debug)]
+pub(crate) enum Stage {
+    /// The handshake of a neighbour that is not connected. `Indirect` follows.
+    Dial,
+    Datagram,
+    Stream,
+    /// An ack that another member forwards. `silent` has the members that were asked, and have not even sent a nack.
+    Indirect {
+        silent: Vec<u64>,
+    },
 }

@@ -74,6 +74,9 @@
 #![warn(missing_docs)]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+#[macro_use]
+mod bugs;
+
 mod alarms;
 mod broadcast;
 mod codec;
@@ -95,6 +98,8 @@ mod in_flight;
 mod io;
 mod member;
 mod membership;
+mod neighbour_probes;
+mod neighbours;
 mod options;
 mod packet;
 mod periodic;
@@ -106,6 +111,7 @@ mod receive;
 mod record;
 mod record_gossip;
 mod record_merge;
+mod relayed_failures;
 mod ring_probe;
 mod roster;
 mod status;
@@ -119,11 +125,15 @@ mod tag_store;
 mod tags;
 mod text;
 mod timers;
+mod topology;
 mod trust;
 mod types;
 mod violation;
 mod wire;
 
+#[cfg(any(test, feature = "mutants"))]
+#[doc(hidden)]
+pub use bugs::Bug;
 pub use error::Error;
 pub use health::HEALTH_MAX;
 pub use io::{Event, Input, Output};
@@ -136,6 +146,8 @@ pub use status::{Counters, Counts, Load, Loads, Phase, Queue, Status};
 pub use tag_limits::{KEY_BYTES_MAX, TAGS_BYTES_MAX, TAGS_MAX, VALUE_BYTES_MAX};
 pub use tags::Tags;
 pub use text::Text;
+#[doc(hidden)]
+pub use topology::Topology;
 pub use types::{Mono, Now};
 pub use violation::ProtocolViolation;
 

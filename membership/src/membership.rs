@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::failure_report::FailureReport;
 use crate::health::Health;
 use crate::identity::Identity;
-use crate::in_flight::{Paths, PushPullState, RingProbe, TagFetchState};
+use crate::in_flight::{NeighbourProbes, Neighbours, Paths, PushPullState, RingProbe, TagFetchState};
 use crate::io::{Input, Output};
 use crate::member::{Member, State, is_name, is_version};
 use crate::options::{EXCHANGE_WAIT_MIN, Options};
@@ -86,6 +86,11 @@ pub struct Membership {
     pub(crate) suspicions: BTreeMap<u64, Suspicion>,
     pub(crate) health: Health,
     pub(crate) ring_probe: RingProbe,
+    pub(crate) neighbours: Neighbours,
+    pub(crate) neighbour_probes: NeighbourProbes,
+    #[cfg(any(test, feature = "mutants"))]
+    #[doc(hidden)]
+    pub bug: Option<crate::bugs::Bug>,
     pub(crate) paths: Paths,
     /// When the failure detection timers were last postponed because this process ran late.
     pub(crate) last_stall_compensation: Mono,
@@ -173,6 +178,10 @@ impl Membership {
             suspicions: BTreeMap::new(),
             health: Health::default(),
             ring_probe: RingProbe::default(),
+            neighbours: Neighbours::default(),
+            neighbour_probes: NeighbourProbes::default(),
+            #[cfg(any(test, feature = "mutants"))]
+            bug: None,
             paths: Paths::default(),
             last_stall_compensation: Mono(0),
             refute_penalty_from: Mono(0),
@@ -225,6 +234,7 @@ impl Membership {
         }
         self.roster.set_sender(None);
         self.run_timers();
+        self.update_neighbours();
         self.emit_events();
         self.arm_timers();
     }
@@ -263,6 +273,12 @@ impl Membership {
     #[must_use]
     pub fn member(&self, node: u64) -> Option<Member> {
         self.roster.get(node).filter(|entry| entry.swim.is_some()).map(|entry| entry.member())
+    }
+
+    /// Returns the state of a member, without the cost of building the whole [`Member`].
+    #[doc(hidden)]
+    pub fn state_of(&self, node: u64) -> Option<State> {
+        self.roster.get(node).filter(|entry| entry.swim.is_some()).map(|entry| entry.state)
     }
 
     /// Returns the number of live members (alive, suspect or leaving), including this node.

@@ -141,6 +141,17 @@ pub(crate) fn with_suspicion(foca: &[u8], seen: &SwimState) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
+/// Addresses an outgoing foca packet to another member.
+pub(crate) fn readdress(mut foca: &[u8], to: Identity) -> Option<Vec<u8>> {
+    let mut out = Vec::with_capacity(foca.len());
+    let mut header = PacketCodec.decode_header(&mut foca).ok()?;
+    // The recipient ignores the address, and one of another family might not fit into a full packet.
+    header.dst = Identity { compact_addr: header.dst.compact_addr, ..to };
+    PacketCodec.encode_header(&header, &mut out).ok()?;
+    out.put_slice(foca);
+    Some(out)
+}
+
 /// Frees `bytes` bytes in an outgoing foca packet by removing updates, starting with alive updates. A removed update
 /// loses one of its transmissions.
 pub(crate) fn free_space(foca: &[u8], bytes: usize) -> Option<Vec<u8>> {

@@ -31,6 +31,11 @@ const EXCHANGE_TRIES: u32 = 3;
 const FORGOTTEN_MAX: usize = 4096;
 /// Number of members that a leaving node notifies directly over a stream.
 const LEAVE_NOTICES_MAX: usize = 3;
+/// In a large cluster, gossip sends an extra round of packets for each of this many queued updates, up to a maximum.
+const UPDATES_PER_ROUND: usize = 64;
+const EXTRA_ROUNDS_MAX: usize = 4;
+/// The numbers of queued updates that indicate continuous changes, and fit into one packet with their records.
+const BATCHED_UPDATES: std::ops::RangeInclusive<usize> = 2..=8;
 
 impl Membership {
     /// Postpones the failure detection timers if this process was stalled, so that acks received in the meantime are
@@ -56,8 +61,7 @@ impl Membership {
         if is_stall {
             self.counters.stalls += 1;
             // Sync with a few peers, to learn of and refute any suspicion that arose during the stall.
-            let others = self.roster.others().map(|entry| entry.node).collect();
-            for node in self.choose(others, SYNC_PEERS_MAX) {
+            for node in self.choose(self.partners(), SYNC_PEERS_MAX) {
                 self.exchange_with(node);
             }
         }
@@ -66,8 +70,12 @@ impl Membership {
     /// Runs all expired timers.
     pub(crate) fn run_timers(&mut self) {
         while let Some(timer) = self.timers.pop_foca(self.now.mono) {
+            let Some(timer) = self.withhold_random_probe(timer) else { continue };
             self.repeat_probe(&timer);
-            let effects = self.swim.timer(timer);
+            let mut effects = self.swim.timer(timer);
+            if self.swim.probed().is_some_and(|node| !self.may_probe(node)) {
+                self.swim.cancel_probe(&mut effects);
+            }
             self.apply_effects(effects);
         }
         while let Some(kind) = self.timers.pop_own(self.now.mono) {
@@ -81,7 +89,10 @@ impl Membership {
                 TimerKind::Fetch => self.fetch_tags(),
                 TimerKind::FailureReport => self.expire_failure_reports(),
                 TimerKind::Suspicion => self.tick_suspicions(),
+                TimerKind::RingProbe if self.is_sparse() => self.tick_neighbour_probes(),
                 TimerKind::RingProbe => self.tick_ring_probe(),
+                TimerKind::Neighbours => self.update_neighbours(),
+                TimerKind::Sync => self.sync_with_partner(),
                 TimerKind::Paths => self.tick_paths(),
                 TimerKind::Reap => self.reap(),
             }
@@ -100,7 +111,10 @@ impl Membership {
         if !has_broadcasts || alone {
             self.timers.clear(TimerKind::Gossip);
         } else if !self.timers.is_set(TimerKind::Gossip) {
-            let next = self.last_gossip.map_or(now, |last| last.after(self.options.gossip_interval).max(now));
+            // While members keep joining a large cluster, half as many packets can carry the same updates.
+            let is_batching = self.is_sparse() && BATCHED_UPDATES.contains(&self.swim.backlog());
+            let interval = self.options.gossip_interval * if is_batching { 2 } else { 1 };
+            let next = self.last_gossip.map_or(now, |last| last.after(interval).max(now));
             self.timers.set(TimerKind::Gossip, next);
         }
         if alone || self.departed {
@@ -118,6 +132,7 @@ impl Membership {
             self.timers.set(TimerKind::Exchange, at);
             self.exchange_wait = wait * 2;
         }
+        self.arm_sync();
         if self.push_pull.periodic.is_none() {
             self.timers.clear(TimerKind::ExchangeRetry);
         }
@@ -144,15 +159,19 @@ impl Membership {
     }
 
     /// Returns `period` with a random jitter of up to 20% in either direction.
-    fn jitter(&mut self, period: Duration) -> Duration {
+    pub(crate) fn jitter(&mut self, period: Duration) -> Duration {
         let us = u64::try_from(period.as_micros()).unwrap_or(u64::MAX);
         Duration::from_micros(us - us / 5 + self.rng.random_range(0..=us / 5 * 2))
     }
 
     fn gossip(&mut self) {
         self.last_gossip = Some(self.now.mono);
-        let effects = self.swim.gossip();
-        self.apply_effects(effects);
+        // After a mass failure or a partition, refutations must not wait in the queue until the suspicions expire.
+        let extra = if self.is_sparse() { (self.swim.backlog() / UPDATES_PER_ROUND).min(EXTRA_ROUNDS_MAX) } else { 0 };
+        for _ in 0..=extra {
+            let effects = self.swim.gossip();
+            self.apply_effects(effects);
+        }
     }
 
     /// Returns up to `count` of the nodes, chosen at random.
@@ -168,7 +187,9 @@ impl Membership {
 
     /// Emits join events for members whose records have not arrived in time, and requests records from some of them.
     fn emit_overdue_joins(&mut self) {
-        let (unknown, next) = self.roster.emit_overdue_joins(self.now);
+        let (mut unknown, next) = self.roster.emit_overdue_joins(self.now);
+        // In a large cluster, the comparisons with neighbours fetch the records without a handshake.
+        unknown.retain(|_| !self.is_sparse());
         for node in self.choose(unknown, SYNC_PEERS_MAX) {
             self.exchange_with(node);
         }
@@ -180,7 +201,13 @@ impl Membership {
     /// Starts a push/pull exchange with a random member. `unanswered` is the number of failed attempts in this round.
     fn exchange_with_random(&mut self, unanswered: u32) {
         let unresponsive = self.push_pull.periodic.map(|(node, _)| node).filter(|_| unanswered > 0);
-        let others = self.roster.others().map(|entry| entry.node).filter(|node| Some(*node) != unresponsive).collect();
+        // A random partner heals partitions, but is not worth a handshake in the frequent rounds after joining.
+        let is_regular = self.exchange_wait >= self.options.exchange_period(self.roster.present()) * 2;
+        let mut others = match self.is_sparse() && is_regular && unanswered == 0 {
+            true => self.roster.others().map(|entry| entry.node).collect(),
+            false => self.partners(),
+        };
+        others.retain(|node| Some(*node) != unresponsive);
         for node in self.choose(others, 1) {
             self.exchange_with(node);
             self.push_pull.periodic = Some((node, unanswered));
@@ -252,7 +279,8 @@ impl Membership {
     fn send_leave_notices(&mut self) {
         let present: Vec<u64> = self.roster.others().map(|entry| entry.node).collect();
         self.unconfirmed_leave_peers = (present.len() <= LEAVE_NOTICES_MAX).then(|| present.iter().copied().collect());
-        for node in self.choose(present, LEAVE_NOTICES_MAX) {
+        let recipients = if self.unconfirmed_leave_peers.is_some() { present } else { self.partners() };
+        for node in self.choose(recipients, LEAVE_NOTICES_MAX) {
             self.exchange_rows(node, &[]);
         }
     }

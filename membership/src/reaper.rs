@@ -46,6 +46,7 @@ impl Roster {
 
     pub(crate) fn forget(&mut self, node: u64) -> Option<Identity> {
         let mut entry = self.entries.remove(&node)?;
+        self.version += 1;
         let old_bytes = entry.tags().bytes();
         entry.tags = None;
         self.quotas.count_tags(&entry, old_bytes);

@@ -3,7 +3,6 @@
 //! The only thing known for certain about a datagram is its sender: the authenticated peer of its connection.
 
 use crate::entry::SwimState;
-use crate::identity::Identity;
 use crate::io::Output;
 use crate::membership::Membership;
 use crate::packet::{self, FocaPacket};
@@ -75,21 +74,12 @@ impl Membership {
         self.on_message_from(from);
         match header.message {
             Message::Ack(_) if channel == Channel::Datagram => self.on_datagram_acked(from),
-            Message::PingReq { .. } => self.send_nack(from, src),
+            // Lifeguard's nack acknowledges the request, whatever the result of the indirect probe.
+            Message::PingReq { .. } if self.is_alive(from) => self.send_bare(from, Message::Gossip),
+            Message::ForwardedAck { origin, .. } => self.on_forwarded_ack(from, origin.node),
             _ => {}
         }
         self.apply_effects(effects);
-    }
-
-    /// Acknowledges receipt of an indirect probe request, regardless of the probe's result (Lifeguard's nack).
-    fn send_nack(&mut self, to: u64, identity: Identity) {
-        let Some(addr) = self.roster.get(to).filter(|entry| entry.is_present()).map(|entry| entry.addr()) else {
-            return;
-        };
-        if let Some(nack) = self.swim.nack(identity) {
-            self.counters.datagrams_sent += 1;
-            self.outbox.push_back(Output::Datagram { to, addr, bytes: packet::wrap(&nack) });
-        }
     }
 
     /// Removes the updates that must not reach foca. Returns whether the packet changed, or `None` if the whole packet
@@ -159,11 +149,13 @@ impl Membership {
         for member in packet.members.drain(..) {
             let update =
                 SwimState { identity: *member.id(), incarnation: member.incarnation(), liveness: member.state() };
+            self.revive_if_refuted(&update);
             let credibility =
                 if update.identity.node == self.me { Credibility::Accept } else { self.credibility(from, &update) };
             changed |= credibility != Credibility::Accept;
             match credibility {
                 Credibility::Accept => accepted.push(member),
+                Credibility::Suspect if self.is_sparse() => accepted.extend(self.defer_failure(&update)),
                 Credibility::Suspect => accepted.extend(self.suspect(&update)),
                 Credibility::Ignore => {}
                 Credibility::Implausible => implausible = true,

@@ -46,7 +46,7 @@ impl Membership {
     pub(crate) fn broadcast_record(&mut self, node: u64, priority: Priority) {
         let members = self.roster.present();
         if let Some(record) = self.roster.get(node).and_then(|entry| entry.record_to_gossip()) {
-            let transmissions = self.options.transmissions(members);
+            let transmissions = self.options.transmissions(self.audience());
             self.broadcasts.push(&record, priority, transmissions, members, self.now.mono);
         }
     }
@@ -58,7 +58,18 @@ impl Membership {
             self.handle_own_record(from, &record);
             return false;
         }
-        if self.roster.is_contradicted(record.node, record.run) || self.forgotten.contains(&record.node) {
+        if self.roster.is_contradicted(record.node, record.run) {
+            // In a large cluster, the connection may be idle, and the member may never dial this node. A ping reveals a
+            // dead connection, and a later comparison of tables repeats the record.
+            if self.is_sparse()
+                && !bug!(self, ContradictedRestartForgotten)
+                && !std::mem::replace(&mut self.roster.needs_sync, true)
+            {
+                self.ping(record.node);
+            }
+            return false;
+        }
+        if self.forgotten.contains(&record.node) {
             return false;
         }
         let (node, lamport, direct) = (record.node, record.lamport, record.node == from);

@@ -132,6 +132,7 @@ impl Roster {
             }
             apply_tags(entry, &tag_update, direct, full);
         });
+        self.needs_sync = true;
         MergeResult::New
     }
 

@@ -15,7 +15,8 @@ impl Membership {
     fn successor(&self) -> Option<u64> {
         let include_unverified = self.roster.unverified() <= MANY_UNVERIFIED;
         let mut ring = self.roster.from(self.me).filter(|entry| entry.node != self.me && entry.is_present());
-        ring.find(|entry| include_unverified || entry.is_authenticated()).map(|entry| entry.node)
+        ring.find(|entry| include_unverified && self.may_probe(entry.node) || entry.is_authenticated())
+            .map(|entry| entry.node)
     }
 
     /// Resets the ring probe if a message arrived from the monitored member.

@@ -31,6 +31,12 @@ pub(crate) struct Roster {
     /// Deduplicates data across instances in one process, if set.
     pub(crate) pool: Option<Pool>,
     pub(crate) me: u64,
+    /// Rises with each change of an entry or its connection.
+    pub(crate) version: u64,
+    /// Whether the table has changed, or is known to differ from a peer's, since the flag was last cleared.
+    pub(crate) needs_sync: bool,
+    /// When this node first heard of the current suspicion of each suspect.
+    pub(crate) suspected_at: BTreeMap<u64, Mono>,
     members_max: usize,
     record_timeout: Duration,
 }
@@ -38,7 +44,19 @@ pub(crate) struct Roster {
 impl Roster {
     pub(crate) fn new(me: u64, members_max: usize, record_timeout: Duration) -> Self {
         let (tracker, quotas) = (EventTracker::default(), Quotas::default());
-        Self { sender: None, entries: BTreeMap::new(), tracker, quotas, pool: None, me, members_max, record_timeout }
+        Self {
+            sender: None,
+            entries: BTreeMap::new(),
+            tracker,
+            quotas,
+            pool: None,
+            me,
+            version: 0,
+            needs_sync: false,
+            suspected_at: BTreeMap::new(),
+            members_max,
+            record_timeout,
+        }
     }
 
     pub(crate) fn get(&self, node: u64) -> Option<&Entry> {
@@ -133,6 +151,7 @@ impl Roster {
 
     /// Applies `change` to an entry, creating it if necessary, and updates quotas, counts and events.
     pub(crate) fn change<R>(&mut self, node: u64, now: Now, change: impl FnOnce(&mut Entry) -> R) -> R {
+        self.version += 1;
         let introduced_by = self.introducer_of(node);
         let (tracker, quotas) = (&mut self.tracker, &mut self.quotas);
         let entry = self.entries.entry(node).or_insert_with(|| {
@@ -167,6 +186,11 @@ impl Roster {
     pub(crate) fn observe(&mut self, seen: SwimState, now: Now) {
         let node = seen.identity.node;
         if self.entries.get(&node).is_none_or(|entry| entry.swim != Some(seen)) {
+            self.needs_sync = true;
+            match seen.liveness {
+                foca::State::Suspect => self.suspected_at.insert(node, now.mono),
+                _ => self.suspected_at.remove(&node),
+            };
             self.change(node, now, |entry| entry.swim = Some(seen));
         }
     }
@@ -224,6 +248,7 @@ impl Roster {
     pub(crate) fn lost(&mut self, node: u64) {
         if let Some(entry) = self.entries.get_mut(&node) {
             entry.connected = false;
+            self.version += 1;
         }
     }
 

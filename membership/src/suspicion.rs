@@ -42,6 +42,8 @@ pub(crate) struct Suspicion {
     pub(crate) final_probe_sent: bool,
     /// Whether peers were asked to confirm the suspicion.
     pub(crate) confirmations_requested: bool,
+    /// In a large cluster, when to ask more of the suspect's neighbours for confirmation.
+    pub(crate) request_at: Option<Mono>,
     /// The peers that reported directly that their own probe of the member failed.
     pub(crate) confirmed_by: BTreeSet<u64>,
     /// The peers that should receive this node's suspicion report. `notified` holds the peers that were already sent
@@ -59,6 +61,7 @@ impl Suspicion {
             own_probe_failed: false,
             final_probe_sent: false,
             confirmations_requested: false,
+            request_at: None,
             confirmed_by: BTreeSet::new(),
             to_notify: BTreeSet::new(),
             notified: BTreeSet::new(),
@@ -73,6 +76,7 @@ impl Suspicion {
     /// Postpones the deadlines by the duration of a local stall, during which no ack could be handled.
     pub(crate) fn postpone(&mut self, by: Duration) {
         self.since = self.since.after(by);
+        self.request_at = self.request_at.map(|at| at.after(by));
         self.probe_deadline = self.probe_deadline.map(|until| until.after(by));
     }
 }

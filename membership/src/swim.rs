@@ -130,6 +130,7 @@ pub(crate) struct Swim {
     /// This node's incarnation, read from outgoing packets because foca does not expose it.
     incarnation: Incarnation,
     probe: Option<Probe>,
+    /// The number of members that foca is configured for.
     sized_for: usize,
     left: bool,
     /// Number of new updates that were not forwarded to other members because the gossip queue was full.
@@ -295,14 +296,25 @@ impl Swim {
         self.build_packet(target.identity, Message::Ping(0), suspicion)
     }
 
-    /// Builds the nack for an indirect probe request: a gossip packet without updates.
-    pub(crate) fn nack(&self, to: Identity) -> Option<Vec<u8>> {
-        self.build_packet(to, Message::Gossip, Vec::new())
+    /// Builds a packet without updates.
+    pub(crate) fn bare(&self, to: Identity, message: Message<Identity>) -> Option<Vec<u8>> {
+        self.build_packet(to, message, Vec::new())
     }
 
-    /// Builds the notice that foca would send to a member that it declares failed.
-    pub(crate) fn down_notice(&self, to: Identity) -> Option<Vec<u8>> {
-        self.build_packet(to, Message::TurnUndead, Vec::new())
+    /// Returns the member that foca is probing.
+    pub(crate) fn probed(&self) -> Option<u64> {
+        self.probe.as_ref().map(|probe| probe.target.node)
+    }
+
+    /// Cancels the probe that `effects` would start. foca has no call for that, so it is given an ack, whose
+    /// incarnation is too low to change the target's state.
+    pub(crate) fn cancel_probe(&mut self, effects: &mut Effects) {
+        let Some(Probe { target, number, .. }) = self.probe.take() else { return };
+        effects.packets.retain(|(header, _)| header.message != Message::Ping(number));
+        let header = Header { src: target, src_incarnation: 0, dst: *self.identity(), message: Message::Ack(number) };
+        if let Ok(ack) = (FocaPacket { header, members: Vec::new() }).encode() {
+            effects.changed_any |= self.foca.handle_data(&ack, &mut *effects).is_err();
+        }
     }
 
     pub(crate) fn incarnation(&self) -> Incarnation {
@@ -336,17 +348,16 @@ impl Swim {
         effects
     }
 
-    /// Replaces a member's forged identity, which came from gossip, with the identity that a connection has
-    /// authenticated. foca, the SWIM library, would not accept this as an ordinary update, because the forged identity
-    /// ranks as newer.
-    pub(crate) fn replace(&mut self, forged: Identity, authenticated: Identity) -> Effects {
+    /// Replaces a member's state with one that foca, the SWIM library, would not accept as an update, because `known` is
+    /// forged and ranks as newer, or is down.
+    pub(crate) fn replace(&mut self, known: Identity, member: Member<Identity>) -> Effects {
         let mut effects = self.run(|swim, effects| {
-            let down = std::iter::once(Member::down(forged));
+            let down = std::iter::once(Member::down(known));
             swim.foca.apply_many(down, false, &mut *effects)?;
-            swim.foca.handle_timer(FocaTimer::RemoveDown(forged), &mut *effects)?;
-            swim.foca.apply_many(std::iter::once(Member::alive(authenticated)), true, effects)
+            swim.foca.handle_timer(FocaTimer::RemoveDown(known), &mut *effects)?;
+            swim.foca.apply_many(std::iter::once(member), true, effects)
         });
-        effects.changed.insert(authenticated.node);
+        effects.changed.insert(known.node);
         effects
     }
 

@@ -6,6 +6,7 @@ use crate::compact_addr::is_dialable;
 use crate::membership::Membership;
 use crate::record::Record;
 use crate::record_merge::same_content;
+use crate::relayed_failures::as_suspicion;
 use crate::stream_message::Row;
 use crate::timers::TimerKind;
 use crate::trust::{Credibility, is_implausible};
@@ -16,6 +17,8 @@ use std::time::Duration;
 /// The changes from a peer's member table are rebroadcast only if there are at most this many. A larger number
 /// indicates that this node is joining, so its peers already know the changes.
 const REBROADCAST_MAX: usize = 256;
+/// The same limit with a topology, where the comparisons after each change spread larger differences.
+const REBROADCAST_WITH_SYNC_MAX: usize = 32;
 /// Maximum number of failed members that this node redials because one peer's member table lists them as live.
 const HINTS_MAX: usize = 8;
 
@@ -37,9 +40,11 @@ impl Membership {
             }
             let known = self.roster.get(node).is_some();
             if !known && quota == 0 {
+                self.roster.needs_sync = true;
                 continue;
             }
             let age = Duration::from_secs(row.age_s.into());
+            self.revive_if_refuted(&row.swim);
             let update = self.row_to_update(from, &row);
             if !known && update.is_none() {
                 continue;
@@ -51,21 +56,26 @@ impl Membership {
                 }
                 updates.push(update);
             } else if row.swim.liveness != State::Down && self.is_considered_failed(&row) {
-                hints.push(node);
+                self.roster.needs_sync = true;
+                // In a large cluster, the peer that still suspects the member has merely heard of the failure later.
+                hints.extend((!self.is_sparse() || row.swim.liveness == State::Alive).then_some(node));
             }
             records.extend(row.record);
         }
         let mut conflicting: Vec<u64> =
             records.iter().filter(|record| self.is_conflicting(from, record)).map(|record| record.node).collect();
         let new_records: Vec<_> = records.into_iter().filter(|record| self.is_new_record(from, record)).collect();
-        let rebroadcast = new_records.len() <= REBROADCAST_MAX;
+        let limit = if self.neighbours.topology.is_some() { REBROADCAST_WITH_SYNC_MAX } else { REBROADCAST_MAX };
+        let rebroadcast = new_records.len() <= limit;
         for record in new_records {
             let (node, run, lamport) = (record.node, record.run, record.lamport);
             if !self.handle_record(from, record, rebroadcast) && self.is_refused(node, run, lamport) {
                 conflicting.push(node);
             }
         }
-        let rebroadcast = updates.len() <= REBROADCAST_MAX;
+        // The members must hear of suspicions, however many there are.
+        let rebroadcast =
+            updates.iter().filter(|it| !self.is_sparse() || it.state() != State::Suspect).count() <= limit;
         let effects = self.swim.apply(updates, rebroadcast);
         self.apply_effects(effects);
         for (node, age) in tombstones {
@@ -77,6 +87,9 @@ impl Membership {
             );
         }
         self.resolve_conflicts(&conflicting);
+        if self.is_sparse() {
+            hints = self.choose(hints, 1);
+        }
         for node in hints.into_iter().take(HINTS_MAX) {
             if self.push_pull.should_follow_hint(node, self.now.mono) {
                 self.retry_failed(node);
@@ -149,7 +162,10 @@ impl Membership {
             return None;
         }
         match self.credibility(from, &row.swim) {
+            Credibility::Accept if self.is_sparse() && known.liveness != State::Down => return unchanged,
             Credibility::Accept => {}
+            // A table may be as old as a partition, so only a later report turns this suspicion into a failure.
+            Credibility::Suspect if self.is_sparse() => return Some(as_suspicion(&known, &row.swim).into()),
             Credibility::Suspect => return self.suspect(&row.swim),
             Credibility::Ignore => return None,
             Credibility::Implausible => {

@@ -91,9 +91,11 @@ impl Membership {
         let is_live = |of: u64| self.roster.get(of).is_some_and(|entry| entry.is_present());
         match missing.tries {
             0 if is_live(missing.holder) => Some(missing.holder),
+            // Every member of a large cluster would dial the owner.
+            0..=2 if self.is_sparse() => self.choose(self.partners(), 1).pop(),
             0 | 1 if is_live(node) => Some(node),
             tries => {
-                let mut all: Vec<u64> = self.roster.others().map(|entry| entry.node).collect();
+                let mut all = self.partners();
                 if tries % 2 == 1 && is_live(node) {
                     all = vec![node];
                 }

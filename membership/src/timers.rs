@@ -31,8 +31,12 @@ pub(crate) enum TimerKind {
     FailureReport,
     /// Advance this node's own suspicions.
     Suspicion,
-    /// Probe the next member in node id order.
+    /// Probe the next member in node id order, or the neighbours in a large cluster.
     RingProbe,
+    /// Recompute the neighbours.
+    Neighbours,
+    /// Compare tables with a connected member after a change.
+    Sync,
     /// Ping the datagram paths that may be blocked.
     Paths,
     /// Remove failed and left members whose retention time has expired.

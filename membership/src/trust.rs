@@ -8,7 +8,6 @@ use crate::failure_report::FailureReport;
 use crate::identity::Identity;
 use crate::member;
 use crate::membership::Membership;
-use crate::roster::MANY_UNVERIFIED;
 use crate::timers::TimerKind;
 use foca::{Member, State};
 use std::time::Duration;
@@ -61,13 +60,18 @@ impl Membership {
             return Credibility::Implausible;
         }
         let is_authenticated = entry.connected && entry.contact().is_some_and(|c| c.run == update.identity.run);
-        if update.liveness != State::Down || !is_authenticated || known.liveness == State::Down {
+        // A member of a mesh may still be waiting for its turn to be dialled.
+        let is_relayed = self.is_sparse() || !self.may_probe(node);
+        if update.liveness != State::Down || known.liveness == State::Down || !is_authenticated && !is_relayed {
             return Credibility::Accept;
         }
-        if update.identity.renewal > known.identity.renewal {
+        if is_authenticated && update.identity.renewal > known.identity.renewal {
             // The update claims that the member failed under a newer SWIM identity than the known one. The member is
             // connected, so if that identity were real, the member would have announced it directly.
             return Credibility::Ignore;
+        }
+        if is_relayed {
+            return self.credibility_of_failure(entry, &known, update);
         }
         // Accept the report if the member itself sent a leave intent, or has already had time to refute a suspicion.
         let could_refute = self.now.mono.since(entry.since) >= self.min_suspicion_timeout() / REFUTE_WINDOW_DIVISOR;
@@ -99,21 +103,6 @@ impl Membership {
         Some(Member::new(known.identity, incarnation, State::Suspect))
     }
 
-    /// Suspects a member whose last connection was lost, but only if many members have never authenticated.
-    ///
-    /// Normally a regular probe would reach the disconnected member soon. But a malicious peer may have fabricated the
-    /// unauthenticated members, and probing them can delay that probe.
-    pub(crate) fn suspect_if_probes_are_late(&mut self, node: u64) {
-        let Some(seen) = self.roster.get(node).and_then(|entry| entry.swim) else { return };
-        if seen.liveness == State::Alive
-            && self.roster.unverified() > MANY_UNVERIFIED
-            && let Some(suspicion) = self.suspect(&seen)
-        {
-            let effects = self.swim.apply(vec![suspicion], true);
-            self.apply_effects(effects);
-        }
-    }
-
     /// Declares a member failed if it has not refuted a peer's failure report in time.
     pub(crate) fn expire_failure_reports(&mut self) {
         let now = self.now.mono;
@@ -138,7 +127,7 @@ impl Membership {
     pub(crate) fn handle_self_report(&mut self, from: u64, reported: &SwimState) {
         let Some(known) = self.roster.get(from).and_then(|entry| entry.swim) else { return };
         if reported.identity.node == from && is_implausible(reported, &known) {
-            let effects = self.swim.replace(known.identity, reported.identity);
+            let effects = self.swim.replace(known.identity, Member::alive(reported.identity));
             self.apply_effects(effects);
         }
     }
