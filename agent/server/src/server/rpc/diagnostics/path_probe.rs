@@ -77,7 +77,7 @@ impl PathProber {
     /// Runs a measurement and returns the encoded result as the query response. `payload` contains the measurement id.
     pub(in crate::server) async fn measure(self, endpoint: Endpoint, payload: Vec<u8>) -> Option<Vec<u8>> {
         let id: u64 = decode(&payload, "measurement").ok()?;
-        let peers = endpoint.peers();
+        let mut peers = endpoint.peers();
         for _ in 0..ROUNDS {
             for peer in peers.iter().filter(|peer| level::hears_news(peer.features)) {
                 for (size, bytes) in SIZES.into_iter().enumerate() {
@@ -94,6 +94,8 @@ impl PathProber {
             sleep(ROUND_INTERVAL).await;
         }
         sleep(ARRIVAL_WAIT).await;
+        // A connection that was closed meanwhile, perhaps as idle, has lost its probes on a working path.
+        peers.retain(|peer| endpoint.rtt(peer.node).is_some());
         let received = self.take_counts(id);
         let share = |count: u32| f64::from(count.min(ROUNDS)) / f64::from(ROUNDS);
         let to = |peer: &quorate_transport::PeerInfo| {
