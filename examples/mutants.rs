@@ -132,6 +132,7 @@ fn run_and_print_table(args: &Args) -> ExitCode {
                         | Harness::Topics
                         | Harness::Moves
                         | Harness::Access
+                        | Harness::Large
                         | Harness::Slow => check_in_simulation(mutant, args),
                         Harness::Stories(filter) => check_in_tests(mutant, &["--lib", "--test", "main"], filter),
                         Harness::Processes(filter) | Harness::Ledger(filter) => {

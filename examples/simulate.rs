@@ -15,15 +15,16 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 const USAGE: &str = "\
-usage: simulate --seed N | --plan FILE  [--faults all|membership|topics|moves|access|slow] [--trace] [--shrink] [--write-plan FILE] [--check-determinism]
-       simulate --seeds A..B [--faults all|membership|topics|moves|access|slow] [--minutes M] [--jobs J] [--require N] [--check-determinism]
+usage: simulate --seed N | --plan FILE  [--faults all|membership|topics|moves|access|slow|large] [--trace] [--shrink] [--write-plan FILE] [--check-determinism]
+       simulate --seeds A..B [--faults all|membership|topics|moves|access|slow|large] [--minutes M] [--jobs J] [--require N] [--check-determinism]
 
   --seed N              run one simulation, generated from this seed
   --plan FILE           run one simulation from a saved plan
   --seeds A..B          run one simulation for each seed
   --faults F            faults to inject: all, membership (no disk or clock faults), topics (runs with shards),
                         moves (short runs in which replicas of shards move), access (runs with an own authority),
-                        or slow (disks or links that are slow from start to end)
+                        slow (disks or links that are slow from start to end),
+                        or large (agents that are connected only to their neighbours)
   --minutes M           start no more runs after M minutes of wall-clock time
   --jobs J              run J simulations in parallel (default: the number of cores)
   --require N           fail if any fault took effect fewer than N times
@@ -81,6 +82,7 @@ fn options() -> Result<Options, String> {
                     "moves" => Faults::Moves,
                     "access" => Faults::Access,
                     "slow" => Faults::Slow,
+                    "large" => Faults::Large,
                     other => {
                         return Err(format!(
                             "{other} is not a fault set; write all, membership, topics, moves or access"
@@ -201,6 +203,7 @@ fn run_many(from: u64, to: u64, options: &Options) -> ExitCode {
                 Faults::Moves => " --faults moves",
                 Faults::Access => " --faults access",
                 Faults::Slow => " --faults slow",
+                Faults::Large => " --faults large",
             };
             println!(
                 "seed {seed}: {violation}\n  simulate --seed {seed}{faults} --shrink --write-plan seed-{seed}.json"

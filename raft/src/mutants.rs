@@ -468,6 +468,28 @@ mutants! {
     VoteNotTold,
     /// During bootstrap, an unresponsive node is assumed to have an empty disk.
     SilenceIsEmpty,
+    /// In a large cluster, gossip goes to random members instead of the neighbours.
+    GossipToRandomMembers,
+    /// A neighbour that never answers a dial is not suspected.
+    UnansweredDialIgnored,
+    /// A neighbour is suspected without an indirect probe.
+    NoIndirectProbes,
+    /// In a large cluster, a reported failure is accepted before the member could refute it.
+    RelayedFailureAcceptedAtOnce,
+    /// Every member of a large cluster dials a suspect.
+    AllProbeTheSuspect,
+    /// An agent ignores the leader that its peers name.
+    LeaderHintIgnored,
+    /// An agent closes an idle connection that its peer has dialled.
+    AcceptedConnectionClosed,
+    /// In a large cluster, the holders of a shard do not connect to each other.
+    HoldersNotPinned,
+    /// An agent dials only once to reply to a query.
+    ReplyDialledOnce,
+    /// An agent lists the services of a restarted member until that member connects to it.
+    RestartSeenOnlyByConnection,
+    /// An agent ignores the restart of a member to whose old process it still has an idle connection, and never checks it.
+    ContradictedRestartForgotten,
 }
 
 #[cfg(feature = "mutants")]

@@ -212,6 +212,12 @@ impl Endpoint {
         }
     }
 
+    /// Stops maintaining the connection requested by [`keep`](Self::keep), but leaves it open.
+    #[doc(hidden)]
+    pub fn stop_redialling(&self, node: u64) {
+        self.inner.persistent_peers.remove(node);
+    }
+
     /// Returns the last dial error for a node passed to [`keep`](Self::keep), while that node is disconnected.
     pub fn trouble(&self, node: u64) -> Option<DialError> {
         self.inner.persistent_peers.last_error(node)

@@ -1,4 +1,4 @@
-//! The cluster sizes at which the operator's tools change their behaviour.
+//! The cluster sizes at which agents and the operator's tools change their behaviour.
 
 use crate::api::Member;
 

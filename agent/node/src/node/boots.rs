@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 /// The maximum number of nodes that are added from connections and saved addresses. This is far above the largest
 /// cluster size. The limit does not apply to nodes that are registered in the log, because the log already bounds their
 /// number.
-const NODES_MAX: usize = 1024;
+const NODES_MAX: usize = 16_384;
 
 /// The newest known boot epoch (start count) and boot id (random id of that start) of each node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -107,7 +107,7 @@ mod tests {
         boots.observe(1, 4, 40);
         boots.observe(1, 5, 51);
         assert_eq!(boots.of(1), Some((5, 50)));
-        for node in 2..10_000 {
+        for node in 2..19_000 {
             boots.observe(node, 1, 1);
         }
         assert_eq!(boots.0.len(), NODES_MAX);

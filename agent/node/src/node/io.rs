@@ -441,6 +441,14 @@ pub enum Class {
     Bulk,
 }
 
+impl Class {
+    /// Returns the class for a message of this size that is sent to many agents. A small one cannot delay heartbeats, and
+    /// is not worth the handshake of a bulk connection.
+    pub(crate) fn for_size(bytes: usize) -> Self {
+        if bytes <= 16 << 10 { Self::Peer } else { Self::Bulk }
+    }
+}
+
 /// An action that the node asks the I/O layer to perform.
 #[derive(Debug)]
 pub enum Output {
@@ -506,8 +514,14 @@ pub enum Output {
         /// The address to dial.
         addr: SocketAddr,
     },
-    /// Stop maintaining the connection to a node.
+    /// Stop maintaining the connection to a node, and close it if this agent has dialled it.
     Unkeep {
+        /// The peer's node id.
+        node: u64,
+    },
+    /// Stop maintaining the connection to a node, but leave it open.
+    #[doc(hidden)]
+    StopRedialling {
         /// The peer's node id.
         node: u64,
     },

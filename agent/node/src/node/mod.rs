@@ -97,6 +97,9 @@ use replica::Replica;
 use report::{Publisher, ReportSources};
 use shards::Shards;
 
+/// After this many ticks with only routine inputs, an agent without a log in a large cluster ticks less often.
+const QUIET_TICKS: u8 = 4;
+
 /// The sans-I/O core of an agent.
 #[derive(Debug)]
 pub struct Node {
@@ -113,6 +116,8 @@ pub struct Node {
     publisher: Publisher,
     /// The time of the latest input, if the components have not run since it arrived.
     pending_input_at: Option<Now>,
+    /// The number of ticks since the last input other than a timeout, gossip or an unchanged leader's view.
+    quiet_ticks: u8,
 }
 
 impl Node {
@@ -150,6 +155,7 @@ impl Node {
             publisher: Publisher::new(replica.cx.raft.committed()),
             access: Access::restore(&host, &replica.cx, access),
             pending_input_at: None,
+            quiet_ticks: 0,
             host,
             replica,
             formation,
@@ -171,6 +177,9 @@ impl Node {
     pub fn handle(&mut self, now: Now, input: Input) {
         self.pending_input_at = Some(now);
         let (host, cx) = (&mut self.host, &mut self.replica.cx);
+        if self.quiet_ticks > 0 && !is_routine(cx, &input) && std::mem::take(&mut self.quiet_ticks) >= QUIET_TICKS {
+            cx.timers.wake_soon(now.mono);
+        }
         match input {
             Input::Timeout => {}
             Input::PeerUp(peer) => self.peer_up(now, peer),
@@ -262,6 +271,18 @@ impl Node {
         self.replica.cx.raft.is_leader()
     }
 
+    /// Returns whether the cluster is too large for all agents to be connected to each other.
+    #[doc(hidden)]
+    pub fn is_in_large_cluster(&self) -> bool {
+        self.host.members.is_sparse()
+    }
+
+    /// Returns the gossip core, for the simulator to inspect it and to shrink its topology.
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn membership(&mut self) -> &mut quorate_membership::Membership {
+        &mut self.host.members
+    }
+
     /// Returns whether this node may have lost entries that it acknowledged, and so votes as if it still had them.
     #[cfg(any(test, feature = "sim"))]
     pub(crate) fn has_vote_floor(&self) -> bool {
@@ -333,10 +354,14 @@ impl Node {
         self.process_pending(now);
         self.replica.apply(&self.host, now);
         self.process_pending(now);
+        if self.links.have_neighbours_changed(&self.host) {
+            self.replica.cx.request_tick(now);
+        }
         let is_tick_due = self.replica.cx.timers.is_due(now.mono);
         if is_tick_due {
             self.replica.cx.timers.begin_tick(now.mono);
             self.tick(now);
+            self.rest_if_quiet();
         }
         // Propose the pending appends last. A commit earlier in this call may have freed capacity for the next entry.
         self.replica.serve_keys(&self.host, now);
@@ -375,6 +400,17 @@ impl Node {
         self.process_pending(now);
     }
 
+    /// Postpones the next tick of an agent that only gossips. Wakeups are most of its cost, and it sends no heartbeats.
+    fn rest_if_quiet(&mut self) {
+        let (host, cx) = (&self.host, &mut self.replica.cx);
+        let is_ordinary = host.members.is_sparse() && !cx.in_raft(host) && self.shards.poll_timeout().is_none();
+        let may_rest = is_ordinary && cx.reachable_leader(host).is_some() && !cx.has_leader_hint;
+        self.quiet_ticks = if may_rest { self.quiet_ticks.saturating_add(1) } else { 0 };
+        if self.quiet_ticks >= QUIET_TICKS {
+            cx.timers.rest();
+        }
+    }
+
     /// On the leader, proposes at most one step towards the desired Raft membership.
     fn change_group(&mut self, now: Now) {
         if !self.autopilot.can_change_group(&self.replica.cx, now) {
@@ -409,4 +445,22 @@ impl Node {
             leadership: replica.leadership(),
         }
     }
+}
+
+/// Returns whether `input` also arrives in an idle cluster. Gossip requests a tick itself if a member changes.
+fn is_routine(cx: &context::Context, input: &Input) -> bool {
+    if let Input::Peer { message: PeerMessage::View(view), .. } = input {
+        let is_same =
+            |old: &View| (old.leader, &old.draining, old.departed) == (view.leader, &view.draining, view.departed);
+        return cx.view.as_ref().is_some_and(is_same);
+    }
+    matches!(
+        input,
+        Input::Timeout
+            | Input::Datagram { .. }
+            | Input::Exchange { .. }
+            | Input::ExchangeReply { .. }
+            | Input::Space { .. }
+            | Input::LocalAddress(_)
+    )
 }

@@ -53,6 +53,7 @@ impl Node {
                 // neither the member registry nor the Raft group.
                 if control {
                     self.broadcast.names_changed();
+                    self.publisher.registry_changed();
                     self.replica.cx.request_tick(now);
                 }
             }
@@ -74,7 +75,7 @@ impl Node {
                 self.replica.handle_key_barrier(now, id, result)
             }
             Signal::Answered { requester, result } => self.operations.handle_response(host, cx, now, requester, result),
-            Signal::SendToMember { node, message } => self.links.send(host, cx, now, node, message),
+            Signal::Connect { node } => self.links.connect(host, cx, now, node),
             Signal::Member(event) => self.broadcast.on_member_event(host, cx, *event),
             Signal::SeedsWanted => self.formation.retry_seeds_soon(),
             Signal::LeaveAnnounced => self.operations.leave_announced(cx),
@@ -96,13 +97,13 @@ impl Node {
         self.broadcast.peer_up(host, cx, node);
         self.operations.peer_up(cx, now, node);
         self.access.connection_changed(node);
-        cx.request_tick(now);
+        cx.request_tick_for(host, now, node);
         self.replica.handle_peer_up(host, now, node);
         self.shards.peer_up(host, now, node);
     }
 
     pub(super) fn peer_down(&mut self, now: Now, node: u64) {
-        if self.links.peer_down(&mut self.host, &mut self.replica.cx, now, node) {
+        if self.links.peer_down(&mut self.host, now, node) {
             self.replica.handle_peer_down(&self.host, now, node);
             self.access.connection_changed(node);
             self.shards.peer_down(&mut self.host, now, node);
@@ -324,14 +325,16 @@ impl Node {
             let (host, cx) = (&self.host, &self.replica.cx);
             let catalog = std::cmp::max_by_key(&host.shards.catalog, &cx.state.catalog, |catalog| catalog.version());
             let listed = report::topics(host, catalog.content(), filter);
-            // The leader may know a topic that was just created. In a large cluster, only it and the holders get all
-            // reports.
-            let is_holder = catalog.content().holders.contains_key(&host.me.get());
-            let lacks_reports = catalog.is_enabled() && host.peers.is_sparse() && !is_holder;
+            // The leader may know a topic that was just created. In a large cluster, only it gets all reports.
+            let mut shards = listed.iter().flat_map(|it| &it.topics).flat_map(|it| &it.shards);
+            let lacks_reports = host.members.is_sparse() && shards.any(|shard| shard.leader.is_none());
             let is_found = listed.as_ref().is_ok_and(|it| it.topics.iter().all(|it| it.state != TopicState::Deleting));
             let is_in_doubt = lacks_reports || !is_found && *filter != TopicFilter::All;
             let is_ignorant = !is_found && !catalog.is_enabled() && !cx.raft.is_leader();
-            let can_ask = cx.reachable_leader(host).is_some_and(|leader| host.supports(leader) >= Some(LEVEL_TOPICS));
+            let can_ask = cx
+                .reachable_leader(host)
+                .and(cx.recent_leader(host, now.mono))
+                .is_some_and(|leader| host.supports(leader) >= Some(LEVEL_TOPICS));
             if !(is_in_doubt && can_ask || is_ignorant) {
                 let is_removed = report::is_permanently_removed(self.parts(now));
                 return self.replica.cx.reply(id, listed.map(|it| Reply::Topics(TopicResponse { is_removed, ..it })));

@@ -13,6 +13,7 @@ use super::shard_files;
 use crate::bootstrap::SymbolicKeys;
 use crate::node::{CatalogFile, Formation, Gate, LOOK_FOR_DEFAULT, Options, ShardBoot};
 use crate::start::PersistedState;
+use quorate_membership::Topology;
 use quorate_raft::wal::{self, Meta};
 use quorate_raft::{BootId, Mono, Now};
 use std::collections::{BTreeMap, VecDeque};
@@ -55,7 +56,10 @@ impl Machine {
             access: access_files::load_table(&self.disk),
         };
         let restored = found.restore(remembered, node_options, now);
-        let (node, writer, reader) = restored.map_err(|e| ExitReason::Options(e.to_string()))?;
+        let (mut node, writer, reader) = restored.map_err(|e| ExitReason::Options(e.to_string()))?;
+        if let mesh_max @ 1.. = knobs.mesh_max {
+            node.membership().set_topology(Topology { mesh_max, mesh_resume: mesh_max - 1, rings: 2, salt: 0 });
+        }
         self.process = Some(Process {
             run_id: self.start_count,
             started_at: at,

@@ -10,7 +10,7 @@ use super::machine::Machine;
 use super::plan::{MS, SECOND, letter};
 use super::world::World;
 use crate::node::{Input, QueryId, Reply};
-use quorate_protocol::events::{Event, Notification};
+use quorate_protocol::events::{Event, MemberChange, Notification};
 use quorate_protocol::services::{Offer, ServiceState};
 use std::collections::BTreeSet;
 
@@ -90,6 +90,11 @@ impl World {
 
     /// Records that an agent delivered `event` to its subscribers, and checks for duplicates.
     pub(super) fn on_event_delivered(&mut self, machine: usize, run_id: u64, event: &Event) {
+        self.counters.add("quorum-lost events", matches!(event, Event::QuorumLost).into());
+        if let Event::Member { change: MemberChange::Failed, member } = event {
+            let is_running = self.machines.iter().any(|m| m.node.get() == member.id && m.is_up());
+            self.counters.add("running agents failed", is_running.into());
+        }
         let Event::User(user) = event else { return };
         let Some(sent) = user.name.parse().ok().and_then(|number: u64| self.event_history.events.get_mut(&number))
         else {

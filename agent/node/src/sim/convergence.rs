@@ -92,6 +92,7 @@ impl World {
         self.check_final_state();
         self.check_repairs();
         self.check_broadcasts();
+        self.check_gossip_settles();
         if has_topics {
             self.check_shards_without_some_agents();
         } else {

@@ -267,6 +267,7 @@ impl Counters {
             Faults::Topics => TOPIC_FAULTS.to_vec(),
             Faults::Access => ACCESS_FAULTS.to_vec(),
             Faults::Moves => MOVE_FAULTS.to_vec(),
+            Faults::Large => vec!["crash-leader", "isolate-leader", "suspicions", "topics created", "rotations"],
             Faults::Slow => vec!["crash-leader", "crash-all", "isolate-leader", "slow topics", "slow failovers"],
         }
     }

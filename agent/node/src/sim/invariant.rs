@@ -152,6 +152,8 @@ invariants! {
     FactsEqual = "facts-equal",
     /// After all faults are healed, all agents list the same services.
     ServicesEqual = "services-equal",
+    /// After all faults are healed, all agents of a large cluster list the running ones, and handshakes become rare.
+    GossipSettles = "gossip-settles",
     /// A write of keys is applied at most once, and every attempt gets the first outcome.
     KeyOnce = "key-once",
     /// A write of keys that was refused, or reported as not applied, is never applied.

@@ -218,6 +218,7 @@ impl World {
         };
         self.machines[machine].admitted = true;
         self.machines[to].admitted = true;
+        self.counters.count("handshakes");
         let link = self.network.insert(mine, theirs);
         let wait = if older > 0 { PROBE_US } else { 0 };
         let handshake_result = self.at + wait + self.network.delay(&mut self.streams.network[to]);
@@ -536,6 +537,6 @@ impl World {
         }
         let machines = &self.machines;
         let alive = |e: &LinkEnd| machines[e.machine].process.as_ref().is_some_and(|p| p.run_id == e.run_id);
-        self.network.links.retain(|_, l| l.ends.iter().any(|e| e.up && alive(e)));
+        self.network.retain(|l| l.ends.iter().any(|e| e.up && alive(e)));
     }
 }

@@ -168,13 +168,13 @@ pub(super) struct PersistentPeer {
 
 /// Returns the machine's host name, which resolves to its current address.
 pub(super) fn host(machine: usize) -> String {
-    format!("{}.sim:7373", letter(machine))
+    if machine < 26 { format!("{}.sim:7373", letter(machine)) } else { format!("n{machine}.sim:7373") }
 }
 
 /// Returns the machine's address after `moves` address changes.
 pub(super) fn address(machine: usize, moves: u8) -> SocketAddr {
-    let last = u8::try_from(machine + 1).unwrap_or(u8::MAX);
-    SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, moves, last)), 7373)
+    let (block, last) = ((machine / 250) as u8, (machine % 250 + 1) as u8);
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, block, moves, last)), 7373)
 }
 
 impl Machine {

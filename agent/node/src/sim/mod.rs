@@ -95,11 +95,13 @@ mod fault_schedule;
 mod faults;
 mod folder;
 mod generate;
+mod gossip_progress;
 mod invariant;
 mod key_client;
 mod key_clients;
 #[cfg(test)]
 mod key_histories;
+mod large_plan;
 mod lifecycle;
 mod links;
 mod lock_client;

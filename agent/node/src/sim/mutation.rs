@@ -39,6 +39,8 @@ pub enum Harness {
     Beside(&'static str),
     /// Bounded exhaustive exploration of the bootstrap protocol's states.
     Explored,
+    /// Generated runs in which the agents behave like a large cluster.
+    Large,
 }
 
 /// Returns the harness that is expected to catch `mutant`.
@@ -221,6 +223,17 @@ pub fn harness(mutant: Mutant) -> Harness {
         Mutant::ElectionIgnoresSyncs | Mutant::NoElectionBackoff | Mutant::LeaderIgnoresRoundTrip => Harness::Slow,
         // This bug moves leadership only once, to a faster disk, unless the disks take turns at being the slowest.
         Mutant::SlowLeaderReplaced => Harness::Tales("slow_disks::leader_stays_if_the_other_disks_are_slow_too"),
+        Mutant::HoldersNotPinned => Harness::Large,
+        // The following bugs cost handshakes or time, or need a fault that generated runs heal too soon.
+        Mutant::GossipToRandomMembers | Mutant::LeaderHintIgnored => Harness::Tales("costs::costs_of_an_agent"),
+        Mutant::AllProbeTheSuspect => Harness::Tales("costs::suspicion_makes_only_a_few_agents_dial"),
+        Mutant::AcceptedConnectionClosed => Harness::Tales("costs::agent_keeps_an_idle_connection"),
+        Mutant::UnansweredDialIgnored => Harness::Tales("failures::members_without_a_live_neighbour"),
+        Mutant::NoIndirectProbes => Harness::Tales("failures::broken_path_between_neighbours"),
+        Mutant::RelayedFailureAcceptedAtOnce => Harness::Tales("failures::forged_report_fails_no_member"),
+        Mutant::ContradictedRestartForgotten => Harness::Tales("failures::all_learn_the_new_address"),
+        Mutant::ReplyDialledOnce => Harness::Tales("features::reply_is_retried"),
+        Mutant::RestartSeenOnlyByConnection => Harness::Tales("features::services_of_a_restarted_agent"),
         _ => Harness::Worlds,
     }
 }
@@ -253,6 +266,7 @@ pub fn run_mutant(mutant: Option<Mutant>, seed: u64) -> MutantOutcome {
         Some(Harness::Access) => Faults::Access,
         Some(Harness::Slow) => Faults::Slow,
         Some(Harness::Moves) => Faults::Moves,
+        Some(Harness::Large) => Faults::Large,
         _ => Faults::All,
     };
     let plan = Plan::draw_with(seed, faults);

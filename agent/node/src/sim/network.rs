@@ -49,6 +49,8 @@ pub(super) struct Link {
 /// All connections, and the faults on the paths between machines.
 pub(super) struct Network {
     pub(super) links: BTreeMap<u64, Link>,
+    /// The machine, the id of the peer and the connection id for each end of `links`.
+    index: BTreeSet<(usize, u64, u64)>,
     next: u64,
     /// The blocked directions, as (sender, receiver) pairs.
     pub(super) cut: BTreeSet<(usize, usize)>,
@@ -98,6 +100,7 @@ impl Network {
     pub(super) fn new(knobs: &Knobs) -> Self {
         Self {
             links: BTreeMap::new(),
+            index: BTreeSet::new(),
             next: 0,
             cut: BTreeSet::new(),
             not_reading: BTreeSet::new(),
@@ -124,10 +127,27 @@ impl Network {
 
     pub(super) fn insert(&mut self, dialler: LinkEnd, acceptor: LinkEnd) -> u64 {
         self.next += 1;
+        self.index.extend([(dialler.machine, acceptor.node, self.next), (acceptor.machine, dialler.node, self.next)]);
         let stalled = [VecDeque::new(), VecDeque::new()];
         let link = Link { ends: [dialler, acceptor], last: [[0; 2]; 2], stalled, bulk_epoch: 0 };
         self.links.insert(self.next, link);
         self.next
+    }
+
+    /// Forgets the connections that are not `is_used`.
+    pub(super) fn retain(&mut self, is_used: impl Fn(&Link) -> bool) {
+        self.links.retain(|id, link| {
+            for side in (0..2).filter(|_| !is_used(link)) {
+                self.index.remove(&(link.ends[side].machine, link.ends[1 - side].node, *id));
+            }
+            is_used(link)
+        });
+    }
+
+    /// Iterates over the connections of `machine` to the peers with ids from `first` to `last`.
+    fn between(&self, machine: usize, first: u64, last: u64) -> impl Iterator<Item = (&u64, &Link)> {
+        let ids = self.index.range((machine, first, 0)..=(machine, last, u64::MAX));
+        ids.filter_map(|(_, _, id)| self.links.get_key_value(id))
     }
 
     /// Records that a packet was sent to end `to`, which starts the sender's idle timeout.
@@ -189,7 +209,7 @@ impl Network {
     pub(super) fn route(&self, machine: usize, run_id: u64, node: u64) -> Option<(u64, usize)> {
         let mine = |end: &LinkEnd| end.machine == machine && end.run_id == run_id && end.up;
         let side = |side: usize| {
-            let found = self.links.iter().find(|(_, l)| mine(&l.ends[side]) && l.ends[1 - side].node == node);
+            let found = self.between(machine, node, node).find(|(_, l)| mine(&l.ends[side]));
             found.map(|(id, _)| (*id, 1 - side))
         };
         side(0).or_else(|| side(1))
@@ -198,13 +218,14 @@ impl Network {
     /// Returns the ID and local side of each open connection of a process.
     pub(super) fn links_of(&self, machine: usize, run_id: u64) -> Vec<(u64, usize)> {
         let mut all = Vec::new();
-        for (id, link) in &self.links {
+        for (id, link) in self.between(machine, 0, u64::MAX) {
             for (side, end) in link.ends.iter().enumerate() {
                 if end.machine == machine && end.run_id == run_id && end.up {
                     all.push((*id, side));
                 }
             }
         }
+        all.sort_unstable();
         all
     }
 }

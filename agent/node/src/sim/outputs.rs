@@ -48,6 +48,7 @@ impl World {
             Output::Exchange { node, bytes, .. } => {
                 let Some((link, to)) = self.network.route(machine, run_id, node) else { return };
                 self.network.mark_sent(link, to, at);
+                self.count_message(&bytes);
                 let delivery =
                     self.network.arrival(link, to, (Class::Peer, bytes.len()), at, &mut self.streams.network[machine]);
                 let end = self.network.links[&link].ends[to].clone();
@@ -67,6 +68,7 @@ impl World {
             }
             Output::Keep { node, addr } => self.add_persistent_peer(machine, node, addr),
             Output::Unkeep { node } => self.remove_persistent_peer(machine, node),
+            Output::StopRedialling { node } => drop(process.persistent_peers.remove(&node)),
             Output::Dial { node, addr } => self.dial(machine, run_id, Dial::Once(node), addr),
             Output::Release { node } => self.release(machine, run_id, node),
             Output::CutOff { node, offence } => {
@@ -132,6 +134,7 @@ impl World {
                 }
             }
             Output::Note { level, text, .. } => {
+                self.counters.add("suspicions", text.ends_with("is suspected").into());
                 // A warning that an agent lost acknowledged entries is correct if that agent's disk was deliberately
                 // corrupted or copied. Any other Raft alarm is a violation.
                 let about = |m: &Machine| m.was_corrupted && text.starts_with(&format!("agent {}: ", m.name));
@@ -166,6 +169,7 @@ impl World {
             return self.inbox.extend(refusal_of(message).map(|message| (machine, Input::Peer { node, message })));
         }
         let bytes = Bytes::from(encode_peer(message).concat());
+        self.count_message(&bytes);
         self.network.mark_sent(link, to, self.at);
         let delivery =
             self.network.arrival(link, to, (class, bytes.len()), self.at, &mut self.streams.network[machine]);
@@ -268,6 +272,7 @@ impl World {
     fn datagram(&mut self, machine: usize, run_id: u64, node: u64, bytes: Vec<u8>) {
         let Some((link, to)) = self.network.route(machine, run_id, node) else { return };
         self.network.mark_sent(link, to, self.at);
+        self.count_message(&bytes);
         let (end, from) = {
             let ends = &self.network.links[&link].ends;
             (ends[to].clone(), ends[1 - to].node)
@@ -292,6 +297,11 @@ impl World {
             let datagram = ProcessEvent::Datagram { link, from, bytes: bytes.clone() };
             self.push_to(arrives, end.machine, end.run_id, datagram);
         }
+    }
+
+    fn count_message(&mut self, bytes: &[u8]) {
+        self.counters.count("messages");
+        self.counters.add("message bytes", bytes.len() as u64);
     }
 
     fn is_gossip_lost(&self, machine: usize) -> bool {
@@ -324,6 +334,7 @@ impl World {
                 .checker
                 .report_violation(Invariant::OneAnswer, format!("{} answered an exchange twice", letter(machine)));
         };
+        self.count_message(&bytes);
         if self.network.is_open(machine, to) && !self.is_gossip_lost(machine) {
             let arrives = self.at + self.network.delay(&mut self.streams.network[machine]);
             let from = self.machines[machine].node.get();

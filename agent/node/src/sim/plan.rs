@@ -31,6 +31,8 @@ pub enum Faults {
     Access,
     /// Disks or links that are slow from start to end, with crashes, pauses and partitions.
     Slow,
+    /// Runs of the other kinds, with more agents than may form a mesh.
+    Large,
 }
 
 /// The description of one simulation run.
@@ -170,6 +172,9 @@ pub struct Knobs {
     /// The lifetime of the certificates that the own authority signs, in seconds.
     #[serde(default)]
     pub cert_ttl_secs: u64,
+    /// The maximum number of members in a full mesh. Above it, they use two rings. With 0, the real limits apply.
+    #[serde(default)]
+    pub mesh_max: usize,
 }
 
 fn replicas_max() -> usize {
@@ -224,6 +229,7 @@ impl Knobs {
             ends_once_settled: false,
             access_us: 0,
             cert_ttl_secs: 0,
+            mesh_max: 0,
         }
     }
 

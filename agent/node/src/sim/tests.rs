@@ -16,6 +16,8 @@ const MOVE_SEEDS: Range<u64> = 0..4;
 const ACCESS_SEEDS: Range<u64> = 0..2;
 /// The seeds of the runs whose disks or links stay slow.
 const SLOW_SEEDS: Range<u64> = 0..4;
+/// The seeds of the runs in which the agents behave like a large cluster: one for each kind of plan.
+const LARGE_SEEDS: Range<u64> = 0..4;
 /// The number of trace lines printed for a failed run.
 const TAIL_LINES: usize = 80;
 
@@ -138,6 +140,19 @@ fn simulations_with_slow_disks_or_links_violate_no_invariant() {
     println!("{}", totals.counters);
     assert_eq!(totals.failures, [], "run `simulate --faults slow --seed N`");
     for kind in ["slow topics", "slow failovers"] {
+        assert!(totals.counters.get(kind) > 0, "never happened: {kind}");
+    }
+}
+
+#[test]
+#[ignore = "`.ci/full-tests` runs it"]
+fn simulations_of_large_clusters_violate_no_invariant() {
+    let seeds = selected_seeds(LARGE_SEEDS);
+    let all = Campaign { seeds, faults: Faults::Large, jobs: 2, within: None, check_determinism_every: 0 };
+    let totals = campaign(&all, |seed, violation| println!("seed {seed}: {violation}"));
+    println!("{}", totals.counters);
+    assert_eq!(totals.failures, [], "run `simulate --faults large --seed N`");
+    for kind in ["suspicions", "events told", "shard appends acked", "agents joined"] {
         assert!(totals.counters.get(kind) > 0, "never happened: {kind}");
     }
 }

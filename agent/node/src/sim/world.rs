@@ -295,8 +295,10 @@ impl World {
             self.busy = (second, 0);
         }
         self.busy.1 += 1;
-        if self.busy.1 > EVENTS_PER_SECOND_MAX {
-            let what = format!("more than {EVENTS_PER_SECOND_MAX} events occurred in second {second}");
+        // The limit is for each hundred agents.
+        let limit = EVENTS_PER_SECOND_MAX * self.machines.len().div_ceil(100) as u64;
+        if self.busy.1 > limit {
+            let what = format!("more than {limit} events occurred in second {second}");
             self.checker.report_violation(Invariant::NoStorm, what);
         }
     }

@@ -421,6 +421,7 @@ impl EventLoop {
             }
             Output::Keep { node, addr } => self.endpoint.keep(node, addr),
             Output::Unkeep { node } => self.endpoint.unkeep(node),
+            Output::StopRedialling { node } => self.endpoint.stop_redialling(node),
             Output::Dial { node, addr } => {
                 tokio::spawn(network::dial(self.endpoint.clone(), node, addr, self.inputs.clone()));
             }
@@ -543,6 +544,7 @@ impl EventLoop {
         (replies, id, cost): (Replies, u64, usize),
     ) {
         self.fill_status(&mut overview.status, shard);
+        self.main.leader_status.set_large(self.node.is_in_large_cluster());
         self.fill_rtts(&mut overview.members);
         overview.certificate_ends = self.diagnostics.certificate_expiry();
         overview.is_renewal_overdue = self.diagnostics.is_renewal_overdue();
@@ -584,6 +586,7 @@ impl EventLoop {
     /// Responds to a status request. Adds the I/O layer's data and, on a follower, the leader's view of the Raft group.
     fn respond_status(&self, mut status: Box<Status>, shard: Option<u64>, (replies, id, cost): (Replies, u64, usize)) {
         self.fill_status(&mut status, shard);
+        self.main.leader_status.set_large(self.node.is_in_large_cluster());
         let is_follower = status.leader.as_ref().is_some_and(|leader| *leader != status.name);
         let replica = self.replica(shard).filter(|_| is_follower);
         // The leader is listed first among the replicas.

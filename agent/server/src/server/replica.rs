@@ -52,6 +52,7 @@ impl Replica {
             | Output::DialSeed { .. }
             | Output::Keep { .. }
             | Output::Unkeep { .. }
+            | Output::StopRedialling { .. }
             | Output::Dial { .. }
             | Output::Release { .. }
             | Output::CutOff { .. }

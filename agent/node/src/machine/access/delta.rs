@@ -73,6 +73,14 @@ impl Delta {
 }
 
 impl AccessTable {
+    /// Returns whether only the keys and join tokens of agents have changed since `old`, and none was removed. Agents
+    /// accept each other by their certificates, so they can learn of that late.
+    pub(crate) fn only_enrols_agents_since(&self, old: &Self) -> bool {
+        let Delta { head, removed, rows, .. } = Delta::between(old, self);
+        let is_of_agent = |row: &Row| matches!(row, Row::Credential(it) if it.owner.is_agent());
+        removed.is_empty() && rows.iter().all(is_of_agent) && Head { version: old.version(), ..head } == *old.head()
+    }
+
     /// Encodes the whole table as MessagePack with field names.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode_named(&Delta::between(&Self::default(), self))

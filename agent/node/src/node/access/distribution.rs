@@ -2,7 +2,7 @@
 //!
 //! The log cannot do this: most agents have none, and a member may be far behind. An agent gets the difference from the
 //! version that it reports, or the whole table if the leader no longer has that version. Large deltas are sent in
-//! chunks, one at a time.
+//! chunks, one at a time. In a large cluster, the changes that joining agents cause are sent in batches.
 
 use crate::machine::access::{AccessTable, Delta};
 use crate::node::access_io::AccessMessage;
@@ -26,11 +26,15 @@ const PEER_CHUNK_BYTES_MAX: usize = 8 << 10;
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 /// The longest wait for any response. It is long enough for a chunk on a slow link.
 const TIMEOUT_MAX: Duration = Duration::from_secs(2);
+/// The interval between batches. Each makes every agent rewrite its file.
+const BATCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What the leader knows about the copy of one agent.
 #[derive(Debug)]
 struct Recipient {
     phase: Phase,
+    /// The last table that the agent was sent or had. It may be older than the history.
+    base: Option<AccessTable>,
     /// The highest version that the agent has stored.
     saved: Option<u64>,
     /// When to send the next probe, unless the agent is up to date by then.
@@ -60,12 +64,16 @@ pub(super) struct Distribution {
     /// The encoded deltas to the current version, by the version that they apply to.
     deltas: BTreeMap<u64, Bytes>,
     recipients: BTreeMap<u64, Recipient>,
+    /// The version that all agents must have now, and when the later ones are due.
+    due: u64,
+    batch_at: Mono,
     /// Whether the log had the feature level of teams at the last tick.
     has_teams: bool,
 }
 
 impl Distribution {
-    pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Mono) {
+    /// `is_awaited` is whether a request may be waiting for confirmations.
+    pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Mono, is_awaited: bool) {
         if !cx.raft.is_leader() {
             *self = Self::default();
         }
@@ -78,10 +86,16 @@ impl Distribution {
             (self.has_teams, self.recipients) = (true, BTreeMap::new());
         }
         let current = cx.state.access.version();
+        let mut may_wait = host.members.is_sparse() && !is_awaited && now < self.batch_at;
         if self.history.back().is_none_or(|last| last.version() != current) {
+            may_wait =
+                may_wait && self.history.back().is_some_and(|last| cx.state.access.only_enrols_agents_since(last));
             self.history.push_back(cx.state.access.clone());
             self.history.drain(..self.history.len().saturating_sub(HISTORY_MAX));
             self.deltas.clear();
+        }
+        if self.due != current && !may_wait {
+            (self.due, self.batch_at) = (current, now.after(BATCH_INTERVAL));
         }
         for peer in host.peers.up().filter(|peer| peer.supports >= LEVEL_ACCESS) {
             if !cx.is_of_another_log(host, peer.node) {
@@ -93,12 +107,18 @@ impl Distribution {
     /// Sends `node` the changes that it lacks, or a probe if its response is overdue.
     fn advance(&mut self, cx: &mut Context, now: Mono, log_id: [u8; 16], node: u64) {
         let Some(table) = self.history.back() else { return };
-        let new = || Recipient { phase: Phase::Unknown, saved: None, probe_at: now, timeout: PROBE_TIMEOUT };
+        let new =
+            || Recipient { phase: Phase::Unknown, base: None, saved: None, probe_at: now, timeout: PROBE_TIMEOUT };
         let (recipient, current) = (self.recipients.entry(node).or_insert_with(new), table.version());
+        let due = if recipient.base.is_some() { self.due } else { current };
         match recipient.phase {
-            Phase::Has(Some(version)) if version >= current && (current == 0 || recipient.saved >= Some(current)) => {}
-            Phase::Has(version) if version < Some(current) && current > 0 => {
-                let base = self.history.iter().find(|old| Some(old.version()) == version).cloned().unwrap_or_default();
+            Phase::Has(Some(version)) if version >= due && (due == 0 || recipient.saved >= Some(due)) => {
+                recipient.base.get_or_insert_with(|| table.clone());
+            }
+            Phase::Has(version) if version < Some(due) && current > 0 => {
+                let last = recipient.base.replace(table.clone());
+                let base = self.history.iter().chain(&last).find(|old| Some(old.version()) == version);
+                let base = base.cloned().unwrap_or_default();
                 let encode = || codec::encode_named(&Delta::between(&base, table)).into();
                 let delta = self.deltas.entry(base.version()).or_insert_with(encode).clone();
                 recipient.phase = Phase::Receiving { version: current, delta, sent: 0 };

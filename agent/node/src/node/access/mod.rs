@@ -74,7 +74,9 @@ impl Access {
             }
             AccessMessage::Report { .. } => self.distribution.on_report(cx, now.mono, node, &message),
         }
-        self.wake_requests(cx, now);
+        if !self.requests.is_empty() {
+            cx.request_tick_for(host, now, node);
+        }
     }
 
     /// Records whether a quorum has confirmed this leader. If not, the next periodic tick tries again.
@@ -149,7 +151,7 @@ impl Access {
 
     pub(crate) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) {
         self.copy.tick(host, cx, now.mono);
-        self.distribution.tick(host, cx, now.mono);
+        self.distribution.tick(host, cx, now.mono, !self.requests.is_empty());
         if let Some(signing) = &mut self.signing {
             let table = self.copy.table_of_own_log(cx);
             signing.tick(host, cx, now, table);

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 /// The maximum number of pending requests. Revocations may exceed it by as many again, so that others cannot block them.
 const PENDING_MAX: usize = 1_024;
-/// How long the response to a change waits for confirmations.
+/// How long the response to a change waits for confirmations. A large cluster gets more time for each member.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the response to a revocation waits for the rotation that it causes.
 const ROTATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -88,7 +88,10 @@ impl Requests {
             Some(result?.map(|it| LeaderResponse::Machine(codec::encode_named(&it))))
         };
         self.queue.tick(cx, (now, Timer::Access), advance_if_due, |_, pending| timed_out(pending));
-        let waits = self.queue.iter().filter_map(|it| Some(it.request.applied?.1.after(CONFIRMATION_TIMEOUT)));
+        let waits = self
+            .queue
+            .iter()
+            .filter_map(|it| Some(it.request.applied?.1.after(CONFIRMATION_TIMEOUT + host.dial_spread())));
         cx.timers.rearm(Timer::Access, waits.filter(|at| *at > now.mono).min());
     }
 
@@ -151,10 +154,11 @@ fn confirmed(
     }
     let (version, since) = *request.applied.get_or_insert((group.state.access.version(), now));
     let has_time = |timeout: Duration| now.since(since) < timeout && now < *deadline;
-    let connected = host.peers.up().map(|peer| peer.node).chain([host.me.get()]);
-    let connected: BTreeSet<u64> =
-        connected.filter(|node| !registry.has_departed(*node) && !group.is_of_another_log(host, *node)).collect();
-    if version > 0 && has_time(CONFIRMATION_TIMEOUT) && !connected.iter().all(|node| has_confirmed(*node, version)) {
+    let connected = group.expected_agents();
+    if version > 0
+        && has_time(CONFIRMATION_TIMEOUT + host.dial_spread())
+        && !connected.iter().all(|node| has_confirmed(*node, version))
+    {
         return None;
     }
     if let AccessResponse::Revoked(revoked) = &mut response {

@@ -62,7 +62,7 @@ impl Observer {
 /// - The node is not connected.
 /// - If this agent is the leader, the node has not responded for an election timeout.
 fn is_gone(group: &Group<'_>, node: NodeId) -> bool {
-    let has_failed = group.host.members.member(node.get()).is_none_or(|m| m.state == State::Failed);
+    let has_failed = group.host.members.state_of(node.get()).is_none_or(|state| state == State::Failed);
     let answers = group.raft.is_leader() && group.is_healthy(node);
     has_failed && !group.host.peers.is_up(node.get()) && !answers
 }

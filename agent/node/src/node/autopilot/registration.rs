@@ -23,14 +23,15 @@ pub(super) fn registration(group: &Group<'_>) -> (Option<Step>, Rejections) {
         return (Some(step), refused);
     }
     for Peer { node, name, epoch, boot, log_id, .. } in group.host.peers.up() {
-        if !group.is_present(*node) || registry.has_departed(*node) {
+        let known = registry.node(*node).filter(|known| known.name == *name);
+        if known.is_some_and(|known| known.epoch >= *epoch) || !group.is_present(*node) || registry.has_departed(*node)
+        {
             continue;
         }
         let new = Registration { node: *node, name: name.clone(), epoch: *epoch, boot: *boot };
-        let why = match registry.node(*node) {
-            Some(known) if known.name == *name && known.epoch >= *epoch => continue,
-            Some(known) if known.name == *name => format!("{name} has started again (start number {epoch})"),
-            _ => match rejection_reason(group, &new, *log_id) {
+        let why = match known {
+            Some(_) => format!("{name} has started again (start number {epoch})"),
+            None => match rejection_reason(group, &new, *log_id) {
                 Some(why) => {
                     refused.insert(*node, (name.clone(), why));
                     continue;

@@ -1,7 +1,7 @@
 //! Delivers each event to every member exactly once.
 //!
 //! The agent at which an event originates sends it to every connected agent. If that does not reach all members,
-//! because the cluster is large or a link is down, each first-time receiver forwards it to a few peers.
+//! each first-time receiver forwards it to a few peers. In a large cluster, both send it to their gossip neighbours.
 //!
 //! Anti-entropy repairs losses: while recent events exist, each agent sends a summary of what it has received to one
 //! peer per second, and both send what the other lacks. An idle cluster sends nothing.
@@ -12,7 +12,7 @@ use super::seen::SeenSet;
 use crate::node::broadcast_message::{BroadcastItem, BroadcastKind, BroadcastMessage, Progress};
 use crate::node::context::Context;
 use crate::node::host::Host;
-use crate::node::io::Class;
+use crate::node::io::{Class, Peer};
 use crate::node::message::PeerMessage;
 use quorate_raft::{Mono, Now, mutant};
 use std::collections::BTreeMap;
@@ -40,8 +40,6 @@ const STARTUP_WAIT: Duration = Duration::from_secs(3);
 const FRAME_BYTES: usize = 64 << 10;
 /// Maximum size of the events resent in one comparison, in bytes.
 const REPAIR_BYTES: usize = 1 << 20;
-/// Frames larger than this are sent as bulk traffic, so that they cannot delay heartbeats.
-const SMALL_BYTES: usize = 16 << 10;
 
 /// Whether this agent knows which events were sent before it started. Those earlier events must not be delivered to
 /// this agent.
@@ -261,16 +259,16 @@ impl Disseminator {
 
     /// Returns up to `count` random connected peers that support broadcasts.
     pub(super) fn random_peers(&mut self, host: &Host, count: usize) -> Vec<u64> {
-        let peers: Vec<u64> = host.peers.up().filter(|peer| peer.hears_news).map(|peer| peer.node).collect();
-        self.choose(&peers, count)
+        self.choose(&partners(host), count)
     }
 
     /// Chooses the recipients of an update that came from the peer `from`, or from this agent if `from` is `None`. Also
     /// returns whether the recipients should forward the update.
     pub(super) fn recipients(&mut self, host: &Host, from: Option<u64>) -> (Vec<u64>, bool) {
-        let peers = host.peers.up().filter(|peer| peer.hears_news && Some(peer.node) != from).map(|peer| peer.node);
-        let peers: Vec<u64> = peers.collect();
-        let to = self.choose(&peers, if from.is_some() { FORWARD_MAX } else { DIRECT_MAX });
+        let mut peers = partners(host);
+        peers.retain(|peer| Some(*peer) != from);
+        let is_sample = from.is_some() && !host.members.is_sparse();
+        let to = self.choose(&peers, if is_sample { FORWARD_MAX } else { DIRECT_MAX });
         let is_partial = from.is_some() || to.len() < host.members.alive_count().saturating_sub(1);
         (to, is_partial)
     }
@@ -351,7 +349,8 @@ impl Disseminator {
             if is_me {
                 *boot == host.boot()
             } else {
-                peer.map_or(host.members.is_alive(*node), |peer| peer.boot == *boot)
+                let listed = || host.members.member(*node).filter(|it| it.state.is_present()).map(|it| it.boot);
+                peer.map(|peer| peer.boot).or_else(listed) == Some(*boot)
             }
         };
         let retained = &self.retained;
@@ -364,6 +363,14 @@ impl Disseminator {
         self.seen.retain(|origin, _| ended_runs.get(origin).is_none_or(|since| now.since(*since) < REMEMBER_FOR));
         self.reorder.retain(|origin| self.seen.contains_key(origin));
     }
+}
+
+/// Returns the connected neighbours that support broadcasts. If there are none, as in a mesh, returns all such peers.
+fn partners(host: &Host) -> Vec<u64> {
+    let capable = |peer: &Peer| peer.hears_news.then_some(peer.node);
+    let neighbours = host.members.neighbours().iter().filter_map(|node| capable(host.peers.get(*node)?));
+    let neighbours: Vec<u64> = neighbours.collect();
+    if neighbours.is_empty() { host.peers.up().filter_map(capable).collect() } else { neighbours }
 }
 
 /// Returns `now` minus the duration `by`, saturating at zero.
@@ -385,7 +392,7 @@ fn send_all(cx: &mut Context, to: &[u64], items: Vec<BroadcastItem>, pass_on: bo
         }
     }
     for (bytes, items) in frames {
-        let class = if bytes <= SMALL_BYTES { Class::Peer } else { Class::Bulk };
+        let class = Class::for_size(bytes);
         for node in to {
             let message = BroadcastMessage::Carry { items: items.clone(), pass_on };
             cx.send(*node, class, PeerMessage::News(Box::new(message)));

@@ -155,10 +155,10 @@ impl FactSync {
     }
 
     /// Starts comparing the key-value facts with those of a newly connected peer.
-    pub(super) fn peer_up(&mut self, cx: &mut Context, node: u64) {
+    pub(super) fn peer_up(&mut self, cx: &mut Context, node: u64, is_on_demand: bool) {
         // If both agents dialed each other, the other connection may replace this one. The hash sent below may then be
         // lost, so schedule another comparison soon.
-        self.is_changed = true;
+        self.is_changed |= !is_on_demand;
         let hash = self.hash();
         send_message(cx, node, BroadcastMessage::FactsHash { hash });
     }
@@ -168,7 +168,7 @@ impl FactSync {
     pub(super) fn on_hash(&mut self, cx: &mut Context, node: u64, hash: u64) {
         if self.hash() != hash && !mutant!(FactsStayApart) {
             let keys = self.facts.all().map(|(key, fact)| (key.clone(), hash_of(fact))).collect();
-            send_bulk(cx, node, BroadcastMessage::FactsHeld { keys });
+            send_sized(cx, node, BroadcastMessage::FactsHeld { keys });
         }
     }
 
@@ -180,7 +180,7 @@ impl FactSync {
         let want: Vec<String> = keys.iter().filter(lacks).map(|(key, _)| key.clone()).collect();
         self.send_facts(cx, &[node], to_send, true);
         if !want.is_empty() {
-            send_bulk(cx, node, BroadcastMessage::FactsWanted { keys: want });
+            send_sized(cx, node, BroadcastMessage::FactsWanted { keys: want });
         }
     }
 
@@ -192,7 +192,7 @@ impl FactSync {
         let mut flush = |facts: &mut Vec<(String, Fact)>| {
             let facts = std::mem::take(facts);
             for node in to.iter().filter(|_| !facts.is_empty()) {
-                send_bulk(cx, *node, BroadcastMessage::Facts { facts: facts.clone(), pass_on });
+                send_sized(cx, *node, BroadcastMessage::Facts { facts: facts.clone(), pass_on });
             }
         };
         for (fact, key) in facts {
@@ -281,9 +281,9 @@ impl FactSync {
     }
 }
 
-/// Sends a message as bulk traffic, because key-value facts may be large and are not urgent.
-fn send_bulk(cx: &mut Context, node: u64, message: BroadcastMessage) {
-    cx.send(node, Class::Bulk, PeerMessage::News(Box::new(message)));
+/// Sends a message that may be large.
+fn send_sized(cx: &mut Context, node: u64, message: BroadcastMessage) {
+    cx.send(node, Class::for_size(encode(&message).len()), PeerMessage::News(Box::new(message)));
 }
 
 fn hash_of(what: &impl serde::Serialize) -> u64 {

@@ -6,9 +6,8 @@ use quorate_protocol::events::Event;
 use quorate_raft::{Mono, Now};
 use std::time::Duration;
 
-/// An agent outside the Raft group considers its leader gone after this long without a `View`, the leader's report on
-/// the group.
-const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an agent may take to reach a leader that a peer has named, once it is its turn to dial.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Watches the current leader, and emits leader and quorum events.
 #[derive(Debug, Default)]
@@ -23,11 +22,11 @@ pub(super) struct LeaderWatch {
 impl LeaderWatch {
     /// Runs one tick, emitting an event if the leader or the quorum state has changed.
     pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) {
-        let is_view_stale = !cx.in_raft(host) && now.mono.since(cx.view_received_at) >= VIEW_TIMEOUT;
-        let Some(leader) = cx.leader(host).filter(|_| !is_view_stale) else {
+        let Some(leader) = cx.recent_leader(host, now.mono) else {
             let since = *self.leaderless_since.get_or_insert(now.mono);
             // Wait long enough that a successful election is not reported as a lost quorum.
-            let grace_period = host.options.raft.election_timeout_max * 3;
+            let to_connect = if cx.has_leader_hint { host.dial_spread() + DIAL_TIMEOUT } else { Duration::ZERO };
+            let grace_period = host.options.raft.election_timeout_max * 3 + to_connect;
             if !self.is_lost && self.leader.is_some() && now.mono.since(since) >= grace_period {
                 self.is_lost = true;
                 cx.emit_event(Event::QuorumLost);

@@ -8,6 +8,7 @@ mod leader_events;
 mod queries;
 mod reorder;
 mod replay_buffer;
+mod replies;
 mod seen;
 mod service_list;
 mod service_map;
@@ -16,11 +17,9 @@ mod services;
 pub(crate) use queries::{ClientQuery, Response};
 
 use super::broadcast_message::{BroadcastItem, BroadcastKind, BroadcastMessage};
-use super::context::{Context, Signal};
+use super::context::Context;
 use super::failures::not_applied;
 use super::io::{Output, QueryId, Reply};
-use super::level::LEVEL_PARTIAL_REPLIES;
-use super::message::PeerMessage;
 use crate::node::host::Host;
 use disseminator::Disseminator;
 use fact_sync::FactSync;
@@ -33,9 +32,11 @@ use quorate_protocol::fields;
 use quorate_protocol::services::{Offer, Service};
 use quorate_protocol::shared_facts::Facts;
 use quorate_raft::{Mono, Now};
+use replies::Replies;
 use services::ServiceSync;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::time::Duration;
 
 /// The node's broadcast component. It sends and receives events, queries, key-value facts and services, and reports
 /// membership changes to local listeners.
@@ -43,6 +44,7 @@ use std::net::SocketAddr;
 pub(crate) struct Broadcaster {
     disseminator: Disseminator,
     queries: Queries,
+    replies: Replies,
     fact_sync: FactSync,
     services: ServiceSync,
     group: LeaderWatch,
@@ -61,6 +63,7 @@ impl Broadcaster {
         Self {
             disseminator: Disseminator::new(seed, now),
             queries: Queries::default(),
+            replies: Replies::default(),
             fact_sync: FactSync::new(facts),
             services: ServiceSync::default(),
             group: LeaderWatch::default(),
@@ -80,8 +83,10 @@ impl Broadcaster {
     pub(crate) fn peer_up(&mut self, host: &Host, cx: &mut Context, node: u64) {
         if host.peers.get(node).is_some_and(|peer| peer.hears_news) {
             self.disseminator.peer_up(cx, node);
-            self.fact_sync.peer_up(cx, node);
-            self.services.peer_up(cx, node);
+            // Connections on demand are frequent in a large cluster, and no sign that this agent has missed anything.
+            let is_on_demand = host.members.is_sparse() && !host.members.neighbours().contains(&node);
+            self.fact_sync.peer_up(cx, node, is_on_demand);
+            self.services.peer_up(cx, node, is_on_demand);
         }
     }
 
@@ -143,7 +148,7 @@ impl Broadcaster {
         match message {
             BroadcastMessage::Carry { items, pass_on } => {
                 for item in self.disseminator.on_events(host, now, from, items, pass_on) {
-                    deliver_locally(host, cx, item);
+                    deliver_locally(host, cx, &mut self.replies, now, item);
                 }
             }
             BroadcastMessage::Compare(progress) => self.disseminator.on_progress(host, cx, now, from, &progress),
@@ -177,7 +182,7 @@ impl Broadcaster {
         }
         let item = self.disseminator.send(host, now, name, payload, BroadcastKind::Event { coalesce });
         let notification = Notification::Sent { ltime: item.ltime };
-        deliver_locally(host, cx, item);
+        deliver_locally(host, cx, &mut self.replies, now, item);
         cx.emit(Output::Answer { request, result: Ok(Reply::Told(notification)) });
     }
 
@@ -194,7 +199,7 @@ impl Broadcaster {
             return cx.answer(requester.0, Err(not_applied(Code::Invalid, format!("the query {why}"), "")));
         }
         if let Some(item) = self.queries.start(host, cx, &mut self.disseminator, now, requester, query) {
-            deliver_locally(host, cx, item);
+            deliver_locally(host, cx, &mut self.replies, now, item);
         }
     }
 
@@ -245,14 +250,7 @@ impl Broadcaster {
         if id.node == host.me.get() {
             return self.queries.on_response(host, cx, id.node, id.seq, response);
         }
-        let takes_partial = host.peers.get(id.node).is_some_and(|peer| peer.supports >= LEVEL_PARTIAL_REPLIES);
-        let message = match response {
-            Response::Partial { output, error, is_truncated } if takes_partial => {
-                BroadcastMessage::PartialReply { boot: id.boot, seq: id.seq, output, error, is_truncated }
-            }
-            response => BroadcastMessage::Reply { boot: id.boot, seq: id.seq, answer: response.into_answer() },
-        };
-        cx.signal(Signal::SendToMember { node: id.node, message: PeerMessage::News(Box::new(message)) });
+        self.replies.respond(host, cx, id, response);
     }
 
     /// Runs one tick of every broadcast component.
@@ -260,11 +258,12 @@ impl Broadcaster {
         self.report_self(host, cx);
         self.group.tick(host, cx, now);
         for item in self.disseminator.tick(host, cx, now) {
-            deliver_locally(host, cx, item);
+            deliver_locally(host, cx, &mut self.replies, now, item);
         }
         self.fact_sync.tick(host, cx, &mut self.disseminator, now);
         self.services.tick(host, cx, &mut self.disseminator, now);
         self.queries.tick(host, cx, now);
+        self.replies.tick(host, cx, now.mono);
     }
 
     /// Reports this agent's own join, and each later change of its address.
@@ -295,7 +294,7 @@ impl Broadcaster {
 }
 
 /// Delivers an event or query to this agent's local listeners.
-fn deliver_locally(host: &Host, cx: &mut Context, item: BroadcastItem) {
+fn deliver_locally(host: &Host, cx: &mut Context, replies: &mut Replies, now: Now, item: BroadcastItem) {
     let BroadcastItem { node, boot, seq, ltime, name, payload, kind, .. } = item;
     let from = cx.name_of(host, node);
     match kind {
@@ -307,7 +306,9 @@ fn deliver_locally(host: &Host, cx: &mut Context, item: BroadcastItem) {
         BroadcastKind::Query { timeout_ms, only } => {
             if timeout_ms > 0 && (only.is_empty() || only.contains(&host.me.get())) {
                 let query = fields::QueryEvent { name, payload, ltime, from, timeout_ms }.build();
-                cx.emit(Output::Asked { id: QueryId { node, boot, seq }, query });
+                let id = QueryId { node, boot, seq };
+                replies.on_query(host, now.mono, id, Duration::from_millis(timeout_ms.into()), only.is_empty());
+                cx.emit(Output::Asked { id, query });
             }
         }
     }

@@ -51,6 +51,7 @@ impl ServiceList {
     pub(super) fn update(&mut self, host: &Host, cx: &mut Context, maps: &BTreeMap<u64, ServiceMap>) -> bool {
         let (mut current, mut at_loopback, mut stopped) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
         let has_remote_peer = host.peers.up().any(|peer| !peer.addr.ip().to_canonical().is_loopback());
+        let names = names_in_use(host);
         for (node, map) in maps {
             let Some(member) = host.members.member(*node).filter(|member| member.state != State::Left) else {
                 continue;
@@ -59,7 +60,7 @@ impl ServiceList {
             // Skip the services of an agent process that has since restarted. Also skip those of a node (data
             // directory) that another node has replaced. Waiting for gossip would take too long. Gossip cannot probe a
             // node whose address the successor has taken, and is slow to declare that node failed.
-            if has_restarted_since(host, cx, *node, map.run) || is_superseded(host, cx, *node, &agent) {
+            if has_restarted_since(host, cx, *node, map.run) || is_superseded(host, cx, &names, *node, &agent) {
                 continue;
             }
             let has_remote_readers = !ip.is_loopback() || (*node == host.me.get() && has_remote_peer);
@@ -193,10 +194,19 @@ fn removal_reason(
     }
 }
 
+/// Returns the name and id of each running agent: the connected ones in a mesh, and otherwise those that gossip lists.
+fn names_in_use(host: &Host) -> BTreeSet<(String, u64)> {
+    if !host.members.is_sparse() {
+        return host.peers.up().map(|peer| (peer.name.clone(), peer.node)).collect();
+    }
+    host.members.members().filter(|it| it.state == State::Alive).map(|it| (it.name.into(), it.node)).collect()
+}
+
 /// Returns whether another node (data directory) has taken over the member name of `node`. An agent outside the Raft
-/// group has no member registry, so it checks the names of its connected peers instead.
-fn is_superseded(host: &Host, cx: &Context, node: u64, name: &str) -> bool {
-    let is_name_taken = || !host.peers.is_up(node) && host.peers.up().any(|peer| peer.name == name);
+/// group has no member registry, so it checks the `names` in use instead.
+fn is_superseded(host: &Host, cx: &Context, names: &BTreeSet<(String, u64)>, node: u64, name: &str) -> bool {
+    let users = || names.range((name.to_owned(), 0)..=(name.to_owned(), u64::MAX));
+    let is_name_taken = || users().all(|(_, user)| *user != node) && users().next().is_some();
     match cx.state.registry.holder(name) {
         _ if name == host.options.name && node != host.me.get() => true,
         Some(holder) => holder.node != node,
@@ -209,6 +219,8 @@ fn is_superseded(host: &Host, cx: &Context, node: u64, name: &str) -> bool {
 pub(super) fn has_restarted_since(host: &Host, cx: &Context, node: u64, run: ProcessRun) -> bool {
     // Exclude this agent itself. Any entry for this agent in `cx.boots` describes an earlier start, not the running
     // process.
-    node != host.me.get()
-        && cx.boots.of(node).is_some_and(|known| run.0 < known.0 || (run.0 == known.0 && run != known))
+    let by_connection = cx.boots.of(node).is_some_and(|known| run.0 < known.0 || (run.0 == known.0 && run != known));
+    // Most members of a large cluster never connect to this agent.
+    let by_gossip = host.members.is_sparse() && host.members.member(node).is_some_and(|it| run.0 < it.epoch);
+    node != host.me.get() && (by_connection || by_gossip && !quorate_raft::mutant!(RestartSeenOnlyByConnection))
 }

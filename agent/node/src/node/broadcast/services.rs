@@ -22,15 +22,16 @@ use std::time::Duration;
 /// no services.
 const COMPARE_SOON: Duration = Duration::from_secs(1);
 const COMPARE_IDLE: Duration = Duration::from_secs(30);
-/// `FRAME_BYTES` is the approximate maximum frame size. A frame larger than `SMALL_BYTES` is sent as low-priority bulk
-/// traffic, so that it cannot delay heartbeats.
+/// The approximate maximum frame size.
 const FRAME_BYTES: usize = 64 << 10;
-const SMALL_BYTES: usize = 16 << 10;
+/// In a large cluster, the shortest interval between rebuilds of the list, for each agent with services. It keeps their
+/// share of the time constant.
+const LIST_INTERVAL_PER_AGENT: Duration = Duration::from_millis(1);
 /// Maximum time for which this agent delays its first service list after startup, while waiting for services that peers
 /// have announced but not yet sent.
 const FIRST_LIST_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum number of agents whose services are stored. This is many times the largest cluster size.
-const SERVICE_MAPS_MAX: usize = 4096;
+/// Maximum number of agents whose services are stored. It equals the default limit on the members of gossip.
+const SERVICE_MAPS_MAX: usize = 10_000;
 
 /// This agent's replica of all agents' services, and the state of its synchronization with peers.
 #[derive(Debug, Default)]
@@ -52,6 +53,9 @@ pub(super) struct ServiceSync {
     has_new_peer: bool,
     changed_at: Mono,
     compare_at: Mono,
+    list_at: Mono,
+    /// The version of gossip at the last tick.
+    members_version: u64,
 }
 
 /// The data that this agent still awaits from peers before it publishes its first service list after startup. An
@@ -130,11 +134,13 @@ impl ServiceSync {
     }
 
     /// Starts comparing service versions with a newly connected peer.
-    pub(super) fn peer_up(&mut self, cx: &mut Context, node: u64) {
-        self.members_changed();
+    pub(super) fn peer_up(&mut self, cx: &mut Context, node: u64, is_on_demand: bool) {
+        if !is_on_demand {
+            self.members_changed();
+        }
         // If both agents dialed each other, the other connection may replace this one. The hash sent below may then be
         // lost, so schedule another comparison soon.
-        self.has_new_peer = true;
+        self.has_new_peer |= !is_on_demand;
         self.first_list.uncompared.extend(self.list.services().is_none().then_some(node));
         let hash = self.hash();
         send_message(cx, node, BroadcastMessage::ServicesHash { hash });
@@ -251,15 +257,20 @@ impl ServiceSync {
 
     /// Runs one tick: refreshes the service list if necessary, and periodically compares with a random peer.
     pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, disseminator: &mut Disseminator, now: Now) {
-        self.is_changed |= self.maps.iter().any(|(node, map)| host.members.is_alive(*node) != map.was_alive);
+        if std::mem::replace(&mut self.members_version, host.members.version()) != host.members.version() {
+            self.is_changed |= self.maps.iter().any(|(node, map)| host.members.is_alive(*node) != map.was_alive);
+        }
         if self.maps.contains_key(&host.me.get()) {
             self.is_changed |= self.list.update_own_address(host, cx);
         }
         let must_list = std::mem::take(&mut self.is_changed) || self.list.services().is_none();
         let mut compares_soon = std::mem::take(&mut self.has_new_peer);
-        if !self.may_list(host, cx, disseminator, now.mono) {
+        if now.mono < self.list_at || !self.may_list(host, cx, disseminator, now.mono) {
             self.is_changed = must_list;
         } else if must_list {
+            if host.members.is_sparse() {
+                self.list_at = now.mono.after(LIST_INTERVAL_PER_AGENT * self.maps.len() as u32);
+            }
             self.maps.iter_mut().for_each(|(node, map)| map.was_alive = host.members.is_alive(*node));
             compares_soon |= self.list.update(host, cx, &self.maps);
         }
@@ -315,7 +326,7 @@ fn send_changes(cx: &mut Context, to: &[u64], node: u64, map: &ServiceMap, mut a
         }
         let is_last = changed.peek().is_none();
         let version = if is_last { map.version } else { offers.last().map_or(after, |(at, _)| *at) };
-        let class = if bytes <= SMALL_BYTES { Class::Peer } else { Class::Bulk };
+        let class = Class::for_size(bytes);
         let changes = Changes { node, life: map.run, after, version, offers };
         for to in to {
             let message = BroadcastMessage::Services { changes: changes.clone(), pass_on };

@@ -2,7 +2,7 @@
 
 use crate::bootstrap::Proposal;
 use crate::node::io::Output;
-use crate::node::message::{LeaderRequest, LeaderResponse, PeerMessage};
+use crate::node::message::{LeaderRequest, LeaderResponse};
 use quorate_protocol::api::Failure;
 use quorate_raft::{LogIndex, Mono, NodeId, Outcome};
 use std::collections::{BTreeSet, VecDeque};
@@ -90,8 +90,8 @@ pub(crate) enum Signal {
     Transfer(Transfer),
     /// Transfer leadership to one of the given voters.
     TransferToOneOf(BTreeSet<NodeId>, Transfer),
-    /// Send a message to a member, whether or not it is currently connected.
-    SendToMember { node: u64, message: PeerMessage },
+    /// Dial a member, or keep its connection from being closed as idle.
+    Connect { node: u64 },
     /// Gossip has reported a membership event.
     Member(Box<quorate_membership::Event>),
     /// Gossip sees no other member, so retry the join addresses.

@@ -6,8 +6,13 @@ use crate::node::failures::not_applied;
 use crate::node::host::Host;
 use crate::node::message::View;
 use quorate_protocol::api::{Code, Failure};
-use quorate_raft::{Configuration, LogIndex, NodeId, Role};
+use quorate_raft::{Configuration, LogIndex, Mono, NodeId, Role};
 use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// An agent outside the Raft group considers its leader gone after this long without a `View`. Two views have been missed
+/// by then.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn ids(nodes: &BTreeSet<NodeId>) -> BTreeSet<u64> {
     nodes.iter().map(|node| node.get()).collect()
@@ -51,6 +56,11 @@ impl Context {
             return self.raft.leader().map(NodeId::get);
         }
         self.view.as_ref().map(|v| v.leader)
+    }
+
+    /// Returns the current leader, unless this agent is outside the Raft group and has not heard from it for too long.
+    pub(crate) fn recent_leader(&self, host: &Host, now: Mono) -> Option<u64> {
+        self.leader(host).filter(|_| self.in_raft(host) || now.since(self.view_received_at) < VIEW_TIMEOUT)
     }
 
     /// Returns the leader, if it is another agent and is connected.

@@ -75,6 +75,8 @@ pub(crate) struct Context {
     /// which it arrived. Written by `links`.
     pub(crate) view: Option<View>,
     pub(crate) view_received_at: Mono,
+    /// Whether a peer has named a leader that this agent has yet to reach. Written by `links`.
+    pub(crate) has_leader_hint: bool,
     pub(crate) boots: Boots,
     pub(crate) clocks: Clocks,
     /// Written by `log`.
@@ -312,6 +314,14 @@ impl Context {
         if let Some(bytes) = record_bytes_max {
             self.record_bytes_max = bytes as usize;
         }
+    }
+
+    /// Schedules a tick for a change of the member `node`. In a large cluster, many changes share one tick.
+    pub(crate) fn request_tick_for(&mut self, host: &Host, now: Now, node: u64) {
+        if host.members.is_sparse() && !self.is_in_configuration(node) {
+            return self.timers.wake_soon(now.mono);
+        }
+        self.request_tick(now);
     }
 
     /// Schedules an immediate tick, because state that the components act on has changed.

@@ -104,9 +104,15 @@ impl Context {
 
     /// Logs a message about a member that is known only from gossip. These are rate-limited, so that a thousand fake
     /// members produce only a few lines.
-    pub(crate) fn note_unverified(&mut self, now: Now, level: Level, text: String) {
+    pub(crate) fn note_unverified(&mut self, host: &Host, now: Now, level: Level, text: String) {
         match self.notes.count_unverified(now.mono) {
             Ordering::Less => self.note(level, text),
+            Ordering::Equal if host.paces_dials() => {
+                self.note(
+                    Level::Info,
+                    "gossip names more agents that did not prove their identity here; the leader logs those that did",
+                );
+            }
             Ordering::Equal => {
                 let text = "gossip names more agents that did not prove their identity; they are not logged";
                 self.note(Level::Warn, text);

@@ -8,6 +8,11 @@ use std::time::Duration;
 /// The interval between ticks when the node is idle. It is slightly longer than the idle heartbeat interval, so that
 /// the wakeup for a heartbeat can also run the tick.
 const TICK_INTERVAL: Duration = Duration::from_millis(125);
+/// The longest interval between the ticks of an agent that is at rest. It is slightly longer than the interval of gossip
+/// probes, so that their wakeup can also run the tick.
+const REST_INTERVAL: Duration = Duration::from_millis(1100);
+/// The shortest interval between ticks for changes that can be batched.
+const BATCH_INTERVAL: Duration = Duration::from_millis(50);
 /// The timer granularity. It prevents a busy loop on a deadline that has passed but is not handled yet.
 const GRANULARITY: Duration = Duration::from_millis(1);
 
@@ -60,6 +65,19 @@ impl Timers {
         *due = Some(due.map_or(at, |due| due.min(at)));
     }
 
+    /// Schedules a tick as soon as the last one is `BATCH_INTERVAL` ago.
+    pub(crate) fn wake_soon(&mut self, now: Mono) {
+        self.wake(Timer::Tick, self.last_tick.after(BATCH_INTERVAL).max(now));
+    }
+
+    /// Postpones the next periodic tick, unless a component has requested an earlier one.
+    pub(crate) fn rest(&mut self) {
+        let due = &mut self.due[Timer::Tick as usize];
+        if *due == Some(self.last_tick.after(TICK_INTERVAL)) {
+            *due = Some(self.last_tick.after(REST_INTERVAL));
+        }
+    }
+
     /// Re-arms a timer during a tick. The deadline is moved to at least one millisecond after that tick.
     pub(crate) fn rearm(&mut self, timer: Timer, deadline: Option<Mono>) {
         if let Some(deadline) = deadline {
@@ -80,8 +98,8 @@ impl Timers {
     /// Returns whether a tick is due. A tick that is due soon runs early if the agent is awake anyway, so that only
     /// heartbeats wake an idle agent.
     pub(crate) fn is_due(&self, now: Mono) -> bool {
-        let half = TICK_INTERVAL / 2;
         let Some(next) = self.next() else { return false };
+        let half = TICK_INTERVAL.max(next.since(self.last_tick)) / 2;
         now >= next || now.since(self.last_tick) >= half && now.after(half) >= next
     }
 

@@ -116,7 +116,9 @@ fn observe_peers(host: &Host, cx: &Context, seeds: &Seeds) -> PeerView {
     // member of that log is connected now.
     let has_seen_raft = cx.view.is_some() || (cx.log_id.is_none() && cx.raft.term() != Term::ZERO);
     let sees_log = has_seen_raft || host.shards.was_on_disk || host.peers.up().any(|p| p.log_id.is_some());
-    PeerView { peers, silent: silent(host, cx, seeds), sees_log, founder: solo_bootstrapper }
+    // Silent agents matter only until a log exists, and finding them scans all members.
+    let silent = if sees_log && host.members.is_sparse() { Vec::new() } else { silent(host, cx, seeds) };
+    PeerView { peers, silent, sees_log, founder: solo_bootstrapper }
 }
 
 /// Returns one description for each join address or known member that does not respond. A member gets a new node id
@@ -126,11 +128,7 @@ fn silent(host: &Host, cx: &Context, seeds: &Seeds) -> Vec<String> {
     let here: BTreeSet<SocketAddr> = host.peers.up().map(|p| p.addr).chain([host.options.advertise]).collect();
     let names: BTreeSet<&str> = host.peers.up().map(|p| &*p.name).chain([&*host.options.name]).collect();
     let is_missing = |m: &quorate_membership::Member| {
-        // In a large cluster, agents connect only to some members, so a member that is alive in gossip counts as
-        // present. This exception does not apply to join addresses, which must still respond.
-        let is_alive_unconnected = host.peers.is_sparse() && m.state == State::Alive;
-        let is_present =
-            m.node == host.me.get() || host.peers.is_up(m.node) || here.contains(&m.addr) || is_alive_unconnected;
+        let is_present = m.node == host.me.get() || host.peers.is_up(m.node) || here.contains(&m.addr);
         m.state != State::Left && !is_present && !names.contains(&*m.name)
     };
     let text = |m: &quorate_membership::Member| {

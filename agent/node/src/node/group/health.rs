@@ -16,12 +16,22 @@ const UNRESPONSIVE_MIN: Duration = Duration::from_secs(5);
 
 impl Group<'_> {
     pub(crate) fn is_alive(&self, node: u64) -> bool {
-        node == self.host.me.get() || self.host.members.member(node).is_some_and(|m| m.state == State::Alive)
+        node == self.host.me.get() || self.host.members.state_of(node) == Some(State::Alive)
     }
 
     /// Returns whether `node` is alive in gossip and connected.
     pub(crate) fn is_present(&self, node: u64) -> bool {
         node == self.host.me.get() || (self.is_alive(node) && self.host.peers.is_up(node))
+    }
+
+    /// Returns the agents whose responses this leader waits for: itself, the connected ones, and in a large cluster the
+    /// registered ones that are alive, because they take a moment to connect after a failover.
+    pub(crate) fn expected_agents(&self) -> BTreeSet<u64> {
+        let registered = self.host.members.is_sparse().then(|| self.state.registry.nodes()).into_iter().flatten();
+        let alive = registered.map(|it| it.node).filter(|node| self.is_alive(*node));
+        let all = self.host.peers.up().map(|peer| peer.node).chain(alive).chain([self.host.me.get()]);
+        all.filter(|node| !self.state.registry.has_departed(*node) && !self.is_of_another_log(self.host, *node))
+            .collect()
     }
 
     /// Returns why `node` is not both alive and connected. The reason is worded to follow "it", as in "is unknown to

@@ -29,10 +29,6 @@ struct Observations {
     flaps: VecDeque<Duration>,
     /// The last time at which the local agent, as leader, found the observed agent unresponsive.
     unresponsive_at: Option<Duration>,
-    /// The time since which the member has been down: failed in gossip, not connected, and silent in Raft.
-    down_since: Option<Duration>,
-    /// The other members that report the observed agent as down, with the time of each report.
-    reported_down_by: BTreeMap<u64, Duration>,
 }
 
 /// This agent's observations of the liveness of all members.
@@ -41,6 +37,10 @@ pub(crate) struct LivenessTracker {
     clock: Duration,
     last_tick: Option<Mono>,
     seen: BTreeMap<u64, Observations>,
+    /// The time since which each member has been down: failed in gossip, not connected, and silent in Raft.
+    down_since: BTreeMap<u64, Duration>,
+    /// The time of each report that an agent is down, by that agent and the reporting member.
+    down_reports: BTreeMap<(u64, u64), Duration>,
     /// The number of times that this agent had to rejoin gossip after it was declared failed. `own_flaps` records when
     /// each rejoin happened.
     renewals: u64,
@@ -54,9 +54,7 @@ impl LivenessTracker {
         self.last_tick = Some(now);
         self.clock += elapsed.min(TICK_ELAPSED_MAX);
         let clock = self.clock;
-        for seen in self.seen.values_mut().filter(|seen| !seen.reported_down_by.is_empty()) {
-            seen.reported_down_by.retain(|_, at| clock - *at <= DOWN_REPORT_TTL);
-        }
+        self.down_reports.retain(|_, at| clock - *at <= DOWN_REPORT_TTL);
     }
 
     /// Records a gossip membership event.
@@ -89,6 +87,8 @@ impl LivenessTracker {
     /// Discards the observations of a node that has left permanently.
     pub(crate) fn forget(&mut self, node: u64) {
         self.seen.remove(&node);
+        self.down_since.remove(&node);
+        self.down_reports.retain(|(about, _), _| *about != node);
     }
 
     /// Updates the number of times that this process was declared failed and had to rejoin gossip.
@@ -110,22 +110,14 @@ impl LivenessTracker {
 
     /// Replaces the set of members that are currently down. Every node not in `down` is either up or not a member.
     pub(crate) fn down(&mut self, down: &BTreeSet<NodeId>) {
-        let clock = self.clock;
-        for (node, seen) in &mut self.seen {
-            if !NodeId::new(*node).is_some_and(|node| down.contains(&node)) {
-                seen.down_since = None;
-            }
-        }
-        for node in down {
-            self.seen.entry(node.get()).or_default().down_since.get_or_insert(clock);
-        }
+        let since = |node: &NodeId| (node.get(), self.down_since.get(&node.get()).copied().unwrap_or(self.clock));
+        self.down_since = down.iter().map(since).collect();
     }
 
     /// Records that member `by` reports `node` as down.
     pub(crate) fn record_down_report(&mut self, node: u64, by: u64) {
-        let clock = self.clock;
-        if let Some(seen) = self.seen.get_mut(&node) {
-            seen.reported_down_by.insert(by, clock);
+        if self.seen.contains_key(&node) || self.down_since.contains_key(&node) {
+            self.down_reports.insert((node, by), self.clock);
         }
     }
 
@@ -151,13 +143,12 @@ impl LivenessTracker {
 
     /// Returns how long `node` has been down, or `None` if it is not down.
     pub(crate) fn down_for(&self, node: u64) -> Option<Duration> {
-        let down_since = self.seen.get(&node)?.down_since?;
-        Some(self.clock.saturating_sub(down_since))
+        self.down_since.get(&node).map(|at| self.since(*at))
     }
 
     /// Returns whether member `by` currently reports `node` as down.
     pub(crate) fn is_reported_down_by(&self, node: u64, by: u64) -> bool {
-        self.seen.get(&node).is_some_and(|seen| seen.reported_down_by.contains_key(&by))
+        self.down_reports.contains_key(&(node, by))
     }
 
     /// Returns how often `node` failed and recovered within the window `within`.

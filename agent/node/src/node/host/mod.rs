@@ -14,12 +14,16 @@ use crate::checkpoint;
 use crate::machine::access::AccessTable;
 use last_known::LastKnown;
 use peers::Peers;
-use quorate_membership::{Error, Input, Membership};
+use quorate_membership::{Error, Input, Membership, State};
 use quorate_protocol::api::{Code, Failure};
+use quorate_protocol::cluster_size::IMMEDIATE_MESH_MAX;
 use quorate_raft::{NodeId, Now};
 use shard_directory::ShardDirectory;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
+
+/// The time that an agent needs to accept one connection. The transport admits 256 a second.
+const HANDSHAKE_TIME: Duration = Duration::from_millis(4);
 
 /// The agent's identity, options, gossip members and connections. The log replicas have read-only access to this state.
 #[derive(Debug)]
@@ -68,7 +72,7 @@ impl Host {
             me,
             cluster: boot.meta.cluster,
             epoch,
-            members: gossip::gossip_core(&options, local, options.seed ^ 0x676f_7373_6970, now)?,
+            members: gossip::gossip_core(&options, local, &boot.meta.cluster, now)?,
             peers: Peers::default(),
             last_known: LastKnown::of(boot),
             liveness: LivenessTracker::default(),
@@ -84,6 +88,32 @@ impl Host {
     /// Passes an input to the gossip core. `links` handles the resulting outputs.
     pub(super) fn gossip(&mut self, now: Now, input: Input) {
         self.members.handle(gossip::time(now), input);
+    }
+
+    /// Returns whether the cluster is so large that a live member may be unconnected although it is reachable.
+    pub(crate) fn paces_dials(&self) -> bool {
+        self.members.is_sparse() || self.members.alive_count() > IMMEDIATE_MESH_MAX
+    }
+
+    /// Returns whether `node` is this agent or is connected. In a large cluster, it suffices that gossip lists it as alive.
+    pub(crate) fn seems_reachable(&self, node: u64) -> bool {
+        let is_alive = || self.members.state_of(node) == Some(State::Alive);
+        node == self.me.get() || self.peers.is_up(node) || self.members.is_sparse() && is_alive()
+    }
+
+    /// Returns the time over which all members spread their dials when they need the same agent. It is zero in a mesh.
+    pub(crate) fn dial_spread(&self) -> Duration {
+        if self.members.is_sparse() { HANDSHAKE_TIME * self.members.alive_count() as u32 } else { Duration::ZERO }
+    }
+
+    /// Returns a number that depends only on this agent and on `key`, and looks random.
+    pub(crate) fn random(&self, key: u64) -> u64 {
+        xxhash_rust::xxh3::xxh3_64_with_seed(&key.to_le_bytes(), self.me.get())
+    }
+
+    /// Returns a part of `max` that is chosen by [`random`](Self::random).
+    pub(crate) fn random_delay(&self, max: Duration, key: u64) -> Duration {
+        max.mul_f64(self.random(key) as f64 / u64::MAX as f64)
     }
 
     /// Returns the boot id, which is chosen randomly for each process.

@@ -17,8 +17,6 @@ pub(crate) struct Peers {
     /// The keys of the certificates that the connected agents have proved.
     keys: BTreeMap<u64, CredentialId>,
     last_up: BTreeMap<u64, Mono>,
-    /// Whether the cluster is too large for a full mesh, so that some pairs of agents are not connected.
-    is_sparse: bool,
     /// The connected agents that have voted to bootstrap a different log.
     bootstrapping: BTreeSet<u64>,
 }
@@ -74,14 +72,6 @@ impl Peers {
         let peer = self.up.get_mut(&node).filter(|peer| peer.log_id.is_none())?;
         peer.log_id = Some(log_id);
         Some(peer.clone())
-    }
-
-    pub(crate) fn is_sparse(&self) -> bool {
-        self.is_sparse
-    }
-
-    pub(crate) fn set_sparse(&mut self, is_sparse: bool) {
-        self.is_sparse = is_sparse;
     }
 
     pub(crate) fn is_bootstrapping(&self, node: u64) -> bool {

@@ -3,7 +3,7 @@
 use super::pool::{ConnectionPool, OutgoingMessage};
 use crate::node::context::{Context, Signal};
 use crate::node::host::Host;
-use crate::node::io::{Class, Level, Offence, Output, Topic};
+use crate::node::io::{Level, Offence, Output, Topic};
 use quorate_membership::{Event, Input, Output as GossipOutput, ProtocolViolation, is_pure_gossip};
 use quorate_raft::Now;
 use std::net::SocketAddr;
@@ -12,13 +12,12 @@ pub(super) fn to_output(node: u64, addr: SocketAddr, outgoing: OutgoingMessage) 
     match outgoing {
         OutgoingMessage::Datagram(bytes) => Output::Datagram { node, addr, bytes },
         OutgoingMessage::Exchange(bytes) => Output::Exchange { node, addr, bytes },
-        OutgoingMessage::Message(message) => Output::Send { node, class: Class::Peer, message },
     }
 }
 
 /// Sends `outgoing` to a member, or queues it while a connection is dialed. A queued message expires after one probe
 /// period, because by then the probe or state exchange that it belongs to has timed out.
-pub(super) fn send_or_queue(
+fn send_or_queue(
     host: &Host,
     cx: &mut Context,
     pool: &mut ConnectionPool,
@@ -31,14 +30,28 @@ pub(super) fn send_or_queue(
         pool.mark_used(node, now.mono);
         return cx.emit(to_output(node, addr, outgoing));
     }
-    // In a small cluster, do not dial members that are known only from other members' gossip:
-    // `Links::maintain_connections` dials those a few at a time.
-    let should_dial = pool.is_sparse() || host.members.member(node).is_some_and(|m| m.proven);
-    if !should_dial || !cx.may_dial(host, now, node, addr) {
-        return;
+    // `Pins` dials the neighbours, and paces the dials to the members of a mesh that are known only from gossip.
+    let should_dial = match host.members.is_sparse() {
+        true => !host.members.neighbours().contains(&node),
+        false => host.members.member(node).is_some_and(|m| m.proven),
+    };
+    if should_dial {
+        let is_update_only = matches!(&outgoing, OutgoingMessage::Datagram(bytes) if is_pure_gossip(bytes));
+        dial(host, cx, pool, now, (node, addr), is_update_only);
+        pool.enqueue(node, outgoing, now.mono.after(host.options.membership.probe_period));
     }
-    let is_update_only = matches!(&outgoing, OutgoingMessage::Datagram(bytes) if is_pure_gossip(bytes));
-    if pool.enqueue(node, now.mono, outgoing, host.options.membership.probe_period, is_update_only) {
+}
+
+/// Dials a member once, if its address and the limits of the pool allow that.
+pub(super) fn dial(
+    host: &Host,
+    cx: &mut Context,
+    pool: &mut ConnectionPool,
+    now: Now,
+    (node, addr): (u64, SocketAddr),
+    is_update_only: bool,
+) {
+    if cx.may_dial(host, now, node, addr) && pool.start_dial(node, now.mono, is_update_only) {
         cx.emit(Output::Dial { node, addr });
     }
 }
@@ -86,7 +99,7 @@ fn execute(host: &mut Host, cx: &mut Context, pool: &mut ConnectionPool, now: No
         // The gossip core rate-limits reconnects itself.
         GossipOutput::Reconnect { node, addr } => {
             // In a large cluster it is normal for a live member to be unconnected, so do not reconnect to it.
-            let is_alive_unconnected = pool.is_sparse() && host.members.is_alive(node);
+            let is_alive_unconnected = host.members.is_sparse() && host.members.is_alive(node);
             if !is_alive_unconnected
                 && !host.peers.is_up(node)
                 && cx.may_dial(host, now, node, addr)
@@ -142,7 +155,7 @@ fn record_event(host: &mut Host, cx: &mut Context, now: Now, event: &Event) {
     if member.proven {
         cx.note_of(level, text, Topic { member: Some(name), ..Topic::default() });
     } else {
-        cx.note_unverified(now, level, text);
+        cx.note_unverified(host, now, level, text);
     }
-    cx.request_tick(now);
+    cx.request_tick_for(host, now, member.node);
 }

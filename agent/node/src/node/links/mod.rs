@@ -1,7 +1,10 @@
 //! Manages this agent's connections to its peers, and the non-Raft traffic on them. That traffic consists of gossip and
 //! `View` messages. A `View` is the leader's summary of the Raft group, sent to agents outside the group.
 
+mod dial_queue;
 mod gossip;
+mod leader_search;
+mod pins;
 mod pool;
 mod rejected_peers;
 mod views;
@@ -9,27 +12,20 @@ mod views;
 use super::context::Context;
 use super::io::{Level, Output, Peer};
 use super::known::KnownPeer;
-use super::message::{PeerMessage, View};
+use super::message::View;
 use crate::node::host::Host;
-use pool::{ConnectionPool, MESH_MAX};
-use quorate_membership::{Input, State};
-use quorate_raft::{Mono, Now};
+use leader_search::LeaderSearch;
+use pins::Pins;
+use pool::ConnectionPool;
+use quorate_membership::Input;
+use quorate_raft::{Mono, Now, mutant};
 use rejected_peers::RejectedPeers;
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 use views::Views;
 
-/// An agent outside the Raft group looks for a new leader after this long without a `View`, the leader's periodic
-/// summary of the group. Two views have been missed by then.
-const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
-/// The interval at which the leader checks whether its summary of the Raft group (`View`) is due to be sent to agents
-/// outside the group.
-const VIEW_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum number of unproven members (known only from other members' gossip) that are dialed at a time. Each batch is
-/// dialed for `UNPROVEN_DIAL_PERIOD`.
-const UNPROVEN_DIALS_MAX: usize = 8;
-const UNPROVEN_DIAL_PERIOD: Duration = Duration::from_secs(10);
+/// The interval at which changed addresses of peers are persisted.
+const PERSIST_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Decides which peers this agent is connected to. Routes gossip, and the leader's summaries of the Raft group, over
 /// those connections.
@@ -38,9 +34,9 @@ pub(crate) struct Links {
     pool: ConnectionPool,
     pub(crate) rejected_peers: RejectedPeers,
     views: Views,
-    next_view: Mono,
-    /// The address of each peer to which the server has been asked to maintain a connection.
-    maintained: BTreeMap<u64, SocketAddr>,
+    pins: Pins,
+    leader_search: LeaderSearch,
+    persist_at: Mono,
     /// The peer addresses that were last persisted.
     persisted: Vec<KnownPeer>,
     /// Whether all join addresses refer to this machine.
@@ -80,26 +76,20 @@ impl Links {
     }
 
     /// Handles the loss of the last connection to `node`. Returns whether the peer was connected.
-    pub(crate) fn peer_down(&mut self, host: &mut Host, cx: &mut Context, now: Now, node: u64) -> bool {
+    pub(crate) fn peer_down(&mut self, host: &mut Host, now: Now, node: u64) -> bool {
         if !host.peers.remove(node, now.mono) {
             return false;
         }
         self.pool.down(node);
-        self.views.forget(node);
-        if self.pool.is_sparse() && !pinned(host, cx, now.mono).contains(&node) {
-            // In a large cluster, most connections are opened and closed on demand. This disconnect is therefore no
-            // evidence that the peer has failed.
-            self.stop_maintaining(cx, node);
-            host.gossip(now, Input::Released { node });
-        } else {
-            host.gossip(now, Input::Lost { node });
-        }
+        self.frames_lost(node);
+        host.gossip(now, Input::Lost { node });
         true
     }
 
     /// Handles the loss of one of several connections to `node`, which may have dropped messages.
     pub(crate) fn frames_lost(&mut self, node: u64) {
         self.views.forget(node);
+        self.leader_search.connection_changed(node);
     }
 
     pub(crate) fn dial_failed(&mut self, now: Now, node: u64) {
@@ -146,10 +136,12 @@ impl Links {
         host.gossip(now, Input::Datagram { from: node, bytes });
     }
 
-    /// Sends a message to a member, or queues it until a connection is established.
-    pub(crate) fn send(&mut self, host: &Host, cx: &mut Context, now: Now, node: u64, message: PeerMessage) {
-        if let Some(addr) = host.addr_of(node) {
-            gossip::send_or_queue(host, cx, &mut self.pool, now, node, addr, pool::OutgoingMessage::Message(message));
+    /// Dials a member, or keeps the existing connection from being closed as idle.
+    pub(crate) fn connect(&mut self, host: &Host, cx: &mut Context, now: Now, node: u64) {
+        if host.peers.is_up(node) {
+            self.pool.mark_used(node, now.mono);
+        } else if let Some(addr) = host.addr_of(node) {
+            gossip::dial(host, cx, &mut self.pool, now, (node, addr), false);
         }
     }
 
@@ -172,18 +164,28 @@ impl Links {
     }
 
     pub(crate) fn view_received(&mut self, host: &Host, cx: &mut Context, now: Now, node: u64, view: View) {
+        if view.leader != node && !view.departed {
+            return self.leader_search.on_hint(host, cx, now.mono, &view);
+        }
         self.views.received(host, cx, now, node, view);
+    }
+
+    /// Returns whether gossip has chosen other neighbours since the last tick, which dials them.
+    pub(crate) fn have_neighbours_changed(&self, host: &Host) -> bool {
+        self.pins.have_neighbours_changed(host)
     }
 
     // ---- periodic tick ----
 
     pub(crate) fn tick(&mut self, host: &mut Host, cx: &mut Context, now: Now) {
         forget_removed(host, cx, now);
-        self.maintain_connections(host, cx, now);
+        self.leader_search.tick(host, cx, now.mono);
+        let for_leader = self.leader_search.wanted(host, cx, now.mono);
+        self.pins.update(host, cx, &mut self.pool, now, for_leader);
         self.close_unused(host, cx, now);
-        if now.mono >= self.next_view {
-            self.next_view = now.mono.after(VIEW_INTERVAL);
-            self.views.send(host, cx, now);
+        self.views.send(host, cx, now.mono);
+        if now.mono >= self.persist_at {
+            self.persist_at = now.mono.after(PERSIST_INTERVAL);
             self.persist_addresses(host, cx);
         } else if self.is_persisting_urgent(host, cx) {
             self.persist_addresses(host, cx);
@@ -206,65 +208,15 @@ impl Links {
         voters.any(|node| host.peers.is_up(node) && !is_persisted(node))
     }
 
-    /// Requests the connections that this agent needs. The agent always connects to the Raft group. In a small cluster,
-    /// it also connects to every live member. In a large cluster, it also connects to the members that gossip is
-    /// talking to (see `ConnectionPool`).
-    fn maintain_connections(&mut self, host: &mut Host, cx: &mut Context, now: Now) {
-        self.pool.resize(host.members.alive_count());
-        host.peers.set_sparse(self.pool.is_sparse());
-        let mut wanted = pinned(host, cx, now.mono);
-        if self.pool.is_sparse() {
-            // The cluster is now large. Keep the connections that were opened while it was small, for as long as they
-            // are used.
-            wanted.extend(self.maintained.keys().filter(|node| host.peers.is_up(**node)));
-        } else {
-            let living = |proven| host.members.members().filter(move |m| is_live(m.state) && m.proven == proven);
-            wanted.extend(living(true).map(|m| m.node).take(MESH_MAX));
-            // An unproven member, known only from other members' gossip, may not exist at all. Dial only a few of them
-            // at a time, so that they never displace members that have proven their identity.
-            let unproven: Vec<u64> = living(false).map(|m| m.node).collect();
-            let batch = (now.mono.since(Mono(0)).as_micros() / UNPROVEN_DIAL_PERIOD.as_micros()) as usize;
-            let first = batch.wrapping_mul(UNPROVEN_DIALS_MAX) % unproven.len().max(1);
-            wanted.extend(unproven.iter().cycle().skip(first).take(UNPROVEN_DIALS_MAX.min(unproven.len())));
-        }
-        wanted.remove(&host.me.get());
-        if host.lifecycle.is_shut_out {
-            wanted.clear();
-        }
-        let gone: Vec<u64> = self.maintained.keys().filter(|n| !wanted.contains(n)).copied().collect();
-        for node in gone {
-            self.stop_maintaining(cx, node);
-            // Close the connection to a failed member, even if that member opened the connection. Otherwise it would
-            // stay open, because a dead peer goes unnoticed on an idle connection.
-            if host.peers.is_up(node) && host.members.member(node).is_some_and(|m| m.state == State::Failed) {
-                cx.emit(Output::Release { node });
-            }
-        }
-        for node in wanted {
-            if let Some(addr) = host.addr_of(node)
-                && self.maintained.get(&node) != Some(&addr)
-                && cx.may_dial(host, now, node, addr)
-            {
-                self.maintained.insert(node, addr);
-                cx.emit(Output::Keep { node, addr });
-            }
-        }
-    }
-
-    fn stop_maintaining(&mut self, cx: &mut Context, node: u64) {
-        if self.maintained.remove(&node).is_some() {
-            cx.emit(Output::Unkeep { node });
-        }
-    }
-
-    /// Closes idle and excess connections in a large cluster. The leader keeps all its connections, because it sends
-    /// its summary of the Raft group to every peer.
+    /// Closes idle and excess connections in a large cluster.
     fn close_unused(&mut self, host: &Host, cx: &mut Context, now: Now) {
-        let (leads, pinned) = (cx.raft.is_leader(), pinned(host, cx, now.mono));
-        let members = host.members.alive_count();
-        for node in self.pool.take_unwanted(now.mono, members, |node| leads || pinned.contains(&node)) {
-            self.stop_maintaining(cx, node);
-            cx.emit(Output::Release { node });
+        self.pool.expire_dials(now.mono);
+        if !host.members.is_sparse() || pins::needs_all(host, cx) {
+            return;
+        }
+        for node in self.pool.take_unwanted(now.mono, |node| self.pins.contains(node)) {
+            // This closes only a connection that this agent has dialled. A peer that needs its own would dial again.
+            cx.emit(if mutant!(AcceptedConnectionClosed) { Output::Release { node } } else { Output::Unkeep { node } });
         }
     }
 
@@ -274,11 +226,15 @@ impl Links {
             let (epoch, boot) = cx.boots.of(node).unwrap_or_default();
             KnownPeer { node, name, addr, epoch, boot, awaits_log: cx.awaits_log(host) }
         };
-        let living = host
-            .members
-            .members()
-            .filter(|m| m.node != host.me.get() && is_live(m.state) && !m.addr.ip().is_unspecified());
-        let mut all: Vec<KnownPeer> = living.map(|m| known(m.node, m.name.into(), m.addr)).take(MESH_MAX).collect();
+        // The next start dials all of them.
+        let members: Vec<_> = match host.members.is_sparse() {
+            true => host.members.neighbours().iter().filter_map(|node| host.members.member(*node)).collect(),
+            false => host.members.members().collect(),
+        };
+        let living = members
+            .into_iter()
+            .filter(|m| m.node != host.me.get() && m.state.is_present() && !m.addr.ip().is_unspecified());
+        let mut all: Vec<KnownPeer> = living.map(|m| known(m.node, m.name.into(), m.addr)).collect();
         // If no peer is visible, do not overwrite the stored addresses. This agent needs them to find its peers again.
         if all.is_empty() {
             return;
@@ -311,32 +267,6 @@ fn forget_removed(host: &mut Host, cx: &mut Context, now: Now) {
         host.liveness.forget(node);
         host.gossip(now, Input::Forget { node });
     }
-}
-
-/// Returns the peers that this agent always stays connected to: the Raft group and the leader, or all voters if the
-/// leader is silent; and on a holder of shards, the other holders.
-fn pinned(host: &Host, cx: &Context, now: Mono) -> BTreeSet<u64> {
-    let configuration = cx.raft.configuration();
-    let group = [&configuration.voters, &configuration.outgoing, &configuration.learners];
-    let mut pinned: BTreeSet<u64> = group.into_iter().flatten().map(|id| id.get()).collect();
-    if let Some(view) = &cx.view {
-        pinned.insert(view.leader);
-        let is_lost = now.since(cx.view_received_at) >= VIEW_TIMEOUT || !host.peers.is_up(view.leader);
-        if !cx.in_raft(host) && is_lost {
-            pinned.extend(&view.voters);
-        }
-    }
-    // A holder needs the other replicas, the reports of all shards' leaders, and a second voter that confirms the catalog.
-    let holders = &host.shards.content().holders;
-    if holders.contains_key(&host.me.get()) {
-        pinned.extend(holders.iter().filter(|(_, holder)| !holder.is_gone).map(|(node, _)| *node));
-        pinned.extend(cx.view.iter().flat_map(|view| &view.voters));
-    }
-    pinned
-}
-
-fn is_live(state: State) -> bool {
-    matches!(state, State::Alive | State::Suspect | State::Leaving)
 }
 
 /// Logs an error if `peer` belongs to a different log, because the operator must resolve that.

@@ -15,33 +15,41 @@ use std::time::Duration;
 /// Upper bound on the number of voters in a `View`, the leader's summary of the Raft group. A view with more cannot
 /// come from a real leader.
 const MEMBERS_MAX: usize = 64;
-/// Maximum number of permanently removed nodes that the leader lists in one `View` message.
+/// Maximum number of permanently removed nodes in one `View` message. Successive views list further ones.
 const FORGOTTEN_MAX: usize = 256;
 /// The interval at which the leader resends an unchanged `View` (its summary of the Raft group) as a heartbeat.
 const RESEND_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval at which the leader of a mesh checks whether a view is due.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The leader of a large cluster checks more often, and then resends to a part of the agents, so that it does not delay
+/// its heartbeats. At one check for each tick, the parts add up to all agents within `RESEND_INTERVAL`.
+const SPARSE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+const PARTS: usize = 8;
+
+/// What was last sent to one agent.
+#[derive(Debug)]
+struct Sent {
+    /// The value of `Views::version`, and the fields that concern only this agent: `waiting`, `departed` and `removed`.
+    content: (u64, Option<String>, bool, bool),
+    at: Mono,
+    /// The number of views that the agent was sent, which selects the part of the removed nodes for the next.
+    count: usize,
+}
 
 /// Sends and receives `View` messages: the leader's summaries of the Raft group for agents outside it.
 #[derive(Debug, Default)]
 pub(super) struct Views {
-    /// The last summary of the Raft group that was sent to each connected agent, and the time at which it was sent.
-    last_sent: BTreeMap<u64, (View, Mono)>,
+    /// The fields that are the same for all agents, and a number that rises when they must be sent promptly.
+    common: View,
+    version: u64,
+    last_sent: BTreeMap<u64, Sent>,
+    check_at: Mono,
     /// The peers that have reported that this node was permanently removed. Used only while this node has no log of its
     /// own.
     departure_reported_by: BTreeSet<u64>,
 }
 
 impl Views {
-    /// Returns whether `view` must be sent to `node`, because it differs from the last one sent or the resend interval
-    /// has passed. If so, records it as sent.
-    fn is_due(&mut self, node: u64, view: &View, now: Mono) -> bool {
-        let is_due =
-            self.last_sent.get(&node).is_none_or(|(sent, at)| sent != view || now.since(*at) >= RESEND_INTERVAL);
-        if is_due {
-            self.last_sent.insert(node, (view.clone(), now));
-        }
-        is_due
-    }
-
     /// Forgets the last `View` (the leader's summary of the Raft group) that was sent to `node`, so that the view is
     /// sent again. The message may have been lost when a connection closed.
     pub(super) fn forget(&mut self, node: u64) {
@@ -53,40 +61,54 @@ impl Views {
     /// Normally only the leader sends views. Followers also send views to permanently removed agents. A removed agent
     /// trusts only members that it knows. If that agent was cut off by a partition, it may not know the current leader,
     /// which may have joined later.
-    pub(super) fn send(&mut self, host: &Host, cx: &mut Context, now: Now) {
+    pub(super) fn send(&mut self, host: &Host, cx: &mut Context, now: Mono) {
+        if now < self.check_at {
+            return;
+        }
+        let is_sparse = host.members.is_sparse();
+        self.check_at = now.after(if is_sparse { SPARSE_CHECK_INTERVAL } else { CHECK_INTERVAL });
         if !cx.in_raft(host) {
             return;
         }
-        let leads = cx.raft.is_leader();
-        let leader = if leads { host.me.get() } else { cx.leader(host).unwrap_or_default() };
-        let (voters, learners) = cx.group(host);
-        let registry = &cx.state.registry;
+        self.update(common_view(host, cx), is_sparse);
         // An uncommitted configuration may still be rolled back, so announce a removal only after the commit.
         let is_settled = cx.raft.configuration_index() <= cx.raft.committed();
+        let (registry, View { voters, learners, .. }) = (&cx.state.registry, &self.common);
         let outside = host.peers.up().map(|p| p.node).filter(|n| !voters.contains(n) && !learners.contains(n));
-        let views = outside.filter(|n| leads || registry.has_departed(*n)).map(|node| {
-            let view = View {
-                log_id: cx.log_id.unwrap_or_default(),
-                term: cx.raft.term().0,
-                leader,
-                voters: voters.iter().copied().collect(),
-                learners: learners.iter().copied().collect(),
-                committed: cx.raft.committed().0,
-                next: cx.state.log.next_offset(),
-                waiting: cx.leading.not_admitted.get(&node).cloned(),
-                departed: is_settled && registry.has_departed(node),
-                forgotten: registry.forgotten().map(|(node, _)| node).take(FORGOTTEN_MAX).collect(),
-                draining: registry.draining().collect(),
-                removed: registry.is_removed(node),
-            };
-            (node, view)
-        });
-        let views: Vec<(u64, View)> = views.collect();
-        for (node, view) in views {
-            if self.is_due(node, &view, now.mono) {
-                cx.send(node, Class::Peer, PeerMessage::View(view));
+        let mut due = Vec::new();
+        for node in outside.filter(|n| cx.raft.is_leader() || registry.has_departed(*n)) {
+            let waiting = cx.leading.not_admitted.get(&node).cloned();
+            let content = (self.version, waiting, is_settled && registry.has_departed(node), registry.is_removed(node));
+            let last = self.last_sent.get(&node);
+            if last.is_none_or(|last| last.content != content || now.since(last.at) >= RESEND_INTERVAL) {
+                let count = last.map_or(0, |last| last.count + 1);
+                due.push((last.map(|last| last.at), node, Sent { content, at: now, count }));
             }
         }
+        if is_sparse {
+            due.sort_by_key(|(last, ..)| *last);
+            due.truncate(MEMBERS_MAX.max(host.peers.up().count() / PARTS));
+        }
+        let parts: Vec<&[u64]> = self.common.forgotten.chunks(FORGOTTEN_MAX).collect();
+        for (_, node, sent) in due {
+            let (_, waiting, departed, removed) = sent.content.clone();
+            let forgotten = sent.count.checked_rem(parts.len()).map_or_else(Vec::new, |part| parts[part].to_vec());
+            cx.send(
+                node,
+                Class::Peer,
+                PeerMessage::View(View { waiting, departed, removed, forgotten, ..self.common.clone() }),
+            );
+            self.last_sent.insert(node, sent);
+        }
+    }
+
+    /// Replaces the common fields. In a large cluster, new offsets wait for the periodic resend.
+    fn update(&mut self, common: View, is_sparse: bool) {
+        if is_sparse {
+            (self.common.committed, self.common.next) = (common.committed, common.next);
+        }
+        self.version += u64::from(self.common != common);
+        self.common = common;
     }
 
     /// Handles a summary of the Raft group (`View`) received from `node`. Views from an earlier term are ignored.
@@ -138,22 +160,35 @@ impl Views {
     }
 }
 
+fn common_view(host: &Host, cx: &Context) -> View {
+    let (voters, learners) = cx.group(host);
+    View {
+        log_id: cx.log_id.unwrap_or_default(),
+        term: cx.raft.term().0,
+        leader: if cx.raft.is_leader() { host.me.get() } else { cx.leader(host).unwrap_or_default() },
+        voters: voters.into_iter().collect(),
+        learners: learners.into_iter().collect(),
+        committed: cx.raft.committed().0,
+        next: cx.state.log.next_offset(),
+        forgotten: cx.state.registry.forgotten().map(|(node, _)| node).collect(),
+        draining: cx.state.registry.draining().collect(),
+        ..View::default()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn raft_group_summary_is_sent_on_change_and_resent_periodically() {
+    fn new_offsets_are_sent_promptly_only_in_a_mesh() {
         let mut views = Views::default();
-        let at = |ms: u64| Mono(1_000_000 + ms * 1_000);
-        let view = View { term: 3, leader: 1, ..View::default() };
-        assert!(views.is_due(7, &view, at(0)), "the view was never sent to this peer");
-        assert!(!views.is_due(7, &view, at(500)) && !views.is_due(7, &view, at(1_500)));
-        assert!(views.is_due(8, &view, at(500)), "each for itself");
-        assert!(views.is_due(7, &view, at(2_000)), "the view is resent to show that the leader is alive");
-        let next = View { committed: 9, ..view.clone() };
-        assert!(views.is_due(7, &next, at(2_500)) && !views.is_due(7, &next, at(3_000)));
-        views.forget(7);
-        assert!(views.is_due(7, &next, at(3_000)), "the peer may have restarted before the new connection");
+        let mut version_after = |next, term, is_sparse| {
+            views.update(View { next, term, ..View::default() }, is_sparse);
+            assert_eq!(views.common.next, next);
+            views.version
+        };
+        assert_eq!([version_after(1, 0, false), version_after(1, 0, false)], [1, 1]);
+        assert_eq!([version_after(2, 0, true), version_after(2, 1, true)], [1, 2]);
     }
 }

@@ -97,7 +97,8 @@ impl OwnTags {
             return Err(cx.unknown_name(host, name));
         };
         let is_up = host.peers.is_up(node);
-        let is_reachable = is_up || (host.peers.is_sparse() && cx.may_dial(host, now, node, addr));
+        let is_reachable =
+            is_up || (host.paces_dials() && host.members.is_alive(node) && cx.may_dial(host, now, node, addr));
         if !is_reachable {
             let what = format!("{shown} ({addr}) cannot be reached from {}", printable(&host.options.name));
             let hint = format!("`quorate members {shown}` shows its state; or ask it directly with --addr {addr}");

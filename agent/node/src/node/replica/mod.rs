@@ -90,6 +90,7 @@ impl Replica {
             state: Default::default(),
             applied: Applied::default(),
             view: None,
+            has_leader_hint: false,
             view_received_at: now.mono,
             boots: Boots::on_disk(&boot),
             clocks: Clocks::new(options.raft.election_timeout_max),

@@ -193,7 +193,7 @@ impl Replica {
             | Signal::JoinedLog
             | Signal::RequestLeader { .. }
             | Signal::Answered { .. }
-            | Signal::SendToMember { .. }
+            | Signal::Connect { .. }
             | Signal::Member(_)
             | Signal::SeedsWanted
             | Signal::LeaveAnnounced

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 const NAMED_MAX: usize = 4;
 
 pub(super) fn leaderless(host: &Host, cx: &Context, links: &Links, now: Now) -> (Cause, String) {
-    let uses_gossip = host.peers.is_sparse() && !cx.in_raft(host) && !host.peers.is_empty();
+    let uses_gossip = host.members.is_sparse() && !cx.in_raft(host) && !host.peers.is_empty();
     let is_up = |node: u64| is_reached(host, node) || (uses_gossip && host.members.is_alive(node));
     let reached = |voters: &BTreeSet<u64>| voters.iter().filter(|node| is_up(**node)).count();
     // In a joint configuration, pick the voter set that lacks a quorum.

@@ -18,16 +18,22 @@ pub(crate) struct Publisher {
     last: Arc<Published>,
     /// The commit index read from disk at startup. A higher commit index must have come from a leader.
     initial_commit: LogIndex,
+    /// The version of gossip and the second for which the gate was last built. `None` if the registry has changed since.
+    gate_inputs: Option<(u64, u64)>,
 }
 
 impl Publisher {
     pub(crate) fn new(initial_commit: LogIndex) -> Self {
-        Self { last: Arc::default(), initial_commit }
+        Self { last: Arc::default(), initial_commit, gate_inputs: None }
+    }
+
+    pub(crate) fn registry_changed(&mut self) {
+        self.gate_inputs = None;
     }
 
     /// Returns the new state to publish, if it has changed. `is_tick` is whether a tick has just ended. Most fields are
     /// recomputed only after a tick, because they depend only on time, gossip and the member registry.
-    pub(crate) fn next(&self, host: &Host, replica: &Replica, now: Now, is_tick: bool) -> Option<Published> {
+    pub(crate) fn next(&mut self, host: &Host, replica: &Replica, now: Now, is_tick: bool) -> Option<Published> {
         let (cx, log) = (&replica.cx, replica.log());
         // Until a truncation is durable, the disk may still hold the truncated entries, and a reader would mistake them
         // for committed ones.
@@ -63,7 +69,12 @@ impl Publisher {
             next.replicas = replicas(host, cx).into();
             next.lost = log.repair.lost();
         }
-        if is_tick && cx.shard.is_none() {
+        // Building the gate takes time linear in the number of members.
+        let inputs = (host.members.version(), now.mono.0 / 1_000_000);
+        if is_tick
+            && cx.shard.is_none()
+            && (self.gate_inputs.replace(inputs) != Some(inputs) || !host.members.is_sparse())
+        {
             let name_hold =
                 |holder| name_reservation(host, now, holder).map(|left| NameReservation { holder, remaining: left });
             let own = (host.options.name.clone(), host.me.get());
@@ -97,7 +108,7 @@ impl Publisher {
 ///
 /// The time is in whole seconds, so that the published state does not change on every tick.
 fn name_reservation(host: &Host, now: Now, holder: u64) -> Option<Option<Duration>> {
-    if holder == host.me.get() || host.members.member(holder).is_some_and(|m| m.state.is_present()) {
+    if holder == host.me.get() || host.members.is_alive(holder) {
         return Some(None);
     }
     let silent = now.mono.since(host.peers.last_up(holder, now.mono)?);

@@ -69,7 +69,7 @@ fn shard_info(host: &Host, catalog: &Content, topic: &Topic, number: u32, shard:
     let is_impaired = |node: &&u64| match led {
         _ if host.shards.has_problem(shard, **node) => true,
         Some(led) => led.impaired.contains(node),
-        None => **node != host.me.get() && !host.peers.is_up(**node),
+        None => !host.seems_reachable(**node),
     };
     let members = if shard.is_moving() && !shard.is_deleted { &shard.previous } else { &shard.holders };
     let voters: Vec<u64> = led.map_or_else(|| members.iter().copied().collect(), |led| led.voters.clone());
@@ -152,9 +152,8 @@ fn holders_by_preference(host: &Host, catalog: &Content, shard: &Shard) -> impl 
     let mut holders: Vec<u64> = shard.holders.iter().copied().filter(|node| !catalog.is_gone(*node)).collect();
     holders.extend(leader.filter(|leader| !holders.contains(leader)));
     holders.sort_by_key(|node| {
-        let is_connected = *node == host.me.get() || host.peers.is_up(*node);
         let may_refuse = catalog.is_draining(*node) || shard.is_moving() && !shard.previous.contains(node);
-        (Some(*node) != leader, !is_connected, may_refuse, shard.target.first() != Some(node))
+        (Some(*node) != leader, !host.seems_reachable(*node), may_refuse, shard.target.first() != Some(node))
     });
     holders.into_iter()
 }

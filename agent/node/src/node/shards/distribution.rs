@@ -103,7 +103,8 @@ impl Distribution {
         let Some(own) = &self.own else { return };
         if self.served.get(&node).is_none_or(|at| now.since(*at) >= FETCH_INTERVAL / 2) {
             self.served.insert(node, now);
-            send(cx, node, Class::Bulk, ShardsMessage::Catalog(own.catalog.encode()));
+            let bytes = own.catalog.encode();
+            send(cx, node, Class::for_size(bytes.len()), ShardsMessage::Catalog(bytes));
         }
     }
 

@@ -22,6 +22,7 @@ mod full_disks;
 mod health_status;
 mod idempotency;
 mod keys;
+mod large_clusters;
 mod leadership_transfer;
 mod leave_command;
 mod locks;

@@ -53,13 +53,10 @@ pub(in super::super) fn create(
         let what = format!("too many deleted shards still have replicas on {}", names(group, holders));
         return Verdict::refused(what, "start those agents, or remove them with `quorate remove`");
     }
-    let has_not_reported = |node: &u64| {
-        let is_ours = !group.is_of_another_log(group.host, *node) && !group.state.registry.has_departed(*node);
-        let is_known = group.state.registry.node(*node).is_some() && group.host.shards.reports.contains_key(node);
-        is_ours && !is_known
-    };
-    let mut connected = group.host.peers.up().map(|peer| peer.node).chain([group.host.me.get()]);
-    if group.now.mono.since(since) < REPORT_TIMEOUT && connected.any(|node| has_not_reported(&node)) {
+    let has_reported =
+        |node: &u64| group.state.registry.node(*node).is_some() && group.host.shards.reports.contains_key(node);
+    let has_time = group.now.mono.since(since) < REPORT_TIMEOUT + group.host.dial_spread();
+    if has_time && !group.expected_agents().iter().all(has_reported) {
         return Verdict::wait("the agents to report their capacity");
     }
     let placement = match place(group, options) {
