@@ -23,6 +23,7 @@ mod access;
 mod gossip;
 mod heal;
 mod keys;
+mod leader;
 mod machines;
 mod read;
 mod scale;
@@ -37,10 +38,11 @@ use std::process::{Command, exit};
 type Benchmark = fn(&[String]);
 
 /// The longest ones come first, because `.ci/benchmarks` runs several at a time in this order.
-const BENCHMARKS: [(&str, Benchmark); 10] = [
+const BENCHMARKS: [(&str, Benchmark); 11] = [
     ("scale", scale::run),
     ("heal", heal::run),
     ("gossip", gossip::run),
+    ("leader", leader::run),
     ("keys", keys::run),
     ("machines", machines::run),
     ("views", views::run),

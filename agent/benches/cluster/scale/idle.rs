@@ -1,7 +1,7 @@
 //! The case that measures what idle replicas cost.
 
 use super::testbed::Testbed;
-use crate::fleet::memory_kib;
+use crate::fleet::{cpu_ns, memory_kib};
 use crate::settings::{pause, pick};
 use std::fs;
 use std::thread::sleep;
@@ -39,13 +39,6 @@ impl Usage {
         );
         usage
     }
-}
-
-/// Returns the time for which the threads of a process have run.
-fn cpu_ns(pid: u32) -> u64 {
-    let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten();
-    let stats = threads.filter_map(|thread| fs::read_to_string(thread.path().join("schedstat")).ok());
-    stats.map(|stat| stat.split(' ').next().unwrap().parse::<u64>().unwrap()).sum()
 }
 
 /// Compares the agents of one cluster before and after each gets its replicas.
