@@ -12,14 +12,14 @@ use super::replica::{self, Replica};
 use super::rpc::context::{self, Context, Replies, RequestBatch, TimedEvent};
 use super::rpc::diagnostics::facts::{self, DiagnosticsRecorder};
 use super::rpc::diagnostics::path_probe::{self, PathProber};
-use super::rpc::quic;
+use super::rpc::{quic, remote_streams};
 use super::shards::{Shards, StoppedShards, StorageEvent};
 use bytes::Bytes;
 use quorate_certs::{ClusterId, KeyHash};
 use quorate_client::id_map::IdMap;
-use quorate_node::node::{Input, Level, LogReset, Node, Output, Reply, Request, SigningInput, Topic};
+use quorate_node::node::{Input, Level, LogReset, Node, Output, Reply, Request, RequestBody, SigningInput, Topic};
 use quorate_protocol::access::CredentialId;
-use quorate_protocol::api::{Failure, Member, Overview, ResponseKind, Status};
+use quorate_protocol::api::{Failure, Member, Overview, RequestKind, ResponseKind, Status};
 use quorate_protocol::diagnostics::ClusterDiagnostics;
 use quorate_protocol::events::Event;
 use quorate_protocol::log;
@@ -272,6 +272,16 @@ impl EventLoop {
         }
         let (now, shard) = (self.clock.now(), shard.map(|shard| shard.key.seed));
         for request in requests {
+            if let RequestBody::Ask(RequestKind::Streams(ask)) = &request.operation
+                && let Some(addr) = self.main.upstream().filter(|_| shard.is_none())
+            {
+                let (context, ask, replies, id, cost) =
+                    (self.context.clone(), ask.clone(), replies.clone(), request.id, request.cost);
+                tokio::spawn(async move {
+                    replies.send(id, cost, remote_streams::page(&context, addr, ask, &replies).await)
+                });
+                continue;
+            }
             self.next_request += 1;
             let id = self.next_request;
             self.waiters.insert(id, Waiter { replies: replies.clone(), id: request.id, cost: request.cost, shard });

@@ -243,3 +243,22 @@ fn status_tells_a_team_nothing_about_the_names_of_others() {
     assert!(cluster.retry_on("n1", &["status"]).to_string().contains("blue/secret"));
     assert!(!member.get("/v1/status").ok().to_string().contains("blue/secret"));
 }
+
+#[test]
+fn agent_without_a_log_lists_and_reads_streams_for_admins_and_teams() {
+    let cluster = cluster_of(8);
+    let outside = wait_until("seven agents have the log", || {
+        let members = cluster.members("n1").ok().filter(|members| members.len() == 8)?;
+        let outside: Vec<_> = members.into_iter().filter(|member| member.raft == "none").collect();
+        (outside.len() == 1).then(|| outside[0].name.clone())
+    });
+    for stream in ["blue/a", "blue/b", "red/a", "red/b"] {
+        cluster.retry_on(&outside, &["append", "--stream", stream, "value"]);
+    }
+    for (name, role, first) in [("ops", "admin", "blue/a"), ("red/app", "read", "red/a")] {
+        let api = Api::at(&cluster, &outside, &api::token(&cluster, name, &["--role", role]));
+        assert_eq!(api.get("/v1/streams?limit=1").ok()["streams"][0]["name"], first);
+        assert_eq!(api.get("/v1/streams").ok().to_string().contains("blue/"), role == "admin");
+        assert_eq!(api.get("/v1/records?stream=red%2Fb").ok()["records"][0]["value"], "value");
+    }
+}

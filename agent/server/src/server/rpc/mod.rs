@@ -28,6 +28,7 @@ mod pipeline;
 pub(super) mod quic;
 mod relay;
 mod relay_pool;
+pub(super) mod remote_streams;
 pub(super) mod saved_state;
 pub(super) mod services;
 pub(super) mod shard_table;

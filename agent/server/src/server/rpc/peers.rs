@@ -37,6 +37,11 @@ impl Peers {
         self.endpoint.rpc_client()
     }
 
+    /// Opens a stream for short requests to the agent at `addr`, if it is reachable and its log is `log_id`.
+    pub(super) async fn open(&self, addr: SocketAddr, log_id: Option<[u8; 16]>) -> Option<(RpcStream, Lease)> {
+        self.relays.open(self.rpc_client().with_short_queue(), addr, log_id).await
+    }
+
     /// Starts a streaming read of the log on the agent at `addr`. `request` builds the request for that agent's feature
     /// level (format version).
     ///

@@ -1,4 +1,4 @@
-//! The connections on which this agent relays streams to the holders of shards.
+//! The connections on which this agent relays streams to the holders of shards, and requests to replicas of the main log.
 //!
 //! Streams of one connection share a flow control window, so a client that stops reading can block the others. The
 //! streams of one client connection therefore share a relay connection only with each other. A relay connection without
@@ -21,6 +21,8 @@ const CONNECTIONS_MAX: usize = 64;
 /// Maximum number of relayed streams per connection. An agent allows 64, but makes closed streams available again
 /// only once there are more than eight. The rest are for probes and for streams that are closing.
 const STREAMS_MAX: usize = 48;
+/// The owner of the connections for this agent's own requests. No client connection has this id.
+const OWN_REQUESTS: u64 = u64::MAX;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the response to `BIND`, which the holder may delay by a second.
 const BIND_TIMEOUT: Duration = Duration::from_secs(3);
@@ -79,12 +81,7 @@ impl RelayPool {
         let unreachable =
             |why: &str| unavailable(format!("the replica of shard {shard} at {addr} is unreachable ({why})"));
         let link = self.lease(addr, owner).ok_or_else(too_many_relays)?;
-        let dial = async {
-            let connection = rpc.connect(addr, CONNECT_TIMEOUT).await.map_err(|error| error.to_string())?;
-            tokio::spawn(monitor(connection.clone(), Arc::downgrade(&link)));
-            Ok(connection)
-        };
-        let connection = link.get_or_init(|| dial).await.as_ref().map_err(|why| unreachable(why))?;
+        let connection = connect(&link, rpc, addr).await.as_ref().map_err(|why| unreachable(why))?;
         match tokio::time::timeout(BIND_TIMEOUT, send_bind(connection, bind)).await {
             Ok(Some((stream, Response::Bound { .. }))) => Ok((stream, Lease { _link: link })),
             Ok(Some((_, Response::Failed(failure)))) => {
@@ -93,6 +90,23 @@ impl RelayPool {
             Ok(_) => Err(unreachable("the stream failed")),
             Err(_) => Err(unreachable("it does not respond")),
         }
+    }
+
+    /// Opens a stream to the agent at `addr`, if its main log is `log_id`. The caller must read all responses promptly,
+    /// because such streams share a connection.
+    pub(super) async fn open(
+        &self,
+        rpc: RpcClient,
+        addr: SocketAddr,
+        log_id: Option<[u8; 16]>,
+    ) -> Option<(RpcStream, Lease)> {
+        let link = self.lease(addr, OWN_REQUESTS)?;
+        let connection = connect(&link, rpc, addr).await.as_ref().ok()?;
+        if connection.welcome().log_id.map(|id| id.into_array()) != log_id {
+            return None;
+        }
+        let stream = connection.open().await.ok()?;
+        Some((stream, Lease { _link: link }))
     }
 
     /// Selects the connection for one more stream. Returns `None` if the limits allow none.
@@ -120,6 +134,16 @@ impl RelayPool {
             .min_by_key(|slot| slot.streams())
             .map(|slot| Arc::clone(&slot.link))
     }
+}
+
+/// Returns the connection of `link`, and dials it if this is its first stream.
+async fn connect(link: &Arc<Link>, rpc: RpcClient, addr: SocketAddr) -> &Result<RpcConnection, String> {
+    let dial = async {
+        let connection = rpc.connect(addr, CONNECT_TIMEOUT).await.map_err(|error| error.to_string())?;
+        tokio::spawn(monitor(connection.clone(), Arc::downgrade(link)));
+        Ok(connection)
+    };
+    link.get_or_init(|| dial).await
 }
 
 pub(super) fn too_many_relays() -> Failure {
