@@ -4,7 +4,7 @@
 use super::relay_pool::{Lease, RelayPool, send_bind};
 use bytes::Bytes;
 use quorate_node::node::level::supported;
-use quorate_protocol::api::Failure;
+use quorate_protocol::api::{Failure, RequestKind};
 use quorate_protocol::topics::Bind;
 use quorate_protocol::wire::rpc::{Request, Response};
 use quorate_transport::Endpoint;
@@ -14,6 +14,8 @@ use std::time::Duration;
 
 /// Timeout for connecting to one replica when this agent relays a tail (a streaming read of the log) to its client.
 const PROXY_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for a short request to a replica. After it, the client can still try another agent.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A handle for calling other agents with this agent's identity. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -38,8 +40,9 @@ impl Peers {
     }
 
     /// Opens a stream for short requests to the agent at `addr`, if it is reachable and its log is `log_id`.
-    pub(super) async fn open(&self, addr: SocketAddr, log_id: Option<[u8; 16]>) -> Option<(RpcStream, Lease)> {
-        self.relays.open(self.rpc_client().with_short_queue(), addr, log_id).await
+    pub(super) async fn open(&self, addr: SocketAddr, log_id: Option<[u8; 16]>) -> Option<RemoteRequests> {
+        let (stream, _lease) = self.relays.open(self.rpc_client().with_short_queue(), addr, log_id).await?;
+        Some(RemoteRequests { stream, _lease })
     }
 
     /// Starts a streaming read of the log on the agent at `addr`. `request` builds the request for that agent's feature
@@ -99,5 +102,20 @@ impl RemoteTail {
     /// Cancel safe: if the future is dropped, no response is lost.
     pub(super) async fn recv(&mut self) -> Option<Bytes> {
         self.stream.recv().await.ok().flatten()
+    }
+}
+
+/// A stream for short requests to another agent, one at a time.
+pub(super) struct RemoteRequests {
+    stream: RpcStream,
+    _lease: Lease,
+}
+
+impl RemoteRequests {
+    /// Returns the response to `request`. After `None`, the stream must not be used again.
+    pub(super) async fn call(&mut self, request: RequestKind) -> Option<Response> {
+        self.stream.send(Request::Ask(request).encode(1)).await.ok()?;
+        let frame = tokio::time::timeout(REQUEST_TIMEOUT, self.stream.recv()).await.ok()?.ok()??;
+        Response::decode(frame).ok().map(|(_, response)| response)
     }
 }

@@ -4,13 +4,8 @@ use super::context::{Context, Replies};
 use super::shard_table::unavailable;
 use quorate_protocol::api::RequestKind;
 use quorate_protocol::streams::{STREAMS_PAGE_MAX, StreamInfo, StreamsRequest};
-use quorate_protocol::wire::rpc::{Request, Response};
-use quorate_transport::rpc::RpcStream;
+use quorate_protocol::wire::rpc::Response;
 use std::net::SocketAddr;
-use std::time::Duration;
-
-/// The timeout of each request to the replica. After it, the client can still try another agent.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the page of streams that the receiver of `replies` may list, from the replica at `addr`.
 pub(in crate::server) async fn page(
@@ -34,13 +29,13 @@ async fn fetch(
     replies: &Replies,
 ) -> Option<Vec<StreamInfo>> {
     let log_id = context.published.borrow().log_id;
-    let (mut stream, _lease) = context.peers.open(addr, log_id).await?;
+    let mut replica = context.peers.open(addr, log_id).await?;
     // The client may have passed a barrier at this agent, and then relies on a state that is at least as new.
-    let Response::Answer(_) = call(&mut stream, RequestKind::Barrier).await? else { return None };
+    let Response::Answer(_) = replica.call(RequestKind::Barrier).await? else { return None };
     let (wanted, mut listed) = (request.page_size() as usize, Vec::new());
     let mut request = StreamsRequest { limit: request.page_size(), ..request };
     while listed.len() < wanted {
-        let Response::Streams(page) = call(&mut stream, RequestKind::Streams(request.clone())).await? else {
+        let Response::Streams(page) = replica.call(RequestKind::Streams(request.clone())).await? else {
             return None;
         };
         let last = page.get(request.limit as usize - 1).map(|last| last.name.clone());
@@ -50,10 +45,4 @@ async fn fetch(
     }
     listed.truncate(wanted);
     Some(listed)
-}
-
-async fn call(stream: &mut RpcStream, request: RequestKind) -> Option<Response> {
-    stream.send(Request::Ask(request).encode(1)).await.ok()?;
-    let frame = tokio::time::timeout(REQUEST_TIMEOUT, stream.recv()).await.ok()?.ok()??;
-    Response::decode(frame).ok().map(|(_, response)| response)
 }
