@@ -165,6 +165,10 @@ impl Membership {
         peers.retain(|peer| self.state_of(*peer) == Some(member::State::Alive));
         let Some(suspicion) = self.suspicions.get_mut(&node) else { return };
         peers.retain(|peer| !suspicion.notified.contains(peer));
+        if !suspicion.notified.is_empty() {
+            // The suspect's neighbours may be dead or fabricated, so connected members are next.
+            peers.sort_by_key(|peer| !self.roster.get(*peer).is_some_and(|entry| entry.connected));
+        }
         suspicion.request_at = (peers.len() > NEIGHBOURS_ASKED).then(|| now.after(interval));
         let suspected = suspicion.suspected;
         for peer in peers.into_iter().take(NEIGHBOURS_ASKED) {

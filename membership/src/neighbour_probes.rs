@@ -1,6 +1,6 @@
 //! The probes of a large cluster, which replace the ring probe and foca's random probes.
 //!
-//! In each interval, a node probes its first successor, and one other neighbour that has been silent for long. A probe
+//! In each interval, a node probes its first connected neighbour, and one other that has been silent for long. A probe
 //! escalates through the stages of [`Stage`], and ends with any message from its target.
 
 use crate::in_flight::{NeighbourProbe, Stage};
@@ -19,9 +19,12 @@ impl Membership {
     pub(crate) fn tick_neighbour_probes(&mut self) {
         let now = self.now.mono;
         for (node, probe) in std::mem::take(&mut self.neighbour_probes.pending) {
+            // A former neighbour is no longer dialled. Other probes continue, because a member that stands in for an
+            // unconnected neighbour ceases to be one when it fails.
+            let is_sent = self.may_probe(node) || !matches!(probe.stage, Stage::Dial);
             if now < probe.deadline {
                 self.neighbour_probes.pending.insert(node, probe);
-            } else if self.may_probe(node) && self.roster.get(node).and_then(|it| it.swim) == Some(probe.target) {
+            } else if is_sent && self.roster.get(node).and_then(|it| it.swim) == Some(probe.target) {
                 self.escalate(node, probe);
             }
         }
@@ -43,10 +46,11 @@ impl Membership {
             *at = now;
             *node
         });
-        for (rank, node) in neighbours.into_iter().enumerate() {
+        let mut is_first = true;
+        for node in neighbours {
             if !self.roster.get(node).is_some_and(|entry| entry.connected) {
                 self.probe_neighbour(node, Stage::Dial);
-            } else if rank == 0 || Some(node) == silent {
+            } else if std::mem::take(&mut is_first) || Some(node) == silent {
                 self.probe_neighbour(node, Stage::Datagram);
             }
         }
