@@ -21,9 +21,10 @@ pub(super) struct DialQueue {
 }
 
 impl DialQueue {
-    /// Iterates over the members that were dialled for a whole turn without success.
-    pub(super) fn unanswered(&self, now: Mono) -> impl Iterator<Item = u64> {
-        self.turn_ends.iter().filter(move |(_, end)| **end <= now).map(|(node, _)| *node)
+    /// Iterates over the members that were dialled and may be probed. If `is_paced`, handshakes may be slow, so that
+    /// takes a whole turn.
+    pub(super) fn dialled(&self, now: Mono, is_paced: bool) -> impl Iterator<Item = u64> {
+        self.turn_ends.iter().filter(move |(_, end)| !is_paced || **end <= now).map(|(node, _)| *node)
     }
 
     /// Returns which of the `waiting` members, given in ascending order, to dial now. Among those that
@@ -56,11 +57,13 @@ mod tests {
             dialled.extend(turns);
             assert_eq!(dialled.len(), step as usize + 1);
         }
-        assert_eq!(queue.unanswered(Mono(0).after(PACE * 39)).count(), 40 - TURNS_MAX);
+        assert_eq!(queue.dialled(Mono(0).after(PACE * 39), true).count(), 40 - TURNS_MAX);
     }
 
     #[test]
-    fn members_of_a_small_cluster_are_dialled_at_once() {
-        assert_eq!(DialQueue::default().select(Mono(0), &[1, 2, 3], false, |node| node).len(), 3);
+    fn members_of_a_small_cluster_are_dialled_and_probed_at_once() {
+        let mut queue = DialQueue::default();
+        assert_eq!(queue.select(Mono(0), &[1, 2, 3], false, |node| node), [1, 2, 3]);
+        assert_eq!(queue.dialled(Mono(0), false).count(), 3);
     }
 }

@@ -43,7 +43,7 @@ impl Pins {
         extra: Vec<u64>,
     ) {
         host.members.neighbours().clone_into(&mut self.neighbours);
-        self.queue.unanswered(now.mono).for_each(|node| host.members.mark_dialled(node));
+        self.queue.dialled(now.mono, host.paces_dials()).for_each(|node| host.members.mark_dialled(node));
         let mut wanted = replica_peers(host, cx);
         wanted.extend(extra.into_iter().chain(self.gossip_peers(host, cx, now)));
         wanted.remove(&host.me.get());
