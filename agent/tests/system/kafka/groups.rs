@@ -6,9 +6,10 @@ use super::fixture::{connect, dev_agent};
 use super::requests::{self, Member, SESSION_MAX_MS, commit_outcome, text};
 use crate::harness::cluster::wait_until;
 use kafka_protocol::ResponseError::{
-    FencedInstanceId, IllegalGeneration, InconsistentGroupProtocol, InvalidSessionTimeout, NotCoordinator,
-    RebalanceInProgress, UnknownMemberId,
+    CoordinatorNotAvailable, FencedInstanceId, IllegalGeneration, InconsistentGroupProtocol, InvalidSessionTimeout,
+    NotCoordinator, RebalanceInProgress, UnknownMemberId,
 };
+use std::time::Duration;
 
 const ORDERS: (&str, i32) = ("orders", 0);
 
@@ -132,5 +133,23 @@ fn coordinator_whose_lock_was_taken_acknowledges_nothing() {
 
         requests::retry("the group has a coordinator", || kafka.coordinator(group)).unwrap();
         assert_eq!(kafka.heartbeat(&member), Err(UnknownMemberId));
+    }
+}
+
+/// A lookup reads the lock twice, and some of the releases fall between those reads.
+#[test]
+fn only_broker_coordinates_group_whose_lock_ends_during_lookup() {
+    let (cluster, mut kafka) = dev_agent();
+    let locks = cluster.client("n1").kv("kafka");
+    for group in (0..20).map(|round| format!("group-{round}")) {
+        let lock = cluster.block_on(locks.lock(&group, Duration::from_secs(60))).unwrap();
+        let released = cluster.spawn_task(lock.release());
+        // An agent that finds no broker closes the connection.
+        while !released.is_finished() {
+            assert!(matches!(kafka.coordinator(&group), Ok(_) | Err(CoordinatorNotAvailable)));
+        }
+        cluster.block_on(released).unwrap().unwrap();
+        kafka.coordinator(&group).unwrap();
+        assert_eq!(kafka.committed(&group, ORDERS), Ok(-1));
     }
 }

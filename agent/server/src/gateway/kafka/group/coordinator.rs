@@ -104,8 +104,10 @@ impl Coordinator {
         let holder = self.locks.holder(name).await.map_err(unavailable)?;
         let mut members = self.client.members().await.map_err(unavailable)?;
         let Some(holder) = holder else {
-            // After an error, clients would ask this agent again.
-            members.iter_mut().for_each(|member| member.draining |= member.name == self.agent);
+            // Either this agent takes no more groups, or the lock has ended since `claim` found it held. After an
+            // error, clients would ask this agent again, so it names a broker that can claim the group.
+            let is_unfit = self.is_leaving() || self.capacity.available_permits() == 0;
+            members.iter_mut().for_each(|member| member.draining |= is_unfit && member.name == self.agent);
             return Brokers::among(&members).choose(new_nonce().map_err(unavailable)?).cloned().ok_or_else(|| {
                 let why = format!("no broker can coordinate the group: one that is not drained takes {GROUPS_MAX}");
                 Error::new(ErrorCode::CoordinatorNotAvailable, why)
