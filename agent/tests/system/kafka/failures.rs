@@ -255,7 +255,7 @@ fn agent_without_a_log_serves_streams_and_their_groups() {
 
     assert_eq!(kafka.list_offset(ORDERS, EARLIEST), Ok(first));
     assert_eq!(values(&kafka.read(ORDERS, first)), ["a", "b"]);
-    assert_eq!(kafka.topic_names(), [""; 0]);
+    assert_eq!(kafka.topic_names(), ["orders", "other"]);
     let member = kafka.join_alone("workers");
     assert_eq!(kafka.commit(&member, ORDERS, first + 1), Ok(()));
     let consumer = cluster.block_on(cluster.client("n1").consumer_info("workers:orders")).unwrap().unwrap();

@@ -3,7 +3,7 @@
 use super::codec::batch::BatchWriter;
 use super::codec::response::Fetched;
 use super::error::{Error, ErrorCode};
-use super::partition::{Partition, knows_streams};
+use super::partition::Partition;
 use super::record::to_batches;
 use crate::gateway::caller::Caller;
 use crate::gateway::quota::Permit;
@@ -166,13 +166,12 @@ impl Task {
         if offset > log_end {
             return Err(ErrorCode::OffsetOutOfRange.into());
         }
-        let knows_streams = knows_streams(&partition.log).await.map_err(Error::of_read)?;
-        let end = partition.high_watermark(log_end, knows_streams).await.map_err(Error::of_read)?;
+        let end = partition.high_watermark(log_end).await.map_err(Error::of_read)?;
         self.send(Update::HighWatermark(end)).await;
         let opening = if offset < end { Some(self.caller.quota.searches.wait_for(1).await) } else { None };
         tokio::select! {
             failed = self.read(&partition, offset, opening) => failed,
-            failed = self.report_high_watermark(&partition, log_end, knows_streams) => failed,
+            failed = self.report_high_watermark(&partition, log_end) => failed,
         }
     }
 
@@ -218,12 +217,7 @@ impl Task {
         }
     }
 
-    async fn report_high_watermark(
-        &self,
-        partition: &Partition,
-        mut log_end: u64,
-        knows_streams: bool,
-    ) -> Result<Infallible, Error> {
+    async fn report_high_watermark(&self, partition: &Partition, mut log_end: u64) -> Result<Infallible, Error> {
         let mut confirmed_at = Instant::now();
         loop {
             sleep(WATERMARK_INTERVAL).await;
@@ -241,7 +235,7 @@ impl Task {
             };
             confirmed_at = Instant::now();
             if std::mem::replace(&mut log_end, now.map_err(Error::of_read)?) != log_end {
-                let end = partition.high_watermark(log_end, knows_streams).await.map_err(Error::of_read)?;
+                let end = partition.high_watermark(log_end).await.map_err(Error::of_read)?;
                 self.send(Update::HighWatermark(end)).await;
             }
         }

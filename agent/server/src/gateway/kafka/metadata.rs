@@ -3,7 +3,7 @@
 use super::brokers::Brokers;
 use super::codec::response::{Leaders, Metadata};
 use super::error::{Error, ErrorCode};
-use super::partition::{READ_TIMEOUT, check_name, knows_streams, lookup_failed, scoped};
+use super::partition::{READ_TIMEOUT, check_name, lookup_failed, scoped};
 use crate::gateway::caller::Caller;
 use quorate_client::client::{Client, ClientError};
 use quorate_protocol::streams::{STREAMS_PAGE_MAX, StreamsRequest};
@@ -64,9 +64,6 @@ fn leaders_of(topic: &TopicInfo, brokers: &Brokers) -> Option<Leaders> {
 async fn streams(caller: &Caller, client: &Client) -> Result<Vec<String>, ClientError> {
     let (mut names, mut request) =
         (Vec::new(), StreamsRequest { prefix: scoped(caller, ""), ..StreamsRequest::default() });
-    if !knows_streams(client).await? {
-        return Ok(names);
-    }
     for _ in 0..STREAM_PAGES_MAX {
         let page = client.streams(&request).await?;
         let unscoped = page.iter().filter_map(|stream| stream.name.strip_prefix(&request.prefix));

@@ -14,6 +14,8 @@ use std::time::Duration;
 
 /// The timeout of each lookup and read. Kafka's clients retry, and may then choose another broker.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of a write whose request has none. It allows for several slow syncs, and clients wait 30 s by default.
+pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The number of partitions of one request that are served at a time.
 const CONCURRENCY: usize = TOPIC_SHARDS_MAX as usize;
 
@@ -58,12 +60,6 @@ async fn find_topic(caller: &Caller, name: &str) -> Result<Option<Topic>, Error>
     caller.topics.find(&caller.client.with_timeout(READ_TIMEOUT), name).await.map_err(lookup_failed)
 }
 
-/// Returns whether this agent can list and describe the streams of `log`. Without a copy of the main log it can only read
-/// their records, from another agent.
-pub(super) async fn knows_streams(log: &Client) -> Result<bool, ClientError> {
-    Ok(log.shard_number() > 0 || log.status().await?.raft != "none")
-}
-
 impl Partition {
     pub(super) async fn find(caller: &Caller, name: &str, index: i32) -> Result<Self, Error> {
         let (log, stream, has_siblings) = match find_topic(caller, name).await? {
@@ -78,10 +74,9 @@ impl Partition {
         Ok(Self { log, stream, has_siblings })
     }
 
-    /// Returns the offset after the partition's last record. `log_end` is an offset that this agent has reached, and
-    /// stands in for it unless the agent [`knows_streams`].
-    pub(super) async fn high_watermark(&self, log_end: u64, knows_streams: bool) -> Result<u64, ClientError> {
-        let Some(stream) = self.stream.as_ref().filter(|_| knows_streams) else { return Ok(log_end) };
+    /// Returns the offset after the partition's last record. `log_end` is an offset that this agent has reached.
+    pub(super) async fn high_watermark(&self, log_end: u64) -> Result<u64, ClientError> {
+        let Some(stream) = &self.stream else { return Ok(log_end) };
         let info = self.log.stream_info(stream).await?;
         Ok(info.map_or(0, |info| info.last_offset.map_or(log_end, |last| last + 1)))
     }
@@ -98,8 +93,7 @@ impl Partition {
         // The stream's state may come from another replica than the barrier, so it needs its own.
         let current = Self { log: self.log.read_your_writes(), ..self.clone() };
         let log_end = self.log.barrier().await.map_err(Error::of_read)?;
-        let knows_streams = knows_streams(&self.log).await.map_err(Error::of_read)?;
-        let end = current.high_watermark(log_end, knows_streams).await.map_err(Error::of_read)?;
+        let end = current.high_watermark(log_end).await.map_err(Error::of_read)?;
         let offset = match time_ms {
             LATEST => end,
             EARLIEST => first_from(Start::First).await?.map_or(end, |item| item.offset.min(end)),

@@ -7,7 +7,7 @@ use crate::gateway::kafka::backend::KafkaBackend;
 use crate::gateway::kafka::brokers::Brokers;
 use crate::gateway::kafka::codec::response::Broker;
 use crate::gateway::kafka::error::{Error, ErrorCode};
-use crate::gateway::kafka::partition::READ_TIMEOUT;
+use crate::gateway::kafka::partition::{READ_TIMEOUT, WRITE_TIMEOUT};
 use quorate_client::client::{Client, ClientError, Kv, Lock, new_nonce};
 use quorate_protocol::limits::shown;
 use quorate_protocol::log;
@@ -18,8 +18,11 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 const STORE: &str = "kafka";
-/// The time to live of a lock. It outlasts an election, and bounds the failover from a killed coordinator.
-const LOCK_TTL: Duration = Duration::from_secs(8);
+/// The usual time to live of a lock. It outlasts an election, and bounds the failover from a killed coordinator.
+const LOCK_TTL_MIN: Duration = Duration::from_secs(8);
+/// On slow disks, a lock lasts for this many writes. It must outlast two renewals, and each may wait for another write.
+const LOCK_TTL_WRITES: u32 = 8;
+const LOCK_TTL_MAX: Duration = Duration::from_secs(32);
 /// The maximum number of groups that one agent coordinates.
 const GROUPS_MAX: u32 = 1024;
 /// How long a group without members or requests keeps its coordinator.
@@ -44,6 +47,8 @@ pub(crate) struct Coordinator {
     /// The agent's own client. It is used only for the locks, and to list the members.
     client: Client,
     locks: Kv,
+    /// How long the last successful request for a lock took.
+    write_time: Mutex<Duration>,
     pub(super) backend: Arc<dyn KafkaBackend>,
     groups: Mutex<HashMap<String, Group>>,
     /// Has a permit for each group that is not coordinated. A group holds one until its lock is released.
@@ -57,6 +62,7 @@ impl Coordinator {
         Self {
             agent,
             locks: client.kv(STORE),
+            write_time: Mutex::default(),
             client,
             backend,
             groups: Mutex::default(),
@@ -85,17 +91,20 @@ impl Coordinator {
             && !self.is_leaving()
             && self.locks.holder(name).await.map_err(unavailable)?.is_none()
             && let Ok(permit) = Arc::clone(&self.capacity).try_acquire_owned()
-            && let Some(lock) = self
-                .locks
-                .lock_builder(name, LOCK_TTL)
-                .value(self.agent.clone())
-                .try_acquire()
-                .await
-                .map_err(unavailable)?
+            && let Some(lock) = self.try_lock(name).await.map_err(unavailable)?
         {
             self.begin(name, lock, permit);
         }
         Ok(())
+    }
+
+    /// Takes the lock `name` if it is free. If writes have become too slow to keep it, the next one lasts longer.
+    async fn try_lock(&self, name: &str) -> Result<Option<Lock>, ClientError> {
+        let write_time = || self.write_time.lock().unwrap_or_else(PoisonError::into_inner);
+        let ttl = (*write_time() * LOCK_TTL_WRITES).clamp(LOCK_TTL_MIN, LOCK_TTL_MAX);
+        let (locks, started) = (self.client.with_timeout(WRITE_TIMEOUT).kv(STORE), Instant::now());
+        let lock = locks.lock_builder(name, ttl).value(self.agent.clone()).try_acquire().await?;
+        Ok(lock.inspect(|_| *write_time() = started.elapsed()))
     }
 
     /// Returns the broker that coordinates the group `name`, or that should.

@@ -4,7 +4,7 @@
 use crate::gateway::caller::Caller;
 use crate::gateway::kafka::codec::request::ByTopic;
 use crate::gateway::kafka::error::{Error, ErrorCode};
-use crate::gateway::kafka::partition::{Partition, READ_TIMEOUT, check_name, knows_streams, scoped};
+use crate::gateway::kafka::partition::{Partition, READ_TIMEOUT, WRITE_TIMEOUT, check_name, scoped};
 use quorate_client::client::{ClientError, Code, Failure, Start, new_nonce};
 use quorate_protocol::api::{Commit, ConsumerRequest};
 use std::collections::BTreeMap;
@@ -67,7 +67,7 @@ pub(super) async fn commit(caller: &Caller, group: &str, partition: (&str, i32),
 ///
 /// `Client::seek_consumer` would round the position up to the stream's next record.
 async fn move_consumer(partition: &Partition, name: &str, position: u64) -> Result<(), ClientError> {
-    let (log, number) = (&partition.log, next_sequence_number(partition, position).await?);
+    let (log, number) = (partition.log.with_timeout(WRITE_TIMEOUT), next_sequence_number(partition, position).await?);
     let seek = ConsumerRequest::Seek { name: name.into(), position, number };
     match log.consumer_request(seek.clone()).await {
         Err(error) if error.is_not_found() => {}
@@ -101,12 +101,10 @@ async fn move_consumer(partition: &Partition, name: &str, position: u64) -> Resu
 /// lag is computed from it.
 async fn next_sequence_number(Partition { log, stream, .. }: &Partition, position: u64) -> Result<u64, ClientError> {
     let Some(stream) = stream else { return Ok(0) };
-    if knows_streams(log).await? {
-        match log.read_your_writes().stream_info(stream).await? {
-            None => return Ok(1),
-            Some(info) if info.ends_before(position) => return Ok(info.records + 1),
-            Some(_) => {}
-        }
+    match log.read_your_writes().stream_info(stream).await? {
+        None => return Ok(1),
+        Some(info) if info.ends_before(position) => return Ok(info.records + 1),
+        Some(_) => {}
     }
     match log.first_from(Start::Offset(position), Some(stream)).await {
         Err(error) if error.is_not_found() => Ok(0),
