@@ -4,6 +4,7 @@ mod batch;
 mod connection;
 mod fixture;
 mod requests;
+pub(crate) mod rows;
 
 mod access;
 mod failures;

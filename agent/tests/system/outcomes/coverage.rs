@@ -1,12 +1,13 @@
 //! Checks that the table has a row for every command and route.
 
 use crate::harness::cluster::Cluster;
-use crate::outcomes::rows::{PROGRAMS, READS, WAVES, route};
+use crate::outcomes::row::route;
+use crate::outcomes::rows::{self, EXEMPT, WAVES};
 use crate::process::manual::subcommands;
 use std::collections::BTreeSet;
 
 fn calls() -> impl Iterator<Item = &'static str> {
-    WAVES.into_iter().flatten().map(|row| row.call)
+    rows::all().map(|row| row.call)
 }
 
 /// Returns the commands below `parent` that have no subcommands.
@@ -18,9 +19,9 @@ fn commands(cluster: &Cluster, parent: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn every_command_has_a_row_or_is_listed_as_no_write() {
+fn every_command_has_a_row_or_is_exempt() {
     let all = commands(&Cluster::new(), &[]);
-    let listed = || READS.iter().chain(PROGRAMS).copied();
+    let listed = || EXEMPT.iter().flat_map(|(_reason, commands)| *commands).copied();
     let has_row = |command: &str| calls().any(|call| format!("{call} ").starts_with(&format!("{command} ")));
     let missing: Vec<_> = all.iter().filter(|it| !has_row(it) && !listed().any(|name| name == *it)).collect();
     assert!(missing.is_empty(), "add these to rows.rs: {missing:?}");
@@ -29,13 +30,15 @@ fn every_command_has_a_row_or_is_listed_as_no_write() {
 }
 
 #[test]
-fn every_route_that_is_no_get_has_a_row() {
+fn every_route_has_a_row() {
     let document: serde_json::Value = serde_json::from_str(Cluster::new().run(&["generate", "openapi"]).ok()).unwrap();
     let mut routes = BTreeSet::new();
     for (path, item) in document["paths"].as_object().unwrap() {
-        let methods = item.as_object().unwrap().keys().filter(|method| *method != "get");
+        let methods = item.as_object().unwrap().keys();
         routes.extend(methods.map(|method| (method.to_uppercase(), path.as_str())));
     }
-    let rows = calls().filter_map(route).map(|(method, path)| (method.to_owned(), path.split('?').next().unwrap()));
+    // A route that writes must also run against the faults.
+    let calls = WAVES.into_iter().flatten().map(|row| row.call).chain(calls().filter(|call| call.starts_with("GET ")));
+    let rows = calls.filter_map(route).map(|(method, path)| (method.to_owned(), path.split('?').next().unwrap()));
     assert_eq!(routes, rows.collect());
 }

@@ -1,15 +1,19 @@
-//! Checks that "not applied" is true for every command and HTTP route that changes something, whichever fault meets
-//! its write.
+//! Checks two promises for every command and HTTP route: "not applied" is true whichever fault meets a write, and each
+//! call succeeds under every condition that the manual supports.
 //!
-//! `rows.rs` is the table. Each test runs all rows against one event, many at once. `--nocapture` prints the results, and
-//! `QUORATE_TEST_BINARY` selects another program.
+//! `rows.rs` is the table. Each test runs its rows against one event or under one condition, many at once. `--nocapture`
+//! prints the results, and `QUORATE_TEST_BINARY` selects another program.
 
+mod caller;
+mod conditions;
 mod coverage;
 mod proxy;
+mod row;
 mod rows;
 mod state;
 mod trial;
 
+use conditions::Condition;
 use proxy::Event;
 
 #[test]
@@ -30,4 +34,19 @@ fn leader_is_killed() {
 #[test]
 fn later_read_is_lost() {
     trial::run(Event::LaterReadLost);
+}
+
+#[test]
+fn every_row_works_through_an_agent_without_a_log() {
+    conditions::run(Condition::NoLog);
+}
+
+#[test]
+fn every_row_works_for_a_member_of_a_team() {
+    conditions::run(Condition::Team);
+}
+
+#[test]
+fn every_row_works_with_syncs_of_two_seconds() {
+    conditions::run(Condition::SlowDisks);
 }

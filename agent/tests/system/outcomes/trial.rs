@@ -7,7 +7,8 @@ use crate::harness::output::CommandOutput;
 use crate::harness::own::OwnCluster;
 use crate::harness::program::Program;
 use crate::outcomes::proxy::{Event, Gate, Phase, Proxy, handshakes_only};
-use crate::outcomes::rows::{Row, WAVES, route};
+use crate::outcomes::row::{Granted, Row, route};
+use crate::outcomes::rows::WAVES;
 use crate::outcomes::state::{self, State};
 use quorate::access::{Owner, OwnerRole};
 use quorate::client::JoinTokenOptions;
@@ -22,9 +23,9 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-const VOTERS: [&str; 3] = ["n1", "n2", "n3"];
+pub(crate) const VOTERS: [&str; 3] = ["n1", "n2", "n3"];
 /// The long election timeout keeps the leader while many commands start at once.
-const SETTINGS: &str =
+pub(crate) const SETTINGS: &str =
     "voters_target = 3\nheartbeat_ms = 300\nelection_timeout_ms_min = 1000\nelection_timeout_ms_max = 1500\n";
 /// How often a row is tried. On a loaded machine, the fault can miss its write.
 const TRIES: u32 = 4;
@@ -91,7 +92,7 @@ fn start_cluster() -> OwnCluster {
 }
 
 /// Waits for a leader that all voters follow.
-fn leader(cluster: &OwnCluster) -> String {
+pub(crate) fn leader(cluster: &OwnCluster) -> String {
     wait_until("the voters agree on a leader", || {
         let [first, rest @ ..] = VOTERS.map(|name| cluster.status(name).ok()?.leader);
         first.clone().filter(|_| rest.iter().all(|other| *other == first))
@@ -109,7 +110,7 @@ fn cluster_settings(cluster: &OwnCluster) -> PathBuf {
     cluster.path("settings.toml")
 }
 
-fn admin_certs(cluster: &OwnCluster) -> PathBuf {
+pub(crate) fn admin_certs(cluster: &OwnCluster) -> PathBuf {
     cluster.path("pki").join("admin")
 }
 
@@ -143,8 +144,9 @@ fn prepare(cluster: &OwnCluster, rows: &[Row]) -> Vec<(Row, String)> {
     let addr = cluster.addr(&leader(cluster));
     let (_console, api) = gateway(cluster, addr);
     let prepare = |row: &Row| {
-        let (mut fence, mut granted) = (Value::Null, String::new());
+        let mut granted = Granted::default();
         for call in row.setup {
+            let call = &call.replace('~', "").replace("{granted}", &granted.parameters);
             let Some((_, path)) = route(call) else {
                 // The leader refuses a new topic while gossip still suspects a voter.
                 let addr = own_agent(cluster, call).unwrap_or(addr);
@@ -152,32 +154,30 @@ fn prepare(cluster: &OwnCluster, rows: &[Row]) -> Vec<(Row, String)> {
                 wait_until("the setup is not refused", run).ok();
                 continue;
             };
-            let reply = api.post(&format!("{}&timeout=60s", path.replace("{granted}", &granted)), "").ok();
-            fence = reply.get("fence").cloned().unwrap_or(fence);
-            let cursor = reply["cursor"].as_str().map(|cursor| format!("&cursor={cursor}"));
-            granted = format!("fence={fence}{}", cursor.unwrap_or_default());
+            granted.update(&api.post(&format!("{path}&timeout=60s"), "").ok());
         }
         if row.call == "login" {
-            granted = cluster.token(JoinTokenOptions::client(Owner::new("joined", OwnerRole::Read)));
+            granted.parameters = cluster.token(JoinTokenOptions::client(Owner::new("joined", OwnerRole::Read)));
         }
-        (*row, granted)
+        (*row, granted.parameters)
     };
     rows.iter().map(prepare).collect()
 }
 
 /// Builds the call of a row through `addr`.
 fn build(cluster: &OwnCluster, (row, granted): &(Row, String), addr: SocketAddr, tries: u32, follower: &str) -> Call {
-    let (file, input) = (cluster.path("input"), row.input.as_bytes());
+    let (file, input) = (cluster.path("input"), row.input.replace('~', "").into_bytes());
     if row.call.contains("{file}") {
-        std::fs::write(&file, input).unwrap();
+        std::fs::write(&file, &input).unwrap();
     }
     let call = row.call.replace("{granted}", granted).replace("{follower}", follower);
+    let call = call.replace('~', "").replace("{wait}", "8s");
     if let Some((method, path)) = route(&call) {
         let (console, api) = gateway(cluster, addr);
         let (method, path) =
             (method.to_owned(), format!("{path}{}timeout=60s", if path.contains('?') { '&' } else { '?' }));
         return Box::new(move || {
-            let (reply, _console) = (api.send(&method, &path, &[], input), console);
+            let (reply, _console) = (api.send(&method, &path, &[], &input), console);
             Report::new(reply.status == 200, reply.status, &reply.json())
         });
     }
@@ -189,7 +189,7 @@ fn build(cluster: &OwnCluster, (row, granted): &(Row, String), addr: SocketAddr,
         command.arg("--certs").arg(cluster.path("joined")).env("QUORATE_TOKEN", granted);
     }
     Box::new(move || {
-        let output = CommandOutput::run_with_input(&mut command, input);
+        let output = CommandOutput::run_with_input(&mut command, &input);
         let last: Value =
             output.err.lines().last().and_then(|line| serde_json::from_str(line).ok()).unwrap_or_default();
         Report::new(output.code == 0, output.code, &last["error"])

@@ -8,7 +8,7 @@ pub(crate) mod doctor_report;
 mod history;
 mod network;
 mod services;
-mod shim;
+pub(crate) mod shim;
 
 mod backup;
 mod backup_under_load;

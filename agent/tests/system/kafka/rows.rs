@@ -1,0 +1,101 @@
+//! The Kafka rows of the table in [`crate::outcomes`]. Like a client, they repeat a request after a retriable error.
+
+use super::batch::Batch;
+use super::connection::{Connection, Outcome, SERVED, outcome};
+use super::fixture::log_in;
+use super::requests::{self, EARLIEST, LATEST, Member, Partition, retry, values};
+use crate::harness::cluster::{Cluster, wait_until};
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::{ApiKey, ApiVersionsRequest};
+
+pub(crate) struct Row {
+    pub(crate) requests: &'static [ApiKey],
+    /// The Kafka topics on which the row runs.
+    pub(crate) topics: &'static [&'static str],
+    /// Why the row is exempt for a team's member, who must be refused instead.
+    pub(crate) no_team: Option<&'static str>,
+    call: Call,
+}
+
+type Call = fn(&mut Connection, Partition<'static>) -> Outcome<()>;
+
+/// Returns a row for a stream of the main log and for a topic. Both begin with records whose value is `seed`.
+const fn row(requests: &'static [ApiKey], call: Call) -> Row {
+    Row { requests, topics: &["default", "events"], no_team: None, call }
+}
+
+pub(crate) const ROWS: &[Row] = {
+    use ApiKey::*;
+    &[
+        row(&[SaslHandshake, SaslAuthenticate, ApiVersions, Metadata], list),
+        row(&[InitProducerId, Produce], produce),
+        row(&[ListOffsets, Fetch], read),
+        row(&[FindCoordinator, JoinGroup, SyncGroup, Heartbeat, OffsetCommit, OffsetFetch, LeaveGroup], consume),
+        Row { topics: &["kafka"], no_team: Some("it needs the role admin"), ..row(&[CreateTopics], create) },
+    ]
+};
+
+impl Row {
+    /// Runs the row through `agent`. Returns false if it is not authorized, and panics after other errors.
+    pub(crate) fn run(&self, cluster: &Cluster, agent: &str, token: &str, topic: &'static str) -> bool {
+        match (self.call)(&mut log_in(cluster, agent, token), (topic, 0)) {
+            Ok(()) => true,
+            Err(ResponseError::TopicAuthorizationFailed) => false,
+            Err(error) => panic!("{error:?}"),
+        }
+    }
+}
+
+fn list(kafka: &mut Connection, (topic, _): Partition) -> Outcome<()> {
+    outcome(kafka.call(&ApiVersionsRequest::default()).error_code)?;
+    assert!(kafka.topic_names().iter().any(|name| name == topic), "{topic} is not listed");
+    retry("the topic is described", || outcome(kafka.call(&requests::metadata(&[topic])).topics[0].error_code))
+}
+
+fn produce(kafka: &mut Connection, partition: Partition) -> Outcome<()> {
+    let batch = Batch::of(&["seed"]).by(kafka.new_producer(), 0, 0);
+    retry("the batch is appended", || kafka.produce(partition, &batch)).map(drop)
+}
+
+fn read(kafka: &mut Connection, partition: Partition) -> Outcome<()> {
+    let first = retry("the start is listed", || kafka.list_offset(partition, EARLIEST))?;
+    assert!(first < retry("the end is listed", || kafka.list_offset(partition, LATEST))?);
+    let page = wait_until("records arrive", || kafka.fetch(partition, first).ok().filter(|it| !it.records.is_empty()));
+    assert_eq!(values(&page.records)[0], "seed");
+    Ok(())
+}
+
+/// Stays in a group for two commits. On slow disks, the coordinator must renew its lock meanwhile.
+fn consume(kafka: &mut Connection, partition: Partition<'static>) -> Outcome<()> {
+    let group = partition.0;
+    retry("a member completes its work", || {
+        kafka.coordinator(group)?;
+        // This version needs no member id.
+        let joined = kafka.call_at(3, &requests::join(group, "first"));
+        outcome(joined.error_code)?;
+        let member = Member::joined(group, &joined);
+        outcome(kafka.call(&member.sync(&[(&member, "all")])).error_code)?;
+        let worked = (11..=12).try_for_each(|offset| {
+            kafka.commit(&member, partition, offset)?;
+            assert_eq!(kafka.committed(group, partition)?, offset);
+            kafka.heartbeat(&member)
+        });
+        worked.and(outcome(kafka.call(&member.leave()).error_code))
+    })
+}
+
+fn create(kafka: &mut Connection, (topic, _): Partition) -> Outcome<()> {
+    let request = requests::create_topic(topic, 2, 3);
+    match retry("the topic is created", || outcome(kafka.call(&request).topics[0].error_code)) {
+        // An attempt that timed out has created it.
+        Err(ResponseError::TopicAlreadyExists) => Ok(()),
+        result => result,
+    }
+}
+
+#[test]
+fn every_request_has_a_row() {
+    for (key, _) in SERVED {
+        assert!(ROWS.iter().any(|row| row.requests.contains(&key)), "add {key:?} to ROWS");
+    }
+}
