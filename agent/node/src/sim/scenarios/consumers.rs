@@ -156,6 +156,29 @@ fn established_leader_expires_leases_without_grace_period() {
     assert!(w.standby_opens(NAME));
 }
 
+#[test]
+fn early_renewal_lasts_the_whole_lease() {
+    let mut w = World::formed(1);
+    let consumer = w.acquire(0, NAME);
+    w.request(0, commit(consumer)).unwrap();
+    w.run_to(w.at + 1_500 * MS);
+    let sent = w.at;
+    w.request(0, commit(consumer)).unwrap();
+    w.run_to(sent + 9_600 * MS);
+    assert!(!w.standby_opens(NAME));
+}
+
+#[test]
+fn open_that_waits_behind_a_slow_commit_does_not_report_an_owner() {
+    let mut w = World::formed(1);
+    let other = w.acquire(0, Name::Consumer(0));
+    w.act(&Action::SlowDisk { agent: 0, sync_us: 2 * SECOND, for_us: 10 * SECOND });
+    w.send_request(None, 0, commit(other), 5 * SECOND);
+    w.run_to(w.at + 200 * MS);
+    let opening = w.send_request(None, 0, open(NAME), 300 * MS);
+    assert_eq!(w.wait_for_response(opening).unwrap_err().code, Code::Busy);
+}
+
 /// Returns a cluster in which all disks are full, and the log holds 1.5 times as many records as the retention limit
 /// allows. A consumer, and optionally a backup, keep the old records from being deleted.
 fn held_back_on_full_disks(has_backup: bool) -> (World, Owned) {

@@ -179,8 +179,8 @@ async fn open(call: Call<(NameParams, OpenParams, TargetParams)>) -> Result<Json
     let lease_ms = (lease != LEASE_DEFAULT).then_some(lease.as_millis() as u64);
     let positions = infos.iter().map(|info| Position { lease_ms, ..position_of(info) }).collect();
     let cursor = Cursor { tag, stream: infos[0].stream.clone(), positions };
-    // The lease may have begun long before this response.
-    if started.elapsed() > lease / 10 {
+    // The lease may have begun long before this response, or with an earlier request that this one repeats.
+    if started.elapsed() > lease / 10 || call.idempotency_key()?.is_some() {
         commit(&logs, name, &cursor, false).await.map_err(Problem::in_doubt)?;
     }
     Ok(Json(OpenedConsumerObject { v: 1, fence: infos[0].token, cursor: cursor.to_string() }))

@@ -179,9 +179,8 @@ fn check(validator: &Validator<'_>, request: &ConsumerRequest, arrived_us: u64) 
                 // and this node does not know yet that it was deposed.
                 Some(consumer) if consumer.token < *token => Verdict::Wait,
                 Some(consumer) => {
-                    // Skip the write if at least 80% of the lease remained when the request arrived. Clients assume
-                    // that they own the consumer for that long after they have sent it.
-                    let is_renewed = consumer.until_us >= arrived_us + consumer.lease_us() * 4 / 5;
+                    // The owner counts the whole lease from the moment at which it sent the request.
+                    let is_renewed = consumer.until_us >= arrived_us + consumer.lease_us();
                     let is_done = consumer.position >= *position
                         && if *releases { !validator.is_owned(consumer) } else { is_renewed };
                     if is_done { Verdict::Done(Vec::new()) } else { Verdict::Write(()) }
@@ -213,9 +212,14 @@ fn check(validator: &Validator<'_>, request: &ConsumerRequest, arrived_us: u64) 
     }
 }
 
-pub(super) fn timed_out(request: &ConsumerRequest) -> Failure {
+pub(super) fn timed_out(cx: &Context, request: &ConsumerRequest) -> Failure {
     let hint = "retry: the request is idempotent";
-    if let ConsumerRequest::Open { name, .. } | ConsumerRequest::OpenWithLease { name, .. } = request {
+    if let ConsumerRequest::Open { name, takes_over, .. } | ConsumerRequest::OpenWithLease { name, takes_over, .. } =
+        request
+    {
+        if *takes_over || cx.state.consumers.named(name).is_none_or(|consumer| consumer.until_us <= cx.overdue_us()) {
+            return not_applied(Code::Busy, "the leader is still committing earlier requests", hint);
+        }
         return not_applied(Code::Late, format!("another client owns the consumer {}", printable(name)), hint);
     }
     let what = "a majority of voters did not write the request in time";

@@ -24,8 +24,8 @@ pub(super) fn expiries(cx: &Context) -> impl Iterator<Item = Write> {
     })
 }
 
-/// Returns whether the lease clock must be written to the log. `written_us` is its value in this term's last entry of
-/// commands.
+/// Returns whether the lease clock must be written to the log. `written_us` is its value when this term's last entry of
+/// commands was applied.
 pub(super) fn is_clock_due(cx: &Context, written_us: Option<u64>) -> bool {
     let has_locks = cx.state.locks.held() > 0;
     let interval_max_us = if has_locks { CLOCK_INTERVAL_LOCKS_US } else { CLOCK_INTERVAL_KEYS_US };

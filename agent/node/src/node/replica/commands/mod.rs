@@ -106,7 +106,8 @@ pub(crate) struct Commands {
     consumers_not_before: Mono,
     /// The time at which the token bucket of commits is full again.
     commits_refilled_at: Mono,
-    /// The lease clock in this term's last batch.
+    /// The lease clock when this term's last batch was applied. Counted from its proposal, the next entry of the clock
+    /// would always be due on slow disks, and every command would wait behind one.
     clock_written_us: Option<u64>,
     workers: WorkerGroups,
 }
@@ -138,7 +139,7 @@ impl Commands {
         let id = self.new_id();
         let deadline = deadline.min(now.mono.after(TIMEOUT_MAX));
         let (confirmation, waits_at) = (Confirmation::NotRequested, Cell::new(None));
-        let (arrived_us, advances_consumer) = (cx.lease_clock.us(), request.advances_consumer(cx));
+        let (arrived_us, advances_consumer) = (cx.lease_clock.at(now.mono, true), request.advances_consumer(cx));
         let pending = Pending { request, requester, deadline, arrived_us, confirmation, entry: None, waits_at };
         self.pending.insert(id, pending);
         match queue {
@@ -257,7 +258,6 @@ impl Commands {
     /// Records that `batch` is in the leader's log at `position`.
     pub(super) fn proposed(&mut self, cx: &mut Context, batch: Batch, position: Position) {
         assert!(self.in_flight.is_none(), "two batches of commands are in flight");
-        self.clock_written_us = Some(cx.lease_clock.us());
         let releasing = batch.machine_commands().iter().filter_map(|command| leases::released_by(cx, command));
         cx.leases.releasing = Some((position, releasing.collect()));
         let changes_consumers = batch.changes_consumers();
@@ -294,6 +294,7 @@ impl Commands {
         let Some(batch) = self.in_flight.take_if(|batch| batch.position.index <= cx.applied.index) else {
             return cx.applied.results.clear();
         };
+        self.clock_written_us = Some(cx.lease_clock.us());
         // Match results by term as well as index, because a new leader may have replaced the entry at this index.
         let results = std::mem::take(&mut cx.applied.results).into_iter().filter(|(at, _)| *at == batch.position);
         for (id, (_, result)) in batch.awaiting_results.into_iter().zip(results) {

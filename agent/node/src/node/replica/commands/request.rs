@@ -196,7 +196,7 @@ impl Request {
                 return Failure { effect: Effect::None, ..not_applied(Code::NoQuorum, cx.why_no_leader(host), hint) };
             }
             Self::Consumer(request) if is_proposed && request.lease().is_some() => "the lease of the consumer",
-            Self::Consumer(request) => return consumers::timed_out(request),
+            Self::Consumer(request) => return consumers::timed_out(cx, request),
             Self::OpenProducer(_) => "the registration of the producer",
             Self::Retention(RetentionRequest::Trim { .. }) => "the trim",
             Self::Retention(RetentionRequest::Hold { .. } | RetentionRequest::Release { .. }) => {
