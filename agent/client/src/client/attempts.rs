@@ -3,6 +3,7 @@
 //! A margin before the deadline is reserved for the response to arrive. An attempt in the last milliseconds would get
 //! no response, so the client would have to report an unknown outcome instead of a certain "not applied".
 
+use super::backoff::Backoff;
 use quorate_protocol::duration::DURATION_MAX;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -10,10 +11,6 @@ use tokio::time::Instant;
 /// The maximum time that is reserved before a request's deadline for the response to arrive. For short timeouts, a
 /// quarter of the timeout is reserved instead.
 const RESPONSE_MARGIN_MAX: Duration = Duration::from_millis(250);
-/// The initial backoff before a retry. It doubles up to [`RETRY_PAUSE_MAX`].
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(10);
-/// The maximum backoff before a retry.
-pub(super) const RETRY_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// The deadline and backoff state of one request.
 #[derive(Debug)]
@@ -22,12 +19,12 @@ pub(super) struct Attempts {
     /// The time by which agents must respond. It is computed at the first attempt and not earlier, because connecting
     /// may already have used most of the timeout.
     respond_by: Option<Instant>,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl Attempts {
     pub(super) fn until(deadline: Instant) -> Self {
-        Self { deadline, respond_by: None, pause: RETRY_PAUSE }
+        Self { deadline, respond_by: None, backoff: Backoff::REQUEST }
     }
 
     /// Returns how long the agent may take to respond to an attempt that is sent at `now`, in milliseconds.
@@ -45,8 +42,7 @@ impl Attempts {
 
     /// Returns the backoff before the next attempt, or `None` if there is no time for another one.
     pub(super) fn pause(&mut self, now: Instant) -> Option<Duration> {
-        let pause = self.pause;
-        self.pause = (pause * 2).min(RETRY_PAUSE_MAX);
+        let pause = self.backoff.advance();
         (!self.is_expired(now + pause)).then_some(pause)
     }
 }

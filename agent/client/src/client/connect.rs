@@ -2,6 +2,7 @@
 //!
 //! TLS rejects agents of other clusters.
 
+use super::backoff;
 use super::connection::{Connection, Connector};
 use super::error::ClientError;
 use quorate_certs::Refusal;
@@ -17,8 +18,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay after which the next address is tried while earlier attempts are still pending.
 const STAGGER: Duration = Duration::from_millis(150);
-/// The delay between two passes over all addresses.
-const ROUND_PAUSE: Duration = Duration::from_millis(100);
 /// The maximum number of socket addresses tried in one pass.
 const ADDRESSES_MAX: usize = 64;
 /// The maximum number of failure reasons included in an error.
@@ -58,7 +57,7 @@ pub(super) async fn connect_during_rotation(
         };
         let refused = !failures.is_empty() && failures.iter().all(|failure| failure.refused);
         let may_renew = failures.iter().any(|failure| failure.has_other_authority)
-            && renewed_by.is_some_and(|at| Instant::now() + 2 * ROUND_PAUSE < at.min(deadline));
+            && renewed_by.is_some_and(|at| Instant::now() + 2 * backoff::PAUSE < at.min(deadline));
         let mut why: Vec<_> = failures.into_iter().map(|failure| failure.why).collect();
         why.dedup();
         why.truncate(REASONS_MAX);
@@ -66,10 +65,9 @@ pub(super) async fn connect_during_rotation(
         if refused && !may_renew {
             return Err(ClientError::NotAuthorised { why });
         }
-        if Instant::now() + ROUND_PAUSE >= deadline {
+        if !backoff::pause_before(deadline).await {
             return Err(ClientError::Unreachable { why });
         }
-        sleep(ROUND_PAUSE).await;
     }
 }
 

@@ -3,6 +3,7 @@
 //! The new key is on disk before it is sent, and a repeated request uses it again. The cluster renews a key only once,
 //! so a lost response would otherwise be final.
 
+use super::backoff::Backoff;
 use bytes::Bytes;
 use quorate_certs::{CertsError, Date, Identity, IdentityDir, Issued, Joiner, Refusal};
 use quorate_protocol::api::WriteEffect;
@@ -21,20 +22,11 @@ use tokio::time::{Instant, sleep, timeout_at};
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after which the next agent is asked while earlier requests are still pending.
 const STAGGER: Duration = Duration::from_millis(500);
-/// The delay between two passes over all addresses.
-const ROUND_PAUSE: Duration = Duration::from_millis(200);
-/// The maximum random delay that is added while the agents are busy or unreachable.
-const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// The maximum number of addresses that are tried in one pass.
 const ADDRESSES_MAX: usize = 64;
 /// How long agents must reject a handshake before that is final. A new token, or the renewal that follows a rotation, may
 /// take a moment to reach an agent.
 const REJECTION_GRACE: Duration = Duration::from_secs(3);
-/// The bounds of the pause between two attempts to renew.
-const RETRY_PAUSE_MIN: Duration = Duration::from_millis(250);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(600);
-/// The longest pause for a certificate that has expired, or is about to.
-const RETRY_PAUSE_URGENT: Duration = Duration::from_secs(1);
 
 /// The reason why no certificate was obtained.
 #[derive(Debug, thiserror::Error)]
@@ -189,7 +181,7 @@ impl Enrolment<'_> {
     #[doc(hidden)]
     pub async fn repeat(&self, timeout: Duration) -> Result<Identity, EnrolError> {
         let (started, timeout) = (Instant::now(), super::attempts::bounded(timeout));
-        let (mut earlier, mut failures) = (None, 0);
+        let (mut earlier, mut failures, pause) = (None, 0, Backoff::ENROLMENT.after(0));
         loop {
             let error = match self.attempt(started + timeout).await {
                 Ok(identity) => return Ok(identity),
@@ -201,7 +193,7 @@ impl Enrolment<'_> {
                 Err(error) => error,
             };
             let limit = if error.is_temporary() { timeout } else { timeout.min(REJECTION_GRACE) };
-            if error.is_decisive() || started.elapsed() + ROUND_PAUSE >= limit {
+            if error.is_decisive() || started.elapsed() + pause >= limit {
                 return Err(error);
             }
             // An agent serves only a few requests of one token at once, and each refusal costs it a handshake.
@@ -213,8 +205,8 @@ impl Enrolment<'_> {
             );
             failures = if may_be_busy { failures + 1 } else { 0 };
             earlier = Some(error);
-            let spare = limit.saturating_sub(started.elapsed() + 2 * ROUND_PAUSE);
-            sleep(ROUND_PAUSE + backoff(failures, getrandom::u32().unwrap_or(u32::MAX)).min(spare)).await;
+            let spare = limit.saturating_sub(started.elapsed() + 2 * pause);
+            sleep(pause + backoff(failures, getrandom::u32().unwrap_or(u32::MAX)).min(spare)).await;
         }
     }
 
@@ -302,7 +294,7 @@ pub fn block_on<T: Send>(future: impl Future<Output = T> + Send) -> std::io::Res
 
 /// Returns a random delay, whose bound grows with the number of consecutive `failures`.
 fn backoff(failures: u32, random: u32) -> Duration {
-    ROUND_PAUSE.saturating_mul(2).saturating_mul(failures).min(BACKOFF_MAX) * random / u32::MAX
+    if failures == 0 { Duration::ZERO } else { Backoff::ENROLMENT.after(failures) * random / u32::MAX }
 }
 
 fn more_informative(known: Option<EnrolError>, new: EnrolError) -> EnrolError {
@@ -337,10 +329,10 @@ async fn ask_host(host: String, joiner: Joiner, request: Bytes, deadline: Instan
 }
 
 /// Returns the pause after the given number of consecutive attempts to renew `identity`. It doubles, up to a tenth of the
-/// remaining validity.
+/// remaining validity, or a second if that is longer.
 pub fn retry_pause(identity: &Identity, attempts: u32) -> Duration {
-    let limit = (time_until(identity.not_after()) / 10).clamp(RETRY_PAUSE_URGENT, RETRY_PAUSE_MAX);
-    RETRY_PAUSE_MIN.saturating_mul(1 << attempts.saturating_sub(1).min(16)).min(limit)
+    let limit = (time_until(identity.not_after()) / 10).max(Duration::from_secs(1));
+    Backoff::CERTIFICATE.after(attempts.saturating_sub(1)).min(limit)
 }
 
 /// Returns the time until `date` by the system clock, or zero if it has passed.

@@ -3,6 +3,7 @@
 //! The client does not trust an agent's data: it verifies the checksums of every entry, and checks that the entry
 //! follows the previous one.
 
+use super::backoff::Backoff;
 use super::error::ClientError;
 use super::item::Item;
 use super::log_binding::log_mismatch;
@@ -31,14 +32,9 @@ const ENTRIES_PER_FRAME_MAX: usize = 65_536;
 /// data. The log is then assumed to be idle and the agent healthy, because an unhealthy agent would have rejected the
 /// tail sooner.
 const QUIET_PERIOD: Duration = Duration::from_secs(10);
-/// The delay between two attempts to resume a tail. A persistent tail (one that retries indefinitely) doubles it up to
-/// [`PAUSE_MAX`].
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The length of the last period before a tail stops retrying. An attempt in this period may time out only because too
 /// little time was left. The tail then reports the previous attempt's error instead of the timeout.
 const FINAL_ATTEMPTS_WINDOW: Duration = Duration::from_secs(2);
-/// The maximum backoff of a tail that retries indefinitely. It bounds the delay in resuming after a long outage.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// After a rejection, a tail tries another agent only if at least this much time remains. With less time, connecting
 /// could time out, and the timeout error would hide the rejection.
 const FAILOVER_TIME_MIN: Duration = Duration::from_secs(1);
@@ -77,7 +73,7 @@ pub struct EntryTail {
     retry_state: Arc<TailRetryState>,
     /// The backoff before the next retry of a tail that retries indefinitely. The next field, `resume_at`, is the time
     /// at which the current backoff ends.
-    pause: Duration,
+    backoff: Backoff,
     resume_at: Option<Instant>,
     /// Whether the next attempt must use another agent, because the current one sent invalid data or nothing.
     should_switch_agent: bool,
@@ -157,7 +153,7 @@ impl EntryTail {
             retry_deadline: None,
             last_failure: None,
             retry_state: Arc::default(),
-            pause: RETRY_PAUSE,
+            backoff: Backoff::TAIL,
             resume_at: None,
             should_switch_agent: false,
             pending_error: None,
@@ -307,11 +303,11 @@ impl EntryTail {
                     let new_deadline = Instant::now() + self.client.timeout;
                     let left =
                         self.retry_deadline.get_or_insert(new_deadline).saturating_duration_since(Instant::now());
-                    if left <= RETRY_PAUSE {
+                    if left <= Backoff::TAIL.after(0) {
                         self.pending_error = Some(error);
                     } else {
                         self.last_failure = (left < FINAL_ATTEMPTS_WINDOW).then_some(error);
-                        sleep(RETRY_PAUSE).await;
+                        sleep(Backoff::TAIL.after(0)).await;
                     }
                 }
                 Err(error) if persistent => {
@@ -340,15 +336,14 @@ impl EntryTail {
     fn reset_retries(&mut self) {
         self.retry_deadline = None;
         self.last_failure = None;
-        self.pause = RETRY_PAUSE;
+        self.backoff = Backoff::TAIL;
         self.retry_state.clear_error();
     }
 
     /// Schedules a retry after a backoff. The resume time is stored, so it survives a dropped future.
     fn schedule_retry(&mut self, error: ClientError) {
         self.disconnect();
-        self.resume_at = Some(Instant::now() + self.pause);
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        self.resume_at = Some(Instant::now() + self.backoff.advance());
         self.retry_state.set_error(error);
     }
 

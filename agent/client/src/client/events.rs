@@ -8,7 +8,7 @@ use super::level::RequiredLevel;
 use super::retries::Retries;
 use super::selection::Selection;
 use super::tail::Tail;
-use super::{Client, RETRY_PAUSE_MAX, agent_timeout_ms, error_from_failure, unexpected};
+use super::{Client, agent_timeout_ms, backoff, error_from_failure, unexpected};
 use futures_core::Stream;
 use quorate_protocol::api::{Code, Overview, RequestKind, Start, TailFrom};
 use quorate_protocol::events::{EVENTS_STREAM, Event, FACT, LogLine, Notification, QueryEnd, QueryFailure, QueryReply};
@@ -22,7 +22,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 /// The number of events that the client buffers for a slow reader. When this buffer is full, the agent buffers further
 /// events, and eventually drops some.
@@ -308,9 +308,9 @@ impl Client {
     }
 
     /// Decides whether to retry after `error`. Returns `false` if the error is permanent or no time is left. Otherwise
-    /// switches agents if the current one is unavailable, waits for the backoff, and returns `true`.
+    /// waits for the backoff, switches agents if the current one is unavailable, and returns `true`.
     async fn wait_before_retry(&self, error: &ClientError, deadline: Instant) -> bool {
-        if !error.is_temporary() || Instant::now() + RETRY_PAUSE_MAX >= deadline {
+        if !error.is_temporary() || !backoff::pause_before(deadline).await {
             return false;
         }
         if let ClientError::Failed(failure) = error
@@ -319,7 +319,6 @@ impl Client {
         {
             self.shared.main().switch_agent(&session).await;
         }
-        sleep(RETRY_PAUSE_MAX).await;
         true
     }
 }

@@ -3,10 +3,10 @@
 
 use super::error::ClientError;
 use super::session::Session;
-use super::{Client, RETRY_PAUSE_MAX};
+use super::{Client, backoff};
 use quorate_protocol::api::Conflict;
 use std::sync::Arc;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 /// Returns the error for an agent that serves the log `actual` when the caller's offsets refer to the log `expected`.
 pub(super) fn log_mismatch(actual: &str, expected: &str) -> ClientError {
@@ -56,10 +56,9 @@ impl Client {
             if let Ok(log_id) = session.log_id.get_or_try_init(fetch_log_id).await.cloned() {
                 return Ok((session, log_id));
             }
-            if Instant::now() + RETRY_PAUSE_MAX >= deadline {
+            if !backoff::pause_before(deadline).await {
                 return Err(ClientError::TimedOut { why: "no agent has reported the id of its log".into() });
             }
-            sleep(RETRY_PAUSE_MAX).await;
             self.shared.switch_agent(&session).await;
         }
     }

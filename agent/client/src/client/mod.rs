@@ -7,6 +7,7 @@ mod admin;
 mod agent_identity;
 mod append;
 mod attempts;
+pub(crate) mod backoff;
 mod closing;
 mod connect;
 mod connection;
@@ -23,6 +24,7 @@ mod identity_files;
 mod item;
 mod kv;
 pub mod last;
+mod lease;
 mod level;
 pub mod local;
 mod lock;
@@ -88,7 +90,7 @@ pub use topic::{
 };
 
 use append::merged::Merger;
-use attempts::{RETRY_PAUSE, RETRY_PAUSE_MAX, agent_timeout_ms, bounded};
+use attempts::{agent_timeout_ms, bounded};
 use connection::Connector;
 use error::error_from_failure;
 use quorate_certs::{Date, Identity};
@@ -623,10 +625,9 @@ impl Shared {
             self.put_first(&addr);
             match Session::start(connection).await {
                 Ok(session) => return Ok(session),
-                Err(error) if Instant::now() + RETRY_PAUSE >= deadline => return Err(error),
-                Err(_) => sleep(RETRY_PAUSE).await,
+                Err(error) if !backoff::pause_before(deadline).await => return Err(error),
+                Err(_) => self.addrs().rotate_left(1),
             }
-            self.addrs().rotate_left(1);
         }
     }
 

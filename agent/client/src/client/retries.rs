@@ -14,7 +14,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// The longest first attempt of a request [with short attempts](Retries::with_short_attempts).
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The shortest attempt. The response to a shorter one could be late, which would look like a failed agent.
+pub(super) const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(250);
 /// The longest time for which a request fails at one agent before it moves to the next. Most elections end sooner, and
 /// moving costs a handshake.
 const LEAVE_AFTER: Duration = Duration::from_secs(1);
@@ -47,6 +49,8 @@ pub(super) struct Retries {
     ends_when_late: bool,
     /// The time for the next attempt, if that is less than all the remaining time.
     attempt_timeout: Option<Duration>,
+    /// How long the successful attempt took, if attempts are limited.
+    pub(super) latency: Option<Duration>,
     /// The effect of the attempts that have failed.
     pub(super) effect: WriteEffect,
 }
@@ -61,6 +65,7 @@ impl Retries {
             needs_leader: true,
             ends_when_late: false,
             attempt_timeout: None,
+            latency: None,
             effect: WriteEffect::NotApplied,
         }
     }
@@ -114,6 +119,13 @@ impl Retries {
     pub(super) fn with_short_attempts(self) -> Self {
         let left = self.deadline.saturating_duration_since(Instant::now());
         self.with_attempt_timeout((left / 3).clamp(ATTEMPT_TIMEOUT / 4, ATTEMPT_TIMEOUT))
+    }
+
+    /// Prepares a task's next request, which may take `timeout`. The limit of its attempts is at least `attempt_min`. It
+    /// keeps its growth after a failure. After a success it allows for two such commits, since one may wait for another.
+    pub(super) fn resume(&mut self, timeout: Duration, attempt_min: Duration) {
+        let learned = self.latency.take().map(|latency| latency * 5 / 2).or(self.attempt_timeout);
+        (self.deadline, self.attempt_timeout) = (Instant::now() + timeout, learned.max(Some(attempt_min)));
     }
 
     /// Returns the end of an attempt that starts at `now`. It gets all the remaining time if that is not much more.
@@ -181,12 +193,11 @@ impl Client {
         result.map_err(|error| error.after(retries.effect))
     }
 
-    /// Connects, and then shortens `retries` to the `timeout` for one agent. It is for tasks that repeat a request at
-    /// their own pace.
-    pub(super) async fn for_one_agent(&self, retries: Retries, timeout: Duration) -> Result<Retries, ClientError> {
+    /// Connects, and then shortens `retries` to the time of one attempt, for a task that repeats the request itself.
+    pub(super) async fn limit_to_one_agent(&self, retries: &mut Retries) -> Result<(), ClientError> {
         self.session(retries.deadline).await?;
-        let retries = retries.with_attempt_timeout(timeout);
-        Ok(Retries { deadline: retries.attempt_deadline(Instant::now()), ..retries })
+        retries.deadline = retries.attempt_deadline(Instant::now());
+        Ok(())
     }
 
     /// Like [`request`](Self::request), but the error describes a single attempt. The caller must combine it with the
@@ -246,21 +257,27 @@ impl Client {
             };
             let failed = match result {
                 Ok(Response::Failed(failure)) => Ok(failure),
-                Ok(response) => return Ok(response),
+                Ok(response) => {
+                    retries.latency = retries.attempt_timeout.map(|_| now.elapsed());
+                    return Ok(response);
+                }
                 Err(error) => Err(error),
             };
             let is_answer = failed.is_ok();
             let (error, timeout) = (retries.record(failed), deadline.saturating_duration_since(started));
             let may_retry = retries.permits_retry(&error, until < deadline, timeout);
+            let leave_after = LEAVE_AFTER.min(retries.attempt_timeout.unwrap_or(timeout).min(timeout) / 2);
+            // A write that found no leader says nothing about the speed of commits, and needs its time for other agents.
+            let is_leaderless = matches!(error, ClientError::Failed(Failure { code: Code::NoQuorum, .. }));
+            if !is_leaderless || retries.kind == Kind::Read || error.effect() != Effect::NotApplied {
+                let grown = |limit: Duration| if now.elapsed() >= limit / 2 { 2 * limit } else { limit };
+                retries.attempt_timeout = retries.attempt_timeout.map(grown);
+            }
             if !may_retry && (error.is_late() || !error.is_temporary()) {
                 return Err(error);
             }
-            let leave_after = LEAVE_AFTER.min(retries.attempt_timeout.unwrap_or(timeout).min(timeout) / 2);
             let is_stuck = started.elapsed().min(session.age()) >= leave_after;
             Box::pin(self.choose_agent(&session, &error, retries.needs_leader, is_stuck)).await;
-            if let Some(timeout) = retries.attempt_timeout.as_mut().filter(|timeout| now.elapsed() >= **timeout / 2) {
-                *timeout *= 2;
-            }
             let rank = (error.effect() == Effect::Unknown, is_answer);
             let (rank, error) = best.take().filter(|(earlier, _)| *earlier > rank).unwrap_or((rank, error));
             let Some(pause) = attempts.pause(Instant::now()).filter(|_| may_retry) else { return Err(error) };

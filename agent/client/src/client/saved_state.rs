@@ -3,11 +3,11 @@
 use super::error::ClientError;
 use super::pool::Lane;
 use super::session::Session;
-use super::{Client, RETRY_PAUSE_MAX, error_from_failure, unexpected};
+use super::{Client, backoff, error_from_failure, unexpected};
 use quorate_protocol::api::RequestKind;
 use quorate_protocol::shared_facts::Fact;
 use quorate_protocol::wire::rpc::{Request, Response};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 /// The handshake feature bit with which an agent announces support for facts (gossiped key-value pairs). An agent with
 /// this bit also serves state snapshots, even if it is limited to feature level 2 (an older cluster-wide format
@@ -37,8 +37,7 @@ impl Client {
             let session = self.session(deadline).await?;
             match download_state(&session, deadline).await {
                 // Try another agent, because this one may have no copy of the log.
-                Err(error) if error.is_temporary() && Instant::now() + RETRY_PAUSE_MAX < deadline => {
-                    sleep(RETRY_PAUSE_MAX).await;
+                Err(error) if error.is_temporary() && backoff::pause_before(deadline).await => {
                     self.shared.switch_agent(&session).await;
                 }
                 result => return result,

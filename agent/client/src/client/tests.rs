@@ -17,6 +17,7 @@ mod lock;
 mod merged;
 mod persistent;
 mod retries;
+mod slow_commits;
 
 /// The upper bound for every wait. No test should need a tenth of it.
 const TEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,6 +33,8 @@ pub(crate) struct MockCluster {
 /// A mock agent's scripted reaction to a request.
 enum Reaction {
     Respond(Response),
+    /// Sends the response after this duration.
+    RespondAfter(Duration, Response),
     /// Sends several frames and then ends the stream.
     RespondAndFinish(Vec<Response>),
     /// Sends no response.
@@ -134,6 +137,11 @@ async fn serve_stream(stream: quorate_transport::rpc::RpcStream, script: Script,
         let (answers, dies) = match reaction {
             Reaction::Respond(response) => {
                 send.send(response.encode(id)).await.unwrap();
+                continue;
+            }
+            Reaction::RespondAfter(delay, response) => {
+                tokio::time::sleep(delay).await;
+                let _ = send.send(response.encode(id)).await;
                 continue;
             }
             Reaction::Silence => continue,

@@ -7,7 +7,7 @@
 use super::encoding::Streams;
 use super::outbox::Outbox;
 use super::task::{Task, finished};
-use crate::client::{Client, ClientError, Code, Conflict, Expect};
+use crate::client::{Client, ClientError, Code, Conflict, Expect, backoff};
 use quorate_protocol::api::MachineInfo;
 use quorate_protocol::log;
 use std::time::Duration;
@@ -17,8 +17,6 @@ use tokio::time::{Instant, sleep_until};
 const LINGER: Duration = Duration::from_millis(10);
 /// How long the others wait for it, at least. Each adds up to the same again, so that they do not all try at once.
 const TAKEOVER_DELAY: Duration = Duration::from_millis(300);
-/// The delay after an append has failed for another reason than a race.
-const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
@@ -122,7 +120,7 @@ impl Publisher {
         self.append = Some(Task::spawn(async move {
             let result = client.append_unkeyed(&records, expect).await;
             if result.as_ref().is_err_and(|error| error.conflict().is_none()) {
-                tokio::time::sleep(RETRY_DELAY).await;
+                backoff::pause().await;
             }
             result.map(|_| number + records.len() as u64)
         }));

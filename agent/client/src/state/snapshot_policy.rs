@@ -1,6 +1,7 @@
 //! Decides when a replica writes a snapshot.
 
 use super::interpreter::Counters;
+use crate::client::backoff::Backoff;
 use quorate_protocol::api::MachineInfo;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -13,10 +14,6 @@ const SMALL_INTERVAL: Duration = Duration::from_secs(60);
 const TAKEOVER_DELAY: Duration = Duration::from_millis(1500);
 /// The assumed speed of writing a snapshot, which extends that delay for large states.
 const BYTES_PER_SECOND: u64 = 10 << 20;
-/// The delay after a snapshot has failed, or was left to another replica. It doubles each time, up to the maximum, until
-/// there is a new snapshot.
-const RETRY_DELAY: Duration = Duration::from_secs(2);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(120);
 
 /// The state from which a replica decides about its next snapshot.
 #[derive(Debug)]
@@ -27,7 +24,7 @@ pub(super) struct SnapshotPolicy {
     /// The id of the newest snapshot, and when this replica learned of it.
     newest: (Option<u64>, Instant),
     due_since: Option<Instant>,
-    retry_delay: Duration,
+    backoff: Backoff,
     not_before: Instant,
 }
 
@@ -38,7 +35,7 @@ impl SnapshotPolicy {
             own: None,
             newest: (None, now),
             due_since: None,
-            retry_delay: RETRY_DELAY,
+            backoff: Backoff::SNAPSHOT,
             not_before: now,
         }
     }
@@ -47,7 +44,7 @@ impl SnapshotPolicy {
     pub(super) fn should_write(&mut self, info: &MachineInfo, own: &Counters, now: Instant) -> bool {
         let (id, last) = (info.snapshot.map(|snapshot| snapshot.id), info.snapshot.unwrap_or_default());
         if id != self.newest.0 {
-            (self.newest, self.due_since, self.retry_delay) = ((id, now), None, RETRY_DELAY);
+            (self.newest, self.due_since, self.backoff) = ((id, now), None, Backoff::SNAPSHOT);
         }
         let since = own.command_bytes.saturating_sub(last.command_bytes);
         let is_worthwhile = since >= COMMAND_BYTES_MIN || now - self.newest.1 >= SMALL_INTERVAL;
@@ -65,8 +62,7 @@ impl SnapshotPolicy {
     pub(super) fn finished(&mut self, id: Option<u64>, now: Instant) {
         (self.own, self.due_since) = (id, None);
         if id.is_none() {
-            self.not_before = now + self.retry_delay;
-            self.retry_delay = RETRY_DELAY_MAX.min(2 * self.retry_delay);
+            self.not_before = now + self.backoff.advance();
         }
     }
 }

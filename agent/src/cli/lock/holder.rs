@@ -7,10 +7,10 @@ use crate::cli::find::{self, AgentTarget};
 use crate::cli::output::{CliError, Exit, Outcome};
 use crate::cli::{Global, online};
 use quorate_client::client::{ClientError, Kv, Lock};
-use quorate_protocol::api::WriteEffect;
 use quorate_protocol::limits::shown;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Sends events to the main thread. Dropping it reports the end of this thread, also after a panic.
@@ -82,24 +82,11 @@ fn acquire_error(error: ClientError) -> CliError {
 
 async fn acquire(kv: &Kv, args: &LockArgs) -> Result<Lock, CliError> {
     let builder = kv.lock_builder(&args.name, args.ttl).value(args.value.clone().unwrap_or_default());
-    let mut effect = WriteEffect::NotApplied;
-    let acquired = match args.wait_max {
-        None if !args.no_wait => builder.acquire().await.map(Some),
-        Some(limit) if !limit.is_zero() => {
-            // The abandoned request may be in the log, and only a cluster with a leader can withdraw it.
-            effect = WriteEffect::Unknown;
-            tokio::time::timeout(limit, builder.acquire()).await.ok().transpose()
-        }
-        _ => builder.try_acquire().await,
-    };
-    if let Some(lock) = acquired.map_err(acquire_error)? {
+    let wait = if args.no_wait { Duration::ZERO } else { args.wait_max.unwrap_or(Duration::MAX) };
+    if let Some(lock) = builder.acquire_within(wait).await.map_err(acquire_error)? {
         return Ok(lock);
     }
-    // A wait may also have ended because the cluster is unavailable, which this request reports.
-    let holder = kv.holder(&args.name).await.map_err(|error| match effect.is_possible() {
-        true => acquire_error(ClientError::Unknown { why: error.what() }),
-        false => find::error(error, false).outcome(Outcome::NotApplied),
-    })?;
+    let holder = kv.holder(&args.name).await.ok().flatten();
     let by = holder.map_or_else(String::new, |info| format!(" by {}", info.holder));
     let what = format!("the lock {} is held{by}", shown(&args.name));
     Err(CliError::new(

@@ -8,19 +8,17 @@ use super::request::to_owner_error;
 use crate::client::closing::CloseGuard;
 use crate::client::error::ClientError;
 use crate::client::gaps::Cursor;
+use crate::client::lease::{self, LeasePeriod};
 use crate::client::nonce::new_nonce;
-use crate::client::{Client, unexpected};
+use crate::client::retries::Retries;
+use crate::client::{Client, TIMEOUT_DEFAULT, backoff, unexpected};
 use quorate_protocol::api::{Code, ConsumerInfo, ConsumerRequest, Failure, WriteEffect};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The minimum interval between the commits that no caller awaits.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the renewal task keeps trying to release the lease of a dropped consumer.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The delay after a failed attempt.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The owner's handle to a lease. Dropping it commits the processed position and releases the lease in the background.
 #[derive(Debug)]
@@ -58,27 +56,11 @@ struct LeaseStatus {
     /// The seek that caused the current fencing token to be issued, if any. Each seek issues a new token.
     seek: Option<Seek>,
     committed: u64,
-    /// The time at which the last confirmed renewal was sent.
-    renewed: Instant,
-    /// How long the lease lasts without a renewal.
-    duration: Duration,
+    period: LeasePeriod,
     /// The error of the last attempt, if it failed.
     last_error: Option<ClientError>,
     /// Set once the lease has ended: `Ok` if it was released, or the reason why it was lost.
     end: Option<Result<(), ClientError>>,
-}
-
-impl LeaseStatus {
-    /// Returns when the next renewal is due if there is nothing to commit.
-    fn renew_at(&self) -> Instant {
-        self.renewed + self.duration * 3 / 10
-    }
-
-    /// Returns until when the lease is certain to be valid. While four fifths of it are left, the leader confirms a
-    /// renewal without extending it.
-    fn valid_until(&self) -> Instant {
-        self.renewed + self.duration * 4 / 5
-    }
 }
 
 /// A handle for observing the state of a lease.
@@ -86,9 +68,8 @@ impl LeaseStatus {
 pub(super) struct LeaseWatcher(watch::Receiver<LeaseStatus>);
 
 impl Lease {
-    /// Spawns the task that renews a granted lease. `info` is the leader's response, and `requested` is when the
-    /// request was first sent.
-    pub(super) fn start(client: Client, info: &ConsumerInfo, requested: Instant, duration: Duration) -> Self {
+    /// Spawns the task that renews a granted lease. `info` is the leader's response.
+    pub(super) fn start(client: Client, info: &ConsumerInfo, period: LeasePeriod) -> Self {
         let start = Cursor::of(info);
         let (desired, desired_rx) = watch::channel(DesiredState { done: start, awaited: 0, seek: None, release: None });
         let (status_tx, status) = watch::channel(LeaseStatus {
@@ -96,12 +77,12 @@ impl Lease {
             start,
             seek: None,
             committed: start.position,
-            renewed: requested,
-            duration,
+            period,
             last_error: None,
             end: None,
         });
-        tokio::spawn(Renewer { client: client.clone(), name: info.name.clone(), desired_rx, status_tx }.run());
+        let (name, retries) = (info.name.clone(), Retries::idempotent(Instant::now()));
+        tokio::spawn(Renewer { client: client.clone(), name, retries, desired_rx, status_tx }.run());
         Self { client, desired, status: LeaseWatcher(status) }
     }
 
@@ -152,8 +133,8 @@ impl Lease {
     /// previous owner to release the consumer. The client does not know when during that wait its own lease began, so
     /// the lease may be close to expiry.
     pub(super) async fn renewed(&self) -> Result<(), ClientError> {
-        let now = Instant::now();
-        self.confirmed(|status| status.renew_at() > now).await
+        let now = lease::now();
+        self.confirmed(|status| status.period.renew_at() > now).await
     }
 
     /// Commits the processed position and releases the lease.
@@ -195,7 +176,7 @@ impl LeaseWatcher {
 
     /// Returns whether the last confirmed renewal is so recent that the lease cannot have expired.
     pub(super) fn is_certain(&self) -> bool {
-        self.0.borrow().valid_until() > Instant::now()
+        self.0.borrow().period.valid_until() > lease::now()
     }
 
     /// Waits until the lease is permanently lost, and returns the reason.
@@ -212,12 +193,12 @@ impl LeaseWatcher {
     pub(super) async fn in_doubt(&self) -> ClientError {
         let expired = async {
             loop {
-                let until = self.0.borrow().valid_until();
-                if until <= Instant::now() {
+                let until = self.0.borrow().period.valid_until();
+                if until <= lease::now() {
                     return self
                         .unconfirmed("the lease was not renewed in time, so another program may own the consumer");
                 }
-                sleep_until(until).await;
+                lease::sleep_until(until).await;
             }
         };
         tokio::select! {
@@ -256,6 +237,8 @@ pub(in crate::client) fn runtime_ended() -> ClientError {
 struct Renewer {
     client: Client,
     name: String,
+    /// Shared by all requests. Its effect is that of the unconfirmed attempts to move the position.
+    retries: Retries,
     desired_rx: watch::Receiver<DesiredState>,
     status_tx: watch::Sender<LeaseStatus>,
 }
@@ -263,9 +246,10 @@ struct Renewer {
 impl Renewer {
     async fn run(mut self) {
         let (client, mut owner) = (self.client.clone(), self.desired_rx.clone());
+        let release_timeout = self.status_tx.borrow().period.duration.max(TIMEOUT_DEFAULT);
         let abandoned = async {
             while owner.changed().await.is_ok() {}
-            sleep(RELEASE_TIMEOUT).await;
+            sleep(release_timeout).await;
         };
         let end = tokio::select! {
             end = self.maintain() => end,
@@ -277,13 +261,11 @@ impl Renewer {
 
     /// Runs until the lease is released or lost.
     async fn maintain(&mut self) -> Result<(), ClientError> {
-        // The effect of the unconfirmed attempts to move the position.
-        let mut effect = WriteEffect::NotApplied;
-        let mut commit_at = Instant::now();
+        let mut commit_at = lease::now();
         loop {
             let DesiredState { done, awaited, seek, release } = self.desired_rx.borrow_and_update().clone();
-            let LeaseStatus { token, seek: confirmed, committed, .. } = *self.status_tx.borrow();
-            let (releases, now, renew_at) = (release.is_some(), Instant::now(), self.status_tx.borrow().renew_at());
+            let LeaseStatus { token, seek: confirmed, committed, period, .. } = *self.status_tx.borrow();
+            let (releases, now, renew_at) = (release.is_some(), lease::now(), period.renew_at());
             let due_at = match done.position > committed {
                 true if awaited > committed => now,
                 true => commit_at.min(renew_at),
@@ -291,14 +273,15 @@ impl Renewer {
             };
             if let Some(seek) = seek.filter(|seek| Some(*seek) != confirmed) {
                 self.move_to(token, seek).await?;
+                self.retries.effect = WriteEffect::NotApplied;
             } else if releases || now >= due_at {
                 let request = ConsumerRequest::Commit { commit: done.commit(&self.name, token), releases };
                 if done.position <= committed {
-                    effect = WriteEffect::NotApplied;
+                    self.retries.effect = WriteEffect::NotApplied;
                 }
-                if self.attempt(&request, &mut effect).await?.is_some() {
-                    (effect, commit_at) = (WriteEffect::NotApplied, now + COMMIT_INTERVAL);
-                    self.status_tx.send_modify(|status| (status.committed, status.renewed) = (done.position, now));
+                if self.attempt(&request).await?.is_some() {
+                    (self.retries.effect, commit_at) = (WriteEffect::NotApplied, now + COMMIT_INTERVAL);
+                    self.status_tx.send_modify(|status| (status.committed, status.period.sent) = (done.position, now));
                     if releases {
                         return Ok(());
                     }
@@ -306,20 +289,20 @@ impl Renewer {
             } else {
                 // Ignore a closed channel. The channel closes when the owner's handle is dropped, and the drop also
                 // schedules the release of the lease. The next iteration sends that release.
-                let _ = tokio::time::timeout_at(due_at, self.desired_rx.changed()).await;
+                let _ = timeout(due_at - now, self.desired_rx.changed()).await;
             }
         }
     }
 
     /// Retries a seek until the leader confirms it. No other request can be sent in the meantime, because a seek issues
     /// a new fencing token, and the client learns that token only from the confirmation.
-    async fn move_to(&self, token: u64, seek: Seek) -> Result<(), ClientError> {
+    async fn move_to(&mut self, token: u64, seek: Seek) -> Result<(), ClientError> {
         let Seek { claim, to: Cursor { position, next_seq: number } } = seek;
         let request =
             ConsumerRequest::Move { name: self.name.clone(), token, claim, position, number: number.unwrap_or(0) };
-        let mut effect = WriteEffect::NotApplied;
+        self.retries.effect = WriteEffect::NotApplied;
         loop {
-            let Some(mut response) = self.attempt(&request, &mut effect).await? else { continue };
+            let Some(mut response) = self.attempt(&request).await? else { continue };
             let info = response.pop().ok_or_else(|| unexpected("consumer"))?;
             self.status_tx.send_modify(|status| {
                 (status.token, status.seek) = (info.token, Some(seek));
@@ -330,28 +313,26 @@ impl Renewer {
     }
 
     /// Sends one request. Returns `None`, after a pause, if it should be retried.
-    async fn attempt(
-        &self,
-        request: &ConsumerRequest,
-        effect: &mut WriteEffect,
-    ) -> Result<Option<Vec<ConsumerInfo>>, ClientError> {
-        let duration = self.status_tx.borrow().duration;
-        let result = self.client.consumer_request_once(request, duration, effect).await.map_err(to_owner_error);
+    async fn attempt(&mut self, request: &ConsumerRequest) -> Result<Option<Vec<ConsumerInfo>>, ClientError> {
+        self.retries.resume(self.client.timeout, self.status_tx.borrow().period.attempt_timeout());
+        let send = async {
+            self.client.limit_to_one_agent(&mut self.retries).await?;
+            self.client.send_to_consumers(request, &mut self.retries).await
+        };
+        let (result, effect) = (send.await.map_err(to_owner_error), self.retries.effect);
         self.status_tx.send_modify(|status| status.last_error = result.as_ref().err().cloned());
         match result {
             Ok(response) => Ok(Some(response)),
-            Err(lost @ (ClientError::Fenced { .. } | ClientError::Expired { .. })) => Err(lost.after(*effect)),
+            Err(lost @ (ClientError::Fenced { .. } | ClientError::Expired { .. })) => Err(lost.after(effect)),
             // The team has lost a grant. An owner that continued would process records without committing them.
-            Err(refused @ ClientError::Failed(Failure { code: Code::NotAuthorised, .. })) => {
-                Err(refused.after(*effect))
-            }
+            Err(refused @ ClientError::Failed(Failure { code: Code::NotAuthorised, .. })) => Err(refused.after(effect)),
             // A revoked program must not wait for its timeout to exit. The lease expires on its own.
             Err(refused @ ClientError::NotAuthorised { .. }) if self.desired_rx.borrow().release.is_some() => {
-                Err(refused.after(*effect))
+                Err(refused.after(effect))
             }
             // Retry all other errors: even a rejected certificate or a full disk may be fixed before the lease expires.
             Err(_) => {
-                sleep(RETRY_PAUSE).await;
+                backoff::pause().await;
                 Ok(None)
             }
         }

@@ -10,7 +10,8 @@ pub(super) use lease::runtime_ended;
 
 use super::error::ClientError;
 use super::gaps::Cursor;
-use super::{Client, unexpected};
+use super::lease::LeasePeriod;
+use super::{Client, backoff, unexpected};
 use crate::client::nonce::new_nonce;
 use lease::Lease;
 use quorate_protocol::api::{CONSUMERS_PAGE_MAX, Code, ConsumerInfo, ConsumerRequest, Failure, Start, WriteEffect};
@@ -18,10 +19,7 @@ use quorate_protocol::consumers::{LEASE_DEFAULT, check_lease};
 use reader::resolve_cursor;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep};
-
-/// The delay after a failed attempt while waiting for another owner to release the consumer.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+use tokio::time::Instant;
 
 /// A builder that opens a [`Consumer`].
 #[derive(Clone, Debug)]
@@ -191,11 +189,11 @@ impl Consume {
     /// Requests the consumer's lease until it is granted. Stops after a failed attempt if `is_awaited` reports that the
     /// caller is no longer waiting.
     async fn acquire(self, if_owned: IfOwned, is_awaited: impl Fn() -> bool) -> Result<Consumer, ClientError> {
-        let requested = Instant::now();
+        let period = LeasePeriod::starting_now(self.lease);
         let info = self.request_lease(new_nonce()?, if_owned, is_awaited).await?;
         let log_id = self.client.log_id().await.map_err(|error| error.after(WriteEffect::Applied))?;
         let client = self.client.of_log(&log_id);
-        let lease = Lease::start(client.clone(), &info, requested, self.lease);
+        let lease = Lease::start(client.clone(), &info, period);
         // Ignore a failed lease renewal here, because the first call on the consumer reports the failure again.
         let _ = lease.renewed().await;
         Ok(Consumer::new(client, info, lease))
@@ -252,10 +250,7 @@ impl Consume {
                 (Err(error), _) if !is_awaited() => return Err(error.after(effect)),
                 // Another program owns the consumer, so keep waiting.
                 (Err(error), _) if waits && error.is_late() => is_standby = true,
-                (Err(error), _) if is_standby && error.is_temporary() => sleep(RETRY_PAUSE).await,
-                (Err(ClientError::Failed(Failure { code: Code::NoSpace, .. })), _) if is_standby => {
-                    sleep(RETRY_PAUSE).await;
-                }
+                (Err(error), _) if is_standby && error.is_transient() => backoff::pause().await,
                 (Err(error), _) => return Err(error.after(effect)),
             }
         };

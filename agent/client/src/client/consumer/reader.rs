@@ -1,17 +1,12 @@
 //! Reads a consumer's records, and stops at a [gap](crate::client::gaps).
 
-use crate::client::Client;
 use crate::client::error::ClientError;
 use crate::client::gaps::Cursor;
 use crate::client::item::Item;
 use crate::client::tail::Tail;
+use crate::client::{Client, backoff};
 use quorate_protocol::api::{Code, Commit, ConsumerInfo, Effect, Failure, Start, TailFrom};
 use quorate_raft::mutant;
-use std::time::Duration;
-
-/// The delay between attempts to find out whether a trim deleted unread records. The check is repeated while the
-/// cluster is unavailable.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 impl Cursor {
     pub(super) fn of(info: &ConsumerInfo) -> Self {
@@ -105,7 +100,7 @@ impl ConsumerReader {
                     }
                     Ok((first, false)) => ReaderState::Gap(first),
                     Err(error) if error.is_temporary() || self.client.is_trim(&error) => {
-                        tokio::time::sleep(RETRY_PAUSE).await;
+                        backoff::pause().await;
                         ReaderState::Trimmed
                     }
                     Err(error) => return Err(error),

@@ -2,9 +2,9 @@
 //! directs, however long the program takes for a record.
 
 use super::slot::Slot;
-use crate::client::Client;
 use crate::client::consumer::{Consume, Consumer};
 use crate::client::error::ClientError;
+use crate::client::{Client, backoff};
 use quorate_protocol::api::{Directive, Start, WorkerRequest};
 use quorate_protocol::log;
 use std::sync::Arc;
@@ -13,8 +13,6 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval that applies instead after a failure, and while the worker waits for the previous owner's lease.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How long a worker waits for a lease that it has requested and no longer needs. If the process exited at once, the
 /// leader could still grant it, and the shard would pause until it expires.
 const OPEN_GRACE: Duration = Duration::from_secs(2);
@@ -147,7 +145,7 @@ impl Member {
             let directive: Option<Directive> = result?;
             directive.into_iter().for_each(|directive| self.slot.direct(directive));
             let is_urgent = directive.is_none_or(|directive| directive == Directive::Next);
-            let interval = if is_urgent { RETRY_PAUSE } else { HEARTBEAT_INTERVAL };
+            let interval = if is_urgent { HEARTBEAT_INTERVAL / 5 } else { HEARTBEAT_INTERVAL };
             // A new token is reported at once, so that the leader can name the owner.
             let _ = timeout(interval, self.slot.wait_for(|state| state.token.is_some() && state.token != token)).await;
         }
@@ -173,7 +171,7 @@ impl Member {
                 return closed;
             }
             // A consumer that fails at once must not be reopened in a tight loop.
-            sleep(RETRY_PAUSE).await;
+            backoff::pause().await;
         }
     }
 

@@ -1,18 +1,14 @@
 //! Sends the requests of worker groups to the leader of a shard.
 
 use crate::client::error::ClientError;
-use crate::client::retries::Retries;
+use crate::client::retries::{ATTEMPT_TIMEOUT, Retries};
 use crate::client::shard_stream::REQUIRED_LEVEL;
 use crate::client::{Client, unexpected};
 use quorate_protocol::api::{RequestKind, WorkerRequest};
 use quorate_protocol::codec;
 use quorate_protocol::wire::rpc::{Request, Response};
 use serde::de::DeserializeOwned;
-use std::time::Duration;
 use tokio::time::Instant;
-
-/// How long a request waits for one agent. A worker can try several before its membership expires.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Client {
     /// Sends a request through one agent. If that agent cannot reach the leader, the next request goes to another one.

@@ -310,7 +310,7 @@ impl Kv {
     /// Returns a handle for the lock `name` whose caller renews and releases it.
     #[doc(hidden)]
     pub fn manual_lock(&self, name: &str) -> lock::ManualLock {
-        lock::ManualLock::new(self.client.clone(), self.lock_name(name))
+        lock::ManualLock { client: self.client.clone(), lock: self.lock_name(name) }
     }
 
     /// Takes the lock `name` from the holder with the fencing token `token`, and grants it to the first waiter. Returns

@@ -5,7 +5,7 @@ use crate::client::error::ClientError;
 use crate::client::level::RequiredLevel;
 use crate::client::retries::Retries;
 use crate::client::session::Expectation;
-use crate::client::{Client, RETRY_PAUSE, unexpected};
+use crate::client::{Client, backoff, unexpected};
 use quorate_protocol::api::{ReadLevel, RequestKind, Start, TailFrom, WriteEffect};
 use quorate_protocol::codec;
 use quorate_protocol::kv::request::{
@@ -15,7 +15,7 @@ use quorate_protocol::kv::{LEVEL_KEYS, LEVEL_STRICT_IDS, VALUE_BYTES_MAX};
 use quorate_protocol::record::kv::RESULT_STREAM;
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 const REQUIRED_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_KEYS as u64, what: "serve keys" };
 const STRICT_LEVEL: RequiredLevel = RequiredLevel { level: LEVEL_STRICT_IDS as u64, what: "check idempotency keys" };
@@ -136,7 +136,7 @@ impl Client {
                     return Err(ClientError::TimedOut { why: forgotten() });
                 }
                 // No attempt was applied, so start again with the log index from the response.
-                None => sleep(RETRY_PAUSE).await,
+                None => backoff::pause().await,
             }
         }
     }

@@ -3,7 +3,7 @@
 use super::listing::Watched;
 use crate::client::error::ClientError;
 use crate::client::retry_state::TailRetryState;
-use crate::client::{Client, Tail, unexpected};
+use crate::client::{Client, Tail, backoff, unexpected};
 use futures_core::Stream;
 use quorate_protocol::api::{Code, Effect, Failure, ReadLevel, Start};
 use quorate_protocol::kv::request::{Body, Query};
@@ -12,11 +12,6 @@ use quorate_protocol::record::kv::{STORE_STREAM, follows_directly};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
-use tokio::time::sleep;
-
-/// The delay before a failed read of a page or of the oldest change is retried.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The changes of the keys with one prefix, in the order of their revisions and without gaps. Created by
 /// [`Kv::watch`](crate::client::Kv::watch). Use [`next`](Self::next), or use it as a [`Stream`].
@@ -141,7 +136,7 @@ impl Reader {
                 Ok(None) => {}
                 Err(error) if error.is_temporary() => {
                     self.watched.client.shared.closing.error().map_or(Ok(()), Err)?;
-                    sleep(RETRY_PAUSE).await;
+                    backoff::pause().await;
                 }
                 Err(error) => return Err(error),
             }

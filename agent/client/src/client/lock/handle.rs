@@ -1,10 +1,10 @@
 //! A held lock, and the builder that acquires one.
 
-use super::clock;
-use super::lease::{Holding, Lease, LeaseOptions, Release};
-use crate::client::Client;
+use super::contender::{Contender, LeaseOptions};
+use super::holder::{Holding, Release};
 use crate::client::error::ClientError;
 use crate::client::nonce::new_nonce;
+use crate::client::{Client, bounded, lease};
 use bytes::Bytes;
 use quorate_protocol::api::Expect;
 use quorate_protocol::kv::Compare;
@@ -22,7 +22,7 @@ pub struct LockBuilder {
 
 impl LockBuilder {
     pub(in crate::client) fn new(client: Client, lock: LockName, ttl: Duration) -> Self {
-        Self { client, options: LeaseOptions { lock, ttl, value: Bytes::new(), waits: true } }
+        Self { client, options: LeaseOptions { lock, ttl, ttl_max: ttl, value: Bytes::new(), is_manual: false } }
     }
 
     /// Attaches a value of at most 4 KiB, such as the holder's address. Others see it while this client holds the lock.
@@ -31,34 +31,37 @@ impl LockBuilder {
         self
     }
 
+    /// Lets the time to live grow up to `ttl_max` while commits are too slow for it.
+    #[doc(hidden)]
+    pub fn ttl_max(self, ttl_max: Duration) -> Self {
+        Self { options: LeaseOptions { ttl_max, ..self.options }, ..self }
+    }
+
     /// Waits for the lock. See [`Kv::lock`](crate::client::Kv::lock).
     ///
     /// # Cancel safety
     /// If the future is dropped, the client leaves the queue, or releases the lock if it was just granted.
     pub async fn acquire(self) -> Result<Lock, ClientError> {
-        self.start().await?.ok_or_else(|| crate::client::unexpected("lock"))
+        self.acquire_within(Duration::MAX).await?.ok_or_else(|| crate::client::unexpected("lock"))
     }
 
     /// Takes the lock, or returns `None` at once if it is held.
     ///
     /// # Cancel safety
     /// If the future is dropped, the client releases the lock if it was granted.
-    pub async fn try_acquire(mut self) -> Result<Option<Lock>, ClientError> {
-        self.options.waits = false;
-        self.start().await
+    pub async fn try_acquire(self) -> Result<Option<Lock>, ClientError> {
+        self.acquire_within(Duration::ZERO).await
     }
 
-    async fn start(self) -> Result<Option<Lock>, ClientError> {
-        let (Self { client, options }, id) = (self, new_nonce()?);
-        options
-            .acquire(id, options.ttl)
-            .check()
-            .map_err(|illegal| ClientError::Invalid { why: illegal.to_string() })?;
+    /// Takes the lock, or returns `None` if it is still held after `wait`.
+    #[doc(hidden)]
+    pub async fn acquire_within(self, wait: Duration) -> Result<Option<Lock>, ClientError> {
+        let (client, name) = (self.client, self.options.lock.clone());
         let ((grant_tx, grant), (release_tx, release)) = (oneshot::channel(), oneshot::channel());
-        tokio::spawn(Lease::new(client.clone(), options.clone(), id).run(grant_tx, release));
+        tokio::spawn(Contender::new(client.clone(), self.options, new_nonce()?)?.run(bounded(wait), grant_tx, release));
         let releaser = Releaser { client, request: Some(release_tx) };
         let grant = grant.await.map_err(|_| stopped())??;
-        Ok(grant.map(|(token, state)| Lock { options, token, state, releaser }))
+        Ok(grant.map(|(token, state)| Lock { name, token, state, releaser }))
     }
 }
 
@@ -111,7 +114,7 @@ impl Drop for Releaser {
 #[derive(Debug)]
 #[must_use = "the lock is released when this is dropped"]
 pub struct Lock {
-    options: LeaseOptions,
+    name: LockName,
     token: u64,
     state: watch::Receiver<Holding>,
     releaser: Releaser,
@@ -121,7 +124,7 @@ impl Lock {
     /// Returns the lock's name.
     #[must_use]
     pub fn name(&self) -> &str {
-        &self.options.lock.name
+        &self.name.name
     }
 
     /// Returns the fencing token, which is larger than that of every earlier holder.
@@ -139,7 +142,7 @@ impl Lock {
     /// Returns the precondition that makes an append fail unless the lock is still held.
     #[must_use]
     pub fn expect(&self) -> Expect {
-        let LockName { store, name } = self.options.lock.clone();
+        let LockName { store, name } = self.name.clone();
         Expect::Held { store, lock: name, token: self.token }
     }
 
@@ -153,8 +156,8 @@ impl Lock {
     /// the lock is lost for lack of renewals, this is a fifth of the time to live: the time to stop the work.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        let state = self.state.borrow();
-        if state.has_ended { Duration::ZERO } else { (state.renewed + self.options.ttl).saturating_sub(clock::now()) }
+        let Holding { period, has_ended, .. } = *self.state.borrow();
+        if has_ended { Duration::ZERO } else { (period.sent + period.duration).saturating_sub(lease::now()) }
     }
 
     /// Waits until the lock is lost, and returns [`ClientError::LockLost`].
@@ -168,23 +171,23 @@ impl Lock {
     pub async fn lost(&self) -> ClientError {
         let mut state = self.state.clone();
         loop {
-            let valid_until = state.borrow_and_update().renewed + self.options.valid_for();
+            let valid_until = state.borrow_and_update().period.valid_until();
             if let Some(error) = self.loss() {
                 return error;
             }
             tokio::select! {
                 Ok(()) = state.changed() => {}
-                () = clock::sleep_until(valid_until) => {}
+                () = lease::sleep_until(valid_until) => {}
             }
         }
     }
 
     fn loss(&self) -> Option<ClientError> {
-        let now = clock::now();
-        let Holding { renewed, error, has_ended } = &*self.state.borrow();
+        let now = lease::now();
+        let Holding { period, error, has_ended } = &*self.state.borrow();
         let why = match error {
             Some(error) if *has_ended => error.clone(),
-            _ if now < *renewed + self.options.valid_for() => return None,
+            _ if now < period.valid_until() => return None,
             Some(error) => format!("it could not be renewed in time: {error}"),
             None => "it was not renewed in time: no agent responded, or this process was paused".into(),
         };

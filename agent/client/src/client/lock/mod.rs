@@ -1,8 +1,8 @@
 //! The client of locks.
 
-mod clock;
+mod contender;
 mod handle;
-mod lease;
+mod holder;
 mod manual;
 mod queries;
 mod unlock;

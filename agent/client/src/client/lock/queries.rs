@@ -1,16 +1,11 @@
 //! Queries about the holders of locks.
 
-use super::lease::{ATTEMPT_TIMEOUT_MAX, RETRY_PAUSE};
+use super::contender::invalid;
 use crate::client::error::ClientError;
-use crate::client::{Client, unexpected};
+use crate::client::retries::ATTEMPT_TIMEOUT;
+use crate::client::{Client, backoff, unexpected};
 use quorate_protocol::kv::locks::{LockName, LockProtocol, LockQuery, LockResponse};
 use quorate_protocol::kv::{LockInfo, check_prefix, check_store};
-use quorate_protocol::limits::Illegal;
-use tokio::time::sleep;
-
-fn invalid(illegal: Illegal) -> ClientError {
-    ClientError::Invalid { why: illegal.to_string() }
-}
 
 /// Returns at most `limit` locks whose names follow `start_after`, and whether more follow them.
 pub(in crate::client) async fn list(
@@ -57,11 +52,11 @@ pub(in crate::client) async fn holder_changed(
     let query = LockQuery::AwaitChange { lock, token };
     loop {
         client.shared.closing.error().map_or(Ok(()), Err)?;
-        match client.await_machine::<LockProtocol>(&query, ATTEMPT_TIMEOUT_MAX).await {
+        match client.await_machine::<LockProtocol>(&query, ATTEMPT_TIMEOUT).await {
             Ok(Some(LockResponse::Holder(holder))) => return Ok(holder),
             Ok(Some(_)) => return Err(unexpected("lock")),
             Ok(None) => {}
-            Err(error) if error.is_transient() => sleep(RETRY_PAUSE).await,
+            Err(error) if error.is_transient() => backoff::pause().await,
             Err(error) => return Err(error),
         }
     }

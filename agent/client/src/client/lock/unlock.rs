@@ -1,6 +1,6 @@
 //! Ends the lock of another client.
 
-use super::lease::refusal;
+use super::contender::{invalid, refusal};
 use crate::client::Client;
 use crate::client::error::ClientError;
 use crate::client::retries::Retries;
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 /// Returns whether this call has ended the lease, or may have done so in an attempt without a response.
 pub(in crate::client) async fn unlock(client: &Client, lock: LockName, token: u64) -> Result<bool, ClientError> {
-    lock.check().map_err(|illegal| ClientError::Invalid { why: illegal.to_string() })?;
+    lock.check().map_err(invalid)?;
     let command = LockCommand { lock, lease: 0, action: LockAction::ReleaseHeld { token } };
     let mut request = MachineRequest::command::<LockProtocol>(&command);
     request.overrides_owner = true;

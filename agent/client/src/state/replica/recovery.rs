@@ -1,16 +1,12 @@
 //! Decides whether a replica continues after a gap or a difference, and reports its stop to the agents.
 
 use super::{Cursor, Replica};
+use crate::client::backoff;
 use crate::state::error::{StopReason, stop_reason};
 use crate::state::interpreter::Interpreter;
 use crate::state::machine::StateMachine;
 use crate::state::{reports, snapshots};
 use quorate_protocol::log;
-use std::time::Duration;
-use tokio::time::sleep;
-
-/// The delay before a request is repeated after a temporary failure.
-const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl<M: StateMachine> Replica<M> {
     /// Continues from the newest snapshot. Fails with `otherwise` if the state was loaded from that snapshot already.
@@ -21,7 +17,7 @@ impl<M: StateMachine> Replica<M> {
                 return Err(otherwise);
             }
             match snapshots::load(&self.shared.client, &mut self.info).await {
-                Err(error) if error.is_temporary() => sleep(RETRY_DELAY).await,
+                Err(error) if error.is_temporary() => backoff::pause().await,
                 loaded => break loaded.map_err(stop_reason)?,
             }
         };
@@ -59,7 +55,7 @@ impl<M: StateMachine> Replica<M> {
         loop {
             self.expire_callers();
             match snapshots::refresh(&self.shared.client, &self.info).await {
-                Err(error) if error.is_temporary() => sleep(RETRY_DELAY).await,
+                Err(error) if error.is_temporary() => backoff::pause().await,
                 result => return result.map(|info| self.info = info).map_err(stop_reason),
             }
         }

@@ -20,8 +20,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 const STORE: &str = "kafka";
 /// The usual time to live of a lock. It outlasts an election, and bounds the failover from a killed coordinator.
 const LOCK_TTL_MIN: Duration = Duration::from_secs(8);
-/// On slow disks, a lock lasts for this many writes. It must outlast two renewals, and each may wait for another write.
-const LOCK_TTL_WRITES: u32 = 8;
+/// The limit to which the time to live grows on slow disks.
 const LOCK_TTL_MAX: Duration = Duration::from_secs(32);
 /// The maximum number of groups that one agent coordinates.
 const GROUPS_MAX: u32 = 1024;
@@ -47,8 +46,6 @@ pub(crate) struct Coordinator {
     /// The agent's own client. It is used only for the locks, and to list the members.
     client: Client,
     locks: Kv,
-    /// How long the last successful request for a lock took.
-    write_time: Mutex<Duration>,
     pub(super) backend: Arc<dyn KafkaBackend>,
     groups: Mutex<HashMap<String, Group>>,
     /// Has a permit for each group that is not coordinated. A group holds one until its lock is released.
@@ -62,7 +59,6 @@ impl Coordinator {
         Self {
             agent,
             locks: client.kv(STORE),
-            write_time: Mutex::default(),
             client,
             backend,
             groups: Mutex::default(),
@@ -98,13 +94,10 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Takes the lock `name` if it is free. If writes have become too slow to keep it, the next one lasts longer.
+    /// Takes the lock `name` if it is free.
     async fn try_lock(&self, name: &str) -> Result<Option<Lock>, ClientError> {
-        let write_time = || self.write_time.lock().unwrap_or_else(PoisonError::into_inner);
-        let ttl = (*write_time() * LOCK_TTL_WRITES).clamp(LOCK_TTL_MIN, LOCK_TTL_MAX);
-        let (locks, started) = (self.client.with_timeout(WRITE_TIMEOUT).kv(STORE), Instant::now());
-        let lock = locks.lock_builder(name, ttl).value(self.agent.clone()).try_acquire().await?;
-        Ok(lock.inspect(|_| *write_time() = started.elapsed()))
+        let builder = self.client.with_timeout(WRITE_TIMEOUT).kv(STORE).lock_builder(name, LOCK_TTL_MIN);
+        builder.ttl_max(LOCK_TTL_MAX).value(self.agent.clone()).try_acquire().await
     }
 
     /// Returns the broker that coordinates the group `name`, or that should.
