@@ -28,8 +28,15 @@ pub(crate) enum Condition {
     SlowDisks,
 }
 
+impl Condition {
+    /// Returns the agent that the rows are sent to.
+    fn agent(self) -> &'static str {
+        if self == Self::NoLog { "n8" } else { "n2" }
+    }
+}
+
 /// The interval between the events that the rows watch.
-const TICK_INTERVAL: Duration = Duration::from_millis(250);
+const TICK_INTERVAL: Duration = Duration::from_millis(500);
 /// The delay between the starts of two rows, so that they do not starve the agents of CPU.
 const STAGGER: Duration = Duration::from_millis(25);
 
@@ -121,6 +128,10 @@ fn start_agents(cluster: &mut OwnCluster, condition: Condition, shim: Option<&Pa
             _ => cluster.joiner(&name, &cluster.token(JoinTokenOptions::agent())),
         };
         command.args(API).args(["--kafka", "0", "--config"]).arg(settings);
+        if name == condition.agent() {
+            // The agent logs the handler's output, which `monitor` shows.
+            command.args(["--event-handler", "user:tick=echo tick >&2"]);
+        }
         command.envs(shim.map(|shim| ("LD_PRELOAD", shim))).env("SLOW", cluster.path("slow"));
         cluster.spawn(&name, command).unwrap();
         match n {
@@ -133,7 +144,7 @@ fn start_agents(cluster: &mut OwnCluster, condition: Condition, shim: Option<&Pa
 
 /// Returns an admin, and the caller of the rows.
 fn callers(cluster: &OwnCluster, condition: Condition) -> (Caller, Caller) {
-    let (agent, leaver) = if condition == Condition::NoLog { ("n8", "n9") } else { ("n2", "n5") };
+    let (agent, leaver) = (condition.agent(), if condition == Condition::NoLog { "n9" } else { "n5" });
     let prefix = if condition == Condition::Team { "red/" } else { "" };
     let token = api::token(cluster, "caller", &["--role", "admin"]);
     let admin = Caller { agent, leaver, prefix, certs: admin_certs(cluster), token };

@@ -156,7 +156,7 @@ const READS: &[Row] = &[
     shows("machine list", "~snapshot").also(Shard),
     shows("machine show ~snapshot", "~snapshot").also(Shard),
     shows("members", "n3"),
-    follows("monitor --level debug", "message").no_team(ADMIN),
+    follows("monitor", "tick").no_team(ADMIN),
     shows("query unhandled", "n3").no_team(ADMIN),
     shows("reachability", "n3").or_exit(9).no_team(ADMIN),
     shows("rtt n1 n3", "n3").no_team(ADMIN),
