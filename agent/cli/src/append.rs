@@ -21,7 +21,7 @@ use super::{Global, pair};
 use batches::LineFormat;
 use clap::Args;
 use printed::{Origin, print_offsets};
-use quorate_client::client::{AppendOptions, Appended, Client, Expect, Idempotency};
+use quorate_client::client::{AppendOptions, Appended, Client, Expect, Idempotency, Repeat};
 use quorate_protocol::kv::STORE_DEFAULT;
 use quorate_protocol::limits::{BATCH_RECORDS_MAX, STREAM_DEFAULT, check_id, shown};
 use quorate_protocol::record::Record;
@@ -255,13 +255,14 @@ async fn append_to_log(
         Values::One(value) => {
             let records = [Record { value: value.into_encoded_bytes().into(), ..format.template }];
             let preconditions = args.preconditions();
+            let repeat = if args.id.is_some() { Repeat::Safe } else { Repeat::APPEND };
             let once = args.id.map(|id| Idempotency::Id { id, is_brief: false });
             let acked = if once.is_none() && preconditions.is_empty() {
                 client.append_deduplicated(&records, client.timeout()).await
             } else {
                 client.append_on(AppendOptions::new(once, preconditions), &records).await
             };
-            let acked = acked.map_err(|e| find::error(e, true))?;
+            let acked = acked.map_err(|e| find::request_error(e, repeat))?;
             if acked.deduped {
                 ui.warn("skipped", "an append with this id is already in the log; nothing was appended");
             }

@@ -7,10 +7,9 @@
 use super::output::{CliError, Exit, Outcome, Ui};
 use super::{Global, renewal, starting};
 use quorate_certs::{CertsError, Identity};
-use quorate_client::client::{Client, ClientError, ConnectOptions};
+use quorate_client::client::{Class, Client, ClientError, ConnectOptions, Repeat};
 use quorate_node::machine::teams::team_of;
-use quorate_protocol::api::Conflict;
-use quorate_protocol::api::{Code, Effect, Failure};
+use quorate_protocol::api::{Code, Effect, Reason};
 use quorate_protocol::limits::printable;
 use quorate_server::config::addresses;
 use quorate_server::config::issued;
@@ -265,105 +264,92 @@ pub fn is_agent_dir(dir: &Path) -> bool {
     }
 }
 
-/// Converts a client error into a CLI error with an exit code and a hint. `writes` is whether the command changes
-/// state.
+/// Converts the client error of a read or, if `writes` is set, of an append without an id.
 pub fn error(error: ClientError, writes: bool) -> CliError {
-    let plain = |exit, hint: &str| CliError::new(exit, error.what(), hint);
-    #[deny(clippy::wildcard_enum_match_arm)]
-    let cli_error = match &error {
-        ClientError::Unreachable { .. } => plain(Exit::Unreachable, "check the address, and that the agent runs"),
-        ClientError::NotAuthorised { .. } if renewal::is_active() => {
-            plain(Exit::NotAuthorised, "check the address and the clock, or run `quorate login` with a new token")
-        }
-        ClientError::NotAuthorised { .. } => {
-            plain(Exit::NotAuthorised, "use a certificate of this cluster with a role that allows it")
-        }
-        ClientError::Invalid { .. } => plain(Exit::Error, "shorten or rename it"),
-        ClientError::Failed(failure) => failure_error(failure),
-        ClientError::Unknown { .. } => {
-            plain(Exit::Unknown, "before you retry, check with `quorate tail` whether the record is in the log")
-        }
-        ClientError::TimedOut { .. } => {
-            plain(Exit::NoQuorum, "nothing was changed, so you can repeat it; `quorate status` says what is missing")
-        }
-        ClientError::Corrupt { .. } => plain(Exit::Corrupt, "ask another agent with --addr, and report this as a bug"),
-        ClientError::KeyConflict { current, .. } => {
-            let hint = match current {
-                Some(_) => "read it with `quorate kv get`, and decide again",
-                None => "to write it only if it is still absent, use `quorate kv create`",
-            };
-            CliError { revision: Some(*current), ..plain(Exit::Conflict, hint) }
-        }
-        ClientError::LockLost { .. } => {
-            plain(Exit::Conflict, "another client may hold it; check how far the work got before you repeat it")
-                .specific_code("lock_lost")
-        }
-        ClientError::Conflict { .. } if matches!(error.conflict(), Some(Conflict::NotHeld { .. })) => {
-            plain(Exit::Conflict, "stop the work that it protects; `quorate locks` shows the current holder")
-        }
-        ClientError::Conflict { .. } => plain(Exit::Conflict, "read the records appended since then, and decide again"),
-        ClientError::Fenced { .. } => plain(Exit::Conflict, "only one program at a time may append under this name"),
-        ClientError::Trimmed { .. } => {
-            plain(Exit::NotFound, "to continue without the deleted records, use `quorate consumer seek NAME start`")
-        }
-        ClientError::Expired { .. } => plain(Exit::NotFound, "run the command again"),
-        ClientError::Protocol { .. } => {
-            plain(Exit::Error, "compare versions and feature levels with `quorate autopilot state`")
-        }
-        _ => plain(Exit::Error, "report this as a bug"),
-    };
+    request_error(error, if writes { Repeat::APPEND } else { Repeat::Read })
+}
+
+/// Converts a client error into a CLI error with an exit code and a hint.
+pub fn request_error(error: ClientError, repeat: Repeat) -> CliError {
     let outcome = match error.effect() {
-        _ if !writes => Outcome::None,
+        _ if repeat == Repeat::Read => Outcome::None,
         Effect::NotApplied | Effect::None => Outcome::NotApplied,
         Effect::Unknown => Outcome::Unknown,
     };
     // An unknown outcome always exits with 7, whatever its cause.
-    let exit = if outcome == Outcome::Unknown { Exit::Unknown } else { cli_error.exit };
-    CliError { exit, ..cli_error }.outcome(outcome)
+    let exit = if outcome == Outcome::Unknown { Exit::Unknown } else { exit_of(error.class()) };
+    let hint = error.advice(repeat).map_or_else(|| hint_of(&error), str::to_owned);
+    let cli_error = CliError::new(exit, error.what(), hint).outcome(outcome);
+    match error {
+        ClientError::KeyConflict { current, .. } => CliError { revision: Some(current), ..cli_error },
+        ClientError::LockLost { .. } => cli_error.specific_code("lock_lost"),
+        _ if error.class() == Class::Code(Code::NoSpace) => cli_error.specific_code("no_space"),
+        _ => cli_error,
+    }
 }
 
 /// Converts the client error of a command that mostly reads, and writes only its own position.
 pub fn reader_error(error: ClientError) -> CliError {
-    let is_write =
-        matches!(error, ClientError::Unknown { .. } | ClientError::Failed(Failure { effect: Effect::Unknown, .. }));
-    match error {
-        ClientError::Fenced { effect: Effect::Unknown, .. } | ClientError::Expired { effect: Effect::Unknown, .. } => {
-            self::error(error, false).outcome(Outcome::Unknown)
-        }
-        error if is_write => idempotent_error(error),
-        error => self::error(error, false),
+    match (error.effect(), error.class()) {
+        (Effect::Unknown, Class::Fenced | Class::Expired) => self::error(error, false).outcome(Outcome::Unknown),
+        (Effect::Unknown, Class::Code(_)) if !matches!(error, ClientError::Corrupt { .. }) => idempotent_error(error),
+        _ => self::error(error, false),
     }
 }
 
 /// Converts the client error of an idempotent command. If the outcome is unknown, the hint says that a retry is safe.
 pub fn idempotent_error(error: ClientError) -> CliError {
-    let is_unknown = matches!(error, ClientError::Unknown { .. });
-    let cli_error = self::error(error, true);
-    let hint = "repeat the command: that is safe, even if the first one was carried out";
-    if is_unknown { CliError { hint: hint.into(), ..cli_error } } else { cli_error }
+    request_error(error, Repeat::Safe)
 }
 
-fn failure_error(failure: &Failure) -> CliError {
-    let exit = match failure.code {
-        Code::NoQuorum | Code::Busy | Code::Unavailable | Code::NoSpace => Exit::NoQuorum,
-        Code::Unknown => Exit::Unknown,
-        Code::NotAuthorised => Exit::NotAuthorised,
-        Code::Invalid => Exit::Error,
-        Code::NotFound => Exit::NotFound,
-        Code::Refused => Exit::Refused,
-        Code::Conflict => Exit::Conflict,
-        Code::Corrupt => Exit::Corrupt,
-        Code::Late => Exit::WaitTimeout,
-    };
-    // An agent names the offline command for a missing role, which cannot sign for the cluster's own authority.
-    let hint = match failure.hint.strip_prefix("issue a certificate with `quorate certs issue ") {
-        Some(arguments) if renewal::is_active() => {
-            format!("log in with a token from `quorate token create {arguments}")
+fn exit_of(class: Class) -> Exit {
+    match class {
+        Class::Code(Code::NoQuorum | Code::Busy | Code::Unavailable | Code::NoSpace) => Exit::NoQuorum,
+        Class::Code(Code::Unknown) => Exit::Unknown,
+        Class::Code(Code::NotAuthorised) => Exit::NotAuthorised,
+        Class::Code(Code::Invalid) | Class::Protocol => Exit::Error,
+        Class::Code(Code::NotFound) | Class::Trimmed | Class::Expired => Exit::NotFound,
+        Class::Code(Code::Refused) => Exit::Refused,
+        Class::Code(Code::Conflict) | Class::Precondition | Class::OtherLog | Class::ReusedId | Class::Fenced => {
+            Exit::Conflict
         }
-        _ => failure.hint.clone(),
-    };
-    let error = CliError::new(exit, failure.what.clone(), hint);
-    if failure.code == Code::NoSpace { error.specific_code("no_space") } else { error }
+        Class::Code(Code::Corrupt) => Exit::Corrupt,
+        Class::Code(Code::Late) => Exit::WaitTimeout,
+        Class::Unreachable => Exit::Unreachable,
+    }
+}
+
+/// Returns the next step in terms of commands, or else that of the client library.
+fn hint_of(error: &ClientError) -> String {
+    String::from(match error {
+        // An agent names the offline command for a missing role, which cannot sign for the cluster's own authority.
+        ClientError::Failed(failure) => match Reason::NeedsCertificate.details(failure) {
+            Some(arguments) if renewal::is_active() => return [Reason::NeedsLogin.hint(), arguments].concat(),
+            _ => failure.hint.as_str(),
+        },
+        ClientError::Unreachable { .. } => "check the address, and that the agent runs",
+        ClientError::NotAuthorised { .. } if renewal::is_active() => {
+            "check the address and the clock, or run `quorate login` with a new token"
+        }
+        ClientError::Invalid { .. } => "shorten or rename it",
+        ClientError::TimedOut { .. } => {
+            "nothing was changed, so you can repeat it; `quorate status` says what is missing"
+        }
+        ClientError::Corrupt { .. } => "ask another agent with --addr, and report this as a bug",
+        ClientError::KeyConflict { current: Some(_), .. } => "read it with `quorate kv get`, and decide again",
+        ClientError::KeyConflict { .. } => "to write it only if it is still absent, use `quorate kv create`",
+        ClientError::LockLost { .. } => "another client may hold it; check how far the work got before you repeat it",
+        ClientError::Fenced { .. } => "only one program at a time may append under this name",
+        _ if error.class() == Class::Fenced => {
+            "stop the work that it protects; `quorate locks` shows the current holder"
+        }
+        ClientError::Trimmed { .. } => {
+            "to continue without the deleted records, use `quorate consumer seek NAME start`"
+        }
+        ClientError::Expired { .. } => "run the command again",
+        ClientError::Protocol { .. } => "compare versions and feature levels with `quorate autopilot state`",
+        _ => error.remedy(),
+    })
 }
 
 /// Completes an `error` which says that `name` is not listed. For a team, a missing grant has the same effect.
@@ -379,6 +365,7 @@ pub fn or_not_granted(error: CliError, client: &Client, name: &str) -> CliError 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_protocol::api::Failure;
 
     fn agent(name: &str, cluster: &str, log: Option<&str>) -> Descriptor {
         Descriptor {

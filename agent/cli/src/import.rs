@@ -27,8 +27,8 @@ use file::{CheckedFile, blocking};
 use imported::Imported;
 use plan::Plan;
 use quorate_client::client::InputWriter;
-use quorate_protocol::api::WriteEffect;
 use quorate_protocol::api::pins::{EVENTS, SNAPSHOTS};
+use quorate_protocol::api::{Reason, WriteEffect};
 use quorate_protocol::events::EVENTS_STREAM;
 use quorate_protocol::limits::{check_id, check_stream, printable};
 use reader::{Message, Reader};
@@ -314,11 +314,12 @@ impl Importer<'_> {
 }
 
 fn explain(FailedLog { refused_line: line, stopped, .. }: FailedLog) -> CliError {
+    let is_other_shard = stopped.cause.has_reason(Reason::OtherShard);
     let error = find::error(stopped.cause, true);
     let message = line.map_or(error.message.clone(), |line| format!("line {line}: {}", error.message));
     let hint = match error.outcome {
         // A retry would stop at the same key.
-        Outcome::NotApplied if error.hint.starts_with("append through the topic") => OTHER_SHARD_HINT.to_owned(),
+        Outcome::NotApplied if is_other_shard => OTHER_SHARD_HINT.to_owned(),
         Outcome::NotApplied if error.exit != Exit::NoQuorum && !error.hint.is_empty() => {
             format!("{}, then {RETRY_HINT}", error.hint)
         }

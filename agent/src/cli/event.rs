@@ -4,6 +4,7 @@ use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Exit, Ui};
 use clap::Args;
+use quorate_client::client::Repeat;
 use quorate_protocol::events;
 use quorate_server::json::event::{DurableObject, SentObject};
 use std::ffi::OsString;
@@ -30,9 +31,9 @@ pub(crate) struct EventArgs {
 pub(crate) async fn run(global: &Global, args: EventArgs, ui: &Ui) -> Result<(), CliError> {
     let payload = payload("event", &args.name, args.payload)?;
     let client = find::client(global, AgentTarget::Any)?;
+    let failed = |error| find::request_error(error, Repeat::EVENT);
     if args.durable {
-        let offset = ui
-            .record_write(client.durable_event(&args.name, &payload).await.map_err(|error| find::error(error, true)))?;
+        let offset = ui.record_write(client.durable_event(&args.name, &payload).await.map_err(failed))?;
         client.close().await;
         return if ui.is_json() {
             ui.json(&DurableObject { v: 1, offset, deduped: None })
@@ -40,8 +41,7 @@ pub(crate) async fn run(global: &Global, args: EventArgs, ui: &Ui) -> Result<(),
             ui.line(&offset.to_string())
         };
     }
-    let ltime =
-        ui.record_write(client.event(&args.name, &payload, args.coalesce).await.map_err(find::idempotent_error))?;
+    let ltime = ui.record_write(client.event(&args.name, &payload, args.coalesce).await.map_err(failed))?;
     client.close().await;
     if ui.is_json() { ui.json(&SentObject { v: 1, ltime }) } else { Ok(()) }
 }

@@ -6,7 +6,7 @@
 use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{CliError, Ui};
-use quorate_client::client::{Client, Member, Operated, Verb};
+use quorate_client::client::{Client, Member, Operated, Repeat, Verb};
 use quorate_protocol::limits::printable;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,12 +28,13 @@ pub(super) async fn operate(
 ) -> Result<Operated, CliError> {
     let client = find::client(global, AgentTarget::Any)?;
     let watched: Vec<&str> = std::iter::once(name).chain(others.iter().copied()).collect();
+    let repeat = Repeat::of_operation(&verb);
     let done = tokio::select! {
         done = client.operate(name, verb) => done,
         () = report_progress(&client, ui, &watched) => unreachable!("it watches for ever"),
     };
     client.close().await;
-    ui.record_write(done.map_err(find::idempotent_error))
+    ui.record_write(done.map_err(|error| find::request_error(error, repeat)))
 }
 
 /// Prints every change of the leader and of the roles of the `watched` members. Runs until dropped.

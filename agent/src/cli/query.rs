@@ -6,7 +6,7 @@ use super::find::{self, AgentTarget};
 use super::measuring::query_timeout;
 use super::output::{CliError, Exit, Ui};
 use clap::Args;
-use quorate_client::client::Query;
+use quorate_client::client::{ClientError, Query, Repeat};
 use quorate_protocol::api::Member;
 use quorate_protocol::cluster_size;
 use quorate_protocol::events::{PAYLOAD_BYTES_MAX, PayloadObject, QueryEnd, QueryFailure, QueryReply};
@@ -81,7 +81,10 @@ pub(crate) async fn run(global: &Global, args: QueryArgs, ui: &Ui) -> Result<(),
         result => result,
     };
     while let Some(reply) = replies.next().await {
-        let reply = reply.map_err(failed)?;
+        let reply = reply.map_err(|error| match error {
+            ClientError::TimedOut { .. } => CliError { hint: Repeat::HANDLERS_MAY_RUN_TWICE.into(), ..failed(error) },
+            error => failed(error),
+        })?;
         ignore_closed_stdout(print(&reply, ui))?;
         if reply.is_truncated {
             ui.warn("truncated", &format!("the answer of {} was cut after {PAYLOAD_BYTES_MAX} bytes", reply.from));

@@ -7,7 +7,7 @@ use super::find;
 use super::output::{CliError, Exit, Ui};
 use super::target::OneLog;
 use clap::Args;
-use quorate_client::client::ClientError;
+use quorate_client::client::Repeat;
 use quorate_protocol::limits::{check_name, printable};
 use serde::Serialize;
 
@@ -35,12 +35,15 @@ pub(crate) async fn run(global: &Global, args: &TransferArgs, ui: &Ui) -> Result
         check_name(name).map_err(|e| CliError::new(Exit::Usage, e.to_string(), "list names with `quorate members`"))?;
     }
     let client = args.log.connect(global, ui).await?;
-    let done = client.transfer(args.name.as_deref()).await.map_err(|error| match transfer_error(error) {
-        // `quorate members` shows only the voters of the main log.
-        error if error.exit == Exit::Refused && args.name.is_some() && client.shard_number() > 0 => {
-            CliError { hint: format!("{}; `quorate status` lists the voters of the shard", error.hint), ..error }
+    let done = client.transfer(args.name.as_deref()).await;
+    let done = done.map_err(|error| {
+        match find::request_error(error, Repeat::TRANSFER) {
+            // `quorate members` shows only the voters of the main log.
+            error if error.exit == Exit::Refused && args.name.is_some() && client.shard_number() > 0 => {
+                CliError { hint: format!("{}; `quorate status` lists the voters of the shard", error.hint), ..error }
+            }
+            error => error,
         }
-        error => error,
     });
     let done = ui.record_write(done)?;
     if ui.is_json() {
@@ -52,12 +55,4 @@ pub(crate) async fn run(global: &Global, args: &TransferArgs, ui: &Ui) -> Result
     }
     client.close().await;
     Ok(())
-}
-
-/// Converts a failed leadership transfer into a CLI error. If the outcome is unknown, the hint suggests checking the
-/// status. The transfer may have succeeded, and a retry that names no successor would then move leadership again.
-fn transfer_error(error: ClientError) -> CliError {
-    let is_unknown = matches!(error, ClientError::Unknown { .. });
-    let cli_error = find::error(error, true);
-    if is_unknown { CliError { hint: "`quorate status` shows who leads".into(), ..cli_error } } else { cli_error }
 }

@@ -6,7 +6,7 @@ use super::record::printable_value;
 use super::target::OneLog;
 use super::{Global, confirm, find};
 use clap::Args;
-use quorate_client::client::{ClientError, Kv};
+use quorate_client::client::{Kv, Repeat};
 use quorate_protocol::kv::LockInfo;
 use quorate_protocol::limits::{check_id, printable, shown};
 use serde::Serialize;
@@ -67,10 +67,8 @@ async fn unlock(kv: &Kv, args: &UnlockArgs, ui: &Ui) -> Result<LockInfo, CliErro
         return Ok(lock);
     }
     confirm::deletion(&format!("this takes {}. {WARNING}", describe(&lock)), args.yes, ui)?;
-    let released = kv.unlock(&lock.name, lock.token).await.map_err(|error| match error {
-        ClientError::Unknown { .. } => CliError::new(Exit::Unknown, error.what(), CHECK_HINT).outcome(Outcome::Unknown),
-        error => find::error(error, true),
-    });
+    let released = kv.unlock(&lock.name, lock.token).await;
+    let released = released.map_err(|error| find::request_error(error, Repeat::Unsafe(CHECK_HINT)));
     ui.record_write(released.and_then(|is_released| {
         let what = format!("the lock {} is no longer held with the token {}", shown(&lock.name), lock.token);
         is_released.then_some(()).ok_or_else(|| CliError::new(Exit::Conflict, what, CHECK_HINT).outcome(unchanged))

@@ -107,7 +107,7 @@ impl<R: Read> Source<R> {
         if let Some((_, what, hint)) = WRONG_FILE_TYPES.iter().chain([&JSON_ARRAY]).find(is_other) {
             return self.invalid(what, hint);
         }
-        let is_incomplete = why.starts_with("EOF while parsing");
+        let is_incomplete = serde_json::from_slice::<serde::de::IgnoredAny>(self.text()).is_err_and(|it| it.is_eof());
         let hint = if is_incomplete && !self.line.ends_with(b"\n") {
             "the input ends in the middle of this line; give the complete input"
         } else if is_incomplete {

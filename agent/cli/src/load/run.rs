@@ -5,7 +5,7 @@
 use super::latency::Latencies;
 use super::pacer::Pacer;
 use super::payload::Payload;
-use quorate_client::client::{Client, ClientError, Producer};
+use quorate_client::client::{Class, Client, ClientError, Producer};
 use quorate_protocol::api::{Code, Effect};
 use serde::{Deserialize, Serialize};
 use std::future::Future;
@@ -235,11 +235,7 @@ impl Recorder {
 
 /// Returns whether `error` is permanent, so that later appends would fail too.
 pub fn is_permanent(error: &ClientError) -> bool {
-    match error {
-        ClientError::NotAuthorised { .. } | ClientError::Invalid { .. } => true,
-        ClientError::Failed(failure) => matches!(failure.code, Code::NotAuthorised | Code::Invalid),
-        _ => false,
-    }
+    matches!(error.class(), Class::Code(Code::NotAuthorised | Code::Invalid))
 }
 
 /// Runs a closed loop: keeps `in_flight` appends outstanding, spread over `sinks`, until the window ends.

@@ -6,8 +6,8 @@ use super::error::ClientError;
 use super::retries::Retries;
 use super::{Client, unexpected};
 use quorate_protocol::api::{
-    AutopilotExplained, AutopilotRequest, AutopilotResponse, AutopilotState, Operated, RequestKind, ResponseKind,
-    TagsChange, TagsOf, Transferred, Verb,
+    AutopilotExplained, AutopilotRequest, AutopilotResponse, AutopilotState, Operated, Repeat, RequestKind,
+    ResponseKind, TagsChange, TagsOf, Transferred, Verb,
 };
 use quorate_protocol::wire::rpc::{Request, Response};
 use tokio::time::Instant;
@@ -43,7 +43,7 @@ impl Client {
         let frame = |id: u64, timeout_ms: u32| {
             Request::Ask(RequestKind::Transfer { to: to.map(str::to_owned), timeout_ms }).encode(id)
         };
-        match self.request(Retries::once(deadline), frame).await? {
+        match self.request(Retries::once(deadline), frame).await.map_err(|error| error.advised(Repeat::TRANSFER))? {
             Response::Answer(ResponseKind::Transferred(transferred)) => Ok(transferred),
             _ => Err(unexpected("transfer")),
         }
@@ -141,13 +141,13 @@ impl Client {
     /// If the future is dropped, the operation may still be carried out.
     pub async fn operate(&self, name: &str, verb: Verb) -> Result<Operated, ClientError> {
         let deadline = Instant::now() + self.timeout;
-        let is_idempotent = !matches!(verb, Verb::Remove { .. });
+        let repeat = Repeat::of_operation(&verb);
         let frame = |id: u64, timeout_ms: u32, _| {
             let (name, verb) = (name.to_owned(), verb.clone());
             Request::Ask(RequestKind::Operate { name, verb, timeout_ms }).encode(id)
         };
-        let mut retries = if is_idempotent { Retries::idempotent(deadline) } else { Retries::once(deadline) };
-        match self.retry(&mut retries, frame).await.map_err(|error| error.after(retries.effect))? {
+        let mut retries = if repeat == Repeat::Safe { Retries::idempotent(deadline) } else { Retries::once(deadline) };
+        match self.retry(&mut retries, frame).await.map_err(|error| error.after(retries.effect).advised(repeat))? {
             // An earlier attempt without a response may have made the change.
             Response::Answer(ResponseKind::Operated(done)) => {
                 Ok(Operated { changed: done.changed || retries.effect.is_possible(), ..done })

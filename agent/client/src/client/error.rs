@@ -4,9 +4,8 @@
 //! [`ClientError::Unknown`].
 
 use quorate_certs::CertsError;
-use quorate_protocol::api::{Code, Conflict, Effect, Failure, WriteEffect};
+use quorate_protocol::api::{Code, Conflict, Effect, Failure, Reason, WriteEffect};
 use quorate_protocol::limits::shown;
-use quorate_transport::Reason;
 use quorate_transport::rpc::RpcError;
 
 /// The error of a client request. The message ends with a suggested next step, so a caller that propagates the error
@@ -104,7 +103,7 @@ impl ClientError {
         [self.what(), self.next_step().into()]
     }
 
-    /// Returns the details if this error is a failed precondition or a log id mismatch.
+    /// Returns the details if this error is a failed precondition, a reused idempotency key or a log id mismatch.
     #[must_use]
     pub fn conflict(&self) -> Option<Conflict> {
         let Self::Conflict { what } = self else { return None };
@@ -115,7 +114,9 @@ impl ClientError {
     pub(super) fn of_stream(error: &RpcError) -> Self {
         let why = error.to_string();
         match error {
-            RpcError::Lost(Reason::Remote(closed)) if closed.code == quorate_transport::Code::Revoked => {
+            RpcError::Lost(quorate_transport::Reason::Remote(closed))
+                if closed.code == quorate_transport::Code::Revoked =>
+            {
                 Self::NotAuthorised { why }
             }
             _ => Self::Unreachable { why },
@@ -159,6 +160,7 @@ impl ClientError {
                     "its offsets may refer to different records: choose a new start position"
                 }
                 Some(Conflict::NotHeld { .. }) => "acquire the lock again",
+                Some(Conflict::ReusedId) => "give each write an id of its own",
                 _ => "read the records appended since then, and decide again",
             },
             Self::Fenced { .. } => "stop, or open the producer or consumer again to take it back",
@@ -171,6 +173,13 @@ impl ClientError {
             Self::KeyConflict { .. } => "read the key, and decide again",
             Self::LockLost { .. } => "stop the work that it protects, then acquire it again",
         }
+    }
+
+    /// Returns the next step without a claim that nothing was changed.
+    #[doc(hidden)]
+    pub fn remedy(&self) -> &str {
+        let Self::Failed(failure) = self else { return self.next_step() };
+        Reason::NoSpaceForKeys.details(failure).unwrap_or(&failure.hint)
     }
 
     fn text(&self) -> String {
@@ -227,14 +236,12 @@ impl ClientError {
         if !effect.is_possible() || self.effect() == Effect::Unknown {
             return self;
         }
-        let failed = |code, what: &str, hint: &str| {
-            let what = format!("{what}, but an earlier attempt may have been applied");
-            let hint = hint.trim_start_matches("nothing was changed; ").into();
-            Self::Failed(Failure { code, effect: Effect::Unknown, what, hint })
-        };
+        let what = format!("{}, but an earlier attempt may have been applied", self.what());
+        let failed =
+            |code, hint: &str| Self::Failed(Failure { code, effect: Effect::Unknown, what, hint: hint.into() });
         match self {
-            Self::Failed(failure) => failed(failure.code, &failure.what, &failure.hint),
-            Self::NotAuthorised { .. } => failed(Code::NotAuthorised, &self.what(), self.next_step()),
+            Self::Failed(Failure { code, .. }) => failed(code, self.remedy()),
+            Self::NotAuthorised { .. } => failed(Code::NotAuthorised, self.remedy()),
             Self::Fenced { what, .. } => Self::Fenced { what, effect: Effect::Unknown },
             Self::Expired { what, .. } => Self::Expired { what, effect: Effect::Unknown },
             other => Self::Unknown { why: other.what() },

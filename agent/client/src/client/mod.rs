@@ -8,6 +8,7 @@ mod agent_identity;
 mod append;
 mod attempts;
 pub(crate) mod backoff;
+mod class;
 mod closing;
 mod connect;
 mod connection;
@@ -62,6 +63,7 @@ pub use append::builder::AppendBuilder;
 pub use append::ordered::{OrderedWriter, Pending, Stopped};
 pub use append::producer::Producer;
 pub use append::resumable::{InputWriter, Resumed};
+pub use class::Class;
 pub use consumer::{Consume, Consumer};
 pub use entries::EntryTail;
 pub use error::{ClientError, StartError};
@@ -79,7 +81,8 @@ pub use nonce::new_nonce;
 pub use quorate_protocol::api::{
     AppendOptions, Appended, AutopilotDecision, AutopilotExplained, AutopilotMember, AutopilotState, Code, Conflict,
     ConsumerInfo, Effect, Expect, Failure, Idempotency, MachineInfo, Member, Operated, PinInfo, Policy, ReadLevel,
-    RecordFilter, RetentionRequest, RetentionStatus, Start, Status, TagsChange, TagsOf, TailFrom, Transferred, Verb,
+    RecordFilter, Repeat, RetentionRequest, RetentionStatus, Start, Status, TagsChange, TagsOf, TailFrom, Transferred,
+    Verb,
 };
 pub use tail::Tail;
 pub use token::{CreatedToken, JoinTokenOptions};

@@ -12,6 +12,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 mod consumer;
+mod errors;
 mod failover;
 mod lock;
 mod merged;

@@ -1,6 +1,6 @@
 //! Failure responses shared by several components of the node.
 
-use quorate_protocol::api::{Code, Effect, Failure};
+use quorate_protocol::api::{Code, Effect, Failure, Reason};
 use std::time::Duration;
 
 /// How long an append or an operator's command waits for this agent to have a leader. The client then retries it, possibly
@@ -22,7 +22,7 @@ pub(crate) fn unlisted_variant() -> Failure {
 }
 
 /// The hint for an idempotent command that has an unknown outcome.
-pub(crate) const REPEAT_HINT: &str = "repeat the command: that is safe, even if the first one was carried out";
+pub(crate) const REPEAT_HINT: &str = Reason::CommandInDoubt.hint();
 
 /// The hint for a command that is not idempotent and has an unknown outcome.
 pub(crate) const QUERY_BEFORE_RETRY: &str = "query the state before you repeat the command";

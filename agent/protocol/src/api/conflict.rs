@@ -66,8 +66,11 @@ pub enum Conflict {
         /// The fencing token that the caller gave.
         token: u64,
     },
+    /// The idempotency key of a write of keys belongs to a write with other keys or operations.
+    ReusedId,
 }
 
+const REUSED_ID: &str = "the id belongs to a write with other keys or operations";
 const OTHER_LOG_END: &str = ": it was restored, recovered or founded anew";
 
 /// Constructors for the other internal crates.
@@ -108,7 +111,7 @@ impl Conflict {
                 Some(*current)
             }
             Self::Touched { current, .. } => *current,
-            Self::NotHeld { .. } | Self::OtherLog { .. } => None,
+            Self::NotHeld { .. } | Self::OtherLog { .. } | Self::ReusedId => None,
         }
     }
 
@@ -141,6 +144,9 @@ impl Conflict {
             let (lock, token) = rest.rsplit_once(" is not held with the token ")?;
             return Some(Self::NotHeld { lock: lock.into(), token: token.parse().ok()? });
         }
+        if text == REUSED_ID {
+            return Some(Self::ReusedId);
+        }
         let ids = text.strip_prefix("the agent has the log ")?.strip_suffix(OTHER_LOG_END)?;
         let (current, expected) = ids.split_once(", not ")?;
         Some(Self::OtherLog { expected: expected.into(), current: current.into() })
@@ -165,6 +171,7 @@ impl fmt::Display for Conflict {
             Self::NotHeld { lock, token } => {
                 write!(f, "the lock {} is not held with the token {token}", printable(lock))
             }
+            Self::ReusedId => f.write_str(REUSED_ID),
             Self::OtherLog { expected, current } => {
                 write!(f, "the agent has the log {}, not {}{OTHER_LOG_END}", printable(current), printable(expected))
             }

@@ -235,3 +235,26 @@ pub enum RequestKind {
         timeout_ms: u32,
     },
 }
+
+/// Whether the caller may repeat a request whose outcome is unknown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum Repeat {
+    Read,
+    Safe,
+    /// The request could take effect twice. The text says what to check first.
+    Unsafe(&'static str),
+}
+
+impl Repeat {
+    pub const APPEND: Self =
+        Self::Unsafe("before you retry, check with `quorate tail` whether the record is in the log");
+    pub const HANDLERS_MAY_RUN_TWICE: &str = "members may have received it; if you repeat it, handlers may run twice";
+    pub const EVENT: Self = Self::Unsafe(Self::HANDLERS_MAY_RUN_TWICE);
+    pub const TRANSFER: Self = Self::Unsafe("`quorate status` shows who leads");
+
+    pub fn of_operation(verb: &Verb) -> Self {
+        let check = "check with `quorate members` that no new agent has taken the name, then repeat the command";
+        if matches!(verb, Verb::Remove { .. }) { Self::Unsafe(check) } else { Self::Safe }
+    }
+}

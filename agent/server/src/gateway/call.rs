@@ -9,7 +9,7 @@ use super::query::{DurationParam, Query};
 use axum::body::Body;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName, StatusCode};
+use axum::http::{HeaderMap, HeaderName};
 use futures_util::future::BoxFuture;
 use quorate_certs::Role;
 use quorate_client::client::{Client, Deduplicated, Member, TIMEOUT_DEFAULT, new_nonce};
@@ -115,16 +115,9 @@ impl<P> Call<P> {
     }
 
     /// Returns the result of a write of keys and, if the request has an idempotency key, whether it is a repetition.
-    pub(super) fn deduplicated<T>(&self, written: Deduplicated<T>) -> Result<(T, Option<bool>), Problem> {
-        match written {
-            Deduplicated::Applied(result) => Ok((result, self.headers.contains_key(IDEMPOTENCY_KEY).then_some(false))),
-            Deduplicated::Repeated(result) | Deduplicated::RepeatedInPart(result) => Ok((result, Some(true))),
-            Deduplicated::Reused => {
-                let what = "the Idempotency-Key belongs to a write with other keys or operations";
-                let problem = Problem::usage(what, "give each write a key of its own");
-                Err(problem.with_status(StatusCode::UNPROCESSABLE_ENTITY))
-            }
-        }
+    pub(super) fn deduplicated<T>(&self, written: Deduplicated<T>) -> (T, Option<bool>) {
+        let is_repeated = !matches!(written, Deduplicated::Applied(_));
+        (written.into_inner(), self.headers.contains_key(IDEMPOTENCY_KEY).then_some(is_repeated))
     }
 
     /// Fails if the caller lacks `role`. The agent checks that too, but only once the body has been read.

@@ -4,7 +4,8 @@ use super::response::Json;
 use crate::config::token::without_tokens;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use quorate_client::client::{ClientError, Code, Conflict, Effect, Failure};
+use quorate_client::client::{Class, ClientError, Code, Effect, Repeat};
+use quorate_protocol::api::Reason;
 use quorate_protocol::kv::is_too_large;
 use quorate_protocol::limits::Illegal;
 use serde::Serialize;
@@ -14,9 +15,10 @@ use std::collections::BTreeMap;
 pub(super) const PROBLEM_JSON: &str = "application/problem+json";
 pub(super) const ROLE_HINT: &str = "use a token whose role allows it; `quorate token create api` creates one";
 
-/// Returns whether `hint` tells a client of QUIC how to get another role. The bearer of a token needs [`ROLE_HINT`].
-pub(super) fn is_about_role(hint: &str) -> bool {
-    hint.contains("certificate") || hint.contains("--role")
+/// Returns whether `error` tells a client of QUIC to get another certificate. The bearer of a token needs [`ROLE_HINT`].
+pub(super) fn is_about_role(error: &ClientError) -> bool {
+    let reasons = [Reason::NeedsCertificate, Reason::NeedsLogin, Reason::ClosedToTeams, Reason::ReservedTeam];
+    matches!(error, ClientError::NotAuthorised { .. }) || reasons.into_iter().any(|reason| error.has_reason(reason))
 }
 
 /// The machine-readable cause of a problem.
@@ -161,33 +163,35 @@ impl Problem {
 
     /// Converts the error of a request that changes nothing.
     pub(super) fn of_read(error: ClientError) -> Self {
-        #[deny(clippy::wildcard_enum_match_arm)]
-        let code = match &error {
-            ClientError::Trimmed { position, first } => return Self::trimmed(*position, *first),
-            ClientError::Failed(failure) => code_of(failure),
-            ClientError::Unreachable { .. } => ProblemCode::Unreachable,
-            ClientError::TimedOut { .. } | ClientError::Unknown { .. } => ProblemCode::NoQuorum,
-            ClientError::NotAuthorised { .. } => ProblemCode::NotAuthorised,
-            ClientError::Invalid { .. } => ProblemCode::Usage,
-            ClientError::Conflict { .. } => match error.conflict() {
-                Some(Conflict::OtherLog { .. }) => ProblemCode::OtherLog,
-                Some(Conflict::NotHeld { .. }) => ProblemCode::Fenced,
-                _ => ProblemCode::Conflict,
-            },
-            ClientError::KeyConflict { .. } => ProblemCode::Conflict,
-            ClientError::Fenced { .. } | ClientError::LockLost { .. } => ProblemCode::Fenced,
-            ClientError::Expired { .. } => ProblemCode::NotFound,
-            ClientError::Corrupt { .. } => ProblemCode::Corrupt,
-            ClientError::Protocol { .. } => ProblemCode::Error,
-            _ => ProblemCode::Error,
+        if let ClientError::Trimmed { position, first } = error {
+            return Self::trimmed(position, first);
+        }
+        let code = match error.class() {
+            Class::Code(Code::NoQuorum | Code::Unknown | Code::Late) => ProblemCode::NoQuorum,
+            Class::Code(Code::NotAuthorised) => ProblemCode::NotAuthorised,
+            Class::Code(Code::Invalid) => ProblemCode::Usage,
+            Class::Code(Code::Busy) => ProblemCode::Busy,
+            Class::Code(Code::NotFound) | Class::Expired => ProblemCode::NotFound,
+            Class::Code(Code::Refused) => ProblemCode::Refused,
+            Class::Code(Code::Conflict) | Class::Precondition => ProblemCode::Conflict,
+            Class::Code(Code::Unavailable) | Class::Unreachable => ProblemCode::Unreachable,
+            Class::Code(Code::Corrupt) => ProblemCode::Corrupt,
+            Class::Code(Code::NoSpace) => ProblemCode::NoSpace,
+            Class::OtherLog => ProblemCode::OtherLog,
+            Class::Fenced => ProblemCode::Fenced,
+            Class::Trimmed => ProblemCode::Trimmed,
+            Class::Protocol => ProblemCode::Error,
+            Class::ReusedId => {
+                let what = "the Idempotency-Key belongs to a write with other keys or operations";
+                let problem = Self::usage(what, "give each write a key of its own");
+                return problem.with_status(StatusCode::UNPROCESSABLE_ENTITY);
+            }
         };
-        let [what, hint] = error.what_and_next();
-        let hint = match code {
-            ProblemCode::NotAuthorised if is_about_role(&hint) => ROLE_HINT.into(),
-            _ if hint.is_empty() => "correct the request".into(),
-            _ => hint,
+        let problem = match error.what_and_next() {
+            [what, _] if is_about_role(&error) => Self::new(code, what, ROLE_HINT),
+            [what, hint] if hint.is_empty() => Self::new(code, what, "correct the request"),
+            [what, hint] => Self::new(code, what, hint),
         };
-        let problem = Self::new(code, what, hint);
         match (&error, error.conflict().and_then(|conflict| conflict.current())) {
             (ClientError::KeyConflict { current, .. }, _) => problem.with("revision", current),
             (_, Some(current)) => problem.with("current", &current),
@@ -199,7 +203,7 @@ impl Problem {
     pub(super) fn of_write(error: ClientError) -> Self {
         match error.effect() {
             // A retry cannot resolve this, so the caller needs the cause.
-            Effect::Unknown if matches!(error, ClientError::Fenced { .. } | ClientError::Expired { .. }) => {
+            Effect::Unknown if matches!(error.class(), Class::Fenced | Class::Expired) => {
                 Self::of_read(error).in_doubt()
             }
             Effect::Unknown => Self::unknown(error.what()),
@@ -230,6 +234,14 @@ impl Problem {
         self
     }
 
+    /// Gives an unknown outcome the advice of a request that is not safe to repeat.
+    pub(super) fn advised(self, repeat: Repeat) -> Self {
+        match repeat {
+            Repeat::Unsafe(check) if self.code() == ProblemCode::Unknown => self.with_hint(check),
+            _ => self,
+        }
+    }
+
     /// Adds a field.
     pub(super) fn with(mut self, name: &'static str, value: &impl Serialize) -> Self {
         self.0.extensions.extend(serde_json::value::to_raw_value(value).map(|value| (name, value)));
@@ -249,21 +261,6 @@ impl Problem {
     /// Returns whether the cluster or this agent cannot serve now, and may do so soon.
     pub(super) fn is_outage(&self) -> bool {
         matches!(self.0.code, ProblemCode::NoQuorum | ProblemCode::Unreachable)
-    }
-}
-
-fn code_of(failure: &Failure) -> ProblemCode {
-    match failure.code {
-        Code::NoQuorum | Code::Unknown | Code::Late => ProblemCode::NoQuorum,
-        Code::NotAuthorised => ProblemCode::NotAuthorised,
-        Code::Invalid => ProblemCode::Usage,
-        Code::Busy => ProblemCode::Busy,
-        Code::NotFound => ProblemCode::NotFound,
-        Code::Refused => ProblemCode::Refused,
-        Code::Conflict => ProblemCode::Conflict,
-        Code::Unavailable => ProblemCode::Unreachable,
-        Code::Corrupt => ProblemCode::Corrupt,
-        Code::NoSpace => ProblemCode::NoSpace,
     }
 }
 

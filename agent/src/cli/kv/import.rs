@@ -12,7 +12,7 @@ use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Outcome, Ui, bytes, thousands};
 use clap::Args;
 use quorate_client::client::{Client, ClientError, Kv};
-use quorate_protocol::api::WriteEffect;
+use quorate_protocol::api::{Reason, WriteEffect};
 use quorate_protocol::kv::{TXN_BYTES_MAX, TXN_OPERATIONS_MAX};
 use quorate_protocol::limits::{printable, shown};
 use std::collections::BTreeMap;
@@ -141,6 +141,10 @@ async fn write(kv: &Kv, phases: [Entries; 2], written: &mut u64) -> Result<(), C
             match result {
                 Ok(()) => *written += count,
                 Err(_) if failure.as_ref().is_some_and(|first| first.outcome == Outcome::Unknown) => {}
+                // Other batches may be written, so the hint must not say that nothing was changed.
+                Err(error) if error.has_reason(Reason::NoSpaceForKeys) => {
+                    failure = Some(CliError { hint: error.remedy().into(), ..find::error(error, true) })
+                }
                 Err(error) => failure = Some(find::error(error, true)),
             }
         }
@@ -167,9 +171,7 @@ fn with_progress(error: CliError, written: u64, total: u64) -> CliError {
     let message = format!("{}; imported {at_least}{} of {}", error.message, thousands(written), keys(total));
     let hint = match error.exit {
         _ if is_unknown => RETRY_HINT.to_owned(),
-        Exit::Refused | Exit::NotAuthorised | Exit::NoQuorum => {
-            format!("{}, then {RETRY_HINT}", error.hint.trim_start_matches("nothing was changed; "))
-        }
+        Exit::Refused | Exit::NotAuthorised | Exit::NoQuorum => format!("{}, then {RETRY_HINT}", error.hint),
         _ => RETRY_HINT.to_owned(),
     };
     CliError { message, hint, ..error }

@@ -2,7 +2,7 @@
 
 use crate::cli::find;
 use crate::cli::output::{CliError, Exit, Outcome, Ui, thousands};
-use quorate_client::client::ClientError;
+use quorate_client::client::{ClientError, Repeat};
 
 pub(super) fn read_error(error: ClientError) -> CliError {
     find::error(error, false)
@@ -12,9 +12,8 @@ pub(super) fn write_error(error: ClientError) -> CliError {
     if let ClientError::Invalid { why } = error {
         return input_error(why, "correct it");
     }
-    let error = find::error(error, true);
     let hint = "before you retry, check with `quorate kv get` or `quorate kv list` whether it was applied";
-    if error.outcome == Outcome::Unknown { CliError { hint: hint.into(), ..error } } else { error }
+    find::request_error(error, Repeat::Unsafe(hint))
 }
 
 /// Returns the error for input that was rejected before anything was sent.

@@ -29,7 +29,7 @@ pub(super) struct WriteArgs {
     /// Delete the key after this time, such as 30s, unless it is written again
     #[arg(long, value_name = "SPAN", value_parser = parse_ttl)]
     ttl: Option<Duration>,
-    /// Idempotency key. A retry writes nothing and prints the original revision
+    /// Idempotency key. A retry writes nothing and prints the original revision; exits with 5 if the id was used for another key
     #[arg(long, value_name = "ID", value_parser = parse_id)]
     id: Option<String>,
 }

@@ -269,6 +269,11 @@ fn run_wave(
         let differs_from =
             |state: &State| row.changes.map_or(phase == Phase::Acknowledged, |it| state.get(it) != after.get(it));
         let has_changed = differs_from(&before);
+        let acts_twice =
+            ["event ", "POST /v1/events", "remove ", "transfer "].iter().any(|it| row.call.starts_with(it));
+        if acts_twice && ["that is safe", "same Idempotency-Key"].iter().any(|it| report.message.contains(it)) {
+            wrong.push(format!("{}: a repetition is not safe, but it reports {}", row.call, report.message));
+        }
         // A consumer resumes from its position, so a failed read says nothing about its earlier writes.
         let resumes =
             row.call.starts_with("consume ") && event == Event::LaterReadLost && report.summary.ends_with("none");

@@ -67,6 +67,10 @@ fn conditional_writes_report_the_current_revision(cluster: &Cluster) {
     let expected = |deduped| json!({"v": 1, "key": "b", "revision": first["revision"], "deduped": deduped});
     assert_eq!([&first, &repeated.json()], [&expected(false), &expected(true)]);
     assert!(repeated.err.contains("nothing was written"));
+    for reused in ["kv put c x --id once", "kv create a x --id once", "kv put b x --id once --store other"] {
+        assert!(run(reused).one_error(5).contains("an id of its own"), "{reused}");
+    }
+    run("kv get c").one_error(8);
     let b = run("kv get b --format json").json();
     assert_eq!((&b["value"], &b["revision"]), (&json!("x"), &first["revision"]));
     assert!((1..=3600).contains(&b["ttl_s"].as_u64().unwrap()), "{b}");

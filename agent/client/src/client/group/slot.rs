@@ -5,7 +5,7 @@ use crate::client::closing::CloseGuard;
 use crate::client::consumer::Consumer;
 use crate::client::error::ClientError;
 use crate::client::item::Item;
-use quorate_protocol::api::Directive;
+use quorate_protocol::api::{Directive, Reason};
 use quorate_protocol::log;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -279,7 +279,7 @@ impl Slot {
         // The agent names whichever shard the client first found deleted. A recovery has the same code.
         if let (ClientError::Failed(failure), Some(route)) = (&mut error, self.client.shared.route())
             && route.routes.deleted.get().is_some()
-            && !failure.what.contains("was recovered")
+            && Reason::ShardRecovered.details(failure).is_none()
         {
             failure.what = format!("the topic {} was deleted", route.routes.topic().name);
         }

@@ -1,6 +1,6 @@
 //! Builders for puts, lists and transactions.
 
-use super::once::{Deduplicated, WriteId};
+use super::once::Deduplicated;
 use crate::client::error::ClientError;
 use crate::client::{Client, unexpected};
 use bytes::Bytes;
@@ -64,7 +64,7 @@ impl<'a> PutBuilder<'a> {
 
     /// Sets an idempotency key, which also covers retries by another process with the same certificate name.
     ///
-    /// If a put with this id has succeeded, nothing is written and the first revision is returned, even if the key or
+    /// If a put of this key with this id has succeeded, nothing is written and the first revision is returned, even if
     /// the value differs. Ids are retained like those of appends.
     pub fn id(self, id: impl Into<String>) -> Self {
         Self { id: Some(id.into()), ..self }
@@ -73,22 +73,19 @@ impl<'a> PutBuilder<'a> {
     /// Writes the key, and returns its new revision.
     ///
     /// # Errors
-    /// Returns [`ClientError::KeyConflict`] with the current revision if the condition fails.
+    /// Returns [`ClientError::KeyConflict`] with the current revision if the condition fails, and
+    /// [`ClientError::Conflict`] if the [`id`](Self::id) belongs to a write with other keys or operations.
     ///
     /// # Cancel safety
     /// If the future is dropped, the write may still be committed. With an [`id`](Self::id), it is safe to send it again.
     pub async fn send(mut self) -> Result<u64, ClientError> {
-        let id = self.id.take().map(WriteId::Lenient);
-        self.write(id).await?.result()
+        let id = self.id.take();
+        self.send_once(id).await.map(Deduplicated::into_inner)
     }
 
-    /// Like [`send`](Self::send), with the strict idempotency key `id`.
+    /// Like [`send`](Self::send), with the idempotency key `id`.
     #[doc(hidden)]
     pub async fn send_once(self, id: Option<String>) -> Result<Deduplicated<u64>, ClientError> {
-        self.write(id.map(WriteId::Strict)).await
-    }
-
-    async fn write(self, id: Option<WriteId>) -> Result<Deduplicated<u64>, ClientError> {
         let Self { client, store, key, value, ttl, condition, .. } = self;
         let compared_key = condition.as_ref().map(|_| key.clone()).unwrap_or_default();
         let operations = vec![Operation::Put { key, value, ttl_ms: ttl.map(millis) }];
@@ -226,13 +223,13 @@ impl<'a> Txn<'a> {
     /// # Cancel safety
     /// If the future is dropped, the transaction may still be committed.
     pub async fn commit(self) -> Result<TxnResult, ClientError> {
-        self.commit_once(None).await?.result()
+        self.commit_once(None).await.map(Deduplicated::into_inner)
     }
 
-    /// Like [`commit`](Self::commit), with the strict idempotency key `id` unless the operations only read.
+    /// Like [`commit`](Self::commit), with the idempotency key `id` unless the operations only read.
     #[doc(hidden)]
     pub async fn commit_once(self, id: Option<String>) -> Result<Deduplicated<TxnResult>, ClientError> {
-        let id = id.filter(|_| !self.txn.is_read_only()).map(WriteId::Strict);
+        let id = id.filter(|_| !self.txn.is_read_only());
         let deletes: Vec<bool> = self.txn.operations.iter().map(|op| matches!(op, Operation::Delete(_))).collect();
         let has_reads = self.txn.operations.iter().any(|op| matches!(op, Operation::Get(_)));
         let outcome = self.client.write_keys(self.store, Mutation::Txn(self.txn), id).await?;

@@ -1,7 +1,7 @@
 //! The handle of one store, with its reads and single writes.
 
 use super::builders::{ListBuilder, PutBuilder, Txn, key_conflict};
-use super::once::{Deduplicated, WriteId};
+use super::once::Deduplicated;
 use super::watch::KeyWatch;
 use crate::client::error::ClientError;
 use crate::client::lock::{self, Lock, LockBuilder};
@@ -143,7 +143,7 @@ impl Kv {
     /// # Cancel safety
     /// If the future is dropped, the deletion may still be committed.
     pub async fn delete(&self, key: impl Into<String>) -> Result<Deleted, ClientError> {
-        self.delete_once(key.into(), None, None).await?.result()
+        self.delete_once(key.into(), None, None).await.map(Deduplicated::into_inner)
     }
 
     /// Deletes `key` if it has `revision`.
@@ -155,10 +155,10 @@ impl Kv {
     /// If the future is dropped, the deletion may still be committed.
     pub async fn delete_if_revision(&self, key: impl Into<String>, revision: u64) -> Result<Deleted, ClientError> {
         let key = key.into();
-        self.delete_once(key.clone(), Some(Compare::revision(key, revision)), None).await?.result()
+        self.delete_once(key.clone(), Some(Compare::revision(key, revision)), None).await.map(Deduplicated::into_inner)
     }
 
-    /// Deletes `key` if `condition` is true, and at most once for the strict idempotency key `id`.
+    /// Deletes `key` if `condition` is true, and at most once for the idempotency key `id`.
     #[doc(hidden)]
     pub async fn delete_once(
         &self,
@@ -168,7 +168,7 @@ impl Kv {
     ) -> Result<Deduplicated<Deleted>, ClientError> {
         let compares = condition.into_iter().collect();
         let txn = request::Txn { compares, operations: vec![Operation::Delete(key.clone())], returns_values: false };
-        let outcome = self.client.write_keys(&self.store, Mutation::Txn(txn), id.map(WriteId::Strict)).await?;
+        let outcome = self.client.write_keys(&self.store, Mutation::Txn(txn), id).await?;
         outcome.and_then(|outcome| match outcome {
             Outcome::Written { revision, .. } => Ok(fields::Deleted { count: 1, revision }.build()),
             Outcome::Results { revision, .. } => Ok(fields::Deleted { count: 0, revision }.build()),
@@ -181,17 +181,17 @@ impl Kv {
     /// # Cancel safety
     /// If the future is dropped, the deletion may still be committed.
     pub async fn delete_prefix(&self, prefix: impl Into<String>) -> Result<Deleted, ClientError> {
-        self.delete_prefix_once(prefix.into(), None).await?.result()
+        self.delete_prefix_once(prefix.into(), None).await.map(Deduplicated::into_inner)
     }
 
-    /// Like [`delete_prefix`](Self::delete_prefix), with the strict idempotency key `id`.
+    /// Like [`delete_prefix`](Self::delete_prefix), with the idempotency key `id`.
     #[doc(hidden)]
     pub async fn delete_prefix_once(
         &self,
         prefix: String,
         id: Option<String>,
     ) -> Result<Deduplicated<Deleted>, ClientError> {
-        let outcome = self.client.write_keys(&self.store, Mutation::DeletePrefix(prefix), id.map(WriteId::Strict));
+        let outcome = self.client.write_keys(&self.store, Mutation::DeletePrefix(prefix), id);
         outcome.await?.and_then(|outcome| match outcome {
             Outcome::Written { revision, deleted } => Ok(fields::Deleted { count: deleted, revision }.build()),
             Outcome::Results { revision, .. } => Ok(fields::Deleted { count: 0, revision }.build()),

@@ -2,16 +2,7 @@
 
 use crate::client::error::ClientError;
 
-/// An idempotency key, and what happens if it was used for other keys or operations.
-#[derive(Clone, Debug)]
-pub(super) enum WriteId {
-    /// The write gets the first result.
-    Lenient(String),
-    /// The write is refused, unless the agent or the leader is too old to notice.
-    Strict(String),
-}
-
-/// The result of a write with a strict idempotency key.
+/// The result of a write with an idempotency key.
 #[derive(Debug)]
 #[doc(hidden)]
 pub enum Deduplicated<T> {
@@ -20,8 +11,6 @@ pub enum Deduplicated<T> {
     Repeated(T),
     /// Like `Repeated`, but only the revision is known. The rest was trimmed, or the caller may not read it.
     RepeatedInPart(T),
-    /// The key belongs to a write of other keys or operations. Nothing was written.
-    Reused,
 }
 
 impl<T> Deduplicated<T> {
@@ -33,15 +22,11 @@ impl<T> Deduplicated<T> {
             Self::Applied(result) => Deduplicated::Applied(convert(result)?),
             Self::Repeated(result) => Deduplicated::Repeated(convert(result)?),
             Self::RepeatedInPart(result) => Deduplicated::RepeatedInPart(convert(result)?),
-            Self::Reused => Deduplicated::Reused,
         })
     }
 
-    /// Returns the result of a write without a strict key.
-    pub(super) fn result(self) -> Result<T, ClientError> {
-        match self {
-            Self::Applied(result) | Self::Repeated(result) | Self::RepeatedInPart(result) => Ok(result),
-            Self::Reused => Err(crate::client::unexpected("write")),
-        }
+    pub fn into_inner(self) -> T {
+        let (Self::Applied(result) | Self::Repeated(result) | Self::RepeatedInPart(result)) = self;
+        result
     }
 }

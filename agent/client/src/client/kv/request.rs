@@ -1,12 +1,12 @@
 //! Sends requests for keys, and retries them through other agents until their outcome is known.
 
-use super::once::{Deduplicated, WriteId};
+use super::once::Deduplicated;
 use crate::client::error::ClientError;
 use crate::client::level::RequiredLevel;
 use crate::client::retries::Retries;
 use crate::client::session::Expectation;
 use crate::client::{Client, backoff, unexpected};
-use quorate_protocol::api::{ReadLevel, RequestKind, Start, TailFrom, WriteEffect};
+use quorate_protocol::api::{Conflict, ReadLevel, RequestKind, Start, TailFrom, WriteEffect};
 use quorate_protocol::codec;
 use quorate_protocol::kv::request::{
     Action, Body, IdempotencyKey, KeysRequest, KeysResponse, Mutation, Outcome, Query, Write,
@@ -60,17 +60,13 @@ impl Client {
         &self,
         store: &str,
         mutation: Mutation,
-        id: Option<WriteId>,
+        id: Option<String>,
     ) -> Result<Deduplicated<Outcome>, ClientError> {
         let (session, deadline) = (&self.shared.writes, Instant::now() + self.timeout);
         let returns_values = matches!(&mutation, Mutation::Txn(txn) if txn.returns_values);
         let is_read_only = matches!(&mutation, Mutation::Txn(txn) if txn.is_read_only());
-        let id = match id {
-            None => None,
-            Some(WriteId::Lenient(id)) => Some((id, false)),
-            Some(WriteId::Strict(id)) => Some((id, self.session(deadline).await?.level() >= LEVEL_STRICT_IDS.into())),
-        };
-        let id = id.map(|(id, is_strict)| IdempotencyKey { client: String::new(), id, is_strict });
+        let mut is_strict = id.is_some();
+        let id = id.map(|id| IdempotencyKey { client: String::new(), id, is_strict });
         let write = Write {
             session: session.id(),
             seq: 0,
@@ -82,7 +78,7 @@ impl Client {
             client: String::new(),
         };
         let response_bytes_max = if returns_values { session.response_bytes() } else { 2 << 10 };
-        let level = if write.id.as_ref().is_some_and(|id| id.is_strict) { STRICT_LEVEL } else { REQUIRED_LEVEL };
+        let level = if is_strict { STRICT_LEVEL } else { REQUIRED_LEVEL };
         let mut request = KeysRequest { store: store.into(), response_bytes_max, action: Action::Write(write) };
         check(&request)?;
         let mut retries = Retries::repeatable(is_read_only, deadline).with_short_attempts().at_level(level);
@@ -108,7 +104,7 @@ impl Client {
                     Ok(Body::Repeated(revision)) => {
                         return Ok(Deduplicated::Repeated(Outcome::Written { revision, deleted: 0 }));
                     }
-                    Ok(Body::IdReused) => return Ok(Deduplicated::Reused),
+                    Ok(Body::IdReused) => return Err(ClientError::Conflict { what: Conflict::ReusedId.to_string() }),
                     Ok(Body::TooLarge { bytes, is_committed }) => {
                         if is_committed {
                             retries.effect.raise(WriteEffect::Applied);
@@ -122,6 +118,11 @@ impl Client {
                     }
                     Ok(Body::Forgotten) => break None,
                     Ok(_) => return Err(unexpected("write")),
+                    // An older agent cannot decode a strict id, but still deduplicates the write.
+                    Err(ClientError::Failed(_)) if is_strict && Box::pin(self.lacks_strict_ids(deadline)).await => {
+                        request.relax_id();
+                        (is_strict, retries) = (false, retries.at_level(REQUIRED_LEVEL));
+                    }
                     Err(error) => break Some(error),
                 }
             };
@@ -139,6 +140,10 @@ impl Client {
                 None => backoff::pause().await,
             }
         }
+    }
+
+    async fn lacks_strict_ids(&self, deadline: Instant) -> bool {
+        self.session(deadline).await.is_ok_and(|session| session.level() < STRICT_LEVEL.level)
     }
 
     /// Reads the outcome of an earlier write from its `result` record. The outcome has no results if that record is

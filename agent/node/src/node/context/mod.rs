@@ -42,7 +42,7 @@ use crate::node::host::Host;
 use crate::node::message::View;
 use crate::node::replica::confirmations::Confirmations;
 use crate::node::replica::raft_handle::RaftHandle;
-use quorate_protocol::api::{Code, Failure};
+use quorate_protocol::api::{Code, Failure, Reason};
 use quorate_protocol::codec;
 use quorate_protocol::kv::locks::LockName;
 use quorate_protocol::retention::Policy;
@@ -191,8 +191,8 @@ impl LeaderState {
 
     /// Returns the error for a change of keys or locks if the disks are full.
     pub(crate) fn no_space_for_keys(&self) -> Option<Failure> {
-        let hint = "nothing was changed; free space with `quorate log trim`, or on that machine; if the keys take more than 1 MiB, deleting some frees space too";
-        self.no_space.clone().map(|failure| Failure { hint: hint.into(), ..failure })
+        let hint = "free space with `quorate log trim`, or on that machine; if the keys take more than 1 MiB, deleting some frees space too";
+        self.no_space.clone().map(|failure| Reason::NoSpaceForKeys.refusal(failure.code, failure.what, hint))
     }
 
     /// Removes the members that have not sent a repair request recently.

@@ -1,7 +1,6 @@
 //! The identity of a replica that belongs to a shard instead of the main log.
 
-use crate::node::failures::not_applied;
-use quorate_protocol::api::{Code, Failure};
+use quorate_protocol::api::{Code, Failure, Reason};
 use quorate_protocol::limits::shown;
 use quorate_protocol::record;
 use quorate_protocol::topics::shard_index;
@@ -25,11 +24,7 @@ impl ShardIdentity {
                 let (key, topic, number) = (shown(key), &self.topic, self.number);
                 let what =
                     format!("the key {key} belongs to shard {owner} of the topic {topic}, not to shard {number}");
-                return Err(not_applied(
-                    Code::Invalid,
-                    what,
-                    "append through the topic, which selects the shard by the key",
-                ));
+                return Err(Reason::OtherShard.refusal(Code::Invalid, what, ""));
             }
         }
         Ok(())

@@ -5,10 +5,10 @@
 
 use super::pending::unfinished;
 use crate::node::context::{Context, Requester, Signal, Timer};
-use crate::node::failures::{LEADER_TIMEOUT, not_applied};
+use crate::node::failures::{LEADER_TIMEOUT, REPEAT_HINT, not_applied, unknown_outcome};
 use crate::node::host::Host;
 use crate::node::message::{LeaderRequest, LeaderResponse};
-use quorate_protocol::api::{Code, Effect, Failure, Operated, ResponseKind, Verb, WriteEffect};
+use quorate_protocol::api::{Code, Failure, Operated, ResponseKind, Verb, WriteEffect};
 use quorate_raft::{Mono, Now};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -171,12 +171,8 @@ fn timeout_failure(host: &Host, cx: &Context, command: ForwardedCommand) -> Fail
         _ => cx.why_no_leader(host),
     };
     if command.effect.is_possible() || command.is_in_flight {
-        return Failure {
-            code: Code::NoQuorum,
-            effect: Effect::Unknown,
-            what: format!("it is unknown whether the {} has begun: {what}", command.verb.word()),
-            hint: "repeat the command: that is safe, even if the first one was carried out".into(),
-        };
+        let what = format!("it is unknown whether the {} has begun: {what}", command.verb.word());
+        return unknown_outcome(&what, REPEAT_HINT);
     }
     let hint = if command.tries == 0 { "retry when `quorate status` shows a leader" } else { "retry" };
     not_applied(Code::NoQuorum, what, hint)

@@ -1,7 +1,7 @@
 //! The error codes of the Kafka protocol, and the errors that several requests share.
 
 use crate::gateway::problem::{ROLE_HINT, is_about_role};
-use quorate_client::client::{ClientError, Code, Failure};
+use quorate_client::client::{Class, ClientError, Code};
 use quorate_protocol::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
 use std::sync::Arc;
 
@@ -81,15 +81,10 @@ impl Error {
 
     /// Converts an error of the client library. A lack of rights becomes `refused`, and everything else `retriable`.
     pub(crate) fn of_client(error: &ClientError, refused: ErrorCode, retriable: ErrorCode) -> Self {
-        let is_refused = matches!(
-            error,
-            ClientError::NotAuthorised { .. } | ClientError::Failed(Failure { code: Code::NotAuthorised, .. })
-        );
-        let [what, hint] = error.what_and_next();
-        match is_refused {
-            true if is_about_role(&hint) => Self::new(refused, format!("{what}; {ROLE_HINT}")),
-            true => Self::new(refused, error),
-            false => Self::new(retriable, error),
+        match error.class() {
+            _ if is_about_role(error) => Self::new(refused, format!("{}; {ROLE_HINT}", error.what())),
+            Class::Code(Code::NotAuthorised) => Self::new(refused, error),
+            _ => Self::new(retriable, error),
         }
     }
 

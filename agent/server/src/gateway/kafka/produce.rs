@@ -13,7 +13,7 @@ use super::sequence::{Mismatch, ProducerState, append_in_sequence};
 use crate::gateway::backend::Backend;
 use crate::gateway::caller::Caller;
 use bytes::Bytes;
-use quorate_client::client::{AppendOptions, ClientError, Code, Effect, Failure};
+use quorate_client::client::{AppendOptions, Class, ClientError, Code, Effect};
 use quorate_protocol::limits::STREAM_DEFAULT;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -178,15 +178,13 @@ impl Appender {
 }
 
 fn append_failed(error: ClientError) -> Error {
-    let code = match &error {
+    let code = match error.class() {
         _ if error.effect() == Effect::Unknown => return Error::new(ErrorCode::RequestTimedOut, error),
-        ClientError::Invalid { .. } | ClientError::Failed(Failure { code: Code::Invalid, .. }) => {
-            ErrorCode::InvalidRecord
-        }
-        ClientError::Failed(Failure { code: Code::Refused | Code::Conflict, .. }) => ErrorCode::PolicyViolation,
+        Class::Code(Code::Invalid) => ErrorCode::InvalidRecord,
+        Class::Code(Code::Refused | Code::Conflict) => ErrorCode::PolicyViolation,
         // The topic was deleted.
-        ClientError::Failed(Failure { code: Code::NotFound, .. }) => ErrorCode::LeaderNotAvailable,
-        ClientError::Failed(Failure { code: Code::Busy | Code::NoSpace, .. }) => ErrorCode::NotEnoughReplicas,
+        Class::Code(Code::NotFound) => ErrorCode::LeaderNotAvailable,
+        Class::Code(Code::Busy | Code::NoSpace) => ErrorCode::NotEnoughReplicas,
         // Another broker may succeed, and only this code makes clients look for one.
         _ => ErrorCode::NotLeaderOrFollower,
     };

@@ -15,7 +15,7 @@ use crate::json::time::now;
 use axum::body::Body;
 use axum::response::Response;
 use quorate_certs::Role;
-use quorate_client::client::{Appended, Watch, durable_event_record};
+use quorate_client::client::{Appended, Repeat, Watch, durable_event_record};
 use quorate_protocol::events::{self, Event, EventObject, Filter, PAYLOAD_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
@@ -141,7 +141,8 @@ async fn send(call: Call<SendParams>, body: Body) -> Result<Json<EventReceipt>, 
     call.require(Role::Admin)?;
     let payload = call.body(body, PAYLOAD_LIMIT).await?;
     if !durable {
-        let ltime = call.client.event(name, &payload.bytes, coalesce).await.map_err(Problem::of_idempotent_write)?;
+        let sent = call.client.event(name, &payload.bytes, coalesce).await;
+        let ltime = sent.map_err(|error| Problem::of_idempotent_write(error).advised(Repeat::EVENT))?;
         return Ok(Json(EventReceipt::Sent(SentObject { v: 1, ltime })));
     }
     let records = [durable_event_record(name, &payload.bytes)];
@@ -149,6 +150,7 @@ async fn send(call: Call<SendParams>, body: Body) -> Result<Json<EventReceipt>, 
         Some(id) => call.client.append_once(id, &records).await,
         None => call.client.append(&records).await,
     };
-    let Appended { first: offset, deduped, .. } = appended.map_err(Problem::of_write)?;
+    let repeat = if id.is_some() { Repeat::Safe } else { Repeat::EVENT };
+    let Appended { first: offset, deduped, .. } = appended.map_err(|error| Problem::of_write(error).advised(repeat))?;
     Ok(Json(EventReceipt::Durable(DurableObject { v: 1, offset, deduped: id.map(|_| deduped) })))
 }

@@ -13,7 +13,7 @@ use quorate_certs::Role;
 use quorate_protocol::access::{AccessRequest, Right};
 use quorate_protocol::api::pins::{PinCommand, PinProtocol, PinQuery};
 use quorate_protocol::api::{
-    AppendOptions, Code, ConsumerRequest, Effect, Expect, Failure, MachineRequest, Protocol, RequestKind,
+    AppendOptions, Code, ConsumerRequest, Effect, Expect, Failure, MachineRequest, Protocol, Reason, RequestKind,
     RetentionRequest, StreamsRequest, WorkerRequest,
 };
 use quorate_protocol::codec::{self, Malformed};
@@ -459,23 +459,20 @@ fn invalid(what: String) -> Failure {
 
 fn lacks_role(caller: &Caller, role: Role, permissions: &Permissions) -> Failure {
     let name = if caller.team().is_some() { "TEAM/NAME" } else { "NAME" };
-    let hint = if permissions.has_own_authority() {
-        format!("log in with a token from `quorate token create client {name} --role {role}`")
-    } else {
-        format!("issue a certificate with `quorate certs issue client {name} --role {role}`")
-    };
-    not_authorised(format!("{} may not do this: the role {role} is needed", caller.description), hint)
+    let reason = if permissions.has_own_authority() { Reason::NeedsLogin } else { Reason::NeedsCertificate };
+    let what = format!("{} may not do this: the role {role} is needed", caller.description);
+    reason.refusal(Code::NotAuthorised, what, &format!("client {name} --role {role}`"))
 }
 
 /// Returns the error for a request that only a client without a team may make, if it has at least `role`.
 fn closed_to_teams(team: &str, role: Role) -> Failure {
     let what = format!("a member of the team {team} may not do this");
-    not_authorised(what, format!("ask an admin, or use a certificate without a team and with the role {role}"))
+    Reason::ClosedToTeams.refusal(Code::NotAuthorised, what, &role.to_string())
 }
 
 fn reserved_team(caller: &Caller) -> Failure {
     let what = format!("the team of {} is reserved", caller.description);
-    not_authorised(what, "ask an admin for a certificate with another team".into())
+    Reason::ReservedTeam.refusal(Code::NotAuthorised, what, "")
 }
 
 fn lacks_grant(rights: &Rights, right: Right, namespace: Namespace<'_>, names: &str) -> Failure {

@@ -6,7 +6,8 @@ use super::relay_pool::{Lease, too_many_relays};
 use super::shard_table::unavailable;
 use super::sink::{ResponseSink, finish_stream, refuse};
 use super::source::RequestSource;
-use quorate_protocol::api::{Code, Failure};
+use quorate_protocol::api::{Code, Failure, RequestKind};
+use quorate_protocol::kv::LEVEL_STRICT_IDS;
 use quorate_protocol::topics::Bind;
 use quorate_protocol::wire::rpc::{Request, Response};
 use quorate_transport::rpc::{RpcRecv, RpcSend, RpcStream};
@@ -34,7 +35,7 @@ pub(super) async fn serve(
         connected = connect(client, bind, holders, context) => connected,
         () = send.closed() => return,
     };
-    let (upstream, _lease) = match connected {
+    let (upstream, lease) = match connected {
         Ok(connected) => connected,
         Err(failure) => return refuse(&mut send, id, failure).await,
     };
@@ -47,7 +48,7 @@ pub(super) async fn serve(
         let mut responses = pin!(forward_responses(responses, &mut send, starts_with_tail, context.stop.clone()));
         tokio::select! {
             () = &mut responses => None,
-            failure = forward_requests(recv, requests, tail_notifier, context.stop.clone()) => {
+            failure = forward_requests(recv, requests, &lease, tail_notifier, context.stop.clone()) => {
                 responses.await;
                 failure
             }
@@ -82,6 +83,7 @@ async fn connect(
 async fn forward_requests(
     mut recv: impl RequestSource,
     mut holder: RpcSend,
+    lease: &Lease,
     starts_with_tail: oneshot::Sender<()>,
     mut stop: watch::Receiver<bool>,
 ) -> Option<Failure> {
@@ -94,13 +96,18 @@ async fn forward_requests(
         };
         let Some(first) = first else { break };
         for request in std::iter::once(first).chain(std::iter::from_fn(|| recv.ready())).take(FRAMES_PER_FLUSH_MAX) {
-            let request = match request {
+            let mut request = match request {
                 Ok(request) => request,
                 Err(malformed) => {
                     failure = Some(malformed);
                     break;
                 }
             };
+            if let Request::Ask(RequestKind::Keys { request, .. }) = &mut request.body
+                && !lease.supports(LEVEL_STRICT_IDS)
+            {
+                request.relax_id();
+            }
             let is_tail =
                 matches!(request.body, Request::Tail(_) | Request::TailWithProgress(_) | Request::Records(..));
             if let Some(starts_with_tail) = starts_with_tail.take().filter(|_| is_tail) {

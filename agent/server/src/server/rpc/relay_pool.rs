@@ -7,6 +7,7 @@
 //! A relay buffers at most one frame in each direction. The transport buffers at most 16 MiB for each connection.
 
 use super::shard_table::unavailable;
+use quorate_node::node::level;
 use quorate_protocol::api::{Code, Effect, Failure};
 use quorate_protocol::topics::Bind;
 use quorate_protocol::wire::rpc::{Request, Response};
@@ -65,7 +66,14 @@ impl Slot {
 /// Counts a stream against its connection's limit until it is dropped.
 #[derive(Debug)]
 pub(super) struct Lease {
-    _link: Arc<Link>,
+    link: Arc<Link>,
+}
+
+impl Lease {
+    /// Returns whether the connected agent supports the feature level `needed`.
+    pub(super) fn supports(&self, needed: u32) -> bool {
+        matches!(self.link.get(), Some(Ok(connection)) if level::supported(connection.welcome().features) >= needed)
+    }
 }
 
 impl RelayPool {
@@ -83,7 +91,7 @@ impl RelayPool {
         let link = self.lease(addr, owner).ok_or_else(too_many_relays)?;
         let connection = connect(&link, rpc, addr).await.as_ref().map_err(|why| unreachable(why))?;
         match tokio::time::timeout(BIND_TIMEOUT, send_bind(connection, bind)).await {
-            Ok(Some((stream, Response::Bound { .. }))) => Ok((stream, Lease { _link: link })),
+            Ok(Some((stream, Response::Bound { .. }))) => Ok((stream, Lease { link })),
             Ok(Some((_, Response::Failed(failure)))) => {
                 Err(Failure { what: format!("the agent at {addr} responded: {}", failure.what), ..failure })
             }
@@ -106,7 +114,7 @@ impl RelayPool {
             return None;
         }
         let stream = connection.open().await.ok()?;
-        Some((stream, Lease { _link: link }))
+        Some((stream, Lease { link }))
     }
 
     /// Selects the connection for one more stream. Returns `None` if the limits allow none.

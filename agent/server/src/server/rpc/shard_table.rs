@@ -3,7 +3,7 @@
 use super::key_feed::KeyFeed;
 use crate::server::disk::Disk;
 use quorate_node::node::{Published, Routes, ShardKey};
-use quorate_protocol::api::{Code, Effect, Failure};
+use quorate_protocol::api::{Code, Effect, Failure, Reason};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
@@ -90,8 +90,7 @@ pub(in crate::server) fn moved(shard: u32) -> Failure {
 /// Returns the error for a request to a log that a recovered one has replaced. Its offsets may refer to other records.
 pub(in crate::server) fn superseded(shard: u32) -> Failure {
     let what = format!("shard {shard} was recovered, and has a new log");
-    let hint = "open the topic again, or restart the command; the last records of the old log may be lost".into();
-    Failure { code: Code::NotFound, effect: Effect::NotApplied, what, hint }
+    Reason::ShardRecovered.refusal(Code::NotFound, what, "the last records of the old log may be lost")
 }
 
 /// Returns the error for a request to a replica that was closed so that its log can be reset.

@@ -18,6 +18,8 @@ fn round(cluster: &Cluster, number: usize, name: &str, writer: &Program, reader:
     let (write, read) = (|command: &str| run(writer, name, command), |command: &str| run(reader, &other, command));
 
     write(&format!("kv put round {number}"));
+    let once = format!("kv put once x --id once{number} --shard 1");
+    assert_eq!(write(&once), read(&once), "the repetition gets the first revision");
     assert_eq!(read("kv get round"), number.to_string());
     assert_eq!(write("lock job -- echo held"), "held");
 

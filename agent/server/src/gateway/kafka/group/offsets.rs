@@ -5,7 +5,7 @@ use crate::gateway::caller::Caller;
 use crate::gateway::kafka::codec::request::ByTopic;
 use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::kafka::partition::{Partition, READ_TIMEOUT, WRITE_TIMEOUT, check_name, scoped};
-use quorate_client::client::{ClientError, Code, Failure, Start, new_nonce};
+use quorate_client::client::{Class, ClientError, Code, Start, new_nonce};
 use quorate_protocol::api::{Commit, ConsumerRequest};
 use std::collections::BTreeMap;
 
@@ -54,12 +54,10 @@ pub(super) async fn commit(caller: &Caller, group: &str, partition: (&str, i32),
     let (partition, consumer) = find(caller, group, partition).await?;
     // In a task of its own, so that a client that disconnects does not leave a new consumer owned.
     let moved = tokio::spawn(async move { move_consumer(&partition, &consumer, offset).await });
-    moved.await.map_err(|_| ErrorCode::NotCoordinator)?.map_err(|error| match error {
+    moved.await.map_err(|_| ErrorCode::NotCoordinator)?.map_err(|error| match error.class() {
         // The table of consumers, or the team's share of it, is full.
-        ClientError::Failed(Failure { code: Code::Refused | Code::Invalid, .. }) => {
-            Error::new(ErrorCode::UnknownServerError, error)
-        }
-        error => failed(error),
+        Class::Code(Code::Refused | Code::Invalid) => Error::new(ErrorCode::UnknownServerError, error),
+        _ => failed(error),
     })
 }
 

@@ -172,7 +172,7 @@ async fn put(call: Call<(KeyParams, StoreParams, PutParams)>, body: Body) -> Res
     let put = ttl.iter().fold(kv.put_builder(key, payload.bytes.clone()), |put, ttl| put.ttl(ttl.0));
     let send = |condition| put.clone().condition(condition).send_once(id.clone());
     let written = write_if(&Preconditions::of_write(&call, log)?, (log, key), client.timeout(), send).await?;
-    let (revision, deduped) = call.deduplicated(written)?;
+    let (revision, deduped) = call.deduplicated(written);
     let tagged = [(header::ETAG, ETag { log, revision }.to_string())];
     Ok((tagged, Json(WrittenObject { v: 1, key, revision, deduped })).into_response())
 }
@@ -213,7 +213,7 @@ async fn delete(call: Call<(DeleteParams, StoreParams)>) -> Result<Response, Pro
         _ => return Err(Problem::usage("the request needs one of the parameters key, prefix and all", "give one")),
     };
     let is_counted = key.is_some() || !matches!(deleted, Deduplicated::RepeatedInPart(_));
-    let (Deleted { count, revision, .. }, deduped) = call.deduplicated(deleted)?;
+    let (Deleted { count, revision, .. }, deduped) = call.deduplicated(deleted);
     let result = DeletedObject { v: 1, deleted: is_counted.then_some(count), revision };
     Ok(Json(KeyDeletedObject { result, key, prefix, deduped }).into_response())
 }

@@ -63,7 +63,7 @@ async fn commit(call: Call<(StoreParams, TxnParams)>, body: Body) -> Result<Resp
     let returned = compared + txn.operations.iter().filter(|(_, action)| *action == Action::Get).count();
     let bytes = (returned * VALUE_BYTES_MAX).min(TXN_BYTES_MAX);
     let permit = call.caller.quota.pages.acquire(bytes, call.client.timeout()).await?;
-    let (result, deduped) = call.deduplicated(request.commit_once(id).await.map_err(Problem::of_write)?)?;
+    let (result, deduped) = call.deduplicated(request.commit_once(id).await.map_err(Problem::of_write)?);
     let mut object = TxnObject::new(&txn, &result, values.unwrap_or_default());
     object.deduped = deduped;
     let response = if result.succeeded {
