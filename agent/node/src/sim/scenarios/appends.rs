@@ -236,3 +236,20 @@ fn deposed_leader_with_slow_clock_serves_no_stale_reads() {
     w.act(&Action::Heal);
     w.wait_converged(20 * SECOND);
 }
+
+#[test]
+fn former_leader_warns_of_the_records_that_it_discards() {
+    let mut w = World::formed(3);
+    let agent = w.leader().unwrap();
+    w.append_ok(agent);
+    w.trace.keep_all();
+    w.act(&Action::Isolate { agent });
+    w.send_request(None, agent, OperationKind::Append { first: w.next_value, count: 3 }, SECOND);
+    w.next_value += 3;
+    w.run_to(w.at + 5 * SECOND);
+    w.act(&Action::Heal);
+    w.wait_converged(30 * SECOND);
+    let lines = std::mem::take(&mut w.trace).into_lines();
+    let warnings: Vec<_> = lines.iter().filter(|line| line.contains("Warn: discarding")).collect();
+    assert!(matches!(warnings[..], [line] if line.contains("offsets 1 to 3 ")), "{warnings:?}");
+}

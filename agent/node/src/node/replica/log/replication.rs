@@ -37,6 +37,9 @@ const READS_PER_PEER_MAX: usize = 8;
 const LAMPORT_MAX: u64 = 1 << 62;
 /// The upper bound for entry timestamps: the end of the year 9999, in microseconds since the Unix epoch.
 const TIME_MAX: i64 = 253_402_300_799_999_999;
+/// Ends a warning about discarded records.
+pub(super) const DISCARD_NOTE: &str =
+    "no acknowledged record is lost, unless a voter was started from an old copy of its data directory";
 
 /// The content of an entry that is being proposed.
 #[derive(Debug)]
@@ -267,6 +270,7 @@ impl Replication {
 
     fn persist(&mut self, host: &Host, cx: &mut Context, now: Now, persist: Persist) {
         if let Some(from) = persist.truncate_from {
+            self.warn_of_discarded_records(host, cx, from);
             self.tail.truncate(from);
         }
         let mut append = Vec::with_capacity(persist.append.len());
@@ -292,6 +296,21 @@ impl Replication {
         self.writes.begin(now.mono, persist.ticket, !append.is_empty(), truncate_from.is_some());
         let batch = Batch { hard_state, log_id, suspect, truncate_from, append };
         cx.emit(Output::Write { ticket: persist.ticket, batch });
+    }
+
+    /// Logs the offsets of the records that the incoming entries replace from the index `from` on. If a voter was
+    /// reverted to a snapshot of its disk, this is the only trace of acknowledged records that are lost.
+    #[cold]
+    fn warn_of_discarded_records(&self, host: &Host, cx: &mut Context, from: LogIndex) {
+        let new = self.incoming.iter().map(Entry::header).find(|header| header.index == from);
+        let offsets = new.zip(self.tail.last()).map(|(new, old)| (new.base_offset, old.next_offset()));
+        let Some((first, end)) = offsets.filter(|(first, end)| first < end) else { return };
+        let leader = cx.leader(host).map_or_else(String::new, |node| format!(" {}", cx.name_of(host, node)));
+        let text = format!(
+            "discarding this agent's records at offsets {first} to {} for the log of the leader{leader}; {DISCARD_NOTE}",
+            end - 1
+        );
+        cx.note(Level::Warn, text);
     }
 
     /// Returns the full entry that the Raft core describes by its metadata `shape`. The entry is taken from the

@@ -11,6 +11,7 @@
 //! The trim point is committed. An agent whose new log does not yet extend past that point therefore cannot win an
 //! election.
 
+use super::replication::DISCARD_NOTE;
 use super::snapshots::{SILENCE_TIMEOUT, send_state_message};
 use crate::checkpoint::seed;
 use crate::machine::retention::TrimPoint;
@@ -170,6 +171,12 @@ impl LogResets {
             return;
         }
         let (reset, index) = (LogReset { log_id: *log_id, start: trim_point.start() }, trim_point.index());
+        // A log that is long enough is reset only because it conflicts. The leader has trimmed the entries that show where.
+        if cx.raft.last().index >= trim_point.before.index {
+            let first = cx.state.log.next_offset();
+            let text = format!("discarding any records of this agent from offset {first} on for the log of the leader");
+            cx.note(Level::Warn, format!("{text}; {DISCARD_NOTE}"));
+        }
         self.candidate = None;
         let text = format!(
             "the other members have trimmed the entries that this agent lacks; it begins a new log at entry {index}, and gets a snapshot from them"
