@@ -50,6 +50,13 @@ impl Hidden {
         self.0.is_empty()
     }
 
+    /// Returns whether `stream` has a retention policy. `None` stands for any stream.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn concerns(&self, stream: Option<&str>) -> bool {
+        stream.map_or(!self.is_empty(), |stream| self.0.contains_key(stream))
+    }
+
     /// Returns whether the record with this sequence number and timestamp is hidden.
     #[must_use]
     pub fn has(&self, stream: &str, number: u64, time: i64) -> bool {

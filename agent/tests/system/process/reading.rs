@@ -157,6 +157,30 @@ fn agent_restarted_without_quorum_serves_checkpointed_records() {
     assert_eq!(last.ok(), "first");
 }
 
+/// The checkpoint is older than the record that has hidden the first one.
+#[test]
+fn agent_restarted_without_quorum_serves_no_hidden_record() {
+    let mut cluster = Cluster::of(3);
+    for stream in ["default", "default", "limited"] {
+        cluster.run_via("n1", &["append", "old", "--stream", stream]).ok();
+    }
+    cluster.run_via("n1", &["stream", "keep", "limited", "--records", "1", "--yes"]).ok();
+    cluster.run_via("n1", &["log", "trim", "--before", "1", "--yes"]).ok();
+    wait_until("a checkpoint is on the disk of n1", || {
+        let checkpoints = std::fs::read_dir(cluster.data("n1").join("checkpoints")).ok()?;
+        checkpoints.flatten().any(|file| file.path().extension().is_some_and(|end| end == "ckpt")).then_some(())
+    });
+    cluster.run_via("n1", &["append", "new", "--stream", "limited"]).ok();
+    cluster.running().iter().for_each(|name| cluster.kill(name));
+    cluster.restart("n1", &[]);
+    assert!(cluster.run_via("n1", &["tail", "--stream", "default", "--timeout", "60s"]).ok().contains("old"));
+    wait_until("the agent gives its reason", || {
+        let output = cluster.run_via("n1", &["tail", "--stream", "limited", "--timeout", "2s"]);
+        assert_eq!(output.out, "");
+        output.err.contains("what stream policies hide").then_some(())
+    });
+}
+
 /// `tail` filters by type, header and correlation id, also in combination with `-o -N`.
 #[test]
 fn tail_filters_by_type_header_and_correlation_id() {

@@ -1,7 +1,7 @@
 //! What this process has observed of the voters' clocks. `clock_watch` maintains it.
 
 use crate::machine::internal_command::ClockReport;
-use quorate_raft::{Mono, Position};
+use quorate_raft::{Mono, Position, Wall};
 
 /// What this process has observed of the clocks.
 #[derive(Debug, Default)]
@@ -19,4 +19,6 @@ pub(crate) struct ClockWatch {
     pub(super) in_flight: Option<(ClockReport, Position)>,
     /// The log's next offset at this leader's last report.
     pub(super) reported_offset: u64,
+    /// The time of stream policies at the last tick, and the sum of the steps that were reported by then.
+    pub(super) stream_time: Option<(Wall, i64)>,
 }

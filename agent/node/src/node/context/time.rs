@@ -77,8 +77,21 @@ impl Context {
             return cluster_time;
         }
         // A follower knows only its own clock and the leader's, which need not be a majority.
-        let recorded = self.state.keep.recorded_stream_time(self.lease_clock.us()).filter(|_| !self.raft.is_leader());
-        self.present(host, now).max(recorded.map(|time| time.min(cluster_time))).unwrap_or(Wall(i64::MIN))
+        let recorded = self.state.keep.recorded_stream_time(self.lease_clock.us()).map(|time| time.min(cluster_time));
+        if let Some(present) = self.present(host, now) {
+            return recorded.filter(|_| !self.raft.is_leader()).map_or(present, |time| time.max(present));
+        }
+        // Hidden records stay hidden, so only a reported step or a leader's clock takes the time back.
+        let last = self.clock_watch.stream_time.filter(|(_, us)| *us == self.state.keep.timeline.stepped_us());
+        let last = last.map(|(time, _)| self.own_skew(host, now).map_or(time, |_| time.min(cluster_time)));
+        recorded.max(last).unwrap_or(Wall(i64::MIN))
+    }
+
+    /// Remembers the [time of stream policies](Self::stream_time), in case the quorum is lost before the next tick.
+    pub(crate) fn remember_stream_time(&mut self, host: &Host, now: Now) {
+        let is_needed = !self.state.keep.streams().is_empty() && self.state.registry.level() >= LEVEL_CLOCK_REPORTS;
+        self.clock_watch.stream_time =
+            is_needed.then(|| (self.stream_time(host, now), self.state.keep.timeline.stepped_us()));
     }
 
     /// Describes the skew between a voter's clock and the voters' median, if it exceeds the limit.

@@ -308,3 +308,31 @@ fn new_age_limit_counts_from_when_records_were_written() {
     trial.idle_for(2 * SECOND + LATE_MAX_US);
     trial.assert_old_records_are_gone();
 }
+
+#[test]
+fn hidden_records_stay_hidden_without_a_quorum() {
+    for (voters, after_leader, by_us) in [(3, 0, 0), (3, 1, -DAYS_US), (5, 0, DAYS_US), (5, 1, 0)] {
+        let mut trial = Trial::new(voters);
+        trial.limit(None, Some(STREAM_AGE_US));
+        trial.write_for(STREAM_AGE_US + LATE_MAX_US);
+        let survivor = (trial.leader_of(LogName::Main).unwrap() + after_leader) % voters;
+        let hidden = |Trial { w, logs, .. }: &Trial| -> usize {
+            let count = |log: &LogName| {
+                let hidden = &w.machines[survivor].replica(*log)?.1.published.hidden.1;
+                let records = w.checker_of(*log)?.record_times();
+                Some(records.filter(|(offset, time, _)| hidden.has(STREAM_DEFAULT, offset + 1, time.0)).count())
+            };
+            logs.iter().filter_map(count).sum()
+        };
+        let mut counts = vec![hidden(&trial)];
+        for agent in (0..voters).filter(|agent| *agent != survivor) {
+            trial.w.act(&Action::Kill { agent, down_us: 999 * SECOND });
+        }
+        for step in 0..100 {
+            trial.shift(&[survivor], if step == 70 { by_us } else { 0 });
+            trial.idle_for(100 * MS);
+            counts.push(hidden(&trial));
+        }
+        assert!(counts[0] > 0 && counts.is_sorted(), "{voters} voters, agent {survivor}: {counts:?}");
+    }
+}

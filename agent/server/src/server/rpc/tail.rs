@@ -184,6 +184,11 @@ async fn run(
     }
     let TailRequest { from, only, accepts_progress, rights } = tail;
     let is_current = await_commit_index(context, &from).await?;
+    // A checkpoint does not show which records were hidden after it was saved.
+    if !is_current && only.is_some() && context.published.borrow().hidden.1.concerns(from.stream.as_deref()) {
+        let what = "this agent has not heard a leader since its start, so it does not know what stream policies hide";
+        return Err(Failure { what: what.into(), ..no_leader_yet(0) });
+    }
     let fresh = match from.read {
         ReadLevel::Committed => None,
         ReadLevel::Linear => Some(ask(context, RequestKind::Barrier).await?),

@@ -190,6 +190,7 @@ impl Log {
     pub(crate) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) {
         self.replication.writes.latency.tick(now.mono);
         self.report_clocks(host, cx, now);
+        cx.remember_stream_time(host, now);
         self.first_election.tick(host, cx, now);
         self.repair_server.tick(cx, now);
         self.repair.tick(host, cx, now);
