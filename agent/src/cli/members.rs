@@ -96,6 +96,11 @@ impl Condition {
         }
     }
 
+    /// Returns whether an operator may conclude from this condition that a voter can fail.
+    fn counts_voters(&self) -> bool {
+        matches!(self, Self::Voters(2..)) || matches!(self, Self::Is(_, role) if role == "voter")
+    }
+
     fn holds(&self, members: &[Member]) -> bool {
         let count = |test: &dyn Fn(&Member) -> bool| members.iter().filter(|member| test(member)).count();
         match self {
@@ -210,7 +215,12 @@ async fn wait(global: &Global, conditions: &[Condition], deadline: Instant) -> R
         };
         match timeout_at(deadline, poll).await {
             Ok(Ok(members)) => match conditions.iter().find(|condition| !condition.holds(&members)) {
-                None => return Ok(members),
+                None => match client.as_ref().filter(|_| conditions.iter().any(Condition::counts_voters)) {
+                    Some(client) if awaits_signing_key(client, &members, deadline).await => {
+                        last = "the leader has not confirmed that two voters have stored the signing key".into();
+                    }
+                    _ => return Ok(members),
+                },
                 Some(missing) => last = format!("{missing} is not true yet"),
             },
             Ok(Err(error)) if matches!(error.exit, Exit::Unreachable | Exit::NoQuorum) => last = error.message,
@@ -226,6 +236,21 @@ async fn wait(global: &Global, conditions: &[Condition], deadline: Instant) -> R
             ));
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns whether the loss of one machine may still lose the key of an own authority, and waiting can change that.
+async fn awaits_signing_key(client: &Client, members: &[Member], deadline: Instant) -> bool {
+    let voters = members.iter().filter(|member| member.raft == "voter" || member.raft == "leader");
+    let has_quorum = 2 * voters.clone().filter(|member| member.state == "alive").count() > voters.count();
+    if !has_quorum || client.identity().is_some_and(|identity| identity.renews_at().is_none()) {
+        return false;
+    }
+    // The attempt leaves time to notice that the quorum was lost meanwhile.
+    match timeout(deadline.saturating_duration_since(Instant::now()) / 2, client.authority()).await {
+        Ok(Ok(authority)) => authority.is_some_and(|authority| authority.awaits_second_copy),
+        Ok(Err(error)) => error.is_temporary(),
+        Err(_) => true,
     }
 }
 

@@ -1,5 +1,6 @@
 //! The messages, inputs and outputs of the node that concern the access table.
 
+use super::signing_io::SigningKey;
 use crate::machine::access::AccessTable;
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +33,8 @@ pub enum AccessOutput {
     EnableTeams,
     /// Replaces the file durably. The result is [`AccessInput::Saved`]. At most one is in flight.
     Save(AccessCopy),
+    /// Reads the file of the signing keys, before any later write. The result is [`AccessInput::SigningKeysRead`].
+    ReadSigningKeys,
 }
 
 /// The result of an [`AccessOutput`].
@@ -40,6 +43,8 @@ pub enum AccessOutput {
 pub enum AccessInput {
     /// The file was replaced, or the reason why not.
     Saved(Result<(), String>),
+    /// The content of the file of the signing keys, or the reason why it cannot be used.
+    SigningKeysRead(Result<Vec<SigningKey>, String>),
 }
 
 /// A message between the leader and another agent. It is sent only to agents that support feature level 9.

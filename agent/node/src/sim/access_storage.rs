@@ -54,7 +54,8 @@ impl World {
         match output {
             AccessOutput::Publish(table) => self.enforce(machine, &table),
             AccessOutput::Save(copy) => self.save_later(machine, ProcessEvent::SaveAccessTable(copy)),
-            AccessOutput::EnableTeams => {}
+            // No operator changes the file of a simulated agent.
+            AccessOutput::ReadSigningKeys | AccessOutput::EnableTeams => {}
         }
     }
 

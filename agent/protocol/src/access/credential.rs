@@ -177,5 +177,9 @@ with_fields!(
         pub by: String,
         /// Whether a second renewal of the key was attempted, which suggests that it was copied.
         pub is_reused: bool,
+        /// The generation of the authority that has certified a key. Released agents do not send it.
+        #[doc(hidden)]
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub generation: Option<u32>,
     }
 );

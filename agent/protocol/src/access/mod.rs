@@ -19,6 +19,9 @@ pub const LEVEL_ACCESS: u32 = 9;
 /// The feature level from which the table keeps expired credentials, and the revocation of a key covers its renewals.
 #[doc(hidden)]
 pub const LEVEL_RENEWAL_CHAINS: u32 = 10;
+/// The number of trusted authorities: the open one and the four before it, to which its links lead.
+#[doc(hidden)]
+pub const AUTHORITIES_MAX: usize = 5;
 /// The maximum number of credentials and grants. Keys that have been renewed and expired credentials do not count.
 pub const ROWS_MAX: usize = 16_384;
 /// The maximum number of revoked credentials and banned names. Revocations of expired credentials do not count.

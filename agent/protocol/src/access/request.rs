@@ -191,6 +191,10 @@ with_fields!(
         /// Whether the previous generation has signed this one. If not, clients with an older `ca.pem` must log in
         /// again.
         pub is_linked: bool,
+        /// Whether the signing key is being copied to the voters, and the loss of one machine could still lose it.
+        #[doc(hidden)]
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub awaits_second_copy: bool,
     }
 );
 

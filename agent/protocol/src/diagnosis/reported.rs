@@ -91,7 +91,8 @@ pub(super) fn with_steps(finding: Finding) -> Finding {
         Cause::HolderDeparted => finding.next("replace the signing key: `quorate ca rotate`"),
         Cause::SigningKeyMissing => finding
             .next("start an agent that has the key: `quorate ca show` lists them")
-            .next("if the key is lost: `quorate ca rotate`, after which all clients must log in again"),
+            .next("or copy a saved ca.key into the data directory of a voter, which needs no restart")
+            .next("if the key is lost: `quorate remove` each voter that is gone, and then `quorate ca rotate`, after which all clients must log in again"),
         Cause::ForeignToken => finding
             .next(format!("if {about} is in the right cluster, restart it without the token"))
             .next(format!("otherwise start {about} with the token and a new, empty --data; keep its old directory, which may have the only copy of its records")),

@@ -1,5 +1,6 @@
 //! `quorate ca`: shows or rotates the cluster's own certificate authority.
 
+use super::lockout;
 use crate::cli::find::{self, AgentTarget};
 use crate::cli::output::{CliError, Exit, Outcome, Ui};
 use crate::cli::{Global, confirm};
@@ -74,9 +75,14 @@ async fn read(client: &Client) -> Result<AuthorityInfo, CliError> {
 
 async fn rotate(client: &Client, yes: bool, ui: &Ui) -> Result<AuthorityInfo, CliError> {
     let generation = read(client).await.map_err(|error| error.outcome(Outcome::NotApplied))?.generation;
+    let listed = client.access_list().await.map_err(|error| find::error(error, false).outcome(Outcome::NotApplied))?;
+    lockout::warn_of_outdated(&listed.credentials, generation.saturating_add(1), ui);
     let what = format!("this replaces the signing key of generation {generation}, and voids all join tokens");
     confirm::deletion(&what, yes, ui)?;
     let rotated = client.rotate_authority(generation).await;
+    if rotated.as_ref().is_ok_and(|authority| !authority.is_linked) {
+        lockout::warn_of_clients(&listed.credentials, ui);
+    }
     ui.record_write(rotated.map_err(|error| match find::error(error, true) {
         error if error.exit == Exit::Unknown => {
             let hint = format!("it has succeeded if `quorate ca show` reports a generation above {generation}");

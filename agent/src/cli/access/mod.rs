@@ -3,6 +3,7 @@
 pub(super) mod authority;
 pub(super) mod grant;
 mod list;
+mod lockout;
 mod names;
 pub(super) mod revoke;
 mod rows;

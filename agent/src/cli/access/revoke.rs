@@ -1,5 +1,6 @@
 //! `quorate revoke`: permanently revokes a name, a key or a token, and reports which agents have confirmed that.
 
+use super::lockout;
 use super::names::KnownNames;
 use super::rows::{CredentialObject, credentials_table};
 use crate::cli::find::{self, AgentTarget, Route};
@@ -152,6 +153,13 @@ async fn revoke(
             doubt
                 .filter(|doubt| doubt.is_team || !was_known)
                 .inspect(|doubt| ui.warn("unknown_name", &doubt.to_string()));
+            if revoked.rotated || revoked.is_rotation_due {
+                let read = async { tokio::try_join!(client.authority(), client.access_list()) };
+                if let Ok(Ok((Some(open), list))) = tokio::time::timeout(LIST_TIMEOUT, read).await {
+                    let generation = open.generation.saturating_add(revoked.is_rotation_due.into());
+                    lockout::warn_of_outdated(&list.credentials, generation, ui);
+                }
+            }
             Ok(revoked)
         }
         // The agents have accepted this identity a moment ago, and close its connection before they respond.

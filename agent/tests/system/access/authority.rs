@@ -363,6 +363,54 @@ fn holder_that_connects_with_an_unlisted_key_gets_no_signing_key() {
 }
 
 #[test]
+fn wait_for_voters_ends_once_two_have_stored_the_signing_key() {
+    let mut cluster = OwnCluster::of(3);
+    wait_for_signing_key(&cluster, &["n1", "n2", "n3"]);
+    for name in ["n2", "n3"] {
+        cluster.stop(name);
+        fs::remove_file(cluster.data(name).join("ca.key")).unwrap();
+        fs::create_dir(cluster.data(name).join("ca.key.new")).unwrap();
+        cluster.restart(name, &[]);
+    }
+    cluster.wait_group(3, 0);
+    let wait = |timeout| cluster.run_via("n2", &["members", "--wait", "alive=3,voters=3", "--timeout", timeout]);
+    wait_until("the wait names the key", || wait("1s").one_error(124).contains("signing key").then_some(()));
+    fs::remove_dir(cluster.data("n3").join("ca.key.new")).unwrap();
+    wait("60s").ok();
+    assert_eq!(signing_keys(&cluster, "n3").len(), 1);
+}
+
+#[test]
+fn restored_signing_key_is_used_without_a_restart() {
+    let mut cluster = OwnCluster::of(1);
+    let (file, saved) = (cluster.data("n1").join("ca.key"), cluster.path("saved.key"));
+    cluster.stop("n1");
+    fs::rename(&file, &saved).unwrap();
+    cluster.restart("n1", &[]);
+    cluster.wait_log("n1", &["no voter has the signing key"]);
+    fs::write(&file, format!("Quorate signing key, generation 1\n{}", new_key().pem())).unwrap();
+    cluster.wait_log("n1", &["lacks this cluster's key of generation 1"]);
+    let is_reported = || cluster.run(&["doctor", "--timeout", "60s"]).out.contains("[E0185]");
+    assert!(is_reported());
+    fs::rename(&saved, &file).unwrap();
+    enrol(&cluster, "n1", &client_token(&cluster, "app"), frame(&new_key(), None)).unwrap();
+    assert!(!is_reported());
+}
+
+#[test]
+fn fifth_rotation_names_the_idle_client() {
+    let cluster = OwnCluster::of(1);
+    enrol(&cluster, "n1", &client_token(&cluster, "idle"), frame(&new_key(), None)).unwrap();
+    for rotation in 1..=5 {
+        let rotated = cluster.run_via("n1", &["ca", "rotate", "--yes", "--timeout", "60s"]);
+        assert_eq!((rotated.code, rotated.err.contains("locks out idle (")), (0, rotation == 5), "{}", rotated.err);
+        wait_until("n1 has renewed", || {
+            (cluster.log("n1").matches("certificate was renewed").count() >= rotation).then_some(())
+        });
+    }
+}
+
+#[test]
 fn lost_signing_key_is_replaced_by_a_rotation() {
     let mut cluster = OwnCluster::of(1);
     cluster.stop("n1");
@@ -372,6 +420,7 @@ fn lost_signing_key_is_replaced_by_a_rotation() {
     assert!(cluster.run(&["doctor", "--timeout", "60s"]).out.contains("[E0185]"));
     let rotated = cluster.run(&["ca", "rotate", "--yes", "--timeout", "60s"]);
     assert!(rotated.code == 0 && rotated.err.contains("must join again"), "{}", rotated.err);
+    assert!(rotated.err.contains("locks out admin ("), "{}", rotated.err);
     cluster.wait_log("n1", &["the certificate was renewed"]);
     assert!(!cluster.run(&["doctor", "--timeout", "60s"]).out.contains("[E0185]"));
     assert!(cluster.run_via("n1", &["members"]).one_error(4).contains("`quorate login`"));

@@ -6,7 +6,7 @@ use super::table::AccessTable;
 use crate::machine::access_command::{AccessChange, AccessCommand, Authority, Issue, Rejection};
 use crate::machine::registry::Command;
 use quorate_protocol::access::{
-    CredentialId, CredentialKind, LEVEL_RENEWAL_CHAINS, NewToken, Owner, OwnerRole, ROWS_MAX, RowKey,
+    AUTHORITIES_MAX, CredentialId, CredentialKind, LEVEL_RENEWAL_CHAINS, NewToken, Owner, OwnerRole, ROWS_MAX, RowKey,
     TEAM_SHARE_PERCENT_DEFAULT,
 };
 use quorate_protocol::codec;
@@ -14,8 +14,6 @@ use quorate_raft::{Wall, mutant};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// The open authority and the four before it, to which its links lead.
-const AUTHORITIES_MAX: usize = 5;
 const TEN_YEARS_SECS: u64 = 3_650 * 86_400;
 const TOKEN_TTL_SECS: RangeInclusive<u64> = 1..=TEN_YEARS_SECS;
 const CERT_TTL_SECS: RangeInclusive<u64> = 10..=TEN_YEARS_SECS;

@@ -112,6 +112,7 @@ impl Credential {
             expires: Some(self.expires),
             by: self.by.clone(),
             is_reused: self.key().is_some_and(|key| key.is_reused),
+            generation: self.key().map(|key| key.generation),
         }
         .build()
     }
@@ -147,6 +148,7 @@ impl Revocation {
             expires: Some(self.expires),
             by: self.by.clone(),
             is_reused: false,
+            generation: None,
         }
         .build()
     }
@@ -195,6 +197,7 @@ impl Row {
                     expires: None,
                     by: by.clone(),
                     is_reused: false,
+                    generation: None,
                 }
                 .build(),
             ),

@@ -72,8 +72,8 @@ pub(super) struct Distribution {
 }
 
 impl Distribution {
-    /// `is_awaited` is whether a request may be waiting for confirmations.
-    pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Mono, is_awaited: bool) {
+    /// `awaited` is the highest version for whose confirmations a request waits.
+    pub(super) fn tick(&mut self, host: &Host, cx: &mut Context, now: Mono, awaited: u64) {
         if !cx.raft.is_leader() {
             *self = Self::default();
         }
@@ -86,7 +86,7 @@ impl Distribution {
             (self.has_teams, self.recipients) = (true, BTreeMap::new());
         }
         let current = cx.state.access.version();
-        let mut may_wait = host.members.is_sparse() && !is_awaited && now < self.batch_at;
+        let mut may_wait = host.members.is_sparse() && awaited <= self.due && now < self.batch_at;
         if self.history.back().is_none_or(|last| last.version() != current) {
             may_wait =
                 may_wait && self.history.back().is_some_and(|last| cx.state.access.only_enrols_agents_since(last));

@@ -56,6 +56,11 @@ impl Access {
     pub(crate) fn handle_input(&mut self, host: &Host, cx: &mut Context, now: Now, input: AccessInput) {
         match input {
             AccessInput::Saved(result) => self.copy.on_saved(host, cx, now.mono, result),
+            AccessInput::SigningKeysRead(result) => {
+                if let Some(signing) = &mut self.signing {
+                    signing.on_read(cx, now, self.copy.table_of_own_log(cx), result);
+                }
+            }
         }
         self.wake_requests(cx, now);
     }
@@ -151,7 +156,7 @@ impl Access {
 
     pub(crate) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) {
         self.copy.tick(host, cx, now.mono);
-        self.distribution.tick(host, cx, now.mono, !self.requests.is_empty());
+        self.distribution.tick(host, cx, now.mono, self.requests.awaited_version());
         if let Some(signing) = &mut self.signing {
             let table = self.copy.table_of_own_log(cx);
             signing.tick(host, cx, now, table);

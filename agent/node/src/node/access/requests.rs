@@ -41,6 +41,11 @@ impl Requests {
         self.queue.is_empty()
     }
 
+    /// Returns the highest version of the table for whose confirmations a request waits, or zero.
+    pub(super) fn awaited_version(&self) -> u64 {
+        self.queue.iter().filter_map(|it| Some(it.request.applied?.0)).max().unwrap_or(0)
+    }
+
     pub(super) fn add(&mut self, host: &Host, cx: &mut Context, now: Now, from: (Requester, Mono), call: AccessCall) {
         let is_revocation = |kind: &AccessRequest| matches!(kind, AccessRequest::Revoke(_));
         self.queue.add(cx, now, from, |queue, cx| {

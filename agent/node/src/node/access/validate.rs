@@ -54,18 +54,16 @@ fn list(group: &Group<'_>, after: Option<&RowKey>) -> ListPage {
 }
 
 pub(super) fn authority(group: &Group<'_>) -> Option<AuthorityInfo> {
-    let (table, registry) = (&group.state.access, &group.state.registry);
-    let names = |selects: &dyn Fn(u64) -> bool| {
-        let holders = table.head().holders.iter().filter(|(node, _)| selects(**node));
-        holders.map(|(_, name)| name.clone()).collect::<BTreeSet<_>>().into_iter().collect()
-    };
+    let table = &group.state.access;
+    let holders: BTreeSet<_> = table.head().holders.values().cloned().collect();
     table.authority().map(|open| {
         fields::AuthorityInfo {
             generation: open.generation,
             certificate: open.certificate.clone(),
-            holders: names(&|_| true),
-            departed_holders: names(&|node| registry.node(node).is_none()),
+            holders: holders.into_iter().collect(),
+            departed_holders: group.departed_holders(group.host, table).into_iter().collect(),
             is_linked: !open.link.is_empty(),
+            awaits_second_copy: group.leading.signing_key.awaits_second_copy(&group.group(group.host).0),
         }
         .build()
     })

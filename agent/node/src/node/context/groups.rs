@@ -2,6 +2,7 @@
 //! otherwise.
 
 use super::Context;
+use crate::machine::access::AccessTable;
 use crate::node::failures::not_applied;
 use crate::node::host::Host;
 use crate::node::message::View;
@@ -99,6 +100,19 @@ impl Context {
         }
         let Configuration { voters, outgoing, .. } = self.raft.configuration();
         [outgoing, voters].into_iter().filter(|group| !group.is_empty()).map(ids).collect()
+    }
+
+    /// Returns the names of the agents that received the signing key of `table`, and have departed or were replaced.
+    pub(crate) fn departed_holders(&self, host: &Host, table: &AccessTable) -> BTreeSet<String> {
+        let (head, (voters, learners)) = (table.head(), self.group(host));
+        let listed: BTreeSet<u64> = table.credentials().filter_map(|it| it.key()?.node).collect();
+        // The autopilot revokes nothing when it replaces a dead voter, because that agent may return.
+        let is_replaced = |node: &u64| {
+            let is_running = *node == host.me.get() || host.members.is_alive(*node);
+            self.leader(host).is_some() && !is_running && !voters.contains(node) && !learners.contains(node)
+        };
+        let has_departed = |node: &u64| !listed.contains(node) || head.departed.contains(node) || is_replaced(node);
+        head.holders.iter().filter(|(node, _)| has_departed(node)).map(|(_, name)| name.clone()).collect()
     }
 
     /// Returns the name of a node's Raft role, as shown to operators.

@@ -159,9 +159,16 @@ pub(crate) struct KeyCopies {
     pub(crate) stored: BTreeSet<u64>,
     /// These, and the connected holders that have not reported yet.
     pub(crate) possible: BTreeSet<u64>,
+    /// Whether the leader lacks the key, and cannot fetch it.
+    pub(crate) is_missing: bool,
 }
 
 impl KeyCopies {
+    /// Returns whether the key can be fetched, and fewer than two of several `voters` have stored it.
+    pub(crate) fn awaits_second_copy(&self, voters: &BTreeSet<u64>) -> bool {
+        !self.possible.is_empty() && self.stored.intersection(voters).count() < voters.len().min(2)
+    }
+
     /// Returns whether `leaving` may have the key while none of the `remaining` voters is known to have it.
     pub(crate) fn is_last_source(&self, leaving: NodeId, remaining: &BTreeSet<NodeId>) -> bool {
         self.possible.contains(&leaving.get()) && !remaining.iter().any(|voter| self.stored.contains(&voter.get()))

@@ -52,6 +52,7 @@ pub(crate) fn diagnostics(
     let near_limit = super::keys::near_limit(parts).map(|text| (text, Some(Cause::KeysNearLimit.code())));
     let live = host.members.members().filter(|m| m.state.is_present()).count();
     let problems = problems.into_iter().zip(codes).chain(near_limit).map(problem).chain(too_large(live));
+    let problems = problems.chain(super::signing_key::problems(parts));
     let own = AgentDiagnostics {
         cluster: String::new(),
         name: host.options.name.clone(),

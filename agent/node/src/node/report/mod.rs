@@ -13,6 +13,7 @@ mod parts;
 mod pins;
 mod problems;
 mod published;
+mod signing_key;
 mod status;
 mod topics;
 

@@ -273,7 +273,7 @@ fn other_logs(host: &Host, cx: &Context, voters: &BTreeSet<u64>) -> Vec<String> 
     others.into_iter().map(line).collect()
 }
 
-fn join_names(names: BTreeSet<String>) -> String {
+pub(super) fn join_names(names: BTreeSet<String>) -> String {
     let more = names.len().saturating_sub(NAMES_MAX);
     let names: Vec<String> = names.into_iter().take(NAMES_MAX).collect();
     let names = names.join(", ");

@@ -1,12 +1,31 @@
-//! Requests about the access table that time out, or reach a leader that is cut off.
+//! Requests about the access table and the authority, during faults.
 
+use super::plan;
+use crate::node::Reply;
 use crate::sim::client::{OperationKind, OperationOutcome, access_request};
-use crate::sim::plan::{MS, SECOND};
+use crate::sim::plan::{Action, MS, Plan, SECOND};
 use crate::sim::world::World;
-use quorate_protocol::access::{AccessRequest, Grant, Resource, Right};
+use quorate_protocol::access::{AccessRequest, AccessResponse, AuthorityInfo, CredentialId, Grant, Resource, Right};
 use quorate_protocol::api::{Code, Effect};
+use quorate_protocol::codec;
 
 impl World {
+    fn formed_with_authority(mut plan: Plan) -> Self {
+        (plan.knobs.access_us, plan.knobs.cert_ttl_secs) = (100 * MS, 3_600);
+        let mut w = Self::formed_with(plan);
+        w.clients_run = false;
+        w.run_to(w.at + 10 * SECOND);
+        w
+    }
+
+    fn authority_info(&mut self) -> AuthorityInfo {
+        let query = self.begin_access(self.leader().unwrap(), &AccessRequest::Authority, 5 * SECOND);
+        assert_eq!(self.access_result(query), Ok(()));
+        let OperationOutcome::Answered(Ok(Reply::Machine(body))) = self.outcome(query) else { panic!("no response") };
+        let Ok(AccessResponse::Authority(Some(info))) = codec::decode(body, "response") else { panic!("no authority") };
+        info
+    }
+
     fn begin_access(&mut self, agent: usize, request: &AccessRequest, timeout_us: u64) -> usize {
         let body = access_request(request, timeout_us);
         self.send_body(None, agent, OperationKind::Access, timeout_us, body).expect("the agent is up")
@@ -47,4 +66,37 @@ fn query_is_not_confirmed_by_responses_that_were_in_flight() {
     w.network.cut.extend((0..3).filter(|agent| *agent != leader).map(|agent| (leader, agent)));
     let query = w.begin_access(leader, &AccessRequest::Share, 5 * SECOND);
     assert_eq!(w.access_result(query), Err((Code::NoQuorum, Effect::NotApplied)));
+}
+
+#[test]
+fn holder_counts_as_departed_once_the_autopilot_has_replaced_it() {
+    let mut plan = plan(4);
+    plan.knobs.replace_after_us = 20 * SECOND;
+    let mut w = World::formed_with_authority(plan);
+    let agent = w.followers_and_learners().0[0];
+    w.act(&Action::Kill { agent, down_us: 999 * SECOND });
+    w.run_to(w.at + 10 * SECOND);
+    assert!(w.authority_info().departed_holders.is_empty(), "a voter that is down is still a member");
+    w.run_to(w.at + 40 * SECOND);
+    assert_eq!(w.authority_info().departed_holders, [w.machines[agent].name.clone()]);
+}
+
+/// After a rotation all agents renew. If each renewal reached each agent, the load would make requests time out.
+#[test]
+fn pending_requests_do_not_suspend_the_batching_of_renewals() {
+    let mut plan = plan(8);
+    (plan.knobs.mesh_max, plan.knobs.replicas_max) = (4, 3);
+    let mut w = World::formed_with_authority(plan);
+    let (leader, followers) = (w.leader().unwrap(), w.followers_and_learners().0);
+    let outside = (0..8).find(|agent| *agent != leader && !followers.contains(agent)).unwrap();
+    let versions = |w: &World| [leader, outside].map(|agent| w.machines[agent].access_table().unwrap().version());
+    let change = w.begin_access(leader, &AccessRequest::SetShare(50), 5 * SECOND);
+    assert_eq!(w.access_result(change), Ok(()));
+    let [before, _] = versions(&w);
+    w.machines[followers[0]].identity.pending = Some(CredentialId([7; 32]));
+    w.wait_for("the key is renewed", 2 * SECOND, |w| versions(w)[0] > before);
+    w.authority_info();
+    w.run_to(w.at + 500 * MS);
+    assert_eq!(versions(&w)[1], before);
+    w.wait_for("the batch arrives", 6 * SECOND, |w| versions(w)[1] > before);
 }

@@ -4,7 +4,7 @@ use super::Page;
 
 pub(in crate::diagnosis) const HolderDeparted: Page = Page {
     meaning: "An agent that received the cluster's signing key is no longer a member. Its disk may still contain the key, and that key can sign a certificate for any name and role.",
-    detection: "The access table lists a holder of the current signing key whose node has left, was removed, or was replaced by a new disk.",
+    detection: "The access table lists a holder of the current signing key whose node has left, was removed, or was replaced by a new disk, or that is not running and that the autopilot has taken out of the Raft group.",
     steps: &[
         "Run `quorate ca rotate`. It interrupts nothing: issued certificates stay valid, and are renewed automatically.",
         "Create new join tokens if you need any, because a rotation voids them.",
@@ -56,10 +56,10 @@ pub(in crate::diagnosis) const CertificateRevoked: Page = Page {
 
 pub(in crate::diagnosis) const SigningKeyMissing: Page = Page {
     meaning: "The leader cannot sign certificates, so no agent or client can join, log in or renew. Everything else works until the present certificates expire.",
-    detection: "The leader's DATA/ca.key does not contain the key of the current authority. A leader fetches the key from another voter within seconds, so a lasting report means that no running voter has it.",
+    detection: "The leader does not have the key of the current authority. A leader fetches the key from another voter within seconds, so a lasting report means that no running voter has it.",
     steps: &[
-        "Start the agents that `quorate ca show` lists, or copy ca.key from one of their disks into the data directory of a stopped voter.",
-        "If no copy is left, start all agents, and run `quorate ca rotate` before their certificates expire. Running agents continue. Every client must log in again with a new token.",
+        "Start the agents that `quorate ca show` lists, or copy ca.key from one of their disks into the data directory of a voter. The agent's user must be able to read it. No restart is needed.",
+        "If no copy is left, start all agents, remove the voters that are gone, and run `quorate ca rotate` before the certificates expire. Running agents continue. Every client must log in again with a new token.",
     ],
     avoid: "Do not start an agent with --init and an empty data directory: that creates another cluster.",
 };

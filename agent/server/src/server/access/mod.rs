@@ -59,6 +59,11 @@ impl Access {
         match output {
             AccessOutput::Publish(table) => self.publish(table),
             AccessOutput::EnableTeams => self.table.send_modify(|_| self.has_teams.store(true, Ordering::Release)),
+            AccessOutput::ReadSigningKeys => {
+                let (data, inputs) = (self.data.clone(), inputs.clone());
+                let read = move || Input::Access(AccessInput::SigningKeysRead(signer::read(&data)));
+                disk.run_in_order(move || drop(inputs.send(read())));
+            }
             AccessOutput::Save(copy) => {
                 let (data, inputs) = (self.data.clone(), inputs.clone());
                 disk.run_in_order(move || {

@@ -20,8 +20,22 @@ use std::time::Duration;
 pub(in crate::server) fn boot(data: &Path, certs: &Path, identity: &Identity) -> SigningBoot {
     let stored = signing_key::read(data).inspect_err(|error| log::warn!("{error}")).unwrap_or_default();
     let initial = stored.iter().find_map(|stored| initial_authority(stored, certs, identity));
-    let key = |it: &StoredKey| SigningKey { generation: it.generation, id: id(it.key.hash()), secret: secret(&it.key) };
     SigningBoot { signer: Arc::new(CertSigner(identity.cluster())), keys: stored.iter().map(key).collect(), initial }
+}
+
+/// Reads the intact signing keys of a running agent from the directory `data`.
+pub(super) fn read(data: &Path) -> Result<Vec<SigningKey>, String> {
+    let sections = signing_key::read_sections(data).map_err(|error| error.to_string())?;
+    let keys: Vec<_> = sections.iter().flatten().map(key).collect();
+    if keys.is_empty() && !sections.is_empty() {
+        Err("ca.key is not used, because it is damaged".into())
+    } else {
+        Ok(keys)
+    }
+}
+
+fn key(stored: &StoredKey) -> SigningKey {
+    SigningKey { generation: stored.generation, id: id(stored.key.hash()), secret: secret(&stored.key) }
 }
 
 /// Durably replaces the signing keys in the directory `data`.

@@ -47,24 +47,26 @@ pub(in crate::server) fn load(dir: &Path, certificate: &[u8]) -> Result<Option<O
 
 /// Returns the stored keys. Skips a damaged one, because other voters have copies.
 pub(in crate::server) fn read(dir: &Path) -> Result<Vec<StoredKey>, Error> {
-    let path = dir.join(SIGNING_KEY);
-    let bytes = files::read(&path)?.unwrap_or_default();
-    let parse = |section: &str| {
-        let (generation, pem) = section.split_once('\n')?;
-        Some(StoredKey { generation: generation.trim().parse().ok()?, key: PrivateKey::from_pem(pem.as_bytes()).ok()? })
-    };
-    let sections: Vec<_> = String::from_utf8_lossy(&bytes).split(HEADING).skip(1).map(parse).collect();
+    let sections = read_sections(dir)?;
     if sections.iter().any(Option::is_none) {
-        log::warn!("{} is damaged; check the disk", path.display());
+        log::warn!("{} is damaged; check the disk", dir.join(SIGNING_KEY).display());
     }
     Ok(sections.into_iter().flatten().collect())
 }
 
+/// Returns the stored keys, with `None` for each damaged one.
+pub(super) fn read_sections(dir: &Path) -> Result<Vec<Option<StoredKey>>, Error> {
+    let bytes = files::read(&dir.join(SIGNING_KEY))?.unwrap_or_default();
+    let parse = |section: &str| {
+        let (generation, pem) = section.split_once('\n')?;
+        Some(StoredKey { generation: generation.trim().parse().ok()?, key: PrivateKey::from_pem(pem.as_bytes()).ok()? })
+    };
+    Ok(String::from_utf8_lossy(&bytes).split(HEADING).skip(1).map(parse).collect())
+}
+
 /// Returns whether the file cannot be read, or has a key that cannot be used.
 pub(in crate::server) fn is_damaged(dir: &Path) -> bool {
-    let Ok(bytes) = files::read(&dir.join(SIGNING_KEY)) else { return true };
-    let headings = String::from_utf8_lossy(&bytes.unwrap_or_default()).matches(HEADING).count();
-    !read(dir).is_ok_and(|keys| keys.len() == headings)
+    !read_sections(dir).is_ok_and(|sections| sections.iter().all(Option::is_some))
 }
 
 /// Durably replaces the stored keys. Removes the file if there are none.

@@ -32,8 +32,12 @@ impl Exchange {
         let Some(open) = table.authority() else { return };
         keyring.retain_current(open);
         if host.lifecycle.is_shut_out {
-            discard(cx, keyring);
-        } else if now >= self.fetch_at && lacks_key(host, keyring, table, open) && is_voter(host, cx) {
+            return discard(cx, keyring);
+        }
+        if cx.raft.configuration().voters.contains(&host.me) {
+            keyring.read_if_due(cx, now, open);
+        }
+        if now >= self.fetch_at && lacks_key(host, keyring, table, open) && is_voter(host, cx) {
             self.fetch_at = now.after(FETCH_INTERVAL);
             fetch(host, cx, table, open);
         }

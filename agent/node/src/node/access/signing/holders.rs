@@ -87,9 +87,12 @@ impl Holders {
         self.lacks_since = keyring.secret_of(open).is_none().then(|| self.lacks_since.unwrap_or(now.mono));
         let holders = || table.head().holders.keys().copied();
         let is_reachable = |node: &u64| *node == host.me.get() || host.peers.is_up(*node);
+        let possible: BTreeSet<_> =
+            holders().filter(|node| is_reachable(node) && self.may_have(*node, &open.key)).collect();
         cx.leading.signing_key = KeyCopies {
             stored: holders().filter(|node| self.has_stored(*node, &open.key)).collect(),
-            possible: holders().filter(|node| is_reachable(node) && self.may_have(*node, &open.key)).collect(),
+            is_missing: self.lacks_since.is_some() && possible.is_empty() || self.has_fetch_failed(now.mono),
+            possible,
         };
         if now.mono >= self.probe_at {
             for (node, message) in self.probes(&Group::new(host, cx, now), open) {

@@ -1,7 +1,8 @@
 //! The signing keys that this agent has, and the state of their file.
 
 use crate::machine::access::Authority;
-use crate::node::context::Context;
+use crate::node::access_io::AccessOutput;
+use crate::node::context::{Context, LOG_REPEAT_INTERVAL};
 use crate::node::io::{Class, Level, Output};
 use crate::node::message::PeerMessage;
 use crate::node::signing_io::{KeyMessage, Secret, SigningKey};
@@ -10,6 +11,9 @@ use quorate_raft::Mono;
 use std::time::Duration;
 
 const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a voter reads the file while it lacks the key, and while it has it.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
+const VERIFY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The key of the open authority, and at most one candidate for each later generation.
 #[derive(Debug)]
@@ -22,12 +26,14 @@ pub(super) struct Keyring {
     is_dirty: bool,
     /// When to repeat a write that has failed.
     retry_at: Option<Mono>,
+    /// When the file was last read. `None` while a read is in flight.
+    read_at: Option<Mono>,
 }
 
 impl Keyring {
     pub(super) fn new(keys: Vec<SigningKey>) -> Self {
         let durable = keys.iter().map(|key| key.id).collect();
-        Self { keys, durable, saving: None, is_dirty: false, retry_at: None }
+        Self { keys, durable, saving: None, is_dirty: false, retry_at: None, read_at: Some(Mono::default()) }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -79,6 +85,47 @@ impl Keyring {
         let before = self.keys.len();
         self.keys.retain(is_needed);
         self.is_dirty |= self.keys.len() != before;
+    }
+
+    /// Reads the file from time to time, because an operator may restore or delete it.
+    pub(super) fn read_if_due(&mut self, cx: &mut Context, now: Mono, open: &Authority) {
+        let interval = if self.secret_of(open).is_some() { VERIFY_INTERVAL } else { SEARCH_INTERVAL };
+        if !self.is_dirty && self.saving.is_none() && self.read_at.take_if(|at| now.since(*at) >= interval).is_some() {
+            cx.emit(Output::Access(AccessOutput::ReadSigningKeys));
+        }
+    }
+
+    /// Adopts a restored key of `open`, or repairs a file that has lost it. Both rewrite the file, which also makes a
+    /// restored one durable and private.
+    pub(super) fn on_read(
+        &mut self,
+        cx: &mut Context,
+        now: Mono,
+        open: Option<&Authority>,
+        result: Result<Vec<SigningKey>, String>,
+    ) {
+        self.read_at = Some(now);
+        // A change since the read makes its result outdated.
+        let Some(open) = open.filter(|_| !self.is_dirty && self.saving.is_none()) else { return };
+        let found = result.iter().flatten().find(|key| key.id == open.key).cloned();
+        let warning = match (self.secret_of(open).is_some(), found, result) {
+            (false, Some(key), _) => {
+                self.insert(key);
+                return cx.note(Level::Info, "using the signing key that was restored to ca.key");
+            }
+            (true, None, _) => {
+                (self.durable, self.is_dirty) = (Vec::new(), true);
+                "ca.key has lost the signing key, so this agent writes it again".to_owned()
+            }
+            (false, None, Err(why)) => why,
+            (false, None, Ok(keys)) if keys.iter().any(|key| !self.durable.contains(&key.id)) => {
+                format!("ca.key is not used, because it lacks this cluster's key of generation {}", open.generation)
+            }
+            _ => return,
+        };
+        if cx.notes.is_due(now, 0, &warning, LOG_REPEAT_INTERVAL) {
+            cx.note(Level::Warn, warning);
+        }
     }
 
     /// Writes the file if it is out of date.

@@ -24,7 +24,7 @@ use crate::machine::registry::Command;
 use crate::node::context::{Context, KeyCopies, Requester};
 use crate::node::group::Group;
 use crate::node::host::Host;
-use crate::node::signing_io::{Certified, EnrolCall, InitialAuthority, KeyMessage, Signer, SigningBoot};
+use crate::node::signing_io::{Certified, EnrolCall, InitialAuthority, KeyMessage, Signer, SigningBoot, SigningKey};
 use enrolment::Enrolments;
 use exchange::Exchange;
 use holders::Holders;
@@ -67,6 +67,17 @@ impl Signing {
         self.keyring.on_saved(cx, now.mono, result);
         self.report(host, cx);
         cx.request_tick(now);
+    }
+
+    /// Handles the content of the key file. `table` is this agent's copy.
+    pub(super) fn on_read(
+        &mut self,
+        cx: &mut Context,
+        now: Now,
+        table: Option<&AccessTable>,
+        result: Result<Vec<SigningKey>, String>,
+    ) {
+        self.keyring.on_read(cx, now.mono, table.and_then(AccessTable::authority), result);
     }
 
     /// Reports the stored keys to the leader, or defers that until there is one. The leader does not probe a former

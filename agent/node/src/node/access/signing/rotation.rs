@@ -21,6 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const OFFER_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a rotation waits before it abandons a lost key, so that the voters find one that was just restored.
+const RESTORE_WAIT: Duration = Duration::from_secs(1);
 /// An authority is replaced two years before it expires, so that a cluster that is stopped for a year still starts.
 const EXPIRY_MARGIN_SECS: i64 = 2 * 365 * 86_400;
 /// How long the expiry must have been near. A clock that is briefly years ahead must not cause a rotation.
@@ -35,6 +37,8 @@ pub(super) struct Rotation {
     attempts: u64,
     /// Since when the open authority has been near its expiry.
     expiring_since: Option<Mono>,
+    /// Since when a rotation has been due without a candidate.
+    due_since: Option<Mono>,
     /// What a due rotation waits for.
     obstacle: Option<String>,
 }
@@ -120,8 +124,9 @@ impl Rotation {
             None => exposed.map(|candidate| candidate.cause),
         };
         self.obstacle = None;
+        let due_since = self.due_since.take().unwrap_or(now.mono);
         let Some(cause) = cause else { return };
-        match generate(&Group::new(host, cx, now), (keyring, signer), holders, open) {
+        match generate(&Group::new(host, cx, now), (keyring, signer), holders, open, due_since) {
             Ok((authority, secret)) => {
                 let (generation, id) = (authority.generation, authority.key);
                 keyring.insert_candidate(SigningKey { generation, id, secret: secret.clone() });
@@ -137,7 +142,7 @@ impl Rotation {
                 if cx.notes.is_due(now.mono, 0, &obstacle, LOG_REPEAT_INTERVAL) {
                     cx.note(Level::Warn, format!("the rotation of the certificate authority waits for {obstacle}"));
                 }
-                self.obstacle = Some(obstacle);
+                (self.obstacle, self.due_since) = (Some(obstacle), Some(due_since));
             }
         }
     }
@@ -175,12 +180,13 @@ fn generate(
     (keyring, signer): (&Keyring, &dyn Signer),
     holders: &Holders,
     open: &Authority,
+    due_since: Mono,
 ) -> Result<(Authority, Secret), String> {
     let secret = keyring.secret_of(open);
     if eligible_name(group, group.host.me.get()).is_none() {
         return Err("a leader whose own key is listed".into());
     }
-    if secret.is_none() && !holders.is_lost(group, open) {
+    if secret.is_none() && (!holders.is_lost(group, open) || group.now.mono.since(due_since) < RESTORE_WAIT) {
         let names: Vec<_> = holders.sources(group, open).into_iter().map(|node| group.name_of(node)).collect();
         let sources = if names.is_empty() { "the other holders".to_owned() } else { names.join(" or ") };
         return Err(format!("the leader to fetch the signing key from {sources}"));

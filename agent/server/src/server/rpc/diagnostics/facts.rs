@@ -187,11 +187,8 @@ impl DiagnosticsRecorder {
         diagnostics.problems.extend(self.token_problem(table, diagnostics.raft.leader.is_some()));
         let is_leaderless = diagnostics.log_id.is_some() && diagnostics.raft.leader.is_none();
         match table {
-            Some(table) => diagnostics.problems.extend(access::exposed_keys(table)),
+            Some(table) => diagnostics.problems.extend(access::reused_keys(table)),
             None => diagnostics.problems.extend(access::table_missing(&data, is_leaderless)),
-        }
-        if diagnostics.raft.leader == Some(diagnostics.node) {
-            diagnostics.problems.extend(table.and_then(|table| access::signing_key_missing(&data, table)));
         }
         let ago = |at: Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
         let state = self.state();
