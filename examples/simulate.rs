@@ -15,8 +15,8 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 const USAGE: &str = "\
-usage: simulate --seed N | --plan FILE  [--faults all|membership|topics|moves|access|slow|large] [--trace] [--shrink] [--write-plan FILE] [--check-determinism]
-       simulate --seeds A..B [--faults all|membership|topics|moves|access|slow|large] [--minutes M] [--jobs J] [--require N] [--check-determinism]
+usage: simulate --seed N | --plan FILE  [--faults all|membership|topics|moves|access|slow|large|links] [--trace] [--shrink] [--write-plan FILE] [--check-determinism]
+       simulate --seeds A..B [--faults all|membership|topics|moves|access|slow|large|links] [--minutes M] [--jobs J] [--require N] [--check-determinism]
 
   --seed N              run one simulation, generated from this seed
   --plan FILE           run one simulation from a saved plan
@@ -24,6 +24,7 @@ usage: simulate --seed N | --plan FILE  [--faults all|membership|topics|moves|ac
   --faults F            faults to inject: all, membership (no disk or clock faults), topics (runs with shards),
                         moves (short runs in which replicas of shards move), access (runs with an own authority),
                         slow (disks or links that are slow from start to end),
+                        links (links between followers that are cut for good),
                         or large (agents that are connected only to their neighbours)
   --minutes M           start no more runs after M minutes of wall-clock time
   --jobs J              run J simulations in parallel (default: the number of cores)
@@ -82,6 +83,7 @@ fn options() -> Result<Options, String> {
                     "moves" => Faults::Moves,
                     "access" => Faults::Access,
                     "slow" => Faults::Slow,
+                    "links" => Faults::Links,
                     "large" => Faults::Large,
                     other => {
                         return Err(format!(
@@ -203,6 +205,7 @@ fn run_many(from: u64, to: u64, options: &Options) -> ExitCode {
                 Faults::Moves => " --faults moves",
                 Faults::Access => " --faults access",
                 Faults::Slow => " --faults slow",
+                Faults::Links => " --faults links",
                 Faults::Large => " --faults large",
             };
             println!(

@@ -490,6 +490,14 @@ mutants! {
     RestartSeenOnlyByConnection,
     /// An agent ignores the restart of a member to whose old process it still has an idle connection, and never checks it.
     ContradictedRestartForgotten,
+    /// A follower does not report the voters that it cannot reach.
+    FollowerLinksUnreported,
+    /// Voters count as able to elect a leader if one of them reaches a majority.
+    OneConnectedVoterSuffices,
+    /// A drain, a removal and a departure ignore broken links.
+    OperationsIgnoreLinks,
+    /// The time for which a voter was down counts against its links.
+    DowntimeBreaksLinks,
 }
 
 #[cfg(feature = "mutants")]

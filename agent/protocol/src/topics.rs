@@ -170,6 +170,10 @@ with_fields!(
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         #[doc(hidden)]
         pub removed: Vec<String>,
+        /// The pairs of working voters that cannot reach each other.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        #[doc(hidden)]
+        pub broken_links: Vec<[String; 2]>,
     }
 );
 

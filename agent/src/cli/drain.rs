@@ -9,6 +9,7 @@ use super::output::{CliError, Exit, Outcome, Ui};
 use clap::Args;
 use quorate_client::client::{Operated, Verb};
 use quorate_protocol::limits::printable;
+use quorate_protocol::quorum;
 use quorate_protocol::topics::ShardInfo;
 use quorate_server::json::shard_health;
 use serde::Serialize;
@@ -69,7 +70,8 @@ impl HeldShards {
         let draining = status?.draining;
         let margin = |shard: &ShardInfo| {
             let is_out = |voter: &&String| *voter == name || draining.contains(voter) || shard.impaired.contains(voter);
-            shard.voters.iter().filter(|voter| !is_out(voter)).count().saturating_sub(shard.voters.len() / 2 + 1)
+            let working: Vec<String> = shard.voters.iter().filter(|voter| !is_out(voter)).cloned().collect();
+            quorum::tolerated(shard.voters.len(), &working, &shard.broken_links).unwrap_or(0) as usize
         };
         let held = topics.iter().flat_map(|topic| &topic.shards).filter(|shard| shard_health::holds(shard, name));
         Some(Self { held: held.clone().count(), tolerates: held.map(margin).min()? })

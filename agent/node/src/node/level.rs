@@ -55,7 +55,7 @@ pub(super) const LEVEL_PARTIAL_REPLIES: u32 = 5;
 /// timestamps in the log.
 pub(super) const LEVEL_CLOCK_REPORTS: u32 = 10;
 
-/// The lowest feature level at which agents understand the leader's report of the voters that it cannot reach.
+/// The lowest feature level at which agents understand a member's report of the voters that it cannot reach.
 pub(super) const LEVEL_UNREACHABLE_VOTERS: u32 = 10;
 
 pub(super) use crate::machine::dedup::LEVEL_DEDUP;

@@ -101,6 +101,22 @@ pub(crate) struct LedShard {
     /// The progress towards that placement. `None` means that its target is the committed configuration.
     #[serde(default)]
     pub(crate) progress: Option<MoveProgress>,
+    #[serde(default, skip_serializing_if = "DownLinks::is_empty")]
+    pub(crate) down_links: DownLinks,
+}
+
+/// The links between the running members of a log that are down.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DownLinks {
+    pub(crate) all: Vec<[u64; 2]>,
+    /// Those that have been down for longer than a restart explains.
+    pub(crate) broken: Vec<[u64; 2]>,
+}
+
+impl DownLinks {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// The progress of a move, as the shard's leader sees it.

@@ -101,10 +101,10 @@ pub enum StateMessage {
         /// The space, in bytes.
         bytes: u64,
     },
-    /// The leader reports the voters that it cannot reach. Sent only to agents that support feature level 10.
+    /// A member reports the voters that it cannot reach. Sent only to agents that support feature level 10.
     #[doc(hidden)]
     Unreachable {
-        /// The voters. Empty once the leader reaches all of them again.
+        /// The voters. Empty once the member reaches all of them again.
         voters: BTreeSet<NodeId>,
     },
 }

@@ -30,6 +30,7 @@ impl Plan {
             Faults::Topics => super::topic_plan::draw(seed),
             Faults::Access => super::access_plan::draw(seed),
             Faults::Slow => super::slow_plan::draw(seed),
+            Faults::Links => super::broken_links::draw(seed),
             Faults::Large => {
                 let kinds = [Faults::All, Faults::Topics, Faults::Access, Faults::Membership];
                 super::large_plan::enlarge(Self::draw_with(seed, kinds[seed as usize % kinds.len()]))

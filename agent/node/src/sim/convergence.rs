@@ -59,6 +59,9 @@ impl World {
             return;
         }
         self.heal_all_faults();
+        if self.plan.knobs.cuts_links {
+            return self.check_broken_links();
+        }
         if self.stays_slow() {
             return self.check_slow_progress();
         }

@@ -268,6 +268,12 @@ impl Counters {
             Faults::Access => ACCESS_FAULTS.to_vec(),
             Faults::Moves => MOVE_FAULTS.to_vec(),
             Faults::Large => vec!["crash-leader", "isolate-leader", "suspicions", "topics created", "rotations"],
+            Faults::Links => vec![
+                "tolerated failures",
+                "shards with cut links",
+                "operations beside cut links",
+                "refusals beside cut links",
+            ],
             Faults::Slow => vec!["crash-leader", "crash-all", "isolate-leader", "slow topics", "slow failovers"],
         }
     }

@@ -112,6 +112,8 @@ invariants! {
     Serves = "serves",
     /// A connected majority of the voters serves requests while the others are down.
     MajorityServes = "majority-serves",
+    /// With broken links, a log survives as many failures as it reports, and every operation that the leader accepts.
+    ToleranceTrue = "tolerance-true",
     /// All replicas are equal at the end of the run.
     ReplicasEqual = "replicas-equal",
     /// After all faults are healed, every replica can read all of its entries.

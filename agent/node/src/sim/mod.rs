@@ -9,6 +9,7 @@
 //! | `topic_plan`, `move_plan` | generate plans with topics; small ones with many moves of replicas |
 //! | `access_plan` | generates plans with an own authority |
 //! | `slow_plan`, `slow_progress` | generates plans whose disks or links stay slow; their progress checks |
+//! | `broken_links` | cuts links between followers for good, and checks the reported fault tolerance |
 //! | `plan_file` | the file format of a plan |
 //! | `world`, `event` | the event queue and the ticks of the agents' event loops |
 //! | `lifecycle`, `requests` | process start and exit; client requests and the handling of their responses |
@@ -77,6 +78,7 @@ mod bootstrap_file;
 mod bootstrap_plan;
 mod bootstrap_votes;
 mod broadcast;
+mod broken_links;
 mod campaign;
 mod checker;
 mod checkpoints;

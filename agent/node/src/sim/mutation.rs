@@ -41,6 +41,8 @@ pub enum Harness {
     Explored,
     /// Generated runs in which the agents behave like a large cluster.
     Large,
+    /// Generated runs in which links between followers are cut for good.
+    Links,
 }
 
 /// Returns the harness that is expected to catch `mutant`.
@@ -223,6 +225,10 @@ pub fn harness(mutant: Mutant) -> Harness {
         Mutant::ElectionIgnoresSyncs | Mutant::NoElectionBackoff | Mutant::LeaderIgnoresRoundTrip => Harness::Slow,
         // This bug moves leadership only once, to a faster disk, unless the disks take turns at being the slowest.
         Mutant::SlowLeaderReplaced => Harness::Tales("slow_disks::leader_stays_if_the_other_disks_are_slow_too"),
+        Mutant::FollowerLinksUnreported
+        | Mutant::OneConnectedVoterSuffices
+        | Mutant::OperationsIgnoreLinks
+        | Mutant::DowntimeBreaksLinks => Harness::Links,
         Mutant::HoldersNotPinned => Harness::Large,
         // The following bugs cost handshakes or time, or need a fault that generated runs heal too soon.
         Mutant::GossipToRandomMembers | Mutant::LeaderHintIgnored => Harness::Tales("costs::costs_of_an_agent"),
@@ -267,6 +273,7 @@ pub fn run_mutant(mutant: Option<Mutant>, seed: u64) -> MutantOutcome {
         Some(Harness::Slow) => Faults::Slow,
         Some(Harness::Moves) => Faults::Moves,
         Some(Harness::Large) => Faults::Large,
+        Some(Harness::Links) => Faults::Links,
         _ => Faults::All,
     };
     let plan = Plan::draw_with(seed, faults);
@@ -293,6 +300,19 @@ pub fn hunt(mutant: Mutant, seeds: Range<u64>) -> Option<(u64, Invariant)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[ignore = "`.ci/full-tests` runs it"]
+    fn bugs_about_links_are_caught() {
+        for mutant in [
+            Mutant::FollowerLinksUnreported,
+            Mutant::OneConnectedVoterSuffices,
+            Mutant::OperationsIgnoreLinks,
+            Mutant::DowntimeBreaksLinks,
+        ] {
+            println!("{mutant:?}: {:?}", hunt(mutant, 0..200).expect("it is caught"));
+        }
+    }
 
     /// A quick test that a few deliberate bugs from different areas are caught. It includes `Mutant::Canary`, a bug
     /// that exists only to verify that the harness works.

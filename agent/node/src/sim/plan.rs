@@ -33,6 +33,8 @@ pub enum Faults {
     Slow,
     /// Runs of the other kinds, with more agents than may form a mesh.
     Large,
+    /// Links between followers that are cut for good.
+    Links,
 }
 
 /// The description of one simulation run.
@@ -175,6 +177,9 @@ pub struct Knobs {
     /// The maximum number of members in a full mesh. Above it, they use two rings. With 0, the real limits apply.
     #[serde(default)]
     pub mesh_max: usize,
+    /// Whether the run ends with links between followers being cut for good, instead of the usual final checks.
+    #[serde(default)]
+    pub cuts_links: bool,
 }
 
 fn replicas_max() -> usize {
@@ -230,6 +235,7 @@ impl Knobs {
             access_us: 0,
             cert_ttl_secs: 0,
             mesh_max: 0,
+            cuts_links: false,
         }
     }
 

@@ -18,6 +18,7 @@ const ACCESS_SEEDS: Range<u64> = 0..2;
 const SLOW_SEEDS: Range<u64> = 0..4;
 /// The seeds of the runs in which the agents behave like a large cluster: one for each kind of plan.
 const LARGE_SEEDS: Range<u64> = 0..4;
+const LINK_SEEDS: Range<u64> = 0..20;
 /// The number of trace lines printed for a failed run.
 const TAIL_LINES: usize = 80;
 
@@ -140,6 +141,19 @@ fn simulations_with_slow_disks_or_links_violate_no_invariant() {
     println!("{}", totals.counters);
     assert_eq!(totals.failures, [], "run `simulate --faults slow --seed N`");
     for kind in ["slow topics", "slow failovers"] {
+        assert!(totals.counters.get(kind) > 0, "never happened: {kind}");
+    }
+}
+
+#[test]
+#[ignore = "`.ci/full-tests` runs it"]
+fn simulations_with_broken_links_violate_no_invariant() {
+    let seeds = selected_seeds(LINK_SEEDS);
+    let all = Campaign { seeds, faults: Faults::Links, jobs: 2, within: None, check_determinism_every: 0 };
+    let totals = campaign(&all, |seed, violation| println!("seed {seed}: {violation}"));
+    println!("{}", totals.counters);
+    assert_eq!(totals.failures, [], "run `simulate --faults links --seed N`");
+    for kind in ["tolerated failures", "shards with cut links", "refusals beside cut links"] {
         assert!(totals.counters.get(kind) > 0, "never happened: {kind}");
     }
 }

@@ -232,15 +232,25 @@ fn no_quorum(topic: &TopicInfo) -> Option<Finding> {
 
 fn degraded(topic: &TopicInfo) -> Option<Finding> {
     let shards = select(topic, |shard| shard.leader.is_some() && shard.state == TopicState::Degraded)?;
-    let title =
-        format!("the topic {} has too few working replicas of {}", topic.name, count(shards.len() as u64, "shard"));
+    let only_links = shards.iter().all(|shard| shard.impaired.is_empty() && !shard.broken_links.is_empty());
+    let what = if only_links { "broken links between the" } else { "too few working" };
+    let title = format!("the topic {} has {what} replicas of {}", topic.name, count(shards.len() as u64, "shard"));
     let describe = |shard: &ShardInfo| {
         let successors = shard.moving.iter().filter(|moving| !moving.to.is_empty());
         let copy: String =
             successors.map(|it| format!("; {}% copied to {}", it.percent, list(&it.to))).collect::<Vec<_>>().concat();
-        format!("tolerates {}{}{copy}", count(shard.tolerates.into(), "more failure"), missing_replicas(shard))
+        let links: Vec<_> =
+            shard.broken_links.iter().map(|[a, b]| format!("; {a} and {b} cannot reach each other")).collect();
+        let links = links.concat();
+        format!("tolerates {}{}{links}{copy}", count(shard.tolerates.into(), "more failure"), missing_replicas(shard))
     };
     let mut finding = with_shards(Finding::new(Cause::ShardDegraded, &topic.name, title), &shards, describe);
+    if let Some([a, b]) = shards.iter().find_map(|shard| shard.broken_links.first()) {
+        finding = finding.next(format!("allow UDP between {a} and {b} in every firewall"));
+    }
+    if only_links {
+        return Some(finding);
+    }
     if let Some(shard) = shards.iter().find(|shard| !may_return(shard).is_empty()) {
         finding = finding
             .next("start the impaired agents with their data directories, free space on them, or wait until they have caught up")

@@ -29,6 +29,7 @@ use quorate_protocol::wire::rpc::Response;
 use quorate_raft::{Mono, Now, Wall};
 use quorate_transport::{Endpoint, Event as Heard, Events};
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -545,8 +546,8 @@ impl EventLoop {
     }
 
     /// Responds to an overview request, adding the I/O layer's data. Overviews are frequent and must be fast, so other
-    /// agents are normally not queried. The exception is an agent that has no log: it fetches the log's offsets from a
-    /// replica.
+    /// agents are normally not queried. An agent that has no log fetches the log's offsets from a replica, and one that
+    /// misses the reports of a running voter fetches the fault tolerance from the leader.
     fn respond_overview(
         &self,
         mut overview: Box<Overview>,
@@ -558,13 +559,17 @@ impl EventLoop {
         self.fill_rtts(&mut overview.members);
         overview.certificate_ends = self.diagnostics.certificate_expiry();
         overview.is_renewal_overdue = self.diagnostics.is_renewal_overdue();
-        let Some((replica, upstream)) = self.replica(shard).and_then(|replica| Some((replica, replica.upstream()?)))
-        else {
+        let Overview { status, members, .. } = &*overview;
+        let is_unheard =
+            |it: &Member| it.raft == "voter" && it.state == "alive" && it.id != status.node && it.rtt_ms.is_none();
+        let leader = self.other_leader(status, shard).filter(|_| members.iter().any(is_unheard));
+        let upstream = self.replica(shard).and_then(Replica::upstream);
+        let Some(replica) = self.replica(shard).filter(|_| upstream.or(leader).is_some()) else {
             return replies.send(id, cost, Response::Overview(overview));
         };
         let (rpc, leader_status) = (self.endpoint.rpc_client(), replica.leader_status.clone());
         tokio::spawn(async move {
-            leader_status.fill_offsets_quickly(&rpc, upstream, &mut overview.status).await;
+            leader_status.fill_overview(&rpc, upstream, leader, &mut overview.status).await;
             replies.send(id, cost, Response::Overview(overview));
         });
     }
@@ -572,6 +577,13 @@ impl EventLoop {
     /// Returns the main log, or the replica of the shard with this seed if it is open.
     fn replica(&self, shard: Option<u64>) -> Option<&Replica> {
         shard.map_or(Some(&self.main), |seed| self.shards.replica(seed))
+    }
+
+    /// Returns the address of the leader, if that is another agent.
+    fn other_leader(&self, status: &Status, shard: Option<u64>) -> Option<SocketAddr> {
+        status.leader.as_ref().filter(|leader| **leader != status.name)?;
+        // The leader is listed first among the replicas.
+        self.replica(shard)?.published.borrow().replicas.first().copied()
     }
 
     fn fill_status(&self, status: &mut Status, shard: Option<u64>) {
@@ -597,11 +609,7 @@ impl EventLoop {
     fn respond_status(&self, mut status: Box<Status>, shard: Option<u64>, (replies, id, cost): (Replies, u64, usize)) {
         self.fill_status(&mut status, shard);
         self.main.leader_status.set_large(self.node.is_in_large_cluster());
-        let is_follower = status.leader.as_ref().is_some_and(|leader| *leader != status.name);
-        let replica = self.replica(shard).filter(|_| is_follower);
-        // The leader is listed first among the replicas.
-        let leader = replica.and_then(|replica| replica.published.borrow().replicas.first().copied());
-        let Some((replica, leader)) = replica.zip(leader) else {
+        let Some((replica, leader)) = self.replica(shard).zip(self.other_leader(&status, shard)) else {
             return replies.send(id, cost, Response::Answer(ResponseKind::Status(status)));
         };
         let (rpc, leader_status, upstream) =

@@ -54,7 +54,7 @@ pub(super) fn removal(group: &Group<'_>, known: &mut Option<(NodeId, Mono)>) -> 
 fn next_to_remove(group: &Group<'_>, must_be_removed: impl Fn(&NodeId) -> bool) -> Option<(NodeId, Members)> {
     let Configuration { voters, learners, .. } = &group.status().configuration;
     voters.iter().chain(learners).copied().filter(must_be_removed).find_map(|leaving| {
-        let members = group.without_or_replaced(leaving)?;
+        let members = group.without_or_replaced(leaving).filter(|(voters, _)| group.are_connected(voters))?;
         (!group.leading.signing_key.is_last_source(leaving, &members.0)).then_some((leaving, members))
     })
 }

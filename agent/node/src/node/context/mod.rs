@@ -87,6 +87,8 @@ pub(crate) struct Context {
     pub(crate) leases: Leases,
     /// The members that have reported that they have the log but need a snapshot. Written by `log`.
     pub(crate) awaiting_snapshot: BTreeSet<u64>,
+    /// The links between running members that are down, each with the lower node id first. Written by `unreachable`.
+    pub(crate) links_down_since: BTreeMap<[u64; 2], Mono>,
     /// The leader-only state. Written by `autopilot` and `leadership`.
     pub(crate) leading: LeaderState,
     pub(crate) effects: Effects,

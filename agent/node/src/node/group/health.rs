@@ -76,10 +76,14 @@ impl Group<'_> {
         is_disconnected || self.unresponsive_for(node).is_some()
     }
 
-    /// Returns the voters that this leader cannot reach.
+    /// Returns the voters that this member cannot reach. A follower knows only whether it is connected to them.
     pub(crate) fn unreachable_voters(&self) -> BTreeSet<NodeId> {
         let configuration = self.raft.configuration();
-        configuration.voters.union(&configuration.outgoing).copied().filter(|v| self.is_unreachable(*v)).collect()
+        let is_unreachable = |v: &NodeId| match self.raft.is_leader() {
+            true => self.is_unreachable(*v),
+            false => *v != self.host.me && !self.host.peers.is_up(v.get()),
+        };
+        configuration.voters.union(&configuration.outgoing).copied().filter(is_unreachable).collect()
     }
 
     /// Returns whether `node` has responded within an election timeout.

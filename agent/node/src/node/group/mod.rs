@@ -6,6 +6,7 @@
 
 mod candidates;
 mod health;
+mod links;
 mod removal;
 mod role_changes;
 mod stability;

@@ -49,7 +49,7 @@ impl Group<'_> {
         // The voter set may shrink, so a majority of the new voters must be responding right now. The usual health
         // check, a response within an election timeout, is not strict enough.
         let responsive = voters.iter().filter(|v| self.is_responsive(**v)).count();
-        let is_safe = responsive > voters.len() / 2 && self.is_healthy_majority(&voters);
+        let is_safe = responsive > voters.len() / 2 && self.is_healthy_majority(&voters) && self.are_connected(&voters);
         is_safe.then_some(VoterChange { voters, learners, why })
     }
 

@@ -2,13 +2,15 @@
 //! operator drains a voter to prepare it for maintenance.
 
 use super::Group;
+use super::links::MissingLinks;
+use quorate_protocol::quorum;
 use quorate_raft::{NodeId, mutant};
 use std::collections::BTreeSet;
 
 /// The reason why the remaining voters would not form a quorum.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum QuorumShortfall {
-    /// Enough voters remain, but some must catch up first. The text is worded to follow "waiting for", as in "n2 to
+    /// Enough voters remain, but some must catch up or connect first. The text is worded to follow "waiting for", as in "n2 to
     /// answer".
     Wait(String),
     /// Too few voters would remain. Contains a description and a suggested fix.
@@ -20,8 +22,20 @@ impl Group<'_> {
     pub(crate) fn failures_tolerated(&self) -> u32 {
         let voters = &self.status().configuration.voters;
         let stays = |v: &&NodeId| self.is_operational(**v) && !self.state.registry.is_draining(v.get());
-        let margin = voters.iter().filter(stays).count().saturating_sub(voters.len() / 2 + 1);
-        u32::try_from(margin).unwrap_or(u32::MAX)
+        let working: Vec<u64> = voters.iter().filter(stays).map(|v| v.get()).collect();
+        quorum::tolerated(voters.len(), &working, &self.down_links().broken).unwrap_or(0)
+    }
+
+    /// Refuses the operation `what` if the links that it needs are broken, and otherwise waits for them.
+    pub(crate) fn link_shortfall(&self, missing: &MissingLinks, what: &str) -> QuorumShortfall {
+        let pairs = missing.links.iter().map(|link| self.name_link(*link)).collect::<Vec<_>>().join(", and ");
+        if !missing.are_broken {
+            return QuorumShortfall::Wait(format!("{pairs} to connect to each other"));
+        }
+        QuorumShortfall::Refused {
+            what: format!("{what}: {pairs} cannot reach each other"),
+            hint: "allow UDP between them first; `quorate doctor` shows the addresses".into(),
+        }
     }
 
     /// Returns whether the voter `node` counts towards fault tolerance. A voter with a full disk cannot acknowledge
@@ -45,7 +59,9 @@ impl Group<'_> {
         let is_up_to_date = |v: &&NodeId| is_usable(v) && (self.is_caught_up(**v) || mutant!(LaggardCounts));
         let need = voters.len() / 2 + 1;
         if voters.iter().filter(stays).filter(is_up_to_date).count() >= need {
-            return None;
+            let remaining: Vec<u64> = voters.iter().filter(stays).filter(is_usable).map(|v| v.get()).collect();
+            let missing = self.down_links().missing(voters.len(), &remaining, self.host.me.get())?;
+            return Some(self.link_shortfall(&missing, what));
         }
         let usable = voters.iter().filter(stays).filter(is_usable).count();
         if usable >= need {

@@ -99,6 +99,7 @@ impl Replica {
             lease_clock: LeaseClock::default(),
             leases: Default::default(),
             awaiting_snapshot: Default::default(),
+            links_down_since: Default::default(),
             leading: LeaderState::default(),
             effects: Effects::new(seed.unwrap_or(options.boot.0)),
             timers: Timers::new(now.mono),

@@ -7,6 +7,7 @@
 use super::unreachable::UnreachableVoters;
 use crate::node::context::Context;
 use crate::node::group::Group;
+use quorate_protocol::quorum;
 use quorate_raft::{LogIndex, Mono, NodeId, Now};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -87,13 +88,13 @@ impl Tolerance {
         if group.leader(group.host).is_none() {
             return 0;
         }
-        let behind = self.behind(group);
+        let (behind, broken) = (self.behind(group), group.down_links().broken);
         let margin = |voters: &BTreeSet<u64>| {
-            let counts = voters.iter().filter(|node| self.acknowledges(group, &behind, **node)).count();
-            counts.saturating_sub(voters.len() / 2 + 1)
+            let working: Vec<u64> =
+                voters.iter().copied().filter(|node| self.acknowledges(group, &behind, *node)).collect();
+            quorum::tolerated(voters.len(), &working, &broken).unwrap_or(0)
         };
-        let least = group.quorum_groups(group.host).iter().map(margin).min();
-        u32::try_from(least.unwrap_or(0)).unwrap_or(u32::MAX)
+        group.quorum_groups(group.host).iter().map(margin).min().unwrap_or(0)
     }
 
     /// Returns whether this voter would acknowledge an append now.

@@ -37,7 +37,7 @@ pub(super) fn problems(parts: ReportSources<'_>, tolerance: &Tolerance) -> Vec<P
     problems.extend(super::keys::frozen(cx).map(with_cause(Cause::KeysFrozen)));
     if let Some(shard) = &cx.shard {
         problems.extend(cx.leader(host).is_none().then(|| coded(leaderless(host, cx, links, now))));
-        problems.extend(voters.iter().filter_map(|voter| voter_problem(&group, tolerance, *voter)));
+        problems.extend(voter_problems(&group, tolerance, &voters));
         if cx.raft.is_leader() {
             problems.extend(leader_problems(&group, tolerance));
         }
@@ -54,7 +54,7 @@ pub(super) fn problems(parts: ReportSources<'_>, tolerance: &Tolerance) -> Vec<P
         if cx.log_id.is_some() && cx.leader(host).is_none() {
             problems.push(coded(leaderless(host, cx, links, now)));
         }
-        problems.extend(voters.iter().filter_map(|voter| voter_problem(&group, tolerance, *voter)));
+        problems.extend(voter_problems(&group, tolerance, &voters));
     }
     if cx.raft.is_leader() {
         problems.extend(leader_problems(&group, tolerance));
@@ -152,6 +152,19 @@ fn gossip_problems(host: &Host, cx: &Context) -> Vec<Problem> {
         (None, text)
     });
     blocked.chain(unhealthy).collect()
+}
+
+/// Describes the voters that are down or cut off from the leader, and the broken links between the others.
+fn voter_problems(group: &Group<'_>, tolerance: &Tolerance, voters: &BTreeSet<u64>) -> Vec<Problem> {
+    let has_leader = group.leader(group.host).is_some();
+    let follows = |end: &u64| has_leader && voters.contains(end) && !tolerance.unreachable.contains(group, *end);
+    let links = group.down_links().broken.into_iter().filter(|link| link.iter().all(follows)).map(|link| {
+        with_cause(Cause::LinkBroken)(format!(
+            "voters {} cannot reach each other, so neither can elect the other: check the network between the two",
+            group.name_link(link)
+        ))
+    });
+    voters.iter().filter_map(|voter| voter_problem(group, tolerance, *voter)).chain(links).collect()
 }
 
 fn voter_problem(group: &Group<'_>, tolerance: &Tolerance, voter: u64) -> Option<Problem> {

@@ -6,6 +6,7 @@ use crate::node::shard_io::{Route, Routes};
 use quorate_protocol::api::{Code, Effect, Failure};
 use quorate_protocol::fields;
 use quorate_protocol::limits::printable;
+use quorate_protocol::quorum;
 use quorate_protocol::spelling::nearest;
 use quorate_protocol::topics::{
     LogProblem, ReplicaProblem, ShardInfo, TopicFilter, TopicInfo, TopicResponse, TopicState,
@@ -74,15 +75,17 @@ fn shard_info(host: &Host, catalog: &Content, topic: &Topic, number: u32, shard:
     let members = if shard.is_moving() && !shard.is_deleted { &shard.previous } else { &shard.holders };
     let voters: Vec<u64> = led.map_or_else(|| members.iter().copied().collect(), |led| led.voters.clone());
     let impaired = sorted(&mut voters.iter().filter(is_impaired));
+    let working: Vec<u64> = voters.iter().filter(|node| !is_impaired(node)).copied().collect();
+    let broken = led.into_iter().flat_map(|led| &led.down_links.broken).copied();
+    let broken: Vec<[u64; 2]> = broken.filter(|link| link.iter().all(|end| working.contains(end))).collect();
     let state = match leader {
         _ if shard.is_deleted => TopicState::Deleting,
-        Some(_) if impaired.is_empty() => TopicState::Ready,
+        Some(_) if impaired.is_empty() && broken.is_empty() => TopicState::Ready,
         Some(_) => TopicState::Degraded,
         None if shard.holders.iter().all(|node| catalog.is_gone(*node)) => TopicState::Restoring,
         None if topic.phase == Phase::Creating => TopicState::Creating,
         None => TopicState::Unavailable,
     };
-    let margin = (voters.len() - impaired.len()).saturating_sub(voters.len() / 2 + 1);
     let moving = (shard.is_moving() && !shard.is_deleted).then(|| {
         let current = led.filter(|led| led.placement.version == shard.placed);
         let progress = current.map(|led| led.progress.as_ref().map_or((99, 0), |it| (it.percent, it.stalled_secs)));
@@ -104,13 +107,14 @@ fn shard_info(host: &Host, catalog: &Content, topic: &Topic, number: u32, shard:
         voters: sorted(&mut voters.iter()),
         learners: sorted(&mut led.into_iter().flat_map(|led| &led.learners)),
         target: shard.target.iter().map(name).collect(),
-        tolerates: leader.map_or(0, |_| margin as u32),
+        tolerates: leader.and_then(|_| quorum::tolerated(voters.len(), &working, &broken)).unwrap_or(0),
         first: led.map_or(0, |led| led.first),
         next: led.map_or(0, |led| led.next),
         bytes: led.map_or(0, |led| led.bytes),
         moving,
         addrs: holders_by_preference(host, catalog, shard).filter_map(|node| addr_of(host, node)).collect(),
         impaired,
+        broken_links: broken.iter().filter_map(|link| sorted(&mut link.iter()).try_into().ok()).collect(),
         removed: sorted(&mut voters.iter().filter(|node| catalog.is_gone(**node))),
     }
     .build()

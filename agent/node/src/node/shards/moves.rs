@@ -37,7 +37,7 @@ pub(super) fn next_step(group: &Group<'_>) -> Option<Step> {
         return Some(Step::Change { voters: voters.clone(), learners: newcomers, why });
     }
     let is_due = *voters != target && newcomers.iter().all(|node| is_ready(group, *node));
-    (is_due && group.is_healthy_majority(&target)).then(|| {
+    (is_due && group.is_healthy_majority(&target) && group.are_connected(&target)).then(|| {
         let why = format!("changing the voters to {}", group.names_of(&target).join(", "));
         Step::Change { voters: target, learners: BTreeSet::new(), why }
     })

@@ -291,6 +291,7 @@ impl OpenShard {
             silent: moves::silent_members(&group),
             placement: cx.state.registry.placement().clone(),
             progress: self.duties.progress.measure(&group),
+            down_links: group.down_links(),
         })
     }
 

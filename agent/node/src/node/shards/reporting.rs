@@ -6,7 +6,7 @@ use super::distribution::{recipients, send};
 use crate::node::context::Context;
 use crate::node::host::Host;
 use crate::node::io::Class;
-use crate::node::shard_message::{LedShard, ReplicaReport, ShardsMessage};
+use crate::node::shard_message::{DownLinks, LedShard, ReplicaReport, ShardsMessage};
 use quorate_protocol::limits::printable;
 use quorate_protocol::topics::SHARD_REPLICAS_MAX_CEILING;
 use quorate_raft::Mono;
@@ -19,6 +19,8 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const LIST_MAX: usize = SHARD_REPLICAS_MAX_CEILING as usize;
 /// The maximum number of members in a shard, during a joint configuration and with learners.
 const MEMBERS_MAX: usize = 16;
+/// The maximum number of links in a shard that are reported as down: all those between eight members.
+const LINKS_MAX: usize = 28;
 /// The maximum length of the description of a problem, in characters.
 const WHAT_CHARS_MAX: usize = 300;
 
@@ -60,9 +62,9 @@ impl Reporting {
 
 /// Returns whether two reports differ in more than offsets, sizes, free space and the progress of moves.
 pub(super) fn differs_in_health(a: &ReplicaReport, b: &ReplicaReport) -> bool {
-    fn health(led: &LedShard) -> ([u64; 3], bool, [&[u64]; 4]) {
+    fn health(led: &LedShard) -> ([u64; 3], bool, [&[u64]; 4], &DownLinks) {
         let members: [&[u64]; 4] = [&led.voters, &led.learners, &led.impaired, &led.silent];
-        ([led.seed, led.term, led.placement.version], led.progress.is_some(), members)
+        ([led.seed, led.term, led.placement.version], led.progress.is_some(), members, &led.down_links)
     }
     a.replicas_max != b.replicas_max
         || a.offers != b.offers
@@ -91,6 +93,8 @@ pub(super) fn bounded(mut report: ReplicaReport) -> ReplicaReport {
         let lists = [&mut led.voters, &mut led.learners, &mut led.impaired, &mut led.silent, &mut led.placement.target];
         let lagging = led.progress.as_mut().map(|progress| &mut progress.lagging);
         lists.into_iter().chain(lagging).for_each(|list| limit(list, MEMBERS_MAX));
+        limit(&mut led.down_links.all, LINKS_MAX);
+        limit(&mut led.down_links.broken, LINKS_MAX);
     }
     let shorten = |text: &mut String| *text = printable(&text.chars().take(WHAT_CHARS_MAX).collect::<String>());
     report.problems.iter_mut().for_each(|problem| shorten(&mut problem.what));

@@ -15,6 +15,7 @@ mod drain;
 mod events_and_facts;
 mod false_claims;
 mod flapping;
+mod follower_links;
 mod forget_command;
 mod formation;
 mod forwarding;

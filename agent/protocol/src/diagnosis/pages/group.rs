@@ -48,7 +48,7 @@ pub(in crate::diagnosis) const DatagramsBlocked: Page = Page {
 
 pub(in crate::diagnosis) const LinkBroken: Page = Page {
     meaning: "The member runs, but this agent cannot exchange Raft messages with it. Raft needs a direct connection between the two, so for Raft each counts as down to the other.",
-    detection: "Either this agent gets no answer when it connects, while another agent is connected with the member or gossip says that it is alive. Or the two are connected and small packets arrive, but Raft has had no answer for five seconds. The leader reports such a voter to all agents, whatever gossip says.",
+    detection: "Either this agent gets no answer when it connects, while another agent is connected with the member or gossip says that it is alive. Or the two are connected and small packets arrive, but Raft has had no answer for five seconds. The leader reports such a voter to all agents, whatever gossip says. Two other voters are reported once they have had no connection with each other for seven seconds.",
     steps: &[
         "Allow UDP between the ports of both agents in every firewall.",
         "Check that large packets arrive: `ping -M do -s 1224 HOST`. Handshakes and large entries need packets of 1,200 bytes and more.",

@@ -23,6 +23,7 @@ pub(super) fn topic(states: &[TopicState]) -> ShardCase {
         moving: None,
         addrs: Vec::new(),
         impaired: vec!["n3".into()],
+        broken_links: Vec::new(),
         removed: Vec::new(),
     };
     let (state, shards) = (*states.iter().max().unwrap(), (1..).zip(states).map(shard).collect());

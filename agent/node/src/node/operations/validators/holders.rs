@@ -71,8 +71,11 @@ fn refuse_move(group: &Group<'_>, node: u64, number: u32, shard: &Shard) -> Opti
     let stays = |other: &u64| *other != node && !catalog.retiring.contains_key(other);
     let is_usable = |other: &u64| responds(group, shard, *other) && !catalog.is_draining(*other);
     let (usable, failing): (Vec<u64>, Vec<u64>) = voters.iter().copied().filter(stays).partition(is_usable);
-    if can_move && (usable.len() > failing.len() || takers(group, shard).any(|taker| taker != node)) {
+    if can_move && takers(group, shard).any(|taker| taker != node) {
         return None;
+    }
+    if can_move && usable.len() > failing.len() {
+        return require_links(group, node, (number, shard), usable.len() + failing.len(), &usable);
     }
     let (name, (topic, _)) = (group.name_of(node), catalog.topic_of(number)?);
     let (why, hint) = match failing.iter().map(|other| group.name_of(*other)).collect::<Vec<_>>().join(" and ") {
@@ -129,19 +132,28 @@ fn voters(group: &Group<'_>, shard: &Shard) -> Vec<u64> {
 /// Refuses to drain `node` if a shard that has a majority with it would have none without it and the drained agents.
 pub(super) fn refuse_drain(group: &Group<'_>, node: u64) -> Option<Verdict> {
     let catalog = group.state.catalog.content();
-    let is_usable = |shard, node| responds(group, shard, node) && !group.state.registry.is_draining(node);
     // During a move, the shard needs a majority of its voters and of its target.
     let groups = catalog
         .held_by(node)
         .flat_map(|(number, shard)| [voters(group, shard), shard.target.clone()].map(|voters| (number, shard, voters)));
-    let (number, shard, voters) =
-        groups.filter(|(_, _, voters)| voters.contains(&node)).find(|(_, shard, voters)| {
-            let remaining = voters.iter().filter(|other| **other != node && is_usable(shard, **other));
-            is_usable(shard, node) && remaining.count() * 2 <= voters.len()
-        })?;
+    groups
+        .filter(|(_, _, voters)| voters.contains(&node))
+        .find_map(|(number, shard, voters)| refuse_stop(group, node, (number, shard), &voters))
+}
+
+fn refuse_stop(group: &Group<'_>, node: u64, (number, shard): (u32, &Shard), voters: &[u64]) -> Option<Verdict> {
+    let catalog = group.state.catalog.content();
+    let is_usable = |node| responds(group, shard, node) && !group.state.registry.is_draining(node);
+    if !is_usable(node) {
+        return None;
+    }
+    let usable: Vec<u64> = voters.iter().copied().filter(|other| *other != node && is_usable(*other)).collect();
+    if usable.len() * 2 > voters.len() {
+        return require_links(group, node, (number, shard), voters.len(), &usable);
+    }
     let (name, (topic, _)) = (group.name_of(node), catalog.topic_of(number)?);
     let remaining = voters.iter().filter(|other| !catalog.is_gone(**other));
-    let unusable = remaining.clone().filter(|other| !is_usable(shard, **other));
+    let unusable = remaining.clone().filter(|other| !is_usable(**other));
     let unusable: Vec<String> = unusable.map(|other| group.name_of(*other)).collect();
     let (why, hint) = if unusable.is_empty() {
         let why = format!("it has only {} of the 3 replicas that tolerate a failure", remaining.count());
@@ -151,6 +163,21 @@ pub(super) fn refuse_drain(group: &Group<'_>, node: u64) -> Option<Verdict> {
         (why, format!("restore those first; `quorate topic show {topic}` shows the state"))
     };
     Some(Verdict::refused(format!("without {name}, shard {number} of {topic} would have no quorum: {why}"), hint))
+}
+
+/// Refuses or waits if the replicas that remain without `node`, a majority of `voters`, lack the links to elect a leader.
+fn require_links(
+    group: &Group<'_>,
+    node: u64,
+    (number, shard): (u32, &Shard),
+    voters: usize,
+    remaining: &[u64],
+) -> Option<Verdict> {
+    let (leader, led) = group.host.shards.leader_of(shard)?;
+    let missing = led.down_links.missing(voters, remaining, leader)?;
+    let (name, (topic, _)) = (group.name_of(node), group.state.catalog.content().topic_of(number)?);
+    let what = format!("without {name}, shard {number} of {topic} would have no quorum");
+    Some(group.link_shortfall(&missing, &what).into())
 }
 
 /// Returns whether the replica on `node` helps `shard` to commit.

@@ -7,6 +7,7 @@ use crate::sim::logs::LogName;
 use crate::sim::plan::{Action, MS, SECOND};
 use crate::sim::world::World;
 use quorate_protocol::api::{Code, Effect};
+use quorate_protocol::topics::TopicState;
 
 #[test]
 fn shards_serve_after_all_main_voters_die_and_all_others_restart() {
@@ -136,4 +137,29 @@ fn voter_cut_off_from_leader_of_shard_is_a_problem_of_that_shard() {
     w.run_to(w.at + 6 * SECOND);
     w.assert_reports_voter(&[leader, third], LogName::Shard(shards[0]), cut_off, 0);
     assert_eq!(w.list_topics_at(third).topics[0].shards[0].impaired, [w.machines[cut_off].name.clone()]);
+}
+
+/// The main log has five voters, and can spare any of them.
+#[test]
+fn broken_link_between_followers_degrades_the_shard_and_keeps_its_leader() {
+    let mut plan = super::topic_plan(5);
+    plan.knobs.replicas_max = 5;
+    let (mut w, shards) = super::growing_cluster(plan, 5, (1, 3));
+    w.wait_for("the preferred agent leads", 20 * SECOND, |w| w.unsettled_shard().is_none());
+    let holders = w.holders_of(shards[0]);
+    if w.leader() != Some(holders[0]) {
+        w.ask_main_leader(super::OperationKind::Transfer { to: Some(holders[0]) }).unwrap();
+    }
+    w.cut_link(holders[1], holders[2]);
+    w.run_to(w.at + 20 * SECOND);
+    for agent in 0..5 {
+        let shard = w.list_topics_at(agent).topics.remove(0).shards.remove(0);
+        assert_eq!((shard.state, shard.tolerates, shard.broken_links.len()), (TopicState::Degraded, 0, 1));
+    }
+    for holder in &holders {
+        assert_eq!(w.status_of(*holder, LogName::Shard(shards[0])).expect("it is up").tolerates, 0);
+    }
+    let why = w.expect_refusal(holders[0], super::OperationKind::Drain { agent: holders[0], undo: false });
+    assert!(why.contains("shard 1 of") && why.contains("cannot reach each other"), "{why}");
+    w.run_command(holders[0], super::OperationKind::Drain { agent: holders[1], undo: false }).unwrap();
 }

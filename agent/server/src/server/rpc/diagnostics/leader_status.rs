@@ -158,10 +158,27 @@ impl LeaderStatusCache {
         self.0.copy_offsets(own);
     }
 
-    /// Like [`Self::fill_offsets`], but uses the last known offsets if the replica is slow. Liveness probes call this.
-    pub(in crate::server) async fn fill_offsets_quickly(&self, rpc: &RpcClient, replica: SocketAddr, own: &mut Status) {
-        let _ = timeout(REQUEST_TIMEOUT, self.0.refresh_offsets(rpc, replica)).await;
-        self.0.copy_offsets(own);
+    /// Takes the offsets from `replica`, and the fault tolerance and the broken links from `leader`. Liveness probes call
+    /// this, so it does without the response of a slow agent.
+    pub(in crate::server) async fn fill_overview(
+        &self,
+        rpc: &RpcClient,
+        replica: Option<SocketAddr>,
+        leader: Option<SocketAddr>,
+        own: &mut Status,
+    ) {
+        let fetch = async {
+            if let Some(replica) = replica {
+                self.0.refresh_offsets(rpc, replica).await;
+            }
+            self.status(rpc, leader?).await
+        };
+        if let Ok(Some(status)) = timeout(REQUEST_TIMEOUT, fetch).await {
+            merge(own, &only_broken_links(*status));
+        }
+        if replica.is_some() {
+            self.0.copy_offsets(own);
+        }
     }
 
     /// Returns the leader's status, or `None` if it does not respond.
@@ -187,6 +204,12 @@ async fn fetch_status(connection: &RpcConnection, shard: Option<Bind>) -> Option
         Ok((1, Response::Answer(ResponseKind::Status(status)))) => Some(status),
         _ => None,
     }
+}
+
+fn only_broken_links(status: Status) -> Status {
+    let broken = Some(Cause::LinkBroken.code());
+    let (problems, codes) = status.problems.into_iter().zip(status.codes).filter(|(_, code)| *code == broken).unzip();
+    Status { problems, codes, ..status }
 }
 
 /// Merges the leader's status into `own`: adds the leader's problems, and keeps the lower number of tolerated failures.

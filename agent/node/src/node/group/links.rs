@@ -1,0 +1,68 @@
+//! The links between members that are down, and whether the voters that remain after an operation can do without them.
+
+use super::Group;
+use crate::node::shard_message::DownLinks;
+use quorate_protocol::quorum;
+use quorate_raft::{NodeId, mutant};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// A link counts as broken once it has been down for this long. That exceeds the time to reconnect after a restart, and
+/// the time until the leader reports a voter that has died.
+const BROKEN_AFTER: Duration = Duration::from_secs(7);
+
+/// The links without which some voters may be unable to elect a leader.
+#[derive(Debug)]
+pub(crate) struct MissingLinks {
+    pub(crate) links: Vec<[u64; 2]>,
+    /// Whether they are broken, and not just down for a moment.
+    pub(crate) are_broken: bool,
+}
+
+impl DownLinks {
+    /// Returns the links that `remaining`, a majority of `voters`, lack. They lack none while `leader` is among them.
+    pub(crate) fn missing(&self, voters: usize, remaining: &[u64], leader: u64) -> Option<MissingLinks> {
+        if remaining.contains(&leader) || mutant!(OperationsIgnoreLinks) {
+            return None;
+        }
+        [(&self.broken, true), (&self.all, false)].into_iter().find_map(|(links, are_broken)| {
+            let links: Vec<_> =
+                links.iter().copied().filter(|it| it.iter().all(|end| remaining.contains(end))).collect();
+            let are_needed = !links.is_empty() && quorum::tolerated(voters, remaining, &links).is_none();
+            are_needed.then_some(MissingLinks { links, are_broken })
+        })
+    }
+}
+
+impl Group<'_> {
+    /// Returns the links of this log that are down. A link that neither of its ends reports counts as up.
+    pub(crate) fn down_links(&self) -> DownLinks {
+        self.down_links_broken_after(BROKEN_AFTER)
+    }
+
+    pub(crate) fn down_links_broken_after(&self, time: Duration) -> DownLinks {
+        let broken = self.links_down_since.iter().filter(|(_, since)| self.now.mono.since(**since) >= time);
+        DownLinks {
+            all: self.links_down_since.keys().copied().collect(),
+            broken: broken.map(|(link, _)| *link).collect(),
+        }
+    }
+
+    /// On the leader, returns those of `down` that a configuration of `voters` would need.
+    pub(crate) fn missing_links(&self, down: &DownLinks, voters: &BTreeSet<NodeId>) -> Option<MissingLinks> {
+        let healthy: Vec<u64> = voters.iter().filter(|v| self.is_healthy(**v)).map(|v| v.get()).collect();
+        down.missing(voters.len(), &healthy, self.host.me.get())
+    }
+
+    /// On the leader, returns whether a configuration of `voters` would have the links that it needs.
+    pub(crate) fn are_connected(&self, voters: &BTreeSet<NodeId>) -> bool {
+        self.missing_links(&self.down_links(), voters).is_none()
+    }
+
+    /// Names the ends of a link, as in "n2 and n3".
+    pub(crate) fn name_link(&self, link: [u64; 2]) -> String {
+        let mut names = link.map(|end| self.name_of(end));
+        names.sort();
+        names.join(" and ")
+    }
+}
