@@ -9,6 +9,8 @@ mod spread;
 mod bound_stream;
 pub(crate) mod fixture;
 
+#[cfg(unix)]
+mod autoscaler;
 mod binding;
 mod commands;
 mod groups;
