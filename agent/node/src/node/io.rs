@@ -319,7 +319,7 @@ pub struct Peer {
     pub log_id: Option<[u8; 16]>,
     /// The address at which the peer can be reached.
     pub addr: SocketAddr,
-    /// The address of this agent as the peer observes it.
+    /// The address of this agent as the peer observes it. `None` if both see only a proxy between them.
     pub observed: Option<SocketAddr>,
     /// The peer's software version.
     pub version: String,

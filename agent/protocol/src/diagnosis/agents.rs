@@ -201,7 +201,8 @@ fn is_restored(id: &str, from: &str) -> bool {
     read(id).zip(read(from)).is_some_and(|(id, from)| log_id::is_restored(&id, &from))
 }
 
-/// Detects an agent that advertises a loopback or unspecified address to agents on other machines.
+/// Detects an agent that advertises a loopback address to agents on other machines. An unspecified address is no fault:
+/// the agent learns its address from the first peer that connects.
 fn check_advertised_address(view: &CaseView<'_>, out: &mut Vec<Finding>) {
     let ip = |addr: &str| addr.parse::<std::net::SocketAddr>().ok().map(|addr| addr.ip().to_canonical());
     for diagnostics in view.all() {
@@ -213,7 +214,7 @@ fn check_advertised_address(view: &CaseView<'_>, out: &mut Vec<Finding>) {
             .collect();
         let seeds = diagnostics.formation.seeds.iter().filter_map(|seed| ip(seed)).filter(|ip| !ip.is_loopback());
         let seeds: Vec<String> = seeds.map(|ip| ip.to_string()).collect();
-        if !(own.is_loopback() || own.is_unspecified()) || (remote.is_empty() && seeds.is_empty()) {
+        if !own.is_loopback() || (remote.is_empty() && seeds.is_empty()) {
             continue;
         }
         let others = if remote.is_empty() { seeds } else { remote };

@@ -412,6 +412,7 @@ fn each_single_agent_fault_maps_to_its_own_cause() {
     assert_eq!(causes_after(churn), [Cause::TermChurn]);
     assert_eq!(causes_after(|f| f.members[0].log_id = Some("bb".into())), [Cause::TwoHistories]);
     assert_eq!(causes_after(|f| f.advertise = "127.0.0.1:7373".into()), [Cause::AdvertiseUnreachable]);
+    assert_eq!(causes_after(|f| f.advertise = "[::]:7373".into()), [], "it has not learned its address yet");
     assert_eq!(causes_after(|f| f.raft.departed = true), [Cause::NodeRemoved]);
     let output = |code: Option<&str>| vec![Problem { code: code.map(str::to_owned), text: "something".into() }];
     assert_eq!(causes_after(|f| f.problems = output(None)), [Cause::Reported]);

@@ -110,13 +110,19 @@ pub(super) fn peer(info: &PeerInfo) -> Peer {
         boot: info.boot_id,
         log_id: info.log_id,
         addr,
-        observed: info.observed_self,
+        observed: info.observed_self.filter(|own| !is_proxy(own.ip().to_canonical(), remote.ip())),
         version: info.version.clone(),
         founder: level::is_founder(info.features),
         supports: level::supported(info.features),
         expects: level::expects(info.features),
         hears_news: level::hears_news(info.features),
     }
+}
+
+/// Returns whether both ends of a connection see each other at one IP address that is not of this machine.
+fn is_proxy(observed: std::net::IpAddr, remote: std::net::IpAddr) -> bool {
+    let is_foreign = || matches!(check_bindable((remote, 0).into()), Err(Error::Bind(BindError::NotOurs { .. })));
+    observed == remote && !remote.is_loopback() && is_foreign()
 }
 
 /// Decodes a peer's frame into a node input.
@@ -283,6 +289,16 @@ pub(super) fn resolve_advertised(advertise: Option<&str>) -> Result<Option<Socke
 mod tests {
     use super::*;
     use quorate_protocol::api::Append;
+
+    /// No machine has an address in 192.0.2.0/24 (RFC 5737).
+    #[test]
+    fn proxy_is_distinguished_from_nat_and_from_this_machine() {
+        assert!(is_proxy([192, 0, 2, 50].into(), [192, 0, 2, 50].into()));
+        assert!(!is_proxy([192, 0, 2, 1].into(), [192, 0, 2, 50].into()));
+        for interface in if_addrs::get_if_addrs().unwrap().iter().filter(|it| it.ip().is_ipv4()) {
+            assert!(!is_proxy(interface.ip(), interface.ip()));
+        }
+    }
 
     #[test]
     fn unsent_forward_of_a_shard_is_reported_to_that_shard() {

@@ -162,9 +162,10 @@ impl Host {
         gossip.or_else(|| self.peers.get(node).map(|p| p.addr))
     }
 
-    /// Returns a member's address. A live connection takes precedence over gossip, which may be out of date.
+    /// Returns a member's address. A live connection takes precedence over gossip, which may be out of date, unless
+    /// it passes through a proxy.
     pub(crate) fn member_addr(&self, member: &quorate_membership::Member) -> SocketAddr {
-        if let Some(peer) = self.peers.get(member.node) {
+        if let Some(peer) = self.peers.get(member.node).filter(|peer| peer.observed.is_some()) {
             return peer.addr;
         }
         let addr = member.addr;

@@ -4,6 +4,7 @@
 mod dial_queue;
 mod gossip;
 mod leader_search;
+mod own_address;
 mod pins;
 mod pool;
 mod rejected_peers;
@@ -15,6 +16,7 @@ use super::known::KnownPeer;
 use super::message::View;
 use crate::node::host::Host;
 use leader_search::LeaderSearch;
+use own_address::OwnAddress;
 use pins::Pins;
 use pool::ConnectionPool;
 use quorate_membership::Input;
@@ -39,15 +41,12 @@ pub(crate) struct Links {
     persist_at: Mono,
     /// The peer addresses that were last persisted.
     persisted: Vec<KnownPeer>,
-    /// Whether all join addresses refer to this machine.
-    is_local: bool,
-    /// Whether the advertised address was learned from a peer's observation.
-    has_learned_address: bool,
+    own_address: OwnAddress,
 }
 
 impl Links {
     pub(crate) fn new(is_local: bool) -> Self {
-        Self { is_local, ..Self::default() }
+        Self { own_address: OwnAddress::new(is_local), ..Self::default() }
     }
 
     // ---- connections ----
@@ -56,7 +55,7 @@ impl Links {
     pub(crate) fn peer_up(&mut self, host: &mut Host, cx: &mut Context, now: Now, peer: Peer) {
         cx.boots.observe(peer.node, peer.epoch, peer.boot);
         log_if_other_log(host, cx, &peer);
-        self.learn_own_address(host, cx, now, &peer);
+        self.own_address.peer_up(host, cx, now, &peer);
         let contact = Input::Contact {
             node: peer.node,
             name: peer.name.clone(),
@@ -101,31 +100,6 @@ impl Links {
         if let Some(peer) = host.peers.joined(node, log_id) {
             log_if_other_log(host, cx, &peer);
             cx.request_tick(now);
-        }
-    }
-
-    /// If no usable address was configured for this agent, adopts the address at which `peer` sees this agent.
-    fn learn_own_address(&mut self, host: &mut Host, cx: &mut Context, now: Now, peer: &Peer) {
-        let Some(observed) = peer.observed.map(|addr| addr.ip().to_canonical()) else { return };
-        let current = host.options.advertise.ip().to_canonical();
-        let is_better = if observed.is_loopback() {
-            // A peer on the same machine observes a loopback address, which is useless to other machines.
-            current.is_unspecified() && self.is_local
-        } else {
-            // A non-loopback address replaces a wildcard address. It also replaces an address learned earlier, in two
-            // cases: the earlier address is loopback, or no peer observes it any more. The second case means that the
-            // machine's address has changed.
-            let is_seen = |peer: &Peer| peer.observed.is_some_and(|addr| addr.ip().to_canonical() == current);
-            let is_gone = current.is_loopback() || !host.peers.up().any(is_seen);
-            current.is_unspecified() || (self.has_learned_address && is_gone)
-        };
-        if is_better && !observed.is_unspecified() && observed != current {
-            let addr = SocketAddr::new(observed, host.options.advertise.port());
-            host.options.advertise = addr;
-            self.has_learned_address = true;
-            host.gossip(now, Input::SetAddr(addr));
-            let name = quorate_protocol::limits::printable(&peer.name);
-            cx.note(Level::Info, format!("advertising {addr}, the address that {name} sees"));
         }
     }
 
@@ -179,6 +153,7 @@ impl Links {
 
     pub(crate) fn tick(&mut self, host: &mut Host, cx: &mut Context, now: Now) {
         forget_removed(host, cx, now);
+        self.own_address.tick(host, cx, now);
         self.leader_search.tick(host, cx, now.mono);
         let for_leader = self.leader_search.wanted(host, cx, now.mono);
         self.pins.update(host, cx, &mut self.pool, now, for_leader);

@@ -2,6 +2,7 @@
 //!
 //! This module makes no decisions.
 
+mod addresses;
 mod diagnostics;
 mod keys;
 mod lags;

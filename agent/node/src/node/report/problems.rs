@@ -45,6 +45,10 @@ pub(super) fn problems(parts: ReportSources<'_>, tolerance: &Tolerance) -> Vec<P
         return problems.into_iter().map(|(cause, text)| (cause, for_shard(&text, shard.number))).collect();
     }
     problems.extend(gossip_problems(host, cx));
+    problems.extend(super::addresses::shared(host, now.mono).map(|(addr, names)| {
+        let text = format!("{} advertise the same address, {addr}: give each its own --advertise", join_names(names));
+        (Some(Cause::AdvertiseUnreachable), text)
+    }));
     if let Some(waiting) = formation.waiting(host, cx).filter(|_| !is_outside_full_group(host, cx)) {
         problems.push((cause_of_waiting(parts, &waiting), waiting.text));
     }

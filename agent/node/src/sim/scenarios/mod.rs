@@ -2,6 +2,7 @@
 //! are injected.
 
 mod access_requests;
+mod addresses;
 mod appends;
 mod bootstrap_expect;
 mod catch_up;

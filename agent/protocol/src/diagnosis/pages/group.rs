@@ -16,8 +16,8 @@ pub(in crate::diagnosis) const TwoHistories: Page = Page {
 };
 
 pub(in crate::diagnosis) const AdvertiseUnreachable: Page = Page {
-    meaning: "The agent advertises an address that only works on its own machine.",
-    detection: "The agent advertises a loopback address, or none, while agents on other machines belong to the cluster.",
+    meaning: "The agent advertises an address that only works on its own machine, or that another member advertises too.",
+    detection: "The agent advertises a loopback address while agents on other machines belong to the cluster, or two running members have the same address.",
     steps: &[
         "Start the agent with --advertise HOST:PORT. The address must be one that the other machines can reach.",
         "Let --bind be [::] or that address, not 127.0.0.1.",

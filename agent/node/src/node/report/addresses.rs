@@ -1,0 +1,25 @@
+//! Finds members that advertise the same address.
+
+use crate::node::host::Host;
+use quorate_membership::State;
+use quorate_raft::Mono;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// How long a member must be alive before its address counts. Until then, it may still choose another by itself.
+const SETTLE_TIME: Duration = Duration::from_secs(15);
+
+/// Returns each address that several members advertise, with their names. Only this agent and its connected peers count,
+/// because other members may be dead or fabricated. The leader is connected to all.
+pub(super) fn shared(host: &Host, now: Mono) -> impl Iterator<Item = (SocketAddr, BTreeSet<String>)> {
+    let nodes = host.peers.up().map(|peer| peer.node).chain([host.me.get()]);
+    let mut names: BTreeMap<SocketAddr, BTreeSet<String>> = BTreeMap::new();
+    for member in nodes.filter_map(|node| host.members.member(node)) {
+        let is_settled = member.state == State::Alive && now.since(Mono(member.since.0)) >= SETTLE_TIME;
+        if is_settled && !member.addr.ip().is_unspecified() && !member.addr.ip().is_loopback() {
+            names.entry(member.addr).or_default().insert(quorate_protocol::limits::printable(&member.name));
+        }
+    }
+    names.into_iter().filter(|(_, names)| names.len() > 1)
+}
