@@ -220,7 +220,10 @@ fn to_dial_error(
         },
         ConnectionError::ConnectionClosed(close) => match (alert(close.error_code.into()), close.error_code.into()) {
             (Some(code), _) => DialError::TheyRefused { addr, why: explain(code) },
-            (None, CONNECTION_REFUSED) => DialError::Closed { addr, why: Code::Busy.into() },
+            (None, CONNECTION_REFUSED) => DialError::Closed {
+                addr,
+                why: Refused::new(Code::Busy, "it is stopping or overloaded, try again in 1 s"),
+            },
             (None, _) => DialError::Failed { addr, why: Reason::of(error).to_string() },
         },
         ConnectionError::ApplicationClosed(close) => {

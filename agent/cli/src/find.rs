@@ -72,14 +72,12 @@ pub fn route(global: &Global, target: AgentTarget) -> Result<Route, CliError> {
         (true, certs) => {
             let mut found =
                 wait_for_local_agents(global, |agent| global.agent.as_ref().is_none_or(|name| agent.name == *name));
-            if found.alive.is_empty() && starting::any_agent_starting(&[]) {
-                let what =
-                    "an agent on this machine is starting and does not listen yet (its log says what it waits for)";
-                return Err(CliError::new(
-                    Exit::Unreachable,
-                    what,
-                    "fix the problem shown in its log, or wait longer with --timeout",
-                ));
+            if found.alive.is_empty()
+                && let Some(agent) = starting::agents(&[]).pop()
+            {
+                let reason = agent.reason.as_deref().unwrap_or("its log says what it waits for");
+                let what = format!("an agent on this machine is starting and does not listen yet ({reason})");
+                return Err(CliError::new(Exit::Unreachable, what, "resolve that, or wait longer with --timeout"));
             }
             let local: Vec<_> = found.alive.iter().map(|agent| agent.addr.clone()).collect();
             let explicit_identity = certs.as_ref().filter(|_| !found.alive.is_empty());
@@ -120,7 +118,7 @@ fn wait_for_local_agents(global: &Global, is_target: impl Fn(&Descriptor) -> boo
     loop {
         let found = descriptor::find();
         let max_wait =
-            if starting::any_agent_starting(&found.alive) { global.timeout } else { global.timeout.min(GRACE) };
+            if starting::agents(&found.alive).is_empty() { global.timeout.min(GRACE) } else { global.timeout };
         if found.alive.iter().any(&is_target) || global.begun.elapsed() >= max_wait {
             return found;
         }

@@ -1,22 +1,32 @@
 //! Startup marker files, which let a command detect an agent that is starting but not yet listening.
 //! Local commands find an agent through its descriptor file, which the agent writes only once it is listening. To cover
 //! the time before that, the agent first creates a marker: a locked file in the same directory. The marker exists for
-//! the lifetime of the process, but matters only until the descriptor file is written. The marker's contents are never
-//! read.
+//! the lifetime of the process, but matters only until the descriptor file is written. Until then, its first line
+//! describes the startup as JSON. The markers of earlier versions are empty.
 
 use quorate_server::descriptor::{self, DESCRIPTORS_MAX, Descriptor};
+use serde::{Deserialize, Serialize};
 use std::fs::{self, File, OpenOptions};
-use std::io;
+use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
 /// Suffix of a marker's file name, after the process id.
 const SUFFIX: &str = ".starting";
 
+/// What is known about an agent that does not listen yet.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Startup {
+    /// The absolute path of its data directory, or an empty path.
+    data: PathBuf,
+    /// Why its last attempt to start has failed, and what resolves that.
+    pub reason: Option<String>,
+}
+
 /// The startup marker of this process. The file is removed on drop.
 #[derive(Debug)]
 pub struct StartupMarker {
     path: PathBuf,
-    _lock: File,
+    file: File,
 }
 
 impl StartupMarker {
@@ -24,6 +34,19 @@ impl StartupMarker {
     /// timeout when waiting for this agent.
     pub fn create() -> Option<Self> {
         Self::create_in(&descriptor::runtime_dir().ok()?, std::process::id()).ok()
+    }
+
+    /// Records the agent's data directory and what the agent waits for. A failure only makes diagnoses less exact.
+    pub fn describe(&self, data: &Path, reason: Option<&str>) {
+        let startup = Startup { data: std::path::absolute(data).unwrap_or_default(), reason: reason.map(Into::into) };
+        let line = serde_json::to_string(&startup).unwrap_or_default() + "\n";
+        // The file is not truncated, so that a reader never finds it empty.
+        let _ = (&self.file).rewind().and_then(|()| (&self.file).write_all(line.as_bytes()));
+    }
+
+    /// Removes the description, once the agent listens.
+    pub fn clear(&self) {
+        let _ = self.file.set_len(0);
     }
 
     fn create_in(dir: &Path, pid: u32) -> io::Result<Self> {
@@ -37,7 +60,7 @@ impl StartupMarker {
         let file = options.open(&hidden)?;
         file.try_lock()?;
         fs::rename(&hidden, &path)?;
-        Ok(Self { path, _lock: file })
+        Ok(Self { path, file })
     }
 }
 
@@ -48,22 +71,31 @@ impl Drop for StartupMarker {
     }
 }
 
-/// Returns whether one of this user's local agents is starting and is not yet in `listening`.
-pub(crate) fn any_agent_starting(listening: &[Descriptor]) -> bool {
-    let usable = |dir: &PathBuf| descriptor::usable(dir, false).unwrap_or(false);
-    descriptor::candidates().iter().filter(|dir| usable(dir)).any(|dir| any_agent_starting_in(dir, listening))
+/// Returns the agent of this user that is starting on the directory `data`.
+pub fn agent_on(data: &Path) -> Option<Startup> {
+    let data = std::path::absolute(data).ok()?;
+    agents(&[]).into_iter().find(|agent| agent.data == data)
 }
 
-fn any_agent_starting_in(dir: &Path, listening: &[Descriptor]) -> bool {
-    let Ok(entries) = fs::read_dir(dir) else { return false };
-    let mut starting = false;
+/// Returns this user's local agents that are starting and are not yet in `listening`.
+pub(crate) fn agents(listening: &[Descriptor]) -> Vec<Startup> {
+    let usable = |dir: &PathBuf| descriptor::usable(dir, false).unwrap_or(false);
+    descriptor::candidates().iter().filter(|dir| usable(dir)).flat_map(|dir| agents_in(dir, listening)).collect()
+}
+
+fn agents_in(dir: &Path, listening: &[Descriptor]) -> Vec<Startup> {
+    let mut starting = Vec::new();
+    let Ok(entries) = fs::read_dir(dir) else { return starting };
     for entry in entries.take(2 * DESCRIPTORS_MAX).flatten() {
         let name = entry.file_name();
         let pid = name.to_str().and_then(|name| name.strip_suffix(SUFFIX)?.parse::<u32>().ok());
         let Some(pid) = pid.filter(|_| entry.file_type().is_ok_and(|kind| kind.is_file())) else { continue };
         let Ok(file) = File::open(entry.path()) else { continue };
         if matches!(file.try_lock_shared(), Err(fs::TryLockError::WouldBlock)) {
-            starting |= listening.iter().all(|agent| agent.pid != pid);
+            if listening.iter().all(|agent| agent.pid != pid) {
+                let line = BufReader::new(file.take(descriptor::DESCRIPTOR_BYTES_MAX)).lines().next();
+                starting.push(line.and_then(|line| serde_json::from_str(&line.ok()?).ok()).unwrap_or_default());
+            }
         } else {
             // The startup marker file is not locked, so the agent that created it was killed. Remove the stale file.
             let _ = fs::remove_file(entry.path());
@@ -75,6 +107,23 @@ fn any_agent_starting_in(dir: &Path, listening: &[Descriptor]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn any_agent_starting_in(dir: &Path, listening: &[Descriptor]) -> bool {
+        !agents_in(dir, listening).is_empty()
+    }
+
+    #[test]
+    fn marker_has_the_latest_reason_until_it_is_cleared() {
+        let dir = tempfile::tempdir().unwrap();
+        let marker = StartupMarker::create_in(dir.path(), 7).unwrap();
+        for reason in [None, Some("a long reason\nof two lines"), Some("short")] {
+            marker.describe(dir.path(), reason);
+            let agent = agents_in(dir.path(), &[]).remove(0);
+            assert_eq!((&*agent.data, agent.reason.as_deref()), (dir.path(), reason));
+        }
+        marker.clear();
+        assert_eq!(agents_in(dir.path(), &[])[0].data, Path::new(""));
+    }
 
     #[test]
     fn startup_marker_reports_agent_as_starting_until_it_listens_or_dies() {

@@ -3,6 +3,7 @@
 //! The agent itself is run by `server`.
 
 use super::output::{CliError, Exit, Format, Ui};
+use super::starting::StartupMarker;
 use super::unquoted::unquoted;
 use super::{Global, address, dev, logging, next_machine, switch};
 use clap::builder::{EnumValueParser, StringValueParser};
@@ -192,6 +193,7 @@ pub(crate) fn run(global: &Global, args: &AgentArgs) -> Result<(), CliError> {
 }
 
 fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<(), CliError> {
+    let marker = StartupMarker::create();
     if args.expect.is_some_and(|n| n > 0) && args.bootstrap == Some(true) {
         let what = "--bootstrap and --expect cannot be used together (the first bootstraps a cluster alone, the second with other agents)";
         return Err(CliError::new(Exit::Usage, what.to_owned(), "use only one of them"));
@@ -229,9 +231,12 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
     }
     let is_new_cluster = Arc::new(AtomicBool::new(false));
     let (is_announced, data) = (Arc::clone(&is_new_cluster), config.data.clone().unwrap_or_default());
-    let started = move |agent: &server::Agent| {
+    let describe = |reason: Option<&str>| marker.iter().for_each(|marker| marker.describe(&data, reason));
+    describe(None);
+    let started = |agent: &server::Agent| {
+        marker.iter().for_each(StartupMarker::clear);
         if is_announced.load(Ordering::Acquire) {
-            next_machine::announce(agent, data);
+            next_machine::announce(agent, data.clone());
         }
     };
     let options = move || {
@@ -242,7 +247,8 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
         logging::set_agent_name(&options.name);
         Ok(options)
     };
-    let result = server::run_resolved(Arc::new(options), &AgentHooks { reload: Box::new(reload) }, &extras, started);
+    let hooks = AgentHooks { reload: Box::new(reload) };
+    let result = server::run_resolved(Arc::new(options), &hooks, &extras, |reason| describe(Some(reason)), started);
     drop(home);
     result.map_err(|error| agent_error(&error))
 }

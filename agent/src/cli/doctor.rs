@@ -6,11 +6,12 @@
 use super::Global;
 use super::find::{self, AgentTarget};
 use super::output::{self, CliError, Exit, Ui};
+use super::starting;
 use clap::Args;
 use quorate_certs::Identity;
 use quorate_client::client::ClientError;
 use quorate_protocol::diagnosis::shards::ShardCase;
-use quorate_protocol::diagnosis::{AuthorityKind, Case, Cause, Diagnosis, LocalFacts};
+use quorate_protocol::diagnosis::{AuthorityKind, Case, Cause, Diagnosis, LocalFacts, LocalTrouble};
 use quorate_protocol::diagnostics::{ClusterDiagnostics, ConnectFailure, PeerDiagnostics};
 use quorate_protocol::limits::printable;
 use quorate_server::config::addresses::Addresses;
@@ -146,10 +147,15 @@ async fn collect_diagnostics(global: &Global, args: &DoctorArgs, ui: &Ui) -> Res
         // A --dev agent, and one with the cluster's own authority, stores its identity in its data directory.
         let own =
             Some(data.join(quorate_server::server::dev::IDENTITY_DIR)).filter(|dir| dir.join("cert.pem").exists());
-        let (diagnostics, holder) = inspect(data, global.certs.clone().or(own).as_deref(), checks);
+        let certs = global.certs.clone().or(own);
+        let (diagnostics, holder) = inspect_with_startup(data, certs.as_deref(), checks);
         case.local = Some(diagnostics);
         if let Some(agent) = holder {
             shards = query_lock_holder(global, &agent, &mut case, ui).await;
+            // The agent may have exited during the request.
+            if case.picture.is_none() {
+                case.local = Some(inspect_with_startup(data, Some(&certs.unwrap_or(agent.certs)), checks).0);
+            }
         }
     } else {
         let local = local_agent(global);
@@ -163,7 +169,7 @@ async fn collect_diagnostics(global: &Global, args: &DoctorArgs, ui: &Ui) -> Res
                 let text = format!("{}{}", error.message, if error.hint.is_empty() { "" } else { " " });
                 case.unreachable =
                     Some(ConnectFailure { word: "failed".into(), detail: String::new(), text: text.trim_end().into() });
-                case.local = Some(inspect(&agent.data, Some(&agent.certs), checks).0);
+                case.local = Some(inspect_with_startup(&agent.data, Some(&agent.certs), checks).0);
             }
         }
     }
@@ -184,6 +190,17 @@ async fn collect_diagnostics(global: &Global, args: &DoctorArgs, ui: &Ui) -> Res
         probe(global, args, &mut case).await;
     }
     Ok(Collected { case, shards, stored })
+}
+
+/// Inspects a data directory, and adds what its agent waits for if that is starting. Such an agent has no descriptor, and
+/// locks the directory only during each attempt.
+fn inspect_with_startup(data: &Path, certs: Option<&Path>, checks: InspectOptions) -> (LocalFacts, Option<Descriptor>) {
+    let (mut local, holder) = inspect(data, certs, checks);
+    if let Some(agent) = starting::agent_on(data).filter(|_| holder.is_none()) {
+        local.troubles.retain(|trouble| trouble.word != "absent");
+        local.troubles.push(LocalTrouble { word: "starting".into(), text: agent.reason.unwrap_or_default() });
+    }
+    (local, holder)
 }
 
 /// Returns whether a refusal of `--certs` says nothing about the agent. A healthy agent refuses a team's member its

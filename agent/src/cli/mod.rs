@@ -298,10 +298,7 @@ fn command() -> clap::Command {
 fn dispatch(cli: Cli, ui: &Ui) -> Result<(), CliError> {
     let Cli { global, command } = cli;
     match command {
-        Command::Agent(args) => {
-            let _startup_marker = starting::StartupMarker::create();
-            agent::run(&global, &args)
-        }
+        Command::Agent(args) => agent::run(&global, &args),
         Command::Certs(command) => certs::run(&global, command, ui),
         Command::Demo(args) => demo::run(&global, &args, ui),
         Command::Bench(args) => bench::run(&global, &args, ui),

@@ -52,9 +52,10 @@ impl EnrolError {
     pub fn what_and_next(&self) -> [String; 2] {
         let new_token = "create a new token with `quorate token create`";
         let (what, next) = match self {
-            Self::Unreachable(why) | Self::Unanswered(why) => {
-                (format!("no agent answers ({why})"), "check the address, and that the agent runs")
-            }
+            Self::Unreachable(why) | Self::Unanswered(why) => (
+                format!("no agent answers ({why})"),
+                "check the address, that the agent runs, and that firewalls allow UDP",
+            ),
             Self::Handshake { agent, why: Refusal::OtherAuthority | Refusal::OtherCluster { .. }, is_ours: true } => (
                 format!("the agent at {agent} belongs to another cluster, or its authority was replaced"),
                 "check the address, and create a new token in that cluster",

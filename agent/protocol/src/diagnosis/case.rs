@@ -27,7 +27,8 @@ pub struct Case {
 /// A problem with the data directory or one of its files that prevents reading it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LocalTrouble {
-    /// The kind of problem: `absent`, `permission`, `loose`, `foreign`, `damaged`, `newer` or `failed`.
+    /// The kind of problem: `absent`, `permission`, `loose`, `foreign`, `damaged`, `newer` or `failed`. With
+    /// `starting`, an agent does not listen yet, and `text` is the reason or empty.
     pub word: String,
     /// A human-readable description with the file and the reason.
     pub text: String,

@@ -47,7 +47,7 @@ pub(super) fn add_upgrade_steps(finding: Finding) -> Finding {
 fn check_level_held_back(view: &CaseView<'_>, out: &mut Vec<Finding>) {
     // Consider only agents that know a leader, because only a leader raises the feature level (cluster-wide format
     // version). Also, an agent does not know the log's level until it has applied an entry.
-    let has_leader = |diagnostics: &&AgentDiagnostics| diagnostics.raft.leader.is_some();
+    let has_leader = |diagnostics: &&AgentDiagnostics| diagnostics.raft.leader.is_some() && diagnostics.raft.member;
     if view.is_leaderless() {
         return;
     }

@@ -20,6 +20,7 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
     let agent = local_agent(view);
     for trouble in &local.troubles {
         let (cause, next) = match trouble.word.as_str() {
+            "starting" => continue,
             "permission" => (
                 Cause::DirectoryRefused,
                 format!(
@@ -77,7 +78,11 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
             .next("start the voters, and check that they have a leader; the agent then renews its certificate by itself")
             .next("if their addresses have changed, start the agent with --join and one of them")
     };
-    match (&local.holder, local.locked) {
+    let startup = local.troubles.iter().find(|trouble| trouble.word == "starting");
+    if let Some(startup) = startup.filter(|_| !awaits_renewal) {
+        return out.push(starting(view, &startup.text));
+    }
+    match (&local.holder, local.locked || startup.is_some()) {
         (None, true) if awaits_renewal => {
             let title = format!("{agent} waits for a new certificate");
             out.push(with_renewal(Finding::new(Cause::CertificateExpired, agent.clone(), title)));
@@ -94,6 +99,17 @@ pub(super) fn check(view: &CaseView<'_>, out: &mut Vec<Finding>) {
         }
         (_, false) if local.troubles.iter().any(|t| t.word == "absent" || t.word == "restoring") => {}
         (_, false) => out.push(agent_down(view)),
+    }
+}
+
+/// Describes an agent that does not listen yet. `reason` is empty during its first attempt to start.
+fn starting(view: &CaseView<'_>, reason: &str) -> Finding {
+    let name = view.name().unwrap_or_else(|| "the agent".into());
+    let mut finding = Finding::new(Cause::AgentSilent, &name, format!("{name} is starting and does not listen yet"));
+    finding.explains.extend(view.node());
+    match reason {
+        "" => finding.evidence("its first attempt to start is in progress").next("ask again in some seconds"),
+        _ => finding.evidence(format!("it is waiting: {reason}")).next("resolve that; the agent retries by itself"),
     }
 }
 

@@ -76,6 +76,7 @@ pub(super) fn with_steps(finding: Finding) -> Finding {
         Cause::VoterBehind => finding
             .next("wait until it has caught up: LAG in `quorate members`, asked of the leader, must fall"),
         Cause::AdvertiseUnreachable => finding.next("restart these agents one at a time, each with --advertise HOST:PORT and an address that leads only to it"),
+        Cause::StateMissing => finding.next(format!("keep {about} and the voters running: it copies the snapshot by itself")),
         Cause::ConsumerBehind => finding.next("see whether its program runs: `quorate consumer list`"),
         Cause::ConsumerLostRecords => {
             finding.next("to continue without those records: `quorate consumer seek NAME start`")

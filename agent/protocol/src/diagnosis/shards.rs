@@ -77,8 +77,11 @@ impl ShardCase {
 
     /// Returns the findings about shards without the notices, the most severe first.
     pub fn findings(&self) -> Vec<Finding> {
-        let of_topic =
-            |topic| [no_replicas(topic), no_quorum(topic), degraded(topic), stuck(topic), self.too_few_replicas(topic)];
+        let of_topic = |topic| {
+            let [lost, leaderless] =
+                [no_replicas(topic), no_quorum(topic)].map(|it| Some(self.unless_offered(topic, it?)));
+            [lost, leaderless, degraded(topic), stuck(topic), self.too_few_replicas(topic)]
+        };
         let topics = self.live_topics().flat_map(of_topic);
         let reported = reported::findings(self.live_topics(), self.reported.iter().filter(|it| !is_notice(it)));
         let replicas = self.problems.iter().map(of_replica).chain(self.damaged.iter().map(of_damage));
@@ -118,6 +121,17 @@ impl ShardCase {
         self.topics.iter().any(|topic| topic.shards.iter().any(|shard| is_short(topic, shard)))
     }
 
+    /// Replaces the steps of `finding` if each shard of `topic` that has no leader has been recovered or restored already.
+    fn unless_offered(&self, topic: &TopicInfo, mut finding: Finding) -> Finding {
+        let is_offered = |shard: &ShardInfo| {
+            self.problems.iter().any(|it| it.shard == shard.shard && it.kind == ReplicaProblemKind::Offered)
+        };
+        if topic.shards.iter().all(|shard| shard.leader.is_some() || is_offered(shard)) {
+            finding.next = vec!["wait until the leader of the main log has adopted the recovered logs".into()];
+        }
+        finding
+    }
+
     /// Reports the shards that lack replicas, unless they are as large as the cluster allows.
     fn too_few_replicas(&self, topic: &TopicInfo) -> Option<Finding> {
         // Groups grow to odd sizes only, so an even one has lost a replica.
@@ -126,9 +140,14 @@ impl ShardCase {
         let title = format!("the topic {} has too few replicas of {}", topic.name, count(shards.len() as u64, "shard"));
         let describe =
             |shard: &ShardInfo| format!("only on {}, of {} wanted agents", list(&shard.target), topic.replicas);
+        let step = if shards.iter().all(|shard| self.agents > shard.target.len()) {
+            "wait: an agent that has just started gets the replicas by itself, once it is stable"
+        } else {
+            "start another agent with --join: it gets the replicas by itself, once it is stable"
+        };
         Some(
             with_shards(Finding::new(Cause::ShardUnderReplicated, &topic.name, title), &shards, describe)
-                .next("start another agent with --join: it gets the replicas by itself, once it is stable")
+                .next(step)
                 .next("if enough agents run, check that they are not drained, have free disk space, and are below `shard_replicas_max`"),
         )
     }
@@ -188,7 +207,10 @@ fn no_replicas(topic: &TopicInfo) -> Option<Finding> {
 }
 
 fn no_quorum(topic: &TopicInfo) -> Option<Finding> {
-    let mut shards = select(topic, |shard| shard.leader.is_none() && shard.state != TopicState::Restoring)?;
+    // The first election is part of creating a topic.
+    let is_new = |shard: &ShardInfo| shard.state == TopicState::Creating && shard.impaired.is_empty();
+    let mut shards =
+        select(topic, |shard| shard.leader.is_none() && shard.state != TopicState::Restoring && !is_new(shard))?;
     let title = format!("the topic {} has no leader for {}", topic.name, count(shards.len() as u64, "shard"));
     let describe = |shard: &ShardInfo| {
         format!("needs {} of {}{}", shard.voters.len() / 2 + 1, list(&shard.voters), missing_replicas(shard))

@@ -54,6 +54,10 @@ fn agent_waits_at_startup_for_address_dns_and_certificate_validity() {
     // resolves (RFC 6761).
     let agent = WaitingAgent::start(&cluster, cluster.agent_command("n1", "192.0.2.1:7373", &["--bootstrap"]));
     agent.wait_log(&["the agent is waiting", "192.0.2.1", "--bind"]);
+    let report = cluster.run(&["doctor", "--data", cluster.data("n1").to_str().unwrap(), "--timeout", "60s"]).out;
+    assert!(report.contains("is starting") && report.contains("no interface has the address"), "{report}");
+    assert!(!report.contains("E0126") && !report.contains("E0150"), "{report}");
+    assert!(cluster.run(&["status", "--timeout", "100ms"]).one_error(3).contains("no interface has the address"));
     assert_eq!(agent.stop(), Some(0));
 
     let advertise = ["--bootstrap", "--advertise", "n1.invalid:7373"];

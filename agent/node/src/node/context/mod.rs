@@ -130,6 +130,8 @@ pub(crate) struct LeaderState {
     pub(crate) since: Option<(Term, Mono)>,
     /// The time at which this leadership began, measured on the clock that is used to track the peers' liveness.
     pub(crate) watched_from: Duration,
+    /// The time since which each learner has been in the configuration.
+    pub(crate) learners_since: BTreeMap<NodeId, Mono>,
     /// Whether a leadership transfer is in progress.
     pub(crate) is_transferring: bool,
     /// The error for rejected appends. Set while the leader's own disk is full and no quorum of the other voters has
@@ -250,7 +252,8 @@ impl Context {
         self.state.registry.all_settings(&host.options.autopilot)
     }
 
-    /// Records when this agent's current leadership began. Returns whether it has begun or ended since the last call.
+    /// Records when this agent's current leadership began, and when learners were added. Returns whether the leadership
+    /// has begun or ended since the last call.
     pub(crate) fn track_leadership_start(&mut self, host: &Host, now: Now) -> bool {
         let term = self.raft.is_leader().then(|| self.raft.term());
         let has_changed = self.leading.since.map(|(term, _)| term) != term;
@@ -258,6 +261,11 @@ impl Context {
             (self.leading.since, self.leading.watched_from) =
                 (term.map(|term| (term, now.mono)), host.liveness.clock());
             self.leading.not_admitted.clear();
+        }
+        let learners = &self.raft.configuration().learners;
+        self.leading.learners_since.retain(|node, _| learners.contains(node));
+        for node in learners {
+            self.leading.learners_since.entry(*node).or_insert(now.mono);
         }
         has_changed
     }

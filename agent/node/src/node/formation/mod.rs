@@ -235,7 +235,9 @@ impl Formation {
 
     /// Logs what an agent without a log is waiting for, and which flag would end the wait.
     fn log_wait_reason(&mut self, host: &Host, cx: &mut Context, now: Now) {
-        if cx.log_id.is_some() || self.will_bootstrap() || now.mono < self.next_wait_check {
+        // An admitted agent may stay outside a full Raft group indefinitely.
+        let is_admitted = !host.peers.is_empty() && cx.view.as_ref().is_some_and(|view| view.waiting.is_none());
+        if cx.log_id.is_some() || is_admitted || self.will_bootstrap() || now.mono < self.next_wait_check {
             return;
         }
         self.next_wait_check = now.mono.after(WAIT_CHECK_INTERVAL);

@@ -192,7 +192,7 @@ fn member_diagnostics(group: &Group<'_>, node: u64) -> MemberDiagnostics {
         boot: group.boots.of(node).map_or(0, |(epoch, _)| epoch),
         clock_ahead_us: group.clocks.ahead(node, now),
         full: NodeId::new(node).is_some_and(full),
-        unheard_ms: NodeId::new(node).and_then(|id| group.unresponsive_for(id)).map(ms),
+        unheard_ms: NodeId::new(node).and_then(|id| super::silence::unanswered_for(group, id)).map(ms),
         rtt_us: None,
         supports: peer.map(|peer| peer.supports),
         sent_packets: 0,

@@ -22,6 +22,9 @@ pub(super) fn leaderless(host: &Host, cx: &Context, links: &Links, now: Now) -> 
     // In a joint configuration, pick the voter set that lacks a quorum.
     let lacking = cx.quorum_groups(host).into_iter().min_by_key(|voters| reached(voters) > voters.len() / 2);
     let voters = lacking.unwrap_or_default();
+    if voters.is_empty() {
+        return (Cause::NoLeader, "no leader is known yet: this agent has not received the list of voters".into());
+    }
     let needed = voters.len() / 2 + 1;
     let (reachable, unreachable): (BTreeSet<u64>, BTreeSet<u64>) = voters.iter().partition(|node| is_up(**node));
     let total = voters.len();

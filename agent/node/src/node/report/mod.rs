@@ -15,6 +15,7 @@ mod pins;
 mod problems;
 mod published;
 mod signing_key;
+mod silence;
 mod status;
 mod topics;
 

@@ -200,7 +200,7 @@ fn leader_problems(group: &Group<'_>, tolerance: &Tolerance) -> Vec<Problem> {
             .push(with_cause(Cause::QuorumDown)("this leader gets no answers from a majority of the voters".into()));
     }
     for node in group.status().peers.keys().filter(|node| group.is_present(node.get())) {
-        if let Some(elapsed) = group.unresponsive_for(*node) {
+        if let Some(elapsed) = super::silence::unanswered_for(group, *node) {
             let text = format!(
                 "{} is connected, but has not answered Raft messages for {} s: large packets may be lost",
                 name(node),

@@ -14,6 +14,7 @@ mod disk_faults;
 mod dns_discovery;
 mod drain;
 mod events_and_facts;
+mod false_alarms;
 mod false_claims;
 mod flapping;
 mod follower_links;

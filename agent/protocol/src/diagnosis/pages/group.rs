@@ -70,8 +70,9 @@ pub(in crate::diagnosis) const AgentDown: Page = Page {
 
 pub(in crate::diagnosis) const AgentSilent: Page = Page {
     meaning: "An agent runs on the data directory, but does not answer in time.",
-    detection: "The directory is locked and the agent has registered its address, but it does not answer a handshake there.",
+    detection: "The directory is locked and the agent has registered its address, but it does not answer a handshake there. Or the agent is still starting.",
     steps: &[
+        "If it is starting, resolve what it waits for: `quorate doctor --data DIR` and its log show that.",
         "Look at the state of its process: `ps -o pid,stat,wchan:20 -p PID`. T means stopped, D means waiting for a disk.",
         "If it is stopped, continue it: `kill -CONT PID`.",
         "If it waits for a disk, repair the disk, then restart the agent.",

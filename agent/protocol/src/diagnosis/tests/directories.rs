@@ -8,6 +8,10 @@ fn each_data_directory_fault_maps_to_its_own_cause() {
     let found = |local: LocalFacts| causes(&Case { local: Some(local), now_us: NOW_S * 1_000_000, ..Case::default() });
     assert_eq!(found(local()), [Cause::AgentDown]);
     assert_eq!(found(LocalFacts { locked: true, ..local() }), [Cause::DirectoryInUse]);
+    for locked in [false, true] {
+        let troubles = vec![LocalTrouble { word: "starting".into(), text: "cannot join".into() }];
+        assert_eq!(found(LocalFacts { locked, troubles, ..local() }), [Cause::AgentSilent]);
+    }
     let holder = Some(("n1".to_owned(), 7, "127.0.0.1:1".to_owned()));
     assert_eq!(found(LocalFacts { locked: true, holder, ..local() }), [Cause::AgentSilent]);
     assert_eq!(found(LocalFacts { read_only: true, ..local() }), [Cause::DiskReadOnly, Cause::AgentDown]);

@@ -47,6 +47,31 @@ fn shards_are_reported_once_for_each_topic_and_cause() {
 }
 
 #[test]
+fn new_topic_is_reported_only_if_a_replica_is_impaired() {
+    let mut shards = topic(&[TopicState::Creating]);
+    assert_eq!(causes_of(&shards), [Cause::ShardNoQuorum]);
+    shards.topics[0].shards[0].impaired.clear();
+    assert_eq!(causes_of(&shards), []);
+}
+
+#[test]
+fn steps_that_were_taken_are_not_advised() {
+    let advises_waiting = |shards: &ShardCase| shards.findings()[0].next[0].starts_with("wait");
+    for state in [TopicState::Unavailable, TopicState::Restoring] {
+        let mut shards = topic(&[state, state]);
+        for shard in [1, 2] {
+            assert!(!advises_waiting(&shards));
+            let kind = ReplicaProblemKind::Offered;
+            shards.problems.push(ReplicaProblem { agent: "n1".into(), shard, kind, what: String::new() });
+        }
+        assert!(advises_waiting(&shards));
+    }
+    let mut shards = topic(&[TopicState::Ready]);
+    shards.topics[0].shards[0].target.truncate(2);
+    assert_eq!([2, 3].map(|agents| advises_waiting(&ShardCase { agents, ..shards.clone() })), [false, true]);
+}
+
+#[test]
 fn removed_agents_are_not_to_be_started() {
     let finding = |state, removed: &[&str]| {
         let mut shards = topic(&[state]);

@@ -54,6 +54,9 @@ fn members_blocking_feature_level_upgrade_are_named() {
     };
     assert_eq!(causes(&cluster(2, [Some(2), Some(2)])), []);
     assert_eq!(causes(&cluster(3, [Some(3), Some(3)])), [], "it is about to be raised");
+    let mut outside = cluster(3, [Some(3), None]);
+    outside.picture.as_mut().unwrap().own.raft.member = false;
+    assert!(!causes(&outside).contains(&Cause::LevelHeldBack), "an agent without the log does not know its level");
     let finding = expect_finding(&cluster(3, [Some(3), Some(2)]), Cause::LevelHeldBack);
     assert!(finding.next[0].starts_with("upgrade n3:") && finding.evidence[0].ends_with("n1 and n2"), "{finding:?}");
     let finding = expect_finding(&cluster(2, [Some(2), Some(4)]), Cause::LevelHeldBack);

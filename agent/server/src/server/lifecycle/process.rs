@@ -12,15 +12,16 @@ use std::sync::Arc;
 /// # Errors
 /// Returns the reason why the agent failed to start or had to stop. [`Error::exit_code`] gives the matching exit code.
 pub fn run(options: AgentOptions, hooks: AgentHooks) -> Result<(), Error> {
-    run_resolved(Arc::new(move || Ok(options.clone())), &hooks, &Extras::default(), |_| {})
+    run_resolved(Arc::new(move || Ok(options.clone())), &hooks, &Extras::default(), |_| {}, |_| {})
 }
 
 /// Like [`run`], but resolves the options again for each start attempt, because the certificates may have become valid.
-/// `started` is called inside a tokio runtime once the agent listens.
+/// `waiting` receives the reason for a retry. `started` is called inside a tokio runtime once the agent listens.
 pub fn run_resolved(
     options: start_retry::OptionsResolver,
     hooks: &AgentHooks,
     extras: &Extras,
+    waiting: impl Fn(&str),
     started: impl FnOnce(&Agent),
 ) -> Result<(), Error> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -28,7 +29,7 @@ pub fn run_resolved(
     let result = runtime.block_on(async {
         let mut signals =
             signals::Signals::new().map_err(|source| Error::System { what: "signal handlers", source })?;
-        match start_retry::start(&mut signals, options, hooks, extras).await? {
+        match start_retry::start(&mut signals, options, hooks, extras, waiting).await? {
             Some((mut agent, certs)) => {
                 started(&agent);
                 signals::watch(&mut agent, &mut signals, &certs, hooks).await

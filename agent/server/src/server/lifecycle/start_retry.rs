@@ -34,6 +34,7 @@ pub(super) async fn start(
     options: OptionsResolver,
     hooks: &AgentHooks,
     extras: &Extras,
+    waiting: impl Fn(&str),
 ) -> Result<Option<(Agent, PathBuf)>, Error> {
     let started_at = Instant::now();
     let (mut backoff, mut last_logged) = (BACKOFF_MIN, None::<(String, Instant)>);
@@ -58,6 +59,7 @@ pub(super) async fn start(
         };
         let Some(what) = wait_reason(&error, started_at.elapsed()) else { return Err(error) };
         if last_logged.as_ref().is_none_or(|(last, at)| *last != what || at.elapsed() >= LOG_INTERVAL) {
+            waiting(&what);
             log::warn!("the agent is waiting: {what}");
             sd_notify::waiting(&what);
             last_logged = Some((what, Instant::now()));

@@ -32,6 +32,8 @@ const PEER_QUERY_ROUND_TRIPS: u64 = 4;
 const TRACKED_FAILURES_MAX: usize = 64;
 /// How long a refused connection appears in diagnostics: three times the longest retry interval.
 const REFUSAL_RETENTION: Duration = Duration::from_secs(30);
+/// How often a revoked certificate must be refused to be reported. A removed agent makes a few attempts before it exits.
+const REVOKED_ATTEMPTS_MIN: u64 = 4;
 
 struct FailureRecord {
     trouble: ConnectFailure,
@@ -199,7 +201,7 @@ impl DiagnosticsRecorder {
             count: event.count,
             ago_ms: ago(event.at),
         };
-        diagnostics.knocks = refusals.map(to_refusal).collect();
+        diagnostics.knocks = refusals.map(to_refusal).filter(|it| is_reportable(it, diagnostics)).collect();
         let dial = |(seed, event): (&String, &FailureRecord)| FailedJoin {
             seed: seed.clone(),
             trouble: event.trouble.clone(),
@@ -209,6 +211,14 @@ impl DiagnosticsRecorder {
         diagnostics.dials = state.dials.iter().map(dial).collect();
         diagnostics.certificate = state.identity.as_ref().map(|(identity, dir)| certificate(identity, dir));
     }
+}
+
+/// Returns whether a failed incoming connection shows a lasting problem of its source. It does not if the revoked
+/// certificate is that of this agent.
+fn is_reportable(attempt: &FailedInbound, own: &AgentDiagnostics) -> bool {
+    let mut troubles = own.members.iter().filter_map(|member| member.trouble.as_ref());
+    let is_own = own.raft.departed || troubles.any(|it| it.word == "they_refused" && it.detail == "revoked");
+    attempt.trouble.detail != "revoked" || attempt.count >= REVOKED_ATTEMPTS_MIN && !is_own
 }
 
 /// Returns whether the disk problem `text` refers to the agent called `name`.
@@ -381,6 +391,19 @@ async fn request_diagnostics(connection: &quorate_transport::rpc::RpcConnection)
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn last_connections_of_a_removed_agent_are_not_reported() {
+        let attempt = |detail: &str, count| {
+            let trouble = ConnectFailure { word: "not_trusted".into(), detail: detail.into(), text: String::new() };
+            FailedInbound { from: "10.0.0.4".into(), trouble, count, ago_ms: 0 }
+        };
+        let attempts = [attempt("expired", 1), attempt("revoked", 2), attempt("revoked", 9)];
+        let mut own = AgentDiagnostics::default();
+        assert_eq!(attempts.each_ref().map(|it| is_reportable(it, &own)), [true, false, true]);
+        own.raft.departed = true;
+        assert_eq!(attempts.each_ref().map(|it| is_reportable(it, &own)), [true, false, false]);
+    }
 
     #[tokio::test]
     async fn unknown_address_is_not_reported_as_dns_failure() {
