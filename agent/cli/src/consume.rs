@@ -101,14 +101,14 @@ async fn open_and_consume(client: &Client, args: &ConsumeArgs, ui: &Ui) -> Resul
     result.and(closed)
 }
 
-/// Awaits `opening`. If that takes more than two seconds, prints a note that the command is waiting for the consumer's
-/// current owner.
+/// Awaits `opening`. If that takes more than two seconds, prints a note that the command is waiting. The cause may be
+/// another owner, or slow commits.
 async fn with_waiting_note<T>(opening: impl Future<Output = T>, ui: &Ui) -> T {
     let mut opening = std::pin::pin!(opening);
     tokio::select! {
         opened = &mut opening => return opened,
         () = tokio::time::sleep(Duration::from_secs(2)) => {}
     }
-    ui.note("waiting for the current owner of this consumer to stop; --take-over takes it immediately");
+    ui.note("waiting for this consumer; if another program owns it, --take-over takes it immediately");
     opening.await
 }

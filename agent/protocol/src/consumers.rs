@@ -12,6 +12,10 @@ use std::time::Duration;
 pub const CONSUMERS_PAGE_MAX: usize = 500;
 /// The duration of a lease, unless its owner has chosen another.
 pub const LEASE_DEFAULT: Duration = Duration::from_secs(10);
+/// A renewal with a shorter timeout lasts only four fifths of the lease while commits are too slow for it. Released
+/// clients rely on no more than that, and never wait longer, so they could not commit at all on slow disks otherwise.
+#[doc(hidden)]
+pub const SHORT_RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The feature level that introduced [`ConsumerRequest::OpenWithLease`].
 #[doc(hidden)]
 pub const LEVEL_LEASES: u32 = 10;

@@ -317,7 +317,7 @@ impl Renewer {
         self.retries.resume(self.client.timeout, self.status_tx.borrow().period.attempt_timeout());
         let send = async {
             self.client.limit_to_one_agent(&mut self.retries).await?;
-            self.client.send_to_consumers(request, &mut self.retries).await
+            self.client.send_to_consumers(request, &mut self.retries, 0).await
         };
         let (result, effect) = (send.await.map_err(to_owner_error), self.retries.effect);
         self.status_tx.send_modify(|status| status.last_error = result.as_ref().err().cloned());

@@ -7,7 +7,7 @@ use crate::client::level::RequiredLevel;
 use crate::client::retries::{ATTEMPT_TIMEOUT, Retries};
 use crate::client::{Client, unexpected};
 use quorate_protocol::api::{Code, ConsumerInfo, ConsumerRequest, Failure, RequestKind};
-use quorate_protocol::consumers::LEVEL_LEASES;
+use quorate_protocol::consumers::{LEVEL_LEASES, SHORT_RENEWAL_TIMEOUT};
 use quorate_protocol::wire::rpc::{Request, Response};
 use tokio::time::Instant;
 
@@ -22,16 +22,23 @@ impl Client {
         if request.lease().is_some() {
             retries = retries.ending_when_late();
         }
-        self.send_to_consumers(&request, &mut retries).await.map_err(|error| error.after(retries.effect))
+        // An owner that renews the lease itself relies on all of it.
+        let is_renewal = matches!(request, ConsumerRequest::Commit { releases: false, .. });
+        let timeout_ms_min = if is_renewal { 2 * SHORT_RENEWAL_TIMEOUT.as_millis() as u32 } else { 0 };
+        self.send_to_consumers(&request, &mut retries, timeout_ms_min)
+            .await
+            .map_err(|error| error.after(retries.effect))
     }
 
     pub(super) async fn send_to_consumers(
         &self,
         request: &ConsumerRequest,
         retries: &mut Retries,
+        timeout_ms_min: u32,
     ) -> Result<Vec<ConsumerInfo>, ClientError> {
         let frame = |id: u64, timeout_ms: u32, _| {
-            Request::Ask(RequestKind::Consume { ask: request.clone(), timeout_ms }).encode(id)
+            Request::Ask(RequestKind::Consume { ask: request.clone(), timeout_ms: timeout_ms.max(timeout_ms_min) })
+                .encode(id)
         };
         let what = if request.level() == LEVEL_LEASES { "set the lease of a consumer" } else { "have consumers" };
         *retries = retries.at_level(RequiredLevel { level: request.level().into(), what });

@@ -168,6 +168,18 @@ fn early_renewal_lasts_the_whole_lease() {
     assert!(!w.standby_opens(NAME));
 }
 
+/// Released clients give each attempt 1.75 s.
+#[test]
+fn renewal_with_short_attempts_is_confirmed_on_slow_disks() {
+    let mut w = World::formed(1);
+    let consumer = w.acquire(0, NAME);
+    w.act(&Action::SlowDisk { agent: 0, sync_us: 2 * SECOND, for_us: 60 * SECOND });
+    assert!((0..10).any(|_| {
+        let attempt = w.send_request(None, 0, commit(consumer), 1_750 * MS);
+        w.wait_for_response(attempt).is_ok()
+    }));
+}
+
 #[test]
 fn open_that_waits_behind_a_slow_commit_does_not_report_an_owner() {
     let mut w = World::formed(1);

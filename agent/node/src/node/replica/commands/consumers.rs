@@ -8,10 +8,11 @@ use crate::node::context::Context;
 use crate::node::failures::{not_applied, unlisted_variant};
 use crate::node::replica::verdict::Verdict;
 use quorate_protocol::api::{CONSUMERS_PAGE_MAX, Code, Commit, ConsumerInfo, ConsumerRequest, Effect, Failure};
-use quorate_protocol::consumers::check_lease;
+use quorate_protocol::consumers::{SHORT_RENEWAL_TIMEOUT, check_lease};
 use quorate_protocol::fields;
 use quorate_protocol::limits::{check_id, check_readable_stream, printable};
 use quorate_protocol::record::dedup_header::ConsumerCommit;
+use std::time::Duration;
 
 /// Checks that the consumer and stream names in `request` are valid. For a `List` request, which needs no log entry,
 /// returns the response instead.
@@ -37,6 +38,22 @@ pub(super) fn precheck(
 pub(super) fn advances(cx: &Context, request: &ConsumerRequest) -> bool {
     let ConsumerRequest::Commit { commit, .. } = request else { return false };
     cx.state.consumers.named(&commit.consumer).is_some_and(|consumer| consumer.position < commit.position)
+}
+
+/// Returns how old a written renewal may be to confirm `request` too. That is zero, unless the request has a
+/// [short timeout](SHORT_RENEWAL_TIMEOUT) in which no new one can be committed.
+pub(super) fn renewal_slack_us(
+    cx: &Context,
+    request: &ConsumerRequest,
+    timeout: Duration,
+    commit_time: Duration,
+) -> u64 {
+    match request {
+        ConsumerRequest::Commit { commit, .. } if timeout < SHORT_RENEWAL_TIMEOUT.min(2 * commit_time) => {
+            cx.state.consumers.named(&commit.consumer).map_or(0, |consumer| consumer.lease_us() / 5)
+        }
+        _ => 0,
+    }
 }
 
 /// Validates a consumer request against the applied state. `is_proposed` means that the request has already been

@@ -64,7 +64,7 @@ struct Pending {
     request: Request,
     requester: Requester,
     deadline: Mono,
-    /// The lease clock when the command arrived.
+    /// The lease clock when the command arrived, less the [slack of a renewal](consumers::renewal_slack_us).
     arrived_us: u64,
     confirmation: Confirmation,
     /// The most recent entry that this command was written to.
@@ -84,6 +84,7 @@ enum Step {
 /// The batch that has been proposed and not yet applied.
 #[derive(Debug)]
 struct InFlight {
+    proposed_us: u64,
     position: Position,
     changes_consumers: bool,
     /// The commands that get their result from a state machine, in the order of the entry.
@@ -109,6 +110,8 @@ pub(crate) struct Commands {
     /// The lease clock when this term's last batch was applied. Counted from its proposal, the next entry of the clock
     /// would always be due on slow disks, and every command would wait behind one.
     clock_written_us: Option<u64>,
+    /// How long the last batch was in flight.
+    commit_time: Duration,
     workers: WorkerGroups,
 }
 
@@ -139,7 +142,11 @@ impl Commands {
         let id = self.new_id();
         let deadline = deadline.min(now.mono.after(TIMEOUT_MAX));
         let (confirmation, waits_at) = (Confirmation::NotRequested, Cell::new(None));
-        let (arrived_us, advances_consumer) = (cx.lease_clock.at(now.mono, true), request.advances_consumer(cx));
+        let (mut arrived_us, advances_consumer) = (cx.lease_clock.at(now.mono, true), request.advances_consumer(cx));
+        if let Request::Consumer(request) = &request {
+            let slack_us = consumers::renewal_slack_us(cx, request, deadline.since(now.mono), self.commit_time);
+            arrived_us = arrived_us.saturating_sub(slack_us);
+        }
         let pending = Pending { request, requester, deadline, arrived_us, confirmation, entry: None, waits_at };
         self.pending.insert(id, pending);
         match queue {
@@ -266,7 +273,8 @@ impl Commands {
         let expiries = awaiting_results.iter().filter(|id| !self.pending.contains_key(id)).count();
         cx.counts.keys.expired_leases += expiries as u64;
         ids.into_iter().for_each(|id| self.written(id, position.index));
-        self.in_flight = Some(InFlight { position, changes_consumers, awaiting_results });
+        self.in_flight =
+            Some(InFlight { proposed_us: cx.lease_clock.us(), position, changes_consumers, awaiting_results });
     }
 
     /// Returns the trim or retention policy change that is waiting to be written in the next checkpoint marker, an
@@ -295,6 +303,7 @@ impl Commands {
             return cx.applied.results.clear();
         };
         self.clock_written_us = Some(cx.lease_clock.us());
+        self.commit_time = Duration::from_micros(cx.lease_clock.us().saturating_sub(batch.proposed_us));
         // Match results by term as well as index, because a new leader may have replaced the entry at this index.
         let results = std::mem::take(&mut cx.applied.results).into_iter().filter(|(at, _)| *at == batch.position);
         for (id, (_, result)) in batch.awaiting_results.into_iter().zip(results) {
