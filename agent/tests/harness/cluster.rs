@@ -15,13 +15,12 @@ use launcher::logs::last_lines;
 use launcher::wait::{expected_voters, poll_until};
 use quorate::client::{Client, ClientError, ConnectOptions, Member, Status};
 use quorate_certs::{AgentName, Authority, ClusterId, Identity, Role, Subject, Validity};
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -81,7 +80,7 @@ pub(crate) struct Cluster {
     runtime: Runtime,
     agents: BTreeMap<String, Agent>,
     /// Cached clients, one per agent address. Each connects only to that agent and never fails over.
-    clients: RefCell<BTreeMap<SocketAddr, Client>>,
+    clients: Mutex<BTreeMap<SocketAddr, Client>>,
 }
 
 impl Cluster {
@@ -101,7 +100,7 @@ impl Cluster {
         let issuer = Issuer { authority, cluster: id, dir: dir.path().join("pki") };
         let admin = Arc::new(issuer.client_in_memory("harness", Role::Admin).unwrap());
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        Self { dir, issuer, admin, runtime, agents: BTreeMap::new(), clients: RefCell::default() }
+        Self { dir, issuer, admin, runtime, agents: BTreeMap::new(), clients: Mutex::default() }
     }
 
     /// Starts `n` agents, bootstrapped by `n1`, and waits until the Raft group has the expected voters and all members
@@ -133,7 +132,7 @@ impl Cluster {
     #[allow(dead_code, reason = "only clusters with their own authority need it")]
     pub(crate) fn set_admin(&mut self, admin: Identity) {
         self.admin = Arc::new(admin);
-        self.clients.borrow_mut().clear();
+        self.clients.lock().unwrap().clear();
     }
 
     pub(crate) fn id(&self) -> ClusterId {
@@ -418,7 +417,12 @@ impl Cluster {
     /// Returns a client that connects to this agent only.
     pub(crate) fn pinned(&self, name: &str) -> Client {
         let addr = self.addr(name);
-        self.clients.borrow_mut().entry(addr).or_insert_with(|| self.pinned_with_timeout(name, REQUEST_TIMEOUT)).clone()
+        self.clients
+            .lock()
+            .unwrap()
+            .entry(addr)
+            .or_insert_with(|| self.pinned_with_timeout(name, REQUEST_TIMEOUT))
+            .clone()
     }
 
     /// Returns a new client that connects to this agent only and uses the given request timeout.

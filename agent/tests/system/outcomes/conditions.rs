@@ -37,8 +37,9 @@ impl Condition {
 
 /// The interval between the events that the rows watch.
 const TICK_INTERVAL: Duration = Duration::from_millis(500);
-/// The delay between the starts of two rows, so that they do not starve the agents of CPU.
-const STAGGER: Duration = Duration::from_millis(25);
+/// From this number of running rows on, further ones are paced. A hundred handshakes at once would starve a slow agent.
+const UNPACED_MAX: usize = 4;
+const PACE: Duration = Duration::from_millis(100);
 
 /// A row on one log.
 struct Job<'a> {
@@ -159,7 +160,10 @@ fn callers(cluster: &OwnCluster, condition: Condition) -> (Caller, Caller) {
 /// Writes what the rows read, to the main log and to a shard. Returns the replicas of the state machines.
 fn seed(cluster: &OwnCluster, admin: &Caller) -> Vec<Machine<Sum>> {
     let run = |log, calls| drop(admin.prepare(cluster, &shows("", "").after(calls), log));
-    run(Log::Main, &["autopilot config --set flaps_max=16", "topic create events --shards 2", "service add seed :80"]);
+    run(
+        Log::Main,
+        &["autopilot config --set flaps_max=16", "topic create events --shards 2", "service add seed :80 --ttl 1h"],
+    );
     let (main, mut replicas) = (cluster.client("n1").with_timeout(WAIT_TIMEOUT), Vec::new());
     let shard = wait_until("the shard is known", || cluster.block_on(main.shard(1)).ok());
     let named = |name| format!("{}{name}", admin.prefix);
@@ -178,12 +182,16 @@ fn seed(cluster: &OwnCluster, admin: &Caller) -> Vec<Machine<Sum>> {
 /// Runs `jobs` concurrently, and describes those that have failed.
 fn run_at_once(cluster: &OwnCluster, condition: Condition, jobs: Vec<Job>) -> Vec<String> {
     thread::scope(|scope| {
-        let mut running = Vec::new();
+        let (client, mut running) = (cluster.pinned("n1"), Vec::new());
         for job in jobs {
             running.push(scope.spawn(move || check(condition, job)));
-            thread::sleep(STAGGER);
+            if running.iter().filter(|job| !job.is_finished()).count() >= UNPACED_MAX {
+                // A new connection queues behind those of the rows, so the pace follows the load.
+                let started = Instant::now();
+                let _ = cluster.block_on(cluster.pinned_with_timeout(condition.agent(), WAIT_TIMEOUT).status());
+                thread::sleep(PACE.max(started.elapsed()));
+            }
         }
-        let client = cluster.pinned("n1");
         while !running.iter().all(|job| job.is_finished()) {
             let _ = cluster.block_on(client.event("tick", b"", false));
             thread::sleep(TICK_INTERVAL);

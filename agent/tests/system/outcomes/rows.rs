@@ -64,10 +64,10 @@ pub(crate) const WAVES: [&[Row]; 6] = [
         row("consumer drop ~dropped --yes", "Drop", "consumer dropped")
             .after(&["consume ~dropped -o 10 -n 1 --stream ~default"]).also(Shard),
         row("log keep --records 1000000 --yes", "ask: Keep", "policy").no_team(ADMIN),
-        row("log unpin ~removed --yes", MACHINE, "pin removed").also(Shard).no_team(ADMIN),
+        row("log unpin ~removed --yes", MACHINE, "pin removed").also(Shard),
         row("machine snapshot ~snapshot --timeout {wait}", MACHINE, "machine snapshot").also(Shard),
-        row("machine accept ~accepted --yes --timeout {wait}", MACHINE, "machine accepted").also(Shard).no_team(ADMIN),
-        row("machine drop ~dropped --yes", MACHINE, "machine dropped").also(Shard).no_team(ADMIN),
+        row("machine accept ~accepted --yes --timeout {wait}", MACHINE, "machine accepted").also(Shard),
+        row("machine drop ~dropped --yes", MACHINE, "machine dropped").also(Shard),
         row("drain n4", "Operate", "drain n4").no_team(ADMIN),
         row("token create client client --role read", "CreateToken", "credentials client").no_team(ADMIN),
         row("grant removed read --stream s --remove", "RemoveGrant", "grants removed")
@@ -152,15 +152,15 @@ const READS: &[Row] = &[
     shows("kv watch ~seed --initial -n 1", "~seed").also(Shard),
     shows("locks", "~listed").after(&["POST /v1/locks/acquire?name=~listed&ttl=1h"]),
     shows("log keep", "first").also(Topic).no_team(ALL_DATA),
-    shows("log pins", "~kept").also(Topic).no_team(ALL_DATA),
+    shows("log pins", "~kept").also(Topic),
     shows("machine list", "~snapshot").also(Shard),
     shows("machine show ~snapshot", "~snapshot").also(Shard),
     shows("members", "n3"),
     follows("monitor", "tick").no_team(ADMIN),
     shows("query unhandled", "n3").no_team(ADMIN),
     shows("reachability", "n3").or_exit(9).no_team(ADMIN),
-    shows("rtt n1 n3", "n3").no_team(ADMIN),
-    shows("services", "seed"),
+    shows("rtt n1 n3", "rtt_ms").no_team(ADMIN),
+    shows("services --all", "seed"),
     shows("stream list", "~default").also(Topic),
     shows("tail -o start", "seed").also(Topic),
     shows("tail -o -1 --stream ~default --read linear", "seed").also(Shard),
@@ -179,7 +179,7 @@ const READS: &[Row] = &[
     shows("GET /v1/records?offset=start", "seed").also(Topic),
     shows("GET /v1/records?stream=~default&read=linear", "seed").also(Topic),
     follows("GET /v1/records/follow?stream=~default&offset=start", "seed").also(Topic),
-    shows("GET /v1/services", "seed"),
+    shows("GET /v1/services?all=true", "seed"),
     shows("GET /v1/status", "voters").also(Shard),
     shows("GET /v1/streams", "~default").also(Topic),
     shows("GET /v1/topics?name=events", "events"),
@@ -190,7 +190,8 @@ const READS: &[Row] = &[
 const PROGRAMS: &[Row] = &[
     // It writes only a hold, which expires.
     shows("backup {new}", "sha256").also(Shard).no_team(ADMIN),
-    shows("bench --duration 200ms --warm-up 0s --floor 0s --rate 20", "runs").no_team("it writes the stream `bench`"),
+    shows("bench --duration 10s --warm-up 0s --floor 0s --rate 5", "runs")
+        .no_team("it writes the stream `bench`"),
     // Against the faults, the HTTP rows run through it.
     follows("console --port 0", "url"),
     shows("consume ~group --topic events --stream ~default -o start -n 1", "seed"),
