@@ -49,7 +49,7 @@ struct Job<'a> {
     call: Box<dyn FnOnce() -> bool + Send + 'a>,
 }
 
-pub(crate) fn run(condition: Condition) {
+pub(crate) fn run(condition: Condition, stages: &[Stage]) {
     let mut cluster = OwnCluster(Cluster::new());
     let shim = if condition == Condition::SlowDisks {
         let Some(shim) = slow_syncs(&cluster) else { return println!("skipped: syncs cannot be delayed here") };
@@ -57,11 +57,16 @@ pub(crate) fn run(condition: Condition) {
     } else {
         None
     };
-    start_agents(&mut cluster, condition, shim.as_deref());
+    let agents = match condition {
+        Condition::NoLog => 9,
+        _ if stages.contains(&Stage::Departures) => 7,
+        _ => 4,
+    };
+    start_agents(&mut cluster, condition, agents, shim.as_deref());
     let (admin, caller) = callers(&cluster, condition);
     let _replicas = seed(&cluster, &admin);
     let mut prepared: Vec<(&Row, Log, String)> = Vec::new();
-    for row in rows::all() {
+    for row in rows::all().filter(|row| stages.contains(&row.stage)) {
         let owner = if row.no_team.is_some() { &admin } else { &caller };
         let logs = [Log::Main].into_iter().chain(row.twin);
         prepared.extend(logs.map(|log| (row, log, owner.prepare(&cluster, row, log))));
@@ -69,7 +74,7 @@ pub(crate) fn run(condition: Condition) {
     std::fs::write(cluster.path("slow"), "").unwrap();
 
     let mut failed = Vec::new();
-    for stage in [Stage::First, Stage::AfterReads, Stage::Transfers, Stage::Departures] {
+    for &stage in stages {
         if stage == Stage::Departures && condition != Condition::Team {
             ["n6", "n7"].into_iter().for_each(|name| cluster.kill(name));
             cluster.wait_member(&leader(&cluster), "two failed agents", |all| {
@@ -118,9 +123,9 @@ fn slow_syncs(_: &Cluster) -> Option<PathBuf> {
     None
 }
 
-/// Starts three voters, which hold the shards, and four learners. [`Condition::NoLog`] adds `n8` and `n9`.
-fn start_agents(cluster: &mut OwnCluster, condition: Condition, shim: Option<&Path>) {
-    for n in 1..=if condition == Condition::NoLog { 9 } else { 7 } {
+/// Starts three voters, which hold the shards, then up to four learners, and then agents without a log.
+fn start_agents(cluster: &mut OwnCluster, condition: Condition, agents: usize, shim: Option<&Path>) {
+    for n in 1..=agents {
         let (name, settings) = (format!("n{n}"), cluster.path(&format!("n{n}.toml")));
         std::fs::write(&settings, [SETTINGS, if n > VOTERS.len() { "shard_replicas_max = 0" } else { "" }].concat())
             .unwrap();
@@ -137,7 +142,7 @@ fn start_agents(cluster: &mut OwnCluster, condition: Condition, shim: Option<&Pa
         cluster.spawn(&name, command).unwrap();
         match n {
             1 => cluster.log_in_admin(),
-            3 | 7 | 9 => drop(cluster.wait_group(3, n.min(7) - 3)),
+            _ if [3, 7, agents].contains(&n) => drop(cluster.wait_group(3, n.min(7) - 3)),
             _ => {}
         }
     }

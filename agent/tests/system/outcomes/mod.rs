@@ -15,6 +15,9 @@ mod trial;
 
 use conditions::Condition;
 use proxy::Event;
+use row::Stage::{self, AfterReads, Departures, First, NewTopics, Transfers};
+
+const STAGES: [Stage; 5] = [First, NewTopics, AfterReads, Transfers, Departures];
 
 #[test]
 fn quorum_is_lost_after_the_proposal() {
@@ -38,15 +41,20 @@ fn later_read_is_lost() {
 
 #[test]
 fn every_row_works_through_an_agent_without_a_log() {
-    conditions::run(Condition::NoLog);
+    conditions::run(Condition::NoLog, &STAGES);
 }
 
 #[test]
 fn every_row_works_for_a_member_of_a_team() {
-    conditions::run(Condition::Team);
+    conditions::run(Condition::Team, &STAGES);
 }
 
 #[test]
 fn every_row_works_with_syncs_of_two_seconds() {
-    conditions::run(Condition::SlowDisks);
+    // These clusters mostly wait, so the stages run side by side.
+    std::thread::scope(|scope| {
+        for stages in [&STAGES[..1], &STAGES[1..2], &STAGES[2..]] {
+            scope.spawn(move || conditions::run(Condition::SlowDisks, stages));
+        }
+    });
 }

@@ -45,6 +45,8 @@ pub(crate) enum Log {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
     First,
+    /// A new replica needs dozens of syncs.
+    NewTopics,
     /// The row takes away records or tokens that others need.
     AfterReads,
     Transfers,

@@ -1,7 +1,7 @@
 //! The table of commands and HTTP routes.
 
 use crate::outcomes::row::Log::{Shard, Topic};
-use crate::outcomes::row::Stage::{AfterReads, Departures, Transfers};
+use crate::outcomes::row::Stage::{AfterReads, Departures, NewTopics, Transfers};
 use crate::outcomes::row::{Row, acknowledged, follows, row, shows};
 
 const ADMIN: &str = "it needs the role admin, which no team's member has";
@@ -117,9 +117,9 @@ pub(crate) const WAVES: [&[Row]; 6] = [
         row("token create agent", "CreateToken", "credentials ").no_team(ADMIN),
     ],
     &[
-        row("topic create created --shards 1", "Create {", "topic created").no_team(ADMIN),
+        row("topic create created --shards 1", "Create {", "topic created").no_team(ADMIN).at(NewTopics),
         row("topic delete deleted --yes", "Delete {", "topic deleted").after(&["topic create deleted --shards 1"])
-            .no_team(ADMIN),
+            .no_team(ADMIN).at(AfterReads),
         row("log keep --topic sharded --records 9 --yes", "ask: Keep", "policies of shards")
             .after(&["topic create sharded --shards 2"]).no_team(ADMIN),
         row("promote n2", "Operate", "role n2").no_team(ADMIN),
