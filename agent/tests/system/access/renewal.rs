@@ -58,6 +58,25 @@ pub(super) fn renew_by_command(cluster: &OwnCluster, certs: &Path) -> KeyHash {
     })
 }
 
+/// On slow disks, an attempt ends before its entry is committed.
+#[test]
+fn repeated_login_needs_no_second_entry() {
+    let cluster = OwnCluster::of(1);
+    let (token, key) = (cluster.token(client("app")), PrivateKey::generate().unwrap());
+    for dir in ["first", "second"].map(|name| cluster.path(name)) {
+        fs::create_dir(&dir).unwrap();
+        key.save(&dir.join("pending.key")).unwrap();
+        let now = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+        let before = now();
+        wait_until("the next second begins", || (now() > before).then_some(()));
+        cluster.login_with(&token, &dir).ok();
+        assert_eq!(key_in(&dir), key.hash());
+    }
+    cluster.login("last", client("last"));
+    cluster.wait_log("n1", &["last logs in"]);
+    assert!(!cluster.log("n1").contains("repeating the certificate"));
+}
+
 #[test]
 fn renewal_whose_response_was_lost_is_repeated_with_saved_key() {
     let mut cluster = OwnCluster::of(2);

@@ -29,6 +29,8 @@ const PENDING_PER_PROOF_MAX: usize = 32;
 const VALIDATIONS_MAX: usize = 8;
 /// Longer than any valid name.
 const NAME_BYTES_MAX: usize = 255;
+/// For how long after a key was listed a retry needs no entry. Its certificate is shorter by as much.
+const RETRY_WINDOW_SECS: u64 = 60;
 const NEW_TOKEN_HINT: &str = "ask an admin for a new token: `quorate token create`";
 
 /// The pending requests, oldest first. Only the first is validated and proposed.
@@ -120,7 +122,7 @@ impl Enrolment {
             return Verdict::Refused(failure);
         }
         let issue = change(AccessCommand::Issue(Issue { proof, key: self.key, name }));
-        match (check(group, &issue), origin) {
+        match (check(group, &issue).map(|changes| changes && !self.is_recent_retry(group, &issue)), origin) {
             (Ok(false), _) => self.sign(table, keys, time).map_or_else(Verdict::Refused, Verdict::Done),
             (Ok(true), Some(origin)) => match self.describe(group, origin, time) {
                 Ok(why) => write(issue, why),
@@ -137,6 +139,18 @@ impl Enrolment {
             (Ok(true), None) => Verdict::Refused(self.refusal(table, &Rejection::Unknown)),
             (Err(rejection), _) => Verdict::Refused(self.refusal(table, &rejection)),
         }
+    }
+
+    /// Returns whether `issue` would only extend a key that has just been listed. If each retry needed an entry, none
+    /// would succeed while a commit takes longer than an attempt.
+    fn is_recent_retry(&self, group: &Group<'_>, issue: &AccessChange) -> bool {
+        let listed =
+            group.state.access.credential(&self.key).and_then(|it| Some((it.expires, it.key()?.cert_ttl_secs)));
+        listed.is_some_and(|(expires, ttl)| {
+            let listed_at = expires.saturating_sub_unsigned(ttl);
+            (listed_at..listed_at.saturating_add_unsigned(RETRY_WINDOW_SECS.min(ttl / 16))).contains(&issue.now)
+                && check(group, &AccessChange { now: listed_at, ..issue.clone() }) == Ok(false)
+        })
     }
 
     /// Refuses a token whose certificate the requester could not use, before that costs a use.
