@@ -245,7 +245,7 @@ fn partition_without_a_leader_delays_no_other() {
 
 #[test]
 fn agent_without_a_log_serves_streams_and_their_groups() {
-    let cluster = cluster_of(8);
+    let mut cluster = cluster_of(8);
     let without_log = wait_until("an agent has no log", || {
         cluster.members("n1").ok()?.into_iter().find(|member| member.raft == "none").map(|member| member.name)
     });
@@ -260,4 +260,11 @@ fn agent_without_a_log_serves_streams_and_their_groups() {
     assert_eq!(kafka.commit(&member, ORDERS, first + 1), Ok(()));
     let consumer = cluster.block_on(cluster.client("n1").consumer_info("workers:orders")).unwrap().unwrap();
     assert_eq!((consumer.position as i64, consumer.lag), (first + 1, Some(1)));
+
+    // Such an agent has joined, so it must blame the leader.
+    cluster.running().iter().filter(|name| **name != without_log).for_each(|name| cluster.kill(name));
+    wait_until("the error names the missing leader", || {
+        let error = cluster.block_on(cluster.pinned(&without_log).barrier()).unwrap_err();
+        error.what().contains("did not confirm in time").then_some(())
+    });
 }

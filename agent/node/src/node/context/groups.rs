@@ -216,7 +216,7 @@ impl Context {
     /// Explains why a request that needs a leader timed out.
     pub(crate) fn why_no_leader(&self, host: &Host) -> String {
         let why = match (self.log_id, self.leader(host)) {
-            (None, _) => "this agent does not belong to a log yet".into(),
+            (None, _) if self.view.is_none() => "this agent does not belong to a log yet".into(),
             (_, None) if self.raft.role() == Role::Follower && !self.in_raft(host) => {
                 "this agent is not a member and has no contact with a leader".into()
             }
