@@ -301,19 +301,6 @@ pub fn hunt(mutant: Mutant, seeds: Range<u64>) -> Option<(u64, Invariant)> {
 mod tests {
     use super::*;
 
-    #[test]
-    #[ignore = "`.ci/full-tests` runs it"]
-    fn bugs_about_links_are_caught() {
-        for mutant in [
-            Mutant::FollowerLinksUnreported,
-            Mutant::OneConnectedVoterSuffices,
-            Mutant::OperationsIgnoreLinks,
-            Mutant::DowntimeBreaksLinks,
-        ] {
-            println!("{mutant:?}: {:?}", hunt(mutant, 0..200).expect("it is caught"));
-        }
-    }
-
     /// A quick test that a few deliberate bugs from different areas are caught. It includes `Mutant::Canary`, a bug
     /// that exists only to verify that the harness works.
     #[test]

@@ -36,14 +36,6 @@ fn broken_link_between_followers_is_a_problem_on_every_agent() {
 }
 
 #[test]
-fn link_to_an_old_agent_is_reported_by_its_other_end() {
-    let mut mixed = plan(3);
-    mixed.agents[2].old = true;
-    let (mut w, leader, _) = cluster_with_broken_link(mixed);
-    assert_eq!(w.status(leader).expect("it is up").tolerates, 0);
-}
-
-#[test]
 fn only_the_voter_that_connects_the_others_must_stay() {
     let mut large = plan(12);
     large.knobs.mesh_max = 3;

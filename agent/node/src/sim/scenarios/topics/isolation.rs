@@ -159,7 +159,11 @@ fn broken_link_between_followers_degrades_the_shard_and_keeps_its_leader() {
     for holder in &holders {
         assert_eq!(w.status_of(*holder, LogName::Shard(shards[0])).expect("it is up").tolerates, 0);
     }
-    let why = w.expect_refusal(holders[0], super::OperationKind::Drain { agent: holders[0], undo: false });
-    assert!(why.contains("shard 1 of") && why.contains("cannot reach each other"), "{why}");
-    w.run_command(holders[0], super::OperationKind::Drain { agent: holders[1], undo: false }).unwrap();
+    // The ends of the link suspect each other at times, which is another reason to refuse.
+    let drain = |agent| super::OperationKind::Drain { agent, undo: false };
+    w.wait_for("the refusal names the link", 20 * SECOND, |w| {
+        let why = w.expect_refusal(holders[0], drain(holders[0]));
+        why.contains("shard 1 of") && why.contains("cannot reach each other")
+    });
+    w.wait_for("a follower is drained", 20 * SECOND, |w| w.run_command(holders[0], drain(holders[1])).is_ok());
 }
