@@ -137,6 +137,7 @@ impl Retries {
     /// Returns after how long an attempt may be abandoned for an agent that is up to date. A short attempt ends by itself.
     fn slow_after(&self) -> Option<Duration> {
         match self.kind {
+            Kind::Idempotent if self.expectation == Expectation::Repeatable => Some(WRITE_SLOW),
             _ if !self.needs_leader || self.attempt_timeout.is_some() => None,
             Kind::Read => Some(READ_SLOW),
             Kind::Idempotent => Some(WRITE_SLOW),
@@ -196,7 +197,8 @@ impl Client {
     /// Connects, and then shortens `retries` to the time of one attempt, for a task that repeats the request itself.
     pub(super) async fn limit_to_one_agent(&self, retries: &mut Retries) -> Result<(), ClientError> {
         self.session(retries.deadline).await?;
-        retries.deadline = retries.attempt_deadline(Instant::now());
+        // The attempt may have grown long, so it also ends if the agent is unreachable or has lost the leader.
+        (retries.deadline, retries.expectation) = (retries.attempt_deadline(Instant::now()), Expectation::Repeatable);
         Ok(())
     }
 

@@ -132,23 +132,26 @@ impl Contender {
                     backoff::pause().await;
                     continue;
                 }
+                // Full disks refuse to take the lease out of the queue, where it expires.
+                Err(error) if !is_manual && state == LeaseState::Waiting && error.is_no_space() => return Ok(None),
                 Err(error) => return Err(error.after(self.effect)),
             };
             if state == LeaseState::Waiting {
                 (state, is_renewed) = (self.await_grant(until).await, false);
             }
             let LeaseState::Holding { token } = state else { continue };
-            let half = self.period.duration / 2;
-            let is_recent = if is_manual { is_renewed } else { lease::now() < self.period.sent + half };
+            // The first renewal may take as long again, and must end while the lease is valid.
+            let age_max = self.period.duration * 2 / 5;
+            let is_recent = if is_manual { is_renewed } else { lease::now() < self.period.sent + age_max };
             if is_recent
                 && millis(self.period.duration) >= millis(if is_granted { self.options.ttl } else { self.ttl() })
             {
                 return Ok(Some(token));
             }
-            if self.retries.latency > Some(self.ttl() / 2)
+            if self.retries.latency > Some(self.ttl() * 2 / 5)
                 && slow_since.get_or_insert_with(Instant::now).elapsed() > timeout
             {
-                let why = "the lock needs a longer time to live, because a commit takes more than half of it".into();
+                let why = "the lock needs a longer time to live, because a commit takes over two fifths of it".into();
                 return Err(ClientError::Unknown { why });
             }
         }

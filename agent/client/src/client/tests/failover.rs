@@ -89,3 +89,19 @@ async fn tail_fails_over_from_agent_that_never_had_leader() {
     connect_to_first(&client).await;
     assert_eq!(offsets(&mut client.tail(TailFrom::default())).await, [Ok(0)]);
 }
+
+#[tokio::test]
+async fn long_attempt_of_a_renewal_leaves_an_agent_without_a_leader() {
+    let cluster = MockCluster::new();
+    let cut_off = cluster.mock_agent("a", |request| match request {
+        Request::Ask(RequestKind::Status) => Reaction::Respond(status(0, RECORD_BYTES_MAX_DEFAULT)),
+        _ => Reaction::Silence,
+    });
+    let other = other_agent(&cluster, Arc::new(AtomicBool::new(true)));
+    let client = client_with_long_timeout(&cluster, [&cut_off, &other]);
+    connect_to_first(&client).await;
+    let mut rules = crate::client::retries::Retries::idempotent(Instant::now());
+    rules.resume(client.timeout, client.timeout);
+    client.limit_to_one_agent(&mut rules).await.unwrap();
+    assert!(client.request(rules, |id, _| Request::Ask(RequestKind::Barrier).encode(id)).await.is_ok());
+}

@@ -35,3 +35,18 @@ async fn holder_that_is_no_longer_authorised_retries_only_a_few_times() {
     lock.lost().await;
     assert!(requests.load(Ordering::Relaxed) <= 12, "{requests:?}");
 }
+
+#[tokio::test]
+async fn wait_that_ends_on_full_disks_reports_a_held_lock() {
+    let cluster = MockCluster { features: 6 << level::LEVEL_SHIFT, ..MockCluster::new() };
+    let requests = AtomicUsize::new(0);
+    let agent = cluster.mock_agent("full", move |_| match requests.fetch_add(1, Ordering::Relaxed) {
+        0 => {
+            let queued = Ok::<_, LockError>(LeaseState::Waiting);
+            Reaction::Respond(Response::Machine(quorate_protocol::codec::encode_named(&queued).into()))
+        }
+        _ => Reaction::Respond(failed(Code::NoSpace, Effect::NotApplied)),
+    });
+    let builder = cluster.client([&agent]).kv("default").lock_builder("l", TEST_TIMEOUT);
+    assert!(builder.acquire_within(Duration::from_millis(100)).await.unwrap().is_none());
+}

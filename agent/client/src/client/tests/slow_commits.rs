@@ -42,7 +42,7 @@ async fn time_to_live_grows_with_slow_commits_if_the_holder_allows_it() {
 
 #[tokio::test]
 async fn time_to_live_that_is_too_short_for_the_commits_is_named_as_the_cause() {
-    let (client, _) = granting_after(Duration::from_millis(510));
+    let (client, _) = granting_after(Duration::from_millis(410));
     let error = client.with_timeout(TEST_TIMEOUT / 2).lock("l", Duration::from_secs(1)).await.unwrap_err();
     assert!(error.what().contains("needs a longer time to live"), "{error}");
 }
