@@ -1,7 +1,7 @@
 //! Startup marker files, which let a command detect an agent that is starting but not yet listening.
 //! Local commands find an agent through its descriptor file, which the agent writes only once it is listening. To cover
 //! the time before that, the agent first creates a marker: a locked file in the same directory. The marker exists for
-//! the lifetime of the process, but matters only until the descriptor file is written. Until then, its first line
+//! the lifetime of the process, but matters only until the descriptor file is written. Its first line
 //! describes the startup as JSON. The markers of earlier versions are empty.
 
 use quorate_server::descriptor::{self, DESCRIPTORS_MAX, Descriptor};
@@ -44,11 +44,6 @@ impl StartupMarker {
         let _ = (&self.file).rewind().and_then(|()| (&self.file).write_all(line.as_bytes()));
     }
 
-    /// Removes the description, once the agent listens.
-    pub fn clear(&self) {
-        let _ = self.file.set_len(0);
-    }
-
     fn create_in(dir: &Path, pid: u32) -> io::Result<Self> {
         let (path, hidden) = (dir.join(format!("{pid}{SUFFIX}")), dir.join(format!(".{pid}{SUFFIX}")));
         // Create the file under a hidden name and rename it after locking it, so that other commands never see it
@@ -71,7 +66,7 @@ impl Drop for StartupMarker {
     }
 }
 
-/// Returns the agent of this user that is starting on the directory `data`.
+/// Returns the agent of this user that has the directory `data`. It is starting unless it has a descriptor.
 pub fn agent_on(data: &Path) -> Option<Startup> {
     let data = std::path::absolute(data).ok()?;
     agents(&[]).into_iter().find(|agent| agent.data == data)
@@ -113,16 +108,14 @@ mod tests {
     }
 
     #[test]
-    fn marker_has_the_latest_reason_until_it_is_cleared() {
+    fn marker_has_the_latest_reason() {
         let dir = tempfile::tempdir().unwrap();
         let marker = StartupMarker::create_in(dir.path(), 7).unwrap();
-        for reason in [None, Some("a long reason\nof two lines"), Some("short")] {
+        for reason in [None, Some("a long reason\nof two lines"), Some("short"), None] {
             marker.describe(dir.path(), reason);
             let agent = agents_in(dir.path(), &[]).remove(0);
             assert_eq!((&*agent.data, agent.reason.as_deref()), (dir.path(), reason));
         }
-        marker.clear();
-        assert_eq!(agents_in(dir.path(), &[])[0].data, Path::new(""));
     }
 
     #[test]

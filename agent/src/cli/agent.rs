@@ -234,7 +234,8 @@ fn serve(global: &Global, args: &AgentArgs, format: &mut LogFormat) -> Result<()
     let describe = |reason: Option<&str>| marker.iter().for_each(|marker| marker.describe(&data, reason));
     describe(None);
     let started = |agent: &server::Agent| {
-        marker.iter().for_each(StartupMarker::clear);
+        // The directory stays in the marker, because the agent starts again after it has reset its log.
+        describe(None);
         if is_announced.load(Ordering::Acquire) {
             next_machine::announce(agent, data.clone());
         }

@@ -464,3 +464,10 @@ fn is_routine(cx: &context::Context, input: &Input) -> bool {
             | Input::LocalAddress(_)
     )
 }
+
+#[cfg(test)]
+impl Node {
+    pub(crate) fn advertised(&self) -> std::net::SocketAddr {
+        self.host.options.advertise
+    }
+}

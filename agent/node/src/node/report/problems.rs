@@ -244,7 +244,8 @@ fn zone_problem(group: &Group<'_>, voters: &BTreeSet<u64>) -> Option<String> {
 /// Returns a message if this agent holds the log but is no longer in the Raft group.
 fn replaced_problem(host: &Host, cx: &Context) -> Option<String> {
     let view = cx.outside_view(host).filter(|view| cx.holds_entries() && !view.departed)?;
-    let members = view.voters.len() + view.learners.len();
+    // A new learner receives entries before the one that adds it. The leader admits an agent while the group has space.
+    let members = Some(view.voters.len() + view.learners.len()).filter(|count| *count >= host.options.replicas_max)?;
     Some(format!(
         "this agent is no longer a member: another agent replaced it while it was gone; the cluster has {members} members, and adds it again when it is below the member limit"
     ))

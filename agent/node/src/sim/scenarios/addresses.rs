@@ -39,9 +39,8 @@ impl World {
         self.feed(AGENT, Input::PeerUp(peer));
     }
 
-    fn advertised(&mut self) -> SocketAddr {
-        let machine = &mut self.machines[AGENT];
-        machine.process.as_mut().unwrap().node.membership().member(machine.node.get()).unwrap().addr
+    fn advertised(&self) -> SocketAddr {
+        self.machines[AGENT].process.as_ref().unwrap().node.advertised()
     }
 }
 
