@@ -17,7 +17,7 @@ pub(super) fn shared(host: &Host, now: Mono) -> impl Iterator<Item = (SocketAddr
     let mut names: BTreeMap<SocketAddr, BTreeSet<String>> = BTreeMap::new();
     for member in nodes.filter_map(|node| host.members.member(node)) {
         let is_settled = member.state == State::Alive && now.since(Mono(member.since.0)) >= SETTLE_TIME;
-        // Gossip lists this agent at the address with which it started.
+        // Gossip may still list this agent at the address with which it started.
         let addr = if member.node == host.me.get() { host.options.advertise } else { member.addr };
         if is_settled && !addr.ip().is_unspecified() && !addr.ip().is_loopback() {
             names.entry(addr).or_default().insert(quorate_protocol::limits::printable(&member.name));
