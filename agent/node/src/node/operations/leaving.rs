@@ -19,6 +19,9 @@ use std::time::Duration;
 
 /// How long a leaving agent waits for gossip to spread its departure before it stops anyway.
 const GOSSIP_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a removed agent of an own authority keeps dialling. It exits when its peers refuse its certificate, which the
+/// leader revokes only after a grace period and a commit.
+const REVOCATION_TIMEOUT: Duration = Duration::from_secs(15);
 /// A leaving agent stays while the remaining voters need a snapshot from it. The agent stops waiting once all those
 /// voters have been disconnected for this long.
 const SNAPSHOT_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -226,7 +229,8 @@ impl Leaving {
     /// Handles this agent's removal by an operator: notifies the other agents through gossip and reports it in the
     /// status.
     fn removed(&mut self, host: &mut Host, cx: &mut Context, now: Now) {
-        *self = Self::Removed { until: now.mono.after(GOSSIP_TIMEOUT) };
+        let is_revoked = host.access.as_ref().is_some_and(|table| table.authority().is_some());
+        *self = Self::Removed { until: now.mono.after(if is_revoked { REVOCATION_TIMEOUT } else { GOSSIP_TIMEOUT }) };
         cx.note(Level::Error, REMOVED);
         host.gossip(now, Gossip::Leave);
         // Take a checkpoint so that the removal survives a restart, because no leader will replicate to this agent
