@@ -94,7 +94,7 @@ pub(super) fn with_steps(finding: Finding) -> Finding {
         Cause::SigningKeyMissing => finding
             .next("start an agent that has the key: `quorate ca show` lists them")
             .next("or copy a saved ca.key into the data directory of a voter, which needs no restart")
-            .next("if the key is lost: `quorate remove` each voter that is gone, and then `quorate ca rotate`, after which all clients must log in again"),
+            .next("if the key is lost: `quorate ca rotate`, which names the voters that it waits for; all clients must then log in again"),
         Cause::ForeignToken => finding
             .next(format!("if {about} is in the right cluster, restart it without the token"))
             .next(format!("otherwise start {about} with the token and a new, empty --data; keep its old directory, which may have the only copy of its records")),
