@@ -179,7 +179,7 @@ async fn close_ends_tails_opened_with_previous_identity() {
         Request::Tail(_) => Reaction::Respond(frame(&all)),
         _ => Reaction::Silence,
     });
-    let client = client_with_short_timeout(&cluster, &[&actor]);
+    let client = cluster.client([&actor]);
     let mut tail = client.tail(TailFrom { follow: true, ..TailFrom::default() });
     assert_eq!(tail.next().await.unwrap().unwrap().offset, 0);
     let renewed = Subject::client(cluster.id, Role::Append, AgentName::new("ci").unwrap());
