@@ -299,7 +299,14 @@ impl EventLoop {
         match event {
             Heard::PeerUp(info) => {
                 self.update_peer_key(info.node);
-                self.input(Input::PeerUp(network::peer(&info)));
+                let peer = network::peer(&info);
+                // Behind a proxy, the interface that leads to it is a better guess than that of the default route.
+                if peer.observed.is_none()
+                    && let Some(ip) = info.observed_self.and_then(network::source_address)
+                {
+                    self.input(Input::LocalAddress(ip));
+                }
+                self.input(Input::PeerUp(peer));
             }
             Heard::PeerRenewed { node } => self.update_peer_key(node),
             Heard::PeerDown { node, reason } => {

@@ -125,6 +125,13 @@ fn is_proxy(observed: std::net::IpAddr, remote: std::net::IpAddr) -> bool {
     observed == remote && !remote.is_loopback() && is_foreign()
 }
 
+/// Returns the address from which this machine sends to `remote`. Nothing is sent.
+pub(super) fn source_address(remote: std::net::SocketAddr) -> Option<std::net::IpAddr> {
+    let socket = std::net::UdpSocket::bind(if remote.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+    socket.connect(remote).ok()?;
+    Some(socket.local_addr().ok()?.ip().to_canonical())
+}
+
 /// Decodes a peer's frame into a node input.
 pub(super) fn frame(node: u64, bytes: Bytes) -> Input {
     match decode_peer(bytes) {

@@ -14,6 +14,7 @@ const REMEMBER_FOR: Duration = Duration::from_secs(86_400);
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     up: BTreeMap<u64, Peer>,
+    up_since: BTreeMap<u64, Mono>,
     /// The keys of the certificates that the connected agents have proved.
     keys: BTreeMap<u64, CredentialId>,
     last_up: BTreeMap<u64, Mono>,
@@ -51,7 +52,13 @@ impl Peers {
         if self.is_up(node) { Some(now) } else { self.last_up.get(&node).copied() }
     }
 
-    pub(crate) fn insert(&mut self, peer: Peer) {
+    /// Returns the peers that have been connected for at least `time`.
+    pub(crate) fn up_for(&self, time: Duration, now: Mono) -> impl Iterator<Item = u64> {
+        self.up_since.iter().filter(move |(_, since)| now.since(**since) >= time).map(|(node, _)| *node)
+    }
+
+    pub(crate) fn insert(&mut self, peer: Peer, now: Mono) {
+        self.up_since.entry(peer.node).or_insert(now);
         self.up.insert(peer.node, peer);
     }
 
@@ -59,6 +66,7 @@ impl Peers {
     pub(crate) fn remove(&mut self, node: u64, now: Mono) -> bool {
         self.bootstrapping.remove(&node);
         self.keys.remove(&node);
+        self.up_since.remove(&node);
         let was_up = self.up.remove(&node).is_some();
         if was_up {
             self.last_up.insert(node, now);

@@ -66,7 +66,7 @@ impl Links {
         };
         host.gossip(now, contact);
         let (node, addr) = (peer.node, peer.addr);
-        host.peers.insert(peer);
+        host.peers.insert(peer, now.mono);
         self.rejected_peers.admitted(node, addr);
         for outgoing in self.pool.up(node, now.mono) {
             cx.emit(gossip::to_output(node, addr, outgoing));

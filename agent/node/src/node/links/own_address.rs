@@ -62,10 +62,12 @@ impl OwnAddress {
             return;
         }
         let addr = host.options.advertise;
-        let owner =
-            host.members.members().find(|m| m.addr == addr && m.state == State::Alive && m.node != host.me.get());
-        if let Some(owner) = owner {
-            self.use_local(host, cx, now, &format!("{} advertises {addr}", printable(&owner.name)));
+        let owner = host.members.members().find(|m| m.addr == addr && m.state.is_present() && m.node != host.me.get());
+        match owner.map(|owner| (owner.state, printable(&owner.name))) {
+            Some((State::Alive, name)) => self.use_local(host, cx, now, &format!("{name} advertises {addr}")),
+            // A suspect is either dead, or unreachable because of the shared address. It soon fails or refutes.
+            Some(_) => self.verify_at = Some(now.mono),
+            None => {}
         }
     }
 
