@@ -219,6 +219,7 @@ fn no_quorum(topic: &TopicInfo) -> Option<Finding> {
     // An agent learns of a shard's leader only from that leader, so it may merely be cut off from it.
     shards.retain(|shard| shard.working() <= shard.voters.len() / 2);
     if shards.is_empty() {
+        finding.title.push_str(", as far as this agent knows");
         return Some(finding.next(
             "a majority of the replicas is connected, so an election is in progress, or this agent cannot reach the leader: ask again in some seconds, and ask another agent",
         ));

@@ -77,6 +77,10 @@ impl Group<'_> {
             let them = silent.join(" and ");
             remedies.push(format!("start {them} again, or remove {them} first"));
         }
+        let listed = self.names_of(others().filter(|v| !self.is_healthy(**v) && self.is_present(v.get())));
+        if !listed.is_empty() {
+            remedies.push(format!("allow UDP between the leader and {}, which may still run", listed.join(" and ")));
+        }
         if !full.is_empty() {
             remedies.push(format!("free space on the disk of {}", full.join(" and ")));
         }

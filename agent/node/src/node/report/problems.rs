@@ -149,7 +149,9 @@ fn gossip_problems(host: &Host, cx: &Context) -> Vec<Problem> {
         ))
     });
     let health = host.members.health();
-    let unhealthy = (health >= UNHEALTHY_SCORE).then(|| {
+    // A broken link worsens the score too, and is reported with its true cause.
+    let lacks_link = cx.leader(host).is_some() && cx.links_down_since.keys().any(|link| link.contains(&host.me.get()));
+    let unhealthy = (health >= UNHEALTHY_SCORE && !lacks_link).then(|| {
         let text = format!(
             "this agent often fails to reach the others in time (health {health} of {HEALTH_MAX}, 0 is best): it is overloaded, or its network loses packets; check its load and its network"
         );
@@ -202,7 +204,7 @@ fn leader_problems(group: &Group<'_>, tolerance: &Tolerance) -> Vec<Problem> {
     for node in group.status().peers.keys().filter(|node| group.is_present(node.get())) {
         if let Some(elapsed) = super::silence::unanswered_for(group, *node) {
             let text = format!(
-                "{} is connected, but has not answered Raft messages for {} s: large packets may be lost",
+                "{} is connected, but has not answered Raft messages for {} s: its disk may hang, or large packets may be lost",
                 name(node),
                 elapsed.as_secs()
             );
