@@ -5,7 +5,7 @@ use crate::harness::cluster::wait_until;
 use crate::harness::output::CommandOutput;
 use crate::harness::own::OwnCluster;
 use crate::harness::program::Program;
-use crate::outcomes::row::{Granted, Log, Row, route, shows};
+use crate::outcomes::row::{Granted, Log, Row, Stage, route, shows};
 use crate::outcomes::trial::{VOTERS, leader};
 use quorate::access::{Owner, OwnerRole};
 use quorate::client::JoinTokenOptions;
@@ -50,7 +50,10 @@ impl Caller {
 
     /// Runs `row`. Returns false if it is not authorized, and panics after other errors.
     pub(crate) fn run(&self, cluster: &OwnCluster, row: &Row, log: Log, granted: &str) -> bool {
-        let (code, text) = self.call(cluster, row, log, granted);
+        // The leader refuses to drop a failed agent until it has watched it for some seconds.
+        let is_early = |(code, _): &Output| *code == 10 && row.stage == Stage::Departures;
+        let call = || Some(self.call(cluster, row, log, granted)).filter(|it| !is_early(it));
+        let (code, text) = wait_until("the departure is not refused", call);
         if matches!(code, 4 | 403) {
             return false;
         }

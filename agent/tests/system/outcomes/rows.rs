@@ -109,7 +109,7 @@ pub(crate) const WAVES: [&[Row]; 6] = [
             .after(&["consume ~http-dropped -o 10 -n 1 --stream ~default"]).also(Shard),
         // This trim stops at a pin.
         row("log trim --before end --yes", "Trim", "first offset")
-            .no_team(ADMIN).at(Departures).or_exit(10).showing("pin"),
+            .no_team(ADMIN).at(Departures).or_exit(5).showing("the trim stopped"),
         row("demote n4", "Operate", "role n4").no_team(ADMIN).at(AfterReads),
         row("autopilot config --set upgrade=off", "Autopilot", "settings").no_team(ADMIN),
         row("revoke revoked --yes", "Revoke", "credentials revoked").after(&["token create api revoked --role read"])
