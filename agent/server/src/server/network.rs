@@ -126,8 +126,8 @@ fn is_proxy(observed: std::net::IpAddr, remote: std::net::IpAddr) -> bool {
 }
 
 /// Returns the address from which this machine sends to `remote`. Nothing is sent.
-pub(super) fn source_address(remote: std::net::SocketAddr) -> Option<std::net::IpAddr> {
-    let socket = std::net::UdpSocket::bind(if remote.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+pub(super) fn source_address(remote: SocketAddr) -> Option<std::net::IpAddr> {
+    let socket = UdpSocket::bind(if remote.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
     socket.connect(remote).ok()?;
     Some(socket.local_addr().ok()?.ip().to_canonical())
 }
