@@ -203,6 +203,14 @@ impl Disseminator {
             self.skip_earlier_events(theirs);
         }
         let next: BTreeMap<(u64, u64), u64> = theirs.next.iter().map(|(n, boot, next)| ((*n, *boot), *next)).collect();
+        // A peer that starts together with this agent has sent only the events that it lists. The summary of a third
+        // agent may overtake its later events, which must not count as earlier ones then.
+        if self.startup != StartupSync::Known
+            && !theirs.is_settled
+            && let Some(origin) = host.peers.get(peer).map(|it| (peer, it.boot)).filter(|it| !next.contains_key(it))
+        {
+            self.seen.entry(origin).or_insert_with(SeenSet::awaiting_all);
+        }
         if theirs.is_settled && !mutant!(LostEventsStayLost) {
             self.resend_missed(cx, now, peer, &next);
         }

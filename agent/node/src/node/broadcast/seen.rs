@@ -12,13 +12,18 @@ pub(super) struct SeenSet {
     /// The lowest sequence number that is still awaited. All lower ones have been received or skipped.
     next: u64,
     above: BTreeSet<u64>,
-    /// The first sequence number that was received.
+    /// The first sequence number that was received, or is known to have been sent after this agent started.
     first: Option<u64>,
 }
 
 impl SeenSet {
     pub(super) fn from(next: u64) -> Self {
         Self { next, ..Self::default() }
+    }
+
+    /// Returns the set for an origin that had sent nothing when this agent started.
+    pub(super) fn awaiting_all() -> Self {
+        Self { first: Some(0), ..Self::default() }
     }
 
     pub(super) fn next(&self) -> u64 {
@@ -60,6 +65,14 @@ impl SeenSet {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn summary_that_overtakes_first_event_of_known_origin_skips_nothing() {
+        for (mut seen, is_delivered) in [(SeenSet::awaiting_all(), true), (SeenSet::default(), false)] {
+            seen.skip_past(1);
+            assert_eq!(seen.insert(0), is_delivered);
+        }
+    }
 
     #[test]
     fn sequence_numbers_are_deduplicated_in_any_order() {
