@@ -84,7 +84,10 @@ fn existing(group: &Group<'_>, name: &str, topic: &Topic, options: TopicOptions,
     if topic.phase == Phase::Creating {
         let shards = catalog.shards.range(topic.shards()).map(|(_, shard)| shard);
         let holders = shards.filter(|shard| group.host.shards.leader_of(shard).is_none()).flat_map(|it| &it.holders);
-        return Verdict::Wait(format!("the shards on {} to elect their leaders", names(group, holders)));
+        return Verdict::Wait(match names(group, holders).as_str() {
+            "" => "the leader to record that the shards are ready".into(),
+            names => format!("the shards on {names} to elect their leaders"),
+        });
     }
     match report::topics(group.host, catalog, &TopicFilter::Name(name.to_owned())) {
         Ok(listed) if listed.topics.iter().any(|topic| topic.state == TopicState::Restoring) => conflict(
