@@ -264,7 +264,7 @@ fn agent_without_a_log_serves_streams_and_their_groups() {
     // Such an agent has joined, so it must blame the leader.
     cluster.running().iter().filter(|name| **name != without_log).for_each(|name| cluster.kill(name));
     wait_until("the error names the missing leader", || {
-        let error = cluster.block_on(cluster.pinned(&without_log).barrier()).unwrap_err();
-        error.what().contains("did not confirm in time").then_some(())
+        let read = cluster.run_via(&without_log, &["kv", "get", "key", "--timeout", "3s"]);
+        read.err.contains("did not confirm in time").then_some(())
     });
 }
