@@ -41,13 +41,19 @@ const LOG_LINES: usize = 80;
 
 /// Polls `poll` until it returns `Some`, and returns that value. Panics after [`WAIT_TIMEOUT`].
 #[track_caller]
-pub(crate) fn wait_until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+pub(crate) fn wait_until<T>(what: &str, poll: impl FnMut() -> Option<T>) -> T {
+    wait_within(WAIT_TIMEOUT, what, poll)
+}
+
+/// Like [`wait_until`], with another timeout.
+#[track_caller]
+pub(crate) fn wait_within<T>(timeout: Duration, what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
         if let Some(value) = poll() {
             return value;
         }
-        assert!(started.elapsed() < WAIT_TIMEOUT, "timed out after {WAIT_TIMEOUT:?} waiting for: {what}");
+        assert!(started.elapsed() < timeout, "timed out after {timeout:?} waiting for: {what}");
         back_off(started);
     }
 }

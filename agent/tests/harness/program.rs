@@ -13,7 +13,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// Timeout for waiting for a process to exit, regardless of the command's own `--timeout`.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(120);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(200);
 /// Maximum lifetime of a child process or client future. No test needs this long, so reaching it indicates a hang.
 pub(crate) const MAX_LIFETIME: Duration = Duration::from_secs(300);
 /// Interval at which a process is polled for exit.

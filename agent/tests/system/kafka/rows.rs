@@ -4,9 +4,13 @@ use super::batch::Batch;
 use super::connection::{Connection, Outcome, SERVED, outcome};
 use super::fixture::log_in;
 use super::requests::{self, EARLIEST, LATEST, Member, Partition, retry, values};
-use crate::harness::cluster::{Cluster, wait_until};
+use crate::harness::cluster::{Cluster, wait_until, wait_within};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{ApiKey, ApiVersionsRequest};
+use std::time::Duration;
+
+/// For how long a row is repeated. With syncs of 2 s, one attempt of a group's member can take a minute.
+const ROW_TIMEOUT: Duration = Duration::from_secs(180);
 
 pub(crate) struct Row {
     pub(crate) requests: &'static [ApiKey],
@@ -38,7 +42,11 @@ pub(crate) const ROWS: &[Row] = {
 impl Row {
     /// Runs the row through `agent`. Returns false if it is not authorized, and panics after other errors.
     pub(crate) fn run(&self, cluster: &Cluster, agent: &str, token: &str, topic: &'static str) -> bool {
-        match (self.call)(&mut log_in(cluster, agent, token), (topic, 0)) {
+        // The agent closes the connection after a failed lookup, so each attempt has its own.
+        let attempt = || Some((self.call)(&mut log_in(cluster, agent, token), (topic, 0)));
+        let result =
+            wait_within(ROW_TIMEOUT, "the row succeeds", || attempt().filter(|it| !requests::is_retriable(it)));
+        match result {
             Ok(()) => true,
             Err(ResponseError::TopicAuthorizationFailed) => false,
             Err(error) => panic!("{error:?}"),
@@ -68,20 +76,18 @@ fn read(kafka: &mut Connection, partition: Partition) -> Outcome<()> {
 /// Stays in a group for two commits. On slow disks, the coordinator must renew its lock meanwhile.
 fn consume(kafka: &mut Connection, partition: Partition<'static>) -> Outcome<()> {
     let group = partition.0;
-    retry("a member completes its work", || {
-        kafka.coordinator(group)?;
-        // This version needs no member id.
-        let joined = kafka.call_at(3, &requests::join(group, "first"));
-        outcome(joined.error_code)?;
-        let member = Member::joined(group, &joined);
-        outcome(kafka.call(&member.sync(&[(&member, "all")])).error_code)?;
-        let worked = (11..=12).try_for_each(|offset| {
-            kafka.commit(&member, partition, offset)?;
-            assert_eq!(kafka.committed(group, partition)?, offset);
-            kafka.heartbeat(&member)
-        });
-        worked.and(outcome(kafka.call(&member.leave()).error_code))
-    })
+    kafka.coordinator(group)?;
+    // This version needs no member id.
+    let joined = kafka.call_at(3, &requests::join(group, "first"));
+    outcome(joined.error_code)?;
+    let member = Member::joined(group, &joined);
+    outcome(kafka.call(&member.sync(&[(&member, "all")])).error_code)?;
+    let worked = (11..=12).try_for_each(|offset| {
+        kafka.commit(&member, partition, offset)?;
+        assert_eq!(kafka.committed(group, partition)?, offset);
+        kafka.heartbeat(&member)
+    });
+    worked.and(outcome(kafka.call(&member.leave()).error_code))
 }
 
 fn create(kafka: &mut Connection, (topic, _): Partition) -> Outcome<()> {

@@ -84,7 +84,7 @@ impl Caller {
         let agent = if call == "leave" { self.leaver } else { self.agent };
         let certs = if call == "login" { cluster.path("joined") } else { self.certs.clone() };
         let mut command = cluster.command_via(agent, &certs, &["--format", "json"]);
-        command.args(args).env("QUORATE_TIMEOUT", "100s").envs((call == "login").then_some(("QUORATE_TOKEN", granted)));
+        command.args(args).env("QUORATE_TIMEOUT", "180s").envs((call == "login").then_some(("QUORATE_TOKEN", granted)));
         if row.follows {
             return self.follow(row, &mut command);
         }

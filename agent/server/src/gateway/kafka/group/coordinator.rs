@@ -7,7 +7,7 @@ use crate::gateway::kafka::backend::KafkaBackend;
 use crate::gateway::kafka::brokers::Brokers;
 use crate::gateway::kafka::codec::response::Broker;
 use crate::gateway::kafka::error::{Error, ErrorCode};
-use crate::gateway::kafka::partition::{READ_TIMEOUT, WRITE_TIMEOUT};
+use crate::gateway::kafka::partition::READ_TIMEOUT;
 use quorate_client::client::{Client, ClientError, Kv, Lock, new_nonce};
 use quorate_protocol::limits::shown;
 use quorate_protocol::log;
@@ -22,6 +22,8 @@ const STORE: &str = "kafka";
 const LOCK_TTL_MIN: Duration = Duration::from_secs(8);
 /// The limit to which the time to live grows on slow disks.
 const LOCK_TTL_MAX: Duration = Duration::from_secs(32);
+/// The timeout for taking a lock. On slow disks, its first attempts are too short. Clients wait 30 s by default.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(25);
 /// The maximum number of groups that one agent coordinates.
 const GROUPS_MAX: u32 = 1024;
 /// How long a group without members or requests keeps its coordinator.
@@ -96,7 +98,7 @@ impl Coordinator {
 
     /// Takes the lock `name` if it is free.
     async fn try_lock(&self, name: &str) -> Result<Option<Lock>, ClientError> {
-        let builder = self.client.with_timeout(WRITE_TIMEOUT).kv(STORE).lock_builder(name, LOCK_TTL_MIN);
+        let builder = self.client.with_timeout(LOCK_TIMEOUT).kv(STORE).lock_builder(name, LOCK_TTL_MIN);
         builder.ttl_max(LOCK_TTL_MAX).value(self.agent.clone()).try_acquire().await
     }
 
