@@ -18,7 +18,7 @@ fn round(cluster: &Cluster, number: usize, name: &str, writer: &Program, reader:
     let (write, read) = (|command: &str| run(writer, name, command), |command: &str| run(reader, &other, command));
 
     write(&format!("kv put round {number}"));
-    let once = format!("kv put once x --id once{number} --shard 1");
+    let once = format!("kv put once x --id once{number} --shard 4");
     assert_eq!(write(&once), read(&once), "the repetition gets the first revision");
     assert_eq!(read("kv get round"), number.to_string());
     assert_eq!(write("lock job -- echo held"), "held");
@@ -48,6 +48,8 @@ fn keys_locks_topics_and_access_work_throughout_upgrade_from_level_9() {
         return println!("not tried: this release does not have these features");
     }
     old.run(&cluster, "n1", &["topic", "create", "t", "--shards", "3", "--timeout", "60s"]).ok();
+    // The writes of keys are records too, so they get a shard of their own.
+    old.run(&cluster, "n1", &["topic", "create", "keys", "--shards", "1", "--timeout", "60s"]).ok();
     round(&cluster, 0, "n1", &old, &new);
     let [backup, restored] = ["backup", "restored"].map(|name| cluster.path(name).to_str().unwrap().to_owned());
     let with_lease = ["consume", "leased", "-o", "start", "-n", "1", "--lease", "1h", "--timeout", "60s"];
@@ -63,7 +65,7 @@ fn keys_locks_topics_and_access_work_throughout_upgrade_from_level_9() {
 
     old.run(&cluster, "n1", &["backup", &backup, "--all", "--timeout", "60s"]).ok();
     let restored = cluster.run(&["restore", &backup, "--data", &restored, "--format", "json"]).json();
-    assert_eq!((restored["keys"].as_u64(), restored["shards"].as_array().map(Vec::len)), (Some(1), Some(3)));
+    assert_eq!((restored["keys"].as_u64(), restored["shards"].as_array().map(Vec::len)), (Some(1), Some(4)));
     assert_eq!(restored["level"], FEATURE_LEVEL);
     println!(
         "figure: keys, locks, topics and access work with both programs throughout an upgrade from level {released_level}"
