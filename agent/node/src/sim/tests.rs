@@ -18,7 +18,8 @@ const ACCESS_SEEDS: Range<u64> = 0..2;
 const SLOW_SEEDS: Range<u64> = 0..4;
 /// The seeds of the runs in which the agents behave like a large cluster: one for each kind of plan.
 const LARGE_SEEDS: Range<u64> = 0..4;
-const LINK_SEEDS: Range<u64> = 0..20;
+/// With the seed 2018, an agent without a log has an idle connection to a voter that is down.
+const LINK_SEEDS: Range<u64> = 2005..2025;
 /// The number of trace lines printed for a failed run.
 const TAIL_LINES: usize = 80;
 

@@ -81,7 +81,9 @@ impl UnreachableVoters {
         let (host, mut links) = (group.host, BTreeMap::new());
         let runs = |node: u64| {
             let is_listed = host.members.state_of(node).is_some_and(|state| state.is_present());
-            host.peers.is_up(node) || is_listed && !self.contains(group, node) || mutant!(DowntimeBreaksLinks)
+            // The connections of an agent outside the group may be idle, and then outlive their peers.
+            let is_connected = host.peers.is_up(node) && group.in_raft(host);
+            is_connected || is_listed && !self.contains(group, node) || mutant!(DowntimeBreaksLinks)
         };
         for (&from, report) in &self.0 {
             let voters = group.group(host).0;
