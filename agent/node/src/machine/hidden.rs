@@ -50,7 +50,7 @@ impl Hidden {
         self.0.is_empty()
     }
 
-    /// Returns whether `stream` has a retention policy. `None` stands for any stream.
+    /// Returns whether `stream` has a retention policy. `None` means any stream.
     #[doc(hidden)]
     #[must_use]
     pub fn concerns(&self, stream: Option<&str>) -> bool {

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 pub(super) const PROBLEM_JSON: &str = "application/problem+json";
 pub(super) const ROLE_HINT: &str = "use a token whose role allows it; `quorate token create api` creates one";
 
-/// Returns whether `error` tells a client of QUIC to get another certificate. The bearer of a token needs [`ROLE_HINT`].
+/// Returns whether `error` advises a QUIC client to get another certificate. The bearer of a token needs [`ROLE_HINT`].
 pub(super) fn is_about_role(error: &ClientError) -> bool {
     let reasons = [Reason::NeedsCertificate, Reason::NeedsLogin, Reason::ClosedToTeams, Reason::ReservedTeam];
     matches!(error, ClientError::NotAuthorised { .. }) || reasons.into_iter().any(|reason| error.has_reason(reason))
