@@ -38,6 +38,8 @@ struct Group {
     lock: Lock,
     membership: Membership,
     used_at: Instant,
+    /// The number of fences that were issued under this lock.
+    fences: u64,
     /// Wakes the group's task, because a deadline may have changed or the group was removed.
     changed: Arc<Notify>,
 }
@@ -131,11 +133,25 @@ impl Coordinator {
         name: &str,
         change: impl FnOnce(&mut Membership, Instant) -> Result<T, Error>,
     ) -> Result<T, Error> {
+        self.with_group(name, |group| {
+            group.changed.notify_one();
+            change(&mut group.membership, group.used_at)
+        })
+    }
+
+    /// Returns the fencing token of the lock of the group `name`, and a counter that rises with each call, from 1.
+    pub(super) fn next_fence(&self, name: &str) -> Result<(u64, u64), Error> {
+        self.with_group(name, |group| {
+            group.fences += 1;
+            Ok((group.lock.token(), group.fences))
+        })
+    }
+
+    fn with_group<T>(&self, name: &str, change: impl FnOnce(&mut Group) -> Result<T, Error>) -> Result<T, Error> {
         let mut groups = self.groups();
         let group = groups.get_mut(name).filter(|group| !group.lock.is_lost()).ok_or(ErrorCode::NotCoordinator)?;
         group.used_at = Instant::now();
-        group.changed.notify_one();
-        change(&mut group.membership, group.used_at)
+        change(group)
     }
 
     /// Checks that the leader has not ended the lock of the group `name`, for example for `quorate unlock`. The lock
@@ -158,8 +174,8 @@ impl Coordinator {
 
     fn begin(self: &Arc<Self>, name: &str, lock: Lock, permit: OwnedSemaphorePermit) {
         let (token, changed) = (lock.token(), Arc::new(Notify::new()));
-        let group =
-            Group { lock, membership: Membership::default(), used_at: Instant::now(), changed: Arc::clone(&changed) };
+        let membership = Membership::default();
+        let group = Group { lock, membership, used_at: Instant::now(), fences: 0, changed: Arc::clone(&changed) };
         self.groups().insert(name.into(), group);
         log::debug!("this agent coordinates the Kafka group {}", shown(name));
         let (this, name, mut is_resigning) = (Arc::clone(self), name.to_owned(), self.is_resigning.subscribe());
