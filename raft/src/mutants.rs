@@ -498,6 +498,16 @@ mutants! {
     OperationsIgnoreLinks,
     /// The time for which a voter was down counts against its links.
     DowntimeBreaksLinks,
+    /// A producer's batch is appended after one of a newer epoch.
+    OlderEpochAccepted,
+    /// A repeated batch gets the offsets of another of its producer's recent batches.
+    RecentBatchOffsetsWrong,
+    /// A conditional commit is stored although a higher token or counter has been.
+    StaleCommitAccepted,
+    /// A seek or a drop does not fence the conditional commits in flight.
+    SeekKeepsCommitFence,
+    /// A trim does not record the last offset that it deletes from a stream.
+    TrimForgetsLastDeleted,
 }
 
 #[cfg(feature = "mutants")]

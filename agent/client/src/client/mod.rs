@@ -18,6 +18,7 @@ mod entries;
 mod error;
 mod events;
 mod failover;
+mod fencing;
 pub mod gaps;
 mod group;
 mod health;
@@ -201,6 +202,7 @@ struct Shared {
     /// Set within this process, where one client serves many callers.
     status: Option<Box<shared_status::SharedStatus>>,
     replicas: replicas::Replicas,
+    fencing: Mutex<fencing::Fencing>,
 }
 
 /// The state that the clients of the main log and of all shards share.
@@ -299,6 +301,7 @@ impl Client {
             status: main.status.as_ref().map(|_| Box::default()),
             shard: Some(Shard { main, route }),
             replicas: replicas::Replicas::default(),
+            fencing: Mutex::default(),
         };
         Ok(Self { shared: Arc::new(shared), log_id: None, ..*self })
     }
@@ -482,6 +485,7 @@ impl Shared {
             writes: WriteSession::new(nonce::new_nonce()?),
             status,
             replicas: replicas::Replicas::default(),
+            fencing: Mutex::default(),
         })
     }
 

@@ -33,6 +33,7 @@ pub mod settings;
 pub mod streams;
 pub mod teams;
 mod traits;
+mod unlisted_level;
 
 pub use traits::{ApplyContext, Machine, Sections};
 
@@ -47,6 +48,7 @@ use keys::Keys;
 use locks::Locks;
 use log::LogMachine;
 use pins::Pins;
+use quorate_protocol::api::{LevelProtocol, Protocol};
 use quorate_raft::Wall;
 use quorate_raft::wal::{Entry, EntryKind};
 use registry::Registry;
@@ -109,7 +111,8 @@ macro_rules! machines {
                 $($(#[cfg($cfg)])? save_section(&self.$command_name, to)?;)*
                 save_section(&self.catalog, to)?;
                 save_section(&self.access, to)?;
-                additions::save(self, to)
+                additions::save(self, to)?;
+                unlisted_level::save(self, to)
             }
 
             /// Returns whether any state machine stores its state in the checkpoint section `kind`.
@@ -123,6 +126,7 @@ macro_rules! machines {
                     Catalog::SECTION,
                     AccessTable::SECTION,
                     additions::SECTION,
+                    unlisted_level::SECTION,
                 ]
                 .contains(&kind)
             }
@@ -137,6 +141,7 @@ macro_rules! machines {
                     Catalog::SECTION => self.catalog.load(item),
                     AccessTable::SECTION => self.access.load(item),
                     additions::SECTION => additions::load(self, item),
+                    unlisted_level::SECTION => unlisted_level::load(self, item),
                     _ => None,
                 }
             }
@@ -150,6 +155,7 @@ macro_rules! machines {
                     })*
                     // Its queries write nothing, so they need only the frames that came with locks.
                     <RetentionState as command::Registered>::ID => Some(<Locks as command::Registered>::LEVEL),
+                    LevelProtocol::ID => Some(LevelProtocol::LEVEL),
                     _ => None,
                 }
             }

@@ -7,6 +7,7 @@ mod append;
 mod autopilot;
 mod conflict;
 pub(crate) mod failure;
+mod level;
 pub mod log_id;
 mod machine;
 pub(crate) mod measures;
@@ -33,6 +34,7 @@ pub use autopilot::{
 pub use conflict::Conflict;
 pub use failure::{Code, Effect, Failure};
 pub use failure::{PARTIAL_TRIM, WriteEffect};
+pub use level::{LEVEL_FENCING, LevelProtocol};
 pub use machine::{MACHINE_BODY_BYTES_MAX, MachineRequest, Protocol};
 pub use measures::{AppendStages, DamagedEntries, DiskHealth, DiskSpace, Histogram, Latency, QueueLoad, ScrubState};
 pub use members::{Member, Operated, TagsChange, TagsOf, Transferred, Verb};

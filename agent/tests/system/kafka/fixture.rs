@@ -5,11 +5,10 @@ use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::team_member::record;
 use quorate::api::{ReadLevel, TailFrom};
 use quorate::client::Client;
+use quorate::node::level::FEATURE_LEVEL;
 use quorate::{Identity, Item};
 use std::net::{Ipv4Addr, SocketAddr};
 
-/// The feature level that has everything which the port uses.
-const LEVEL: u32 = 10;
 /// The flags that make an agent serve the port on loopback.
 pub(super) const KAFKA: [&str; 2] = ["--kafka", "0"];
 
@@ -50,7 +49,7 @@ pub(super) fn cluster_of(n: usize) -> Cluster {
 pub(super) fn wait_for_features(cluster: &Cluster) {
     let client = cluster.client("n1");
     wait_until("the log has the newest feature level", || {
-        cluster.block_on(client.autopilot_state()).ok().filter(|state| state.level >= LEVEL)
+        cluster.block_on(client.autopilot_state()).ok().filter(|state| state.level >= FEATURE_LEVEL)
     });
 }
 

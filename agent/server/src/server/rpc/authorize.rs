@@ -13,8 +13,8 @@ use quorate_certs::Role;
 use quorate_protocol::access::{AccessRequest, Right};
 use quorate_protocol::api::pins::{PinCommand, PinProtocol, PinQuery};
 use quorate_protocol::api::{
-    AppendOptions, Code, ConsumerRequest, Effect, Expect, Failure, MachineRequest, Protocol, Reason, RequestKind,
-    RetentionRequest, StreamsRequest, WorkerRequest,
+    AppendOptions, Code, ConsumerRequest, Effect, Expect, Failure, LevelProtocol, MachineRequest, Protocol, Reason,
+    RequestKind, RetentionRequest, StreamsRequest, WorkerRequest,
 };
 use quorate_protocol::codec::{self, Malformed};
 use quorate_protocol::events::EVENTS_STREAM;
@@ -355,6 +355,7 @@ fn check_machine(rights: &Rights, request: &MachineRequest) -> Result<Verdict, F
                 (Right::Read, Namespace::Locks, lock.name)
             }
         },
+        (LevelProtocol::ID, true) => return Ok(Verdict::Report),
         (PinProtocol::ID, false) => match decode::<PinCommand>(body)? {
             PinCommand::Create { name, .. }
             | PinCommand::Report { name, .. }

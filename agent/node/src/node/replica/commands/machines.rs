@@ -4,10 +4,11 @@ use super::batch::Write;
 use super::validator::Validator;
 use crate::machine::State;
 use crate::machine::internal_command::MachineCommand;
+use crate::machine::registry::LEVEL_BASE;
 use crate::node::failures::not_applied;
 use crate::node::replica::verdict::Verdict;
 use quorate_protocol::api::pins::{PinCommand, PinProtocol};
-use quorate_protocol::api::{Code, Failure, MACHINE_BODY_BYTES_MAX, MachineRequest, Protocol};
+use quorate_protocol::api::{Code, Failure, LevelProtocol, MACHINE_BODY_BYTES_MAX, MachineRequest, Protocol};
 use quorate_protocol::codec;
 
 /// Checks the request's size, and returns the feature level that it needs.
@@ -21,11 +22,17 @@ pub(super) fn precheck(request: &MachineRequest) -> Result<u32, Failure> {
     {
         return Ok(command.level());
     }
+    if request.machine == LevelProtocol::ID {
+        return Ok(LEVEL_BASE);
+    }
     State::machine_level(request.machine).ok_or_else(|| unknown_machine(request))
 }
 
 /// Returns the encoded response to a query or to a rejected command, or else the command to write.
 pub(super) fn validate(validator: &Validator<'_>, request: &MachineRequest) -> Verdict<Vec<u8>, Write> {
+    if request.machine == LevelProtocol::ID {
+        return Verdict::IfLeading(Ok(codec::encode_named(&validator.cx.state.registry.level())));
+    }
     let Some(machine) = validator.cx.state.machine(request.machine) else {
         return Verdict::Refused(unknown_machine(request));
     };

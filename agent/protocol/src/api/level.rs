@@ -1,0 +1,27 @@
+//! The query for the feature level of a log.
+
+use super::Protocol;
+use super::ages::NoCommand;
+
+/// The lowest feature level at which a log fences producers by epoch and commits by token, and records each stream's
+/// last deleted offset.
+pub const LEVEL_FENCING: u32 = 11;
+
+/// The protocol of the query. Every client may send it, and a leader that supports it answers at any level.
+#[derive(Debug)]
+pub struct LevelProtocol;
+
+impl Protocol for LevelProtocol {
+    const ID: u16 = 4;
+    const LEVEL: u32 = LEVEL_FENCING;
+
+    type Command = NoCommand;
+    type Output = ();
+    type Error = ();
+    type Query = ();
+    type Response = u32;
+
+    fn response_bytes_max((): &()) -> usize {
+        16
+    }
+}
