@@ -9,7 +9,7 @@ use crate::harness::cluster::{Cluster, wait_until};
 use crate::topics::fixture::create_topic;
 use kafka_protocol::ResponseError::{
     CoordinatorNotAvailable, DuplicateSequenceNumber, LeaderNotAvailable, NotCoordinator, NotEnoughReplicas,
-    NotLeaderOrFollower, RequestTimedOut, UnknownMemberId,
+    NotLeaderOrFollower, RequestTimedOut,
 };
 
 const ORDERS: (&str, i32) = ("orders", 0);
@@ -154,7 +154,8 @@ fn agent_that_returns_from_a_pause_neither_coordinates_nor_answers_from_its_old_
     cluster.pause(&paused);
     let successor = Ok(port(&cluster, &leader));
     wait_until("another agent coordinates", || (kafka.coordinator("workers") == successor).then_some(()));
-    assert_eq!((kafka.heartbeat(&old), kafka.committed("workers", ORDERS)), (Err(UnknownMemberId), Ok(first)));
+    assert_eq!((kafka.heartbeat(&old), kafka.committed("workers", ORDERS)), (Ok(()), Ok(first)));
+    outcome(kafka.call(&old.leave()).error_code).unwrap();
     let new = kafka.join_alone("workers");
     let last = append(&cluster, &cluster.pinned(&leader), "orders", &["c", "d"]) + 1;
     kafka.commit(&new, ORDERS, last).unwrap();
@@ -201,7 +202,8 @@ fn drained_agent_sends_its_producers_and_groups_to_other_brokers() {
     // That broker has seen no FindCoordinator, and takes the lock when the first member arrives.
     let successor = cluster.running().into_iter().find(|agent| port(&cluster, agent) == named).unwrap();
     let mut kafka = log_in(&cluster, &successor, &token);
-    assert_eq!(outcome(kafka.call_at(3, &requests::join("workers", "")).error_code), Ok(()));
+    assert_eq!(kafka.heartbeat(&member), Ok(()));
+    assert_eq!(kafka.call(&member.sync(&[])).assignment, "all");
     assert!(stored_values(&cluster, "orders").is_empty());
 }
 

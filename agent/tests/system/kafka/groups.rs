@@ -1,10 +1,11 @@
-//! Tests the membership of consumer groups on one coordinator.
+//! Tests the membership of consumer groups at one agent.
 
 use super::batch::Batch;
 use super::connection::{Connection, outcome};
-use super::fixture::{connect, dev_agent};
+use super::fixture::{cluster_of, connect, dev_agent, log_in, token};
 use super::requests::{self, Member, SESSION_MAX_MS, commit_outcome, text};
-use crate::harness::cluster::wait_until;
+use crate::harness::cluster::{Cluster, wait_until};
+use crate::topics::fixture::create_topic;
 use kafka_protocol::ResponseError::{
     CoordinatorNotAvailable, FencedInstanceId, IllegalGeneration, InconsistentGroupProtocol, InvalidSessionTimeout,
     NotCoordinator, RebalanceInProgress, UnknownMemberId,
@@ -17,6 +18,23 @@ const ORDERS: (&str, i32) = ("orders", 0);
 fn wait_for_rebalance(kafka: &mut Connection, member: &Member) {
     let refusal = wait_until("the heartbeat reports a rebalance", || kafka.heartbeat(member).err());
     assert_eq!(refusal, RebalanceInProgress);
+}
+
+/// Takes the lock of `group` from its coordinator. The agent can coordinate again once the result is dropped.
+fn depose(cluster: &Cluster, group: &str) -> quorate::client::Lock {
+    let locks = cluster.client("n1").kv("kafka");
+    cluster.block_on(async {
+        locks.unlock(group, locks.holder(group).await.unwrap().unwrap().token).await.unwrap();
+        locks.lock(group, Duration::from_secs(60)).await.unwrap()
+    })
+}
+
+/// Makes the agent load the member's group again, whose native name is `group`.
+#[track_caller]
+fn change_coordinator(cluster: &Cluster, kafka: &mut Connection, group: &str, member: &Member) {
+    let lock = depose(cluster, group);
+    wait_until("the agent notices the loss", || (kafka.heartbeat(member) == Err(NotCoordinator)).then_some(()));
+    cluster.block_on(lock.release()).unwrap();
 }
 
 #[test]
@@ -125,15 +143,63 @@ fn coordinator_whose_lock_was_taken_acknowledges_nothing() {
     let (cluster, mut kafka) = dev_agent();
     for (group, commits_first) in [("committing", true), ("beating", false)] {
         let member = kafka.join_alone(group);
-        cluster.run(&["unlock", group, "--store", "kafka", "--yes"]).ok();
+        let lock = depose(&cluster, group);
         let refusal = if commits_first { kafka.commit(&member, ORDERS, 0) } else { kafka.heartbeat(&member) };
-        // If the agent has noticed the loss already, it takes the free lock again and begins with an empty group.
-        assert!(matches!(refusal, Err(NotCoordinator | UnknownMemberId)), "{refusal:?}");
-        assert_eq!(kafka.committed(group, ORDERS), Ok(-1));
+        assert_eq!(refusal, Err(NotCoordinator));
+        cluster.block_on(lock.release()).unwrap();
 
         requests::retry("the group has a coordinator", || kafka.coordinator(group)).unwrap();
-        assert_eq!(kafka.heartbeat(&member), Err(UnknownMemberId));
+        assert_eq!((kafka.committed(group, ORDERS), kafka.heartbeat(&member)), (Ok(-1), Ok(())));
     }
+    let old = kafka.join_alone("syncing");
+    let new = Member::joined("syncing", &kafka.call(&old.rejoin("first")));
+    let lock = depose(&cluster, "syncing");
+    assert_eq!(outcome(kafka.call(&new.sync(&[(&new, "late")])).error_code), Err(NotCoordinator));
+    cluster.block_on(lock.release()).unwrap();
+    assert_eq!(kafka.call(&old.sync(&[])).assignment, "all");
+}
+
+#[test]
+fn group_of_a_team_survives_its_coordinator_and_a_group_without_offsets_leaves_no_key() {
+    let cluster = cluster_of(1);
+    let mut kafka = log_in(&cluster, "n1", &token(&cluster, "red/app", "append"));
+    let [member, brief] = ["workers", "brief"].map(|group| kafka.join_alone(group));
+    change_coordinator(&cluster, &mut kafka, "red/workers", &member);
+    assert_eq!(kafka.call(&member.sync(&[])).assignment, "all");
+    assert_eq!(kafka.commit(&member, ORDERS, 0), Ok(()));
+
+    change_coordinator(&cluster, &mut kafka, "red/workers", &member);
+    for member in [member, brief] {
+        outcome(kafka.call(&member.leave()).error_code).unwrap();
+    }
+    let kv = cluster.client("n1").kv("kafka");
+    let keys =
+        wait_until("one key remains", || Some(cluster.block_on(kv.list("")).ok()?.keys).filter(|keys| keys.len() == 1));
+    assert!(keys[0].key == "quorate/groups/red/workers" && keys[0].ttl.is_some(), "{keys:?}");
+}
+
+#[test]
+fn group_that_is_not_stored_waits_for_its_unknown_member() {
+    let (cluster, mut kafka) = dev_agent();
+    create_topic(&cluster, "sharded", 2);
+    let kv = cluster.client("n1").kv("kafka");
+    for (group, committed) in [("stream", Some(ORDERS)), ("shard", Some(("sharded", 1))), ("large", None)] {
+        let mut old = kafka.join_alone(group);
+        if let Some(partition) = committed {
+            kafka.commit(&old, partition, 0).unwrap();
+            cluster.block_on(kv.delete(format!("quorate/groups/{group}"))).unwrap();
+        } else {
+            old = Member::joined(group, &kafka.call(&old.rejoin("first")));
+            let mut request = old.sync(&[(&old, "")]);
+            request.assignments[0].assignment = vec![0; 600 << 10].into();
+            outcome(kafka.call(&request).error_code).unwrap();
+            cluster.wait_log("n1", &["cannot store the Kafka group"]);
+        }
+        change_coordinator(&cluster, &mut kafka, group, &old);
+        assert_eq!(kafka.heartbeat(&old), Err(RebalanceInProgress), "{group}");
+        assert_eq!(outcome(kafka.call(&old.rejoin("first")).error_code), Err(UnknownMemberId));
+    }
+    Member::joined("stream", &kafka.call_at(3, &requests::join("stream", "").with_session_timeout_ms(1_000)));
 }
 
 /// A lookup reads the lock twice, and some of the releases fall between those reads.

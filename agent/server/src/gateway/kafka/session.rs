@@ -93,9 +93,9 @@ impl Session<'_> {
             Request::Heartbeat { group: name, sender } => {
                 Response::Acknowledgement(async { group(&name).await?.heartbeat(&sender).await }.await)
             }
-            Request::LeaveGroup { group: name, member } => Response::Acknowledgement(
-                Group::authorized(coordinator, caller, &name).and_then(|group| group.leave(&member)),
-            ),
+            Request::LeaveGroup { group: name, member } => {
+                Response::Acknowledgement(group(&name).await.and_then(|group| group.leave(&member)))
+            }
             Request::OffsetCommit { group: name, sender, offsets } => {
                 Group::commit(group(&name).await, &sender, offsets).await
             }

@@ -1,13 +1,14 @@
 //! Decides which agent coordinates a group: the one that holds the group's lock in the store `kafka`.
 //!
-//! Members are kept only in that agent's memory. When the lock ends, they find the next coordinator and join again.
+//! When the lock ends, the members find the next coordinator, which continues with what this one has stored.
 
 use super::membership::Membership;
+use super::store::{GroupKey, STORE};
 use crate::gateway::kafka::backend::KafkaBackend;
 use crate::gateway::kafka::brokers::Brokers;
 use crate::gateway::kafka::codec::response::Broker;
 use crate::gateway::kafka::error::{Error, ErrorCode};
-use crate::gateway::kafka::partition::READ_TIMEOUT;
+use crate::gateway::kafka::partition::{READ_TIMEOUT, WRITE_TIMEOUT};
 use quorate_client::client::{Client, ClientError, Kv, Lock, new_nonce};
 use quorate_protocol::limits::shown;
 use quorate_protocol::log;
@@ -17,7 +18,6 @@ use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
-const STORE: &str = "kafka";
 /// The usual time to live of a lock. It outlasts an election, and bounds the failover from a killed coordinator.
 const LOCK_TTL_MIN: Duration = Duration::from_secs(8);
 /// The limit to which the time to live grows on slow disks.
@@ -47,7 +47,7 @@ struct Group {
 /// The groups that this agent coordinates.
 pub(crate) struct Coordinator {
     agent: String,
-    /// The agent's own client. It is used only for the locks, and to list the members.
+    /// The agent's own client. It is used only for the locks and the stored groups, and to list the members.
     client: Client,
     locks: Kv,
     pub(super) backend: Arc<dyn KafkaBackend>,
@@ -93,7 +93,9 @@ impl Coordinator {
             && let Ok(permit) = Arc::clone(&self.capacity).try_acquire_owned()
             && let Some(lock) = self.try_lock(name).await.map_err(unavailable)?
         {
-            self.begin(name, lock, permit);
+            let client = self.client.with_timeout(WRITE_TIMEOUT);
+            let (key, stored) = Box::pin(GroupKey::load(client, &lock)).await.map_err(unavailable)?;
+            self.begin(name, lock, key, Membership::restore(Instant::now(), stored), permit);
         }
         Ok(())
     }
@@ -172,15 +174,23 @@ impl Coordinator {
         groups.remove(name).map(|group| group.lock)
     }
 
-    fn begin(self: &Arc<Self>, name: &str, lock: Lock, permit: OwnedSemaphorePermit) {
+    fn begin(
+        self: &Arc<Self>,
+        name: &str,
+        lock: Lock,
+        mut key: GroupKey,
+        membership: Membership,
+        permit: OwnedSemaphorePermit,
+    ) {
         let (token, changed) = (lock.token(), Arc::new(Notify::new()));
-        let membership = Membership::default();
         let group = Group { lock, membership, used_at: Instant::now(), fences: 0, changed: Arc::clone(&changed) };
         self.groups().insert(name.into(), group);
         log::debug!("this agent coordinates the Kafka group {}", shown(name));
         let (this, name, mut is_resigning) = (Arc::clone(self), name.to_owned(), self.is_resigning.subscribe());
         tokio::spawn(async move {
-            while let Some(deadline) = this.expire(&name, token) {
+            while this.save(&name, token, &mut key).await
+                && let Some(deadline) = this.expire(&name, token)
+            {
                 tokio::select! {
                     () = sleep_until(deadline) => {}
                     () = changed.notified() => {}
@@ -196,12 +206,33 @@ impl Coordinator {
         });
     }
 
+    /// Saves a group if that is due. Returns `false` if this agent must release the group.
+    async fn save(&self, name: &str, token: u64, key: &mut GroupKey) -> bool {
+        let stored = match self.groups().get_mut(name).filter(|group| group.lock.token() == token) {
+            Some(group) if group.membership.is_unsaved() || key.due_at <= Instant::now() => {
+                group.membership.begin_save()
+            }
+            group => return group.is_some(),
+        };
+        let is_saved = key.save(stored).await.unwrap_or_else(|error| {
+            log::warn!("this agent cannot store the Kafka group {}, and releases it: {}", shown(name), error.what());
+            false
+        });
+        if let Some(group) = self.groups().get_mut(name).filter(|group| is_saved && group.lock.token() == token) {
+            group.membership.end_save(Instant::now());
+        }
+        is_saved
+    }
+
     /// Expires the members of a group. Returns when to do so again, or `None` if this agent must release the group.
     fn expire(&self, name: &str, token: u64) -> Option<Instant> {
         let (is_leaving, now, mut groups) = (self.is_leaving(), Instant::now(), self.groups());
         let group =
             groups.get_mut(name).filter(|group| group.lock.token() == token && !group.lock.is_lost() && !is_leaving)?;
         let deadline = group.membership.expire(now).into_iter().chain([now + CHECK_INTERVAL]).min();
+        if group.membership.is_unsaved() {
+            return Some(now);
+        }
         deadline.filter(|_| !group.membership.is_empty() || now < group.used_at + UNUSED_MAX)
     }
 }

@@ -2,15 +2,17 @@
 //! clock.
 //!
 //! A rebalance has two phases. All members join; then the leader among them sends the assignments, which the others wait
-//! for. The coordinator reads neither subscriptions nor assignments.
+//! for until the group is saved. The coordinator reads neither subscriptions nor assignments.
 
+use super::store::{Snapshot, Stored, StoredMember};
 use crate::gateway::kafka::codec::request::{Join, Sender};
 use crate::gateway::kafka::codec::response::Generation;
 use crate::gateway::kafka::error::{Error, ErrorCode};
 use crate::gateway::quota::Permit;
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -19,10 +21,14 @@ use tokio::time::Instant;
 const MEMBERS_MAX: usize = 256;
 /// The maximum number of assignors that a member supports. Clients have at most four.
 const PROTOCOLS_MAX: usize = 16;
+/// The length of the member ids that coordinators issue.
+pub(super) const ID_BYTES: usize = 16;
 const SESSION_TIMEOUTS_MS: RangeInclusive<i32> = 1_000..=30 * 60_000;
 
 /// The response to a request that may have to wait. Dropping the sender means that the agent no longer coordinates.
 pub(super) type Awaited<T> = oneshot::Receiver<Result<T, Error>>;
+/// A commit in progress. Its member does not expire meanwhile, because its heartbeats wait behind the commit.
+pub(super) type Committing = Arc<()>;
 type Waiter<T> = Option<oneshot::Sender<Result<T, Error>>>;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,6 +40,15 @@ enum Phase {
     Joining { deadline: Instant },
     /// The leader is removed unless it sends the assignments by the deadline.
     Syncing { deadline: Instant },
+    /// The members get their assignments once the next coordinator would know them.
+    Saving,
+}
+
+/// The period in which nothing is assigned, because unknown members of an earlier coordinator may own partitions.
+struct Grace {
+    since: Instant,
+    /// The unknown members that have appeared, and have not yet tried to join again or to leave.
+    unknown: BTreeSet<String>,
 }
 
 struct Member {
@@ -45,10 +60,28 @@ struct Member {
     joining: Waiter<Generation>,
     syncing: Waiter<Bytes>,
     assignment: Bytes,
-    _subscription_memory: Permit,
+    committing: Option<Committing>,
+    /// Whether this coordinator has had a request of the member.
+    has_appeared: bool,
+    /// A restored member has none, and is bounded by the limit on keys.
+    _subscription_memory: Option<Permit>,
 }
 
 impl Member {
+    fn new(now: Instant, owner: String, request: Join, memory: Option<Permit>) -> Self {
+        Self {
+            owner,
+            expires_at: now + milliseconds(request.session_timeout_ms),
+            request,
+            joining: None,
+            syncing: None,
+            assignment: Bytes::new(),
+            committing: None,
+            has_appeared: memory.is_some(),
+            _subscription_memory: memory,
+        }
+    }
+
     fn renew(&mut self, now: Instant) {
         self.expires_at = now + milliseconds(self.request.session_timeout_ms);
     }
@@ -77,9 +110,77 @@ pub(super) struct Membership {
     /// The ids that were sent with `MEMBER_ID_REQUIRED`, each with its owner and its expiry.
     issued: BTreeMap<String, (String, Instant)>,
     assignments_memory: Option<Permit>,
+    grace: Option<Grace>,
+    may_have_offsets: bool,
+    is_unsaved: bool,
 }
 
 impl Membership {
+    /// Continues the group of an earlier coordinator. Each member gets a new session.
+    pub(super) fn restore(now: Instant, stored: Stored) -> Self {
+        let mut this = Self { may_have_offsets: true, ..Self::default() };
+        let group = match stored {
+            Stored::Unused => return Self::default(),
+            Stored::Unknown => return Self { grace: Some(Grace { since: now, unknown: BTreeSet::new() }), ..this },
+            Stored::Known(group) => group,
+        };
+        (this.generation, this.leader) = (group.generation, group.leader);
+        for stored in group.members {
+            let request = Join {
+                member: stored.id.clone(),
+                instance: stored.instance,
+                accepts_id: false,
+                session_timeout_ms: stored.session_timeout_ms,
+                rebalance_timeout_ms: stored.rebalance_timeout_ms,
+                protocol_type: stored.protocol_type,
+                protocols: stored.protocols.into_iter().map(|name| (name, Bytes::new())).collect(),
+            };
+            let member = Member { assignment: stored.assignment, ..Member::new(now, stored.owner, request, None) };
+            this.members.insert(stored.id, member);
+        }
+        if group.is_rebalancing {
+            this.rebalance(now);
+        }
+        this
+    }
+
+    pub(super) fn is_unsaved(&self) -> bool {
+        self.is_unsaved
+    }
+
+    /// Returns what the next coordinator needs. Call [`end_save`](Self::end_save) once it is stored.
+    pub(super) fn begin_save(&mut self) -> Stored {
+        self.is_unsaved = false;
+        let members = self.members.iter().map(|(id, Member { owner, request, assignment, .. })| StoredMember {
+            id: id.clone(),
+            owner: owner.clone(),
+            instance: request.instance.clone(),
+            session_timeout_ms: request.session_timeout_ms,
+            rebalance_timeout_ms: request.rebalance_timeout_ms,
+            protocol_type: request.protocol_type.clone(),
+            protocols: request.protocols.iter().map(|(name, _)| name.clone()).collect(),
+            assignment: assignment.clone(),
+        });
+        let (generation, leader) = (self.generation, self.leader.clone());
+        let is_rebalancing = !matches!(self.phase, Phase::Stable | Phase::Saving);
+        match self.grace {
+            Some(_) => Stored::Unknown,
+            None if self.is_empty() && !self.may_have_offsets => Stored::Unused,
+            None => Stored::Known(Snapshot { generation, leader, is_rebalancing, members: members.collect() }),
+        }
+    }
+
+    /// Sends the assignments, unless they are newer than the save.
+    pub(super) fn end_save(&mut self, now: Instant) {
+        if self.phase == Phase::Saving && !self.is_unsaved {
+            self.phase = Phase::Stable;
+            for member in self.members.values_mut().filter(|member| member.syncing.is_some()) {
+                answer(&mut member.syncing, Ok(member.assignment.clone()));
+                member.renew(now);
+            }
+        }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
@@ -98,6 +199,7 @@ impl Membership {
                 "session.timeout.ms must be 1 second to 30 minutes",
             ));
         }
+        self.forget_unknown(id);
         let (is_new, is_issued) = (request.member.is_empty(), self.issued.get(id).is_some_and(|(to, _)| to == owner));
         let replaced = match self.with_instance(request.instance.as_deref()) {
             predecessor if is_new || is_issued => predecessor.cloned(),
@@ -132,21 +234,13 @@ impl Membership {
             old.interrupt(if old_id == id { ErrorCode::RebalanceInProgress } else { ErrorCode::FencedInstanceId });
         }
         let (joining, joined) = oneshot::channel();
-        let member = Member {
-            owner: owner.into(),
-            request,
-            expires_at: now,
-            joining: Some(joining),
-            syncing: None,
-            assignment: Bytes::new(),
-            _subscription_memory: memory,
-        };
+        let member = Member { joining: Some(joining), ..Member::new(now, owner.into(), request, Some(memory)) };
         self.members.insert(id.into(), member);
         self.rebalance(now);
         Ok(joined)
     }
 
-    /// Returns the sender's assignment once the leader has sent all `assignments`.
+    /// Returns the sender's assignment once the leader has sent all `assignments`, and they are saved.
     pub(super) fn sync(
         &mut self,
         now: Instant,
@@ -155,19 +249,16 @@ impl Membership {
         memory: Permit,
     ) -> Result<Awaited<Bytes>, Error> {
         self.heartbeat(now, owner, sender)?;
+        let phase = self.phase;
         let (member, (syncing, synced)) = (self.member(owner, &sender.member, None)?, oneshot::channel());
         member.interrupt(ErrorCode::RebalanceInProgress);
         member.syncing = Some(syncing);
-        if self.phase != Phase::Stable && sender.member == self.leader {
-            (self.phase, self.assignments_memory) = (Phase::Stable, Some(memory));
+        if phase == Phase::Stable {
+            answer(&mut member.syncing, Ok(member.assignment.clone()));
+        } else if phase != Phase::Saving && sender.member == self.leader {
+            (self.phase, self.is_unsaved, self.assignments_memory) = (Phase::Saving, true, Some(memory));
             for (id, assignment) in assignments {
                 self.members.entry(id).and_modify(|member| member.assignment = assignment);
-            }
-        }
-        if self.phase == Phase::Stable {
-            for member in self.members.values_mut().filter(|member| member.syncing.is_some()) {
-                answer(&mut member.syncing, Ok(member.assignment.clone()));
-                member.renew(now);
             }
         }
         Ok(synced)
@@ -179,15 +270,21 @@ impl Membership {
     }
 
     /// Checks that the sender may commit offsets. Members commit before they join again, so that is allowed.
-    pub(super) fn check_commit(&mut self, now: Instant, owner: &str, sender: &Sender) -> Result<(), Error> {
+    pub(super) fn check_commit(&mut self, now: Instant, owner: &str, sender: &Sender) -> Result<Committing, Error> {
         if sender.generation < 0 && self.members.is_empty() {
-            return Ok(());
+            self.is_unsaved |= !std::mem::replace(&mut self.may_have_offsets, true);
+            return Ok(Committing::default());
         }
         self.renew(now, owner, sender)?;
-        if matches!(self.phase, Phase::Syncing { .. }) { Err(ErrorCode::RebalanceInProgress.into()) } else { Ok(()) }
+        if matches!(self.phase, Phase::Syncing { .. } | Phase::Saving) {
+            return Err(ErrorCode::RebalanceInProgress.into());
+        }
+        self.may_have_offsets = true;
+        Ok(Arc::clone(self.member(owner, &sender.member, None)?.committing.get_or_insert_default()))
     }
 
     pub(super) fn leave(&mut self, now: Instant, owner: &str, id: &str) -> Result<(), Error> {
+        self.forget_unknown(id);
         self.member(owner, id, None)?.interrupt(ErrorCode::UnknownMemberId);
         self.members.remove(id);
         self.rebalance(now);
@@ -199,21 +296,42 @@ impl Membership {
         self.issued.retain(|_, (_, expires_at)| now < *expires_at);
         let before = self.members.len();
         self.members.retain(|id, member| {
+            if member.committing.is_some() {
+                member.renew(now);
+                member.committing.take_if(|committing| Arc::strong_count(committing) == 1);
+            }
             let is_late = match self.phase {
                 Phase::Joining { deadline } => deadline <= now && member.joining.is_none(),
                 Phase::Syncing { deadline } => deadline <= now && *id == self.leader,
-                Phase::Stable => false,
+                Phase::Stable | Phase::Saving => false,
             };
             !is_late && member.expiry().is_none_or(|expiry| now < expiry)
         });
-        if self.members.len() < before {
+        let is_grace_over = self.grace_end().is_some_and(|end| end <= now);
+        self.grace.take_if(|_| is_grace_over);
+        if self.members.len() < before || is_grace_over {
             self.rebalance(now);
         }
         let deadline = match self.phase {
             Phase::Joining { deadline } | Phase::Syncing { deadline } => Some(deadline),
-            Phase::Stable => None,
+            Phase::Stable | Phase::Saving => None,
         };
-        self.members.values().filter_map(Member::expiry).chain(deadline).min()
+        self.members.values().filter_map(Member::expiry).chain(self.grace_end().or(deadline)).min()
+    }
+
+    /// Returns the end of the grace period, if members wait for it. Their timeouts are assumed for the unknown ones.
+    fn grace_end(&self) -> Option<Instant> {
+        let grace = self.grace.as_ref()?;
+        let timeouts = self.members.values().map(|Member { request, .. }| {
+            request.session_timeout_ms.max(if grace.unknown.is_empty() { 0 } else { request.rebalance_timeout_ms })
+        });
+        Some(grace.since + milliseconds(timeouts.max()?))
+    }
+
+    fn forget_unknown(&mut self, id: &str) {
+        if let Some(grace) = &mut self.grace {
+            grace.unknown.remove(id);
+        }
     }
 
     fn with_instance(&self, instance: Option<&str>) -> Option<&String> {
@@ -223,7 +341,8 @@ impl Membership {
 
     /// Returns the member `id`, unless it is another caller's or was replaced.
     fn member(&mut self, owner: &str, id: &str, instance: Option<&str>) -> Result<&mut Member, Error> {
-        if self.with_instance(instance).is_some_and(|current| current != id) {
+        // A restored member may itself have been replaced after the last save, and clients treat this error as fatal.
+        if self.with_instance(instance).is_some_and(|current| current != id && self.members[current].has_appeared) {
             return Err(ErrorCode::FencedInstanceId.into());
         }
         self.members.get_mut(id).filter(|member| member.owner == owner).ok_or(ErrorCode::UnknownMemberId.into())
@@ -231,11 +350,21 @@ impl Membership {
 
     /// Renews the session of a member of the current generation.
     fn renew(&mut self, now: Instant, owner: &str, sender: &Sender) -> Result<(), Error> {
+        // Unlike `UNKNOWN_MEMBER_ID`, this error makes a member join with its id, which shows that its work has ended.
+        if let Some(Grace { unknown, .. }) = &mut self.grace
+            && sender.member.len() == ID_BYTES
+            && unknown.len() < MEMBERS_MAX
+            && !self.members.contains_key(&sender.member)
+        {
+            unknown.insert(sender.member.clone());
+            return Err(ErrorCode::RebalanceInProgress.into());
+        }
         let generation = self.generation;
         let member = self.member(owner, &sender.member, sender.instance.as_deref())?;
         if sender.generation != generation {
             return Err(ErrorCode::IllegalGeneration.into());
         }
+        member.has_appeared = true;
         member.renew(now);
         Ok(())
     }
@@ -254,7 +383,7 @@ impl Membership {
                 }
             }
         }
-        if self.members.values().all(|member| member.joining.is_some()) {
+        if self.grace_end().is_none() && self.members.values().all(|member| member.joining.is_some()) {
             self.begin_generation(now, deadline);
         }
     }
@@ -262,7 +391,7 @@ impl Membership {
     fn begin_generation(&mut self, now: Instant, deadline: Instant) {
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         let Some((leader, _)) = self.members.get_key_value(&self.leader).or(self.members.first_key_value()) else {
-            self.phase = Phase::Stable;
+            (self.phase, self.is_unsaved) = (Phase::Stable, true);
             return;
         };
         (self.phase, self.leader) = (Phase::Syncing { deadline }, leader.clone());

@@ -5,10 +5,12 @@
 //! | `coordinator` | which agent coordinates a group |
 //! | `membership` | the rebalance protocol |
 //! | `offsets` | committed offsets |
+//! | `store` | the members, for the next coordinator |
 
 pub(super) mod coordinator;
 mod membership;
 mod offsets;
+mod store;
 
 use super::codec::request::{ByTopic, Join, Sender};
 use super::codec::response::{Broker, Response};
@@ -18,7 +20,7 @@ use crate::gateway::caller::Caller;
 use crate::gateway::quota::Permit;
 use bytes::Bytes;
 use coordinator::Coordinator;
-use membership::{Awaited, Membership};
+use membership::{Awaited, ID_BYTES, Membership};
 use quorate_client::client::{ClientError, new_nonce};
 use quorate_protocol::api::{ConsumerRequest, RequestKind};
 use quorate_protocol::limits::{LABEL_BYTES_MAX, STREAM_BYTES_MAX, check_id, shown};
@@ -91,7 +93,10 @@ impl<'a> Group<'a> {
         let mut id = request.member.clone();
         let awaited = group.and_then(|group| {
             if id.is_empty() {
-                id = format!("{:016x}", new_nonce().map_err(|error| Error::new(ErrorCode::UnknownServerError, error))?);
+                id = format!(
+                    "{:0ID_BYTES$x}",
+                    new_nonce().map_err(|error| Error::new(ErrorCode::UnknownServerError, error))?
+                );
             }
             let (member, memory) = ((group.caller.name.as_str(), id.as_str()), group.reserve(bytes)?);
             group.with_members(|members, now| members.join(now, member, request.clone(), memory))
@@ -126,11 +131,13 @@ impl<'a> Group<'a> {
         let checked = async {
             let group = group?;
             group.coordinator.confirm(&group.name).await?;
-            group.with_members(|members, now| members.check_commit(now, &group.caller.name, sender)).map(|()| group)
+            group
+                .with_members(|members, now| members.check_commit(now, &group.caller.name, sender))
+                .map(|committing| (group, committing))
         };
         let group = &checked.await;
         let commit = |topic: String, index, offset| async move {
-            let group = group.as_ref().map_err(Error::clone)?;
+            let (group, _committing) = group.as_ref().map_err(Error::clone)?;
             offsets::commit(group.caller, &group.name, (&topic, index), offset).await?;
             group.with_members(|_, _| Ok(()))
         };

@@ -1,6 +1,7 @@
 //! Tests of the rebalance protocol, in virtual time.
 
 use super::*;
+use crate::gateway::kafka::group::store::{decode, encode};
 use crate::gateway::quota::{Quota, Quotas};
 use proptest::prelude::*;
 use std::sync::Arc;
@@ -8,11 +9,14 @@ use std::sync::Arc;
 const SESSION_S: u64 = 10;
 const REBALANCE_S: u64 = 60;
 const OWNER: &str = "worker";
+const LOG: &str = "log";
 
 struct Group {
     members: Membership,
     now: Instant,
     quota: Arc<Quota>,
+    /// The value of the group's key.
+    key: Option<Vec<u8>>,
 }
 
 fn request(member: &str, protocols: &[&str]) -> Join {
@@ -33,7 +37,7 @@ fn code<T>(result: Result<T, Error>) -> Option<ErrorCode> {
 
 impl Group {
     fn new() -> Self {
-        Self { members: Membership::default(), now: Instant::now(), quota: Quotas::default().of(OWNER) }
+        Self { members: Membership::default(), now: Instant::now(), quota: Quotas::default().of(OWNER), key: None }
     }
 
     /// Returns a stable group of `a`, which leads, and `b`.
@@ -58,7 +62,34 @@ impl Group {
         Sender { generation: self.members.generation, member: id.into(), instance: None }
     }
 
+    fn save(&mut self) {
+        match self.members.begin_save() {
+            Stored::Known(group) => self.key = Some(encode(group, LOG.into())),
+            Stored::Unused => self.key = None,
+            Stored::Unknown => {}
+        }
+        self.members.end_save(self.now);
+    }
+
+    fn change_coordinator(&mut self) {
+        self.members = Membership::restore(self.now, self.key.as_ref().map_or(Stored::Unused, |key| decode(key, LOG)));
+    }
+
+    fn with_unknown_members() -> Self {
+        let mut group = Self { key: Some(Vec::new()), ..Self::new() };
+        group.change_coordinator();
+        group
+    }
+
     fn sync(&mut self, id: &str) -> Result<Awaited<Bytes>, Error> {
+        let synced = self.sync_without_saving(id);
+        if self.members.is_unsaved() {
+            self.save();
+        }
+        synced
+    }
+
+    fn sync_without_saving(&mut self, id: &str) -> Result<Awaited<Bytes>, Error> {
         let assignments = self.members.members.keys().map(|id| (id.clone(), format!("to {id}").into())).collect();
         self.members.sync(self.now, (OWNER, &self.sender(id)), assignments, self.quota.groups.try_acquire(1).unwrap())
     }
@@ -167,7 +198,127 @@ fn full_group_refuses_only_new_members() {
     assert_eq!(group.join("0").try_recv().unwrap().unwrap().members.len(), MEMBERS_MAX);
 }
 
+#[test]
+fn assignments_are_sent_only_after_a_save_that_has_them() {
+    let mut group = Group::of_two();
+    let _ = (group.join("a"), group.join("b"), group.members.begin_save());
+    let mut synced = ["a", "b"].map(|id| group.sync_without_saving(id).unwrap());
+    group.members.end_save(group.now);
+    group.pass(2 * REBALANCE_S, &[]);
+    assert!(synced.iter_mut().all(|synced| synced.try_recv().is_err()));
+    group.save();
+    assert_eq!(synced.map(|mut synced| synced.try_recv().unwrap().unwrap()), ["to a", "to b"]);
+}
+
+#[test]
+fn next_coordinator_continues_the_generation_with_new_sessions() {
+    let mut group = Group::of_two();
+    let sender = group.sender("b");
+    group.pass(SESSION_S - 1, &[]);
+    group.change_coordinator();
+    group.pass(SESSION_S - 1, &[]);
+    assert_eq!(code(group.members.heartbeat(group.now, "other", &sender)), Some(ErrorCode::UnknownMemberId));
+    assert_eq!(code(group.members.heartbeat(group.now, OWNER, &sender)), None);
+    assert_eq!(group.sync("b").unwrap().try_recv().unwrap().unwrap(), "to b");
+    let mut joined = group.join("b");
+    assert!(joined.try_recv().is_err());
+    group.pass(1, &[]);
+    assert_eq!(joined.try_recv().unwrap().unwrap().number, sender.generation + 1);
+}
+
+#[test]
+fn next_coordinator_repeats_a_rebalance_that_was_saved() {
+    let mut group = Group::of_two();
+    group.members.leave(group.now, OWNER, "a").unwrap();
+    group.save();
+    group.change_coordinator();
+    assert_eq!(group.heartbeat("b"), Some(ErrorCode::RebalanceInProgress));
+}
+
+#[test]
+fn restored_instance_fences_others_only_once_it_has_appeared() {
+    let mut group = Group::new();
+    let instance = |id| Join { instance: Some("pod-0".into()), ..request(id, &["range"]) };
+    let _ = (group.join_with("old", instance("")), group.sync("old"), group.join_with("new", instance("")));
+    group.change_coordinator();
+    assert_eq!(code(group.join_with("new", instance("new"))), Some(ErrorCode::UnknownMemberId));
+    assert_eq!(group.heartbeat("old"), None);
+    assert_eq!(code(group.join_with("new", instance("new"))), Some(ErrorCode::FencedInstanceId));
+}
+
+#[test]
+fn empty_group_is_stored_only_if_it_has_offsets() {
+    let mut group = Group::of_two();
+    group.pass(SESSION_S, &[]);
+    assert!(group.members.is_unsaved());
+    group.save();
+    assert!(group.key.is_none());
+    group.members.check_commit(group.now, OWNER, &Sender { generation: -1, ..group.sender("") }).unwrap();
+    assert!(group.members.is_unsaved());
+    group.save();
+    group.change_coordinator();
+    assert!(group.key.is_some() && group.join("c").try_recv().is_ok());
+}
+
+#[test]
+fn grace_period_lasts_a_session_or_while_an_unknown_member_works() {
+    let old = "0123456789abcdef";
+    for (seconds, alive, rejoins) in [(SESSION_S, &[][..], false), (REBALANCE_S, &[old], false), (20, &[old], true)] {
+        let mut group = Group::with_unknown_members();
+        // A member that comes and goes does not end it.
+        let _ = (group.join("a"), group.members.leave(group.now, OWNER, "a"));
+        let mut joined = group.join("b");
+        group.pass(seconds - 1, alive);
+        assert!(joined.try_recv().is_err() && matches!(group.members.begin_save(), Stored::Unknown));
+        if rejoins {
+            assert_eq!(group.heartbeat(old), Some(ErrorCode::RebalanceInProgress));
+            assert_eq!(code(group.join_with(old, request(old, &["range"]))), Some(ErrorCode::UnknownMemberId));
+        }
+        group.pass(1, &[]);
+        assert_eq!(joined.try_recv().unwrap().unwrap().leader, "b");
+        assert_eq!(group.heartbeat(old), Some(ErrorCode::UnknownMemberId));
+    }
+}
+
+#[test]
+fn member_does_not_expire_during_its_commit() {
+    let mut group = Group::of_two();
+    let committing = group.members.check_commit(group.now, OWNER, &group.sender("a")).unwrap();
+    group.pass(3 * SESSION_S, &["b"]);
+    drop(committing);
+    group.pass(SESSION_S, &["b"]);
+    assert_eq!(group.heartbeat("b"), None);
+    group.pass(1, &["b"]);
+    assert_eq!(group.heartbeat("b"), Some(ErrorCode::RebalanceInProgress));
+}
+
+#[test]
+fn stored_group_may_gain_fields_but_needs_its_version_and_log() {
+    let member = serde_json::json!({
+        "id": "a", "owner": OWNER, "instance": null, "session_timeout_ms": 1, "rebalance_timeout_ms": 2,
+        "protocol_type": "consumer", "protocols": ["range"], "assignment": [7], "added": 1,
+    });
+    let group = serde_json::json!({"generation": 3, "leader": "a", "is_rebalancing": false, "members": [member]});
+    for (version, log_id, is_known) in [(1, LOG, true), (2, LOG, false), (1, "before a restore", false)] {
+        let value = serde_json::json!({"version": version, "log_id": log_id, "group": group});
+        let stored = decode(&quorate_protocol::codec::encode_named(&value), LOG);
+        assert_eq!(matches!(stored, Stored::Known(_)), is_known, "{value}");
+    }
+}
+
 proptest! {
+    /// Any client outside a team that may write keys can change the value.
+    #[test]
+    fn damaged_key_causes_no_panic(edits in prop::collection::vec(any::<(prop::sample::Index, u8)>(), 1..4)) {
+        let mut group = Group::of_two();
+        for (index, byte) in edits {
+            *index.get_mut(group.key.as_mut().unwrap()) = byte;
+        }
+        group.change_coordinator();
+        let _ = ["a", "b"].map(|id| group.join_with(id, request(id, &["range"])));
+        group.members.expire(group.now + Duration::from_secs(REBALANCE_S));
+    }
+
     /// Whatever members do, none of them waits for ever, and the group ends up empty.
     #[test]
     fn every_waiting_request_is_answered(steps in prop::collection::vec((0..6, 0..4_usize), 0..40)) {
