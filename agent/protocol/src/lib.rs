@@ -23,6 +23,7 @@ pub mod kv;
 pub mod limits;
 pub mod log;
 pub mod offsets;
+pub mod producer_epoch;
 pub mod quorum;
 pub mod record;
 pub mod retention;

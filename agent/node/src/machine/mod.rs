@@ -41,7 +41,7 @@ use access::AccessTable;
 use catalog::Catalog;
 use command::{CommandContext, EncodedMachine, StateView};
 use consumers::Consumers;
-use dedup::DedupState;
+use dedup::{DedupState, Producers};
 use entry_content::EntryContent;
 use internal_command::InternalCommand;
 use keys::Keys;
@@ -112,6 +112,7 @@ macro_rules! machines {
                 save_section(&self.catalog, to)?;
                 save_section(&self.access, to)?;
                 additions::save(self, to)?;
+                self.once.producers.save_extensions(to)?;
                 unlisted_level::save(self, to)
             }
 
@@ -126,6 +127,7 @@ macro_rules! machines {
                     Catalog::SECTION,
                     AccessTable::SECTION,
                     additions::SECTION,
+                    Producers::EXTENSIONS,
                     unlisted_level::SECTION,
                 ]
                 .contains(&kind)
@@ -141,6 +143,7 @@ macro_rules! machines {
                     Catalog::SECTION => self.catalog.load(item),
                     AccessTable::SECTION => self.access.load(item),
                     additions::SECTION => additions::load(self, item),
+                    Producers::EXTENSIONS => self.once.producers.load_extension(item),
                     unlisted_level::SECTION => unlisted_level::load(self, item),
                     _ => None,
                 }

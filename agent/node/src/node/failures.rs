@@ -62,3 +62,8 @@ pub(crate) fn departure_cancelled() -> Failure {
     let what = "an operator has cancelled the departure with `quorate drain --undo`";
     not_applied(Code::Conflict, what, "the agent stays a member")
 }
+
+/// Returns the error for opening, or appending through, a producer whose epoch is fenced.
+pub(crate) fn older_epoch() -> Failure {
+    not_applied(Code::Conflict, "this producer has begun a newer epoch", "continue in that epoch")
+}

@@ -8,8 +8,8 @@ use super::requests::{commit_outcome, committed, fetched, is_retriable, listed, 
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::topics::fixture::create_topic;
 use kafka_protocol::ResponseError::{
-    CoordinatorNotAvailable, DuplicateSequenceNumber, LeaderNotAvailable, NotCoordinator, NotEnoughReplicas,
-    NotLeaderOrFollower, RequestTimedOut,
+    CoordinatorNotAvailable, LeaderNotAvailable, NotCoordinator, NotEnoughReplicas, NotLeaderOrFollower,
+    RequestTimedOut,
 };
 
 const ORDERS: (&str, i32) = ("orders", 0);
@@ -52,9 +52,8 @@ fn unanswered_batches_resent_through_another_agent_are_stored_once() {
     let records = second.read(ORDERS, 0);
     assert_eq!(values(&records), expected);
     for (result, batch) in results.iter().zip(records.chunks(2)) {
-        assert!([Ok(batch[0].offset), Err(DuplicateSequenceNumber)].contains(result), "{results:?}");
+        assert_eq!(*result, Ok(batch[0].offset), "{results:?}");
     }
-    assert!(results[4].is_ok(), "{results:?}");
 }
 
 #[test]

@@ -1,15 +1,17 @@
 //! Tests the order of appends, and idempotent producers.
 
 use super::batch::Batch;
-use super::fixture::{connect, dev_agent, stored_values};
-use super::requests::{self, LONG_MS, fetched, is_retriable, produced, values};
+use super::fixture::{cluster_of, connect, dev_agent, log_in, stored_values, token};
+use super::requests::{self, LONG_MS, fetched, is_retriable, produced, retry, values};
 use crate::harness::cluster::wait_until;
 use crate::topics::fixture::create_topic;
 use kafka_protocol::ResponseError::{
-    DuplicateSequenceNumber, NotEnoughReplicas, OutOfOrderSequenceNumber, UnknownProducerId,
+    DuplicateSequenceNumber, InvalidProducerEpoch, NotEnoughReplicas, NotLeaderOrFollower, OutOfOrderSequenceNumber,
+    UnknownProducerId,
 };
 use kafka_protocol::messages::ApiVersionsRequest;
 use quorate::retention::{DedupRetention, RetentionRequest};
+use std::time::Duration;
 
 const ORDERS: (&str, i32) = ("orders", 0);
 
@@ -80,7 +82,7 @@ fn sequence_numbers_reject_repetitions_and_gaps_and_restart_with_each_epoch() {
     assert_eq!(produce(&["a", "b"], 0, 0), Ok(0));
     assert_eq!(produce(&["c", "d"], 0, 2), Ok(2));
     assert_eq!(produce(&["c", "d"], 0, 2), Ok(2));
-    assert_eq!(produce(&["a", "b"], 0, 0), Err(DuplicateSequenceNumber));
+    assert_eq!(produce(&["a", "b"], 0, 0), Ok(0));
     assert_eq!(produce(&["gap"], 0, 5), Err(OutOfOrderSequenceNumber));
     assert_eq!(produce(&["d", "overlap"], 0, 3), Err(OutOfOrderSequenceNumber));
     assert_eq!(produce(&["c", "d", "longer"], 0, 2), Err(OutOfOrderSequenceNumber));
@@ -96,6 +98,48 @@ fn sequence_numbers_reject_repetitions_and_gaps_and_restart_with_each_epoch() {
     // The longest name of a stream still fits into the name of a native producer.
     assert_eq!(kafka.produce((&"n".repeat(128), 0), &Batch::of(&["i"]).by(other, i16::MAX, 0)), Ok(8));
     assert_eq!(stored_values(&cluster, "orders"), ["a", "b", "c", "d", "e", "f", "g"]);
+}
+
+#[test]
+fn last_five_batches_get_their_offsets_until_a_newer_epoch_fences_them() {
+    let cluster = cluster_of(1);
+    create_topic(&cluster, "sharded", 2);
+    // All use the same producer id, so a fence that reaches another partition or client fails the next round.
+    for (name, role) in [("root", "admin"), ("red/app", "append")] {
+        let token = token(&cluster, name, role);
+        let [mut old, mut new] = [(); 2].map(|()| log_in(&cluster, "n1", &token));
+        for partition in [ORDERS, ("payments", 0), ("sharded", 0), ("sharded", 1)] {
+            let batch = |value, epoch, index: i32| Batch::of(&[value, value]).by(7, epoch, 2 * index);
+            let offsets = [0, 1, 2, 3, 4, 5]
+                .map(|index| retry("the batch is stored", || old.produce(partition, &batch("old", 0, index))).unwrap());
+            assert_eq!(new.produce(partition, &batch("old", 0, 0)), Err(DuplicateSequenceNumber));
+            for index in 1..6 {
+                assert_eq!(new.produce(partition, &batch("old", 0, index)), Ok(offsets[index as usize]));
+            }
+
+            let first = new.produce(partition, &batch("new", 2, 0)).unwrap();
+            // A cached producer, one that is opened again, a repetition, and an epoch that the log has not seen.
+            for (epoch, index) in [(0, 6), (0, 6), (0, 5), (1, 0)] {
+                assert_eq!(old.produce(partition, &batch("late", epoch, index)), Err(InvalidProducerEpoch));
+            }
+            assert_eq!(old.produce(partition, &batch("new", 2, 1)), Ok(first + 2));
+        }
+    }
+}
+
+#[test]
+fn batch_that_outlasts_its_timeout_in_a_paused_agent_is_refused() {
+    let (cluster, mut kafka) = dev_agent();
+    kafka.produce(ORDERS, &Batch::of(&["before"])).unwrap();
+    let request = |value, timeout_ms| requests::produce(ORDERS, &Batch::of(&[value])).with_timeout_ms(timeout_ms);
+    cluster.pause("n1");
+    let pending = [request("abandoned", 1_000), request("awaited", i32::MAX)].map(|request| kafka.send(&request));
+    // The pause must be longer than the first timeout.
+    std::thread::sleep(Duration::from_millis(1_100));
+    cluster.signal("n1", "CONT");
+
+    assert_eq!(pending.map(|pending| produced(&kafka.receive(pending))), [Err(NotLeaderOrFollower), Ok(1)]);
+    assert_eq!(stored_values(&cluster, "orders"), ["before", "awaited"]);
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! reading old records. Eviction depends only on the log, never on a local clock.
 
 mod append_position;
+mod epoch;
 mod ids;
 mod producers;
 
@@ -12,9 +13,11 @@ use super::entry_content::{self, EntryContent};
 use super::internal_command::InternalCommand;
 use super::traits::{ApplyContext, Machine, OptionalSection, Sections};
 pub(crate) use append_position::AppendPosition;
+pub(crate) use epoch::Epoch;
 use ids::IdempotencyKeys;
 pub use ids::{SHORT_LIVED_WINDOW_S, Table as IdTable, client_range, hash_of};
-use producers::{Producer, Producers};
+use producers::Producer;
+pub(super) use producers::Producers;
 use quorate_protocol::api::progress::StoredProgress;
 use quorate_protocol::append_options::OpenProducerRequest;
 use quorate_protocol::codec;
@@ -67,7 +70,7 @@ impl OptionalSection for DedupState {
 enum Item {
     Id(ids::Item),
     Newest(u64),
-    Producer(Producer),
+    Producer(Box<Producer>),
     Memory(DedupRetention),
 }
 
@@ -75,7 +78,7 @@ impl Machine for DedupState {
     const SECTION: u16 = 8;
 
     fn apply(&mut self, at: &ApplyContext, entry: &Entry) -> Result<(), String> {
-        let header = entry.header();
+        let (header, level) = (entry.header(), at.level);
         match entry_content::of(at, entry, record::has_dedup_header)? {
             EntryContent::Commands(lease_clock_us, requests) => {
                 for request in requests {
@@ -84,6 +87,9 @@ impl Machine for DedupState {
                             let (id, now_s) = (hash_of(&who, &name), (lease_clock_us / 1_000_000) as u32);
                             self.producers.evict_if_full(id, self.memory, now_s);
                             self.producers.open(id, claim, header.time.0, now_s);
+                            if let Some(epoch) = Epoch::of(level, &who, &name, claim) {
+                                self.producers.raise_epoch(id, epoch);
+                            }
                         }
                         InternalCommand::Remember(memory) => self.memory = memory,
                         _ => {}
@@ -99,7 +105,8 @@ impl Machine for DedupState {
                             self.ids.insert(ids::Item { id, is_brief, since_s, place: position })?
                         }
                         DedupSource::Producer { id, token, at } => {
-                            self.producers.appended((id, token, at), position, dedup_header.progress, since_s)?;
+                            let progress = dedup_header.progress;
+                            self.producers.appended((id, token, at), position, progress, since_s, level)?;
                         }
                     }
                 }
@@ -124,7 +131,7 @@ impl Machine for DedupState {
         if self.producers.len() > 0 {
             sink(&codec::encode(&Item::Newest(self.producers.newest_token())))?;
         }
-        self.producers.iter().try_for_each(|one| sink(&codec::encode(&Item::Producer(*one))))
+        self.producers.iter().try_for_each(|one| sink(&codec::encode(&Item::Producer(Box::new(*one)))))
     }
 
     fn load(&mut self, item: &[u8]) -> Option<()> {
@@ -132,7 +139,7 @@ impl Machine for DedupState {
             Item::Id(item) => self.ids.insert(item).ok()?,
             Item::Memory(memory) => self.memory = memory,
             Item::Newest(token) => self.producers.set_newest_token(token),
-            Item::Producer(producer) => self.producers.load(producer)?,
+            Item::Producer(producer) => self.producers.load(*producer)?,
         }
         Some(())
     }

@@ -1,21 +1,37 @@
 //! The state of producers, which are named writers whose records are appended exactly once. For each name, the state
 //! holds the current owner and the number of records appended.
 //!
-//! A producer has at most one append in flight, so only the position of its last append is needed to answer a retry.
+//! A retry is answered with the position of the original append. From feature level 11 on, the state has the positions
+//! of a producer's last five appends, which is how many a Kafka client has in flight. Below, it has only the last.
 //!
 //! The deduplication headers in a producer's records contain the producer's whole state except its name. Producers
 //! therefore keep working after a restore from a backup that contains only records.
 
 use super::super::cow_map::CowMap;
+use super::super::traits::Sections;
 use super::append_position::AppendPosition;
+use super::epoch::Epoch;
 use super::ids::client_range;
+use quorate_protocol::api::LEVEL_FENCING;
 use quorate_protocol::api::progress::{ProducerState, Progress, StoredProgress};
 use quorate_protocol::append_options::OpenProducerResponse;
+use quorate_protocol::codec;
 use quorate_protocol::retention::DedupRetention;
+use quorate_raft::mutant;
 use serde::{Deserialize, Serialize};
+use std::cmp::Ordering;
 
 /// The maximum number of tracked producers. The least recently used one is evicted first.
 const PRODUCERS_MAX: usize = DedupRetention::PRODUCERS_MAX as usize;
+
+/// The state that feature level 11 adds to a producer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Extension {
+    /// The positions of the current owner's appends before its last one, newest first.
+    earlier: [Option<AppendPosition>; 4],
+    /// The producer's epoch, while it is the newest of its series. Epoch 0 fences nothing, and is not stored.
+    epoch: Option<Epoch>,
+}
 
 /// The replicated state of one producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +52,9 @@ pub(crate) struct Producer {
     /// of this struct cannot change, because earlier releases read it.
     #[serde(skip)]
     stored: Option<StoredProgress>,
+    /// Saved in [`Producers::EXTENSIONS`].
+    #[serde(skip)]
+    extension: Extension,
 }
 
 impl Producer {
@@ -56,10 +75,19 @@ impl Producer {
         ProducerState { appended: self.appended, stored: self.stored }
     }
 
-    /// Returns the position of the producer's last append, if the producer had appended exactly `at` records before
-    /// that append.
+    /// Returns the position of the recent append before which the producer had appended exactly `at` records.
     pub(crate) fn position_of(&self, at: u64) -> Option<&AppendPosition> {
-        self.last.as_ref().filter(|(before, _)| *before == at).map(|(_, position)| position)
+        let ((_, last), mut before) = (self.last.as_ref()?, self.appended);
+        let found = [last].into_iter().chain(self.extension.earlier.iter().flatten()).find(|position| {
+            before = before.saturating_sub(position.count.into());
+            before == at
+        });
+        found.map(|position| if mutant!(RecentBatchOffsetsWrong) { last } else { position })
+    }
+
+    /// Returns the part of the extension that outlasts the current owner.
+    fn inherited(&self) -> Extension {
+        Extension { epoch: self.extension.epoch, ..Extension::default() }
     }
 }
 
@@ -69,9 +97,14 @@ pub struct Producers {
     all: CowMap<u128, Producer>,
     /// The most recently issued fencing token.
     newest_token: u64,
+    /// The id of each producer that stores an epoch, by the epoch's series.
+    newest_epochs: CowMap<u128, u128>,
 }
 
 impl Producers {
+    /// The checkpoint section with the id and extension of each producer that has one. Older releases skip it.
+    pub(in crate::machine) const EXTENSIONS: u16 = 0x800F;
+
     pub(crate) fn len(&self) -> usize {
         self.all.len()
     }
@@ -119,7 +152,37 @@ impl Producers {
             && self.len() >= memory.producers as usize
             && let Some(expired) = self.expired(memory, now_s)
         {
-            self.all.remove(&expired);
+            self.evict(expired);
+        }
+    }
+
+    fn evict(&mut self, id: u128) {
+        if let Some(epoch) = self.all.remove(&id).and_then(|evicted| evicted.extension.epoch) {
+            self.newest_epochs.remove(&epoch.series);
+        }
+    }
+
+    /// Compares `epoch` with the newest one that was opened in its series.
+    pub(crate) fn compare_epoch(&self, epoch: Epoch) -> Ordering {
+        let newest = self.newest_epochs.get(&epoch.series).and_then(|id| self.get(*id)?.extension.epoch);
+        // A negative number counts as 0, so that only an epoch that was opened fences it.
+        match epoch.number.max(0).cmp(&newest.map_or(0, |newest| newest.number)) {
+            Ordering::Less if mutant!(OlderEpochAccepted) => Ordering::Equal,
+            order => order,
+        }
+    }
+
+    /// Makes `epoch`, which the open producer `id` represents, the newest of its series, unless there is a newer one.
+    pub(super) fn raise_epoch(&mut self, id: u128, epoch: Epoch) {
+        if self.compare_epoch(epoch).is_le() {
+            return;
+        }
+        if let Some(older) = self.newest_epochs.remove(&epoch.series).and_then(|id| self.all.get_mut(&id)) {
+            older.extension.epoch = None;
+        }
+        if let Some(producer) = self.all.get_mut(&id) {
+            producer.extension.epoch = Some(epoch);
+            self.newest_epochs.set::<u128>(epoch.series, id);
         }
     }
 
@@ -127,7 +190,7 @@ impl Producers {
     /// restored log may lack appends that were acknowledged to the producers' owners.
     pub fn invalidate_tokens(&mut self) {
         for producer in self.clone().iter() {
-            self.put(Producer { token: 0, claim: 0, last: None, ..*producer });
+            self.put(Producer { token: 0, claim: 0, last: None, extension: producer.inherited(), ..*producer });
         }
     }
 
@@ -145,7 +208,8 @@ impl Producers {
         // Fencing tokens derive from the log entry's timestamp, which increases from entry to entry even across a
         // restore from a backup.
         self.newest_token = u64::try_from(time).unwrap_or(0).max(self.newest_token + 1);
-        self.put(Producer { id, token: self.newest_token, claim, appended, last: None, used_s: now_s, stored });
+        let (token, extension) = (self.newest_token, self.get(id).map(Producer::inherited).unwrap_or_default());
+        self.put(Producer { id, token, claim, appended, last: None, used_s: now_s, stored, extension });
     }
 
     fn put(&mut self, producer: Producer) {
@@ -153,20 +217,22 @@ impl Producers {
             && self.len() >= PRODUCERS_MAX
             && let Some(id) = self.least_recently_used().map(|oldest| oldest.id)
         {
-            self.all.remove(&id);
+            self.evict(id);
         }
         self.all.set::<u128>(producer.id, producer);
     }
 
-    /// Records a committed append of a producer.
+    /// Records a committed append of a producer, in a log at the feature level `level`.
     pub(super) fn appended(
         &mut self,
         (id, token, at): (u128, u64, u64),
         position: AppendPosition,
         progress: Option<Progress>,
         now_s: u32,
+        level: u32,
     ) -> Result<(), String> {
-        if let Some(Producer { token: its, appended, .. }) = self.get(id)
+        let known = self.all.get(&id);
+        if let Some(Producer { token: its, appended, .. }) = known
             && (*its > token || *its == token && *appended != at)
         {
             return Err(format!(
@@ -175,15 +241,21 @@ impl Producers {
         }
         // This log may have been restored from a backup that contains only records. The request that opened the
         // producer may then be missing.
-        let claim = self.get(id).filter(|known| known.token == token).map_or(0, |known| known.claim);
+        let owned = known.filter(|known| known.token == token);
+        let claim = owned.map_or(0, |known| known.claim);
+        let mut extension = known.map(Producer::inherited).unwrap_or_default();
+        if let Some(owned) = owned.filter(|_| level >= LEVEL_FENCING) {
+            let [second, third, fourth, _] = owned.extension.earlier;
+            extension.earlier = [owned.last.map(|(_, position)| position), second, third, fourth];
+        }
         self.newest_token = self.newest_token.max(token);
         let appended = at + u64::from(position.count);
         // The stored progress includes a hash of the producer's input so far. If an append reports no progress, clear
         // the stored progress, because that hash does not cover the new records.
-        let before = self.get(id).filter(|_| at > 0).and_then(|known| known.stored);
+        let before = known.filter(|_| at > 0).and_then(|known| known.stored);
         let first_offset = before.map_or(position.first, |before| before.first_offset);
         let stored = progress.map(|progress| StoredProgress { progress, first_offset });
-        self.put(Producer { id, token, claim, appended, last: Some((at, position)), used_s: now_s, stored });
+        self.put(Producer { id, token, claim, appended, last: Some((at, position)), used_s: now_s, stored, extension });
         Ok(())
     }
 
@@ -201,6 +273,27 @@ impl Producers {
         self.put(Producer { stored: Some(stored), ..producer });
         Some(())
     }
+
+    /// Writes the section [`EXTENSIONS`](Self::EXTENSIONS), unless it is empty.
+    pub(in crate::machine) fn save_extensions<S: Sections>(&self, to: &mut S) -> Result<(), S::Error> {
+        let extended = || self.iter().filter(|producer| producer.extension != Extension::default());
+        let items = extended().count();
+        if items > 0 {
+            to.section(Self::EXTENSIONS, items)?;
+        }
+        extended().try_for_each(|producer| to.item(&codec::encode(&(producer.id, producer.extension))))
+    }
+
+    /// Restores the extension of an already loaded producer. Returns `None` if the item is invalid.
+    pub(in crate::machine) fn load_extension(&mut self, item: &[u8]) -> Option<()> {
+        let (id, Extension { earlier, epoch }): (u128, _) = codec::decode(item, "extension of a producer").ok()?;
+        self.all.get_mut(&id).filter(|producer| producer.extension == Extension::default())?.extension.earlier =
+            earlier;
+        if let Some(epoch) = epoch {
+            self.raise_epoch(id, epoch);
+        }
+        Some(())
+    }
 }
 
 #[cfg(test)]
@@ -214,14 +307,14 @@ mod tests {
         let mut all = Producers::default();
         all.open(5, 1, 1_000, 0);
         assert_eq!(all.get(5).unwrap().opened(), OpenProducerResponse::new(1_000, 0));
-        all.appended((5, 1_000, 0), POSITION, None, 5).unwrap();
-        assert!(all.appended((5, 1_000, 0), POSITION, None, 5).is_err(), "the same one again");
+        all.appended((5, 1_000, 0), POSITION, None, 5, LEVEL_FENCING).unwrap();
+        assert!(all.appended((5, 1_000, 0), POSITION, None, 5, LEVEL_FENCING).is_err(), "the same one again");
         assert_eq!(all.get(5).unwrap().position_of(0), Some(&POSITION));
         // Reopen the producer with an earlier entry timestamp. The fencing token must still increase.
         all.open(5, 2, 900, 0);
         let second = all.get(5).unwrap();
         assert_eq!((second.opened(), second.claim()), (OpenProducerResponse::new(1_001, 2), 2));
-        assert!(all.appended((5, 1_000, 2), POSITION, None, 5).is_err() && all.get(6).is_none());
+        assert!(all.appended((5, 1_000, 2), POSITION, None, 5, LEVEL_FENCING).is_err() && all.get(6).is_none());
     }
 
     #[test]
@@ -229,24 +322,24 @@ mod tests {
         let mut all = Producers::default();
         let stored = |all: &Producers| all.get(5).unwrap().state().stored;
         let [early, late] = [2, 4].map(|lines| Progress { lines, hash: lines.into() });
-        all.appended((5, 1_000, 0), POSITION, Some(early), 5).unwrap();
+        all.appended((5, 1_000, 0), POSITION, Some(early), 5, LEVEL_FENCING).unwrap();
         all.open(5, 1, 2_000, 5);
         assert_eq!(stored(&all), Some(StoredProgress { progress: early, first_offset: 7 }));
-        all.appended((5, 2_000, 2), AppendPosition { first: 30, ..POSITION }, Some(late), 5).unwrap();
+        all.appended((5, 2_000, 2), AppendPosition { first: 30, ..POSITION }, Some(late), 5, LEVEL_FENCING).unwrap();
         assert_eq!(stored(&all), Some(StoredProgress { progress: late, first_offset: 7 }));
-        all.appended((5, 2_000, 4), POSITION, None, 5).unwrap();
+        all.appended((5, 2_000, 4), POSITION, None, 5, LEVEL_FENCING).unwrap();
         assert_eq!(stored(&all), None);
     }
 
     #[test]
     fn producer_state_is_recovered_from_records_alone() {
         let mut all = Producers::default();
-        all.appended((5, 1_000, 10), POSITION, None, 5).unwrap();
+        all.appended((5, 1_000, 10), POSITION, None, 5, LEVEL_FENCING).unwrap();
         assert_eq!(all.get(5).unwrap().opened(), OpenProducerResponse::new(1_000, 12));
         // The first append comes from a new owner that has taken over the name. The second comes after the producer was
         // evicted, so its record count restarts from zero.
-        all.appended((5, 2_000, 12), POSITION, None, 5).unwrap();
-        all.appended((5, 3_000, 0), POSITION, None, 5).unwrap();
+        all.appended((5, 2_000, 12), POSITION, None, 5, LEVEL_FENCING).unwrap();
+        all.appended((5, 3_000, 0), POSITION, None, 5, LEVEL_FENCING).unwrap();
         all.open(6, 1, 0, 0);
         assert_eq!(all.get(6).unwrap().opened(), OpenProducerResponse::new(3_001, 0));
         let mut loaded = Producers::default();
@@ -264,7 +357,7 @@ mod tests {
         assert!(
             !all.has_capacity(DedupRetention::default(), 86_399) && all.has_capacity(DedupRetention::default(), 86_400)
         );
-        all.appended((0, 1, 0), POSITION, None, u32::MAX).unwrap();
+        all.appended((0, 1, 0), POSITION, None, u32::MAX, LEVEL_FENCING).unwrap();
         all.open(PRODUCERS_MAX as u128, 1, 1, 0);
         assert_eq!(all.len(), PRODUCERS_MAX);
         assert!(all.get(0).is_some() && all.get(1).is_none());

@@ -8,6 +8,7 @@ use super::codec::response::Response;
 use super::error::{Error, ErrorCode};
 use super::fetch::Followers;
 use super::frame::{Close, read_body, read_head, write};
+use super::pauses::Backlog;
 use super::port::Port;
 use super::produce::Lanes;
 use super::sasl::{self, Authentication};
@@ -113,23 +114,25 @@ impl Connection<'_> {
         mut first_request: Option<Head>,
         jobs: &mpsc::Sender<Job>,
     ) -> Result<Infallible, Close> {
-        let mut lanes = Lanes::default();
+        let (mut lanes, mut backlog) = (Lanes::default(), Backlog::new(&self.port.pauses, Instant::now()));
         loop {
             let slot = jobs.reserve().await.map_err(|_| Close::Quietly)?;
+            let idle_since = Instant::now();
             let head = match first_request.take() {
                 Some(head) => head,
                 None => read_head(from).await?,
             };
-            let mut permit = None;
+            let (awaited, mut permit) = (idle_since..Instant::now(), None);
             if head.body_bytes > FREE_REQUEST_BYTES || head.key == key::PRODUCE {
                 permit = Some(caller.quota.bodies.wait_for(memory_of(head, head.body_bytes / 16)).await);
             }
             let (request, elements) = read_body(from, head).await?;
             permit.iter_mut().for_each(|permit| permit.shrink_to(memory_of(head, elements)));
+            let delay = backlog.delay(awaited, Instant::now());
             let job = match request {
                 Request::Produce(request) => {
                     let (port, peer, is_awaited) = (Arc::clone(self.port), self.peer, request.acks != 0);
-                    let appended = lanes.queue(caller, (request, head.version), port.backend.clone());
+                    let appended = lanes.queue(caller, (request, head.version), delay, port.backend.clone());
                     let response = tokio::spawn(async move {
                         let response = Response::Produce(appended.await);
                         port.log_errors(peer, &response);

@@ -46,6 +46,7 @@ pub(crate) enum ErrorCode {
     PolicyViolation = 44,
     OutOfOrderSequenceNumber = 45,
     DuplicateSequenceNumber = 46,
+    InvalidProducerEpoch = 47,
     TransactionalIdAuthorizationFailed = 53,
     SaslAuthenticationFailed = 58,
     UnknownProducerId = 59,

@@ -8,7 +8,7 @@
 //! | `connection`, `frame`, `sasl`, `session`, `port` | connections, their authentication and their requests |
 //! | `partition`, `record`, `brokers` | how topics, records and brokers map to logs, records and agents |
 //! | `metadata`, `create_topics` | describing and creating topics |
-//! | `produce`, `sequence` | appends, and idempotent producers |
+//! | `produce`, `sequence`, `pauses` | appends, idempotent producers, and batches that have outlasted a pause |
 //! | `fetch`, `follower` | reads |
 //! | `group` | consumer groups |
 
@@ -24,6 +24,7 @@ mod frame;
 mod group;
 mod metadata;
 mod partition;
+mod pauses;
 mod port;
 mod produce;
 mod record;
@@ -41,5 +42,10 @@ use tokio::sync::watch;
 
 /// Serves Kafka's protocol on `listener` until `stop` is true.
 pub(crate) async fn serve(listener: Listener, tls: Option<Tls>, port: Arc<Port>, stop: watch::Receiver<bool>) {
-    listener.run("Kafka", tls, stop, |socket, accepted| connection::serve(Arc::clone(&port), socket, accepted)).await;
+    let serving =
+        listener.run("Kafka", tls, stop, |socket, accepted| connection::serve(Arc::clone(&port), socket, accepted));
+    tokio::select! {
+        () = serving => {}
+        never = port.pauses.watch() => match never {},
+    }
 }

@@ -4,6 +4,7 @@ use super::backend::KafkaBackend;
 use super::codec::response::Response;
 use super::error::ErrorCode;
 use super::group::coordinator::Coordinator;
+use super::pauses::Pauses;
 use quorate_client::client::Client;
 use quorate_protocol::limits::printable;
 use quorate_protocol::log;
@@ -28,6 +29,7 @@ pub(crate) struct Port {
     pub(super) backend: Arc<dyn KafkaBackend>,
     pub(super) cluster: String,
     pub(super) coordinator: Arc<Coordinator>,
+    pub(super) pauses: Pauses,
     warned_at: Mutex<HashMap<Kind, Instant>>,
 }
 
@@ -35,7 +37,7 @@ impl Port {
     /// Creates the state of the port of the agent `name`. `own_client` has the agent's identity.
     pub(crate) fn new(backend: Arc<dyn KafkaBackend>, cluster: String, name: String, own_client: &Client) -> Self {
         let coordinator = Arc::new(Coordinator::new(name, own_client, backend.clone()));
-        Self { backend, cluster, coordinator, warned_at: Mutex::default() }
+        Self { backend, cluster, coordinator, pauses: Pauses::new(Instant::now()), warned_at: Mutex::default() }
     }
 
     /// Hands the agent's groups over to other agents.

@@ -54,15 +54,19 @@ struct Appender {
     caller: Arc<Caller>,
     arrived_at: Instant,
     timeout: Duration,
+    /// Whether the request may have waited in its socket for longer than its timeout.
+    is_stale: bool,
     backend: Arc<dyn Backend>,
 }
 
 impl Lanes {
-    /// Queues the batches of `request` in their lanes. The returned future appends them.
+    /// Queues the batches of `request` in their lanes. The returned future appends them. `delay` is how long a pause
+    /// of the agent may have kept the request from being read.
     pub(super) fn queue(
         &mut self,
         caller: &Arc<Caller>,
         (request, version): (Produce, i16),
+        delay: Duration,
         backend: Arc<dyn Backend>,
     ) -> impl Future<Output = ByTopic<Result<Position, Error>>> + use<> {
         if self.0.len() > LANES_KEPT {
@@ -79,8 +83,9 @@ impl Lanes {
             let previous = self.0.insert(xxh3_128_with_seed(name.as_bytes(), index as u64), last);
             Ok(Queued { batch, previous, next })
         });
-        let timeout = Duration::from_millis(request.timeout_ms.max(0) as u64).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
-        let appender = Appender { caller: Arc::clone(caller), arrived_at: Instant::now(), timeout, backend };
+        let timeout = Duration::from_millis(request.timeout_ms.max(0) as u64);
+        let (is_stale, timeout) = (delay > timeout, timeout.clamp(TIMEOUT_MIN, TIMEOUT_MAX));
+        let appender = Appender { caller: Arc::clone(caller), arrived_at: Instant::now(), timeout, is_stale, backend };
         async move {
             let appender = &appender;
             serve_partitions(
@@ -144,6 +149,11 @@ impl Appender {
             return Err(ErrorCode::NotLeaderOrFollower.into());
         }
         let Partition { log, stream, has_siblings } = Partition::find(&self.caller, name, index).await?;
+        // The client may have sent the batch through another broker, without a producer or with a new producer id.
+        if self.is_stale && log.is_fencing().await.unwrap_or(true) {
+            let why = "this agent was paused for longer than the request's timeout; send the batch again";
+            return Err(Error::new(ErrorCode::NotLeaderOrFollower, why));
+        }
         let stream = stream.as_deref().unwrap_or(STREAM_DEFAULT);
         let to = Destination { stream, accepts_keys: !has_siblings, value_bytes_max: self.backend.record_bytes_max() };
         // A small request may hold thousands of batches that each take milliseconds to decompress.
@@ -171,6 +181,7 @@ impl Appender {
         match appended.map_err(append_failed)? {
             Ok(appended) => Ok(Position::new(appended.first, appended.time)),
             Err(Mismatch::Duplicate) => Err(ErrorCode::DuplicateSequenceNumber.into()),
+            Err(Mismatch::OlderEpoch) => Err(ErrorCode::InvalidProducerEpoch.into()),
             Err(Mismatch::UnknownProducer) => Err(ErrorCode::UnknownProducerId.into()),
             Err(Mismatch::OutOfOrder) => Err(ErrorCode::OutOfOrderSequenceNumber.into()),
         }

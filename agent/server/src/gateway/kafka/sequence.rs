@@ -5,8 +5,9 @@
 use super::codec::batch::{Batch, ProducerId};
 use bytes::Bytes;
 use quorate_client::client::{AppendOptions, Appended, Client, ClientError, Code, Effect, Failure, Idempotency};
+use quorate_protocol::producer_epoch::{ProducerEpoch, claim_of};
 use std::time::Duration;
-use xxhash_rust::xxh3::xxh3_64;
+use tokio::time::Instant;
 
 /// Sequence numbers wrap at this value.
 const SEQUENCES: u64 = 1 << 31;
@@ -25,8 +26,10 @@ pub(super) struct ProducerState {
 /// The reason why a batch does not continue its producer's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mismatch {
-    /// All its records are in the log already.
+    /// All its records are in the log already, which does not remember their offsets.
     Duplicate,
+    /// The producer has begun a newer epoch in this partition.
+    OlderEpoch,
     /// The log has no record of the producer, but the batch is not its first.
     UnknownProducer,
     OutOfOrder,
@@ -39,37 +42,52 @@ pub(super) async fn append_in_sequence(
     (batch, native): (&Batch, &Bytes),
     cached: &mut Option<ProducerState>,
 ) -> Result<Result<Appended, Mismatch>, ClientError> {
-    let (name, shard) = (format!("kafka/{}/{}/{topic}", producer.id, producer.epoch), log.shard_number());
+    let name = ProducerEpoch { id: producer.id, epoch: producer.epoch, topic }.name();
+    let (shard, deadline) = (log.shard_number(), Instant::now() + log.timeout());
+    // Returns `None` if the epoch is fenced.
     let open = async || {
         // A full table of producers is retried until the timeout, and must be reported before the client has left.
         let log = log.with_timeout(log.timeout().min(OPEN_TIMEOUT));
-        let opened = log.open_producer(&name, xxh3_64(name.as_bytes()).max(1)).await?;
-        Ok::<_, ClientError>(ProducerState { producer, shard, token: opened.token, count: opened.appended })
+        match log.open_producer(&name, claim_of(&name)).await {
+            Ok(opened) => Ok(Some(ProducerState { producer, shard, token: opened.token, count: opened.appended })),
+            Err(ClientError::Failed(Failure { code: Code::Conflict, .. })) => Ok(None),
+            Err(error) => Err(error),
+        }
     };
     let is_next = |state: &ProducerState| position(state.count, batch.sequence) == state.count;
-    let mut state =
-        match cached.take().filter(|state| (state.producer, state.shard) == (producer, shard) && is_next(state)) {
-            Some(state) => state,
-            None => open().await?,
-        };
+    let state = match cached.take().filter(|state| (state.producer, state.shard) == (producer, shard) && is_next(state))
+    {
+        None => open().await?,
+        state => state,
+    };
+    let Some(mut state) = state else { return Ok(Err(Mismatch::OlderEpoch)) };
+    // The agent may have been paused while it opened the producer.
+    let Some(left) = deadline.checked_duration_since(Instant::now()) else {
+        return Err(ClientError::TimedOut { why: "the producer was not opened in time".into() });
+    };
     let (at, records) = (position(state.count, batch.sequence), batch.count as u64);
     let options =
         AppendOptions::new(Some(Idempotency::Producer { name: name.clone(), token: state.token, at }), Vec::new());
-    let refusal = match log.append_batch(&options, native, batch.count).await {
+    let refusal = match log.with_timeout(left).append_batch(&options, native, batch.count).await {
         Ok(appended) if appended.last - appended.first + 1 == records => {
             state.count = state.count.max(at + records);
             *cached = Some(state);
             return Ok(Ok(appended));
         }
-        // The producer's last batch began at the same record, but had another size.
+        // A recent batch began at the same record, but had another size.
         Ok(appended) => return Ok(Err(mismatch(at + appended.last - appended.first + 1, at, records))),
         Err(error @ ClientError::Failed(Failure { code: Code::Refused, effect: Effect::NotApplied, .. })) => error,
+        // Either the epoch is fenced, or the cached token dates from before an eviction or a restore.
+        Err(error @ ClientError::Fenced { effect: Effect::NotApplied, .. }) => {
+            return if open().await?.is_none() { Ok(Err(Mismatch::OlderEpoch)) } else { Err(error) };
+        }
         Err(error) => return Err(error),
     };
     // The refusal does not report the log's count, which may have changed since the producer was opened.
-    match open().await?.count {
-        count if count != at => Ok(Err(mismatch(count, at, records))),
-        count if count != state.count => {
+    match open().await?.map(|state| state.count) {
+        None => Ok(Err(Mismatch::OlderEpoch)),
+        Some(count) if count != at => Ok(Err(mismatch(count, at, records))),
+        Some(count) if count != state.count => {
             Err(ClientError::TimedOut { why: "an earlier batch was still in flight".into() })
         }
         _ => Err(refusal),

@@ -1,7 +1,7 @@
 //! A pending append and its requester.
 
 use crate::machine::consumers::id_of;
-use crate::machine::dedup::hash_of;
+use crate::machine::dedup::{Epoch, hash_of};
 use crate::machine::pins::reserved_for;
 use crate::node::failures::{not_applied, unlisted_variant};
 use quorate_protocol::api::progress::LEVEL_PROGRESS;
@@ -74,6 +74,12 @@ impl Pending {
 
     pub(super) fn has_producer(&self) -> bool {
         self.options.as_ref().is_some_and(|on| matches!(on.options.once, Some(Idempotency::Producer { .. })))
+    }
+
+    /// Returns the epoch of the append's producer, which was opened with `claim`.
+    pub(super) fn epoch(&self, level: u32, claim: u64) -> Option<Epoch> {
+        let Some(Idempotency::Producer { name, .. }) = &self.options.as_ref()?.options.once else { return None };
+        Epoch::of(level, &self.append.on_behalf_of, name, claim)
     }
 
     /// Returns the dedup header to write into the log.

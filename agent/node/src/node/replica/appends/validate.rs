@@ -15,7 +15,7 @@ use crate::machine::dedup::{AppendPosition, SHORT_LIVED_WINDOW_S};
 use crate::machine::log::{AssignedNumbers, InFlight, LogMachine, Refused};
 use crate::node::context::Context;
 use crate::node::context::leases::LockStatus;
-use crate::node::failures::{not_applied, unlisted_variant};
+use crate::node::failures::{not_applied, older_epoch, unlisted_variant};
 use crate::node::host::Host;
 use crate::node::replica::shares::{CountCache, RetainedIds, Scope, Share, TableVersion};
 use crate::node::replica::verdict;
@@ -24,6 +24,7 @@ use quorate_protocol::api::{Appended, Code, Conflict, Expect, Failure, OpenProdu
 use quorate_protocol::record::dedup_header::{self, DedupSource};
 use quorate_raft::wal::EntryHeader;
 use quorate_raft::{LogIndex, mutant};
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
@@ -84,7 +85,9 @@ impl AppendValidator {
         if let Some(dedup_header) = &on.dedup_header {
             let verdict = match dedup_header.key {
                 DedupSource::Id { id, is_brief } => self.check_idempotency_key(cx, earlier_keys, (id, is_brief)),
-                DedupSource::Producer { id, token, at } => self.check_producer(cx, earlier_keys, id, (token, at)),
+                DedupSource::Producer { id, token, at } => {
+                    self.check_producer(cx, pending, earlier_keys, (id, token, at))
+                }
             };
             if !matches!(verdict, Verdict::Write(())) {
                 return verdict;
@@ -215,9 +218,9 @@ impl AppendValidator {
     fn check_producer(
         &self,
         cx: &Context,
+        pending: &Pending,
         earlier_keys: &BTreeSet<DedupKey>,
-        id: u128,
-        (token, at): (u64, u64),
+        (id, token, at): (u128, u64, u64),
     ) -> Verdict {
         let next = REOPEN_PRODUCER;
         let lost = |code, what: &str| not_applied(code, what, next);
@@ -233,11 +236,20 @@ impl AppendValidator {
         if owner > token {
             return Verdict::Refused(lost(Code::Conflict, "another client has taken over this producer"));
         }
-        // Also wait for in-flight commands. One of them may reopen the producer for another client, which fences the
-        // current owner.
+        let epoch = pending.epoch(cx.state.registry.level(), producer.claim());
+        let order = epoch.map_or(Ordering::Equal, |epoch| cx.state.once.producers.compare_epoch(epoch));
+        if order.is_lt() {
+            return Verdict::Refused(older_epoch());
+        }
+        // Also wait for in-flight commands. One of them may reopen the producer for another client or open a newer
+        // epoch, which fences the current owner.
         let key = DedupKey::Producer(id);
         if self.unapplied.has(key) || earlier_keys.contains(&key) || self.unapplied.may_change_owner() {
             return Verdict::Wait;
+        }
+        // The epoch was opened below feature level 11. It must fence the older ones before it appends more.
+        if at == appended && order.is_gt() {
+            return Verdict::IfLeading(Err(lost(Code::NotFound, "the log does not know this producer's epoch")));
         }
         if at == appended || at > appended && mutant!(ProducerSkipsAhead) {
             return Verdict::Write(());

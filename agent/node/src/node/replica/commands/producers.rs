@@ -3,13 +3,14 @@
 
 use super::batch::{Object, Write};
 use super::validator::Validator;
-use crate::machine::dedup::hash_of;
+use crate::machine::dedup::{Epoch, hash_of};
 use crate::machine::internal_command::{InternalCommand, REQUESTS_MAX};
-use crate::node::failures::{not_applied, not_leading};
+use crate::node::failures::{not_applied, not_leading, older_epoch};
 use crate::node::replica::verdict::Verdict;
 use quorate_protocol::api::progress::{LEVEL_PROGRESS, LOOKUP_NAMES_MAX, ProducerLookup, ProducerState};
 use quorate_protocol::api::{Code, Failure, OpenProducerRequest, OpenProducerResponse};
 use quorate_protocol::limits::check_id;
+use std::cmp::Ordering;
 use std::time::Duration;
 
 pub(super) fn precheck(opening: &OpenProducerRequest) -> Result<(), Failure> {
@@ -23,8 +24,14 @@ pub(super) fn validate(
 ) -> Verdict<OpenProducerResponse, Write> {
     let (producers, limits) = (&validator.cx.state.once.producers, validator.cx.state.once.memory);
     let id = hash_of(&opening.who, &opening.name);
+    let epoch = Epoch::of(validator.cx.state.registry.level(), &opening.who, &opening.name, opening.claim);
+    let order = epoch.map_or(Ordering::Equal, |epoch| producers.compare_epoch(epoch));
     let object = match producers.get(id) {
-        Some(producer) if producer.claim() == opening.claim => return Verdict::Done(producer.opened()),
+        _ if order.is_lt() => return Verdict::Refused(older_epoch()),
+        // An epoch that was opened below feature level 11 is written again, so that it fences. It keeps its token.
+        Some(producer) if producer.claim() == opening.claim && order.is_eq() => {
+            return Verdict::Done(producer.opened());
+        }
         Some(_) => Object::Producer(id),
         None if producers.len() + REQUESTS_MAX <= limits.producers as usize => Object::Producer(id),
         // The producer table is nearly full, so a whole batch of new producers might exceed its limit. Register them
