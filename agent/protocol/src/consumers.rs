@@ -19,6 +19,8 @@ pub const SHORT_RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The feature level that introduced [`ConsumerRequest::OpenWithLease`].
 #[doc(hidden)]
 pub const LEVEL_LEASES: u32 = 10;
+/// The feature level that introduced [`FencedCommit`].
+const LEVEL_FENCED_COMMITS: u32 = 11;
 
 /// Validates the duration of a lease.
 #[doc(hidden)]
@@ -40,6 +42,26 @@ pub struct Commit {
     pub position: u64,
     /// The stream sequence number of the record after the last processed one. Zero if unknown.
     pub number: u64,
+}
+
+/// The position that the coordinator of a group stores for a consumer without an owner. It may be lower than the last.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FencedCommit {
+    pub name: String,
+    /// The stream that a new consumer reads. `None` means all records.
+    pub stream: Option<String>,
+    /// The coordinator's fencing token.
+    pub token: u64,
+    /// Orders the commits with one token, from 1. A commit that a later one has overtaken succeeds without an effect.
+    pub counter: u64,
+    /// The epoch that [`ConsumerRequest::Fence`] has returned. It ends when the consumer is moved, opened or dropped.
+    pub epoch: u64,
+    pub position: u64,
+    /// The stream sequence number of the first record at or after `position`. Zero if unknown.
+    pub number: u64,
+    /// The name in the client's certificate. The agent fills it in.
+    pub who: String,
 }
 
 /// A request to list, open or change consumers.
@@ -124,6 +146,16 @@ pub enum ConsumerRequest {
         who: String,
         lease_ms: u32,
     },
+    /// Makes the log refuse the commits of coordinators with a lower token. It creates no consumer.
+    ///
+    /// The response is linearizable. Its first element has only a `token`, which is the epoch for commits. The consumer
+    /// follows if it exists.
+    #[doc(hidden)]
+    Fence { name: String, stream: Option<String>, token: u64, who: String },
+    /// Stores a position, and creates the consumer if necessary. Fails with `Conflict` if there is a later coordinator
+    /// or an owner, and with `NotFound` if the epoch has ended.
+    #[doc(hidden)]
+    FencedCommit(FencedCommit),
 }
 
 impl ConsumerRequest {
@@ -157,7 +189,11 @@ impl ConsumerRequest {
     #[doc(hidden)]
     #[must_use]
     pub fn level(&self) -> u32 {
-        if matches!(self, Self::OpenWithLease { .. }) { LEVEL_LEASES } else { 4 }
+        match self {
+            Self::Fence { .. } | Self::FencedCommit(_) => LEVEL_FENCED_COMMITS,
+            Self::OpenWithLease { .. } => LEVEL_LEASES,
+            _ => 4,
+        }
     }
 
     /// Returns the name of the consumer that the request targets, or `None` for a list request.
@@ -170,6 +206,8 @@ impl ConsumerRequest {
             | Self::OpenWithLease { name, .. }
             | Self::Seek { name, .. }
             | Self::Move { name, .. }
+            | Self::Fence { name, .. }
+            | Self::FencedCommit(FencedCommit { name, .. })
             | Self::Drop { name } => Some(name),
         }
     }

@@ -1,5 +1,6 @@
 //! The state machine that tracks the offset and the owner of each consumer.
 
+use super::commit_fences::{CommitFences, FENCES_MAX};
 use super::cow_map::CowMap;
 use super::dedup::hash_of;
 use super::entry_content::{self, EntryContent};
@@ -8,7 +9,7 @@ use super::log::LogMachine;
 use super::teams::TeamCounts;
 use super::traits::{ApplyContext, Machine};
 use quorate_protocol::codec;
-use quorate_protocol::consumers::{Commit, ConsumerRequest, LEASE_DEFAULT};
+use quorate_protocol::consumers::{Commit, ConsumerRequest, FencedCommit, LEASE_DEFAULT};
 use quorate_protocol::record::{self, dedup_header::ConsumerCommit};
 use quorate_raft::mutant;
 use quorate_raft::wal::Entry;
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 /// The maximum number of consumers.
 pub const CONSUMERS_MAX: usize = 16_384;
+const _: () = assert!(FENCES_MAX >= 2 * CONSUMERS_MAX);
 /// The default duration of a consumer lease, in microseconds. The lease runs only while the log has a leader. A client
 /// that does not renew its lease in time loses ownership of the consumer.
 const LEASE_US: u64 = LEASE_DEFAULT.as_micros() as u64;
@@ -77,6 +79,8 @@ pub struct Consumers {
     newest_token: u64,
     /// The number of consumers whose most recent owner is in each team.
     teams: TeamCounts,
+    /// They have a checkpoint section of their own.
+    pub(crate) fences: CommitFences,
 }
 
 /// Returns the key for a consumer name. All clients share one namespace.
@@ -156,6 +160,7 @@ impl Consumers {
     /// restored log may hold a different record at an offset than the consumer's owner read there.
     #[doc(hidden)]
     pub fn invalidate_tokens(&mut self) {
+        self.fences.invalidate_tokens();
         for (id, consumer) in self.all.clone().iter() {
             let unowned = Consumer { token: 0, claim: 0, until_us: 0, chosen_lease_us: None, ..consumer.clone() };
             self.all.set::<u128>(*id, unowned);
@@ -211,12 +216,16 @@ impl Consumers {
                     }
                 };
                 self.put(owned);
+                self.fences.revoke(id);
             }
             ConsumerRequest::Commit { commit: Commit { consumer, token, position, number }, releases } => {
                 let consumer_commit = ConsumerCommit { id: id_of(&consumer), token, position, number };
                 self.renew(Committed { consumer_commit, releases }, lease_clock_us);
             }
             ConsumerRequest::Seek { name, position, number } => {
+                if !mutant!(SeekKeepsCommitFence) {
+                    self.fences.revoke(id_of(&name));
+                }
                 let token = self.new_token(time);
                 if let Some(consumer) = self.all.get_mut(&id_of(&name)) {
                     // Replace the fencing token. A previous owner may still be running after its lease expired, and
@@ -236,11 +245,37 @@ impl Consumers {
                     }
                 }
             }
-            ConsumerRequest::Drop { name } => self.remove(id_of(&name)),
+            ConsumerRequest::Drop { name } => {
+                self.remove(id_of(&name));
+                self.fences.remove(id_of(&name));
+            }
+            ConsumerRequest::Fence { name, token, .. } => {
+                let epoch = self.new_token(time);
+                self.fences.raise(id_of(&name), token, epoch);
+            }
+            ConsumerRequest::FencedCommit(commit) => self.commit_fenced(commit, time),
             ConsumerRequest::List { .. } => {}
             // The leader refuses any other request, and does not propose it.
             _ => {}
         }
+    }
+
+    fn commit_fenced(&mut self, commit: FencedCommit, time: i64) {
+        let id = id_of(&commit.name);
+        if self.get(id).is_none() && self.len() >= CONSUMERS_MAX || !self.fences.pass(id, &commit) {
+            return;
+        }
+        let FencedCommit { name, stream, position, number, who, .. } = commit;
+        let before = self.named(&name).cloned().unwrap_or_else(|| Consumer {
+            id,
+            name: name.into(),
+            stream: stream.map(Into::into),
+            owner: who.into(),
+            ..Consumer::default()
+        });
+        // As in a seek, an owner whose lease has expired loses its token.
+        let token = self.new_token(time);
+        self.put(Consumer { position, number, token, claim: 0, until_us: 0, ..before });
     }
 
     /// Applies an offset commit. A commit from the owner also renews or releases the lease.
@@ -432,6 +467,74 @@ mod tests {
         all.recorded(consumer_commit(100, 9));
         all.command(open("a", 1), 50, 0);
         assert_eq!(all.named("a").map(|c| (c.position, c.token)), Some((3, 201)));
+    }
+
+    /// Returns the epoch.
+    fn fence(all: &mut Consumers, name: &str, token: u64) -> u64 {
+        all.command(ConsumerRequest::Fence { name: name.into(), stream: None, token, who: String::new() }, 0, 0);
+        all.fences.get(id_of(name)).epoch.unwrap()
+    }
+
+    /// Returns the position of the consumer "a" after the commit.
+    fn fenced_commit(all: &mut Consumers, (token, counter): (u64, u64), epoch: u64, position: u64) -> Option<u64> {
+        let (name, who) = ("a".into(), "red/app".into());
+        let commit = FencedCommit { name, token, counter, epoch, position, who, ..FencedCommit::default() };
+        all.command(ConsumerRequest::FencedCommit(commit), 0, 0);
+        all.named("a").map(|consumer| consumer.position)
+    }
+
+    #[test]
+    fn fenced_commit_may_rewind_but_needs_a_higher_pair() {
+        let all = &mut Consumers::default();
+        let old = fence(all, "a", 1);
+        assert_eq!((all.len(), all.fences.get(id_of("a")).has_commit), (0, false));
+        assert_eq!(fenced_commit(all, (1, 1), old, 9), Some(9));
+        assert_eq!(fenced_commit(all, (1, 3), old, 4), Some(4));
+        assert_eq!(fenced_commit(all, (1, 2), old, 7), Some(4));
+        let new = fence(all, "a", 2);
+        assert_eq!(fence(all, "a", 1), new);
+        assert_eq!([old, new].map(|epoch| fenced_commit(all, (1, 4), epoch, 7)), [Some(4); 2]);
+        assert_eq!(fenced_commit(all, (2, 1), new, 8), Some(8));
+        assert_eq!((all.teams.get("red"), all.fences.get(id_of("a")).has_commit), (1, true));
+    }
+
+    #[test]
+    fn seek_open_and_drop_refuse_fenced_commits_in_flight() {
+        let seek = ConsumerRequest::Seek { name: "a".into(), position: 3, number: 0 };
+        let drop = ConsumerRequest::Drop { name: "a".into() };
+        for (request, position) in [(seek, Some(3)), (open("a", 1), Some(9)), (drop, None)] {
+            let all = &mut Consumers::default();
+            let old = fence(all, "a", 1);
+            fenced_commit(all, (1, 1), old, 9);
+            all.command(request, 0, 0);
+            assert_eq!(all.fences.get(id_of("a")).has_commit, position.is_some());
+            assert_eq!(fenced_commit(all, (1, 2), old, 10), position);
+            let new = fence(all, "a", 1);
+            assert_eq!(fenced_commit(all, (1, 2), old, 10), position);
+            assert_eq!(fenced_commit(all, (1, 3), new, 11), Some(11));
+        }
+    }
+
+    #[test]
+    fn restore_keeps_the_mark_and_accepts_lower_tokens() {
+        let all = &mut Consumers::default();
+        let old = fence(all, "a", 5);
+        fenced_commit(all, (5, 1), old, 9);
+        all.invalidate_tokens();
+        assert_eq!((fenced_commit(all, (5, 2), old, 10), all.fences.get(id_of("a")).has_commit), (Some(9), true));
+        let new = fence(all, "a", 1);
+        assert_eq!(fenced_commit(all, (1, 1), new, 11), Some(11));
+    }
+
+    #[test]
+    fn only_old_fences_without_a_commit_are_evicted() {
+        let all = &mut Consumers::default();
+        let epoch = fence(all, "a", 1);
+        fenced_commit(all, (1, 1), epoch, 9);
+        for n in 0..FENCES_MAX {
+            fence(all, &n.to_string(), 1);
+        }
+        assert_eq!(["a", "0", "30000"].map(|name| all.fences.get(id_of(name)).token), [1, 0, 1]);
     }
 
     #[test]

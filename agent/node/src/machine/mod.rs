@@ -14,6 +14,7 @@ pub mod catalog;
 pub mod catalog_command;
 pub mod checkpoint_marker;
 pub(crate) mod command;
+pub(crate) mod commit_fences;
 pub mod consumers;
 #[cfg(test)]
 pub(crate) mod counter;
@@ -113,6 +114,7 @@ macro_rules! machines {
                 save_section(&self.access, to)?;
                 additions::save(self, to)?;
                 self.once.producers.save_extensions(to)?;
+                self.consumers.fences.save(to)?;
                 unlisted_level::save(self, to)
             }
 
@@ -128,6 +130,7 @@ macro_rules! machines {
                     AccessTable::SECTION,
                     additions::SECTION,
                     Producers::EXTENSIONS,
+                    commit_fences::SECTION,
                     unlisted_level::SECTION,
                 ]
                 .contains(&kind)
@@ -144,6 +147,7 @@ macro_rules! machines {
                     AccessTable::SECTION => self.access.load(item),
                     additions::SECTION => additions::load(self, item),
                     Producers::EXTENSIONS => self.once.producers.load_extension(item),
+                    commit_fences::SECTION => self.consumers.fences.load(item),
                     unlisted_level::SECTION => unlisted_level::load(self, item),
                     _ => None,
                 }

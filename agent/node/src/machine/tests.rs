@@ -97,6 +97,19 @@ fn checkpoint_sections_are_saved_in_ascending_order() {
 }
 
 #[test]
+fn commit_fences_survive_a_checkpoint_in_a_section_that_older_releases_skip() {
+    let (mut state, mut loaded, mut sections) = (State::default(), State::default(), CapturedSections::default());
+    let commit = quorate_protocol::consumers::FencedCommit { token: 2, counter: 4, epoch: 3, ..Default::default() };
+    [1, u128::MAX].into_iter().for_each(|id| state.consumers.fences.raise(id, 2, 3));
+    assert!(state.consumers.fences.pass(1, &commit));
+    state.save(&mut sections).unwrap();
+    let (kind, _, items) = sections.0.last().unwrap();
+    assert!(*kind == 0x8010 && State::has_section(*kind));
+    items.iter().for_each(|item| loaded.load(*kind, item).unwrap());
+    assert_eq!(loaded.consumers, state.consumers);
+}
+
+#[test]
 fn urgent_setting_survives_a_checkpoint_in_a_section_that_older_releases_skip() {
     let sections_after = |command: registry::Command| {
         let (mut state, mut sections) = (State::default(), CapturedSections::default());

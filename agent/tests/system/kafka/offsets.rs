@@ -2,11 +2,15 @@
 
 use super::batch::Batch;
 use super::connection::outcome;
-use super::fixture::{append, dev_agent};
-use super::requests::{Member, is_retriable};
+use super::fixture::{append, cluster_of, dev_agent, log_in, token};
+use super::requests::{Member, commit_outcome, committed, is_retriable, offset_fetch, retry};
 use crate::topics::fixture::{create_topic, shard_client};
-use kafka_protocol::ResponseError::{IllegalGeneration, UnknownMemberId};
-use quorate::api::Start;
+use kafka_protocol::ResponseError::{
+    IllegalGeneration, InvalidRequest, NotCoordinator, TopicAuthorizationFailed, UnknownMemberId,
+};
+use quorate::api::{ConsumerRequest, Start};
+use quorate_protocol::consumers::FencedCommit;
+use std::time::Duration;
 
 const ORDERS: (&str, i32) = ("orders", 0);
 
@@ -105,4 +109,81 @@ fn commit_outside_the_log_is_stored_or_fails_for_good() {
         let beyond = kafka.commit(&member, partition, 1_000_000);
         assert!(!is_retriable(&beyond), "{partition:?}: {beyond:?}");
     }
+}
+
+#[test]
+fn offset_fetch_seek_and_drop_refuse_commits_in_flight() {
+    let (cluster, mut kafka) = dev_agent();
+    let shard = shard_client(&cluster, "n1", create_topic(&cluster, "sharded", 2).shards[1].shard);
+    let (main, member) = (cluster.client("n1"), kafka.join_alone("workers"));
+    let current = cluster.block_on(main.kv("kafka").holder("workers")).unwrap().unwrap().token;
+    for (partition, log, name) in [(ORDERS, main, "workers:orders"), (("sharded", 1), shard, "workers")] {
+        let first = kafka.produce(partition, &Batch::of(&["a", "b", "c"])).unwrap();
+        let begin = |token| {
+            let (epoch, _) = cluster.block_on(log.fence_consumer(name, None, token)).unwrap();
+            FencedCommit { name: name.into(), token, counter: u64::MAX, epoch, ..FencedCommit::default() }
+        };
+        let refusal =
+            |commit| cluster.block_on(log.consumer_request(ConsumerRequest::FencedCommit(commit))).unwrap_err();
+
+        let deposed = begin(current - 1);
+        assert_eq!(kafka.committed("workers", partition), Ok(-1));
+        assert!(refusal(deposed).to_string().contains("a later coordinator"));
+        assert_eq!((cluster.block_on(log.consumers()).unwrap(), kafka.all_committed("workers")), (vec![], vec![]));
+
+        // The second seek is to the current position.
+        for position in [first + 1, first + 2] {
+            kafka.commit(&member, partition, first + 2).unwrap();
+            let in_flight = begin(current);
+            cluster.block_on(log.seek_consumer(name, Start::Offset(position as u64))).unwrap();
+            assert!(refusal(in_flight).is_not_found());
+        }
+        // The second drop finds only a fence.
+        for _ in 0..2 {
+            let in_flight = begin(current);
+            cluster.block_on(log.drop_consumer(name)).unwrap();
+            assert!(refusal(in_flight).is_not_found());
+        }
+    }
+}
+
+#[test]
+fn only_the_coordinator_returns_offsets() {
+    let (cluster, mut kafka) = dev_agent();
+    let locks = cluster.client("n1").kv("kafka");
+    let lock = cluster.block_on(locks.lock("workers", Duration::from_secs(60))).unwrap();
+    assert_eq!(kafka.committed("workers", ORDERS), Err(NotCoordinator));
+    cluster.block_on(lock.release()).unwrap();
+    assert_eq!(kafka.committed("workers", ORDERS), Ok(-1));
+}
+
+#[test]
+fn waiting_commits_share_entries_and_keep_their_order_and_errors() {
+    let (cluster, mut kafka) = dev_agent();
+    let member = kafka.join_alone("workers");
+    let entries = || cluster.block_on(cluster.client("n1").status()).unwrap().committed_index;
+    let before = entries();
+    cluster.pause("n1");
+    let commits: Vec<_> = (10..110).rev().map(|offset| kafka.send(&member.commit(ORDERS, offset))).collect();
+    let negative = kafka.send(&member.commit(ORDERS, -2));
+    let fetch = kafka.send(&offset_fetch("workers", ORDERS));
+    let last = kafka.send(&member.commit(ORDERS, 7));
+    let foreign = kafka.send(&Member::outsider("workers").commit(ORDERS, 1));
+    cluster.signal("n1", "CONT");
+    commits.into_iter().for_each(|commit| commit_outcome(&kafka.receive(commit)).unwrap());
+    assert_eq!(commit_outcome(&kafka.receive(negative)), Err(InvalidRequest));
+    assert_eq!(committed(&kafka.receive(fetch)), Ok(10));
+    assert_eq!([last, foreign].map(|commit| commit_outcome(&kafka.receive(commit))), [Ok(()), Err(UnknownMemberId)]);
+    assert_eq!(kafka.committed("workers", ORDERS), Ok(7));
+    assert!(entries() < before + 50);
+}
+
+#[test]
+fn team_cannot_commit_to_a_consumer_of_another_stream() {
+    let cluster = cluster_of(1);
+    let mut kafka = log_in(&cluster, "n1", &token(&cluster, "red/app", "append"));
+    let consume = cluster.client("n1").consumer("red/workers:red/orders").stream("blue/orders");
+    cluster.block_on(cluster.block_on(consume.begin(Start::First).open()).unwrap().close()).unwrap();
+    let result = retry("the group has a coordinator", || kafka.commit(&Member::outsider("workers"), ORDERS, 1));
+    assert_eq!(result, Err(TopicAuthorizationFailed));
 }

@@ -6,7 +6,7 @@ use crate::client::error::ClientError;
 use crate::client::level::RequiredLevel;
 use crate::client::retries::{ATTEMPT_TIMEOUT, Retries};
 use crate::client::{Client, unexpected};
-use quorate_protocol::api::{Code, ConsumerInfo, ConsumerRequest, Failure, RequestKind};
+use quorate_protocol::api::{Code, ConsumerInfo, ConsumerRequest, Failure, LEVEL_FENCING, RequestKind};
 use quorate_protocol::consumers::{LEVEL_LEASES, SHORT_RENEWAL_TIMEOUT};
 use quorate_protocol::wire::rpc::{Request, Response};
 use tokio::time::Instant;
@@ -30,6 +30,19 @@ impl Client {
             .map_err(|error| error.after(retries.effect))
     }
 
+    /// Sends [`ConsumerRequest::Fence`]. Returns the epoch for commits, and the consumer if it exists.
+    #[doc(hidden)]
+    pub async fn fence_consumer(
+        &self,
+        name: &str,
+        stream: Option<String>,
+        token: u64,
+    ) -> Result<(u64, Option<ConsumerInfo>), ClientError> {
+        let request = ConsumerRequest::Fence { name: name.into(), stream, token, who: String::new() };
+        let mut response = self.consumer_request(request).await?.into_iter();
+        Ok((response.next().ok_or_else(|| unexpected("an epoch"))?.token, response.next()))
+    }
+
     pub(super) async fn send_to_consumers(
         &self,
         request: &ConsumerRequest,
@@ -40,7 +53,11 @@ impl Client {
             Request::Ask(RequestKind::Consume { ask: request.clone(), timeout_ms: timeout_ms.max(timeout_ms_min) })
                 .encode(id)
         };
-        let what = if request.level() == LEVEL_LEASES { "set the lease of a consumer" } else { "have consumers" };
+        let what = match request.level() {
+            LEVEL_FENCING => "fence commits",
+            LEVEL_LEASES => "set the lease of a consumer",
+            _ => "have consumers",
+        };
         *retries = retries.at_level(RequiredLevel { level: request.level().into(), what });
         match self.retry(retries, frame).await? {
             Response::Consumers(consumers) => Ok(consumers),

@@ -5,6 +5,7 @@
 
 use super::codec::request::{Head, Request, key};
 use super::codec::response::Response;
+use super::commit_run::CommitRun;
 use super::error::{Error, ErrorCode};
 use super::fetch::Followers;
 use super::frame::{Close, read_body, read_head, write};
@@ -33,11 +34,14 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 const PIPELINE_MAX: usize = 8;
 /// Requests up to this size need no quota, so that heartbeats do not wait behind the batches of other connections.
 const FREE_REQUEST_BYTES: usize = 512;
+/// The memory of a small commit and its response, as a multiple of its size.
+const DECODED_COMMIT_FACTOR: usize = 8;
 
 /// A request that waits for its turn to be answered.
 enum Job {
     Waiting(Head, Box<Request>, Option<Permit>),
     Appending { head: Head, response: JoinHandle<Response>, is_awaited: bool },
+    Commits(Arc<CommitRun>),
     Close(Close),
 }
 
@@ -115,6 +119,7 @@ impl Connection<'_> {
         jobs: &mpsc::Sender<Job>,
     ) -> Result<Infallible, Close> {
         let (mut lanes, mut backlog) = (Lanes::default(), Backlog::new(&self.port.pauses, Instant::now()));
+        let mut last_run: Option<Arc<CommitRun>> = None;
         loop {
             let slot = jobs.reserve().await.map_err(|_| Close::Quietly)?;
             let idle_since = Instant::now();
@@ -129,7 +134,20 @@ impl Connection<'_> {
             let (request, elements) = read_body(from, head).await?;
             permit.iter_mut().for_each(|permit| permit.shrink_to(memory_of(head, elements)));
             let delay = backlog.delay(awaited, Instant::now());
+            let open_run = last_run.take();
             let job = match request {
+                Request::OffsetCommit { group, sender, offsets } => {
+                    // A run takes one slot of the pipeline, so even its small requests need quota.
+                    let permit =
+                        permit.or_else(|| caller.quota.bodies.try_acquire(head.body_bytes * DECODED_COMMIT_FACTOR));
+                    last_run = open_run.filter(|_| permit.is_some());
+                    let mut commit = (offsets, (head, permit));
+                    if let Some(run) = &last_run {
+                        let Some(refused) = run.add(&group, &sender, commit) else { continue };
+                        commit = refused;
+                    }
+                    Job::Commits(Arc::clone(last_run.insert(Arc::new(CommitRun::new(group, sender, commit)))))
+                }
                 Request::Produce(request) => {
                     let (port, peer, is_awaited) = (Arc::clone(self.port), self.peer, request.acks != 0);
                     let appended = lanes.queue(caller, (request, head.version), delay, port.backend.clone());
@@ -162,6 +180,14 @@ impl Connection<'_> {
             };
             match next.ok_or(Close::Quietly)? {
                 Job::Close(close) => return Err(close),
+                Job::Commits(run) => {
+                    let (requests, heads): (_, Vec<_>) = run.take().into_iter().unzip();
+                    let responses = Box::pin(session.commit(&run.group, &run.sender, requests)).await;
+                    for (response, (head, _memory)) in responses.into_iter().zip(heads) {
+                        self.port.log_errors(self.peer, &response);
+                        write(to, head, response).await?;
+                    }
+                }
                 Job::Waiting(head, request, _request_memory) => {
                     let served = Box::pin(session.serve(*request, head.body_bytes)).await;
                     let (response, _response_memory) =

@@ -10,11 +10,12 @@
 //! | `metadata`, `create_topics` | describing and creating topics |
 //! | `produce`, `sequence`, `pauses` | appends, idempotent producers, and batches that have outlasted a pause |
 //! | `fetch`, `follower` | reads |
-//! | `group` | consumer groups |
+//! | `group`, `commit_run` | consumer groups |
 
 mod backend;
 mod brokers;
 mod codec;
+mod commit_run;
 mod connection;
 mod create_topics;
 mod error;

@@ -1,6 +1,6 @@
 //! Passes each request of an authenticated connection to the part that serves it.
 
-use super::codec::request::{NewTopic, Request};
+use super::codec::request::{ByTopic, NewTopic, Request, Sender};
 use super::codec::response::Response;
 use super::error::{Error, ErrorCode};
 use super::fetch::Followers;
@@ -96,14 +96,18 @@ impl Session<'_> {
             Request::LeaveGroup { group: name, member } => {
                 Response::Acknowledgement(group(&name).await.and_then(|group| group.leave(&member)))
             }
-            Request::OffsetCommit { group: name, sender, offsets } => {
-                Group::commit(group(&name).await, &sender, offsets).await
-            }
+            Request::OffsetCommit { .. } => unreachable!("commits are merged when they arrive"),
             Request::OffsetFetch { group, partitions } => {
                 Group::fetch_offsets(coordinator, caller, &group, partitions).await
             }
         };
         Ok((response, None))
+    }
+
+    /// Serves consecutive commits of one member.
+    pub(super) async fn commit(&self, group: &str, sender: &Sender, requests: Vec<ByTopic<i64>>) -> Vec<Response> {
+        let group = async { Group::authorized(&self.port.coordinator, self.caller, group)?.claimed().await };
+        Group::commit(group.await, sender, requests).await
     }
 
     /// Checks the caller's role first, because a topic with one partition needs no request to the cluster.

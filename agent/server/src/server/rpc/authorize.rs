@@ -17,6 +17,7 @@ use quorate_protocol::api::{
     RequestKind, RetentionRequest, StreamsRequest, WorkerRequest,
 };
 use quorate_protocol::codec::{self, Malformed};
+use quorate_protocol::consumers::FencedCommit;
 use quorate_protocol::events::EVENTS_STREAM;
 use quorate_protocol::fields;
 use quorate_protocol::kv::locks::{LockCommand, LockProtocol, LockQuery};
@@ -251,6 +252,13 @@ fn check_consumer(rights: &Rights, request: &ConsumerRequest) -> Result<Verdict,
         ConsumerRequest::Commit { commit, .. } => change_consumer(rights, &commit.consumer, Some(commit.token)),
         ConsumerRequest::Move { name, token, .. } => change_consumer(rights, name, Some(*token)),
         ConsumerRequest::Seek { name, .. } | ConsumerRequest::Drop { name } => change_consumer(rights, name, None),
+        // The leader checks that the consumer reads this stream, which saves a lookup for each commit.
+        ConsumerRequest::Fence { name, stream, .. }
+        | ConsumerRequest::FencedCommit(FencedCommit { name, stream, .. }) => {
+            require(rights, Right::Write, Namespace::Consumers, name)?;
+            let stream = stream.as_ref().ok_or_else(|| reads_all_records(rights, name))?;
+            require(rights, Right::Read, Namespace::Streams, stream).map(|()| Verdict::Allowed)
+        }
         _ => Err(unlisted_variant()),
     }
 }
@@ -294,11 +302,13 @@ pub(super) fn authorize_consumer(
             what: format!("there is no consumer {}", printable(name)),
             hint: "open it with a stream and a start position".into(),
         }),
-        (ConsumerSource::AllRecords, _) | (ConsumerSource::Absent, Some(_)) => {
-            let what = format!("the team {} may not use {} as a consumer of all records", rights.team(), shown(name));
-            Err(not_authorised(what, "create a consumer of one stream, with --stream".into()))
-        }
+        (ConsumerSource::AllRecords, _) | (ConsumerSource::Absent, Some(_)) => Err(reads_all_records(rights, name)),
     }
+}
+
+fn reads_all_records(rights: &Rights, name: &str) -> Failure {
+    let what = format!("the team {} may not use {} as a consumer of all records", rights.team(), shown(name));
+    not_authorised(what, "create a consumer of one stream, with --stream".into())
 }
 
 fn check_keys(rights: &Rights, request: &KeysRequest) -> Result<Verdict, Failure> {

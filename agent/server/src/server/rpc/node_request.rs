@@ -8,6 +8,7 @@ use quorate_protocol::api::{
     Append, Code, ConsumerRequest, Effect, Failure, MachineRequest, OpenProducerRequest, Protocol, RequestKind,
     WorkerRequest,
 };
+use quorate_protocol::consumers::FencedCommit;
 use quorate_protocol::kv::locks::{LockAction, LockCommand, LockProtocol};
 use quorate_protocol::kv::request::Action;
 use quorate_protocol::limits::shown;
@@ -99,7 +100,11 @@ fn client_name(request: &mut RequestKind) -> Option<&mut String> {
         RequestKind::Open { opening: OpenProducerRequest { who, .. }, .. }
         | RequestKind::Producers { lookup: ProducerLookup { who, .. }, .. }
         | RequestKind::Consume {
-            ask: ConsumerRequest::Open { who, .. } | ConsumerRequest::OpenWithLease { who, .. },
+            ask:
+                ConsumerRequest::Open { who, .. }
+                | ConsumerRequest::OpenWithLease { who, .. }
+                | ConsumerRequest::Fence { who, .. }
+                | ConsumerRequest::FencedCommit(FencedCommit { who, .. }),
             ..
         } => Some(who),
         RequestKind::Access { call, .. } => Some(&mut call.caller),

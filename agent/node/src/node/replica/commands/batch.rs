@@ -35,6 +35,9 @@ pub(super) enum Write {
 /// object at most once.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Object {
+    /// The fence and position of a consumer, in a change that affects no owner and so delays no producer. It is applied
+    /// before a change of the consumer itself, which overrides it.
+    Offset(u128),
     Consumer(u128),
     Producer(u128),
     /// Represents every new producer while the producer table is nearly full. All new producers then count as one

@@ -2,16 +2,19 @@
 
 use super::batch::{Object, Write};
 use super::validator::Validator;
+use crate::machine::commit_fences::{Admission, Fence};
 use crate::machine::consumers::{CONSUMERS_MAX, Consumer, id_of};
 use crate::machine::internal_command::{Committed, InternalCommand};
+use crate::machine::teams::team_of;
 use crate::node::context::Context;
 use crate::node::failures::{not_applied, unlisted_variant};
 use crate::node::replica::verdict::Verdict;
 use quorate_protocol::api::{CONSUMERS_PAGE_MAX, Code, Commit, ConsumerInfo, ConsumerRequest, Effect, Failure};
-use quorate_protocol::consumers::{SHORT_RENEWAL_TIMEOUT, check_lease};
+use quorate_protocol::consumers::{FencedCommit, SHORT_RENEWAL_TIMEOUT, check_lease};
 use quorate_protocol::fields;
 use quorate_protocol::limits::{check_id, check_readable_stream, printable};
 use quorate_protocol::record::dedup_header::ConsumerCommit;
+use quorate_raft::mutant;
 use std::time::Duration;
 
 /// Checks that the consumer and stream names in `request` are valid. For a `List` request, which needs no log entry,
@@ -24,7 +27,10 @@ pub(super) fn precheck(
         return Ok(Some(page(validator, from)));
     }
     let stream = match request {
-        ConsumerRequest::Open { stream, .. } | ConsumerRequest::OpenWithLease { stream, .. } => stream.as_deref(),
+        ConsumerRequest::Open { stream, .. }
+        | ConsumerRequest::OpenWithLease { stream, .. }
+        | ConsumerRequest::Fence { stream, .. }
+        | ConsumerRequest::FencedCommit(FencedCommit { stream, .. }) => stream.as_deref(),
         _ => None,
     };
     check_id("consumer name", request.name().unwrap_or_default())
@@ -34,9 +40,11 @@ pub(super) fn precheck(
     Ok(None)
 }
 
-/// Returns whether `request` commits a position that the consumer has not reached.
+/// Returns whether `request` commits a position that the consumer has not reached, or is part of a fenced commit.
 pub(super) fn advances(cx: &Context, request: &ConsumerRequest) -> bool {
-    let ConsumerRequest::Commit { commit, .. } = request else { return false };
+    let ConsumerRequest::Commit { commit, .. } = request else {
+        return matches!(request, ConsumerRequest::Fence { .. } | ConsumerRequest::FencedCommit(_));
+    };
     cx.state.consumers.named(&commit.consumer).is_some_and(|consumer| consumer.position < commit.position)
 }
 
@@ -80,14 +88,19 @@ pub(super) fn validate(
 
 fn to_write(cx: &Context, request: &ConsumerRequest) -> Write {
     let id = id_of(request.name().unwrap_or_default());
-    match *request {
+    let object = match *request {
         ConsumerRequest::Commit { commit: Commit { token, position, number, .. }, releases } => {
-            Write::Commit(Committed { consumer_commit: ConsumerCommit { id, token, position, number }, releases })
+            let consumer_commit = ConsumerCommit { id, token, position, number };
+            return Write::Commit(Committed { consumer_commit, releases });
         }
-        _ => {
-            Write::Command(Object::Consumer(id), InternalCommand::Consume(with_stream_number(cx, id, request.clone())))
+        ConsumerRequest::Fence { .. } => Object::Offset(id),
+        // Without a claim, no former owner has the token that this commit replaces.
+        ConsumerRequest::FencedCommit(_) if cx.state.consumers.get(id).is_none_or(|it| it.claim == 0) => {
+            Object::Offset(id)
         }
-    }
+        _ => Object::Consumer(id),
+    };
+    Write::Command(object, InternalCommand::Consume(with_stream_number(cx, id, request.clone())))
 }
 
 /// If `request` positions a consumer past the last record of the consumer's stream, fills in the stream's next sequence
@@ -95,7 +108,8 @@ fn to_write(cx: &Context, request: &ConsumerRequest) -> Write {
 fn with_stream_number(cx: &Context, id: u128, mut request: ConsumerRequest) -> ConsumerRequest {
     let (stream, position, number) = match &mut request {
         ConsumerRequest::Open { stream, begin: Some(position), number, .. }
-        | ConsumerRequest::OpenWithLease { stream, begin: Some(position), number, .. } => {
+        | ConsumerRequest::OpenWithLease { stream, begin: Some(position), number, .. }
+        | ConsumerRequest::FencedCommit(FencedCommit { stream, position, number, .. }) => {
             (stream.as_deref(), *position, number)
         }
         ConsumerRequest::Seek { position, number, .. } | ConsumerRequest::Move { position, number, .. } => {
@@ -166,6 +180,16 @@ fn check(validator: &Validator<'_>, request: &ConsumerRequest, arrived_us: u64) 
         let what = format!("the log was restored from a backup after the consumer {} was opened", printable(name));
         Verdict::Refused(not_applied(Code::NotFound, what, "open it again"))
     };
+    let full = || {
+        let what = format!("the log already has the maximum of {CONSUMERS_MAX} consumers");
+        Verdict::Refused(not_applied(Code::Refused, what, "drop consumers that are no longer needed"))
+    };
+    let deposed = |name: &str| {
+        let what = format!("a later coordinator has fenced the consumer {}", printable(name));
+        Verdict::Refused(not_applied(Code::Conflict, what, "if the group has no other coordinator, drop the consumer"))
+    };
+    let fence = |name: &str| all.fences.get(id_of(name));
+    let admits_commits = |name: &str| fence(name).epoch.is_some() && !mutant!(SeekKeepsCommitFence);
     #[deny(clippy::wildcard_enum_match_arm)]
     match request {
         // Not reached: a `List` request is answered before it is queued.
@@ -181,10 +205,7 @@ fn check(validator: &Validator<'_>, request: &ConsumerRequest, arrived_us: u64) 
             Some(consumer) if validator.is_owned(consumer) && !takes_over => Verdict::Wait,
             None if all.has_offset(name) => Verdict::Write(()),
             None if begin.is_none() => unknown(name),
-            None if all.len() >= CONSUMERS_MAX => {
-                let what = format!("the log already has the maximum of {CONSUMERS_MAX} consumers");
-                Verdict::Refused(not_applied(Code::Refused, what, "drop consumers that are no longer needed"))
-            }
+            None if all.len() >= CONSUMERS_MAX => full(),
             _ => Verdict::Write(()),
         },
         ConsumerRequest::Commit { commit: Commit { consumer: name, token, position, .. }, releases } => {
@@ -206,6 +227,8 @@ fn check(validator: &Validator<'_>, request: &ConsumerRequest, arrived_us: u64) 
         }
         ConsumerRequest::Seek { name, position, number } => match all.named(name) {
             None => unknown(name),
+            // Even a seek to the current position must refuse the fenced commits in flight.
+            Some(consumer) if admits_commits(name) && !validator.is_owned(consumer) => Verdict::Write(()),
             Some(consumer) if consumer.position == *position && (*number == 0 || consumer.number == *number) => {
                 Verdict::Done(vec![info(validator, consumer)])
             }
@@ -221,9 +244,39 @@ fn check(validator: &Validator<'_>, request: &ConsumerRequest, arrived_us: u64) 
             Some(_) => Verdict::Write(()),
         },
         ConsumerRequest::Drop { name } => match all.named(name) {
+            None if admits_commits(name) => Verdict::Write(()),
             None => Verdict::Done(Vec::new()),
             Some(consumer) if validator.is_owned(consumer) => owned(name),
             Some(_) => Verdict::Write(()),
+        },
+        // The agent has checked the team's right only to the stream that the request names.
+        ConsumerRequest::Fence { name, stream, who, .. }
+        | ConsumerRequest::FencedCommit(FencedCommit { name, stream, who, .. })
+            if team_of(who).is_some()
+                && all.named(name).is_some_and(|it| it.stream.as_deref() != stream.as_deref()) =>
+        {
+            let what = format!("the consumer {} reads other records", printable(name));
+            Verdict::Refused(not_applied(Code::NotAuthorised, what, "use another name, or drop that consumer"))
+        }
+        ConsumerRequest::Fence { name, token, .. } => match fence(name) {
+            stored if stored.token > *token => deposed(name),
+            Fence { token: stored, epoch: Some(epoch), .. } if stored == *token => {
+                let epoch = fields::ConsumerInfo { token: epoch, ..Default::default() }.build();
+                let consumer = all.named(name).map(|consumer| info(validator, consumer));
+                Verdict::IfLeading(Ok([epoch].into_iter().chain(consumer).collect()))
+            }
+            _ => Verdict::Write(()),
+        },
+        ConsumerRequest::FencedCommit(commit @ FencedCommit { name, .. }) => match fence(name).admission(commit) {
+            Admission::Superseded => Verdict::Done(Vec::new()),
+            Admission::Deposed => deposed(name),
+            Admission::Revoked => {
+                let what = format!("the consumer {} was moved, opened or dropped during the commit", printable(name));
+                Verdict::IfLeading(Err(not_applied(Code::NotFound, what, "read its position again")))
+            }
+            Admission::Admitted if all.named(name).is_some_and(|it| validator.is_owned(it)) => owned(name),
+            Admission::Admitted if !all.has_offset(name) && all.len() >= CONSUMERS_MAX => full(),
+            Admission::Admitted => Verdict::Write(()),
         },
         _ => Verdict::Refused(unlisted_variant()),
     }

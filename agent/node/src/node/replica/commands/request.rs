@@ -14,6 +14,7 @@ use quorate_protocol::api::progress::ProducerLookup;
 use quorate_protocol::api::{
     Code, ConsumerRequest, Effect, Failure, MachineRequest, OpenProducerRequest, RetentionRequest,
 };
+use quorate_protocol::consumers::FencedCommit;
 
 /// A command or a query for the replicated state.
 #[derive(Debug)]
@@ -96,7 +97,12 @@ impl Request {
     /// Returns the name of the client, or the empty string if this kind of request does not carry it.
     pub(super) fn client(&self) -> &str {
         match self {
-            Self::Consumer(ConsumerRequest::Open { who, .. } | ConsumerRequest::OpenWithLease { who, .. })
+            Self::Consumer(
+                ConsumerRequest::Open { who, .. }
+                | ConsumerRequest::OpenWithLease { who, .. }
+                | ConsumerRequest::Fence { who, .. }
+                | ConsumerRequest::FencedCommit(FencedCommit { who, .. }),
+            )
             | Self::OpenProducer(OpenProducerRequest { who, .. })
             | Self::LookUpProducers(ProducerLookup { who, .. })
             | Self::Machine(MachineRequest { client: who, .. }) => who,
@@ -110,7 +116,7 @@ impl Request {
         if let Self::Retention(RetentionRequest::Hold { from, .. }) = self { Some(*from) } else { None }
     }
 
-    /// Returns whether this request commits a position that its consumer has not reached.
+    /// Returns whether this request commits a position that its consumer has not reached, or is part of a fenced commit.
     pub(super) fn advances_consumer(&self, cx: &Context) -> bool {
         matches!(self, Self::Consumer(request) if consumers::advances(cx, request))
     }
@@ -157,6 +163,11 @@ impl Request {
         let admitted = match self {
             Self::Consumer(ConsumerRequest::Open { name, .. } | ConsumerRequest::OpenWithLease { name, .. }) => {
                 shares.open_consumer(&cx.state, &share, name)
+            }
+            Self::Consumer(ConsumerRequest::FencedCommit(commit))
+                if cx.state.consumers.named(&commit.name).is_none() =>
+            {
+                shares.open_consumer(&cx.state, &share, &commit.name)
             }
             Self::OpenProducer(opening) => {
                 shares.open_producer(&cx.state, &share, opening, (cx.lease_clock.us() / 1_000_000) as u32)

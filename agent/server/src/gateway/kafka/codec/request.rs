@@ -178,7 +178,7 @@ pub(crate) struct NewTopic {
 }
 
 /// The member of a group that has sent a request.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Sender {
     pub(crate) generation: i32,
     pub(crate) member: String,

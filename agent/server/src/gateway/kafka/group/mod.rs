@@ -2,20 +2,22 @@
 //!
 //! | part | job |
 //! |---|---|
+//! | `commits` | OffsetCommit and OffsetFetch |
 //! | `coordinator` | which agent coordinates a group |
 //! | `membership` | the rebalance protocol |
 //! | `offsets` | committed offsets |
 //! | `store` | the members, for the next coordinator |
 
+mod commits;
 pub(super) mod coordinator;
 mod membership;
 mod offsets;
 mod store;
 
-use super::codec::request::{ByTopic, Join, Sender};
+use super::codec::request::{Join, Sender};
 use super::codec::response::{Broker, Response};
 use super::error::{Error, ErrorCode};
-use super::partition::{map_partitions, scoped, serve_partitions};
+use super::partition::scoped;
 use crate::gateway::caller::Caller;
 use crate::gateway::quota::Permit;
 use bytes::Bytes;
@@ -124,56 +126,6 @@ impl<'a> Group<'a> {
 
     pub(super) fn leave(&self, member: &str) -> Result<(), Error> {
         self.with_members(|members, now| members.leave(now, &self.caller.name, member))
-    }
-
-    /// Commits `offsets`. If the lock ends meanwhile, they may be stored late, which can only repeat records.
-    pub(super) async fn commit(group: Result<Self, Error>, sender: &Sender, offsets: ByTopic<i64>) -> Response {
-        let checked = async {
-            let group = group?;
-            group.coordinator.confirm(&group.name).await?;
-            group
-                .with_members(|members, now| members.check_commit(now, &group.caller.name, sender))
-                .map(|committing| (group, committing))
-        };
-        let group = &checked.await;
-        let commit = |topic: String, index, offset| async move {
-            let (group, _committing) = group.as_ref().map_err(Error::clone)?;
-            offsets::commit(group.caller, &group.name, (&topic, index), offset).await?;
-            group.with_members(|_, _| Ok(()))
-        };
-        Response::OffsetCommit(serve_partitions(offsets, commit).await)
-    }
-
-    /// Returns committed offsets. Every broker can, and the caller's own client checks its rights.
-    pub(super) async fn fetch_offsets(
-        coordinator: &Arc<Coordinator>,
-        caller: &Caller,
-        group: &str,
-        partitions: Option<ByTopic<()>>,
-    ) -> Response {
-        let fetched = async {
-            let group = &Group::named(coordinator, caller, group)?.name;
-            let selected = match &partitions {
-                Some(partitions) => partitions.clone(),
-                None => offsets::candidates(caller, group).await?,
-            };
-            let fetch = |topic: String, index, ()| async move { offsets::fetch(caller, group, (&topic, index)).await };
-            let mut topics = serve_partitions(selected, fetch).await;
-            // Clients retry only errors of the whole request.
-            topics.iter().flat_map(|(_, all)| all).try_for_each(|(_, offset)| offset.clone().map(drop))?;
-            if partitions.is_none() {
-                topics.iter_mut().for_each(|(_, all)| all.retain(|(_, offset)| *offset != Ok(-1)));
-                topics.retain(|(_, all)| !all.is_empty());
-            }
-            Ok::<_, Error>(topics)
-        };
-        match fetched.await {
-            Ok(topics) => Response::OffsetFetch(Ok(()), topics),
-            Err(error) => {
-                let topics = map_partitions(partitions.unwrap_or_default(), |_, _, ()| Err(error.clone()));
-                Response::OffsetFetch(Err(error), topics)
-            }
-        }
     }
 }
 

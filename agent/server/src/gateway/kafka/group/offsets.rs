@@ -1,12 +1,18 @@
 //! Stores the offsets of a group as native consumers without an owner: `GROUP` in a shard, and `GROUP:STREAM` in the main
 //! log.
+//!
+//! A commit has two steps. The first writes the coordinator's token to the log if necessary, and reads the epoch of the
+//! fence. The second is conditional on both. Below feature level 11, it is an unconditional seek.
 
 use crate::gateway::caller::Caller;
 use crate::gateway::kafka::codec::request::ByTopic;
 use crate::gateway::kafka::error::{Error, ErrorCode};
-use crate::gateway::kafka::partition::{Partition, READ_TIMEOUT, WRITE_TIMEOUT, check_name, scoped};
-use quorate_client::client::{Class, ClientError, Code, Start, new_nonce};
-use quorate_protocol::api::{Commit, ConsumerRequest};
+use crate::gateway::kafka::partition::{
+    Partition, READ_TIMEOUT, WRITE_TIMEOUT, check_name, map_partitions, scoped, serve_partitions,
+};
+use quorate_client::client::{Class, Client, ClientError, Code, Start, new_nonce};
+use quorate_protocol::api::{Commit, ConsumerRequest, TailFrom};
+use quorate_protocol::consumers::FencedCommit;
 use std::collections::BTreeMap;
 
 /// The maximum number of streams whose offsets are returned for a request that names none.
@@ -26,20 +32,67 @@ async fn find(caller: &Caller, group: &str, (name, index): (&str, i32)) -> Resul
     Ok((partition, consumer))
 }
 
-/// Returns the committed offset, or -1 if there certainly is none.
-pub(super) async fn fetch(caller: &Caller, group: &str, partition: (&str, i32)) -> Result<i64, Error> {
-    let (Partition { log, .. }, consumer) = match find(caller, group, partition).await {
+pub(super) async fn is_fencing(log: &Client) -> Result<bool, Error> {
+    log.with_timeout(READ_TIMEOUT).is_fencing().await.map_err(failed)
+}
+
+/// Returns each committed offset, or -1 if there certainly is none. With a coordinator's `token`, no earlier
+/// coordinator can change them afterwards.
+///
+/// The first error ends the whole request, because clients retry no error of a single partition.
+pub(super) async fn fetch(
+    caller: &Caller,
+    group: &str,
+    partitions: ByTopic<()>,
+    token: Option<u64>,
+) -> Result<ByTopic<i64>, Error> {
+    let (errors, mut first_error) = tokio::sync::mpsc::channel(1);
+    let errors = &errors;
+    let serve = |topic: String, index, ()| async move {
+        match fetch_one(caller, group, (&topic, index), token).await {
+            Ok(offset) => offset,
+            Err(error) => {
+                let _ = errors.try_send(error);
+                std::future::pending().await
+            }
+        }
+    };
+    tokio::select! {
+        offsets = serve_partitions(partitions, serve) => Ok(offsets),
+        Some(error) = first_error.recv() => Err(error),
+    }
+}
+
+async fn fetch_one(caller: &Caller, group: &str, partition: (&str, i32), token: Option<u64>) -> Result<i64, Error> {
+    let (Partition { log, stream, .. }, name) = match find(caller, group, partition).await {
         Err(Error { code: ErrorCode::UnknownTopicOrPartition | ErrorCode::InvalidTopic, .. }) => return Ok(-1),
         found => found?,
     };
-    // A deposed leader would list its consumers too, but cannot pass a barrier.
-    log.barrier().await.map_err(failed)?;
-    Ok(log.consumer_info(&consumer).await.map_err(failed)?.map_or(-1, |info| info.position as i64))
+    let consumer = match token {
+        Some(token) if is_fencing(&log).await? => {
+            log.with_timeout(WRITE_TIMEOUT).fence_consumer(&name, stream, token).await.map_err(failed)?.1
+        }
+        _ => {
+            // A deposed leader would list its consumers too, but cannot pass a barrier.
+            log.barrier().await.map_err(failed)?;
+            log.consumer_info(&name).await.map_err(failed)?
+        }
+    };
+    Ok(consumer.map_or(-1, |info| info.position as i64))
+}
+
+/// Returns the partitions in which the group has an offset. It writes no fence.
+pub(super) async fn committed(caller: &Caller, group: &str) -> Result<ByTopic<()>, Error> {
+    let mut topics = fetch(caller, group, candidates(caller, group).await?, None).await?;
+    topics.iter_mut().for_each(|(_, all)| all.retain(|(_, offset)| *offset != -1));
+    topics.retain(|(_, all)| !all.is_empty());
+    Ok(map_partitions(topics, |_, _, _| ()))
 }
 
 /// Returns the partitions in which the group may have offsets: all those of topics, and its streams.
-pub(super) async fn candidates(caller: &Caller, group: &str) -> Result<ByTopic<()>, Error> {
+async fn candidates(caller: &Caller, group: &str) -> Result<ByTopic<()>, Error> {
     let (main, prefix) = (caller.client.with_timeout(READ_TIMEOUT), format!("{group}:{}", scoped(caller, "")));
+    main.barrier().await.map_err(failed)?;
     let consumers = main.consumers_after(&prefix, STREAMS_MAX).await.map_err(failed)?;
     let streams = consumers.iter().filter_map(|consumer| consumer.name.strip_prefix(&prefix));
     let mut sizes: BTreeMap<_, _> =
@@ -48,40 +101,62 @@ pub(super) async fn candidates(caller: &Caller, group: &str) -> Result<ByTopic<(
     Ok(sizes.into_iter().map(|(name, size)| (name, (0..size).map(|index| (index, ())).collect())).collect())
 }
 
-pub(super) async fn commit(caller: &Caller, group: &str, partition: (&str, i32), offset: i64) -> Result<(), Error> {
-    let offset = u64::try_from(offset)
-        .map_err(|_| Error::new(ErrorCode::InvalidRequest, "a negative offset cannot be committed"))?;
-    let (partition, consumer) = find(caller, group, partition).await?;
-    // In a task of its own, so that a client that disconnects does not leave a new consumer owned.
-    let moved = tokio::spawn(async move { move_consumer(&partition, &consumer, offset).await });
-    moved.await.map_err(|_| ErrorCode::NotCoordinator)?.map_err(|error| match error.class() {
-        // The table of consumers, or the team's share of it, is full.
-        Class::Code(Code::Refused | Code::Invalid) => Error::new(ErrorCode::UnknownServerError, error),
-        _ => failed(error),
-    })
+/// A commit that remains to be stored.
+pub(super) struct Prepared {
+    log: Client,
+    commit: FencedCommit,
+    is_fenced: bool,
 }
 
-/// Moves the consumer `name` to exactly `position`, and creates it if necessary.
+/// Performs the first step of a commit.
+pub(super) async fn prepare(
+    caller: &Caller,
+    group: &str,
+    partition: (&str, i32),
+    position: u64,
+    (token, counter): (u64, u64),
+) -> Result<Prepared, Error> {
+    let (partition, name) = find(caller, group, partition).await?;
+    let (log, stream) = (partition.log.with_timeout(WRITE_TIMEOUT), partition.stream.clone());
+    let is_fenced = is_fencing(&log).await?;
+    let fence =
+        async { if is_fenced { log.fence_consumer(&name, stream.clone(), token).await } else { Ok((0, None)) } };
+    let ((epoch, _), number) = tokio::try_join!(fence, next_sequence_number(&partition, position)).map_err(failed)?;
+    let commit = FencedCommit { name, stream, token, counter, epoch, position, number, who: String::new() };
+    Ok(Prepared { log, commit, is_fenced })
+}
+
+impl Prepared {
+    pub(super) async fn store(self) -> Result<(), Error> {
+        let Self { log, commit, is_fenced } = self;
+        let stored = if is_fenced {
+            log.consumer_request(ConsumerRequest::FencedCommit(commit)).await.map(drop)
+        } else {
+            // In a task of its own, so that a client that disconnects does not leave a new consumer owned.
+            tokio::spawn(move_consumer(log, commit)).await.map_err(|_| ErrorCode::NotCoordinator)?
+        };
+        stored.map_err(|error| match error.class() {
+            // The table of consumers, or the team's share of it, is full.
+            Class::Code(Code::Refused | Code::Invalid) => Error::new(ErrorCode::UnknownServerError, error),
+            // After a retriable error, the client would repeat the commit and undo the seek that has refused it.
+            Class::Code(Code::NotFound) if is_fenced => Error::new(ErrorCode::RebalanceInProgress, error),
+            _ => failed(error),
+        })
+    }
+}
+
+/// Moves a consumer to exactly the position of `commit`, and creates it if necessary.
 ///
 /// `Client::seek_consumer` would round the position up to the stream's next record.
-async fn move_consumer(partition: &Partition, name: &str, position: u64) -> Result<(), ClientError> {
-    let (log, number) = (partition.log.with_timeout(WRITE_TIMEOUT), next_sequence_number(partition, position).await?);
-    let seek = ConsumerRequest::Seek { name: name.into(), position, number };
+async fn move_consumer(log: Client, commit: FencedCommit) -> Result<(), ClientError> {
+    let FencedCommit { name, stream, position, number, who, .. } = commit;
+    let seek = ConsumerRequest::Seek { name: name.clone(), position, number };
     match log.consumer_request(seek.clone()).await {
         Err(error) if error.is_not_found() => {}
         result => return result.map(drop),
     }
-    let (stream, begin, claim, who) = (partition.stream.clone(), Some(position), new_nonce()?, String::new());
-    let open = ConsumerRequest::Open {
-        name: name.into(),
-        stream,
-        begin,
-        claim,
-        takes_over: false,
-        holds_back: false,
-        number,
-        who,
-    };
+    let (begin, claim) = (Some(position), new_nonce()?);
+    let open = ConsumerRequest::Open { name, stream, begin, claim, takes_over: false, holds_back: false, number, who };
     for opened in log.consumer_request(open).await? {
         let commit = Commit {
             consumer: opened.name,
@@ -103,6 +178,11 @@ async fn next_sequence_number(Partition { log, stream, .. }: &Partition, positio
         None => return Ok(1),
         Some(info) if info.ends_before(position) => return Ok(info.records + 1),
         Some(_) => {}
+    }
+    // This agent nearly always has the record, which saves a round trip to the leader.
+    let from = TailFrom { start: Start::Offset(position), stream: Some(stream.clone()), ..TailFrom::default() };
+    if let Some(Ok(item)) = log.tail(from).next().await {
+        return Ok(item.stored.seq);
     }
     match log.first_from(Start::Offset(position), Some(stream)).await {
         Err(error) if error.is_not_found() => Ok(0),

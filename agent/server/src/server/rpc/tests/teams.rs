@@ -5,6 +5,7 @@ use super::*;
 use quorate_node::machine::access::{AccessTable, Row};
 use quorate_protocol::api::pins::{MachineStart, PinCommand, PinProtocol, PinQuery};
 use quorate_protocol::api::{AppendOptions, Commit, Expect};
+use quorate_protocol::consumers::FencedCommit;
 use quorate_protocol::fields;
 use quorate_protocol::kv::Compare;
 use quorate_protocol::kv::locks::{LockAction, LockCommand, LockName, LockProtocol, LockQuery};
@@ -106,6 +107,12 @@ fn requests_naming(name: &str) -> Vec<(Rule, Request)> {
     // A watch of a shorter prefix would be allowed for the keys within it that the team may read.
     let watch = Box::new(fields::RecordFilter { key_prefix: Some(format!("{name}-")), ..Default::default() }.build());
     let consume = |ask| Request::Ask(RequestKind::Consume { ask, timeout_ms });
+    let fenced = |name: &str, stream: &str| {
+        let (name, stream) = (name.to_owned(), Some(stream.to_owned()));
+        let commit = FencedCommit { name: name.clone(), stream: stream.clone(), ..FencedCommit::default() };
+        let fence = ConsumerRequest::Fence { name, stream, token: 1, who: String::new() };
+        vec![consume(fence), consume(ConsumerRequest::FencedCommit(commit))]
+    };
     let pin_commands = [
         PinCommand::Create { name: text(), id: 1, start: MachineStart::End, event_bytes_max: 1 },
         PinCommand::Report { name: text(), id: 1, offset: 0, detail: String::new() },
@@ -123,7 +130,7 @@ fn requests_naming(name: &str) -> Vec<(Rule, Request)> {
         LockQuery::AwaitChange { lock: lock(), token: None },
     ];
     let compares = [Compare::revision(name, 1), Compare::value(name, "v"), Compare::absent(name)];
-    let rows: [(Rule, Vec<Request>); 11] = [
+    let rows: [(Rule, Vec<Request>); 13] = [
         (
             (Role::Append, Right::Write, Stream),
             [
@@ -150,6 +157,8 @@ fn requests_naming(name: &str) -> Vec<(Rule, Request)> {
             vec![tail(name, Box::default()), machine(MachineRequest::query::<PinProtocol>(&PinQuery::Machine(text())))],
         ),
         ((Role::Append, Right::Write, Consumer), consumer_requests(name)),
+        ((Role::Append, Right::Write, Consumer), fenced(name, "red/x")),
+        ((Role::Append, Right::Read, Stream), fenced("red/x", name)),
         (
             (Role::Append, Right::Write, Consumer),
             vec![

@@ -1,0 +1,127 @@
+//! The fences that make the commits of a group's coordinator conditional.
+//!
+//! A commit is stored only if its fence exists and has the commit's epoch. Epochs are never reused, so deleting a fence
+//! also refuses the commits in flight.
+
+use super::cow_map::CowMap;
+use super::traits::Sections;
+use quorate_protocol::codec;
+use quorate_protocol::consumers::FencedCommit;
+use quorate_raft::mutant;
+use serde::{Deserialize, Serialize};
+
+/// The checkpoint section, which older releases skip. An item is a consumer's id and its fence, as MessagePack with
+/// names.
+pub(super) const SECTION: u16 = 0x8010;
+/// The maximum number of fences: one for each consumer, and as many for groups that have not committed yet.
+pub(super) const FENCES_MAX: usize = 32_768;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Fence {
+    /// The highest fencing token of a coordinator, and the counter of its last commit.
+    pub(crate) token: u64,
+    counter: u64,
+    /// `None` after a native client has moved or opened the consumer.
+    pub(crate) epoch: Option<u64>,
+    /// Whether a coordinator has committed, which marks the consumer as the offset of a Kafka group.
+    pub(crate) has_commit: bool,
+}
+
+/// How a commit relates to its fence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Admission {
+    Admitted,
+    /// This commit or a later one of the same coordinator was stored.
+    Superseded,
+    /// A later coordinator has written its token.
+    Deposed,
+    /// The commit's epoch has ended.
+    Revoked,
+}
+
+impl Fence {
+    pub(crate) fn admission(self, commit: &FencedCommit) -> Admission {
+        if mutant!(StaleCommitAccepted) && (commit.token, commit.counter) < (self.token, self.counter) {
+            Admission::Admitted
+        } else if commit.token < self.token {
+            Admission::Deposed
+        } else if commit.token == self.token && commit.counter <= self.counter {
+            Admission::Superseded
+        } else if (commit.token, Some(commit.epoch)) == (self.token, self.epoch) {
+            Admission::Admitted
+        } else {
+            Admission::Revoked
+        }
+    }
+}
+
+/// The fences, by the id of their consumer. That consumer need not exist.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CommitFences(CowMap<u128, Fence>);
+
+impl CommitFences {
+    /// Returns a fence. A missing one admits no commit.
+    pub(crate) fn get(&self, id: u128) -> Fence {
+        self.0.get(&id).copied().unwrap_or_default()
+    }
+
+    /// Begins `epoch` for the coordinator with `token`, unless that is deposed.
+    pub(super) fn raise(&mut self, id: u128, token: u64, epoch: u64) {
+        let before = self.get(id);
+        if token < before.token {
+            return;
+        }
+        if self.0.len() >= FENCES_MAX {
+            self.evict();
+        }
+        let counter = if token == before.token { before.counter } else { 0 };
+        self.0.set::<u128>(id, Fence { token, counter, epoch: Some(epoch), ..before });
+    }
+
+    /// Deletes the older half of the fences without a commit.
+    fn evict(&mut self) {
+        let unused = self.0.iter().filter(|(_, fence)| !fence.has_commit);
+        let mut unused: Vec<_> = unused.map(|(id, fence)| (fence.epoch, *id)).collect();
+        unused.sort_unstable();
+        unused[..unused.len() / 2].iter().for_each(|(_, id)| self.remove(*id));
+    }
+
+    /// Records `commit` if its fence admits it, and returns whether it does.
+    pub(super) fn pass(&mut self, id: u128, commit: &FencedCommit) -> bool {
+        let fence = self.0.get_mut(&id).filter(|fence| fence.admission(commit) == Admission::Admitted);
+        let Some(fence) = fence else { return false };
+        (fence.token, fence.counter, fence.has_commit) = (commit.token, commit.counter, true);
+        true
+    }
+
+    pub(super) fn revoke(&mut self, id: u128) {
+        if let Some(fence) = self.0.get_mut(&id) {
+            fence.epoch = None;
+        }
+    }
+
+    pub(super) fn remove(&mut self, id: u128) {
+        self.0.remove(&id);
+    }
+
+    /// Keeps only the marks. The main log issues the tokens, and may be restored from an older backup than a shard.
+    pub(super) fn invalidate_tokens(&mut self) {
+        for (id, _) in std::mem::take(&mut self.0).iter().filter(|(_, fence)| fence.has_commit) {
+            self.0.set::<u128>(*id, Fence { has_commit: true, ..Fence::default() });
+        }
+    }
+
+    /// Writes the section, unless it is empty.
+    pub(super) fn save<S: Sections>(&self, to: &mut S) -> Result<(), S::Error> {
+        if self.0.len() > 0 {
+            to.section(SECTION, self.0.len())?;
+        }
+        self.0.iter().try_for_each(|item| to.item(&codec::encode_named(&item)))
+    }
+
+    /// Loads one item. Returns `None` if it is invalid.
+    pub(super) fn load(&mut self, item: &[u8]) -> Option<()> {
+        let (id, fence) = codec::decode(item, "fence of a consumer").ok()?;
+        (self.0.len() < FENCES_MAX).then(|| self.0.set::<u128>(id, fence))
+    }
+}

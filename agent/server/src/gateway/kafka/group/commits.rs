@@ -1,0 +1,102 @@
+//! Serves OffsetCommit and OffsetFetch.
+
+use super::coordinator::Coordinator;
+use super::{Group, offsets};
+use crate::gateway::caller::Caller;
+use crate::gateway::kafka::codec::request::{ByTopic, Sender};
+use crate::gateway::kafka::codec::response::Response;
+use crate::gateway::kafka::error::{Error, ErrorCode};
+use crate::gateway::kafka::partition::{map_partitions, serve_partitions};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Values by topic and partition.
+type Table<T> = BTreeMap<String, BTreeMap<i32, T>>;
+
+impl Group<'_> {
+    /// Serves consecutive commits of one member. Only the last offset of each partition is written.
+    pub(in crate::gateway::kafka) async fn commit(
+        group: Result<Self, Error>,
+        sender: &Sender,
+        requests: Vec<ByTopic<i64>>,
+    ) -> Vec<Response> {
+        let mut last = Table::new();
+        for (topic, offsets) in requests.iter().flatten() {
+            let valid = offsets.iter().filter_map(|(index, offset)| Some((*index, u64::try_from(*offset).ok()?)));
+            last.entry(topic.clone()).or_default().extend(valid);
+        }
+        let stored = async { group?.store_offsets(sender, last).await }.await;
+        let result = |topic: &str, index: i32, offset: i64| match &stored {
+            Err(error) => Err(error.clone()),
+            Ok(_) if offset < 0 => Err(Error::new(ErrorCode::InvalidRequest, "a negative offset cannot be committed")),
+            Ok(stored) => stored[topic][&index].clone(),
+        };
+        requests.into_iter().map(|request| Response::OffsetCommit(map_partitions(request, result))).collect()
+    }
+
+    async fn store_offsets(&self, sender: &Sender, offsets: Table<u64>) -> Result<Table<Result<(), Error>>, Error> {
+        let fence = self.coordinator.next_fence(&self.name)?;
+        let check = || self.with_members(|members, now| members.check_commit(now, &self.caller.name, sender));
+        let _committing = check()?;
+        let offsets = offsets.into_iter().map(|(topic, all)| (topic, Vec::from_iter(all))).collect();
+        let prepare = |topic: String, index, offset| async move {
+            offsets::prepare(self.caller, &self.name, (&topic, index), offset, fence).await
+        };
+        let prepared = self.while_coordinating(fence.0, serve_partitions(offsets, prepare)).await?;
+        // The group may have rebalanced meanwhile.
+        check()?;
+        let stored = serve_partitions(prepared, |_, _, commit| async move { commit?.store().await }).await;
+        self.check_token(fence.0)?;
+        Ok(stored.into_iter().map(|(topic, all)| (topic, BTreeMap::from_iter(all))).collect())
+    }
+
+    /// Runs `work` while the leader confirms the lock. Fails unless this agent still holds the lock with `token` then.
+    async fn while_coordinating<T>(&self, token: u64, work: impl Future<Output = T>) -> Result<T, Error> {
+        let (confirmed, output) = tokio::join!(self.coordinator.confirm(&self.name), work);
+        confirmed.and_then(|()| self.check_token(token)).map(|()| output)
+    }
+
+    fn check_token(&self, token: u64) -> Result<(), Error> {
+        if self.coordinator.next_fence(&self.name)?.0 == token { Ok(()) } else { Err(ErrorCode::NotCoordinator.into()) }
+    }
+
+    /// Returns the committed offsets of `partitions`, or all that the group has.
+    pub(in crate::gateway::kafka) async fn fetch_offsets(
+        coordinator: &Arc<Coordinator>,
+        caller: &Caller,
+        group: &str,
+        partitions: Option<ByTopic<()>>,
+    ) -> Response {
+        let fetched = async {
+            match Group::authorized(coordinator, caller, group) {
+                Ok(group) if offsets::is_fencing(&caller.client).await? => {
+                    let group = group.claimed().await?;
+                    let (token, _) = coordinator.next_fence(&group.name)?;
+                    group.while_coordinating(token, group.read_offsets(partitions.clone(), Some(token))).await?
+                }
+                // A caller that cannot commit needs no fence. Its own client checks its right to read.
+                Ok(_) | Err(Error { code: ErrorCode::GroupAuthorizationFailed, .. }) => {
+                    Group::named(coordinator, caller, group)?.read_offsets(partitions.clone(), None).await
+                }
+                Err(error) => Err(error),
+            }
+        };
+        match fetched.await {
+            Ok(topics) => Response::OffsetFetch(Ok(()), map_partitions(topics, |_, _, offset| Ok(offset))),
+            Err(error) => {
+                let topics = map_partitions(partitions.unwrap_or_default(), |_, _, ()| Err(error.clone()));
+                Response::OffsetFetch(Err(error), topics)
+            }
+        }
+    }
+
+    async fn read_offsets(&self, partitions: Option<ByTopic<()>>, token: Option<u64>) -> Result<ByTopic<i64>, Error> {
+        let (caller, group) = (self.caller, self.name.as_str());
+        let partitions = match partitions {
+            Some(partitions) => partitions,
+            // Searching first keeps fences out of the topics that the group does not read.
+            None => offsets::committed(caller, group).await?,
+        };
+        offsets::fetch(caller, group, partitions, token).await
+    }
+}
