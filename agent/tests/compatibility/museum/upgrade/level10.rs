@@ -56,5 +56,14 @@ fn kafka_producers_and_groups_continue_throughout_upgrade_from_level_10() {
     }
     wait_until("the level is raised", || (level(&cluster) == u64::from(FEATURE_LEVEL)).then_some(()));
     round(&cluster, token, "n3", (producer, 4));
+
+    // The released commands read the records and the state of the new level.
+    let run_old = |args: &[&str]| old.run(&cluster, "n1", &[args, &["--timeout", "60s"]].concat()).ok().to_owned();
+    assert_eq!(run_old(&["tail", "--stream", "clicks", "--read", "linear", "--format", "json"]).lines().count(), 5);
+    assert!(run_old(&["consumer", "list"]).contains("billing:clicks"));
+    let [backup, restored] = ["backup", "restored"].map(|name| cluster.path(name).to_str().unwrap().to_owned());
+    run_old(&["backup", &backup, "--all"]);
+    let restored = cluster.run(&["restore", &backup, "--data", &restored, "--format", "json"]).json();
+    assert_eq!(restored["level"], FEATURE_LEVEL);
     println!("figure: Kafka's producers and groups continue throughout an upgrade from level 10");
 }
