@@ -103,7 +103,7 @@ impl Record {
         RECORD_HEADER_BYTES + texts + headers + self.value.len()
     }
 
-    fn encode(&self, out: &mut BytesMut) {
+    pub(crate) fn encode(&self, out: &mut BytesMut) {
         out.put_u32_le((self.encoded_len() - 4) as u32);
         out.put_u64_le(0);
         out.put_u8(self.stream.len() as u8);

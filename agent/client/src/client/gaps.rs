@@ -37,7 +37,10 @@ impl Cursor {
     /// Returns the cursor just after `item`.
     #[must_use]
     pub fn after(item: &Item, reads_one_stream: bool) -> Self {
-        Self { position: item.offset + 1, next_seq: reads_one_stream.then_some(item.stored.seq + 1) }
+        Self {
+            position: item.offset + 1,
+            next_seq: (reads_one_stream && !item.is_placeholder()).then_some(item.stored.seq + 1),
+        }
     }
 
     /// Returns the cursor just before `item`, for a reader of its stream.

@@ -31,6 +31,13 @@ impl Item {
         size_of::<Self>() + self.stored.record.encoded_len()
     }
 
+    /// Returns whether the item replaces hidden records. A tail gets such items only on request.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_placeholder(&self) -> bool {
+        self.stored.seq == 0
+    }
+
     /// Decodes the records of an entry.
     pub(crate) fn all_of(entry: &Entry) -> Result<impl Iterator<Item = Self> + use<>, ClientError> {
         let header = *entry.header();

@@ -51,6 +51,8 @@ const CLOCK: u16 = 9;
 const MACHINE: u16 = 10;
 /// The command kind `CLOCK_REPORT` requires feature level 10.
 const CLOCK_REPORT: u16 = 11;
+/// The command kind `DELETION_REPORT` requires feature level 11.
+const DELETION_REPORT: u16 = 12;
 const COMMIT_BYTES: usize = 41;
 
 /// A replicated command that changes internal state instead of appending user records.
@@ -84,6 +86,9 @@ pub enum InternalCommand {
     /// Records what the leader has observed of the voters' clocks.
     #[doc(hidden)]
     ClockReport(ClockReport),
+    /// Records which streams have lost records to trims.
+    #[doc(hidden)]
+    DeletionReport(DeletionReport),
 }
 
 /// A step of the voters' clocks, or a change in the accuracy of timestamps.
@@ -97,6 +102,16 @@ pub struct ClockReport {
     pub(crate) inaccurate_from: Option<i64>,
     /// Whether the leader has watched the clocks since before the last report.
     pub(crate) is_continuous: bool,
+}
+
+/// The last deleted records of some streams.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeletionReport {
+    /// Streams, each with the offset after its last deleted record.
+    pub(crate) ends: Vec<(Box<str>, u64)>,
+    /// This report and the earlier ones cover all deleted records before this offset.
+    pub(crate) until: u64,
 }
 
 /// An encoded command, and the id of the state machine that applies it.
@@ -183,6 +198,7 @@ pub fn encode(lease_clock_us: u64, requests: &[InternalCommand]) -> Bytes {
             InternalCommand::Expire(before) => (EXPIRE, codec::encode_named(before)),
             InternalCommand::Clock(time) => (CLOCK, codec::encode_named(time)),
             InternalCommand::Machine(command) => (MACHINE, codec::encode(command)),
+            InternalCommand::DeletionReport(report) => (DELETION_REPORT, codec::encode_named(report)),
             InternalCommand::ClockReport(report) => (CLOCK_REPORT, codec::encode_named(report)),
         };
         out.put_u16_le(kind);
@@ -236,6 +252,9 @@ pub fn decode(mut payload: &[u8]) -> Result<(u64, Vec<InternalCommand>), String>
             EXPIRE => InternalCommand::Expire(codec::decode(body, "first offset").map_err(|e| e.to_string())?),
             CLOCK => InternalCommand::Clock(codec::decode(body, "time").map_err(|e| e.to_string())?),
             MACHINE => InternalCommand::Machine(codec::decode(body, "command").map_err(|e| e.to_string())?),
+            DELETION_REPORT => {
+                InternalCommand::DeletionReport(codec::decode(body, "deletion report").map_err(|e| e.to_string())?)
+            }
             CLOCK_REPORT => {
                 InternalCommand::ClockReport(codec::decode(body, "clock report").map_err(|e| e.to_string())?)
             }
@@ -265,6 +284,7 @@ mod tests {
             InternalCommand::Remember(DedupRetention::default()),
             InternalCommand::Expire(7),
             InternalCommand::Clock(-7),
+            InternalCommand::DeletionReport(DeletionReport { ends: vec![("orders".into(), 3)], until: 7 }),
             InternalCommand::ClockReport(ClockReport { step_us: -1, inaccurate_from: Some(2), is_continuous: true }),
             InternalCommand::Machine(MachineCommand { machine: 1, client: "app".into(), body: vec![2] }),
         ];

@@ -39,6 +39,13 @@ pub struct Stream {
     pub bytes: u64,
 }
 
+impl Stream {
+    /// Returns the offset after the stream's last record, or `u64::MAX` if that is unknown.
+    pub(crate) fn end_max(&self) -> u64 {
+        if self.time == 0 { u64::MAX } else { self.last + 1 }
+    }
+}
+
 /// An inconsistency between an entry and the local state: the leader that created the entry computed different values.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Mismatch {
@@ -108,7 +115,7 @@ impl LogMachine {
     /// Returns whether `stream` is known to have no record at or after `offset`.
     #[must_use]
     pub fn ends_before(&self, stream: &str, offset: u64) -> bool {
-        offset >= self.next || self.streams.get(stream).is_none_or(|stream| stream.time != 0 && stream.last < offset)
+        offset >= self.next || self.streams.get(stream).is_none_or(|stream| stream.end_max() <= offset)
     }
 
     /// Returns the number of streams.

@@ -49,11 +49,11 @@ use keys::Keys;
 use locks::Locks;
 use log::LogMachine;
 use pins::Pins;
-use quorate_protocol::api::{LevelProtocol, Protocol};
+use quorate_protocol::api::{LEVEL_FENCING, LevelProtocol, Protocol};
 use quorate_raft::Wall;
 use quorate_raft::wal::{Entry, EntryKind};
 use registry::Registry;
-use retention::RetentionState;
+use retention::{Deletions, RetentionState};
 use traits::OptionalSection;
 
 /// A checkpoint consists of sections, each identified by a number (its kind). This is the highest kind that the first
@@ -115,6 +115,7 @@ macro_rules! machines {
                 additions::save(self, to)?;
                 self.once.producers.save_extensions(to)?;
                 self.consumers.fences.save(to)?;
+                save_section(&self.keep.deletions, to)?;
                 unlisted_level::save(self, to)
             }
 
@@ -131,6 +132,7 @@ macro_rules! machines {
                     additions::SECTION,
                     Producers::EXTENSIONS,
                     commit_fences::SECTION,
+                    Deletions::SECTION,
                     unlisted_level::SECTION,
                 ]
                 .contains(&kind)
@@ -148,6 +150,7 @@ macro_rules! machines {
                     additions::SECTION => additions::load(self, item),
                     Producers::EXTENSIONS => self.once.producers.load_extension(item),
                     commit_fences::SECTION => self.consumers.fences.load(item),
+                    Deletions::SECTION => self.keep.deletions.load(item),
                     unlisted_level::SECTION => unlisted_level::load(self, item),
                     _ => None,
                 }
@@ -160,6 +163,7 @@ macro_rules! machines {
                     $($(#[cfg($cfg)])? <$command_machine as command::Registered>::ID => {
                         Some(<$command_machine as command::Registered>::LEVEL)
                     })*
+                    <Deletions as command::Registered>::ID => Some(<Deletions as command::Registered>::LEVEL),
                     // Its queries write nothing, so they need only the frames that came with locks.
                     <RetentionState as command::Registered>::ID => Some(<Locks as command::Registered>::LEVEL),
                     LevelProtocol::ID => Some(LevelProtocol::LEVEL),
@@ -172,6 +176,7 @@ macro_rules! machines {
                 match id {
                     $($(#[cfg($cfg)])? <$command_machine as command::Registered>::ID => Some(&self.$command_name),)*
                     <RetentionState as command::Registered>::ID => Some(&self.keep),
+                    <Deletions as command::Registered>::ID => Some(&self.keep.deletions),
                     _ => None,
                 }
             }
@@ -248,7 +253,11 @@ impl State {
     #[inline]
     pub(crate) fn apply_with_results(&mut self, entry: &Entry) -> Result<Vec<Vec<u8>>, String> {
         let at = ApplyContext { level: self.registry.level() };
+        let first = self.keep.first();
         self.apply_to_all(&at, entry)?;
+        if self.keep.first() > first && at.level >= LEVEL_FENCING {
+            self.keep.deletions.unreported.get_or_insert(first);
+        }
         if entry.header().kind == EntryKind::Registry {
             let command =
                 quorate_protocol::codec::decode(&entry.payload(), "control entry").map_err(|why| why.to_string())?;

@@ -6,9 +6,12 @@
 //! Elapsed time is measured on the lease clock, which advances only while the log has a leader.
 
 mod age;
+mod deletion_query;
+mod deletions;
 mod timeline;
 mod trim_points;
 
+pub(super) use deletions::Deletions;
 pub(super) use timeline::Span;
 pub use trim_points::TrimPoint;
 
@@ -90,6 +93,7 @@ pub struct RetentionState {
     /// The per-stream retention policies.
     streams: Arc<BTreeMap<String, Policy>>,
     pub(crate) timeline: Timeline,
+    pub(crate) deletions: Deletions,
     /// The position of the last applied entry.
     last: Start,
 }
@@ -149,7 +153,8 @@ impl RetentionState {
     pub fn restored(mut self, original: &Self, last: Wall) -> Self {
         let lease_clock_us = self.lease_clock_us;
         Arc::make_mut(&mut self.trim_points).iter_mut().for_each(|point| point.running_us = lease_clock_us);
-        Self { timeline: original.timeline.until(last, lease_clock_us), ..self }
+        let deletions = original.deletions.restored(self.first);
+        Self { timeline: original.timeline.until(last, lease_clock_us), deletions, ..self }
     }
 
     /// Returns the lease clock as recorded in the log: the total time during which the log had a leader, in
@@ -460,6 +465,7 @@ impl RetentionState {
                         self.has_stream_age().then_some(RateLimitedTime { until_us, running_us: lease_clock_us })
                 }
                 InternalCommand::ClockReport(report) => self.timeline.apply(&report, header.time, self.lease_clock_us),
+                InternalCommand::DeletionReport(report) => self.deletions.apply_report(report, self.first),
                 InternalCommand::Open(_)
                 | InternalCommand::Consume(_)
                 | InternalCommand::Commits(_)

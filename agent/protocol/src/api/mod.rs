@@ -6,6 +6,7 @@ pub mod ages;
 mod append;
 mod autopilot;
 mod conflict;
+pub mod deletions;
 pub(crate) mod failure;
 mod level;
 pub mod log_id;

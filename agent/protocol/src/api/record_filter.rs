@@ -22,6 +22,11 @@ with_fields!(
         #[serde(default, skip_serializing_if = "Option::is_none")]
         #[doc(hidden)]
         pub key_prefix: Option<String>,
+        /// Requests a placeholder for the last of each run of hidden records in an entry. It has only the record's
+        /// position and stream, and the sequence number 0. Agents that do not support feature level 11 ignore this.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        #[doc(hidden)]
+        pub placeholders: bool,
     }
 );
 
@@ -29,13 +34,20 @@ impl RecordFilter {
     /// Creates a filter from a record type, a correlation id and required headers.
     #[must_use]
     pub fn new(kind: Option<String>, correlation: Option<String>, headers: Vec<(String, String)>) -> Self {
-        Self { kind, correlation, headers, key_prefix: None }
+        Self { kind, correlation, headers, ..Self::default() }
+    }
+
+    /// Creates a filter that matches every record, and requests placeholders for hidden ones.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_placeholders() -> Self {
+        Self { placeholders: true, ..Self::default() }
     }
 
     /// Returns `true` if the filter matches every record.
     #[must_use]
     pub fn is_all(&self) -> bool {
-        *self == Self::default()
+        matches!(self, Self { kind: None, correlation: None, headers, key_prefix: None, placeholders: _ } if headers.is_empty())
     }
 
     /// Returns `true` if the filter matches `record`.

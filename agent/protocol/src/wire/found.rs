@@ -7,7 +7,7 @@
 //! ```
 
 use crate::codec::Malformed;
-use crate::record::{Stored, read_one};
+use crate::record::{Record, Stored, read_one};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 const MALFORMED: Malformed = Malformed("records");
@@ -66,6 +66,13 @@ impl Found {
         }
         self.bytes.put_slice(record);
         self.last = position;
+    }
+
+    /// Adds the placeholder for a hidden record of `stream`.
+    #[doc(hidden)]
+    pub fn put_placeholder(&mut self, position: RecordPosition, stream: &str) {
+        self.put(position, &[]);
+        Record { stream: stream.into(), ..Record::default() }.encode(&mut self.bytes);
     }
 
     /// Returns the encoded records.

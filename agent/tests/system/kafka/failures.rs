@@ -254,7 +254,7 @@ fn agent_without_a_log_serves_streams_and_their_groups() {
     let first = retry("the batch is appended", || kafka.produce(ORDERS, &Batch::of(&["a", "b"]))).unwrap();
     append(&cluster, &cluster.client("n1"), "other", &["not read"]);
 
-    assert_eq!(kafka.list_offset(ORDERS, EARLIEST), Ok(first));
+    assert_eq!(kafka.list_offset(ORDERS, EARLIEST), Ok(0));
     assert_eq!(values(&kafka.read(ORDERS, first)), ["a", "b"]);
     assert_eq!(kafka.topic_names(), ["orders", "other"]);
     let member = kafka.join_alone("workers");

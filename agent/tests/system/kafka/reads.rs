@@ -1,8 +1,9 @@
 //! Tests Fetch and ListOffsets: gaps, ranges, limits and retention.
 
 use super::batch::Batch;
-use super::fixture::{append, dev_agent, stored};
-use super::requests::{self, EARLIEST, LATEST, LONG_MS, fetched, values};
+use super::connection::Connection;
+use super::fixture::{append, cluster_of, dev_agent, log_in, stored, token};
+use super::requests::{self, EARLIEST, LATEST, LONG_MS, Partition, fetched, retry, values};
 use crate::harness::cluster::{Cluster, repeat_until, wait_until};
 use crate::topics::fixture::{create_topic, shard_client};
 use kafka_protocol::ResponseError::{OffsetOutOfRange, UnknownTopicOrPartition};
@@ -76,26 +77,78 @@ fn offset_is_out_of_range_only_beyond_the_log_or_below_a_shard() {
     assert_eq!(kafka.fetch(SHARD, 4), Err(OffsetOutOfRange));
 }
 
+/// Waits for the partition's earliest offset to be `earliest`, and checks the fetches on both sides of it.
+#[track_caller]
+fn assert_begins_at(kafka: &mut Connection, partition: Partition, earliest: i64, expected: &[&str]) {
+    wait_until(&format!("{partition:?} begins at {earliest}"), || {
+        (kafka.list_offset(partition, EARLIEST) == Ok(earliest)).then_some(())
+    });
+    assert_out_of_range(kafka, partition, earliest - 1);
+    assert_eq!(values(&kafka.read(partition, earliest)), expected, "{partition:?}");
+}
+
+#[track_caller]
+fn assert_out_of_range(kafka: &mut Connection, partition: Partition, offset: i64) {
+    let request = requests::fetch(&[(partition, offset)]).with_max_wait_ms(100);
+    let outcome = wait_until("the fetch has a result", || {
+        let outcome = retry("the fetch is served", || fetched(&kafka.call(&request), partition.0));
+        Some(outcome).filter(|outcome| !outcome.as_ref().is_ok_and(|page| page.next.is_none()))
+    });
+    assert_eq!(outcome, Err(OffsetOutOfRange), "{partition:?} at {offset}");
+}
+
 #[test]
-fn stream_continues_at_its_next_record_after_a_trim() {
+fn stream_begins_after_its_last_deleted_record() {
     let (cluster, mut kafka) = dev_agent();
     let log = cluster.client("n1");
     append(&cluster, &log, "orders", &["a", "b"]);
     append(&cluster, &log, "other", &["c", "d", "e"]);
-    assert_eq!(values(&kafka.read(ORDERS, 0)), ["a", "b"]);
+    append(&cluster, &log, "late", &["f"]);
     cluster.run(&["log", "trim", "--before", "4", "--yes"]).ok();
+    assert_begins_at(&mut kafka, ORDERS, 2, &[]);
+    assert_begins_at(&mut kafka, ("other", 0), 4, &["e"]);
+    assert_begins_at(&mut kafka, ("late", 0), 0, &["f"]);
+    assert_begins_at(&mut kafka, ("unwritten", 0), 0, &[]);
 
-    for partition in [ORDERS, ("unwritten", 0)] {
-        let [start, end] = [EARLIEST, LATEST].map(|which| kafka.list_offset(partition, which).unwrap());
-        assert!(start <= end, "{partition:?}: {start} exceeds {end}");
-        for offset in [0, 2, start, end] {
-            assert_eq!(kafka.read(partition, offset), [], "{partition:?} at {offset}");
-        }
+    // The policy deletes only records of other streams.
+    append(&cluster, &log, "orders", &["g"]);
+    cluster.run(&["log", "keep", "--records", "1", "--yes"]).ok();
+    assert_begins_at(&mut kafka, ("late", 0), 6, &[]);
+    assert_begins_at(&mut kafka, ORDERS, 2, &["g"]);
+}
+
+#[test]
+fn teams_partition_begins_after_its_last_deleted_or_hidden_record() {
+    let cluster = cluster_of(1);
+    let shard = create_shard(&cluster);
+    let mut kafka = log_in(&cluster, "n1", &token(&cluster, "billing/app", "append"));
+    for value in ["a", "b", "c"] {
+        append(&cluster, &shard, "billing/default", &[value]);
+        append(&cluster, &shard, "default", &["gap"; 2]);
     }
-    append(&cluster, &log, "orders", &["f"]);
-    for offset in [2, 0] {
-        assert_eq!(values(&kafka.read(ORDERS, offset)), ["f"], "offset {offset}");
+    cluster.run(&["log", "trim", "--topic", SHARD.0, "--before", "-7", "--yes"]).ok();
+    assert_begins_at(&mut kafka, SHARD, 1, &["b", "c"]);
+    cluster.run(&["stream", "keep", "billing/default", "--records", "1", "--topic", SHARD.0, "--yes"]).ok();
+    assert_begins_at(&mut kafka, SHARD, 4, &["c"]);
+}
+
+#[test]
+fn running_fetch_does_not_skip_records_that_become_hidden() {
+    const RECORDS: i64 = 64;
+    let (cluster, mut kafka) = dev_agent();
+    // The backlog exceeds what the agent reads ahead.
+    let (log, value) = (cluster.client("n1"), "x".repeat(300_000));
+    for _ in 0..RECORDS {
+        append(&cluster, &log, "orders", &[&value]);
     }
+    let mut fetch = |offset| {
+        let request = requests::fetch(&[(ORDERS, offset)]).with_max_bytes(1).with_max_wait_ms(LONG_MS);
+        fetched(&kafka.call(&request), "orders").map(|page| assert_eq!(page.records[0].offset, offset))
+    };
+    fetch(0).unwrap();
+    cluster.run(&["stream", "keep", "orders", "--records", "1", "--yes"]).ok();
+    wait_until("the policy hides the records", || (stored(&cluster, &log, "orders").len() == 1).then_some(()));
+    assert_eq!((1..RECORDS).try_for_each(fetch), Err(OffsetOutOfRange));
 }
 
 #[test]
@@ -149,7 +202,7 @@ fn successive_fetches_continue_repeat_and_seek() {
 }
 
 #[test]
-fn records_hidden_by_a_stream_policy_do_not_stall_a_consumer() {
+fn partition_begins_after_the_records_that_a_stream_policy_hides() {
     let (cluster, mut kafka) = dev_agent();
     let (log, shard) = (cluster.client("n1"), create_shard(&cluster));
     append(&cluster, &log, "orders", &[&["hidden"; 1000][..], &["visible"]].concat());
@@ -164,10 +217,10 @@ fn records_hidden_by_a_stream_policy_do_not_stall_a_consumer() {
         wait_until("the policy hides the records", || (stored(&cluster, log, stream).len() == visible).then_some(()));
     }
 
-    assert_eq!(values(&kafka.read(ORDERS, 0)), ["visible"]);
-    // These two partitions end with hidden records, and the consumer must still reach the high watermark.
-    assert_eq!(kafka.read(("expired", 0), 0), []);
-    assert_eq!(values(&kafka.read(SHARD, 0)), ["visible"]);
+    assert_begins_at(&mut kafka, ORDERS, 1000, &["visible"]);
+    assert_begins_at(&mut kafka, ("expired", 0), 1004, &[]);
+    // The shard ends with a hidden record, and the consumer must still reach the high watermark.
+    assert_begins_at(&mut kafka, SHARD, 1, &["visible"]);
     append(&cluster, &shard, "default", &["new"]);
     assert_eq!(values(&kafka.read(SHARD, 2)), ["new"]);
 }

@@ -409,3 +409,41 @@ fn retention_state_round_trips_and_is_omitted_when_unused() {
         log.apply_command(InternalCommand::ClockReport(report)).unwrap();
     }
 }
+
+#[test]
+fn deletions_count_from_level_11_and_survive_checkpoints_and_restores() {
+    use crate::machine::command::CommandMachine;
+    use crate::machine::internal_command::DeletionReport;
+    use crate::machine::registry::Command;
+
+    let bounds = |log: &TestLog, stream: &str| {
+        let end = log.state.keep.deletions.query(&log.state.view(log.now(), 0), stream.into()).unwrap();
+        (end.min, end.max)
+    };
+    let mut log = TestLog::new();
+    log.state.registry.command(Command::RaiseLevel { level: 10 });
+    log.records(10);
+    log.marker(Some(2), None).unwrap();
+    assert_eq!(log.state.keep.deletions.items(), 0);
+    log.state.registry.command(Command::RaiseLevel { level: 11 });
+    assert_eq!(bounds(&log, "default"), (0, 0));
+
+    log.marker(Some(4), None).unwrap();
+    log.apply_command(InternalCommand::Expire(6)).unwrap();
+    assert_eq!((bounds(&log, "default"), bounds(&log, "other")), ((0, 6), (0, 0)));
+    for until in [4, 6] {
+        let report = DeletionReport { ends: vec![("default".into(), until)], until };
+        log.apply_command(InternalCommand::DeletionReport(report)).unwrap();
+        assert_eq!(bounds(&log, "default"), (until, 6));
+    }
+    log.marker(Some(10), None).unwrap();
+    assert_eq!(bounds(&log, "default"), (10, 10));
+
+    let (keep, mut loaded) = (&log.state.keep, State::default());
+    keep.deletions.save(&mut |item| loaded.load(Deletions::SECTION, item).ok_or(())).unwrap();
+    assert_eq!(loaded.keep.deletions, keep.deletions);
+    let restored = |first| RetentionState { first, ..RetentionState::default() }.restored(keep, log.now()).deletions;
+    assert_eq!(restored(10), keep.deletions);
+    assert_eq!((restored(4).end("default"), restored(4).unreported), (4, None));
+    assert_eq!(restored(0), Deletions::default());
+}

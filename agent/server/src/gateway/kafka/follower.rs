@@ -126,7 +126,7 @@ impl Follower {
         // Past the last record of a stream, the client is at the end too.
         let high_watermark = self.high_watermark.map(|end| end.max(self.offset));
         let (mut batches, mut taken) = (Vec::new(), 0);
-        // A stream's policy may hide its last records. An empty batch moves the client past them.
+        // The partition may end with records that are skipped. An empty batch moves the client past them.
         if let Some(end) = high_watermark.filter(|end| self.bytes == 0 && self.offset < *end && *end <= self.read_until)
         {
             batches.push(BatchWriter::new(end - 1, -1).finish().0);
@@ -183,14 +183,15 @@ impl Task {
         mut opening: Option<Permit>,
     ) -> Result<Infallible, Error> {
         let (Partition { log, stream, .. }, pool, mut reserved) = (partition, &self.caller.quota.read_ahead, None);
+        let mut oldest_visible = 0;
         'open: loop {
             let (mut tails, from) =
                 (Tails::default(), TailFrom { stream: stream.clone(), follow: true, ..TailFrom::default() });
-            tails.add_at(log, from, &RecordFilter::default(), Cursor { position, next_seq: None });
+            tails.add_at(log, from, &RecordFilter::with_placeholders(), Cursor { position, next_seq: None });
             let error = loop {
                 tails.fill().await;
                 drop(opening.take());
-                let Batch { items, end, error, .. } = tails.take().ok_or(ErrorCode::NotLeaderOrFollower)?;
+                let Batch { mut items, end, error, .. } = tails.take().ok_or(ErrorCode::NotLeaderOrFollower)?;
                 let size = items.as_slice().iter().map(|item| item.stored.record.encoded_len()).sum();
                 let Some(memory) = reserved.take().or_else(|| pool.try_acquire(size)).map(Arc::new) else {
                     // The records, and those that the tail has read ahead, must not stay in memory without a quota.
@@ -198,6 +199,12 @@ impl Task {
                     reserved = Some(pool.wait_for(size).await);
                     continue 'open;
                 };
+                if let Some(hidden) = items.as_slice().iter().find(|item| item.is_placeholder()) {
+                    if partition.begins_after(hidden.offset, &mut oldest_visible).await.map_err(Error::of_read)? {
+                        return Err(ErrorCode::OffsetOutOfRange.into());
+                    }
+                    items = items.filter(|item| !item.is_placeholder()).collect::<Vec<_>>().into_iter();
+                }
                 position = end.unwrap_or(position);
                 let batches = to_batches(items.as_slice()).into_iter();
                 let batches =
@@ -209,9 +216,7 @@ impl Task {
                 }
             };
             match error {
-                // Like a compacted topic, a stream continues at its next surviving record.
-                ClientError::Trimmed { first, .. } if stream.is_some() && first > position => position = first,
-                ClientError::Trimmed { .. } if stream.is_none() => return Err(ErrorCode::OffsetOutOfRange.into()),
+                ClientError::Trimmed { first, .. } => position = partition.skip_trim(position, first).await?,
                 error => return Err(Error::of_read(error)),
             }
         }

@@ -9,10 +9,11 @@
 //! | `partition`, `record`, `brokers` | how topics, records and brokers map to logs, records and agents |
 //! | `metadata`, `create_topics` | describing and creating topics |
 //! | `produce`, `sequence`, `pauses` | appends, idempotent producers, and batches that have outlasted a pause |
-//! | `fetch`, `follower` | reads |
+//! | `fetch`, `follower`, `bounds` | reads, and the offsets that they may start at |
 //! | `group`, `commit_run` | consumer groups |
 
 mod backend;
+mod bounds;
 mod brokers;
 mod codec;
 mod commit_run;

@@ -3,11 +3,10 @@
 //! The name of a topic has a partition for each shard. Any other name is a stream of the main log, with one partition.
 
 use super::codec::request::ByTopic;
-use super::codec::response::Position;
 use super::error::{Error, ErrorCode};
 use crate::gateway::caller::Caller;
 use futures_util::{StreamExt, stream};
-use quorate_client::client::{Client, ClientError, Start, Topic};
+use quorate_client::client::{Client, ClientError, Topic};
 use quorate_protocol::limits::{STREAM_BYTES_MAX, STREAM_DEFAULT, shown};
 use quorate_protocol::topics::{TOPIC_SHARDS_MAX, check_topic_name};
 use std::time::Duration;
@@ -72,39 +71,6 @@ impl Partition {
         };
         let log = log.ok_or(ErrorCode::UnknownTopicOrPartition)?.with_timeout(READ_TIMEOUT);
         Ok(Self { log, stream, has_siblings })
-    }
-
-    /// Returns the offset after the partition's last record. `log_end` is an offset that this agent has reached.
-    pub(super) async fn high_watermark(&self, log_end: u64) -> Result<u64, ClientError> {
-        let Some(stream) = &self.stream else { return Ok(log_end) };
-        let info = self.log.stream_info(stream).await?;
-        Ok(info.map_or(0, |info| info.last_offset.map_or(log_end, |last| last + 1)))
-    }
-
-    /// Serves ListOffsets for this partition. The result is linearizable.
-    pub(super) async fn offset_at(&self, time_ms: i64) -> Result<Position, Error> {
-        const LATEST: i64 = -1;
-        const EARLIEST: i64 = -2;
-        let first_from = async |start| self.log.first_from(start, self.stream.as_deref()).await.map_err(Error::of_read);
-        if time_ms >= 0 {
-            let found = first_from(Start::Time(time_ms.saturating_mul(1000))).await?;
-            return Ok(found.map_or(Position::NONE, |item| Position::new(item.offset, item.time)));
-        }
-        // The stream's state may come from another replica than the barrier, so it needs its own.
-        let current = Self { log: self.log.read_your_writes(), ..self.clone() };
-        let log_end = self.log.barrier().await.map_err(Error::of_read)?;
-        let end = current.high_watermark(log_end).await.map_err(Error::of_read)?;
-        let offset = match time_ms {
-            LATEST => end,
-            EARLIEST => first_from(Start::First).await?.map_or(end, |item| item.offset.min(end)),
-            _ => {
-                return Err(Error::new(
-                    ErrorCode::UnsupportedVersion,
-                    "only the earliest and latest offsets can be listed",
-                ));
-            }
-        };
-        Ok(Position { offset: offset as i64, ..Position::NONE })
     }
 }
 

@@ -217,7 +217,7 @@ impl TailScan {
             // Records of other streams can be skipped unless a new index file is being built.
             let skip_to_stream =
                 self.stream.as_deref().filter(|_| !self.index_cursor.as_ref().is_some_and(IndexCursor::is_building));
-            let mut next = header.base_offset;
+            let (mut next, mut last_hidden) = (header.base_offset, None);
             loop {
                 let offset = next + skip_to_stream.map_or(0, |stream| outlines.skip_to(stream)) as u64;
                 let Some(Ok(outline)) = outlines.next() else { break };
@@ -232,14 +232,26 @@ impl TailScan {
                     && let (Frame::Records(found), Some(only)) = (&mut *frame, &self.only)
                     && offsets.contains(&offset)
                     && self.rights.as_ref().is_none_or(|rights| rights.can_read_record(&outline))
-                    && !hidden.has(outline.stream, outline.seq(), header.time.0)
+                    && let is_hidden = hidden.has(outline.stream, outline.seq(), header.time.0)
+                    && (!is_hidden || only.placeholders)
                     && (only.is_all() || is_taken(only, &outline, &batch))
                 {
                     let (term, time) = (header.term.0, header.time.0);
                     // The header holds the Lamport time of the entry's last record.
                     let lamport = header.lamport.saturating_sub(header.next_offset() - 1 - offset);
-                    found.put(RecordPosition { offset, term, time, lamport, shard: header.shard }, outline.raw(&batch));
+                    let position = RecordPosition { offset, term, time, lamport, shard: header.shard };
+                    if is_hidden {
+                        last_hidden = Some((position, outline.stream));
+                        continue;
+                    }
+                    if let Some((position, stream)) = last_hidden.take() {
+                        found.put_placeholder(position, stream);
+                    }
+                    found.put(position, outline.raw(&batch));
                 }
+            }
+            if let (Frame::Records(found), Some((position, stream))) = (&mut *frame, last_hidden) {
+                found.put_placeholder(position, stream);
             }
         }
         if let (Frame::Entries(entries), true) = (frame, has_any) {

@@ -11,6 +11,7 @@ use super::team_tail::Selection;
 use crate::server::access::rights::{Namespace, Rights};
 use quorate_certs::Role;
 use quorate_protocol::access::{AccessRequest, Right};
+use quorate_protocol::api::deletions::DeletionProtocol;
 use quorate_protocol::api::pins::{PinCommand, PinProtocol, PinQuery};
 use quorate_protocol::api::{
     AppendOptions, Code, ConsumerRequest, Effect, Expect, Failure, LevelProtocol, MachineRequest, Protocol, Reason,
@@ -366,6 +367,7 @@ fn check_machine(rights: &Rights, request: &MachineRequest) -> Result<Verdict, F
             }
         },
         (LevelProtocol::ID, true) => return Ok(Verdict::Report),
+        (DeletionProtocol::ID, true) => (Right::Read, Namespace::Streams, decode(body)?),
         (PinProtocol::ID, false) => match decode::<PinCommand>(body)? {
             PinCommand::Create { name, .. }
             | PinCommand::Report { name, .. }

@@ -4,6 +4,7 @@
 mod apply;
 mod checkpoint_cost;
 mod checkpoints;
+mod deletion_scan;
 mod divergence;
 mod expiry;
 mod first_election;
@@ -31,13 +32,14 @@ use crate::node::state_message::StateMessage;
 use apply::Apply;
 use bytes::Bytes;
 use checkpoints::Checkpoints;
+use deletion_scan::DeletionScan;
 use divergence::DivergenceCheck;
 use first_election::FirstElection;
 pub(crate) use holders::retention_status;
 use markers::{DueEntry, MarkerScheduler};
 pub(crate) use markers::{RetentionChange, overdue};
 use quorate_raft::wal::{DamagedRange, Entry, EntryHeader, EntryKind, Repaired, Start};
-use quorate_raft::{Input, LogIndex, Now, Outcome, PersistTicket, Position, Wall, mutant};
+use quorate_raft::{Input, LogIndex, Now, Outcome, PersistTicket, Position, Term, Wall, mutant};
 use repair::Repair;
 use repair_server::RepairServer;
 use replication::Replication;
@@ -58,6 +60,8 @@ pub(crate) struct Log {
     pub(crate) snapshots: Snapshots,
     markers: MarkerScheduler,
     trimming: Trimming,
+    /// The current term, and the scan that belongs to it.
+    deletion_scan: (Term, DeletionScan),
     resets: LogResets,
     first_election: FirstElection,
 }
@@ -75,6 +79,7 @@ impl Log {
             snapshots: Snapshots::default(),
             markers: MarkerScheduler::default(),
             trimming: Trimming::new(start.index),
+            deletion_scan: Default::default(),
             resets: LogResets::default(),
             first_election: FirstElection::default(),
         }
@@ -160,10 +165,12 @@ impl Log {
         cx.applied.halted = Some(text);
     }
 
-    /// Routes the result of a log read to the component that requested it: the search for expired records, the repair
-    /// or catch-up of a peer, or the state machines.
+    /// Routes the result of a log read to the component that requested it: a search for expired or deleted records, the
+    /// repair or catch-up of a peer, or the state machines.
     pub(crate) fn fetched(&mut self, host: &Host, cx: &mut Context, now: Now, token: u64, entries: Vec<Entry>) {
-        if self.markers.expiry.fetched(cx, now, token, &entries) {
+        if self.markers.expiry.fetched(cx, now, token, &entries)
+            || self.deletion_scan.1.fetched(cx, now, self.trimming.last_trimmed(), token, &entries)
+        {
             return;
         }
         let Some(entries) =
@@ -190,6 +197,7 @@ impl Log {
     pub(crate) fn tick(&mut self, host: &Host, cx: &mut Context, now: Now) {
         self.replication.writes.latency.tick(now.mono);
         self.report_clocks(host, cx, now);
+        self.report_deletions(host, cx, now);
         cx.remember_stream_time(host, now);
         self.first_election.tick(host, cx, now);
         self.repair_server.tick(cx, now);
@@ -214,6 +222,23 @@ impl Log {
         let ticket = cx.token();
         if let Some(header) = self.propose(host, cx, now, ticket, (EntryKind::Normal, payload, 0)) {
             cx.clock_report_proposed(report, &header);
+        }
+    }
+
+    /// On the leader, finds the streams that trims have affected, and proposes a report.
+    fn report_deletions(&mut self, host: &Host, cx: &mut Context, now: Now) {
+        // The reports of an earlier term may be lost.
+        if self.deletion_scan.0 != cx.raft.term() {
+            self.deletion_scan = (cx.raft.term(), DeletionScan::default());
+        }
+        if cx.is_ready_leader()
+            && let Some(report) = self.deletion_scan.1.tick(cx, self.trimming.last_trimmed())
+        {
+            let payload = internal_command::encode(cx.lease_clock.us(), &[InternalCommand::DeletionReport(report)]);
+            let ticket = cx.token();
+            if let Some(header) = self.propose(host, cx, now, ticket, (EntryKind::Normal, payload, 0)) {
+                self.deletion_scan.1.proposed(header.index);
+            }
         }
     }
 

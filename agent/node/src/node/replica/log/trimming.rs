@@ -107,9 +107,14 @@ impl Trimming {
         let can_trim_to = |last_trimmed: LogIndex| {
             last_trimmed < checkpoint_index && last_trimmed <= member_trim_limit && last_trimmed <= durable
         };
+        // This or the next leader must still read the deleted entries that no report covers.
+        let can_wait = waits && !is_urgent && cx.leading.no_space_since.is_none();
+        let needed = cx.state.keep.deletions.unreported.filter(|_| can_wait).unwrap_or(u64::MAX);
         let known =
             cx.state.keep.places().take_while(|trim_point| trim_point.next_offset <= first).map(TrimPoint::start);
-        let all = known.chain(self.waiting.iter().copied()).filter(|start| can_trim_to(start.position.index));
+        let all = known
+            .chain(self.waiting.iter().copied())
+            .filter(|start| start.next_offset <= needed && can_trim_to(start.position.index));
         let Some(start) = all.max_by_key(|start| start.position.index).filter(|s| s.position.index > self.last_trimmed)
         else {
             return;

@@ -3,6 +3,7 @@
 
 use super::*;
 use quorate_node::machine::access::{AccessTable, Row};
+use quorate_protocol::api::deletions::DeletionProtocol;
 use quorate_protocol::api::pins::{MachineStart, PinCommand, PinProtocol, PinQuery};
 use quorate_protocol::api::{AppendOptions, Commit, Expect};
 use quorate_protocol::consumers::FencedCommit;
@@ -154,7 +155,11 @@ fn requests_naming(name: &str) -> Vec<(Rule, Request)> {
         ((Role::Append, Right::Read, Stream), consumer_requests(&format!("{READER_OF}{name}"))),
         (
             (Role::Read, Right::Read, Stream),
-            vec![tail(name, Box::default()), machine(MachineRequest::query::<PinProtocol>(&PinQuery::Machine(text())))],
+            vec![
+                tail(name, Box::default()),
+                machine(MachineRequest::query::<DeletionProtocol>(&text())),
+                machine(MachineRequest::query::<PinProtocol>(&PinQuery::Machine(text()))),
+            ],
         ),
         ((Role::Append, Right::Write, Consumer), consumer_requests(name)),
         ((Role::Append, Right::Write, Consumer), fenced(name, "red/x")),

@@ -1,0 +1,36 @@
+//! The query for the last record that trims have deleted from a stream.
+
+use super::ages::NoCommand;
+use super::{LEVEL_FENCING, Protocol};
+use serde::{Deserialize, Serialize};
+
+/// The protocol of the table of deletions, which only answers queries.
+#[derive(Debug)]
+pub struct DeletionProtocol;
+
+impl Protocol for DeletionProtocol {
+    const ID: u16 = 7;
+    const LEVEL: u32 = LEVEL_FENCING;
+
+    type Command = NoCommand;
+    type Output = ();
+    type Error = ();
+    /// The name of the stream.
+    type Query = String;
+    type Response = DeletedEnd;
+
+    fn response_bytes_max(_: &String) -> usize {
+        64
+    }
+}
+
+/// Bounds for the offset after a stream's last deleted record, which is 0 if it has lost none. They differ only until
+/// the leader has recorded the latest trim.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct DeletedEnd {
+    pub min: u64,
+    pub max: u64,
+    /// The log's first readable offset.
+    pub log_first: u64,
+}

@@ -1,0 +1,109 @@
+//! Finds the earliest and the latest offset of a partition, and serves ListOffsets.
+//!
+//! A stream begins after its last deleted or hidden record. Its first retained record is no substitute, because the
+//! offsets between the two belong to consumers that have missed nothing. A whole shard begins at its first visible record.
+
+use super::codec::response::Position;
+use super::error::{Error, ErrorCode};
+use super::partition::Partition;
+use quorate_client::client::{ClientError, ReadLevel, RecordFilter, Start, TailFrom};
+use quorate_protocol::api::deletions::{DeletedEnd, DeletionProtocol};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long a request waits for the leader to record which streams a trim has affected.
+const REPORT_WAIT: Duration = Duration::from_secs(1);
+const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+impl Partition {
+    /// Returns the offset after the partition's last record. `log_end` is an offset that this agent has reached.
+    pub(super) async fn high_watermark(&self, log_end: u64) -> Result<u64, ClientError> {
+        let Some(stream) = &self.stream else { return Ok(log_end) };
+        let info = self.log.stream_info(stream).await?;
+        Ok(info.map_or(0, |info| info.last_offset.map_or(log_end, |last| last + 1)))
+    }
+
+    /// Serves ListOffsets for this partition. The result is linearizable.
+    pub(super) async fn offset_at(&self, time_ms: i64) -> Result<Position, Error> {
+        const LATEST: i64 = -1;
+        const EARLIEST: i64 = -2;
+        if time_ms >= 0 {
+            let start = Start::Time(time_ms.saturating_mul(1000));
+            let found = self.log.first_from(start, self.stream.as_deref()).await.map_err(Error::of_read)?;
+            return Ok(found.map_or(Position::NONE, |item| Position::new(item.offset, item.time)));
+        }
+        // The stream's state may come from another replica than the barrier, so it needs its own.
+        let current = Self { log: self.log.read_your_writes(), ..self.clone() };
+        let log_end = self.log.barrier().await.map_err(Error::of_read)?;
+        let end = current.high_watermark(log_end).await.map_err(Error::of_read)?;
+        let offset = match time_ms {
+            LATEST => end,
+            EARLIEST => self.earliest().await.map_err(Error::of_read)?.map_or(end, |earliest| earliest.min(end)),
+            _ => {
+                return Err(Error::new(
+                    ErrorCode::UnsupportedVersion,
+                    "only the earliest and latest offsets can be listed",
+                ));
+            }
+        };
+        Ok(Position { offset: offset as i64, ..Position::NONE })
+    }
+
+    /// Returns the lowest offset that may be fetched, or `None` if that is the high watermark.
+    async fn earliest(&self) -> Result<Option<u64>, ClientError> {
+        let stream = match &self.stream {
+            Some(stream) if self.log.is_fencing().await? => stream,
+            stream => return Ok(self.log.first_from(Start::First, stream.as_deref()).await?.map(|item| item.offset)),
+        };
+        let from = TailFrom { stream: Some(stream.clone()), read: ReadLevel::Linear, ..TailFrom::default() };
+        let (mut tail, mut hidden_end) = (self.log.tail_only(from, RecordFilter::with_placeholders()), None);
+        while let Some(item) = tail.next().await.transpose()? {
+            match item.stored.seq {
+                _ if item.is_placeholder() => hidden_end = Some(item.offset + 1),
+                1 => return Ok(Some(0)),
+                _ => break,
+            }
+        }
+        drop(tail);
+        Ok(if hidden_end.is_some() { hidden_end } else { Some(self.deleted_end(stream).await?.max) })
+    }
+
+    async fn deleted_end(&self, stream: &str) -> Result<DeletedEnd, ClientError> {
+        let (stream, deadline) = (stream.to_owned(), Instant::now() + REPORT_WAIT);
+        loop {
+            let end = self.log.query_machine::<DeletionProtocol>(&stream).await?;
+            if end.min == end.max || Instant::now() >= deadline {
+                return Ok(end);
+            }
+            sleep(REPORT_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns where a reader at `position` continues after its tail has reported a trim up to `first`.
+    pub(super) async fn skip_trim(&self, position: u64, first: u64) -> Result<u64, Error> {
+        let stream = self.stream.as_ref().ok_or(ErrorCode::OffsetOutOfRange)?;
+        let end = match self.log.is_fencing().await.map_err(Error::of_read)? {
+            true => self.deleted_end(stream).await.map_err(Error::of_read)?,
+            false => DeletedEnd { min: 0, max: 0, log_first: first },
+        };
+        if (end.max..end.log_first).contains(&position) {
+            return Ok(end.log_first);
+        }
+        Err(if position < end.min { ErrorCode::OffsetOutOfRange } else { ErrorCode::NotLeaderOrFollower }.into())
+    }
+
+    /// Returns whether the hidden record at `offset` precedes the earliest offset. In a whole shard, it may follow visible
+    /// records of other streams, which must stay readable. `oldest` caches where the search for those starts.
+    pub(super) async fn begins_after(&self, offset: u64, oldest: &mut u64) -> Result<bool, ClientError> {
+        let is_fencing = self.log.is_fencing().await?;
+        if !is_fencing || self.stream.is_some() {
+            return Ok(is_fencing);
+        }
+        let visible = match self.log.first_from(Start::Offset(*oldest), None).await {
+            Err(error) if self.log.is_trim(&error) => self.log.first_from(Start::First, None).await,
+            found => found,
+        };
+        *oldest = visible?.map_or(u64::MAX, |item| item.offset);
+        Ok(offset < *oldest)
+    }
+}
