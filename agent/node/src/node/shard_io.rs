@@ -149,6 +149,8 @@ pub enum ShardOutput {
     SetAside(ShardKey),
     /// The routes have changed. No input answers this.
     Routes(Arc<Routes>),
+    /// Publishes the numbers of the shards in which this agent reaches no leader. The main log is shard 0.
+    Leaderless(BTreeSet<u32>),
 }
 
 /// Where the shards are, for binding and relaying the streams of clients.

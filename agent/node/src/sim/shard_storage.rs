@@ -34,7 +34,7 @@ impl World {
     /// Checks that the node may start an operation, and schedules its first step.
     pub(super) fn folder_output(&mut self, machine: usize, output: ShardOutput) {
         let step = match output {
-            ShardOutput::Routes(_) => return,
+            ShardOutput::Routes(_) | ShardOutput::Leaderless(_) => return,
             ShardOutput::SetAside(key) => {
                 let what = format!("{} sets the folder {key} aside, although no shard was recovered", letter(machine));
                 return self.checker.report_violation(Invariant::NoCrash, what);

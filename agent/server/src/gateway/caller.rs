@@ -1,6 +1,8 @@
 //! An authenticated caller, with its client and its limits.
 
 use super::lags::LagCache;
+#[cfg(feature = "kafka")]
+use super::leaders::Leaders;
 use super::logs::TopicCache;
 use super::quota::Quota;
 use quorate_certs::Role;
@@ -17,6 +19,8 @@ pub struct Caller {
     pub(super) quota: Arc<Quota>,
     pub(super) topics: TopicCache,
     pub(super) lags: LagCache,
+    #[cfg(feature = "kafka")]
+    pub(super) leaders: Leaders,
     /// The reason why the token is no longer valid.
     end: watch::Sender<Option<String>>,
 }
@@ -25,7 +29,23 @@ impl Caller {
     #[doc(hidden)]
     pub fn new(name: String, role: Role, client: Client, quota: Arc<Quota>) -> Self {
         let (topics, lags) = Default::default();
-        Self { name, role, client, quota, topics, lags, end: watch::Sender::new(None) }
+        Self {
+            name,
+            role,
+            client,
+            quota,
+            topics,
+            lags,
+            #[cfg(feature = "kafka")]
+            leaders: Leaders::default(),
+            end: watch::Sender::new(None),
+        }
+    }
+
+    /// Makes the caller's Kafka requests fail for the logs in `leaderless`.
+    #[cfg(feature = "kafka")]
+    pub(crate) fn avoiding(self, leaderless: super::leaders::Leaderless) -> Self {
+        Self { leaders: Leaders(leaderless), ..self }
     }
 
     /// Ends the caller's streams and waiting requests, because its token is no longer valid.

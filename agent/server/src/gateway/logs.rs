@@ -99,7 +99,12 @@ impl TopicCache {
     /// A confirmation is used for a second, but this agent's own catalog is checked each time. Otherwise the first
     /// records for a new topic could go to the stream of that name.
     #[cfg(feature = "kafka")]
-    pub(super) async fn find(&self, main: &Client, name: &str) -> Result<Option<Topic>, ClientError> {
+    pub(super) async fn find(
+        &self,
+        main: &Client,
+        name: &str,
+        ask_leader: impl Future<Output = Result<Vec<quorate_protocol::topics::TopicInfo>, ClientError>>,
+    ) -> Result<Option<Topic>, ClientError> {
         let confirmed = || self.confirmed.lock().unwrap_or_else(PoisonError::into_inner);
         let is_cached =
             self.handles().get(name).is_some_and(|(topic, at)| !topic.is_deleted() && at.elapsed() < CHECK_INTERVAL);
@@ -108,8 +113,8 @@ impl TopicCache {
             if confirmed().as_ref().is_some_and(|(names, at)| at.elapsed() < CHECK_INTERVAL && !is_listed(names)) {
                 return Ok(None);
             }
-            let (requested_at, listed) = (Instant::now(), main.list_topics(TopicFilter::All, true).await?);
-            let names = listed.topics.into_iter().map(|topic| topic.name).collect();
+            let (requested_at, listed) = (Instant::now(), ask_leader.await?);
+            let names = listed.into_iter().map(|topic| topic.name).collect();
             if !is_listed(&confirmed().insert((names, requested_at)).0) {
                 return Ok(None);
             }

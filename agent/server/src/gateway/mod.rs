@@ -11,7 +11,7 @@
 //! | `probes` | the health probes |
 //! | `reader`, `cursor`, `sse` | reading logs in pages and as events |
 //! | `problem`, `response`, `reserved` | responses |
-//! | `kafka` | the Kafka port, which shares the listener, the callers and their limits |
+//! | `kafka`, `leaders` | the Kafka port, which shares the listener, the callers and their limits |
 
 mod auth;
 pub mod backend;
@@ -23,6 +23,8 @@ mod cursor;
 #[cfg(feature = "kafka")]
 pub(crate) mod kafka;
 mod lags;
+#[cfg(feature = "kafka")]
+mod leaders;
 pub mod listener;
 mod logs;
 pub mod openapi;

@@ -167,6 +167,7 @@ impl Shards {
                 });
             }
             ShardOutput::Routes(routes) => self.table.send_modify(|table| table.routes = routes),
+            ShardOutput::Leaderless(logs) => self.table.borrow().set_leaderless(&logs),
         }
     }
 

@@ -1,16 +1,17 @@
 //! Tests the port of several agents, while some of them are killed, paused or drained.
 
 use super::batch::Batch;
-use super::connection::outcome;
+use super::connection::{Connection, outcome};
 use super::fixture::{append, cluster_of, kafka_addr, log_in, stored_values, token};
 use super::requests::{self, EARLIEST, LATEST, LONG_MS};
 use super::requests::{commit_outcome, committed, fetched, is_retriable, listed, produced, retry, values};
 use crate::harness::cluster::{Cluster, wait_until};
-use crate::topics::fixture::create_topic;
+use crate::topics::fixture::{create_topic, shard_client};
 use kafka_protocol::ResponseError::{
-    CoordinatorNotAvailable, LeaderNotAvailable, NotCoordinator, NotEnoughReplicas, NotLeaderOrFollower,
-    RequestTimedOut,
+    CoordinatorLoadInProgress, CoordinatorNotAvailable, LeaderNotAvailable, NotCoordinator, NotEnoughReplicas,
+    NotLeaderOrFollower, RequestTimedOut,
 };
+use kafka_protocol::messages::ProduceResponse;
 
 const ORDERS: (&str, i32) = ("orders", 0);
 /// A name that no topic can have, and that therefore needs no lookup.
@@ -19,6 +20,19 @@ const SHARD: (&str, i32) = ("single", 0);
 
 fn port(cluster: &Cluster, agent: &str) -> i32 {
     kafka_addr(cluster, agent).port().into()
+}
+
+/// Returns whether Metadata announces the first partition of `name` as leaderless.
+fn is_leaderless(kafka: &mut Connection, name: &str) -> bool {
+    let topic = kafka.call(&requests::metadata(&[name])).topics.remove(0);
+    topic.partitions.first().is_some_and(|it| (outcome(it.error_code), it.leader_id.0) == (Err(LeaderNotAvailable), -1))
+}
+
+/// Asserts that the port has ended the request, instead of waiting for its timeout.
+#[track_caller]
+fn assert_lacks_leader(response: &ProduceResponse) {
+    let message = response.responses[0].partition_responses[0].error_message.as_deref().unwrap_or_default();
+    assert!(is_retriable(&produced(response)) && message.contains("knows no leader of"), "{response:?}");
 }
 
 #[test]
@@ -217,12 +231,15 @@ fn partition_without_a_leader_delays_no_other() {
     let id = producer.new_producer();
     let batch = |value: &str, sequence| Batch::of(&[value]).by(id, 0, sequence);
     retry("the shard accepts appends", || producer.produce(SHARD, &batch("before", 0))).unwrap();
+    let [mut lists, mut commits] = [(); 2].map(|()| log_in(&cluster, &broker, &token));
+    let member = commits.join_alone("workers");
     let mut paused: Vec<_> = shard.voters.iter().filter(|agent| **agent != leader).collect();
     paused.sort_by_key(|agent| Some(*agent) != shard.leader.as_ref());
     paused.truncate(2);
     paused.iter().for_each(|agent| cluster.pause(agent));
 
     let stalled = producer.send(&requests::produce(SHARD, &batch("during", 1)));
+    let (list, commit) = (lists.send(&requests::list_offsets(SHARD, LATEST)), commits.send(&member.commit(SHARD, 1)));
     let (mut offset, mut behind) = (0, Vec::new());
     for value in ["a", "b", "c", "d"] {
         behind.push(producer.send(&requests::produce(ORDERS, &Batch::of(&[value]))));
@@ -236,12 +253,53 @@ fn partition_without_a_leader_delays_no_other() {
         offset = page.next.unwrap();
     }
 
-    // The first request succeeds only if it is still waiting, so nothing above has waited for it.
-    paused.iter().for_each(|agent| cluster.signal(agent, "CONT"));
-    assert_eq!(produced(&producer.receive(stalled)), Ok(1));
+    wait_until("the partition is announced as leaderless", || is_leaderless(&mut consumer, SHARD.0).then_some(()));
+    assert!(!is_leaderless(&mut consumer, ORDERS.0));
+    assert!(is_retriable(&listed(&lists.receive(list))) && is_retriable(&commit_outcome(&commits.receive(commit))));
+    assert_lacks_leader(&producer.receive(stalled));
     for pending in behind {
         produced(&producer.receive(pending)).unwrap();
     }
+    let refused = producer.call(&requests::produce(SHARD, &Batch::of(&["refused"])));
+    assert_lacks_leader(&refused);
+    assert_eq!(produced(&refused), Err(NotLeaderOrFollower));
+    assert_eq!(lists.list_offset(SHARD, LATEST), Err(NotLeaderOrFollower));
+    assert_eq!(commits.committed("workers", SHARD), Err(CoordinatorLoadInProgress));
+    assert_eq!(commits.commit(&member, SHARD, 1), Err(CoordinatorLoadInProgress));
+    assert_eq!(commits.commit(&member, ORDERS, offset), Ok(()));
+
+    paused.iter().for_each(|agent| cluster.signal(agent, "CONT"));
+    assert_eq!(retry("the shard accepts appends", || producer.produce(SHARD, &batch("during", 1))), Ok(1));
+    assert_eq!(retry("the shard is readable", || lists.list_offset(SHARD, LATEST)), Ok(2));
+}
+
+/// Two of five agents are a majority of a shard, but not of the main log.
+#[test]
+fn main_log_without_a_leader_delays_no_shard() {
+    let mut cluster = cluster_of(5);
+    let survivors = create_topic(&cluster, SHARD.0, 1).shards.remove(0).target[..2].to_vec();
+    let token = token(&cluster, "billing/app", "append");
+    let mut kafka = log_in(&cluster, &survivors[0], &token);
+    let batch = Batch::of(&["value"]);
+    retry("the shard accepts appends", || kafka.produce(SHARD, &batch)).unwrap();
+    let second = shard_client(&cluster, &survivors[1], 1);
+    wait_until("the second replica is open", || cluster.block_on(second.barrier()).ok());
+    cluster.running().iter().filter(|agent| !survivors.contains(agent)).for_each(|agent| cluster.kill(agent));
+
+    // The first batch is in flight when the agent notices the loss.
+    assert!(is_retriable(&kafka.produce(NO_TOPIC, &batch)));
+    wait_until("the stream is announced as leaderless", || {
+        is_leaderless(&mut log_in(&cluster, &survivors[0], &token), NO_TOPIC.0).then_some(())
+    });
+    for stream in [NO_TOPIC, ORDERS] {
+        assert_lacks_leader(&kafka.call(&requests::produce(stream, &batch)));
+        assert_eq!(kafka.list_offset(stream, LATEST), Err(NotLeaderOrFollower));
+    }
+    // A failed lookup does not interrupt the requests behind it.
+    let (lookup, behind) =
+        (kafka.send(&requests::metadata(&[ORDERS.0])), kafka.send(&requests::produce(SHARD, &batch)));
+    assert_eq!(outcome(kafka.receive(lookup).topics[0].error_code), Err(LeaderNotAvailable));
+    produced(&kafka.receive(behind)).unwrap();
 }
 
 #[test]

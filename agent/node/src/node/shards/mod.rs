@@ -14,6 +14,7 @@
 mod distribution;
 mod duties;
 mod folders;
+mod leaderless;
 mod moves;
 mod offers;
 mod open_shard;
@@ -34,6 +35,7 @@ use super::shard_message::{ReplicaReport, ShardsMessage};
 use crate::machine::catalog::Catalog;
 use distribution::Distribution;
 use folders::{Folders, Operation};
+use leaderless::Leaderless;
 use offers::Offers;
 use open_shard::{Closing, OpenShard};
 use quorate_protocol::api::{Code, RequestKind, ShardMetrics};
@@ -60,6 +62,7 @@ pub(super) struct Shards {
     replicas: Replicas,
     reporting: Reporting,
     main_notices: report::LogProblems,
+    leaderless: Leaderless,
     routes: Arc<Routes>,
     routes_due: Mono,
     repeat_at: Mono,
@@ -84,6 +87,7 @@ impl Shards {
             replicas: Replicas::default(),
             reporting: Reporting::default(),
             main_notices: report::LogProblems::default(),
+            leaderless: Leaderless::default(),
             routes: Arc::default(),
             routes_due: Mono(0),
             repeat_at: Mono(0),
@@ -300,6 +304,7 @@ impl Shards {
         if self.main_notices.tick(host, main, now) {
             host.shards.main_notices.clone_from(&self.main_notices.found);
         }
+        self.leaderless.tick(host, &mut main.cx, &self.replicas, now.mono);
         let is_enabled = main.cx.state.catalog.is_enabled() || host.shards.catalog.is_enabled();
         if !is_enabled && !self.distribution.has_digests() && self.folders.is_empty() {
             return;

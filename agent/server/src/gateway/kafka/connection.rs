@@ -6,12 +6,12 @@
 use super::codec::request::{Head, Request, key};
 use super::codec::response::Response;
 use super::commit_run::CommitRun;
-use super::error::{Error, ErrorCode};
 use super::fetch::Followers;
 use super::frame::{Close, read_body, read_head, write};
 use super::pauses::Backlog;
 use super::port::Port;
 use super::produce::Lanes;
+use super::redirect::Redirect;
 use super::sasl::{self, Authentication};
 use super::session::Session;
 use crate::gateway::caller::Caller;
@@ -171,11 +171,13 @@ impl Connection<'_> {
         session: &Session<'_>,
         mut queue: mpsc::Receiver<Job>,
     ) -> Result<Infallible, Close> {
+        let mut redirect = Redirect::default();
         loop {
             let idle_since = Instant::now();
             let next = tokio::select! {
                 biased;
                 next = timeout(IDLE_TIMEOUT, queue.recv()) => next.ok().flatten(),
+                () = redirect.due() => None,
                 () = self.accepted.displaced(|idle_time| idle_since.elapsed() >= idle_time) => None,
             };
             match next.ok_or(Close::Quietly)? {
@@ -193,14 +195,11 @@ impl Connection<'_> {
                     let (response, _response_memory) =
                         served.map_err(|error| Close::Because("a request has failed", format!(": {error}")))?;
                     self.port.log_errors(self.peer, &response);
-                    let needs_other_broker = needs_other_broker(&response);
+                    redirect.observe(&response);
                     write(to, head, response).await?;
-                    if needs_other_broker {
-                        return Err(Close::Quietly);
-                    }
                 }
                 Job::Appending { head, response, is_awaited } => {
-                    match response.await.map_err(|_| Close::Quietly)? {
+                    match response.await.inspect(|response| redirect.observe(response)).map_err(|_| Close::Quietly)? {
                         response if is_awaited => write(to, head, response).await?,
                         // As in Kafka, this is the only sign of a failure that a producer with `acks=0` gets.
                         response if !response.errors().is_empty() => {
@@ -212,17 +211,6 @@ impl Connection<'_> {
             }
         }
     }
-}
-
-/// Returns whether `response` reports a failed lookup, as at an agent that is cut off. Clients repeat a lookup at the
-/// same broker for as long as their connection is open.
-fn needs_other_broker(response: &Response) -> bool {
-    let is_failed_lookup = |error: &&Error| {
-        matches!(error.code, ErrorCode::LeaderNotAvailable | ErrorCode::CoordinatorNotAvailable)
-            && error.message().is_some()
-    };
-    matches!(response, Response::Metadata(_) | Response::FindCoordinator(_))
-        && response.errors().iter().any(is_failed_lookup)
 }
 
 /// Estimates the memory for serving a request. Each of the `elements` of its lists becomes a value or a future, of which

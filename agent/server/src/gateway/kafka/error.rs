@@ -97,7 +97,8 @@ impl Error {
 
     /// Replaces the code of a failed lookup with `retriable`, for a request in which clients would not retry it.
     pub(crate) fn retriable_as(self, retriable: ErrorCode) -> Self {
-        if self.code == ErrorCode::LeaderNotAvailable { Self { code: retriable, ..self } } else { self }
+        let lacks_leader = matches!(self.code, ErrorCode::LeaderNotAvailable | ErrorCode::NotLeaderOrFollower);
+        if lacks_leader { Self { code: retriable, ..self } } else { self }
     }
 
     pub(crate) fn no_transactions(code: ErrorCode) -> Self {

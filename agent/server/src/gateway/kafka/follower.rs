@@ -158,6 +158,11 @@ impl Task {
 
     async fn run(&self, offset: u64) -> Result<Infallible, Error> {
         let partition = Partition::find(&self.caller, &self.name, self.index).await?;
+        let shard = partition.log.shard_number();
+        self.caller.leaders.while_led(shard, self.follow(partition, offset)).await.map_err(Error::of_read)?
+    }
+
+    async fn follow(&self, partition: Partition, offset: u64) -> Result<Infallible, Error> {
         let mut log_end = partition.log.wait_for(0).await.map_err(Error::of_read)?;
         // `OFFSET_OUT_OF_RANGE` makes the client skip or repeat everything, so it must not come from a lagging replica.
         if offset > log_end {

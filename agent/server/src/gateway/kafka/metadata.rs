@@ -3,11 +3,11 @@
 use super::brokers::Brokers;
 use super::codec::response::{Leaders, Metadata};
 use super::error::{Error, ErrorCode};
-use super::partition::{READ_TIMEOUT, check_name, lookup_failed, scoped};
+use super::partition::{READ_TIMEOUT, check_name, confirmed_topics, lookup_failed, scoped};
 use crate::gateway::caller::Caller;
 use quorate_client::client::{Client, ClientError};
 use quorate_protocol::streams::{STREAMS_PAGE_MAX, StreamsRequest};
-use quorate_protocol::topics::{TopicFilter, TopicInfo, TopicState, check_topic_name};
+use quorate_protocol::topics::{ShardInfo, TopicInfo, TopicState, check_topic_name};
 use std::collections::BTreeSet;
 
 /// The maximum number of streams in the list of all topics, and of pages that are searched for them.
@@ -24,8 +24,12 @@ pub(super) async fn describe(
     let members = client.members().await?;
     let brokers = Brokers::among(&members);
     let leader = members.iter().find(|member| member.raft == "leader").map(|member| member.name.as_str());
-    let controller = brokers.for_log(0, leader);
     let known = if names.as_ref().is_some_and(Vec::is_empty) { Ok(Vec::new()) } else { client.topics().await };
+    // An agent that knows no leader of any log may be cut off, so it sends clients to the other brokers.
+    let is_main_lost = caller.leaders.is_lost(0);
+    let has_no_leader = |topic: &TopicInfo| topic.shards.iter().all(|shard| shard.leader.is_none());
+    let is_isolated = (is_main_lost || leader.is_none()) && known.iter().flatten().all(has_no_leader);
+    let controller = brokers.for_log(0, leader).filter(|_| is_isolated || !is_main_lost);
     let names: BTreeSet<String> = match names {
         Some(names) => names.into_iter().collect(),
         None => known.clone()?.into_iter().map(|topic| topic.name).chain(streams(caller, &client).await?).collect(),
@@ -34,7 +38,7 @@ pub(super) async fn describe(
     let is_known = |name: &str| known.as_ref().is_ok_and(|known| known.iter().any(|topic| topic.name == name));
     let mut confirmed = Ok(Vec::new());
     if names.iter().any(|name| check_topic_name(name).is_ok() && !is_known(name)) {
-        confirmed = client.list_topics(TopicFilter::All, true).await.map(|listed| listed.topics).map_err(lookup_failed);
+        confirmed = confirmed_topics(caller).await.map_err(lookup_failed);
     }
     let leaders = |name: &str| {
         check_name(caller, name)?;
@@ -44,8 +48,8 @@ pub(super) async fn describe(
             _ => confirmed.as_ref().map_err(Error::clone)?,
         };
         let leaders = match topics.iter().find(|topic| topic.name == name) {
-            Some(topic) => leaders_of(topic, &brokers),
-            None => controller.map(|leader| vec![leader]),
+            Some(topic) => leaders_of(topic, &brokers, is_isolated),
+            None => Some(vec![controller]),
         };
         leaders.ok_or(ErrorCode::LeaderNotAvailable.into())
     };
@@ -53,11 +57,14 @@ pub(super) async fn describe(
     Ok(Metadata { cluster: cluster.into(), brokers: brokers.into_list(), controller, topics })
 }
 
-fn leaders_of(topic: &TopicInfo, brokers: &Brokers) -> Option<Leaders> {
+fn leaders_of(topic: &TopicInfo, brokers: &Brokers, is_isolated: bool) -> Option<Leaders> {
     if topic.state == TopicState::Deleting || topic.shards.iter().all(|shard| shard.state == TopicState::Restoring) {
         return None;
     }
-    topic.shards.iter().map(|shard| brokers.for_log(shard.shard, shard.leader.as_deref())).collect()
+    // With a majority, a shard is electing its leader, or that leader is not connected to this agent.
+    let may_serve = |it: &ShardInfo| is_isolated || it.leader.is_some() || 2 * it.working() > it.voters.len();
+    let broker = |it: &ShardInfo| brokers.for_log(it.shard, it.leader.as_deref()).filter(|_| may_serve(it));
+    Some(topic.shards.iter().map(broker).collect())
 }
 
 /// Returns the first streams whose names are valid in Kafka.

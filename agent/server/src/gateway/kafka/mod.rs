@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `backend` | what the port needs from the agent |
 //! | `codec`, `error` | the wire format |
-//! | `connection`, `frame`, `sasl`, `session`, `port` | connections, their authentication and their requests |
+//! | `connection`, `frame`, `sasl`, `redirect`, `session`, `port` | connections, their authentication and their requests |
 //! | `partition`, `record`, `brokers` | how topics, records and brokers map to logs, records and agents |
 //! | `metadata`, `create_topics` | describing and creating topics |
 //! | `produce`, `sequence`, `pauses` | appends, idempotent producers, and batches that have outlasted a pause |
@@ -30,6 +30,7 @@ mod pauses;
 mod port;
 mod produce;
 mod record;
+mod redirect;
 mod sasl;
 mod sequence;
 mod session;

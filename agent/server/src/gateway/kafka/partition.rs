@@ -8,7 +8,7 @@ use crate::gateway::caller::Caller;
 use futures_util::{StreamExt, stream};
 use quorate_client::client::{Client, ClientError, Topic};
 use quorate_protocol::limits::{STREAM_BYTES_MAX, STREAM_DEFAULT, shown};
-use quorate_protocol::topics::{TOPIC_SHARDS_MAX, check_topic_name};
+use quorate_protocol::topics::{TOPIC_SHARDS_MAX, TopicFilter, TopicInfo, check_topic_name};
 use std::time::Duration;
 
 /// The timeout of each lookup and read. Kafka's clients retry, and may then choose another broker.
@@ -50,16 +50,25 @@ pub(super) fn lookup_failed(error: ClientError) -> Error {
     Error::of_client(&error, ErrorCode::TopicAuthorizationFailed, ErrorCode::LeaderNotAvailable)
 }
 
+/// Returns all topics as the main log's leader knows them.
+pub(super) async fn confirmed_topics(caller: &Caller) -> Result<Vec<TopicInfo>, ClientError> {
+    let main = caller.client.with_timeout(READ_TIMEOUT);
+    caller.leaders.elected(0).await?;
+    Ok(caller.leaders.while_led(0, main.list_topics(TopicFilter::All, true)).await??.topics)
+}
+
 /// Returns the topic `name`, or `None` if the name means a stream.
 async fn find_topic(caller: &Caller, name: &str) -> Result<Option<Topic>, Error> {
     check_name(caller, name)?;
     if check_topic_name(name).is_err() {
         return Ok(None);
     }
-    caller.topics.find(&caller.client.with_timeout(READ_TIMEOUT), name).await.map_err(lookup_failed)
+    let main = caller.client.with_timeout(READ_TIMEOUT);
+    caller.topics.find(&main, name, confirmed_topics(caller)).await.map_err(lookup_failed)
 }
 
 impl Partition {
+    /// Looks a partition up. Fails if its log has no leader.
     pub(super) async fn find(caller: &Caller, name: &str, index: i32) -> Result<Self, Error> {
         let (log, stream, has_siblings) = match find_topic(caller, name).await? {
             None => (Some(caller.client.clone()).filter(|_| index == 0), Some(scoped(caller, name)), false),
@@ -70,6 +79,9 @@ impl Partition {
             }
         };
         let log = log.ok_or(ErrorCode::UnknownTopicOrPartition)?.with_timeout(READ_TIMEOUT);
+        caller.leaders.elected(log.shard_number()).await.map_err(|error| {
+            Error::new(ErrorCode::NotLeaderOrFollower, format!("partition {index} of {name} is unavailable: {error}"))
+        })?;
         Ok(Self { log, stream, has_siblings })
     }
 }

@@ -174,10 +174,13 @@ impl Appender {
         // After this time the client has abandoned the request, and may have sent the batch again.
         let left = self.timeout.checked_sub(self.arrived_at.elapsed()).ok_or(ErrorCode::NotEnoughReplicas)?;
         let log = log.with_timeout(left);
-        let appended = match batch.producer {
-            None => log.append_batch(&AppendOptions::default(), &native, batch.count).await.map(Ok),
-            Some(producer) => append_in_sequence(&log, (producer, name), (batch, &native), state).await,
+        let append = async {
+            match batch.producer {
+                None => log.append_batch(&AppendOptions::default(), &native, batch.count).await.map(Ok),
+                Some(producer) => append_in_sequence(&log, (producer, name), (batch, &native), state).await,
+            }
         };
+        let appended = self.caller.leaders.while_led(log.shard_number(), append).await.map_err(append_failed)?;
         match appended.map_err(append_failed)? {
             Ok(appended) => Ok(Position::new(appended.first, appended.time)),
             Err(Mismatch::Duplicate) => Err(ErrorCode::DuplicateSequenceNumber.into()),

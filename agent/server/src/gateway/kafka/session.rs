@@ -67,8 +67,11 @@ impl Session<'_> {
                 let list = |name: String, index, time_ms| async move {
                     let partition = Partition::find(caller, &name, index).await;
                     let partition = partition.map_err(|error| error.retriable_as(ErrorCode::NotLeaderOrFollower))?;
-                    let _search = caller.quota.searches.wait_for(1).await;
-                    partition.offset_at(time_ms).await
+                    let search = async {
+                        let _search = caller.quota.searches.wait_for(1).await;
+                        partition.offset_at(time_ms).await
+                    };
+                    caller.leaders.while_led(partition.log.shard_number(), search).await.map_err(Error::of_read)?
                 };
                 Response::ListOffsets(serve_partitions(times, list).await)
             }

@@ -82,7 +82,10 @@ impl AgentBackend {
         }
         let (name, role) = (principal.name().to_string(), principal.role());
         let client = self.client(principal, id).map_err(|error| Refusal::Unavailable(error.what()))?;
-        let caller = Arc::new(Caller::new(name.clone(), role, client, self.quotas.of(&name)));
+        let caller = Caller::new(name.clone(), role, client, self.quotas.of(&name));
+        #[cfg(feature = "kafka")]
+        let caller = caller.avoiding(self.context.shards.borrow().leaderless.clone());
+        let caller = Arc::new(caller);
         callers.insert(id, (Arc::clone(&caller), std::time::Instant::now()));
         if let Some(token) = token {
             tokio::spawn(supervise(token, self.cluster, self.context.clone(), Arc::clone(&self.callers)));

@@ -16,6 +16,16 @@ pub(in crate::server) struct ShardTable {
     pub(in crate::server) open: BTreeMap<ShardKey, LocalShard>,
     /// The replicas that are being created or opened.
     pub(in crate::server) pending: BTreeSet<ShardKey>,
+    /// The time since which each log has had no leader, by shard number.
+    pub(in crate::server) leaderless: watch::Sender<BTreeMap<u32, Instant>>,
+}
+
+impl ShardTable {
+    pub(in crate::server) fn set_leaderless(&self, logs: &BTreeSet<u32>) {
+        self.leaderless.send_modify(|since| {
+            *since = logs.iter().map(|log| (*log, since.get(log).copied().unwrap_or_else(Instant::now))).collect();
+        });
+    }
 }
 
 /// The handles through which streams read a replica on this agent.

@@ -46,8 +46,14 @@ pub(crate) struct Metadata {
     pub(crate) topics: Vec<(String, Result<Leaders, Error>)>,
 }
 
-/// The id of the broker that leads each partition of a topic.
-pub(crate) type Leaders = Vec<i32>;
+impl Metadata {
+    pub(crate) fn has_leaderless_partition(&self) -> bool {
+        self.topics.iter().flat_map(|(_, leaders)| leaders).any(|leaders| leaders.contains(&None))
+    }
+}
+
+/// The id of the broker that leads each partition of a topic, if it has a leader.
+pub(crate) type Leaders = Vec<Option<i32>>;
 
 /// The offset and the time of a record. Either may be -1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -251,13 +257,13 @@ impl Frame {
             }
             let mut indexes = 0..;
             out.put_array(leaders.as_deref().unwrap_or_default(), |out, leader| {
-                let (error, leader_epoch, offline_replicas) = (0, -1, 0);
-                out.put_i16(error);
+                let (leader_epoch, offline_replicas) = (-1, 0);
+                out.put_i16(leader.map_or(ErrorCode::LeaderNotAvailable as i16, |_| 0));
                 out.put_i32(indexes.next().unwrap_or_default());
-                out.put_i32(*leader);
+                out.put_i32(leader.unwrap_or(-1));
                 put_i32_if(out, *version >= 7, leader_epoch);
                 // The leader is the only replica, and the only one in sync.
-                [1, *leader, 1, *leader].into_iter().for_each(|number| out.put_i32(number));
+                (0..2).for_each(|_| out.put_array(leader.as_slice(), |out, id| out.put_i32(*id)));
                 put_i32_if(out, *version >= 5, offline_replicas);
             });
             put_i32_if(out, *version >= 8, OPERATIONS_UNKNOWN);

@@ -45,7 +45,7 @@ impl Group<'_> {
         let prepared = self.while_coordinating(fence.0, serve_partitions(offsets, prepare)).await?;
         // The group may have rebalanced meanwhile.
         check()?;
-        let stored = serve_partitions(prepared, |_, _, commit| async move { commit?.store().await }).await;
+        let stored = serve_partitions(prepared, |_, _, commit| async move { commit?.store(self.caller).await }).await;
         self.check_token(fence.0)?;
         Ok(stored.into_iter().map(|(topic, all)| (topic, BTreeMap::from_iter(all))).collect())
     }
@@ -69,7 +69,7 @@ impl Group<'_> {
     ) -> Response {
         let fetched = async {
             match Group::authorized(coordinator, caller, group) {
-                Ok(group) if offsets::is_fencing(&caller.client).await? => {
+                Ok(group) if offsets::is_fencing(caller, &caller.client).await? => {
                     let group = group.claimed().await?;
                     let (token, _) = coordinator.next_fence(&group.name)?;
                     group.while_coordinating(token, group.read_offsets(partitions.clone(), Some(token))).await?

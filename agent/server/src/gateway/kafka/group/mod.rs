@@ -72,7 +72,13 @@ impl<'a> Group<'a> {
     /// Makes this agent the coordinator if the group has none. An agent that takes no more groups sends their members
     /// to another one, without asking it.
     pub(super) async fn claimed(self) -> Result<Self, Error> {
-        self.coordinator.claim(&self.name).await.map(|()| self)
+        self.while_led(self.coordinator.claim(&self.name)).await.map(|()| self)
+    }
+
+    /// Runs `lookup`, which may need the group's lock, while the main log has a leader.
+    async fn while_led<T>(&self, lookup: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        let result = self.caller.leaders.while_led(0, lookup).await;
+        result.map_err(|error| Error::new(ErrorCode::CoordinatorNotAvailable, error))?
     }
 
     fn with_members<T>(&self, change: impl FnOnce(&mut Membership, Instant) -> Result<T, Error>) -> Result<T, Error> {
@@ -88,7 +94,7 @@ impl<'a> Group<'a> {
     }
 
     pub(super) async fn find_coordinator(&self) -> Result<Broker, Error> {
-        self.coordinator.find(&self.name).await
+        self.while_led(self.coordinator.find(&self.name)).await
     }
 
     pub(super) async fn join(group: Result<Self, Error>, request: Join, bytes: usize) -> Response {

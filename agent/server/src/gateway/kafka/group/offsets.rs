@@ -32,8 +32,17 @@ async fn find(caller: &Caller, group: &str, (name, index): (&str, i32)) -> Resul
     Ok((partition, consumer))
 }
 
-pub(super) async fn is_fencing(log: &Client) -> Result<bool, Error> {
-    log.with_timeout(READ_TIMEOUT).is_fencing().await.map_err(failed)
+/// Runs `work` while `log` has a leader.
+async fn while_led<T>(
+    caller: &Caller,
+    log: &Client,
+    work: impl Future<Output = Result<T, ClientError>>,
+) -> Result<T, Error> {
+    caller.leaders.while_led(log.shard_number(), work).await.map_err(failed)?.map_err(failed)
+}
+
+pub(super) async fn is_fencing(caller: &Caller, log: &Client) -> Result<bool, Error> {
+    while_led(caller, log, log.with_timeout(READ_TIMEOUT).is_fencing()).await
 }
 
 /// Returns each committed offset, or -1 if there certainly is none. With a coordinator's `token`, no earlier
@@ -69,13 +78,13 @@ async fn fetch_one(caller: &Caller, group: &str, partition: (&str, i32), token: 
         found => found?,
     };
     let consumer = match token {
-        Some(token) if is_fencing(&log).await? => {
-            log.with_timeout(WRITE_TIMEOUT).fence_consumer(&name, stream, token).await.map_err(failed)?.1
+        Some(token) if is_fencing(caller, &log).await? => {
+            while_led(caller, &log, log.with_timeout(WRITE_TIMEOUT).fence_consumer(&name, stream, token)).await?.1
         }
         _ => {
             // A deposed leader would list its consumers too, but cannot pass a barrier.
-            log.barrier().await.map_err(failed)?;
-            log.consumer_info(&name).await.map_err(failed)?
+            while_led(caller, &log, log.barrier()).await?;
+            while_led(caller, &log, log.consumer_info(&name)).await?
         }
     };
     Ok(consumer.map_or(-1, |info| info.position as i64))
@@ -92,8 +101,8 @@ pub(super) async fn committed(caller: &Caller, group: &str) -> Result<ByTopic<()
 /// Returns the partitions in which the group may have offsets: all those of topics, and its streams.
 async fn candidates(caller: &Caller, group: &str) -> Result<ByTopic<()>, Error> {
     let (main, prefix) = (caller.client.with_timeout(READ_TIMEOUT), format!("{group}:{}", scoped(caller, "")));
-    main.barrier().await.map_err(failed)?;
-    let consumers = main.consumers_after(&prefix, STREAMS_MAX).await.map_err(failed)?;
+    while_led(caller, &main, main.barrier()).await?;
+    let consumers = while_led(caller, &main, main.consumers_after(&prefix, STREAMS_MAX)).await?;
     let streams = consumers.iter().filter_map(|consumer| consumer.name.strip_prefix(&prefix));
     let mut sizes: BTreeMap<_, _> =
         streams.filter(|name| check_name(caller, name).is_ok()).map(|name| (name.to_owned(), 1)).collect();
@@ -118,19 +127,22 @@ pub(super) async fn prepare(
 ) -> Result<Prepared, Error> {
     let (partition, name) = find(caller, group, partition).await?;
     let (log, stream) = (partition.log.with_timeout(WRITE_TIMEOUT), partition.stream.clone());
-    let is_fenced = is_fencing(&log).await?;
+    let is_fenced = is_fencing(caller, &log).await?;
     let fence =
         async { if is_fenced { log.fence_consumer(&name, stream.clone(), token).await } else { Ok((0, None)) } };
-    let ((epoch, _), number) = tokio::try_join!(fence, next_sequence_number(&partition, position)).map_err(failed)?;
+    let both = async { tokio::try_join!(fence, next_sequence_number(&partition, position)) };
+    let ((epoch, _), number) = while_led(caller, &log, both).await?;
     let commit = FencedCommit { name, stream, token, counter, epoch, position, number, who: String::new() };
     Ok(Prepared { log, commit, is_fenced })
 }
 
 impl Prepared {
-    pub(super) async fn store(self) -> Result<(), Error> {
+    pub(super) async fn store(self, caller: &Caller) -> Result<(), Error> {
         let Self { log, commit, is_fenced } = self;
         let stored = if is_fenced {
-            log.consumer_request(ConsumerRequest::FencedCommit(commit)).await.map(drop)
+            // Only a fenced commit can be abandoned, because it cannot overwrite a later one.
+            let request = log.consumer_request(ConsumerRequest::FencedCommit(commit));
+            caller.leaders.while_led(log.shard_number(), request).await.map_err(failed)?.map(drop)
         } else {
             // In a task of its own, so that a client that disconnects does not leave a new consumer owned.
             tokio::spawn(move_consumer(log, commit)).await.map_err(|_| ErrorCode::NotCoordinator)?
