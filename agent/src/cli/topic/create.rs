@@ -34,9 +34,6 @@ impl CreateArgs {
     }
 }
 
-/// How long the command waits to learn whether the new topic hides a stream.
-const STREAM_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
-
 #[derive(Serialize)]
 struct CreatedObject<'a> {
     v: u32,
@@ -58,9 +55,8 @@ pub(super) async fn run(client: &Client, args: &CreateArgs, ui: &Ui) -> Result<(
         let next = "the shards get more by themselves once enough agents have joined";
         ui.warn("fewer_replicas", &format!("{what}; {next}"));
     }
-    if created.is_new && matches!(client.with_timeout(STREAM_TIMEOUT).stream_info(name).await, Ok(Some(_))) {
-        let what = format!("the main log has a stream named {name}, which Kafka clients can no longer read");
-        ui.warn("hides_stream", &format!("{what}; `quorate tail --stream {name}` still can"));
+    if created.is_new {
+        warn_of_hidden_streams(client, name, ui).await;
     }
     if ui.is_json() {
         return ui.json(&CreatedObject { v: 1, name, shards, replicas, created: created.is_new });
@@ -70,4 +66,16 @@ pub(super) async fn run(client: &Client, args: &CreateArgs, ui: &Ui) -> Result<(
         true => format!("created the topic {name} with {numbers}"),
         false => format!("the topic {name} exists already, with {numbers}"),
     })
+}
+
+async fn warn_of_hidden_streams(client: &Client, name: &str, ui: &Ui) {
+    let hidden = client.streams_hidden_by(name).await.unwrap_or_else(|error| {
+        let what = format!("the topic may hide streams named {name} or TEAM/{name} from Kafka clients");
+        ui.warn("hides_stream", &format!("{what}; they could not be listed: {}", error.what()));
+        Vec::new()
+    });
+    for stream in hidden {
+        let what = format!("the main log has a stream named {stream}, which Kafka clients can no longer read");
+        ui.warn("hides_stream", &format!("{what}; `quorate tail --stream {stream}` still can"));
+    }
 }

@@ -5,8 +5,10 @@ use super::connection::{Connection, Outcome, outcome};
 use super::fixture::{append, dev_agent, dev_agent_with, stored_values};
 use super::requests::{self, create_topic, retry, text, values};
 use crate::harness::cluster::{Cluster, wait_until};
+use crate::harness::team_member::record;
 use kafka_protocol::ResponseError::{
-    InvalidConfig, InvalidPartitions, InvalidReplicationFactor, InvalidTopicException, TopicAlreadyExists,
+    InvalidConfig, InvalidPartitions, InvalidReplicationFactor, InvalidTopicException, PolicyViolation,
+    TopicAlreadyExists,
 };
 use kafka_protocol::messages::CreateTopicsRequest;
 use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
@@ -128,6 +130,28 @@ fn native_topic_hides_the_stream_of_its_name_until_it_is_deleted() {
     wait_until("the name means the stream", || (partitions(&mut kafka, "orders") == Ok(1)).then_some(()));
     retry("the agent forgets the deleted shard", || kafka.list_offset(("orders", 0), requests::LATEST)).unwrap();
     assert_eq!(values(&kafka.read(("orders", 0), 0)), ["in the stream"]);
+}
+
+#[test]
+fn topic_that_would_hide_the_stream_of_a_team_is_refused_or_warns() {
+    let (cluster, mut kafka) = dev_agent();
+    // The first page of streams ends within the team `billing`.
+    let others = (0..1_000).map(|number| format!("billing/b{number}"));
+    let streams = ["billing/a", "billing/orders", "shop/orders", "shop/eu/free", "No_team/free"].map(String::from);
+    let records: Vec<_> = others.chain(streams).map(|stream| record(&stream, "value")).collect();
+    cluster.block_on(cluster.client("n1").append(&records)).unwrap();
+    for (name, validate_only) in [("a", false), ("orders", true), ("orders", false)] {
+        let refused = kafka.call(&create_topic(name, 2, 1).with_validate_only(validate_only)).topics.remove(0);
+        assert_eq!(outcome(refused.error_code), Err(PolicyViolation));
+        assert!(refused.error_message.unwrap().contains(&format!("billing/{name};")));
+    }
+    assert_eq!(create(&mut kafka, &create_topic("orders", 1, 1)), Ok(()));
+    assert_eq!(create(&mut kafka, &create_topic("free", 2, 1).with_validate_only(true)), Ok(()));
+    assert_eq!(native_topics(&cluster), []);
+
+    let created = cluster.run(&["topic", "create", "orders", "--shards", "1"]);
+    let warnings = ["named billing/orders", "named shop/orders"].map(|text| created.err.matches(text).count());
+    assert_eq!((created.code, warnings), (0, [1, 1]), "{}", created.err);
 }
 
 #[test]

@@ -2,11 +2,11 @@
 
 use super::codec::request::NewTopic;
 use super::error::{Error, ErrorCode};
-use super::partition::{READ_TIMEOUT, check_name, lookup_failed, scoped};
+use super::partition::{READ_TIMEOUT, check_name, confirmed_topics, lookup_failed, scoped};
 use crate::gateway::caller::Caller;
 use quorate_client::client::{Client, ClientError, Code, Failure, Start};
 use quorate_protocol::limits::shown;
-use quorate_protocol::topics::{TopicFilter, TopicOptions, check_topic_name};
+use quorate_protocol::topics::{TopicOptions, check_topic_name};
 
 /// The values of settings that describe how every log already behaves.
 const HONOURED: [(&str, &[&str]); 7] = [
@@ -30,7 +30,7 @@ pub(super) async fn create(
     check_name(caller, name)?;
     let main = caller.client.with_timeout(READ_TIMEOUT);
     // The caller's cache may still have a topic that was just deleted.
-    let topics = main.list_topics(TopicFilter::All, true).await.map_err(lookup_failed)?.topics;
+    let topics = confirmed_topics(caller).await.map_err(lookup_failed)?;
     if topics.iter().any(|topic| topic.name == *name) {
         return Err(exists());
     }
@@ -39,7 +39,16 @@ pub(super) async fn create(
             format!("{name} is a stream with records, and has one partition; `quorate topic create` would hide it");
         return Err(if topic.partitions > 1 { Error::new(ErrorCode::TopicAlreadyExists, why) } else { exists() });
     }
-    let Some(options) = options_of(topic)?.filter(|_| !validate_only) else { return Ok(()) };
+    let Some(options) = options_of(topic)? else { return Ok(()) };
+    // Programs ignore `TOPIC_ALREADY_EXISTS`, and this caller sees no records under the name.
+    if let Some(stream) = admin.streams_hidden_by(name).await.map_err(lookup_failed)?.first() {
+        let why =
+            format!("the topic would hide the stream {stream}; choose another name, or use `quorate topic create`");
+        return Err(Error::new(ErrorCode::PolicyViolation, why));
+    }
+    if validate_only {
+        return Ok(());
+    }
     match admin.create_topic(name, options).await {
         Ok(created) if created.is_new => Ok(()),
         Ok(_) | Err(ClientError::Failed(Failure { code: Code::Conflict, .. })) => Err(exists()),
