@@ -31,6 +31,8 @@ pub enum AccessOutput {
     Publish(AccessTable),
     /// Serves the members of teams from now on, because the log has their feature level.
     EnableTeams,
+    /// Reports that the table has the changes from before this process started.
+    CaughtUp,
     /// Replaces the file durably. The result is [`AccessInput::Saved`]. At most one is in flight.
     Save(AccessCopy),
     /// Reads the file of the signing keys, before any later write. The result is [`AccessInput::SigningKeysRead`].

@@ -104,6 +104,27 @@ fn nothing_is_served_without_a_valid_token_and_no_token_is_logged() {
 }
 
 #[test]
+fn restarted_agent_refuses_no_token_until_its_table_is_current() {
+    let mut cluster = cluster_of(3);
+    let old = token(&cluster, "old", "append");
+    log_in(&cluster, "n3", &old);
+    cluster.stop("n3");
+    let new = token(&cluster, "billing/new", "append");
+    ["n1", "n2"].iter().for_each(|agent| cluster.pause(agent));
+    cluster.restart("n3", &KAFKA);
+    let addr = wait_until("the agent publishes its new port", || {
+        cluster.members("n3").ok()?.iter().find(|member| member.name == "n3")?.tags.get("quorate.kafka")?.parse().ok()
+    });
+    let attempt = |token: &str| Connection::plain(addr).try_log_in(token);
+    assert_eq!((attempt(&old), attempt(&new)), (Some(Ok(())), None));
+
+    ["n1", "n2"].iter().for_each(|agent| cluster.signal(agent, "CONT"));
+    assert_eq!(wait_until("the new token is checked", || attempt(&new)), Ok(()));
+    let unknown = ApiToken::generate().unwrap().reveal();
+    assert_eq!(wait_until("the unknown token is checked", || attempt(&unknown)), Err(SaslAuthenticationFailed));
+}
+
+#[test]
 fn revoking_a_token_closes_its_connections() {
     let cluster = cluster_of(1);
     let (revoked, kept) = (token(&cluster, "revoked", "append"), token(&cluster, "kept", "append"));

@@ -137,6 +137,15 @@ impl Connection {
         outcome(self.call(&SaslAuthenticateRequest::default().with_auth_bytes(credentials.into())).error_code)
     }
 
+    /// Like [`Self::log_in`], but returns `None` if the agent closes the connection, after which clients retry.
+    #[track_caller]
+    pub(super) fn try_log_in(&mut self, token: &str) -> Option<Outcome<()>> {
+        outcome(self.call(&SaslHandshakeRequest::default().with_mechanism("PLAIN".into())).error_code).unwrap();
+        self.send(&SaslAuthenticateRequest::default().with_auth_bytes(format!("\0user\0{token}").into()));
+        // The error code follows the correlation id.
+        self.read_frame().map(|frame| outcome(i16::from_be_bytes([frame[4], frame[5]])))
+    }
+
     /// Writes any bytes. If the agent has closed the connection, the next read reports that.
     #[track_caller]
     pub(super) fn write(&mut self, bytes: &[u8]) {

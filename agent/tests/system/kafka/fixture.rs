@@ -75,7 +75,7 @@ pub(super) fn token(cluster: &Cluster, name: &str, role: &str) -> String {
 pub(super) fn log_in(cluster: &Cluster, agent: &str, token: &str) -> Connection {
     wait_until("the agent accepts the token", || {
         let mut connection = Connection::plain(kafka_addr(cluster, agent));
-        connection.log_in("user", token).ok().map(|()| connection)
+        connection.try_log_in(token)?.ok().map(|()| connection)
     })
 }
 

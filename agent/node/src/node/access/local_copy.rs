@@ -14,6 +14,8 @@ use std::time::Duration;
 /// The maximum size of a delta. A full table of grants with the longest prefixes takes a third of it.
 const DELTA_BYTES_MAX: usize = 64 << 20;
 const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// A leader sends no table to an agent that is up to date. After this time, it would have begun to send one.
+const CATCH_UP_TIME: Duration = Duration::from_secs(5);
 
 /// The log and version of a copy.
 type Stamp = ([u8; 16], u64);
@@ -37,6 +39,10 @@ pub(super) struct LocalCopy {
     partial: Vec<u8>,
     /// Whether [`AccessOutput::EnableTeams`] was emitted.
     has_teams: bool,
+    /// Whether [`AccessOutput::CaughtUp`] was emitted.
+    has_caught_up: bool,
+    /// The time since which a leader has been connected.
+    led_since: Option<Mono>,
 }
 
 impl LocalCopy {
@@ -85,7 +91,18 @@ impl LocalCopy {
         if level >= LEVEL_ACCESS || self.table().is_some_and(|table| table.version() > 0) {
             self.enable_teams(cx);
         }
+        self.led_since = cx.reachable_leader(host).map(|_| self.led_since.unwrap_or(now));
+        let has_waited = self.led_since.is_some_and(|since| now.since(since) >= CATCH_UP_TIME);
+        if cx.is_ready_leader() || has_waited && self.partial.is_empty() {
+            self.set_caught_up(cx);
+        }
         self.save(host, cx, now);
+    }
+
+    fn set_caught_up(&mut self, cx: &mut Context) {
+        if !std::mem::replace(&mut self.has_caught_up, true) {
+            cx.emit(Output::Access(AccessOutput::CaughtUp));
+        }
     }
 
     fn enable_teams(&mut self, cx: &mut Context) {
@@ -153,6 +170,7 @@ impl LocalCopy {
         };
         if let Some(table) = table {
             self.offer(cx, AccessCopy { log_id, table }, true);
+            self.set_caught_up(cx);
             self.save(host, cx, now);
         }
         self.report(cx, node);

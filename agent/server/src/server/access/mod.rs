@@ -27,12 +27,19 @@ pub(super) struct Access {
     /// `None` while the agent has no valid copy.
     table: watch::Sender<Option<AccessTable>>,
     has_teams: Arc<AtomicBool>,
+    pub(super) has_caught_up: Arc<AtomicBool>,
 }
 
 impl Access {
     /// Starts with `table`, which was read from the directory `data`. `endpoint` must enforce it already.
     pub(super) fn new(data: PathBuf, endpoint: Endpoint, table: Option<AccessTable>) -> Self {
-        Self { data, endpoint, table: watch::Sender::new(table), has_teams: Arc::default() }
+        Self {
+            data,
+            endpoint,
+            table: watch::Sender::new(table),
+            has_teams: Arc::default(),
+            has_caught_up: Arc::default(),
+        }
     }
 
     pub(super) fn subscribe(&self) -> watch::Receiver<Option<AccessTable>> {
@@ -59,6 +66,7 @@ impl Access {
         match output {
             AccessOutput::Publish(table) => self.publish(table),
             AccessOutput::EnableTeams => self.table.send_modify(|_| self.has_teams.store(true, Ordering::Release)),
+            AccessOutput::CaughtUp => self.has_caught_up.store(true, Ordering::Release),
             AccessOutput::ReadSigningKeys => {
                 let (data, inputs) = (self.data.clone(), inputs.clone());
                 let read = move || Input::Access(AccessInput::SigningKeysRead(signer::read(&data)));

@@ -1,6 +1,6 @@
 //! Authenticates the callers of the HTTP API and the Kafka port against the access table, and gives each a client in this process.
 
-use super::token;
+use super::token::{self, TokenRefusal};
 use crate::gateway::backend::{Backend, Probe, Refusal};
 use crate::gateway::caller::Caller;
 use crate::gateway::quota::Quotas;
@@ -17,6 +17,7 @@ use quorate_protocol::limits::RECORD_BYTES_MAX_CEILING;
 use quorate_transport::Endpoint;
 use quorate_transport::rpc::{RpcClient, RpcWelcome};
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -102,10 +103,17 @@ impl Backend for AgentBackend {
             return self.caller(dev.ok_or_else(|| refused("the request has no token".into()))?, None);
         };
         let token = token.parse::<ApiToken>().map_err(|error| refused(error.to_string()))?;
+        // The flag is read first, because it is set after the table.
+        let has_caught_up = self.context.access_has_caught_up.load(Ordering::Acquire);
         let principal = match &*self.context.access.borrow() {
             Some(table) => token::authenticate(table, self.cluster, &token, Date::now()),
             None => return Err(Refusal::Unavailable("this agent has no access table until it hears a leader".into())),
         };
+        // The token may have been created while this agent was down.
+        if principal == Err(TokenRefusal::Unknown) && !has_caught_up {
+            let why = "this agent does not know the token, but no leader has updated its access table since it started";
+            return Err(Refusal::Unavailable(why.into()));
+        }
         self.caller(principal.map_err(|refusal| refused(refusal.to_string()))?, Some(token))
     }
 

@@ -300,6 +300,7 @@ impl RunningAgent {
             published: main.published.subscribe(),
             access: access.subscribe(),
             has_teams: access.has_teams(),
+            access_has_caught_up: Arc::clone(&access.has_caught_up),
             disk,
             key_feed: Default::default(),
             peers: Peers::new(endpoint.clone()),

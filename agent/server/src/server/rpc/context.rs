@@ -34,6 +34,9 @@ pub(in crate::server) struct Context {
     pub(in crate::server) access: watch::Receiver<Option<AccessTable>>,
     /// Whether the main log is known to have the feature level of teams. `access` is notified when this becomes true.
     pub(in crate::server) has_teams: Arc<AtomicBool>,
+    /// Whether `access` has the changes from before this process started.
+    #[cfg_attr(not(feature = "gateway"), expect(dead_code, reason = "only API tokens need it"))]
+    pub(in crate::server) access_has_caught_up: Arc<AtomicBool>,
     pub(in crate::server) disk: Disk,
     pub(in crate::server) key_feed: KeyFeed,
     pub(in crate::server) peers: Peers,
