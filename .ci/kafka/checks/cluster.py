@@ -1,4 +1,4 @@
-"""Three agents that serve the Kafka port on loopback, with TLS and tokens."""
+"""Agents that serve the Kafka port on loopback, with TLS and tokens."""
 
 import json
 import os
@@ -22,12 +22,13 @@ class Record(NamedTuple):
 class Cluster:
     """Agents that keep their Kafka ports when they are restarted."""
 
-    def __init__(self, fleet: Fleet) -> None:
+    def __init__(self, fleet: Fleet, voters: int = 3) -> None:
+        self.voters = voters
         self.fleet, self.ca = fleet, f"{fleet.home}/pki/admin/ca.pem"
         self.ports: dict[str, int] = {}
         fleet.quorate("certs", "issue", "api", "broker", "--ip", "127.0.0.1", "--out", f"{fleet.home}/pki")
-        for name in ("n1", "n2", "n3"):
-            self.start(name)
+        for number in range(1, voters + 1):
+            self.start(f"n{number}")
         self.wait_until_healthy()
         self.token = self.create_token("shop", "append")
 
@@ -46,8 +47,9 @@ class Cluster:
             members = json.loads(self.fleet.ask(name, "members", "--format", "json"))["members"]
             return {it["name"]: it["tags"].get("quorate.kafka") for it in members} == expected
 
+        condition = f"leader,alive={len(self.ports)},voters={self.voters}"
         for name in self.ports:
-            self.fleet.ask(name, "members", "--wait", f"leader,alive={len(self.ports)},voters=3", "--timeout", "60s")
+            self.fleet.ask(name, "members", "--wait", condition, "--timeout", "60s")
         wait_for("the agents publish their Kafka addresses", lambda: all(map(has_addresses, self.ports)))
 
     def ask(self, *args: str) -> str:

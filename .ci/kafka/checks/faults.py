@@ -44,7 +44,7 @@ def move_shards(cluster: Cluster) -> int:
 
 
 def verify(name: str, producer: Process, sent: int, stored: list[Record]) -> int:
-    """Checks one producer's records, and returns how many were acknowledged without an offset, as duplicates."""
+    """Checks one producer's records, and returns how many were acknowledged without an offset."""
     own = {(it.topic, it.value): it for it in stored if it.value.startswith(name)}
     acknowledged = producer.records()
     for topic in (STREAM, TOPIC):
@@ -56,18 +56,12 @@ def verify(name: str, producer: Process, sent: int, stored: list[Record]) -> int
             expect_equal(f"the order of {name} in {topic}/{partition}", found, sorted(found))
         expect_equal(f"{name} in {topic}", sorted(itertools.chain(*partitions.values())), range(sent))
     expect_equal(f"the acknowledgements of {name}", sorted((it.topic, it.value) for it in acknowledged), sorted(own))
-    duplicates = 0
-    # A duplicate batch has the offset -1, and librdkafka counts up from there. This is its next number, by partition.
-    counted: dict[tuple[str, int], int] = {}
     for it in acknowledged:
         record = own[it.topic, it.value]
-        is_duplicate = it.offset in (-1, counted.pop((it.topic, it.partition), None))
-        if is_duplicate and name == "confluent":
-            counted[it.topic, it.partition] = it.offset + 1
-        if it != (record._replace(offset=it.offset) if is_duplicate else record):
+        # librdkafka reports no offset if it infers a batch's success from that of a later batch.
+        if it != record and (name, it) != ("confluent", record._replace(offset=-1)):
             raise SystemExit(f"{it} was acknowledged, and {record} is stored")
-        duplicates += is_duplicate
-    return duplicates
+    return sum(it.offset == -1 for it in acknowledged)
 
 
 def check() -> None:
@@ -89,7 +83,7 @@ def check() -> None:
                     moved = move_shards(cluster)
         stored = cluster.stored()
         for name, producer in load.producers.items():
-            duplicates = verify(name, producer, load.sent, stored)
+            implicit = verify(name, producer, load.sent, stored)
             print(f"{name}: {load.sent} records are in the stream and in the topic once, in order", end="; ")
-            print(f"{duplicates} were acknowledged as duplicates")
+            print(f"{implicit} were acknowledged without an offset")
         print(f"{kills} agents were killed, and {moved} shards moved")

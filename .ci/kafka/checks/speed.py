@@ -12,9 +12,12 @@ from pathlib import Path
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from .clients import kcat
-from .cluster import Cluster, three_agents
+from .cluster import STREAM, TOPIC, Cluster, three_agents
 
 BATCH, VALUE, ROUNDS, SAMPLES = 100, b"x" * 100, 3, 1000
+COMMITS = 100
+# librdkafka pauses for up to a second whenever its queue of fetched records is full.
+LONG_QUEUE = ["-Xqueued.min.messages=10000000", "-Xqueued.max.messages.kbytes=1000000"]
 
 
 def quorate(cluster: Cluster, *args: str) -> list[str]:
@@ -50,8 +53,6 @@ def throughput(cluster: Cluster, records: int) -> list[float]:
     """Prints the medians of alternating rounds with kcat, and returns the ratios for producing and consuming."""
     lines, output, empty = Path(cluster.fleet.home, "lines"), Path(cluster.fleet.home, "output"), Path(os.devnull)
     lines.write_bytes((VALUE + b"\n") * records)
-    # librdkafka pauses for up to a second whenever its queue of fetched records is full.
-    queue = ["-Xqueued.min.messages=10000000", "-Xqueued.max.messages.kbytes=1000000"]
     rounds = collections.defaultdict(list)
     for number in range(ROUNDS):
         stream = f"kafka-{number}"
@@ -62,7 +63,7 @@ def throughput(cluster: Cluster, records: int) -> list[float]:
         }
         for what, command in writers.items():
             rounds[what].append(timed(command, lines, output))
-        consume = kcat(cluster, "-C", "-q", *queue, "-c", str(records), "-t", stream)
+        consume = kcat(cluster, "-C", "-q", *LONG_QUEUE, "-c", str(records), "-t", stream)
         for what, command in {"tail": tail(cluster, stream), "consume": consume}.items():
             rounds[what].append(timed(command, empty, output))
             if output.read_bytes() != lines.read_bytes():
@@ -156,7 +157,42 @@ def latency(cluster: Cluster) -> list[float]:
     return ratios
 
 
+def commits(cluster: Cluster, topic: str) -> bool:
+    """Prints the medians of appending one record and of a member's commit, and returns whether the commit is fast."""
+    producer = Producer({**cluster.librdkafka(), "linger.ms": 0})
+    settings = {"group.id": topic, "enable.auto.commit": False, "auto.offset.reset": "earliest"}
+    consumer = Consumer({**cluster.librdkafka(), **settings})
+    consumer.subscribe([topic])
+    appended, committed = [], []
+    for _ in range(COMMITS):
+        began = time.perf_counter()
+        producer.produce(topic, VALUE, partition=0)
+        producer.flush(30)
+        appended.append(time.perf_counter() - began)
+        if (record := consumer.poll(30)) is None or record.error():
+            raise SystemExit("a record was not fetched")
+        began = time.perf_counter()
+        consumer.commit(message=record, asynchronous=False)
+        committed.append(time.perf_counter() - began)
+    consumer.close()
+    append_ms, commit_ms = (1000 * statistics.median(it) for it in (appended, committed))
+    print(
+        f"figure kafka: in a {'topic' if topic == TOPIC else 'stream'}, a synchronous commit takes {commit_ms:.2f} ms,"
+        f" and an append {append_ms:.2f} ms; medians of {COMMITS}"
+    )
+    return commit_ms <= 2 * append_ms + 10
+
+
+def check_commits(is_enforced: bool) -> None:
+    with three_agents() as cluster:
+        cluster.create_topic()
+        are_fast = [commits(cluster, it) for it in (STREAM, TOPIC)]
+    if is_enforced and not all(are_fast):
+        raise SystemExit("a commit takes more than twice the time of an append, plus 10 ms")
+
+
 def check(records: int, is_enforced: bool) -> None:
+    check_commits(is_enforced)
     with three_agents() as cluster:
         ratios = latency(cluster)
     with three_agents() as cluster:

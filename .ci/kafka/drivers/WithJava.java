@@ -40,6 +40,10 @@ public class WithJava {
     }
 
     static Map<String, Object> connection() {
+        return connection(System.getenv("KAFKA_TOKEN"));
+    }
+
+    static Map<String, Object> connection(String token) {
         return new HashMap<>(Map.of(
             "bootstrap.servers", System.getenv("KAFKA_BROKERS"),
             "security.protocol", "SASL_SSL",
@@ -47,7 +51,7 @@ public class WithJava {
             "ssl.truststore.location", System.getenv("KAFKA_CA"),
             "sasl.mechanism", "PLAIN",
             "sasl.jaas.config", "org.apache.kafka.common.security.plain.PlainLoginModule required"
-                + " username=\"token\" password=\"" + System.getenv("KAFKA_TOKEN") + "\";"));
+                + " username=\"token\" password=\"" + token + "\";"));
     }
 
     static KafkaProducer<String, String> producer(Map<String, Object> config) {

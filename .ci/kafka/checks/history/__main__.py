@@ -1,0 +1,105 @@
+"""Runs the workload under faults, and reports the anomalies. `check` starts this module in a network namespace."""
+
+import argparse
+import math
+import random
+import shutil
+import subprocess
+import tempfile
+import time
+from collections import Counter
+from pathlib import Path
+
+from local_agents import Fleet
+
+from .agents import Agents
+from .analysis import analyse
+from .events import Event
+from .nemesis import Nemesis
+from .workload import Workload
+
+SHORT = ["trim", "drain", "stall", "majority"]
+AFTER_UPGRADE = ["drain", "kill-leader", "trim"]
+# What the port does not prevent below feature level 11.
+UNFENCED = {"two owners", "backward commit", "wrong offset"}
+
+
+def report(history: list[Event], fenced_since: float) -> bool:
+    """Prints the first anomalies of each kind, and returns whether there is none."""
+    found: Counter[str] = Counter()
+    for it in sorted(analyse(history), key=lambda it: it.event.ended):
+        if it.kind not in UNFENCED or it.event.began >= fenced_since:
+            found[it.kind] += 1
+            if found[it.kind] <= 3:
+                print(f"{it.kind}: {it.event}; {it.detail}")
+    counts = Counter(it.kind for it in history)
+    kinds = ("fault", "acked", "failed", "read", "assigned", "committed", "found", "reset")
+    print("events:", ", ".join(f"{it} {counts[it]:,}" for it in kinds))
+    print("anomalies:", ", ".join(f"{it} {count:,}" for it, count in found.items()) or "none")
+    return not found
+
+
+def run(load: Workload, args: argparse.Namespace) -> bool:
+    nemesis, is_complete = Nemesis(load, args.seed, args.short), True
+    faults = args.fault or (AFTER_UPGRADE if args.released else SHORT if args.short else list(nemesis.faults))
+    if unknown := set(faults) - set(nemesis.faults):
+        raise SystemExit(f"there is no fault {unknown.pop()}; the faults are {', '.join(nemesis.faults)}")
+    fenced_since = math.inf if args.released else 0
+    try:
+        load.wait_for_progress()
+        if args.released:
+            nemesis.upgrade(args.program)
+            fenced_since = time.monotonic()
+        end = time.monotonic() + 60 * args.minutes
+        for fault in faults:
+            nemesis.inject(fault)
+        while time.monotonic() < end:
+            for fault in nemesis.random.sample(faults, len(faults)):
+                if time.monotonic() < end:
+                    nemesis.inject(fault)
+        if not args.short:
+            # Restarted agents and new leaders must know what was deleted.
+            nemesis.probe_trims()
+        load.finish()
+    except SystemExit as failure:
+        print(f"no progress: {failure}")
+        is_complete = False
+        for name in set(load.agents.ports) - set(load.agents.running()):
+            load.agents.start(name)
+    load.note_stored()
+    return report(load.history, fenced_since) and is_complete
+
+
+def save(fleet: Fleet, history: list[Event]) -> None:
+    folder = Path(tempfile.mkdtemp(prefix="kafka-history-"))
+    (folder / "history").write_text("".join(f"{it}\n" for it in sorted(history, key=lambda it: it.ended)))
+    for log in Path(fleet.home).glob("*.log"):
+        shutil.copy(log, folder)
+    print(f"the history and the logs are in {folder}")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser()
+    parser.add_argument("program")
+    parser.add_argument("--released", help="start with this program, and upgrade")
+    parser.add_argument("--short", action="store_true")
+    parser.add_argument("--minutes", type=float, default=0)
+    parser.add_argument("--fault", action="append")
+    parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
+    args = parser.parse_args()
+    if subprocess.check_output(["ip", "link", "show", "up"]):
+        raise SystemExit("this is not a new network namespace; use .ci/kafka/run")
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    print(f"seed {args.seed}", flush=True)
+    with Fleet() as fleet:
+        fleet.program = args.released or args.program
+        load, is_valid = Workload(Agents(fleet)), False
+        try:
+            is_valid = run(load, args)
+        finally:
+            if not is_valid:
+                save(fleet, load.history)
+    raise SystemExit(not is_valid)
+
+
+main()

@@ -1,0 +1,175 @@
+"""Finds the events of a history that Kafka would not allow."""
+
+import bisect
+import math
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from typing import NamedTuple, TypeVar
+
+from .events import EARLIEST, SESSION_SECONDS, Event
+
+DELAY_SECONDS = 3
+
+Key = TypeVar("Key")
+
+
+class Anomaly(NamedTuple):
+    kind: str
+    event: Event
+    detail: str = ""
+
+
+def select(events: Iterable[Event], *kinds: str) -> list[Event]:
+    return [it for it in events if it.kind in kinds]
+
+
+def split(events: Iterable[Event], key: Callable[[Event], Key]) -> defaultdict[Key, list[Event]]:
+    parts = defaultdict(list)
+    for it in events:
+        parts[key(it)].append(it)
+    return parts
+
+
+def check_reports(events: list[Event], log: list[Event]) -> Iterator[Anomaly]:
+    """An acknowledged record is stored at the reported offset. A failed one may or may not be stored."""
+    copies = split(log, lambda it: it.value)
+    for it in select(events, "acked"):
+        offsets = [copy.offset for copy in copies[it.value]]
+        # librdkafka reports no offset if it infers a batch's success from that of a later batch.
+        is_implicit = it.offset == -1 and ".confluent." in it.client
+        if not offsets:
+            yield Anomaly("lost write", it)
+        elif it.offset not in offsets and not is_implicit:
+            yield Anomaly("wrong offset", it, f"stored at {offsets}")
+
+
+def check_order(events: list[Event], log: list[Event], endings: list[Event]) -> Iterator[Anomaly]:
+    """A producer's records are stored once and in order, including those that failed.
+
+    After a timeout, a client may resend its outstanding records in a new epoch: Java those of that partition, and
+    librdkafka all. So Kafka too may store one again, but never behind its own or a later record's acknowledged copy.
+    """
+    reports = {it.value: it for it in select(events, "acked", "failed")}
+    closed = {it.client for it in select(endings, "closed")}
+    for producer, records in split(log, lambda it: it.value.split(":")[0]).items():
+        failures = select(endings if ".confluent." in producer else events, "failed")
+        timeouts = [it.ended for it in failures if it.client == producer]
+        seen: set[int] = set()
+        previous = acknowledged = -1
+        for it in records:
+            number, report = int(it.value.split(":")[1]), reports.get(it.value)
+            if report is None:
+                if producer in closed:
+                    yield Anomaly("unsent record", it)
+                continue
+            if number <= max(previous, acknowledged):
+                is_resent = any(report.began < at < report.ended for at in timeouts)
+                if number <= acknowledged or not is_resent:
+                    kind = "doubled write" if number in seen else "reordered write"
+                    yield Anomaly(kind, report, f"stored at {it.offset}, after number {max(previous, acknowledged)}")
+            if report.kind == "acked" and report.offset == it.offset:
+                acknowledged = max(acknowledged, number)
+            seen.add(number)
+            previous = number
+
+
+def check_reads(events: list[Event], log: list[Event]) -> Iterator[Anomaly]:
+    """Consumers read the log in order and without gaps. They get an error only if their next record is deleted."""
+    values = {it.offset: it.value for it in log}
+    offsets = [*values, math.inf]
+    positions: dict[str, int] = {}
+    members = {it.client for it in select(events, "assigned")}
+    first = group_position = 0
+    for it in events:
+        if it.kind == "trimmed":
+            first = it.offset
+        elif it.kind == "seek":
+            positions[it.client] = it.offset
+        elif it.kind == "assigned":
+            positions.pop(it.client, None)
+        elif it.kind in ("read", "reset"):
+            # A new owner may repeat records; `check_commits` limits how many.
+            position = positions.get(it.client, min(group_position, it.offset))
+            due = offsets[bisect.bisect_left(offsets, first if position == EARLIEST else position)]
+            if it.kind == "reset":
+                if due >= first:
+                    yield Anomaly("needless reset", it, f"no record from {position} on is deleted")
+                continue
+            if values.get(it.offset) != it.value:
+                yield Anomaly("wrong read", it, f"the log has {values.get(it.offset)}")
+            elif it.offset > due:
+                yield Anomaly("skipped record", it, f"{due} was due")
+            elif it.offset < position:
+                yield Anomaly("repeated read", it, f"{due} was due")
+            positions[it.client] = it.offset + 1
+            if it.client in members:
+                group_position = max(group_position, it.offset + 1)
+
+
+def check_owners(events: list[Event]) -> Iterator[Anomaly]:
+    """A partition is reassigned only after its owner has released it, or the owner's session may have expired.
+
+    Heartbeats are invisible here, but a successful commit also renews the session.
+    """
+    sessions: dict[str, float] = {}
+    for it in events:
+        if it.kind == "revoked":
+            sessions.pop(it.client, None)
+        elif it.kind == "committed":
+            sessions[it.client] = it.began + SESSION_SECONDS
+        elif it.kind == "assigned":
+            for owner, expiry in sessions.items():
+                if owner != it.client and it.ended < expiry:
+                    yield Anomaly("two owners", it, f"{owner} has it too")
+
+
+def check_commits(events: list[Event]) -> Iterator[Anomaly]:
+    """A fetched offset, or a new owner's first record, is not below the last successful commit or a later attempt."""
+    attempts, commits = select(events, "committed", "uncertain"), select(events, "committed")
+    known = {-1, *(it.offset for it in attempts)}
+    assigned: dict[str, float] = {}
+    for it in events:
+        if it.kind == "assigned":
+            assigned[it.client] = it.ended
+        elif it.kind == "found" and it.offset not in known:
+            yield Anomaly("unsent commit", it)
+        elif it.kind == "found" or (it.kind == "read" and it.client in assigned):
+            began = it.began if it.kind == "found" else assigned.pop(it.client)
+            count = bisect.bisect_left(commits, began, key=lambda commit: commit.ended)
+            if count and it.offset < (last := commits[count - 1]).offset:
+                later = (other for other in attempts if last.began < other.ended and other.began < it.ended)
+                if all(it.offset < other.offset for other in later):
+                    yield Anomaly("backward commit", it, f"after {last}")
+
+
+def check_delays(events: list[Event]) -> Iterator[Anomaly]:
+    """A partition without a leader delays no other. A busy machine may delay some records, but not most."""
+    for window in select(events, "healthy"):
+        reports = [it for it in select(events, "acked", "failed") if window.began <= it.began <= window.ended]
+        for own in split(reports, lambda it: it.client).values():
+            slow = [it for it in own if it.kind == "failed" or it.ended - it.began > DELAY_SECONDS]
+            if 2 * len(slow) > len(own):
+                yield Anomaly("delayed write", slow[0], f"and so were {len(slow)} of {len(own)}")
+
+
+def analyse(history: Iterable[Event]) -> Iterator[Anomaly]:
+    ordered = sorted(history, key=lambda it: it.ended)
+    endings = select(ordered, "failed", "closed")
+    for it in ordered:
+        # The delivery timeout of a patient producer outlasts every fault.
+        if it.kind == "crashed" or (it.kind == "failed" and it.client.endswith(".patient")):
+            yield Anomaly("final error", it)
+    for events in split(ordered, lambda it: it.partition).values():
+        stored: dict[int, Event] = {}
+        for it in select(events, "stored"):
+            if (earlier := stored.setdefault(it.offset, it)).value != it.value:
+                yield Anomaly("changed record", it, f"it was {earlier.value}")
+        log = [stored[offset] for offset in sorted(stored)]
+        yield from check_reports(events, log)
+        yield from check_order(events, log, endings)
+        yield from check_delays(events)
+        for identity in ("admin", "team"):
+            own = [it for it in events if it.identity == identity or it.kind == "trimmed"]
+            yield from check_reads(own, [it for it in log if it.is_visible_to(identity)])
+            yield from check_owners(own)
+            yield from check_commits(own)

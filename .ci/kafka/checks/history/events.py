@@ -1,0 +1,58 @@
+"""The format of a history: one line `BEGAN ENDED CLIENT KIND TOPIC PARTITION OFFSET VALUE` for each event.
+
+Times are seconds of the machine's monotonic clock. A client is named `IDENTITY.LIBRARY.ROLE`, and the members of one
+identity form a group. A record's value is `CLIENT:NUMBER`. Unused fields are `-` or -1.
+
+| kind                 | meaning                                                                   |
+|----------------------|---------------------------------------------------------------------------|
+| acked, failed        | the delivery report of a record                                           |
+| assigned, revoked    | a member has received a partition, or has stopped working on it           |
+| read                 | a consumer has received a record                                          |
+| committed, uncertain | a commit has succeeded, or has failed and may still take effect           |
+| found                | a member has fetched the committed offset                                 |
+| reset                | a reader has received `OFFSET_OUT_OF_RANGE`                               |
+| closed, crashed      | a client has ended as requested, or with a fatal error                    |
+| seek                 | a reader starts at this offset, or at `EARLIEST`                          |
+| stored               | `quorate tail` has read this record                                       |
+| trimmed              | the records below this offset are being deleted                           |
+| healthy              | during this time the partition had a leader, and another one had none     |
+| fault                | the fault in the value begins                                             |
+"""
+
+from typing import NamedTuple
+
+EARLIEST = -2
+SESSION_SECONDS = 20
+
+Partition = tuple[str, int]
+
+
+class Event(NamedTuple):
+    began: float
+    ended: float
+    client: str
+    kind: str
+    topic: str = "-"
+    number: int = -1
+    offset: int = -1
+    value: str = "-"
+
+    @staticmethod
+    def parse(line: str) -> "Event":
+        began, ended, client, kind, topic, number, offset, value = line.split(maxsplit=7)
+        return Event(float(began), float(ended), client, kind, topic, int(number), int(offset), value)
+
+    def __str__(self) -> str:
+        return f"{self.began:.6f} {self.ended:.6f} {' '.join(map(str, self[2:]))}"
+
+    @property
+    def partition(self) -> Partition:
+        return self.topic, self.number
+
+    @property
+    def identity(self) -> str:
+        return self.client.split(".")[0]
+
+    def is_visible_to(self, identity: str) -> bool:
+        """In a shard, an admin reads all records, and a team its own."""
+        return identity == "admin" or self.value.startswith(f"{identity}.")

@@ -1,0 +1,135 @@
+"""librdkafka's clients in a history. `checks/history/workload.py` describes the commands."""
+
+import itertools
+import os
+import sys
+import threading
+import time
+import traceback
+from contextlib import closing, suppress
+from functools import partial
+from typing import Any
+
+from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
+
+
+def position(record: Message) -> TopicPartition:
+    offset = record.offset()
+    return TopicPartition(record.topic() or "-", record.partition() or 0, -1 if offset is None else offset)
+
+
+class Client:
+    def __init__(self, name: str, token: str, partitions: str, *settings: str) -> None:
+        self.name, self.state = name, "resume"
+        fields = (it.split(":") for it in partitions.split(","))
+        self.partitions = [TopicPartition(topic, int(number), int(offset)) for topic, number, offset in fields]
+        self.config: dict[str, Any] = {
+            "bootstrap.servers": os.environ["KAFKA_BROKERS"],
+            "security.protocol": "SASL_SSL",
+            "ssl.ca.location": os.environ["KAFKA_CA"],
+            "sasl.mechanism": "PLAIN",
+            "sasl.username": "token",
+            "sasl.password": token,
+            "client.id": name,
+            **dict(it.split("=") for it in settings),
+        }
+
+    def emit(self, kind: str, partitions: list[TopicPartition], began: float = 0, value: str = "-") -> None:
+        now = time.monotonic()
+        for it in partitions:
+            line = f"{began or now} {now} {self.name} {kind} {it.topic} {it.partition} {max(it.offset, -1)} {value}\n"
+            os.write(1, line.encode())
+
+    def run(self, command: str) -> None:
+        try:
+            {"produce": self.produce, "consume": self.consume, "probe": self.probe}[command]()
+            self.emit("closed", [TopicPartition("-")])
+        except Exception as error:
+            traceback.print_exc()
+            self.emit("crashed", [TopicPartition("-")], value=repr(error))
+
+    def produce(self) -> None:
+        def report(began: float, value: str, error: KafkaError | None, record: Message) -> None:
+            if error:
+                print(value, error, file=sys.stderr)
+            self.emit("failed" if error else "acked", [position(record)], began, value)
+
+        period, records = int(self.config.pop("period.ms")) / 1000, int(self.config.pop("records"))
+        producer, numbers = Producer(self.config), itertools.count()
+        while self.state != "stop":
+            began = time.monotonic()
+            for it in self.partitions * records:
+                value = f"{self.name}:{next(numbers)}"
+                producer.produce(it.topic, value, partition=it.partition, on_delivery=partial(report, began, value))
+            while (left := began + period - time.monotonic()) > 0.001:
+                producer.poll(left)
+        producer.flush()
+
+    def poll(self, consumer: Consumer) -> TopicPartition | None:
+        """Returns the position of the next record or reset, if there is one."""
+        if (record := consumer.poll(0.02)) is None:
+            return None
+        if (error := record.error()) is None:
+            self.emit("read", [position(record)], value=(record.value() or b"-").decode())
+        elif error.code() == KafkaError._AUTO_OFFSET_RESET:
+            self.emit("reset", [position(record)])
+        elif error.code() == KafkaError._FATAL:
+            raise KafkaException(error)
+        else:
+            print(self.name, error, file=sys.stderr)
+            return None
+        return position(record)
+
+    def commit(self, consumer: Consumer, offsets: list[TopicPartition]) -> bool:
+        began = time.monotonic()
+        try:
+            results = consumer.commit(offsets=offsets, asynchronous=False)
+        except KafkaException as error:
+            print(self.name, error, file=sys.stderr)
+            self.emit("uncertain", offsets, began)
+            return False
+        for it in results:
+            self.emit("uncertain" if it.error else "committed", [it], began)
+        return not any(it.error for it in results)
+
+    def consume(self) -> None:
+        uncommitted: dict[tuple[str, int], int] = {}
+
+        def change(kind: str, _: Consumer, partitions: list[TopicPartition]) -> None:
+            uncommitted.clear()
+            self.emit(kind, partitions)
+
+        with closing(Consumer({**self.config, "partition.assignment.strategy": "range"})) as consumer:
+            topics = sorted({it.topic for it in self.partitions})
+            consumer.subscribe(topics, on_assign=partial(change, "assigned"), on_revoke=partial(change, "revoked"))
+            for turn in itertools.takewhile(lambda _: self.state != "stop", itertools.count()):
+                if self.state != "hold":
+                    deadline = time.monotonic() + 0.1
+                    while time.monotonic() < deadline and (read := self.poll(consumer)):
+                        uncommitted[read.topic, read.partition] = read.offset + 1
+                    offsets = [TopicPartition(*it, offset) for it, offset in uncommitted.items()]
+                    if offsets and self.commit(consumer, offsets):
+                        uncommitted.clear()
+                if turn % 4 == 0:
+                    with suppress(KafkaException):
+                        began = time.monotonic()
+                        found = consumer.committed(self.partitions, 1)
+                        self.emit("found", [it for it in found if not it.error], began)
+                time.sleep(0.2)
+
+    def probe(self) -> None:
+        with closing(Consumer({**self.config, "group.id": "unused", "auto.offset.reset": "error"})) as consumer:
+            consumer.assign(self.partitions)
+            waiting = {(it.topic, it.partition) for it in self.partitions}
+            while waiting:
+                if read := self.poll(consumer):
+                    waiting.discard((read.topic, read.partition))
+
+
+clients: dict[str, Client] = {}
+for command, name, *args in map(str.split, sys.stdin):
+    if args:
+        clients[name] = Client(name, *args)
+        threading.Thread(target=clients[name].run, args=[command], daemon=True).start()
+    else:
+        clients[name].state = command
