@@ -5,6 +5,7 @@ mod access;
 mod access_observations;
 mod claims;
 mod elections;
+mod fences;
 mod key_model;
 mod keys;
 mod leader_writes;
@@ -25,6 +26,7 @@ mod topics;
 pub(super) use observations::Claim;
 pub(super) use topic_observations::KnownShard;
 
+use super::fence_model::FenceModel;
 use super::invariant::{Invariant, Violation};
 use super::logs::LogName;
 use super::machine::Machine;
@@ -99,6 +101,7 @@ pub(super) struct InvariantChecker {
     stores: observations::Stores,
     access: access_observations::AccessObservations,
     pins: pin_observations::PinObservations,
+    pub(super) fencing: FenceModel,
     topics: topic_observations::TopicObservations,
     moves: topic_observations::MoveObservations,
     key_order: topic_observations::KeyOrder,
@@ -396,6 +399,7 @@ impl InvariantChecker {
             EntryKind::Noop => {}
         }
         self.record_pins(index);
+        self.record_fences(entry);
         self.record_catalog(entry);
         self.record_access(entry);
     }
@@ -458,6 +462,9 @@ impl InvariantChecker {
                 format!("the batch in entry {} does not decode", entry.header().index),
             );
         };
+        for (offset, stored) in (entry.header().base_offset..).zip(&records) {
+            self.fencing.streams.entry(stored.record.stream.clone()).or_default().push(offset);
+        }
         if records.iter().all(|stored| stored.record.stream.starts_with('$')) {
             self.values.extend(records.iter().map(|_| KEY_RECORD));
             return self.check_key_records(entry.header(), &records, at);
@@ -488,6 +495,7 @@ impl InvariantChecker {
             });
             self.check_record_key(&stored.record.key, value);
             self.produced(value);
+            self.check_epoch(value);
             self.check_fenced_value(value);
             self.check_machine_record(offset, value, &stored.record);
             self.values.push(value);

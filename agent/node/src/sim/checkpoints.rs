@@ -20,6 +20,7 @@ impl World {
     pub(super) fn checkpoint(&mut self, machine: usize, log: LogName, checkpoint: Box<Checkpoint>) {
         let (index, chain) = (checkpoint.index().0, checkpoint.last.chain);
         let name = log.on(machine);
+        self.check_log(log, |checker, _| checker.check_deletions_of(&checkpoint));
         let Some((stored, open)) = self.machines[machine].replica_mut(log) else { return };
         if !stored.durable.holds(index, chain) {
             let held = stored.durable.log.len();

@@ -31,6 +31,12 @@ impl Plan {
             Faults::Access => super::access_plan::draw(seed),
             Faults::Slow => super::slow_plan::draw(seed),
             Faults::Links => super::broken_links::draw(seed),
+            Faults::Fences => {
+                let mut plan = Self::draw(seed);
+                // The programs would evict the producer, and its fence with it.
+                (plan.knobs.programs_us, plan.knobs.fences_us) = (0, (plan.calm_at_us / 300).max(100 * MS));
+                plan
+            }
             Faults::Large => {
                 let kinds = [Faults::All, Faults::Topics, Faults::Access, Faults::Membership];
                 super::large_plan::enlarge(Self::draw_with(seed, kinds[seed as usize % kinds.len()]))

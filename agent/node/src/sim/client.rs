@@ -56,6 +56,8 @@ pub(super) enum OperationKind {
     Store,
     /// A request about a user's state machine or a pin.
     Pins,
+    /// A request about a producer epoch, a conditional commit or deleted records.
+    Fences,
     /// A request about access. `World::access_clients` has its arguments.
     Access,
     /// Revokes the keys of `agent`, which also removes it.
@@ -140,6 +142,7 @@ impl OperationKind {
             | Self::Program(_)
             | Self::Store
             | Self::Pins
+            | Self::Fences
             | Self::Access
             | Self::Read
             | Self::Await { .. }
@@ -196,6 +199,7 @@ impl OperationKind {
             }),
             Self::Store => unreachable!("`StoreRequest` builds these requests"),
             Self::Pins => unreachable!("`World::send_pin_request` builds these requests"),
+            Self::Fences => unreachable!("`FenceRequest` builds these requests"),
             Self::Access => unreachable!("`World::send_access_request` builds these requests"),
             Self::RevokeAgent { agent } => {
                 access_request(&AccessRequest::Revoke(RevokeTarget::Name(letter(agent).into())), timeout_us)

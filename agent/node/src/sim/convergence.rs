@@ -92,6 +92,7 @@ impl World {
             self.check_leaders_settle();
         }
         self.check_stores_after_faults();
+        self.check_fences_after_faults();
         self.check_final_state();
         self.check_repairs();
         self.check_broadcasts();

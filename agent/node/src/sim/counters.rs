@@ -274,6 +274,15 @@ impl Counters {
                 "operations beside cut links",
                 "refusals beside cut links",
             ],
+            Faults::Fences => vec![
+                "epochs fenced",
+                "batches repeated",
+                "batches forgotten",
+                "commits acked",
+                "commits revoked",
+                "coordinators fenced",
+                "deletions looked up",
+            ],
             Faults::Slow => vec!["crash-leader", "crash-all", "isolate-leader", "slow topics", "slow failovers"],
         }
     }

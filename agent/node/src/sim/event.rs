@@ -56,6 +56,8 @@ pub(super) enum Event {
     DelayedCommand { machine: usize, command: Box<LockCommand> },
     /// The clients of users' state machines and pins take their step with this number.
     PinClients { step: usize },
+    /// The clients of producer epochs and conditional commits take their step with this number.
+    FenceClients { step: usize },
     /// A client of topics takes its next step.
     TopicClient { client: usize },
     /// An operator checks whether an attempt to create or delete a topic has succeeded. `operation` is `None` if the

@@ -234,6 +234,12 @@ invariants! {
     OwnAssertion = "own-assertion",
     /// An issued key stays listed until it is revoked, whatever the clocks show. Its renewals are revoked with it.
     KeyRevocable = "key-revocable",
+    /// A producer's older epochs append nothing, and a retry of one of its last five batches gets that batch's offsets.
+    ProducerEpochs = "producer-epochs",
+    /// A group's commit takes effect unless a later commit, a later coordinator, a seek or a drop has overtaken it.
+    CommitsConditional = "commits-conditional",
+    /// The log records the last record that trims have deleted from each stream.
+    DeletionsKnown = "deletions-known",
 }
 
 impl fmt::Display for Invariant {

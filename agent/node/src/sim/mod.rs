@@ -27,6 +27,7 @@
 //! | `key_client`, `key_clients`, `lock_client`, `lock_clients` | clients of keys and locks: their state, and their steps |
 //! | `store_request`, `store_requests` | requests about keys and locks, and the handling of their responses |
 //! | `pin_clients`, `pin_request`, `pin_requests` | clients of users' state machines and pins: their steps, requests and responses |
+//! | `fence_clients`, `fence_request`, `fence_model` | clients of producer epochs, conditional commits and deleted offsets, and their model |
 //! | `topic_client`, `topic_clients`, `topic_progress` | clients of topics: their state and steps; checks that shards serve |
 //! | `access_clients`, `access_request`, `agent_identity` | admins, and clients and agents that join and renew: their steps and state |
 //! | `access_storage`, `access_files`, `fake_signer` | enforces and saves access tables and signing keys; an authority without cryptography |
@@ -95,6 +96,9 @@ mod exit_reason;
 mod fake_signer;
 mod fault_schedule;
 mod faults;
+mod fence_clients;
+mod fence_model;
+mod fence_request;
 mod folder;
 mod generate;
 mod gossip_progress;

@@ -43,6 +43,8 @@ pub enum Harness {
     Large,
     /// Generated runs in which links between followers are cut for good.
     Links,
+    /// Generated runs with producer epochs, conditional commits and frequent trims.
+    Fences,
 }
 
 /// Returns the harness that is expected to catch `mutant`.
@@ -229,6 +231,11 @@ pub fn harness(mutant: Mutant) -> Harness {
         | Mutant::OneConnectedVoterSuffices
         | Mutant::OperationsIgnoreLinks
         | Mutant::DowntimeBreaksLinks => Harness::Links,
+        Mutant::OlderEpochAccepted
+        | Mutant::RecentBatchOffsetsWrong
+        | Mutant::StaleCommitAccepted
+        | Mutant::SeekKeepsCommitFence
+        | Mutant::TrimForgetsLastDeleted => Harness::Fences,
         Mutant::HoldersNotPinned => Harness::Large,
         // The following bugs cost handshakes or time, or need a fault that generated runs heal too soon.
         Mutant::GossipToRandomMembers | Mutant::LeaderHintIgnored => Harness::Tales("costs::costs_of_an_agent"),
@@ -274,6 +281,7 @@ pub fn run_mutant(mutant: Option<Mutant>, seed: u64) -> MutantOutcome {
         Some(Harness::Moves) => Faults::Moves,
         Some(Harness::Large) => Faults::Large,
         Some(Harness::Links) => Faults::Links,
+        Some(Harness::Fences) => Faults::Fences,
         _ => Faults::All,
     };
     let plan = Plan::draw_with(seed, faults);
@@ -315,5 +323,20 @@ mod tests {
         assert_eq!(by(Mutant::LevelRaisedAlone, 20), Some(Invariant::LevelForAll));
         assert_eq!(by(Mutant::CatalogUsedBeforeSaved, 20), Some(Invariant::CatalogDurable));
         assert_eq!(by(Mutant::RemovedRowsNotSent, 20), Some(Invariant::AccessTrue));
+    }
+
+    #[test]
+    fn deliberate_bugs_in_fences_are_caught() {
+        for (mutant, invariant) in [
+            (Mutant::OlderEpochAccepted, Invariant::ProducerEpochs),
+            (Mutant::RecentBatchOffsetsWrong, Invariant::ProducerEpochs),
+            (Mutant::StaleCommitAccepted, Invariant::CommitsConditional),
+            (Mutant::SeekKeepsCommitFence, Invariant::CommitsConditional),
+            (Mutant::TrimForgetsLastDeleted, Invariant::DeletionsKnown),
+        ] {
+            let caught = hunt(mutant, 0..20);
+            println!("{mutant:?}: {caught:?}");
+            assert_eq!(caught.map(|(_, by)| by), Some(invariant));
+        }
     }
 }

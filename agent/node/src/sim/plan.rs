@@ -35,6 +35,8 @@ pub enum Faults {
     Large,
     /// Links between followers that are cut for good.
     Links,
+    /// All kinds of faults, with producer epochs, conditional commits and frequent trims.
+    Fences,
 }
 
 /// The description of one simulation run.
@@ -180,6 +182,10 @@ pub struct Knobs {
     /// Whether the run ends with links between followers being cut for good, instead of the usual final checks.
     #[serde(default)]
     pub cuts_links: bool,
+    /// The maximum pause between two steps of the clients of producer epochs and conditional commits, in microseconds.
+    /// A value of 0 disables these clients.
+    #[serde(default)]
+    pub fences_us: u64,
 }
 
 fn replicas_max() -> usize {
@@ -236,6 +242,7 @@ impl Knobs {
             cert_ttl_secs: 0,
             mesh_max: 0,
             cuts_links: false,
+            fences_us: 0,
         }
     }
 

@@ -17,8 +17,8 @@ use crate::machine::registry::{Command, Registration, Registry};
 use crate::machine::retention::RetentionState;
 use crate::machine::{ApplyContext, Machine};
 use crate::node::Bootstrap;
-use quorate_protocol::api::Protocol;
 use quorate_protocol::api::pins::{PinCommand, PinProtocol};
+use quorate_protocol::api::{LEVEL_FENCING, Protocol};
 use quorate_protocol::codec;
 use quorate_protocol::kv::locks::{LockCommand, LockProtocol};
 use quorate_raft::wal::{Entry, EntryKind};
@@ -66,12 +66,16 @@ impl ReplayState {
         }
         let at = ApplyContext { level: self.registry.level() };
         let time = (at.level >= LEVEL_DEDUP).then_some(header.time);
+        let first = self.retention.first();
         let applied =
             self.retention.apply_with(entry, self.pins.clamp(u64::MAX)).and_then(|()| self.dedup.apply(&at, entry));
         let applied =
             applied.and_then(|()| self.consumers.apply(&at, entry)).and_then(|()| self.keys.apply(&at, entry));
         if let Err(why) = applied.and_then(|()| self.apply_to_command_machines(&at, entry)) {
             self.error.get_or_insert(format!("entry {}: {why}", header.index));
+        }
+        if self.retention.first() > first && at.level >= LEVEL_FENCING {
+            self.retention.deletions.unreported.get_or_insert(first);
         }
         if header.kind == EntryKind::Normal {
             self.lamport = self.lamport.max(header.lamport);

@@ -20,6 +20,8 @@ const SLOW_SEEDS: Range<u64> = 0..4;
 const LARGE_SEEDS: Range<u64> = 0..4;
 /// With the seed 2018, an agent without a log has an idle connection to a voter that is down.
 const LINK_SEEDS: Range<u64> = 2005..2025;
+/// The seeds of the runs with producer epochs and conditional commits.
+const FENCE_SEEDS: Range<u64> = 0..3;
 /// The number of trace lines printed for a failed run.
 const TAIL_LINES: usize = 80;
 
@@ -170,6 +172,20 @@ fn simulations_of_large_clusters_violate_no_invariant() {
     for kind in ["suspicions", "events told", "shard appends acked", "agents joined"] {
         assert!(totals.counters.get(kind) > 0, "never happened: {kind}");
     }
+}
+
+#[test]
+fn simulations_with_fences_violate_no_invariant() {
+    let seeds = selected_seeds(FENCE_SEEDS);
+    let all = Campaign { seeds, faults: Faults::Fences, jobs: 2, within: None, check_determinism_every: 0 };
+    let totals = campaign(&all, |seed, violation| println!("seed {seed}: {violation}"));
+    println!("{}", totals.counters);
+    if totals.failed > 0 && totals.worlds == 1 {
+        let report = run(Plan::draw_with(all.seeds.start, Faults::Fences), true);
+        println!("{}\n{}", report.plan, report.trace.join("\n"));
+    }
+    assert_eq!(totals.failures, [], "run `simulate --faults fences --seed N`");
+    assert_eq!(totals.counters.rarer_than_for(Faults::Fences, 1), [""; 0], "never happened");
 }
 
 #[test]

@@ -8,6 +8,7 @@ use super::client::Operation;
 use super::counters::Counters;
 use super::event::{Event, ProcessEvent};
 use super::event_history::EventHistory;
+use super::fence_request::FenceClients;
 use super::invariant::Invariant;
 use super::key_client::KeyClients;
 use super::lock_client::LockClient;
@@ -60,6 +61,7 @@ pub(super) struct World {
     pub(super) lock_clients: Vec<LockClient>,
     pub(super) topic_clients: Vec<TopicClient>,
     pub(super) access_clients: AccessClients,
+    pub(super) fence_clients: FenceClients,
     /// The unanswered requests about keys and locks, by their index in `operations`.
     pub(super) store_requests: BTreeMap<usize, SentRequest>,
     /// The unanswered appends and queries of the clients of users' state machines, by their index in `operations`.
@@ -129,6 +131,7 @@ impl World {
             lock_clients: LockClient::all_of(&plan),
             topic_clients: TopicClient::all_of(&plan),
             access_clients: AccessClients::default(),
+            fence_clients: FenceClients::default(),
             store_requests: BTreeMap::new(),
             pin_requests: BTreeMap::new(),
             consumers: plan.consumers.iter().map(Consumer::new).collect(),
@@ -190,6 +193,9 @@ impl World {
         if self.has_own_authority() {
             self.create_authority();
             self.push(self.plan.knobs.access_us, Event::Access);
+        }
+        if self.plan.knobs.fences_us > 0 {
+            self.push(self.plan.knobs.fences_us, Event::FenceClients { step: 0 });
         }
         if self.plan.knobs.pins_us > 0 {
             self.push(self.plan.knobs.pins_us, Event::PinClients { step: 0 });
@@ -354,6 +360,7 @@ impl World {
             Event::DelayedWrite { machine, request } => self.deliver_late(machine, StoreRequest::Keys(*request)),
             Event::DelayedCommand { machine, command } => self.deliver_late(machine, StoreRequest::Command(*command)),
             Event::PinClients { step } => self.step_pin_clients(step),
+            Event::FenceClients { step } => self.step_fence_clients(step),
             Event::TopicClient { client } => self.step_topic_client(client),
             Event::PollTopicCommand { kind, operation, attempts_left } => {
                 self.poll_topic_command(kind, operation, attempts_left);

@@ -16,6 +16,7 @@ mod drain;
 mod events_and_facts;
 mod false_alarms;
 mod false_claims;
+mod fences;
 mod flapping;
 mod follower_links;
 mod forget_command;

@@ -1,0 +1,59 @@
+//! Producer epochs across the rise to feature level 11, and deleted records across a change of leader.
+
+use super::plan;
+use crate::node::Reply;
+use crate::sim::client::{OperationKind, OperationOutcome};
+use crate::sim::fence_request::{Batch, FenceRequest};
+use crate::sim::plan::{Action, MS, SECOND};
+use crate::sim::store_request::decode;
+use crate::sim::world::World;
+use quorate_protocol::api::deletions::DeletedEnd;
+use quorate_protocol::api::{Code, LEVEL_FENCING};
+use quorate_protocol::limits::STREAM_DEFAULT;
+
+fn send(w: &mut World, request: FenceRequest) -> Result<Reply, Code> {
+    let operation = w.send_fence_request(w.leader().unwrap(), request, 5 * SECOND);
+    w.wait_for_response(operation).map_err(|failure| failure.code)
+}
+
+#[test]
+fn epoch_from_before_level_11_fences_older_ones_before_it_appends_again() {
+    let w = &mut World::new(plan(1));
+    w.machines[0].feature_level = LEVEL_FENCING - 1;
+    w.wait_for("a level", 15 * SECOND, |w| w.checker.level().is_some_and(|(level, _)| level == LEVEL_FENCING - 1));
+    let open = |w: &mut World, epoch| match send(w, FenceRequest::Open { epoch }) {
+        Ok(Reply::Opened(opened)) => opened.token,
+        other => panic!("{other:?}"),
+    };
+    let tokens = [open(w, 0), open(w, 1)];
+    let produce = |w: &mut World, epoch: usize, at| {
+        let batch = Batch { first: 10 * epoch as u64 + at, count: 1, at };
+        send(w, FenceRequest::Produce { epoch, token: tokens[epoch], batch }).map(drop)
+    };
+    assert_eq!([produce(w, 1, 0), produce(w, 0, 0)], [Ok(()), Ok(())]);
+    w.upgrade_to(0, "1.1.0", LEVEL_FENCING);
+    w.wait_for("the level is raised", 5 * SECOND, |w| w.checker.is_fencing());
+    assert_eq!([produce(w, 1, 0), produce(w, 1, 1)], [Ok(()), Err(Code::NotFound)]);
+    assert_eq!(open(w, 1), tokens[1]);
+    assert_eq!([produce(w, 1, 1), produce(w, 0, 1)], [Ok(()), Err(Code::Conflict)]);
+}
+
+#[test]
+fn next_leader_reports_the_last_deleted_record_of_each_stream() {
+    let w = &mut World::formed(3);
+    let leader = w.leader().unwrap();
+    // Every third record, from offset 0 on, is in the stream "other".
+    (0..12).for_each(|_| w.append_ok(leader));
+    w.send_request(None, leader, OperationKind::Trim { before: 6 }, SECOND);
+    let until = w.at + SECOND;
+    while w.checker.first_offset() == 0 && w.at < until {
+        w.run_to(w.at + MS / 100);
+    }
+    w.act(&Action::Crash { agent: leader, down_us: 60 * SECOND });
+    assert_eq!((w.checker.first_offset(), w.checker.fencing.reported_until), (6, 0));
+    w.check_fences_after_faults();
+    for (stream, end) in [("other", 4), (STREAM_DEFAULT, 6), ("unused", 0)] {
+        let outcome = OperationOutcome::Answered(Ok(send(w, FenceRequest::DeletedEnd(stream)).unwrap()));
+        assert_eq!(decode(&outcome), Some(DeletedEnd { min: end, max: end, log_first: 6 }), "{stream}");
+    }
+}
