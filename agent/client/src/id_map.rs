@@ -65,7 +65,6 @@ impl<T> IdMap<T> {
         Some(value)
     }
 
-    /// Returns the values in the order of their ids.
     pub(crate) fn values(&self) -> impl Iterator<Item = &T> {
         self.old.values().chain(self.ring.iter().flatten())
     }

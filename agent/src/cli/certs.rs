@@ -132,7 +132,6 @@ struct VerificationJson<'a> {
     findings: &'a [Finding],
 }
 
-/// Runs a `quorate certs` subcommand.
 pub(crate) fn run(global: &Global, command: CertsCommand, ui: &Ui) -> Result<(), CliError> {
     match command {
         CertsCommand::Init { out, cluster } => init(&out, cluster, ui),

@@ -322,7 +322,6 @@ pub(super) fn limits(policy: Policy) -> String {
     if policy.is_off() { "all records".into() } else { format!("up to {}", describe_limits(policy).join(" or ")) }
 }
 
-/// Returns a description of each limit of `policy`.
 pub(super) fn describe_limits(policy: Policy) -> Vec<String> {
     let age =
         policy.age_us.map(|us| format!("an age of {}", quorate_protocol::duration::written(Duration::from_micros(us))));

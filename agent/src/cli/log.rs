@@ -118,7 +118,6 @@ struct DamageObject {
     what: String,
 }
 
-/// Runs a `quorate log` subcommand.
 pub(crate) fn run(global: &Global, command: LogCommand, ui: &Ui) -> Result<(), CliError> {
     match command {
         LogCommand::Dump(args) => dump(&args, ui),

@@ -65,7 +65,6 @@ fn parse_name(text: &str) -> Result<String, Illegal> {
     check_machine_name(text).map(|()| text.to_owned())
 }
 
-/// Runs a `quorate machine` subcommand.
 pub(super) async fn run(global: &Global, args: &MachineArgs, ui: &Ui) -> Result<(), CliError> {
     let client = args.log.connect(global, ui).await?;
     let result = match &args.command {

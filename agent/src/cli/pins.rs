@@ -72,7 +72,6 @@ async fn read_listed(client: &Client) -> Result<Vec<Listed>, CliError> {
     Ok(pins.into_iter().map(|pin| Listed { pin, next }).collect())
 }
 
-/// Prints all pins.
 pub(super) async fn list(global: &Global, target: &Target, ui: &Ui) -> Result<(), CliError> {
     let list = async |logs| match logs {
         Logs::One(log) => {
@@ -90,7 +89,6 @@ pub(super) async fn list(global: &Global, target: &Target, ui: &Ui) -> Result<()
     target.run(global, ui, list).await
 }
 
-/// Removes a named pin.
 pub(super) async fn unpin(global: &Global, args: &UnpinArgs, ui: &Ui) -> Result<(), CliError> {
     let unpin = async |logs| match logs {
         Logs::One(log) => unpin_in_log(&log, args, ui).await,

@@ -14,7 +14,6 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// The timeout for connecting to one address.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay after which the next address is tried while earlier attempts are still pending.
 const STAGGER: Duration = Duration::from_millis(150);

@@ -97,7 +97,6 @@ pub(super) enum TailItem {
     Record(Box<Item>),
 }
 
-/// The result of one read step.
 enum Step {
     /// No data arrived, and nothing failed.
     Opened,

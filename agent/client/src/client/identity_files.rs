@@ -17,7 +17,6 @@ pub struct IdentityFiles {
     pub(super) dir: PathBuf,
     /// Whether the task is renewing the certificate, or has yet to decide whether to.
     pub(super) is_busy: watch::Sender<bool>,
-    /// Wakes the task.
     pub(super) wake: Notify,
     state: Mutex<RenewalState>,
 }

@@ -283,7 +283,6 @@ impl Client {
         Self { timeout, ..self.clone() }
     }
 
-    /// Creates a client for the shard of `route`.
     fn for_shard(&self, route: routes::Route) -> Result<Self, ClientError> {
         let main = self.main_log().shared;
         let shared = Shared {

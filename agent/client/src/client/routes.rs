@@ -43,7 +43,6 @@ pub(super) fn is_same_topic(a: &TopicInfo, b: &TopicInfo) -> bool {
     a.shards.iter().map(|shard| shard.log_id).eq(b.shards.iter().map(|shard| shard.log_id))
 }
 
-/// The route of one shard.
 pub(super) struct Route {
     pub(super) routes: Arc<Routes>,
     /// The shard's index in its topic.

@@ -246,7 +246,6 @@ impl Session {
         Ok((stream, Arc::new(self.connection.clone())))
     }
 
-    /// Returns the underlying connection.
     pub(super) fn connection(&self) -> &Connection {
         &self.connection
     }

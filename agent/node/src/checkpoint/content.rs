@@ -14,7 +14,6 @@ use xxhash_rust::xxh3::Xxh3;
 /// A callback that fills a buffer from the given file offset.
 pub(super) type ReadAt<'a> = &'a mut dyn FnMut(u64, &mut [u8]) -> io::Result<()>;
 
-/// A sequential reader for the content of a checkpoint file.
 pub(super) struct ContentReader<'a> {
     read: ReadAt<'a>,
     len: u64,

@@ -143,7 +143,6 @@ impl Section {
     }
 }
 
-/// The header of a checkpoint file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) cluster: [u8; 16],
@@ -155,7 +154,6 @@ pub(super) struct Header {
     pub(super) uid: u64,
 }
 
-/// The footer of a checkpoint file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Footer {
     pub(super) len: u64,

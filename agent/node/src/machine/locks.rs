@@ -114,7 +114,6 @@ fn key_of(lock: &LockName) -> Vec<u8> {
 }
 
 impl Locks {
-    /// Returns the number of locks that are held.
     pub(crate) fn held(&self) -> u64 {
         self.table.len() as u64
     }

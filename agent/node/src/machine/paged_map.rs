@@ -101,7 +101,6 @@ impl<T: Item> PagedMap<T> {
         self.len
     }
 
-    /// Returns the total weight of all items.
     pub(super) fn weight(&self) -> u64 {
         self.weight
     }

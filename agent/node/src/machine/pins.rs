@@ -77,7 +77,6 @@ impl Pins {
         !self.machines.is_empty()
     }
 
-    /// Returns the id of the machine `name`, if it exists.
     pub(crate) fn machine_id(&self, name: &str) -> Option<u64> {
         self.machines.get(name).map(|row| row.id)
     }
@@ -99,7 +98,6 @@ impl Pins {
         }
     }
 
-    /// Iterates over the owners of all pins.
     pub(crate) fn owners(&self) -> impl Iterator<Item = PinOwner<'_>> {
         let machines = self.machines.keys().map(|name| PinOwner::Machine(name));
         machines.chain(self.named.keys().map(|name| PinOwner::Named(name)))

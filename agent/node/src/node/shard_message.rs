@@ -130,7 +130,6 @@ pub(crate) struct MoveProgress {
     pub(crate) stalled_secs: u32,
 }
 
-/// A problem with the folder of a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FolderProblem {
     pub(crate) shard: u32,

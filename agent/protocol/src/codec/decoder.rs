@@ -290,7 +290,6 @@ impl<'de> de::MapAccess<'de> for Items<'_, 'de> {
     }
 }
 
-/// One variant of an enum.
 struct Variant<'a, 'de> {
     decoder: &'a mut Decoder<'de>,
     has_content: bool,

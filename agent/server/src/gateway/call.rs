@@ -129,7 +129,6 @@ impl<P> Call<P> {
         Err(Problem::new(ProblemCode::NotAuthorised, what, ROLE_HINT))
     }
 
-    /// Returns the limit of a record's value.
     pub(super) fn value_limit(&self) -> Limit {
         let hint = "split it, or store it elsewhere and append a reference";
         Limit { what: "a value", bytes: self.backend.record_bytes_max(), hint }

@@ -78,7 +78,6 @@ impl Clock {
     }
 }
 
-/// The reason why the event loop exited.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum LoopExit {
     /// A shutdown was requested.

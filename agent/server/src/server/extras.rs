@@ -101,7 +101,6 @@ impl<T> Clone for Changeable<T> {
 }
 
 impl<T: PartialEq> Default for Changeable<T> {
-    /// Creates an empty list.
     fn default() -> Self {
         Self::new(Vec::new())
     }

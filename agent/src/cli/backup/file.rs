@@ -14,7 +14,6 @@ use std::cell::LazyCell;
 use std::io;
 use std::path::Path;
 
-/// What a backup file contains.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Contents {
     pub(super) records: u64,

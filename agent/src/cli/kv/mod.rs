@@ -55,7 +55,6 @@ enum KvCommand {
     Limit(limit::LimitArgs),
 }
 
-/// Runs a subcommand of `quorate kv`.
 pub(crate) async fn run(global: &Global, args: KvArgs, ui: &Ui) -> Result<(), CliError> {
     args.log.prepare("a store belongs to one log", ui)?;
     let target = Target { global, log: &args.log, store: &args.store.store };

@@ -60,7 +60,6 @@ impl RestoreArgs {
     }
 }
 
-/// Restores the backups and reports the result.
 pub(super) fn run(global: &Global, args: &RestoreArgs, ui: &Ui) -> Result<(), CliError> {
     input::check_stdin(&args.files)?;
     let stored = StoredShards::read(&args.data).unwrap_or_default();

@@ -27,7 +27,6 @@ pub(crate) fn certs_error(error: CertsError) -> CliError {
     CliError::from_parts(Exit::Error, error.what_and_next())
 }
 
-/// Returns the name of the agent at `index`.
 pub(crate) fn agent_name(index: usize) -> String {
     format!("n{}", index + 1)
 }
@@ -61,7 +60,6 @@ impl Agent {
         Launch { name, certs, data, log, runtime, bind: ANY_PORT, advertise: None, join, bootstrap: false }
     }
 
-    /// Returns the exit status if the process has exited.
     pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
         self.process.as_mut().and_then(Process::exit_status)
     }

@@ -27,7 +27,6 @@ use tokio::runtime::Runtime;
 pub(crate) const LOG_LINES: usize = 12;
 /// Interval at which a condition is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Timeout for a single request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of the clients that append and read.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -189,7 +188,6 @@ impl Cluster {
         connect::failover(&self.addrs, first, &self.identity, CLIENT_TIMEOUT)
     }
 
-    /// Returns a client with the role `admin`.
     pub(crate) fn admin_client(&self, timeout: Duration) -> Result<Client, CliError> {
         let identity = self.layout.issuer.client_in_memory("admin", Role::Admin).map_err(certs_error)?;
         connect::failover(&self.addrs, 0, &Arc::new(identity), timeout)

@@ -15,12 +15,10 @@ pub(crate) struct NumberedRecords {
 }
 
 impl NumberedRecords {
-    /// Returns the key of the record for `number`.
     pub(crate) fn key(&self, number: u64) -> String {
         format!("k{}", number % self.keys)
     }
 
-    /// Returns the record for `number`.
     pub(crate) fn record(&self, number: u64) -> Record {
         let (mut value, size) = (format!("{number:0DIGITS$x} "), (self.size)(number));
         let mut state = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);

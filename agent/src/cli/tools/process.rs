@@ -90,7 +90,6 @@ impl Process {
         self.pid
     }
 
-    /// Returns the exit status if the process has exited.
     pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }

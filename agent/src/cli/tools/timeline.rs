@@ -29,7 +29,6 @@ impl<'a> Timeline<'a> {
         self.began.elapsed()
     }
 
-    /// Prints a step.
     pub(crate) fn step(&self, text: &str) {
         self.line(' ', text);
     }
@@ -94,7 +93,6 @@ impl<'a> Timeline<'a> {
         self.bar.set_position(done);
     }
 
-    /// Clears the progress bar.
     pub(crate) fn clear_progress(&self) {
         self.bar.finish_and_clear();
     }

@@ -19,7 +19,6 @@ const OPEN_GRACE: Duration = Duration::from_secs(2);
 /// The interval at which a worker with an end checks the progress of a shard that it does not own.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The options of a worker.
 #[derive(Clone, Debug)]
 pub(super) struct Settings {
     pub(super) name: String,

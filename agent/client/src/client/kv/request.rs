@@ -25,7 +25,6 @@ const PAGE_BYTES: u32 = 1 << 20;
 const RESTART_TIME_MIN: Duration = Duration::from_millis(500);
 
 impl Client {
-    /// Reads keys.
     pub(super) async fn read_keys(&self, store: &str, level: ReadLevel, query: Query) -> Result<Body, ClientError> {
         self.read_keys_until(store, level, query, Instant::now() + self.timeout).await
     }

@@ -97,7 +97,6 @@ impl AccessTable {
         found
     }
 
-    /// Returns the revocations that `target` refers to.
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(crate) fn revocations_of<'a>(&'a self, target: &'a RevokeTarget) -> impl Iterator<Item = &'a Revocation> {
         let is_named = move |it: &&Revocation| match target {

@@ -45,7 +45,6 @@ pub(super) fn check(group: &Group<'_>, change: &AccessChange) -> Result<bool, Re
     group.state.access.check(change, group.state.registry.level())
 }
 
-/// Returns the error for a rejected command.
 pub(super) fn rejected(rejection: &Rejection) -> Failure {
     let (code, hint) = match rejection {
         Rejection::Invalid(_) => (Code::Invalid, ""),

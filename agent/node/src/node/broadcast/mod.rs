@@ -143,7 +143,6 @@ impl Broadcaster {
         cx.emit_event(member_event(change, member));
     }
 
-    /// Handles a broadcast message from the peer `from`.
     pub(crate) fn on_message(&mut self, host: &Host, cx: &mut Context, now: Now, from: u64, message: BroadcastMessage) {
         match message {
             BroadcastMessage::Carry { items, pass_on } => {
@@ -225,7 +224,6 @@ impl Broadcaster {
         self.fact_sync.facts()
     }
 
-    /// Updates the state of one of this agent's local services.
     pub(crate) fn update_local_service(&mut self, host: &Host, offer: Offer) {
         self.services.update_local(host, offer);
     }
@@ -314,7 +312,6 @@ fn deliver_locally(host: &Host, cx: &mut Context, replies: &mut Replies, now: No
     }
 }
 
-/// Builds the event for a member change.
 pub(crate) fn member_event(change: MemberChange, member: quorate_membership::Member) -> Event {
     let member = fields::EventMember {
         name: member.name.into(),

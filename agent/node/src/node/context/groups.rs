@@ -147,7 +147,6 @@ impl Context {
         }
     }
 
-    /// Returns all nodes that are draining or drained.
     pub(crate) fn all_draining(&self, host: &Host) -> BTreeSet<u64> {
         match self.outside_view(host) {
             _ if self.shard.is_some() => {

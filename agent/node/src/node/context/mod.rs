@@ -132,7 +132,6 @@ pub(crate) struct LeaderState {
     pub(crate) watched_from: Duration,
     /// The time since which each learner has been in the configuration.
     pub(crate) learners_since: BTreeMap<NodeId, Mono>,
-    /// Whether a leadership transfer is in progress.
     pub(crate) is_transferring: bool,
     /// The error for rejected appends. Set while the leader's own disk is full and no quorum of the other voters has
     /// free space.

@@ -47,7 +47,6 @@ const TIMERS: usize = 10;
 #[derive(Debug)]
 pub(crate) struct Timers {
     due: [Option<Mono>; TIMERS],
-    /// The time of the last tick.
     last_tick: Mono,
 }
 

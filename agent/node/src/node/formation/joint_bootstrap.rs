@@ -49,7 +49,6 @@ impl JointBootstrap {
         }
     }
 
-    /// Handles a bootstrap protocol report from `node`.
     pub(super) fn on_report(
         &mut self,
         host: &mut Host,

@@ -40,7 +40,6 @@ impl<'a> Group<'a> {
         Self { host, context, now, status: OnceCell::new() }
     }
 
-    /// Returns the status of the Raft core.
     pub(crate) fn status(&self) -> &Status {
         self.status.get_or_init(|| self.context.raft.status())
     }

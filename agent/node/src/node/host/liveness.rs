@@ -114,7 +114,6 @@ impl LivenessTracker {
         self.down_since = down.iter().map(since).collect();
     }
 
-    /// Records that member `by` reports `node` as down.
     pub(crate) fn record_down_report(&mut self, node: u64, by: u64) {
         if self.seen.contains_key(&node) || self.down_since.contains_key(&node) {
             self.down_reports.insert((node, by), self.clock);

@@ -32,14 +32,12 @@ struct ForwardedCommand {
     deadline: Mono,
     /// The time of the next attempt.
     next: Mono,
-    /// Whether an attempt is in flight.
     is_in_flight: bool,
     /// The deadline that the leader was given for the last attempt.
     answer_by: Mono,
     tries: u32,
     /// The effect of the attempts that have failed.
     effect: WriteEffect,
-    /// The failure of the last attempt.
     last: Option<Failure>,
 }
 

@@ -17,7 +17,6 @@ pub(super) struct Operation {
     pub(super) voters_before: BTreeSet<NodeId>,
 }
 
-/// The kind and arguments of a pending operation.
 #[derive(Debug)]
 pub(super) enum OperationKind {
     /// An operator changes an agent's role, for example by draining, promoting or removing it.

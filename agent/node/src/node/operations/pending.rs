@@ -32,7 +32,6 @@ const SET_MAX: usize = 64;
 
 type PendingOperation = Pending<Operation>;
 
-/// The operations that are pending on this leader.
 #[derive(Debug, Default)]
 pub(crate) struct PendingOperations {
     queue: Queue<Operation>,

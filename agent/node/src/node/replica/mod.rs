@@ -291,13 +291,11 @@ impl Replica {
         }
     }
 
-    /// Proposes a change of the member registry.
     pub(super) fn propose_registry(&mut self, host: &Host, now: Now, ticket: u64, command: &registry::Command) {
         let entry = (EntryKind::Registry, quorate_protocol::codec::encode(command).into(), 0);
         self.log.propose(host, &mut self.cx, now, ticket, entry);
     }
 
-    /// Proposes a membership change.
     pub(super) fn propose_configuration(
         &mut self,
         now: Now,

@@ -47,7 +47,6 @@ pub(super) struct Distribution {
     version_requested_at: Option<Mono>,
 }
 
-/// Sends a message about shards.
 pub(super) fn send(cx: &mut Context, node: u64, class: Class, message: ShardsMessage) {
     cx.send(node, class, PeerMessage::Shards(Box::new(message)));
 }

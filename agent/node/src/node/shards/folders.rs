@@ -38,7 +38,6 @@ enum Folder {
     },
 }
 
-/// An operation on a folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Operation {
     Create,

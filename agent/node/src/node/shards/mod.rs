@@ -95,7 +95,6 @@ impl Shards {
         }
     }
 
-    /// Returns the open replica of the log `seed`.
     pub(super) fn replica(&self, seed: u64) -> Option<&Replica> {
         self.replicas.get(seed).map(|shard| &shard.replica)
     }

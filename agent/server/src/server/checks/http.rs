@@ -30,7 +30,6 @@ impl Request<'_> {
         self.service.headers.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
     }
 
-    /// Returns the value of the `Host` header.
     fn host(&self) -> String {
         let CheckedService { address, server_name, .. } = self.service;
         let port = address.rsplit_once(':').map_or("", |(_, port)| port);

@@ -32,7 +32,6 @@ pub(in crate::server) fn checkpoint_store(folder: &Path) -> Result<Store, Reject
     })
 }
 
-/// Opens the per-stream index.
 pub(in crate::server) fn stream_index(folder: &Path) -> StreamIndex {
     StreamIndex::open(folder.join(STREAMS), BLOCK_BYTES)
 }

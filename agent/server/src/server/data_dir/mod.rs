@@ -230,7 +230,6 @@ impl DataDir {
         gossip_state::read_tags(&self.path)
     }
 
-    /// Returns the path of the data directory.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }

@@ -15,7 +15,6 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, mpsc};
 use std::time::{Duration, Instant};
 
-/// A command for the checkpoint thread.
 pub(in crate::server) enum CheckpointCommand {
     /// Saves a checkpoint.
     Save(Box<Checkpoint>),
@@ -54,7 +53,6 @@ struct Activity {
     open_transfers: BTreeMap<LogIndex, (Arc<dyn File>, Instant)>,
 }
 
-/// A job for the checkpoint thread.
 pub(super) enum CheckpointJob {
     /// Includes these checkpoints in the periodic maintenance.
     Maintain(Weak<Checkpoints>),

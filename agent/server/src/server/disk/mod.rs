@@ -80,7 +80,6 @@ pub(super) struct WriteJob {
     pub(super) batch: Batch,
 }
 
-/// A command for the writer thread.
 #[derive(Debug)]
 enum WriterCommand {
     Write(WriteJob),
@@ -163,12 +162,10 @@ impl Disk {
         Ok((Self { log, jobs, workers, checkpoints, repairer: Arc::new(Mutex::new(repairer)) }, thread))
     }
 
-    /// Returns the per-stream index.
     pub(super) fn streams(&self) -> Arc<StreamIndex> {
         Arc::clone(&self.log.streams)
     }
 
-    /// Returns the scrubber's progress.
     pub(super) fn scrub_state(&self) -> ScrubState {
         self.log.scrub_state().clone()
     }
@@ -234,7 +231,6 @@ impl Disk {
         self.jobs.send(WriterCommand::SetHasShards { done }).is_ok() && is_set.recv().is_ok()
     }
 
-    /// Queues a command for the checkpoint thread.
     pub(super) fn send_checkpoint_command(&self, command: CheckpointCommand) {
         let _ = self.workers.checkpoints.send(CheckpointJob::Execute(Arc::clone(&self.checkpoints), command));
     }
@@ -274,7 +270,6 @@ impl Disk {
     }
 }
 
-/// State of the writer thread.
 struct WriterThread {
     writer: Writer,
     /// The shard's number, or `None` for the main log.

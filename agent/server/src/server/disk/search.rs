@@ -42,7 +42,6 @@ pub(in crate::server) struct TailScan {
     next_index: Option<LogIndex>,
 }
 
-/// The result of one step of a scan.
 #[derive(Debug)]
 pub(in crate::server) struct ScanStep {
     pub(in crate::server) response: Response,

@@ -34,7 +34,6 @@ pub(super) fn start(
     (DispatchHandle(sender), dispatcher.run(messages, handlers.subscribe(), stop))
 }
 
-/// A handle for sending events to the handler dispatcher.
 #[derive(Clone, Debug)]
 pub(super) struct DispatchHandle(mpsc::UnboundedSender<Message>);
 

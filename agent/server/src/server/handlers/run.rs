@@ -27,7 +27,6 @@ const SMALL_VARIABLE_BYTES_MAX: usize = 1 << 10;
 const STOP_RACE_WINDOW: Duration = Duration::from_millis(50);
 const STOP_RACE_WINDOW_AFTER_SIGNAL: Duration = Duration::from_secs(1);
 
-/// The result of one handler invocation.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Outcome {
     /// The first [`PAYLOAD_BYTES_MAX`] bytes of standard output.

@@ -495,7 +495,6 @@ fn refuse_missing_features(extras: &Extras) -> Result<(), ConfigError> {
     ))
 }
 
-/// Starts the disk threads of the main log.
 fn start_main_disk(
     files: LogFiles,
     pace: &Arc<Pace>,

@@ -224,7 +224,6 @@ impl<R: Read> Hashed<R> {
     }
 }
 
-/// Writes a backup file.
 pub(crate) struct Writer<W> {
     to: Hashed<W>,
     entries: u64,
@@ -336,7 +335,6 @@ impl<R: Read> Reader<R> {
         Ok((Self { from, header, chunk, entries: 0, records: 0, next }, state))
     }
 
-    /// Returns the file header.
     pub(crate) fn header(&self) -> &Header {
         &self.header
     }

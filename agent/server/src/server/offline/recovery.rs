@@ -299,7 +299,6 @@ fn referenced_entries(plan: &RecoveryPlan) -> BTreeMap<u64, Option<EntryHeader>>
 /// The state of one pass over the log's entries. The pass ends at the first unreadable entry.
 #[derive(Default)]
 struct LogScan {
-    /// The start position of the log.
     start: Start,
     /// Candidate checkpoints, and the newest one found to match the log.
     checkpoints: Vec<Checkpoint>,

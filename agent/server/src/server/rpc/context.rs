@@ -124,7 +124,6 @@ pub(in crate::server) struct RequestBatch {
     pub(in crate::server) requests: Vec<BatchedRequest>,
 }
 
-/// A single client request in a `RequestBatch`.
 #[derive(Debug)]
 pub(in crate::server) struct BatchedRequest {
     /// The request id chosen by the client.

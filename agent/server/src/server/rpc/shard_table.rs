@@ -86,7 +86,6 @@ impl Opening {
     }
 }
 
-/// Returns the error for a request to a deleted shard.
 pub(in crate::server) fn deleted(shard: u32) -> Failure {
     let (what, hint) = (format!("shard {shard} was deleted"), "`quorate topic list` shows the topics".into());
     Failure { code: Code::NotFound, effect: Effect::NotApplied, what, hint }

@@ -56,7 +56,6 @@ fn level(in_flight: u32, rate: Option<f64>) -> String {
     thousands(rate.map_or(u64::from(in_flight), |rate| rate as u64))
 }
 
-/// Formats the table row for one run.
 pub(super) fn row(row: &Row) -> String {
     labelled_row(&level(row.in_flight, row.rate), row)
 }
@@ -88,7 +87,6 @@ fn labelled_row(label: &str, row: &Row) -> String {
     line
 }
 
-/// Formats the table row for one shard of a run.
 pub(super) fn shard_row(shard: &ShardRow) -> String {
     let leader = shard.leader.as_deref().map_or_else(|| "no agent".into(), printable);
     let elections = match shard.elections {

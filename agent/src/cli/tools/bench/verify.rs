@@ -18,7 +18,6 @@ use std::collections::BTreeMap;
 /// Maximum number of error messages kept. All errors are still counted.
 const ERROR_MESSAGES_MAX: usize = 10;
 
-/// The result of verifying the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(super) struct VerifyResult {
     /// Records that were acknowledged.

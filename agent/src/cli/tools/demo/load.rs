@@ -25,12 +25,10 @@ const IN_FLIGHT: u32 = 16;
 /// Maximum number of appends in flight per client once the demo has slowed from full speed to a steady pace. The limit
 /// is high enough that new appends are still sent while earlier ones are stalled.
 const IN_FLIGHT_STEADY: u32 = 1_024;
-/// Timeout of an append.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between a client's appends after the initial full-speed phase. The slower pace keeps the log short enough
 /// to read back quickly.
 const STEADY_INTERVAL: Duration = Duration::from_millis(4);
-/// The records of the demo.
 pub(super) const RECORDS: NumberedRecords = NumberedRecords { stream: "demo", keys: 100, size: |_| 128 };
 
 struct Shared {

@@ -123,7 +123,6 @@ pub(crate) fn run(global: &Global, args: &DemoArgs, ui: &Ui) -> Result<(), CliEr
     }
 }
 
-/// Runs the steps of the demo in order.
 async fn run_steps(args: &DemoArgs, cluster: &mut Cluster, narrator: &Timeline<'_>) -> Result<Report, CliError> {
     let mut report = Report { v: 1, ..Report::default() };
     let probe = start_cluster(cluster, narrator, &mut report).await?;

@@ -36,7 +36,6 @@ pub(crate) fn redirect_output(command: &mut Command, log: &Path) -> io::Result<(
     Ok(())
 }
 
-/// The parameters for launching an agent process.
 pub(crate) struct Launch<'a> {
     pub(crate) name: &'a str,
     pub(crate) certs: &'a Path,

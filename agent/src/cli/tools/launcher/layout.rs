@@ -20,7 +20,6 @@ pub(crate) enum LayoutError {
     Directory { path: PathBuf, source: io::Error },
 }
 
-/// The paths of one agent.
 pub(crate) struct AgentPaths {
     pub(crate) certs: PathBuf,
     pub(crate) data: PathBuf,
@@ -47,7 +46,6 @@ impl Layout {
         self.root.join("run")
     }
 
-    /// Returns the data directory of the agent `name`.
     pub(crate) fn data_dir(&self, name: &str) -> PathBuf {
         self.root.join(name).join("data")
     }

@@ -17,7 +17,6 @@ pub(crate) fn tail_of(path: &Path) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Returns the last `count` lines of `text`, in order.
 pub(crate) fn last_lines(text: &str, count: usize) -> Vec<&str> {
     let mut lines: Vec<_> = text.lines().rev().take(count).collect();
     lines.reverse();

@@ -20,7 +20,6 @@ const SEGMENT_EXTENSION: &str = "wal";
 /// `1 / MARGIN_DIVISOR` of each part are left untouched.
 const MARGIN_DIVISOR: u64 = 4;
 
-/// A byte range that was corrupted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct CorruptedRange {
     pub(super) file: PathBuf,

@@ -55,7 +55,6 @@ use std::time::{Duration, Instant};
 use topic::{TestedShard, TopicMonitor};
 use watch::StatusMonitor;
 
-/// Timeout for the cluster to form.
 const FORM_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the load continues after all faults are healed, so that there are operations from that period to check.
 const LOAD_AFTER_HEALING: Duration = Duration::from_secs(2);

@@ -5,7 +5,6 @@ use crate::cli::tools::numbered::NumberedRecords;
 use quorate_protocol::record::Record;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The records of the test.
 pub(super) const RECORDS: NumberedRecords = NumberedRecords { stream: "torture", keys: 128, size };
 /// Minimum and maximum size of a record's value in bytes. Most values are near the minimum; some are near the maximum.
 const BYTES: (usize, usize) = (32, 3_000);

@@ -27,7 +27,6 @@ const OFFLINE_MIN: Duration = Duration::from_secs(15);
 /// to append that many records.
 const RETAINED_RECORDS: (u64, u64) = (500, 4_000);
 
-/// The agent that a fault targets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FaultTarget {
     /// The agent with this zero-based index.
@@ -36,7 +35,6 @@ pub(super) enum FaultTarget {
     Leader,
 }
 
-/// The kinds of network partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PartitionKind {
     /// Separates the first `n` agents from the rest.
@@ -74,7 +72,6 @@ pub(super) enum CheckpointLoss {
     Overwritten,
 }
 
-/// A kind of fault, with its parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FaultKind {
     /// Kills an agent with `kill -9`, and restarts it when the fault ends.
@@ -219,7 +216,6 @@ impl FaultKind {
         matches!(self, Self::Leave(_) | Self::Wipe(_) | Self::Rollback(_) | Self::OfflineDuringTrim(_))
     }
 
-    /// Returns the minimum duration of the fault.
     fn min_duration(&self) -> Duration {
         if matches!(self, Self::OfflineDuringTrim(_)) { OFFLINE_MIN } else { Duration::ZERO }
     }

@@ -33,7 +33,6 @@ const DELAYED_MAX: usize = 65_536;
 /// one burst.
 const SOCKET_BYTES: usize = 4 << 20;
 
-/// A datagram to be sent.
 struct OutgoingDatagram {
     socket: Arc<UdpSocket>,
     to: SocketAddr,

@@ -42,7 +42,6 @@ impl SplitMix64 {
         self.below(1_000) < u64::from(per_mille)
     }
 
-    /// Shuffles the slice in place.
     pub(super) fn shuffle<T>(&mut self, all: &mut [T]) {
         for i in (1..all.len()).rev() {
             all.swap(i, self.below(i as u64 + 1) as usize);

@@ -34,7 +34,6 @@ use writes::{Queued, Writes};
 /// The number of deleted keys that one tick frees, which takes about two milliseconds.
 const FREED_PER_TICK: usize = 32_768;
 
-/// The pending requests for keys.
 #[derive(Debug, Default)]
 pub(crate) struct KeyRequests {
     reads: Reads,

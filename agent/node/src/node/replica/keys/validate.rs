@@ -19,7 +19,6 @@ use quorate_raft::mutant;
 /// The leader's decision about a write. The outcome of a plan is valid once the plan's entry is committed.
 pub(super) type Verdict<'a> = verdict::Verdict<Body, (Plan<'a>, Outcome)>;
 
-/// Validates one write.
 pub(super) struct Validator<'s, I> {
     pub(super) state: Speculation<'s, I>,
     /// The offset that the write's first record would get.

@@ -42,7 +42,6 @@ impl Transfer {
     }
 }
 
-/// A leadership transfer in progress.
 #[derive(Clone, Copy, Debug)]
 struct ActiveTransfer {
     ticket: u64,

@@ -43,7 +43,6 @@ const STAGGER_MAX: Duration = Duration::from_secs(15);
 /// The delay before retrying a failed save.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
-/// The checkpoint scheduler of this node.
 #[derive(Debug, Default)]
 pub(crate) struct Checkpoints {
     /// The header of the last applied entry. `configuration` is the Raft configuration at that entry, and `runs` lists

@@ -62,7 +62,6 @@ pub(crate) struct Snapshots {
     abandoned: Vec<Vec<u8>>,
 }
 
-/// A snapshot download in progress.
 #[derive(Debug)]
 struct SnapshotDownload {
     index: LogIndex,
@@ -334,7 +333,6 @@ impl Snapshots {
         }
     }
 
-    /// Handles a chunk of the snapshot that this agent is downloading.
     pub(crate) fn handle_chunk(
         &mut self,
         host: &Host,

@@ -25,7 +25,6 @@ pub(super) struct Report {
 #[derive(Debug, Default)]
 pub(super) struct StateHashes(BTreeMap<LogIndex, Reports>);
 
-/// The state hashes reported for one checkpoint, by node id.
 #[derive(Debug, Default)]
 pub(super) struct Reports(BTreeMap<u64, Report>);
 

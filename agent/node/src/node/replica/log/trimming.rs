@@ -23,7 +23,6 @@ const RESTART_GRACE: Duration = Duration::from_secs(30);
 /// be trimmed. While the queue is full, newer trim points are not added.
 const WAITING_MAX: usize = 256;
 
-/// The state for trimming the local log.
 #[derive(Debug)]
 pub(crate) struct Trimming {
     /// The last entry that was trimmed from this disk.

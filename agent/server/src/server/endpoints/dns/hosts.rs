@@ -114,7 +114,6 @@ impl Lookup {
         }
     }
 
-    /// Returns the cached addresses.
     pub(super) fn addresses(&self) -> Vec<IpAddr> {
         self.0.borrow().addresses().cloned().unwrap_or_default()
     }

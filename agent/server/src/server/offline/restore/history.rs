@@ -43,7 +43,6 @@ pub(super) struct RestoredIds {
     pub(super) seed: u64,
 }
 
-/// Writes the new log of a restore.
 pub(super) struct RestoredLogWriter<'a> {
     data: &'a Path,
     ids: RestoredIds,
