@@ -2,7 +2,7 @@
 
 use super::connection::Connection;
 use super::error::ClientError;
-use quorate_protocol::api::{Code, Effect, Failure};
+use quorate_protocol::api::{Code, not_applied};
 
 /// The position of the agent's highest supported feature level (cluster-wide format version) within the feature bits of
 /// the handshake, as a bit shift.
@@ -33,13 +33,10 @@ impl RequiredLevel {
         if level >= needed {
             return Ok(());
         }
-        Err(ClientError::Failed(Failure {
-            code: Code::Refused,
-            effect: Effect::NotApplied,
-            what: format!(
-                "the connected agent is too old and cannot {what}: it supports feature level {level}, not {needed}"
-            ),
-            hint: "upgrade all agents, and start them without `feature_level_max`".into(),
-        }))
+        let what = format!(
+            "the connected agent is too old and cannot {what}: it supports feature level {level}, not {needed}"
+        );
+        let hint = "upgrade all agents, and start them without `feature_level_max`";
+        Err(ClientError::Failed(not_applied(Code::Refused, what, hint)))
     }
 }

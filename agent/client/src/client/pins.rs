@@ -7,7 +7,7 @@ use quorate_protocol::api::pins::{
     MACHINES_MAX, MachineInfo, PINS_MAX, PinCommand, PinError, PinInfo, PinProtocol, PinQuery, PinResponse,
     check_machine_name, check_pin_name,
 };
-use quorate_protocol::api::{Code, Effect, Failure, MachineRequest};
+use quorate_protocol::api::{Code, MachineRequest, not_applied};
 use quorate_protocol::limits::{Illegal, printable, shown};
 use tokio::time::Instant;
 
@@ -174,5 +174,5 @@ pub(crate) fn pin_error(error: PinError, name: &str) -> ClientError {
             "drop those that are no longer needed",
         ),
     };
-    ClientError::Failed(Failure { code, effect: Effect::NotApplied, what, hint: hint.into() })
+    ClientError::Failed(not_applied(code, what, hint))
 }

@@ -4,7 +4,7 @@ use super::Client;
 use super::error::ClientError;
 use quorate_certs::{ApiToken, CertsError, JoinToken};
 use quorate_protocol::access::{CredentialId, JoinTerms, NewToken, Owner, OwnerRole};
-use quorate_protocol::api::{Code, Effect, Failure};
+use quorate_protocol::api::{Code, Failure, not_applied};
 use std::fmt;
 use std::time::Duration;
 
@@ -115,12 +115,8 @@ impl Client {
 }
 
 fn outside_authority() -> ClientError {
-    ClientError::Failed(Failure {
-        code: Code::Refused,
-        effect: Effect::NotApplied,
-        what: "this cluster has an outside certificate authority, so it has no join tokens".into(),
-        hint: "issue a certificate with `quorate certs issue`".into(),
-    })
+    let what = "this cluster has an outside certificate authority, so it has no join tokens";
+    ClientError::Failed(not_applied(Code::Refused, what, "issue a certificate with `quorate certs issue`"))
 }
 
 fn generation_error(error: CertsError) -> ClientError {

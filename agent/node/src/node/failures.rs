@@ -3,17 +3,14 @@
 use quorate_protocol::api::{Code, Effect, Failure, Reason};
 use std::time::Duration;
 
+pub(crate) use quorate_protocol::api::not_applied;
+
 /// How long an append or an operator's command waits for this agent to have a leader. The client then retries it, possibly
 /// through an agent that has one. The refusal also frees the memory that a client's requests to all shards share.
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The hint that explains how a removed agent can rejoin.
 pub(crate) const REJOIN_HINT: &str = "start it with a fresh data directory to join as a new node";
-
-/// Builds a failure for a request that had no effect and can be retried safely.
-pub(crate) fn not_applied(code: Code, what: impl Into<String>, hint: impl Into<String>) -> Failure {
-    Failure { code, effect: Effect::NotApplied, what: what.into(), hint: hint.into() }
-}
 
 /// Refuses a request that the `match` which should serve it does not list.
 #[cold]
@@ -34,12 +31,7 @@ pub(crate) fn not_leading() -> Failure {
 /// Builds the failure for a request to remove a member that has timed out. The removal is recorded, or about to be
 /// recorded, but has not finished.
 pub(crate) fn still_pending() -> Failure {
-    Failure {
-        code: Code::NoQuorum,
-        effect: Effect::Unknown,
-        what: "the removal did not finish in time".into(),
-        hint: "it continues by itself as soon as it is safe".into(),
-    }
+    unknown_outcome("the removal did not finish in time", "it continues by itself as soon as it is safe")
 }
 
 /// Returns the failure of a request that may or may not take effect.

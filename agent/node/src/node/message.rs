@@ -12,9 +12,9 @@ use crate::bootstrap::Report;
 use quorate_protocol::access::AccessCall;
 use quorate_protocol::api::progress::{ProducerLookup, ProducerState};
 use quorate_protocol::api::{
-    Append, AppendOptions, Appended, AutopilotRequest, AutopilotResponse, Code, ConsumerInfo, ConsumerRequest, Effect,
-    Failure, MachineRequest, OpenProducerRequest, OpenProducerResponse, Operated, TagsChange, TagsOf, Verb,
-    WorkerRequest,
+    Append, AppendOptions, Appended, AutopilotRequest, AutopilotResponse, Code, ConsumerInfo, ConsumerRequest, Failure,
+    MachineRequest, OpenProducerRequest, OpenProducerResponse, Operated, TagsChange, TagsOf, Verb, WorkerRequest,
+    not_applied,
 };
 use quorate_protocol::kv::request::KeysRequest;
 use quorate_protocol::retention::{RetentionRequest, RetentionStatus};
@@ -311,8 +311,7 @@ impl From<TopicResponse> for LeaderResponse {
 /// Returns the failure for a forwarded append that is known never to have left this agent.
 #[must_use]
 pub fn never_sent() -> Failure {
-    let (code, effect) = (Code::NoQuorum, Effect::NotApplied);
-    Failure { code, effect, what: "the leader could not be reached".into(), hint: "retry".into() }
+    not_applied(Code::NoQuorum, "the leader could not be reached", "retry")
 }
 
 /// The leader's description of the Raft group and the log's progress, sent to agents outside the group.

@@ -125,3 +125,8 @@ pub struct Failure {
     /// A suggested next step. May be empty.
     pub hint: String,
 }
+
+/// Builds a failure for a request that had no effect and can be retried safely.
+pub fn not_applied(code: Code, what: impl Into<String>, hint: impl Into<String>) -> Failure {
+    Failure { code, effect: Effect::NotApplied, what: what.into(), hint: hint.into() }
+}

@@ -5,7 +5,7 @@ use crate::client::lease::{self, LeasePeriod};
 use crate::client::retries::{ATTEMPT_TIMEOUT, ATTEMPT_TIMEOUT_MIN, Retries};
 use crate::client::{Client, backoff};
 use bytes::Bytes;
-use quorate_protocol::api::{Code, Effect, Failure, WriteEffect};
+use quorate_protocol::api::{Code, WriteEffect, not_applied};
 use quorate_protocol::kv::locks::{
     LeaseState, LockAction, LockCommand, LockError, LockName, LockProtocol, LockQuery, LockResponse,
 };
@@ -183,14 +183,9 @@ pub(super) fn millis(time: Duration) -> u64 {
 
 pub(super) fn refusal(error: LockError) -> ClientError {
     let LockError::Invalid(why) = error else {
-        return ClientError::Failed(Failure {
-            code: Code::Refused,
-            effect: Effect::NotApplied,
-            what: format!(
-                "the lock has {LOCK_WAITERS_MAX} waiters, or all locks have {LOCK_LEASES_MAX} holders and waiters"
-            ),
-            hint: "retry later; `quorate locks` lists them".into(),
-        });
+        let what =
+            format!("the lock has {LOCK_WAITERS_MAX} waiters, or all locks have {LOCK_LEASES_MAX} holders and waiters");
+        return ClientError::Failed(not_applied(Code::Refused, what, "retry later; `quorate locks` lists them"));
     };
     ClientError::Invalid { why }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_certs::{KeyHash, certificates_to_pem};
 use quorate_node::node::{Certified, EnrolCall};
 use quorate_protocol::access::CredentialId;
-use quorate_protocol::api::{Code, Effect, Failure};
+use quorate_protocol::api::{Code, Failure, not_applied};
 use quorate_protocol::codec::{self, Malformed};
 use quorate_protocol::wire::enrol::{self, EnrolRequest, Enrolled};
 use quorate_protocol::wire::rpc::Response;
@@ -34,6 +34,5 @@ pub(in crate::server) fn response_frame(response: Response) -> Bytes {
 }
 
 fn malformed(why: Malformed) -> Failure {
-    let hint = "use the same version of quorate as the cluster".into();
-    Failure { code: Code::Invalid, effect: Effect::NotApplied, what: why.to_string(), hint }
+    not_applied(Code::Invalid, why.to_string(), "use the same version of quorate as the cluster")
 }

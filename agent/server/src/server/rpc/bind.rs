@@ -4,7 +4,7 @@ use super::context::Context;
 use super::shard_table::{self, LocalShard, ShardTable, unavailable};
 use quorate_node::node::{Route, ShardKey, log_seed};
 use quorate_protocol::api::log_id::is_same_shard;
-use quorate_protocol::api::{Code, Effect, Failure};
+use quorate_protocol::api::{Code, Failure, not_applied};
 use quorate_protocol::topics::Bind;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -24,9 +24,8 @@ pub(super) enum Target {
 /// Finds the shard that `bind` names. A stream that another agent relays is never relayed again.
 pub(super) async fn resolve(bind: &Bind, context: &Context) -> Result<Target, Failure> {
     if bind.shard == 0 {
-        let (what, hint) =
-            ("a stream cannot be bound to shard 0".into(), "use an unbound stream for the main log".into());
-        return Err(Failure { code: Code::Invalid, effect: Effect::NotApplied, what, hint });
+        let what = "a stream cannot be bound to shard 0";
+        return Err(not_applied(Code::Invalid, what, "use an unbound stream for the main log"));
     }
     let (mut table, deadline) = (context.shards.clone(), Instant::now() + WAIT_MAX);
     loop {

@@ -62,12 +62,7 @@ impl Context {
 
     /// Returns the error with which a stream ends after `stop` has become true.
     pub(super) fn stop_reason(&self) -> Failure {
-        self.shard.as_ref().and_then(|shard| shard.close_reason().cloned()).unwrap_or_else(|| Failure {
-            code: Code::Unavailable,
-            effect: Effect::None,
-            what: "this agent is stopping".into(),
-            hint: "ask another agent".into(),
-        })
+        self.shard.as_ref().and_then(|shard| shard.close_reason().cloned()).unwrap_or_else(|| stopping(Effect::None))
     }
 
     /// Sends a request to the node as one step of serving a client, and waits for the response, which the node sends
@@ -203,4 +198,8 @@ impl Replies {
     pub(in crate::server) fn send(&self, id: u64, cost: usize, response: Response) {
         let _ = self.out.send(Reply { id, response, cost, is_last: true });
     }
+}
+
+pub(super) fn stopping(effect: Effect) -> Failure {
+    Failure { code: Code::Unavailable, effect, what: "this agent is stopping".into(), hint: "ask another agent".into() }
 }

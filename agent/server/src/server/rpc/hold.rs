@@ -8,7 +8,7 @@ use super::node_request::timeout_of;
 use super::permissions::Permissions;
 use super::tail::no_log;
 use quorate_protocol::access::LEVEL_ACCESS;
-use quorate_protocol::api::{Code, Effect, Failure, RequestKind};
+use quorate_protocol::api::{Code, Effect, Failure, RequestKind, not_applied};
 use quorate_protocol::wire::rpc::Request;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -41,10 +41,6 @@ pub(super) fn deadline(
         _ if is_forming => Err(not_joined(request)),
         _ => Err(no_table()),
     }
-}
-
-fn not_applied(code: Code, what: impl Into<String>, hint: &str) -> Failure {
-    Failure { code, effect: Effect::NotApplied, what: what.into(), hint: hint.into() }
 }
 
 fn not_joined(request: &Request) -> Failure {

@@ -27,14 +27,13 @@ pub(in crate::server) fn authorize(
     request: quorate_protocol::api::RequestKind,
 ) -> Result<(), Failure> {
     use super::authorize::{Verdict, authorize};
-    use quorate_protocol::api::{Code, Effect};
+    use quorate_protocol::api::{Code, not_applied};
 
     let mut permissions = super::permissions::PermissionsWatch::new(caller, context);
     match authorize(caller, permissions.current(), &quorate_protocol::wire::rpc::Request::Ask(request))? {
         Verdict::Wait => {
-            let (what, hint) =
-                ("this agent cannot check rights until it hears a leader".into(), "ask another agent".into());
-            Err(Failure { code: Code::Unavailable, effect: Effect::NotApplied, what, hint })
+            let what = "this agent cannot check rights until it hears a leader";
+            Err(not_applied(Code::Unavailable, what, "ask another agent"))
         }
         _ => Ok(()),
     }

@@ -10,7 +10,7 @@ use super::permissions::{Permissions, PermissionsWatch};
 use super::shard_table::Opening;
 use super::sink::{RESPONSE_SEND_TIMEOUT, ResponseSink, finish_stream, refuse};
 use super::source::{DecodedRequest, RequestSource};
-use quorate_protocol::api::{Code, Effect, Failure};
+use quorate_protocol::api::{Code, Failure, not_applied};
 use quorate_protocol::wire::rpc::{Request, Response};
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
@@ -120,7 +120,7 @@ pub(super) async fn serve_pipelined(
 
 fn stalled(shard: &Opening) -> Failure {
     let what = format!("too many requests of this client are waiting for shard {}", shard.key.number);
-    Failure { code: Code::Busy, effect: Effect::NotApplied, what, hint: "retry later".into() }
+    not_applied(Code::Busy, what, "retry later")
 }
 
 pub(super) async fn write_responses(

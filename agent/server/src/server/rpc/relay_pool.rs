@@ -8,7 +8,7 @@
 
 use super::shard_table::unavailable;
 use quorate_node::node::level;
-use quorate_protocol::api::{Code, Effect, Failure};
+use quorate_protocol::api::{Code, Failure, not_applied};
 use quorate_protocol::topics::Bind;
 use quorate_protocol::wire::rpc::{Request, Response};
 use quorate_transport::rpc::{RpcClient, RpcConnection, RpcStream};
@@ -155,12 +155,8 @@ async fn connect(link: &Arc<Link>, rpc: RpcClient, addr: SocketAddr) -> &Result<
 }
 
 pub(super) fn too_many_relays() -> Failure {
-    Failure {
-        code: Code::Busy,
-        effect: Effect::NotApplied,
-        what: "this agent relays too many streams to other agents".into(),
-        hint: "retry later, or let the client reach the agents that hold the shard".into(),
-    }
+    let what = "this agent relays too many streams to other agents";
+    not_applied(Code::Busy, what, "retry later, or let the client reach the agents that hold the shard")
 }
 
 /// Opens a stream, sends `bind`, and returns the stream with the response.

@@ -1,10 +1,10 @@
 //! Serves the service list to clients and to the embedding program, either once or on every change.
 
-use super::context::{Context, stopped};
+use super::context::{Context, stopped, stopping};
 use super::sink::{Closed, ResponseSink, finish_stream};
 use super::unfold::PollAdapter;
 use futures_core::Stream;
-use quorate_protocol::api::{Code, Effect, Failure};
+use quorate_protocol::api::Effect;
 use quorate_protocol::events::Notification;
 use quorate_protocol::services::{Offer, Service, ServiceRequest, own_port};
 use quorate_protocol::wire::rpc::Response;
@@ -111,10 +111,6 @@ async fn send_list(id: u64, services: &[Service], send: &mut impl ResponseSink) 
         send.send(id, Response::Told(Notification::Services { services, is_last: number == frames })).await?;
     }
     Ok(())
-}
-
-fn stopping(effect: Effect) -> Failure {
-    Failure { code: Code::Unavailable, effect, what: "this agent is stopping".into(), hint: "ask another agent".into() }
 }
 
 /// A subscription to an embedded agent's service list. It yields the full current list, then a new list after each

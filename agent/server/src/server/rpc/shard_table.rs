@@ -3,7 +3,7 @@
 use super::key_feed::KeyFeed;
 use crate::server::disk::Disk;
 use quorate_node::node::{Published, Routes, ShardKey};
-use quorate_protocol::api::{Code, Effect, Failure, Reason};
+use quorate_protocol::api::{Code, Failure, Reason, not_applied};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
@@ -87,8 +87,7 @@ impl Opening {
 }
 
 pub(in crate::server) fn deleted(shard: u32) -> Failure {
-    let (what, hint) = (format!("shard {shard} was deleted"), "`quorate topic list` shows the topics".into());
-    Failure { code: Code::NotFound, effect: Effect::NotApplied, what, hint }
+    not_applied(Code::NotFound, format!("shard {shard} was deleted"), "`quorate topic list` shows the topics")
 }
 
 /// Returns the error for a request to a replica that has moved to another agent.
@@ -108,5 +107,5 @@ pub(in crate::server) fn restarting(shard: u32) -> Failure {
 }
 
 pub(super) fn unavailable(what: String) -> Failure {
-    Failure { code: Code::Unavailable, effect: Effect::NotApplied, what, hint: "retry, or ask another agent".into() }
+    not_applied(Code::Unavailable, what, "retry, or ask another agent")
 }

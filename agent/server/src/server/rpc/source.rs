@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_protocol::api::progress::LOOKUP_NAMES_MAX;
-use quorate_protocol::api::{Code, ConsumerRequest, Effect, Failure, RequestKind, WorkerRequest};
+use quorate_protocol::api::{Code, ConsumerRequest, Failure, RequestKind, WorkerRequest, not_applied};
 use quorate_protocol::codec::Malformed;
 use quorate_protocol::kv::request::RESPONSE_BYTES_MAX;
 use quorate_protocol::wire::rpc::Request;
@@ -61,12 +61,7 @@ pub(super) fn decode(frame: Bytes) -> Result<DecodedRequest, Failure> {
 }
 
 pub(super) fn malformed(error: Malformed) -> Failure {
-    Failure {
-        code: Code::Invalid,
-        effect: Effect::NotApplied,
-        what: error.to_string(),
-        hint: "upgrade the older program; `quorate --version` shows the version".into(),
-    }
+    not_applied(Code::Invalid, error.to_string(), "upgrade the older program; `quorate --version` shows the version")
 }
 
 /// Returns the bytes to reserve for a request's bookkeeping and its response, within the limit on in-flight requests.

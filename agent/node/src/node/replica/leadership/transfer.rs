@@ -4,7 +4,7 @@
 //! A transfer takes at most an election timeout, plus the time for a few writes if disks or links are slow.
 
 use crate::node::context::{Context, Requester, Timer, Transfer};
-use crate::node::failures::{not_applied, not_leading};
+use crate::node::failures::{not_applied, not_leading, unknown_outcome};
 use crate::node::group::Group;
 use crate::node::host::Host;
 use crate::node::io::Level;
@@ -271,10 +271,5 @@ fn step_down(cx: &mut Context, now: Now) {
 }
 
 fn transfer_timed_out() -> Failure {
-    Failure {
-        code: Code::NoQuorum,
-        effect: Effect::Unknown,
-        what: "the handover did not finish in time".into(),
-        hint: "`quorate status` shows who leads".into(),
-    }
+    unknown_outcome("the handover did not finish in time", "`quorate status` shows who leads")
 }

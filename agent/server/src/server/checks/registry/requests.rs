@@ -3,7 +3,7 @@
 use super::{Registry, sanitize_reason};
 use crate::config::{Check, CheckedService};
 use crate::server::checks::store::{Key, Stored, key_of};
-use quorate_protocol::api::{Code, Effect, Failure};
+use quorate_protocol::api::{Code, Failure, not_applied};
 use quorate_protocol::duration::DURATION_MAX;
 use quorate_protocol::limits::{printable, shown};
 use quorate_protocol::services::{
@@ -12,10 +12,6 @@ use quorate_protocol::services::{
 use std::net::SocketAddr;
 
 const EDIT_THE_CONFIGURATION: &str = "change it there and send SIGHUP, or use `quorate service maintenance`";
-
-fn refusal(code: Code, what: String, hint: &str) -> Failure {
-    Failure { code, effect: Effect::NotApplied, what, hint: hint.into() }
-}
 
 impl Registry {
     /// Executes a request, and returns the state last sent to the node for each affected service.
@@ -31,7 +27,7 @@ impl Registry {
 
     fn add(&mut self, definition: ServiceDefinition) -> Result<Key, Failure> {
         let invalid =
-            |why: String| refusal(Code::Invalid, format!("the service cannot be added ({why})"), "correct it");
+            |why: String| not_applied(Code::Invalid, format!("the service cannot be added ({why})"), "correct it");
         let service = CheckedService::try_from(definition).map_err(invalid)?;
         let key = key_of(&service);
         match service.check {
@@ -44,7 +40,7 @@ impl Registry {
         self.refuse_configured(&key)?;
         if self.entries.len() >= SERVICES_MAX && !self.entries.contains_key(&key) {
             let what = format!("this agent has {SERVICES_MAX} services, which is the limit");
-            return Err(refusal(Code::Refused, what, "remove one, or use another agent"));
+            return Err(not_applied(Code::Refused, what, "remove one, or use another agent"));
         }
         self.save(|stored| drop(stored.added.insert(key.clone(), service.clone())))?;
         self.register(service, 1.0);
@@ -81,8 +77,8 @@ impl Registry {
         let mut keys = self.select(instances)?;
         keys.retain(|key| self.entries.get(key).is_some_and(|entry| entry.has_ttl()));
         if keys.is_empty() {
-            let what = "the service has no TTL check, so it cannot be renewed".into();
-            return Err(refusal(Code::Refused, what, "add it with --ttl"));
+            let what = "the service has no TTL check, so it cannot be renewed";
+            return Err(not_applied(Code::Refused, what, "add it with --ttl"));
         }
         for key in &keys {
             match failure {
@@ -115,7 +111,7 @@ impl Registry {
             Some(name) if keys.is_empty() => {
                 let at = address.as_ref().map_or_else(String::new, |address| format!(" at {}", shown(address)));
                 let what = format!("this agent has no service {}{at}", shown(name));
-                Err(refusal(Code::NotFound, what, "`quorate services --all` shows the agent of each service"))
+                Err(not_applied(Code::NotFound, what, "`quorate services --all` shows the agent of each service"))
             }
             _ => Ok(keys),
         }
@@ -127,13 +123,13 @@ impl Registry {
         }
         let what =
             format!("the service {} at {} comes from the agent's configuration or flags", key.0, printable(&key.1));
-        Err(refusal(Code::Refused, what, EDIT_THE_CONFIGURATION))
+        Err(not_applied(Code::Refused, what, EDIT_THE_CONFIGURATION))
     }
 
     fn save(&mut self, change: impl FnOnce(&mut Stored)) -> Result<(), Failure> {
         self.store.update(change).map_err(|error| {
             let [what, _] = error.what_and_next();
-            refusal(
+            not_applied(
                 Code::NoSpace,
                 format!("the agent cannot store the change: {what}"),
                 "check its disk, and try again",
