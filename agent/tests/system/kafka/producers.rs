@@ -88,13 +88,14 @@ fn sequence_numbers_reject_repetitions_and_gaps_and_restart_with_each_epoch() {
     assert_eq!(produce(&["c", "d", "longer"], 0, 2), Err(OutOfOrderSequenceNumber));
     assert_eq!(produce(&["e"], 0, 4), Ok(4));
 
-    assert_eq!(produce(&["continued"], 1, 5), Err(UnknownProducerId));
+    assert_eq!(produce(&["continued"], 1, 5), Err(OutOfOrderSequenceNumber));
     assert_eq!(produce(&["f"], 1, 0), Ok(5));
     assert_eq!(produce(&["f"], 1, 0), Ok(5));
 
     // Each producer counts separately for each stream, although the streams share a log.
     assert_eq!(kafka.produce(ORDERS, &Batch::of(&["g"]).by(other, 0, 0)), Ok(6));
     assert_eq!(kafka.produce(("payments", 0), &Batch::of(&["h"]).by(other, 0, 0)), Ok(7));
+    assert_eq!(kafka.produce(("refunds", 0), &Batch::of(&["unknown"]).by(other, 1, 1)), Err(UnknownProducerId));
     // The longest name of a stream still fits into the name of a native producer.
     assert_eq!(kafka.produce((&"n".repeat(128), 0), &Batch::of(&["i"]).by(other, i16::MAX, 0)), Ok(8));
     assert_eq!(stored_values(&cluster, "orders"), ["a", "b", "c", "d", "e", "f", "g"]);
@@ -117,6 +118,7 @@ fn last_five_batches_get_their_offsets_until_a_newer_epoch_fences_them() {
                 assert_eq!(new.produce(partition, &batch("old", 0, index)), Ok(offsets[index as usize]));
             }
 
+            assert_eq!(new.produce(partition, &batch("new", 2, 1)), Err(OutOfOrderSequenceNumber));
             let first = new.produce(partition, &batch("new", 2, 0)).unwrap();
             // A cached producer, one that is opened again, a repetition, and an epoch that the log has not seen.
             for (epoch, index) in [(0, 6), (0, 6), (0, 5), (1, 0)] {

@@ -5,6 +5,7 @@
 use super::codec::batch::{Batch, ProducerId};
 use bytes::Bytes;
 use quorate_client::client::{AppendOptions, Appended, Client, ClientError, Code, Effect, Failure, Idempotency};
+use quorate_protocol::api::progress::LOOKUP_NAMES_MAX;
 use quorate_protocol::producer_epoch::{ProducerEpoch, claim_of};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -42,8 +43,8 @@ pub(super) async fn append_in_sequence(
     (batch, native): (&Batch, &Bytes),
     cached: &mut Option<ProducerState>,
 ) -> Result<Result<Appended, Mismatch>, ClientError> {
-    let name = ProducerEpoch { id: producer.id, epoch: producer.epoch, topic }.name();
-    let (shard, deadline) = (log.shard_number(), Instant::now() + log.timeout());
+    let epoch = ProducerEpoch { id: producer.id, epoch: producer.epoch, topic };
+    let (name, shard, deadline) = (epoch.name(), log.shard_number(), Instant::now() + log.timeout());
     // Returns `None` if the epoch is fenced.
     let open = async || {
         // A full table of producers is retried until the timeout, and must be reported before the client has left.
@@ -86,12 +87,26 @@ pub(super) async fn append_in_sequence(
     // The refusal does not report the log's count, which may have changed since the producer was opened.
     match open().await?.map(|state| state.count) {
         None => Ok(Err(Mismatch::OlderEpoch)),
+        // The batch has overtaken the first of its epoch. librdkafka takes `UNKNOWN_PRODUCER_ID` for it as fatal.
+        Some(0) if at > 0 && follows_known_epoch(log, epoch, state.token).await? => Ok(Err(Mismatch::OutOfOrder)),
         Some(count) if count != at => Ok(Err(mismatch(count, at, records))),
         Some(count) if count != state.count => {
             Err(ClientError::TimedOut { why: "an earlier batch was still in flight".into() })
         }
         _ => Err(refusal),
     }
+}
+
+/// Returns whether the log has records of a recent epoch before `current`, which was opened with `token`. Below feature
+/// level 11, epochs are unrelated.
+async fn follows_known_epoch(log: &Client, current: ProducerEpoch<'_>, token: u64) -> Result<bool, ClientError> {
+    if current.epoch <= 0 || !log.is_fencing().await? {
+        return Ok(false);
+    }
+    let older = (0..current.epoch).rev().take(LOOKUP_NAMES_MAX);
+    let names: Vec<_> = older.map(|epoch| ProducerEpoch { epoch, ..current }.name()).collect();
+    let found = log.look_up_producers(&names, token).await?.unwrap_or_default();
+    Ok(found.iter().flatten().any(|producer| producer.appended > 0))
 }
 
 /// Returns the record count that is nearest to `count` among those with the sequence number `sequence`.
