@@ -8,7 +8,8 @@ from typing import NamedTuple, TypeVar
 
 from .events import EARLIEST, SESSION_SECONDS, Event
 
-DELAY_SECONDS = 3
+# When a write counts as delayed. A hasty librdkafka also pauses all its partitions whenever it begins a new epoch.
+DELAY_SECONDS = {"patient": 1, "hasty": 3}
 
 Key = TypeVar("Key")
 
@@ -146,8 +147,9 @@ def check_delays(events: list[Event]) -> Iterator[Anomaly]:
     """A partition without a leader delays no other. A busy machine may delay some records, but not most."""
     for window in select(events, "healthy"):
         reports = [it for it in select(events, "acked", "failed") if window.began <= it.began <= window.ended]
-        for own in split(reports, lambda it: it.client).values():
-            slow = [it for it in own if it.kind == "failed" or it.ended - it.began > DELAY_SECONDS]
+        for producer, own in split(reports, lambda it: it.client).items():
+            limit = DELAY_SECONDS[producer.split(".")[2]]
+            slow = [it for it in own if it.kind == "failed" or it.ended - it.began > limit]
             if 2 * len(slow) > len(own):
                 yield Anomaly("delayed write", slow[0], f"and so were {len(slow)} of {len(own)}")
 

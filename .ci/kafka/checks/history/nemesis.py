@@ -121,9 +121,9 @@ class Nemesis:
         due = [it for it in sent if it[0].endswith(".patient") and it[1] in healthy and it[0] not in self.load.ended]
         self.load.wait("healthy partitions are written", lambda: [it for it in due if sent[it] < killed])
         began = time.monotonic()
-        time.sleep(5 if self.is_short else 15)
+        time.sleep(8 if self.is_short else 15)
         self.load.history += [Event(began, time.monotonic(), "-", "healthy", *it) for it in healthy]
-        time.sleep(DELAY_SECONDS)
+        time.sleep(max(DELAY_SECONDS.values()))
         for it in pair:
             self.agents.start(it)
 
