@@ -176,7 +176,9 @@ class Workload:
         for shard, own in self.logs().items():
             for it in self.agents.tail("--shard", str(shard)):
                 partition = own[0] if shard else (it["stream"].removeprefix("team/"), 0)
-                self.note("stored", partition, it["offset"], it["value"])
+                # The main log also has the state of the groups.
+                if partition in own:
+                    self.note("stored", partition, it["offset"], it["value"])
 
     def finish(self) -> None:
         self.stop(self.producers)
