@@ -91,6 +91,7 @@ impl Connection<'_> {
         let session = Session {
             port: self.port,
             caller: &caller,
+            peer: self.peer,
             has_token: first_request.is_none(),
             followers: Followers::default(),
         };

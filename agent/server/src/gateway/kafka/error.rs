@@ -50,6 +50,8 @@ pub(crate) enum ErrorCode {
     TransactionalIdAuthorizationFailed = 53,
     SaslAuthenticationFailed = 58,
     UnknownProducerId = 59,
+    NonEmptyGroup = 68,
+    GroupIdNotFound = 69,
     MemberIdRequired = 79,
     GroupMaxSizeReached = 81,
     FencedInstanceId = 82,

@@ -8,10 +8,12 @@
 //! | `connection`, `frame`, `sasl`, `redirect`, `session`, `port` | connections, their authentication and their requests |
 //! | `partition`, `record`, `brokers` | how topics, records and brokers map to logs, records and agents |
 //! | `metadata`, `create_topics` | describing and creating topics |
+//! | `admin` | the other requests of administration tools |
 //! | `produce`, `sequence`, `pauses` | appends, idempotent producers, and batches that have outlasted a pause |
 //! | `fetch`, `follower`, `bounds` | reads, and the offsets that they may start at |
 //! | `group`, `commit_run` | consumer groups |
 
+mod admin;
 mod backend;
 mod bounds;
 mod brokers;

@@ -13,6 +13,7 @@ use crate::gateway::quota::Permit;
 use quorate_client::client::{ClientError, new_nonce};
 use quorate_protocol::api::RequestKind;
 use quorate_protocol::topics::{TopicOptions, TopicRequest};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ const PRODUCER_ID_BITS: u32 = 53;
 pub(super) struct Session<'a> {
     pub(super) port: &'a Port,
     pub(super) caller: &'a Arc<Caller>,
+    pub(super) peer: SocketAddr,
     pub(super) has_token: bool,
     pub(super) followers: Followers,
 }
@@ -63,6 +65,7 @@ impl Session<'_> {
             Request::InitProducerId { .. } => {
                 Response::InitProducerId(Ok((new_nonce()? >> (u64::BITS - PRODUCER_ID_BITS)) as i64))
             }
+            Request::DescribeConfigs(_) => Response::DescribeConfigs(Vec::new()),
             Request::ListOffsets { times } => {
                 let list = |name: String, index, time_ms| async move {
                     let partition = Partition::find(caller, &name, index).await;
@@ -83,13 +86,17 @@ impl Session<'_> {
                 }
                 Response::CreateTopics(results)
             }
+            Request::DeleteTopics { .. } => Response::DeleteTopics(Vec::new()),
             Request::FindCoordinator { is_transactional: true, .. } => {
                 Response::FindCoordinator(Err(no_transactions()))
             }
             Request::FindCoordinator { group: name, .. } => Response::FindCoordinator(
                 async { Group::authorized(coordinator, caller, &name)?.find_coordinator().await }.await,
             ),
-            Request::JoinGroup { group: name, join } => Group::join(group(&name).await, join, bytes).await,
+            Request::JoinGroup { group: name, mut join } => {
+                join.client_host = format!("/{}", self.peer.ip().to_canonical());
+                Group::join(group(&name).await, join, bytes).await
+            }
             Request::SyncGroup { group: name, sender, assignments } => {
                 Response::SyncGroup(async { group(&name).await?.sync(&sender, assignments, bytes).await }.await)
             }
@@ -99,6 +106,9 @@ impl Session<'_> {
             Request::LeaveGroup { group: name, member } => {
                 Response::Acknowledgement(group(&name).await.and_then(|group| group.leave(&member)))
             }
+            Request::ListGroups => Response::ListGroups(Ok(Vec::new())),
+            Request::DescribeGroups(_) => Response::DescribeGroups(Vec::new()),
+            Request::DeleteGroups(_) => Response::DeleteGroups(Vec::new()),
             Request::OffsetCommit { .. } => unreachable!("commits are merged when they arrive"),
             Request::OffsetFetch { group, partitions } => {
                 Group::fetch_offsets(coordinator, caller, &group, partitions).await

@@ -2,6 +2,7 @@
 //!
 //! The decoders check every length and count against the remaining input before they allocate.
 
+pub(super) mod admin;
 pub(super) mod batch;
 mod compression;
 pub(super) mod primitives;

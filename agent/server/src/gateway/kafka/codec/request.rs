@@ -1,8 +1,12 @@
 //! Decodes requests. Fields that do not affect the response are skipped.
 
+use super::admin::Resource;
 use super::primitives::{Decoder, Malformed};
 use bytes::Bytes;
 use std::ops::RangeInclusive;
+
+/// A group keeps this much of the client id of a member.
+const CLIENT_ID_BYTES_MAX: usize = 255;
 
 /// The keys of the requests that are served.
 pub(crate) mod key {
@@ -17,11 +21,16 @@ pub(crate) mod key {
     pub(crate) const HEARTBEAT: i16 = 12;
     pub(crate) const LEAVE_GROUP: i16 = 13;
     pub(crate) const SYNC_GROUP: i16 = 14;
+    pub(crate) const DESCRIBE_GROUPS: i16 = 15;
+    pub(crate) const LIST_GROUPS: i16 = 16;
     pub(crate) const SASL_HANDSHAKE: i16 = 17;
     pub(crate) const API_VERSIONS: i16 = 18;
     pub(crate) const CREATE_TOPICS: i16 = 19;
+    pub(crate) const DELETE_TOPICS: i16 = 20;
     pub(crate) const INIT_PRODUCER_ID: i16 = 22;
+    pub(crate) const DESCRIBE_CONFIGS: i16 = 32;
     pub(crate) const SASL_AUTHENTICATE: i16 = 36;
+    pub(crate) const DELETE_GROUPS: i16 = 42;
     pub(crate) const CONSUMER_GROUP_HEARTBEAT: i16 = 68;
 }
 
@@ -29,7 +38,7 @@ pub(crate) mod key {
 ///
 /// Produce 0 to 2, SaslHandshake 0 and ConsumerGroupHeartbeat get errors. They are advertised because librdkafka would
 /// otherwise send no compressed batches, would not authenticate, and would hang with `group.protocol=consumer`.
-pub(crate) const VERSIONS: [(i16, RangeInclusive<i16>); 17] = [
+pub(crate) const VERSIONS: [(i16, RangeInclusive<i16>); 22] = [
     (key::PRODUCE, 0..=8),
     (key::FETCH, 4..=11),
     (key::LIST_OFFSETS, 1..=5),
@@ -41,11 +50,16 @@ pub(crate) const VERSIONS: [(i16, RangeInclusive<i16>); 17] = [
     (key::HEARTBEAT, 0..=3),
     (key::LEAVE_GROUP, 0..=2),
     (key::SYNC_GROUP, 0..=3),
+    (key::DESCRIBE_GROUPS, 0..=4),
+    (key::LIST_GROUPS, 0..=2),
     (key::SASL_HANDSHAKE, 0..=1),
     (key::API_VERSIONS, 0..=2),
     (key::CREATE_TOPICS, 2..=4),
+    (key::DELETE_TOPICS, 0..=3),
     (key::INIT_PRODUCER_ID, 0..=1),
+    (key::DESCRIBE_CONFIGS, 0..=2),
     (key::SASL_AUTHENTICATE, 0..=1),
+    (key::DELETE_GROUPS, 0..=1),
     (key::CONSUMER_GROUP_HEARTBEAT, 0..=1),
 ];
 
@@ -114,6 +128,14 @@ pub(crate) enum Request {
         timeout_ms: i32,
         validate_only: bool,
     },
+    DeleteTopics {
+        topics: Vec<String>,
+        timeout_ms: i32,
+    },
+    DescribeConfigs(Vec<Resource>),
+    ListGroups,
+    DescribeGroups(Vec<String>),
+    DeleteGroups(Vec<String>),
     FindCoordinator {
         group: String,
         is_transactional: bool,
@@ -191,6 +213,9 @@ pub(crate) struct Join {
     /// Empty for a new member.
     pub(crate) member: String,
     pub(crate) instance: Option<String>,
+    pub(crate) client_id: String,
+    /// The client's IP address after a slash, which the session fills in.
+    pub(crate) client_host: String,
     /// Whether the client understands `MEMBER_ID_REQUIRED`.
     pub(crate) accepts_id: bool,
     pub(crate) session_timeout_ms: i32,
@@ -206,7 +231,7 @@ impl Request {
     pub(crate) fn decode(Head { key, version, .. }: Head, body: Bytes) -> Result<(Self, usize), Malformed> {
         let from = &mut Decoder::new(body);
         let client_id_bytes = from.i16()?;
-        from.take(client_id_bytes.into())?;
+        let client_id = from.take(client_id_bytes.into())?.unwrap_or_default();
         let request = match key {
             key::SASL_HANDSHAKE => Self::SaslHandshake { mechanism: from.string()? },
             key::SASL_AUTHENTICATE => Self::SaslAuthenticate { message: from.bytes()? },
@@ -234,10 +259,15 @@ impl Request {
                 timeout_ms: from.i32()?,
                 validate_only: from.i8()? != 0,
             },
+            key::DELETE_TOPICS => Self::DeleteTopics { topics: from.array(Decoder::string)?, timeout_ms: from.i32()? },
+            key::DESCRIBE_CONFIGS => Self::DescribeConfigs(from.array(Resource::decode)?),
+            key::LIST_GROUPS => Self::ListGroups,
+            key::DESCRIBE_GROUPS => Self::DescribeGroups(from.array(Decoder::string)?),
+            key::DELETE_GROUPS => Self::DeleteGroups(from.array(Decoder::string)?),
             key::FIND_COORDINATOR => {
                 Self::FindCoordinator { group: from.string()?, is_transactional: version >= 1 && from.i8()? != 0 }
             }
-            key::JOIN_GROUP => Self::JoinGroup { group: from.string()?, join: join(from, version)? },
+            key::JOIN_GROUP => Self::JoinGroup { group: from.string()?, join: join(from, version, &client_id)? },
             key::SYNC_GROUP => {
                 let (group, sender) = (from.string()?, sender(from, version >= 3)?);
                 Self::SyncGroup { group, sender, assignments: from.array(named_bytes)? }
@@ -306,13 +336,15 @@ fn sender(from: &mut Decoder, has_instance: bool) -> Result<Sender, Malformed> {
     Ok(Sender { generation: from.i32()?, member: from.string()?, instance: optional_string(from, has_instance)? })
 }
 
-fn join(from: &mut Decoder, version: i16) -> Result<Join, Malformed> {
+fn join(from: &mut Decoder, version: i16, client_id: &[u8]) -> Result<Join, Malformed> {
     let session_timeout_ms = from.i32()?;
     Ok(Join {
         session_timeout_ms,
         rebalance_timeout_ms: if version >= 1 { from.i32()? } else { session_timeout_ms },
         member: from.string()?,
         instance: optional_string(from, version >= 5)?,
+        client_id: String::from_utf8_lossy(&client_id[..client_id.len().min(CLIENT_ID_BYTES_MAX)]).into(),
+        client_host: String::new(),
         accepts_id: version >= 4,
         protocol_type: from.string()?,
         protocols: from.array(named_bytes)?,

@@ -1,12 +1,13 @@
 //! Encodes responses.
 
+use super::admin::{GroupDescription, Resource, Setting};
 use super::primitives::Encoder;
 use super::request::{ByTopic, Head, VERSIONS};
 use crate::gateway::kafka::error::{Error, ErrorCode};
 use bytes::{BufMut, Bytes};
 
 /// The value of the fields for authorized operations that means "not reported".
-const OPERATIONS_UNKNOWN: i32 = i32::MIN;
+pub(super) const OPERATIONS_UNKNOWN: i32 = i32::MIN;
 
 #[derive(Debug)]
 pub(crate) enum Response {
@@ -20,6 +21,12 @@ pub(crate) enum Response {
     Fetch(ByTopic<Result<Fetched, Error>>),
     ListOffsets(ByTopic<Result<Position, Error>>),
     CreateTopics(Vec<(String, Result<(), Error>)>),
+    DeleteTopics(Vec<(String, Result<(), Error>)>),
+    DescribeConfigs(Vec<(Resource, Result<Vec<Setting>, Error>)>),
+    /// The name and the protocol type of each group.
+    ListGroups(Result<Vec<(String, String)>, Error>),
+    DescribeGroups(Vec<(String, Result<GroupDescription, Error>)>),
+    DeleteGroups(Vec<(String, Result<(), Error>)>),
     FindCoordinator(Result<Broker, Error>),
     /// The member's id, and its generation.
     JoinGroup(String, Result<Generation, Error>),
@@ -88,9 +95,9 @@ pub(crate) struct Generation {
 }
 
 /// A response frame that is being written.
-struct Frame {
-    out: Vec<u8>,
-    version: i16,
+pub(super) struct Frame {
+    pub(super) out: Vec<u8>,
+    pub(super) version: i16,
 }
 
 impl Response {
@@ -99,19 +106,22 @@ impl Response {
         fn of_partitions<T>(topics: &ByTopic<Result<T, Error>>) -> Vec<&Error> {
             topics.iter().flat_map(|(_, all)| all).filter_map(|(_, result)| result.as_ref().err()).collect()
         }
-        fn of_topics<T>(topics: &[(String, Result<T, Error>)]) -> Vec<&Error> {
-            topics.iter().filter_map(|(_, result)| result.as_ref().err()).collect()
+        fn of_each<N, T>(results: &[(N, Result<T, Error>)]) -> Vec<&Error> {
+            results.iter().filter_map(|(_, result)| result.as_ref().err()).collect()
         }
         match self {
             Self::Produce(topics) | Self::ListOffsets(topics) => of_partitions(topics),
             Self::Fetch(topics) => of_partitions(topics),
             Self::OffsetCommit(topics) => of_partitions(topics),
-            Self::Metadata(metadata) => of_topics(&metadata.topics),
-            Self::CreateTopics(topics) => of_topics(topics),
+            Self::Metadata(metadata) => of_each(&metadata.topics),
+            Self::CreateTopics(all) | Self::DeleteTopics(all) | Self::DeleteGroups(all) => of_each(all),
+            Self::DescribeConfigs(resources) => of_each(resources),
+            Self::DescribeGroups(groups) => of_each(groups),
             Self::ConsumerGroupHeartbeat(error)
             | Self::SaslHandshake(Err(error))
             | Self::SaslAuthenticate(Err(error))
             | Self::InitProducerId(Err(error))
+            | Self::ListGroups(Err(error))
             | Self::FindCoordinator(Err(error))
             | Self::JoinGroup(_, Err(error))
             | Self::SyncGroup(Err(error))
@@ -157,6 +167,23 @@ impl Response {
                     put_message(out, result);
                 });
             }
+            Self::DeleteTopics(results) | Self::DeleteGroups(results) => {
+                frame.throttle_time_from(if matches!(self, Self::DeleteTopics(_)) { 1 } else { 0 });
+                frame.out.put_array(results, |out, (name, result)| {
+                    out.put_string(name);
+                    put_code(out, result);
+                });
+            }
+            Self::DescribeConfigs(resources) => frame.describe_configs(resources),
+            Self::ListGroups(groups) => {
+                frame.throttle_time_from(1);
+                put_code(&mut frame.out, groups);
+                frame.out.put_array(groups.as_deref().unwrap_or_default(), |out, (name, protocol_type)| {
+                    out.put_string(name);
+                    out.put_string(protocol_type);
+                });
+            }
+            Self::DescribeGroups(groups) => frame.describe_groups(groups),
             Self::FindCoordinator(broker) => {
                 frame.throttle_time_from(1);
                 put_code(&mut frame.out, broker);
@@ -193,7 +220,7 @@ impl Frame {
         self.out.put_bytes(0, if self.version >= first { count } else { 0 });
     }
 
-    fn throttle_time_from(&mut self, first: i16) {
+    pub(super) fn throttle_time_from(&mut self, first: i16) {
         self.zeros_from(first, 4);
     }
 
@@ -359,7 +386,7 @@ impl Frame {
     }
 }
 
-fn put_i32_if(out: &mut Vec<u8>, is_present: bool, value: i32) {
+pub(super) fn put_i32_if(out: &mut Vec<u8>, is_present: bool, value: i32) {
     if is_present {
         out.put_i32(value);
     }
@@ -371,11 +398,11 @@ fn put_i64_if(out: &mut Vec<u8>, is_present: bool, value: i64) {
     }
 }
 
-fn put_code<T>(out: &mut Vec<u8>, result: &Result<T, Error>) {
+pub(super) fn put_code<T>(out: &mut Vec<u8>, result: &Result<T, Error>) {
     out.put_i16(result.as_ref().map_or_else(|error| error.code as i16, |_| 0));
 }
 
-fn put_message<T>(out: &mut Vec<u8>, result: &Result<T, Error>) {
+pub(super) fn put_message<T>(out: &mut Vec<u8>, result: &Result<T, Error>) {
     out.put_nullable_string(result.as_ref().err().and_then(Error::message));
 }
 

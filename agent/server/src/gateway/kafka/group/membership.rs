@@ -127,6 +127,8 @@ impl Membership {
         (this.generation, this.leader) = (group.generation, group.leader);
         for stored in group.members {
             let request = Join {
+                client_id: String::new(),
+                client_host: String::new(),
                 member: stored.id.clone(),
                 instance: stored.instance,
                 accepts_id: false,

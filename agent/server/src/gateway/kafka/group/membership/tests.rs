@@ -21,6 +21,8 @@ struct Group {
 
 fn request(member: &str, protocols: &[&str]) -> Join {
     Join {
+        client_id: "client".into(),
+        client_host: "/127.0.0.1".into(),
         member: member.into(),
         instance: None,
         accepts_id: false,

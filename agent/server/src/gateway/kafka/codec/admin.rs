@@ -1,0 +1,100 @@
+//! The parts of the messages that describe settings and groups.
+
+use super::primitives::{Decoder, Encoder, Malformed};
+use super::response::{Frame, OPERATIONS_UNKNOWN, put_code, put_i32_if, put_message};
+use crate::gateway::kafka::error::Error;
+use bytes::{BufMut, Bytes};
+
+/// Something that has settings.
+#[derive(Debug)]
+pub(crate) struct Resource {
+    pub(crate) kind: i8,
+    pub(crate) name: String,
+    /// The settings that the response is limited to, unless this is empty.
+    keys: Vec<String>,
+}
+
+impl Resource {
+    pub(crate) const TOPIC: i8 = 2;
+    pub(crate) const BROKER: i8 = 4;
+
+    pub(super) fn decode(from: &mut Decoder) -> Result<Self, Malformed> {
+        Ok(Self { kind: from.i8()?, name: from.string()?, keys: from.array(Decoder::string)? })
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Setting {
+    pub(crate) name: &'static str,
+    pub(crate) value: String,
+    /// Tools list the other settings as the resource's own.
+    pub(crate) is_default: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct GroupDescription {
+    /// Kafka's name of the state, such as `Stable`. An unknown group is `Dead`.
+    pub(crate) state: &'static str,
+    pub(crate) protocol_type: String,
+    pub(crate) protocol: String,
+    pub(crate) members: Vec<MemberDescription>,
+}
+
+#[derive(Debug)]
+pub(crate) struct MemberDescription {
+    pub(crate) id: String,
+    pub(crate) instance: Option<String>,
+    pub(crate) client_id: String,
+    pub(crate) client_host: String,
+    pub(crate) subscription: Bytes,
+    pub(crate) assignment: Bytes,
+}
+
+impl Frame {
+    pub(super) fn describe_configs(&mut self, resources: &[(Resource, Result<Vec<Setting>, Error>)]) {
+        self.throttle_time_from(0);
+        let Self { out, version } = self;
+        out.put_array(resources, |out, (Resource { kind, name, keys }, result)| {
+            put_code(out, result);
+            put_message(out, result);
+            out.put_i8(*kind);
+            out.put_string(name);
+            let is_wanted = |setting: &&Setting| keys.is_empty() || keys.iter().any(|key| key == setting.name);
+            out.put_array(&Vec::from_iter(result.iter().flatten().filter(is_wanted)), |out, setting| {
+                let (of_topic, of_broker, default) = (1, 4, 5);
+                let source = match (setting.is_default, *kind) {
+                    (is_default, _) if *version == 0 => is_default.into(),
+                    (true, _) => default,
+                    (false, Resource::TOPIC) => of_topic,
+                    (false, _) => of_broker,
+                };
+                let (is_read_only, is_sensitive, synonyms) = (1, 0, 0);
+                out.put_string(setting.name);
+                out.put_string(&setting.value);
+                out.put_slice(&[is_read_only, source, is_sensitive]);
+                put_i32_if(out, *version >= 1, synonyms);
+            });
+        });
+    }
+
+    pub(super) fn describe_groups(&mut self, groups: &[(String, Result<GroupDescription, Error>)]) {
+        self.throttle_time_from(1);
+        let (Self { out, version }, none) = (self, GroupDescription::default());
+        out.put_array(groups, |out, (name, result)| {
+            let GroupDescription { state, protocol_type, protocol, members } = result.as_ref().unwrap_or(&none);
+            put_code(out, result);
+            [name.as_str(), state, protocol_type, protocol].into_iter().for_each(|text| out.put_string(text));
+            out.put_array(members, |out, member| {
+                out.put_string(&member.id);
+                if *version >= 4 {
+                    out.put_nullable_string(member.instance.as_deref());
+                }
+                out.put_string(&member.client_id);
+                out.put_string(&member.client_host);
+                out.put_sized(&member.subscription);
+                out.put_sized(&member.assignment);
+            });
+            put_i32_if(out, *version >= 3, OPERATIONS_UNKNOWN);
+        });
+    }
+}
