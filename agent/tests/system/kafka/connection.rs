@@ -26,7 +26,7 @@ pub(super) trait Request: Encodable {
 macro_rules! served {
     ($($key:ident, $request:ident, $response:ident, $versions:expr;)*) => {
         /// The requests that the port serves, with their versions.
-        pub(super) const SERVED: [(ApiKey, RangeInclusive<i16>); 16] = [$((ApiKey::$key, $versions)),*];
+        pub(super) const SERVED: [(ApiKey, RangeInclusive<i16>); 21] = [$((ApiKey::$key, $versions)),*];
 
         $(impl Request for messages::$request {
             const KEY: i16 = ApiKey::$key as i16;
@@ -48,11 +48,16 @@ served! {
     Heartbeat, HeartbeatRequest, HeartbeatResponse, 0..=3;
     LeaveGroup, LeaveGroupRequest, LeaveGroupResponse, 0..=2;
     SyncGroup, SyncGroupRequest, SyncGroupResponse, 0..=3;
+    DescribeGroups, DescribeGroupsRequest, DescribeGroupsResponse, 0..=4;
+    ListGroups, ListGroupsRequest, ListGroupsResponse, 0..=2;
     SaslHandshake, SaslHandshakeRequest, SaslHandshakeResponse, 1..=1;
     ApiVersions, ApiVersionsRequest, ApiVersionsResponse, 0..=2;
     CreateTopics, CreateTopicsRequest, CreateTopicsResponse, 2..=4;
+    DeleteTopics, DeleteTopicsRequest, DeleteTopicsResponse, 1..=3;
     InitProducerId, InitProducerIdRequest, InitProducerIdResponse, 0..=1;
+    DescribeConfigs, DescribeConfigsRequest, DescribeConfigsResponse, 1..=2;
     SaslAuthenticate, SaslAuthenticateRequest, SaslAuthenticateResponse, 0..=1;
+    DeleteGroups, DeleteGroupsRequest, DeleteGroupsResponse, 0..=1;
 }
 
 /// The result of a request, or of one partition in it.
