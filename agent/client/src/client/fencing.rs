@@ -2,6 +2,7 @@
 
 use super::Client;
 use super::error::ClientError;
+use super::level::Fencing;
 use quorate_protocol::api::{Code, Failure, LEVEL_FENCING, LevelProtocol};
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -9,16 +10,6 @@ use tokio::time::Instant;
 
 /// How long a lower level is cached, so that a busy client does not ask before each request.
 const LOWER_LEVEL_TTL: Duration = Duration::from_millis(100);
-
-/// What is known about the level of a log.
-#[derive(Clone, Copy, Default)]
-pub(super) enum Fencing {
-    #[default]
-    Unknown,
-    LowerAt(Instant),
-    /// This is final, because a level is never lowered.
-    Reached,
-}
 
 impl Client {
     /// Returns whether this client's log has reached [`LEVEL_FENCING`]. A result of `false` may be out of date.

@@ -40,3 +40,13 @@ impl RequiredLevel {
         Err(ClientError::Failed(not_applied(Code::Refused, what, hint)))
     }
 }
+
+/// Whether a log is known to have reached the level at which it fences producers and commits.
+#[derive(Clone, Copy, Default)]
+pub(super) enum Fencing {
+    #[default]
+    Unknown,
+    LowerAt(Instant),
+    /// This is final, because a level is never lowered.
+    Reached,
+}

@@ -202,7 +202,7 @@ struct Shared {
     /// Set within this process, where one client serves many callers.
     status: Option<Box<shared_status::SharedStatus>>,
     replicas: replicas::Replicas,
-    fencing: Mutex<fencing::Fencing>,
+    fencing: Mutex<level::Fencing>,
 }
 
 /// The state that the clients of the main log and of all shards share.
