@@ -3,6 +3,7 @@
 use super::connection::Connection;
 use super::error::ClientError;
 use quorate_protocol::api::{Code, not_applied};
+use tokio::time::Instant;
 
 /// The position of the agent's highest supported feature level (cluster-wide format version) within the feature bits of
 /// the handshake, as a bit shift.
