@@ -138,6 +138,7 @@ public class HistoryJava implements ConsumerRebalanceListener {
     }
 
     private void consume() throws InterruptedException {
+        var period = Integer.parseInt((String) config.remove("period.ms"));
         config.put("partition.assignment.strategy", RangeAssignor.class.getName());
         try (var consumer = new KafkaConsumer<>(config, new StringDeserializer(), new StringDeserializer())) {
             consumer.subscribe(partitions.keySet().stream().map(TopicPartition::topic).distinct().toList(), this);
@@ -158,7 +159,7 @@ public class HistoryJava implements ConsumerRebalanceListener {
                         System.err.println(name + " " + error);
                     }
                 }
-                Thread.sleep(200);
+                Thread.sleep(period);
             }
         }
     }

@@ -94,6 +94,7 @@ class Client:
 
     def consume(self) -> None:
         uncommitted: dict[tuple[str, int], int] = {}
+        period = int(self.config.pop("period.ms")) / 1000
 
         def change(kind: str, _: Consumer, partitions: list[TopicPartition]) -> None:
             uncommitted.clear()
@@ -115,7 +116,7 @@ class Client:
                         began = time.monotonic()
                         found = consumer.committed(self.partitions, 1)
                         self.emit("found", [it for it in found if not it.error], began)
-                time.sleep(0.2)
+                time.sleep(period)
 
     def probe(self) -> None:
         with closing(Consumer({**self.config, "group.id": "unused", "auto.offset.reset": "error"})) as consumer:

@@ -93,7 +93,7 @@ def main() -> None:
     print(f"seed {args.seed}", flush=True)
     with Fleet() as fleet:
         fleet.program = args.released or args.program
-        load, is_valid = Workload(Agents(fleet)), False
+        load, is_valid = Workload(Agents(fleet), args.short), False
         try:
             is_valid = run(load, args)
         finally:

@@ -142,15 +142,13 @@ class Nemesis:
         """Reads from each partition's last deleted record, from the offset after it, and from the earliest one."""
         first = {it.partition: it.offset for it in select(self.load.history, "trimmed")}
         deleted = [it for it in select(self.load.history, "stored") if it.offset < first.get(it.partition, 0)]
-        readers = []
         for identity in STREAMS:
             last = dict.fromkeys(partitions(identity), 0)
             for it in deleted:
                 if it.partition in last and it.is_visible_to(identity):
                     last[it.partition] = max(last[it.partition], it.offset)
             for offsets in (last, {it: offset + 1 for it, offset in last.items()}, dict.fromkeys(last, EARLIEST)):
-                readers += self.load.probe(identity, offsets)
-        self.load.wait_until_ended(readers)
+                self.load.wait_until_ended(self.load.probe(identity, offsets))
 
     def upgrade(self, program: str) -> None:
         """Restarts one agent at a time with `program`, as the manual says, and waits for its feature level."""

@@ -5,7 +5,7 @@ One driver for each library runs its clients as threads, prints their events, an
 | line                                       | what the client does                                                  |
 |--------------------------------------------|-----------------------------------------------------------------------|
 | produce CLIENT TOKEN PARTITIONS SETTING... | sends `records` numbered records to each partition every `period.ms`  |
-| consume CLIENT TOKEN PARTITIONS SETTING... | joins a group, commits after each poll, and fetches committed offsets |
+| consume CLIENT TOKEN PARTITIONS SETTING... | joins a group, polls and commits every `period.ms`, fetches offsets   |
 | probe CLIENT TOKEN PARTITIONS SETTING...   | reads until each partition has returned a record or an error          |
 | hold CLIENT, resume CLIENT                 | a member stops polling and committing, as if it were busy; or goes on |
 | stop CLIENT                                | waits for its reports or leaves its group, and ends                   |
@@ -44,6 +44,8 @@ PRODUCERS = {
     "hasty": "delivery.timeout.ms=4100 socket.timeout.ms=6000 period.ms=1000 records=1"
     " topic.metadata.refresh.interval.ms=15000",
 }
+# The short form must leave time to spare for an unoptimised program on a slow machine.
+SHORT_PRODUCERS = ["admin.java.hasty", "team.confluent.hasty", "admin.confluent.patient"]
 MEMBER = (
     f"group.id={GROUP} session.timeout.ms={SESSION_SECONDS * 1000} heartbeat.interval.ms=500"
     " max.poll.interval.ms=60000 enable.auto.commit=false auto.offset.reset=earliest"
@@ -56,7 +58,7 @@ def partitions(client: str) -> list[Partition]:
 
 
 class Workload:
-    def __init__(self, agents: Agents) -> None:
+    def __init__(self, agents: Agents, is_short: bool) -> None:
         self.agents = agents
         self.drivers = {it: Process(agents.fleet, it, line, agents.environment()) for it, line in COMMANDS.items()}
         self.parsed_bytes = dict.fromkeys(self.drivers, 0)
@@ -69,11 +71,14 @@ class Workload:
         self.owned: dict[str, set[Partition]] = {}
         self.numbers = itertools.count(1)
         self.producers = [".".join(it) for it in itertools.product(STREAMS, COMMANDS, PRODUCERS)]
+        if is_short:
+            self.producers = SHORT_PRODUCERS
+        self.member_settings = f"{MEMBER} period.ms={500 if is_short else 200}"
         self.members = [f"{identity}.{library}.member" for identity in STREAMS for library in COMMANDS]
         for it in self.producers:
             self.start("produce", it, f"enable.idempotence=true linger.ms=20 {PRODUCERS[it.split('.')[2]]}")
         for it in self.members:
-            self.start("consume", it, MEMBER)
+            self.start("consume", it, self.member_settings)
 
     def send(self, command: str, client: str, *args: str) -> None:
         self.drivers[client.split(".")[1]].send([" ".join([command, client, *args])])
@@ -92,7 +97,7 @@ class Workload:
     def restart(self, members: Sequence[str]) -> None:
         self.stop(members)
         for it in members:
-            self.start("consume", it, MEMBER)
+            self.start("consume", it, self.member_settings)
 
     @contextmanager
     def holding(self, members: Sequence[str]) -> Iterator[None]:
