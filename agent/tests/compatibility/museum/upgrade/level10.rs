@@ -24,7 +24,9 @@ fn round(cluster: &Cluster, token: &str, name: &str, (producer, sequence): (i64,
         let values: Vec<i32> = records.lines().map(|line| line.split(' ').nth(3).unwrap().parse().unwrap()).collect();
         assert_eq!(values, Vec::from_iter(0..=sequence));
 
-        assert_eq!(reader.committed("billing", partition), if sequence == 0 { -1 } else { offset });
+        // The records that store the group lie between those of the stream.
+        let previous = records.lines().nth_back(1).map(|line| line.split(' ').next().unwrap().parse::<i64>().unwrap());
+        assert_eq!(reader.committed("billing", partition), previous.map_or(-1, |offset| offset + 1));
         writer.commit("billing", partition, offset + 1);
     }
 }
