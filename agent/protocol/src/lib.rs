@@ -19,6 +19,7 @@ pub mod fields;
 pub mod has_fields;
 pub mod hints;
 pub mod history;
+pub mod kafka_names;
 pub mod kv;
 pub mod limits;
 pub mod log;

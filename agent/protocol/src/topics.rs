@@ -122,8 +122,20 @@ with_fields!(
         pub replicas: u32,
         /// The shards, in the order of [`shard_index`]. Their numbers are consecutive.
         pub shards: Vec<ShardInfo>,
+        /// The name by which Kafka clients know the topic, if it differs from `name`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[doc(hidden)]
+        pub alias: Option<String>,
     }
 );
+
+impl TopicInfo {
+    /// Returns the only name by which Kafka clients know the topic.
+    #[doc(hidden)]
+    pub fn kafka_name(&self) -> &str {
+        self.alias.as_deref().unwrap_or(&self.name)
+    }
+}
 
 with_fields!(
     /// A shard, as one agent sees it. Offsets and sizes come from the leader's last report, which may be two seconds
@@ -215,7 +227,7 @@ pub enum TopicRequest {
     },
     /// Creates a topic, and waits until each shard has a leader. Idempotent.
     Create {
-        /// The topic's name.
+        /// The topic's name or, from feature level 11, its alias.
         name: String,
         /// The topic's size.
         options: TopicOptions,

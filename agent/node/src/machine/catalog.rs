@@ -12,8 +12,8 @@ use super::catalog_command::{CatalogCommand, Departure, Placement, TargetChange}
 use super::registry::Registry;
 use super::settings::Settings;
 use super::traits::{ApplyContext, Machine};
-use quorate_protocol::codec;
 use quorate_protocol::topics::TopicOptions;
+use quorate_protocol::{codec, kafka_names};
 use quorate_raft::Wall;
 use quorate_raft::wal::Entry;
 use serde::{Deserialize, Serialize};
@@ -36,6 +36,10 @@ pub struct Topic {
     pub record_bytes_max: u64,
     #[doc(hidden)]
     pub phase: Phase,
+    /// The name by which Kafka clients know the topic, if it differs from the native one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub alias: Option<String>,
 }
 
 impl Topic {
@@ -184,6 +188,8 @@ impl Content {
             // Copying the level from the registry changes the empty catalog, which gives it a version.
             CatalogCommand::Enable => {}
             CatalogCommand::Create { name, replicas, nonce, record_bytes_max, placement } => {
+                let (name, alias) =
+                    (kafka_names::native(&name).into_owned(), kafka_names::is_alias(&name).then_some(name));
                 let options = TopicOptions::new(placement.len() as u32).replicas(replicas);
                 let (Some(last_shard), Ok(())) = (self.last_shard.checked_add(options.shards), options.check(&name))
                 else {
@@ -193,7 +199,7 @@ impl Content {
                     return;
                 }
                 let first_shard = self.last_shard + 1;
-                let topic = Topic { first_shard, options, nonce, record_bytes_max, phase: Phase::Creating };
+                let topic = Topic { first_shard, options, nonce, record_bytes_max, phase: Phase::Creating, alias };
                 let shards = topic.shards().zip(placement);
                 self.shards.extend(shards.map(|(number, target)| (number, new_shard(registry, nonce, number, target))));
                 self.topics.insert(name, topic);

@@ -10,7 +10,7 @@ pub enum CatalogCommand {
     Enable,
     /// Creates a topic, unless its name is taken.
     Create {
-        /// The topic's name.
+        /// The topic's name or, from feature level 11, its alias.
         name: String,
         /// The wanted number of replicas of each shard.
         replicas: u32,

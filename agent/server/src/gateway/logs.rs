@@ -53,7 +53,7 @@ impl Logs {
 #[derive(Default)]
 pub(super) struct TopicCache {
     handles: Mutex<BTreeMap<String, (Topic, Instant)>>,
-    /// The topics that the leader has listed last, and when they were requested.
+    /// The Kafka names that the leader has listed last, and when they were requested.
     #[cfg(feature = "kafka")]
     confirmed: Mutex<Option<(Vec<String>, Instant)>>,
 }
@@ -94,7 +94,7 @@ impl TopicCache {
         found.topics.pop().map(|topic| topic.name).ok_or_else(unknown)
     }
 
-    /// Returns the topic `name`, or `None` if the leader has confirmed that there is none.
+    /// Returns the topic with the Kafka name `name`, or `None` if the leader has confirmed that there is none.
     ///
     /// A confirmation is used for a second, but this agent's own catalog is checked each time. Otherwise the first
     /// records for a new topic could go to the stream of that name.
@@ -106,20 +106,23 @@ impl TopicCache {
         ask_leader: impl Future<Output = Result<Vec<quorate_protocol::topics::TopicInfo>, ClientError>>,
     ) -> Result<Option<Topic>, ClientError> {
         let confirmed = || self.confirmed.lock().unwrap_or_else(PoisonError::into_inner);
+        let native = &*quorate_protocol::kafka_names::native(name);
+        let is_usable = |topic: &Topic| !topic.is_deleted() && topic.has_kafka_name(name);
         let is_cached =
-            self.handles().get(name).is_some_and(|(topic, at)| !topic.is_deleted() && at.elapsed() < CHECK_INTERVAL);
-        if !is_cached && main.list_topics(TopicFilter::Name(name.into()), false).await.is_err() {
+            self.handles().get(native).is_some_and(|(it, at)| is_usable(it) && at.elapsed() < CHECK_INTERVAL);
+        let local = || main.list_topics(TopicFilter::Name(native.into()), false);
+        if !is_cached && !local().await.is_ok_and(|found| found.topics.iter().any(|it| it.kafka_name() == name)) {
             let is_listed = |names: &[String]| names.iter().any(|listed| listed == name);
             if confirmed().as_ref().is_some_and(|(names, at)| at.elapsed() < CHECK_INTERVAL && !is_listed(names)) {
                 return Ok(None);
             }
             let (requested_at, listed) = (Instant::now(), ask_leader.await?);
-            let names = listed.into_iter().map(|topic| topic.name).collect();
+            let names = listed.iter().map(|topic| topic.kafka_name().into()).collect();
             if !is_listed(&confirmed().insert((names, requested_at)).0) {
                 return Ok(None);
             }
         }
-        self.get(main, name).await.map(Some)
+        self.get(main, native).await.map(Some)
     }
 
     async fn get(&self, main: &Client, name: &str) -> Result<Topic, ClientError> {

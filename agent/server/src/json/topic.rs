@@ -19,6 +19,10 @@ pub struct TopicsObject<'a> {
 #[doc(hidden)]
 pub struct TopicRow<'a> {
     pub name: &'a str,
+    /// The name by which Kafka clients know the topic, if it differs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(nullable = false))]
+    pub kafka_name: Option<&'a str>,
     /// The cluster-wide numbers of the topic's shards.
     pub shards: Vec<u32>,
     pub replicas: u32,
@@ -150,6 +154,7 @@ impl<'a> TopicRow<'a> {
     fn of(topic: &'a TopicInfo) -> Self {
         Self {
             name: &topic.name,
+            kafka_name: topic.alias.as_deref(),
             shards: topic.shards.iter().map(|shard| shard.shard).collect(),
             replicas: topic.replicas,
             state: topic.state,

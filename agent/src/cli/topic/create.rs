@@ -6,6 +6,7 @@ use crate::cli::shards::number_range;
 use crate::cli::target::parse_topic;
 use clap::Args;
 use quorate_client::client::Client;
+use quorate_protocol::kafka_names::{STORE, created_key};
 use quorate_protocol::topics::TopicOptions;
 use serde::Serialize;
 
@@ -74,6 +75,9 @@ async fn warn_of_hidden_streams(client: &Client, name: &str, ui: &Ui) {
         ui.warn("hides_stream", &format!("{what}; they could not be listed: {}", error.what()));
         Vec::new()
     });
+    if hidden.is_empty() && matches!(client.kv(STORE).get(created_key(name)).await, Ok(Some(_))) {
+        ui.warn("hides_stream", &format!("the topic hides the empty stream {name}, which a Kafka client has created"));
+    }
     for stream in hidden {
         let what = format!("the main log has a stream named {stream}, which Kafka clients can no longer read");
         ui.warn("hides_stream", &format!("{what}; `quorate tail --stream {stream}` still can"));

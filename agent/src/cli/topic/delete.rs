@@ -84,7 +84,11 @@ pub(super) async fn run(client: &Client, args: &DeleteArgs, ui: &Ui) -> Result<(
     let unchanged = if args.dry_run { Outcome::None } else { Outcome::NotApplied };
     let topic = show::read(client, name, true).await.map_err(|error| error.outcome(unchanged))?;
     let contents = Contents::of(&topic);
-    let what = format!("the topic {name}: {contents}");
+    let alias = topic.alias.as_ref().map(|alias| format!(" ({} in Kafka)", printable(alias))).unwrap_or_default();
+    let what = format!("the topic {name}{alias}: {contents}");
+    for stream in client.streams_hidden_by(topic.kafka_name()).await.unwrap_or_default() {
+        ui.warn("reveals_stream", &format!("without the topic, Kafka clients read the stream {stream} under its name"));
+    }
     if args.dry_run {
         if ui.is_json() {
             return ui.json(&DeletedObject { v: 1, name, deleted: false, would_delete: Some(contents) });

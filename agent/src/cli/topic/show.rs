@@ -50,12 +50,13 @@ pub(super) async fn list(client: &Client, ui: &Ui) -> Result<(), CliError> {
             bytes(topic.bytes),
             topic.moving.to_string(),
             topic.working.to_string(),
+            cell(topic.kafka_name.map(printable)),
         ]
     };
-    ui.line(&table(
-        ["NAME", "STATE", "SHARDS", "NUMBERS", "REPLICAS", "BYTES", "MOVING", "WORKING"],
-        object.topics.into_iter().map(cells),
-    ))?;
+    let header = ["NAME", "STATE", "SHARDS", "NUMBERS", "REPLICAS", "BYTES", "MOVING", "WORKING", "KAFKA"];
+    let columns = header.len() - usize::from(all.iter().all(|topic| topic.alias.is_none()));
+    let rows = object.topics.into_iter().map(|topic| cells(topic).into_iter().take(columns));
+    ui.line(&table(header.into_iter().take(columns), rows))?;
     if all.is_empty() {
         ui.note("there are no topics; create one with `quorate topic create NAME --shards N`");
     }

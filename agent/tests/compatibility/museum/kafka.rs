@@ -59,6 +59,11 @@ impl<'a> KafkaClient<'a> {
         })
     }
 
+    pub(crate) fn create_topic(&mut self, name: &str, partitions: i32) -> Result<(), ResponseError> {
+        let request = requests::create_topic(name, partitions, 3);
+        retry("the creation is answered", || connection::outcome(self.connection.call(&request).topics[0].error_code))
+    }
+
     pub(crate) fn new_producer(&mut self) -> i64 {
         self.connection.new_producer()
     }

@@ -149,7 +149,7 @@ fn each_request_is_authorized_with_its_own_caller() {
     let offset = writer.produce(ORDERS, &Batch::of(&["value"])).unwrap();
     assert_eq!(values(&reader.read(ORDERS, 0)), ["value"]);
     for partitions in [1, 2] {
-        let request = requests::create_topic("new", partitions, 1);
+        let request = requests::create_topic(&format!("new-{partitions}"), partitions, 1);
         assert_eq!(outcome(writer.call(&request).topics[0].error_code), Err(TopicAuthorizationFailed), "{partitions}");
         assert_eq!(outcome(other.call(&request).topics[0].error_code), Ok(()));
     }

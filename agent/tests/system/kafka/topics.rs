@@ -1,21 +1,27 @@
-//! Tests which names are topics and which are streams, the brokers in the metadata, and CreateTopics.
+//! Tests which names are topics and which are streams, the brokers in the metadata, CreateTopics and DeleteTopics.
 
 use super::batch::Batch;
 use super::connection::{Connection, Outcome, outcome};
-use super::fixture::{append, dev_agent, dev_agent_with, stored_values};
-use super::requests::{self, create_topic, retry, text, values};
+use super::fixture::{KAFKA, append, cluster_of, dev_agent, dev_agent_with, log_in, stored_values, token};
+use super::requests::{self, LONG_MS, Member, create_topic, retry, text, values};
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::harness::team_member::record;
 use kafka_protocol::ResponseError::{
     InvalidConfig, InvalidPartitions, InvalidReplicationFactor, InvalidTopicException, PolicyViolation,
-    TopicAlreadyExists,
+    TopicAlreadyExists, TopicAuthorizationFailed, UnknownTopicOrPartition,
 };
-use kafka_protocol::messages::CreateTopicsRequest;
 use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
+use kafka_protocol::messages::{CreateTopicsRequest, DeleteTopicsRequest};
 
 #[track_caller]
 fn create(kafka: &mut Connection, request: &CreateTopicsRequest) -> Outcome<()> {
     outcome(kafka.call(request).topics[0].error_code)
+}
+
+#[track_caller]
+fn delete(kafka: &mut Connection, name: &str) -> Outcome<()> {
+    let request = DeleteTopicsRequest::default().with_topic_names(vec![text(name)]).with_timeout_ms(LONG_MS);
+    outcome(kafka.call(&request).responses[0].error_code)
 }
 
 /// Returns the name and the numbers of shards and replicas of each native topic.
@@ -67,6 +73,7 @@ fn create_topics_refuses_existing_names_and_what_it_cannot_honour() {
     let (cluster, mut kafka) = dev_agent();
     kafka.produce(("written", 0), &Batch::of(&["value"])).unwrap();
     create(&mut kafka, &create_topic("existing", 2, 1)).unwrap();
+    create(&mut kafka, &create_topic("empty", 1, 1)).unwrap();
     let with_policy = |count, policy| {
         let mut request = create_topic("new", count, 1);
         let config = CreatableTopicConfig::default().with_name(text("cleanup.policy")).with_value(Some(text(policy)));
@@ -79,7 +86,9 @@ fn create_topics_refuses_existing_names_and_what_it_cannot_honour() {
         (create_topic("existing", 1, 1), TopicAlreadyExists, ""),
         (create_topic("existing", 2, 1), TopicAlreadyExists, ""),
         (create_topic("existing", 3, 1), TopicAlreadyExists, ""),
-        (create_topic("My_topic", 2, 1), InvalidTopicException, "a-z"),
+        (create_topic("empty", 1, 1), TopicAlreadyExists, ""),
+        (create_topic("empty", 2, 1), TopicAlreadyExists, "stream"),
+        (create_topic("a/b", 2, 1), InvalidTopicException, "a-z"),
         (create_topic("a/b", 1, 1), InvalidTopicException, "128"),
         (create_topic("new", 0, 1), InvalidPartitions, ""),
         (create_topic("new", 129, 1), InvalidPartitions, "128"),
@@ -126,7 +135,9 @@ fn native_topic_hides_the_stream_of_its_name_until_it_is_deleted() {
     assert_eq!(values(&kafka.read(("orders", 0), 0)), ["in the topic"]);
     assert_eq!(kafka.topic_names(), ["orders"]);
 
-    cluster.run(&["topic", "delete", "orders", "--yes"]).ok();
+    assert_eq!(delete(&mut kafka, "orders"), Err(PolicyViolation));
+    let deleted = cluster.run(&["topic", "delete", "orders", "--yes"]);
+    assert!(deleted.code == 0 && deleted.err.contains("read the stream orders"), "{}", deleted.err);
     wait_until("the name means the stream", || (partitions(&mut kafka, "orders") == Ok(1)).then_some(()));
     retry("the agent forgets the deleted shard", || kafka.list_offset(("orders", 0), requests::LATEST)).unwrap();
     assert_eq!(values(&kafka.read(("orders", 0), 0)), ["in the stream"]);
@@ -137,10 +148,10 @@ fn topic_that_would_hide_the_stream_of_a_team_is_refused_or_warns() {
     let (cluster, mut kafka) = dev_agent();
     // The first page of streams ends within the team `billing`.
     let others = (0..1_000).map(|number| format!("billing/b{number}"));
-    let streams = ["billing/a", "billing/orders", "shop/orders", "shop/eu/free", "No_team/free"].map(String::from);
+    let streams = ["billing/a_B", "billing/orders", "shop/orders", "shop/eu/free", "No_team/free"].map(String::from);
     let records: Vec<_> = others.chain(streams).map(|stream| record(&stream, "value")).collect();
     cluster.block_on(cluster.client("n1").append(&records)).unwrap();
-    for (name, validate_only) in [("a", false), ("orders", true), ("orders", false)] {
+    for (name, validate_only) in [("a_B", false), ("orders", true), ("orders", false)] {
         let refused = kafka.call(&create_topic(name, 2, 1).with_validate_only(validate_only)).topics.remove(0);
         assert_eq!(outcome(refused.error_code), Err(PolicyViolation));
         assert!(refused.error_message.unwrap().contains(&format!("billing/{name};")));
@@ -152,6 +163,84 @@ fn topic_that_would_hide_the_stream_of_a_team_is_refused_or_warns() {
     let created = cluster.run(&["topic", "create", "orders", "--shards", "1"]);
     let warnings = ["named billing/orders", "named shop/orders"].map(|text| created.err.matches(text).count());
     assert_eq!((created.code, warnings), (0, [1, 1]), "{}", created.err);
+}
+
+#[test]
+fn only_admin_deletes_topics_and_names_of_empty_streams() {
+    let cluster = cluster_of(1);
+    let [mut admin, mut writer, mut team] = [("root", "admin"), ("writer", "append"), ("red/app", "append")]
+        .map(|(name, role)| log_in(&cluster, "n1", &token(&cluster, name, role)));
+    create(&mut admin, &create_topic("validated", 1, 1).with_validate_only(true)).unwrap();
+    for (name, count) in [("empty", 1), ("hidden", 1), ("user_events", 2), ("written", 1)] {
+        create(&mut admin, &create_topic(name, count, 1)).unwrap();
+        for other in [&mut writer, &mut team] {
+            assert_eq!(create(other, &create_topic(name, count, 1)), Err(TopicAuthorizationFailed));
+            assert_eq!(delete(other, name), Err(TopicAuthorizationFailed));
+        }
+    }
+    assert_eq!(writer.topic_names(), ["empty", "hidden", "user_events", "written"]);
+    assert_eq!(team.topic_names(), ["user_events"]);
+    assert_eq!(team.produce(("user_events", 1), &Batch::of(&["old"])), Ok(0));
+    writer.produce(("written", 0), &Batch::of(&["value"])).unwrap();
+    let created = cluster.run_via("n1", &["topic", "create", "hidden", "--shards", "1"]);
+    assert!(created.code == 0 && created.err.contains("hides the empty stream"), "{}", created.err);
+    cluster.run_via("n1", &["stream", "keep", "empty", "--age", "1h", "--yes"]).ok();
+
+    for name in ["empty", "hidden", "user_events"] {
+        assert_eq!([(); 2].map(|()| delete(&mut admin, name)), [Ok(()), Err(UnknownTopicOrPartition)], "{name}");
+    }
+    assert_eq!(delete(&mut admin, "a/b"), Err(InvalidTopicException));
+    assert_eq!(delete(&mut admin, "written"), Err(PolicyViolation));
+    cluster.wait_log("n1", &["written is a stream", "quorate stream"]);
+    assert_eq!(admin.topic_names(), ["written"]);
+
+    writer.produce(("empty", 0), &Batch::of(&["value"])).unwrap();
+    let stream = cluster.block_on(cluster.client("n1").read_your_writes().stream_info("empty")).unwrap().unwrap();
+    assert_eq!(stream.policy, Default::default());
+    create(&mut admin, &create_topic("user_events", 2, 1)).unwrap();
+    assert_eq!(retry("the topic accepts appends", || team.produce(("user_events", 1), &Batch::of(&["new"]))), Ok(0));
+}
+
+#[test]
+fn kafka_names_survive_backup_and_restore() {
+    const NAME: &str = "shop.public.Orders";
+    let mut cluster = cluster_of(1);
+    let mut kafka = log_in(&cluster, "n1", &token(&cluster, "before", "admin"));
+    create(&mut kafka, &create_topic(NAME, 6, 1)).unwrap();
+    create(&mut kafka, &create_topic("empty", 1, 1)).unwrap();
+    for index in 0..6 {
+        assert_eq!(kafka.produce((NAME, index), &Batch::of(&[&index.to_string()])), Ok(0));
+    }
+    retry("the offset is committed", || kafka.commit(&Member::outsider("workers"), (NAME, 5), 1)).unwrap();
+    assert_eq!(kafka.all_committed("workers"), [(NAME.into(), 5, 1)]);
+
+    let [backup, data] = [cluster.path("backup"), cluster.data("n1")].map(|path| path.to_str().unwrap().to_owned());
+    cluster.run_via("n1", &["backup", &backup, "--all"]).ok();
+    cluster.kill("n1");
+    std::fs::remove_dir_all(&data).unwrap();
+    cluster.run(&["restore", &backup, "--data", &data]).ok();
+    cluster.start("n1", &KAFKA);
+
+    let mut kafka = log_in(&cluster, "n1", &token(&cluster, "after", "admin"));
+    for index in 0..6 {
+        wait_until("the shard serves", || kafka.list_offset((NAME, index), requests::LATEST).ok());
+        assert_eq!(values(&kafka.read((NAME, index), 0)), [index.to_string()]);
+    }
+    assert_eq!(partitions(&mut kafka, NAME), Ok(6));
+    assert_eq!(kafka.topic_names(), ["empty", NAME]);
+    assert_eq!(create(&mut kafka, &create_topic(NAME, 6, 1)), Err(TopicAlreadyExists));
+    // Stored catalogs depend on this name.
+    let native = "shop-public-orders-b6eb2f96";
+    let listed = &cluster.run_via("n1", &["topic", "list", "--format", "json"]).json()["topics"][0];
+    assert_eq!([&listed["name"], &listed["kafka_name"]], [native, NAME]);
+    let listed = cluster.run_via("n1", &["topic", "list"]);
+    assert!(listed.ok().lines().any(|line| line.starts_with(native) && line.ends_with(NAME)), "{}", listed.out);
+
+    // For Kafka clients, the native name remains that of a stream.
+    assert_eq!(create(&mut kafka, &create_topic(native, 6, 1)), Err(PolicyViolation));
+    assert_eq!(delete(&mut kafka, native), Err(UnknownTopicOrPartition));
+    kafka.produce((native, 0), &Batch::of(&["value"])).unwrap();
+    assert_eq!(stored_values(&cluster, native), ["value"]);
 }
 
 #[test]

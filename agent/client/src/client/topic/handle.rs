@@ -113,6 +113,12 @@ impl Topic {
         &self.0.name
     }
 
+    /// Returns whether Kafka clients know the topic as `name`.
+    #[doc(hidden)]
+    pub fn has_kafka_name(&self, name: &str) -> bool {
+        self.0.routes.topic().kafka_name() == name
+    }
+
     /// Returns the clients of all shards, in the order of [`shard_index`].
     #[must_use]
     pub fn shards(&self) -> &[Client] {

@@ -55,6 +55,12 @@ impl Client {
     /// If the future is dropped, the topic may still be created. It is safe to repeat the call.
     pub async fn create_topic(&self, name: &str, options: TopicOptions) -> Result<CreatedTopic, ClientError> {
         options.check(name).map_err(ClientError::Failed)?;
+        self.create_kafka_topic(name, options).await
+    }
+
+    /// Like [`create_topic`](Self::create_topic), but from feature level 11 on, `name` may be any Kafka name.
+    #[doc(hidden)]
+    pub async fn create_kafka_topic(&self, name: &str, options: TopicOptions) -> Result<CreatedTopic, ClientError> {
         let nonce = (u128::from(new_nonce()?) << 64 | u128::from(new_nonce()?)).to_le_bytes();
         let mut response = self.change_topics(TopicRequest::Create { name: name.into(), options, nonce }).await?;
         let info = response.topics.pop().ok_or_else(|| unexpected("create topic"))?;

@@ -93,7 +93,7 @@ fn removed_holder_keeps_the_name_taken_while_it_could_form_a_majority_with_anoth
 #[test]
 fn catalog_round_trips_through_checkpoint_and_frame() {
     let mut cluster = Cluster::with_topic();
-    cluster.create("payments", 8);
+    cluster.create("shop.Payments", 8);
     cluster.apply(Command::Catalog(CatalogCommand::Delete { first_shard: 1 }));
     let (mut loaded, mut items) = (Catalog::default(), 0);
     let mut load = |item: &[u8]| {
@@ -103,6 +103,21 @@ fn catalog_round_trips_through_checkpoint_and_frame() {
     cluster.catalog.save(&mut load).unwrap();
     assert_eq!((&loaded, items), (&cluster.catalog, cluster.catalog.items()));
     assert_eq!(Catalog::decode(&cluster.catalog.encode()), Ok(loaded));
+}
+
+#[test]
+fn similar_kafka_names_get_different_native_names_and_invalid_ones_get_none() {
+    let mut cluster = Cluster::with_topic();
+    let long = ["a", "b"].map(|last| "n".repeat(127) + last);
+    let aliases = ["Orders", "orders_", "orders.", "orders-", "_orders", "-", "...", &long[0], &long[1]];
+    for name in aliases.into_iter().chain(["Orders", "", "..", "a/b", "é", &"n".repeat(129)]) {
+        cluster.create(name, 8);
+    }
+    let topics = &cluster.catalog.content().topics;
+    assert_eq!((topics.len(), &topics["orders"].alias), (aliases.len() + 1, &None));
+    for alias in aliases {
+        assert_eq!(topics[&*kafka_names::native(alias)].alias.as_deref(), Some(alias));
+    }
 }
 
 #[test]

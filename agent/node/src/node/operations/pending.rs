@@ -19,7 +19,8 @@ use crate::node::level;
 use crate::node::message::LeaderResponse;
 use crate::node::queue::{Pending, Queue, Verdict};
 use crate::node::report;
-use quorate_protocol::api::{Code, Effect, Failure, Operated, Verb};
+use quorate_protocol::api::{Code, Effect, Failure, LEVEL_FENCING, Operated, Verb};
+use quorate_protocol::kafka_names;
 use quorate_protocol::limits::printable;
 use quorate_protocol::topics::{LEVEL_TOPICS, TopicRequest};
 use quorate_raft::{Mono, NodeId, Now};
@@ -141,7 +142,8 @@ impl PendingOperations {
                 return cx.respond(from.0, listed.map(LeaderResponse::from));
             }
             TopicRequest::Create { name, options, nonce } => {
-                let checked = options.check(&name).and_then(|()| cx.needs_level(host, LEVEL_TOPICS));
+                let level = if kafka_names::is_alias(&name) { LEVEL_FENCING } else { LEVEL_TOPICS };
+                let checked = options.check(&kafka_names::native(&name)).and_then(|()| cx.needs_level(host, level));
                 checked.map(|()| OperationKind::CreateTopic { name, options, nonce })
             }
             TopicRequest::Delete { name, first_shard } => Ok(OperationKind::DeleteTopic { name, first_shard }),
@@ -300,7 +302,7 @@ fn timeout_failure(cx: &Context, operation: &PendingOperation) -> Failure {
     let name = match &operation.request.kind {
         OperationKind::Operate { name, .. } => name,
         OperationKind::CreateTopic { name, .. } | OperationKind::DeleteTopic { name, .. } => {
-            return topic_timeout(cx, operation, name);
+            return topic_timeout(cx, operation, &kafka_names::native(name));
         }
         OperationKind::Leave { .. } | OperationKind::Forget { .. } => return still_pending(),
         OperationKind::Configure { .. } => {

@@ -56,7 +56,8 @@ fn topic_info(host: &Host, catalog: &Content, name: &str, topic: &Topic) -> Topi
     let info = |number| shard_info(host, catalog, topic, number, catalog.shards.get(&number).unwrap_or(&released));
     let shards: Vec<ShardInfo> = topic.shards().map(info).collect();
     let state = shards.iter().map(|shard| shard.state).max().unwrap_or(TopicState::Ready);
-    fields::TopicInfo { name: name.to_owned(), state, replicas: topic.options.replicas, shards }.build()
+    let (replicas, alias) = (topic.options.replicas, topic.alias.clone());
+    fields::TopicInfo { name: name.to_owned(), state, replicas, shards, alias }.build()
 }
 
 fn shard_info(host: &Host, catalog: &Content, topic: &Topic, number: u32, shard: &Shard) -> ShardInfo {

@@ -27,7 +27,10 @@ pub(super) fn topic(states: &[TopicState]) -> ShardCase {
         removed: Vec::new(),
     };
     let (state, shards) = (*states.iter().max().unwrap(), (1..).zip(states).map(shard).collect());
-    ShardCase { topics: vec![TopicInfo { name: "t".into(), state, replicas: 3, shards }], ..ShardCase::default() }
+    ShardCase {
+        topics: vec![TopicInfo { name: "t".into(), state, replicas: 3, shards, alias: None }],
+        ..ShardCase::default()
+    }
 }
 
 fn causes_of(shards: &ShardCase) -> Vec<Cause> {

@@ -1,10 +1,11 @@
-//! Serves CreateTopics. A topic with one partition is a stream, which needs no creation.
+//! Serves CreateTopics. A topic with one partition is a stream, whose name is remembered in a key.
 
 use super::codec::request::NewTopic;
 use super::error::{Error, ErrorCode};
-use super::partition::{READ_TIMEOUT, check_name, confirmed_topics, lookup_failed, scoped};
+use super::partition::{Existing, change_failed, lookup_failed};
 use crate::gateway::caller::Caller;
-use quorate_client::client::{Client, ClientError, Code, Failure, Start};
+use quorate_client::client::{Client, ClientError, Code, Failure};
+use quorate_protocol::kafka_names::{self, STORE, created_key};
 use quorate_protocol::limits::shown;
 use quorate_protocol::topics::{TopicOptions, check_topic_name};
 
@@ -27,35 +28,46 @@ pub(super) async fn create(
     validate_only: bool,
 ) -> Result<(), Error> {
     let (name, exists) = (&topic.name, || Error::from(ErrorCode::TopicAlreadyExists));
-    check_name(caller, name)?;
-    let main = caller.client.with_timeout(READ_TIMEOUT);
-    // The caller's cache may still have a topic that was just deleted.
-    let topics = confirmed_topics(caller).await.map_err(lookup_failed)?;
-    if topics.iter().any(|topic| topic.name == *name) {
+    let existing = Existing::find(caller, name).await?;
+    if existing.topic.is_some() {
         return Err(exists());
     }
-    if main.first_from(Start::First, Some(&scoped(caller, name))).await.map_err(lookup_failed)?.is_some() {
-        let why =
-            format!("{name} is a stream with records, and has one partition; `quorate topic create` would hide it");
+    if existing.has_records || existing.is_remembered {
+        let why = format!("{name} exists as a stream, which has one partition");
         return Err(if topic.partitions > 1 { Error::new(ErrorCode::TopicAlreadyExists, why) } else { exists() });
     }
-    let Some(options) = options_of(topic)? else { return Ok(()) };
+    let stores_names = admin.is_fencing().await.map_err(lookup_failed)?;
+    let Some(options) = options_of(topic)? else {
+        if stores_names && !validate_only {
+            admin.kv(STORE).create(created_key(name), "").await.map_err(creation_failed)?;
+        }
+        return Ok(());
+    };
+    if !stores_names && let Err(why) = check_topic_name(name) {
+        let why = format!("with several partitions and until all agents are upgraded, {why}");
+        return Err(Error::new(ErrorCode::InvalidTopic, why));
+    }
     // Programs ignore `TOPIC_ALREADY_EXISTS`, and this caller sees no records under the name.
     if let Some(stream) = admin.streams_hidden_by(name).await.map_err(lookup_failed)?.first() {
-        let why =
-            format!("the topic would hide the stream {stream}; choose another name, or use `quorate topic create`");
+        let why = format!("the topic would hide the stream {stream}; choose another name");
         return Err(Error::new(ErrorCode::PolicyViolation, why));
     }
     if validate_only {
         return Ok(());
     }
-    match admin.create_topic(name, options).await {
-        Ok(created) if created.is_new => Ok(()),
-        Ok(_) | Err(ClientError::Failed(Failure { code: Code::Conflict, .. })) => Err(exists()),
-        Err(error) => {
-            let code = if error.is_temporary() { ErrorCode::RequestTimedOut } else { ErrorCode::PolicyViolation };
-            Err(Error::of_client(&error, ErrorCode::TopicAuthorizationFailed, code))
+    let created = admin.create_kafka_topic(name, options).await.map_err(creation_failed)?;
+    if !created.is_new {
+        return Err(exists());
+    }
+    Ok(())
+}
+
+fn creation_failed(error: ClientError) -> Error {
+    match error {
+        ClientError::KeyConflict { .. } | ClientError::Failed(Failure { code: Code::Conflict, .. }) => {
+            ErrorCode::TopicAlreadyExists.into()
         }
+        error => change_failed(error),
     }
 }
 
@@ -83,8 +95,6 @@ fn options_of(topic: &NewTopic) -> Result<Option<TopicOptions>, Error> {
         return Ok(None);
     }
     let options = TopicOptions::new(topic.partitions.max(0) as u32).replicas(replicas);
-    check_topic_name(&topic.name)
-        .map_err(|why| Error::new(ErrorCode::InvalidTopic, format!("with several partitions, {why}")))?;
-    options.check(&topic.name).map_err(|why| Error::new(ErrorCode::InvalidPartitions, why))?;
+    options.check(&kafka_names::native(&topic.name)).map_err(|why| Error::new(ErrorCode::InvalidPartitions, why))?;
     Ok(Some(options))
 }

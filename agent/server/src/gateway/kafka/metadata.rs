@@ -6,8 +6,10 @@ use super::error::{Error, ErrorCode};
 use super::partition::{READ_TIMEOUT, check_name, confirmed_topics, lookup_failed, scoped};
 use crate::gateway::caller::Caller;
 use quorate_client::client::{Client, ClientError};
+use quorate_protocol::api::ReadLevel;
+use quorate_protocol::kafka_names::{STORE, created_key};
 use quorate_protocol::streams::{STREAMS_PAGE_MAX, StreamsRequest};
-use quorate_protocol::topics::{ShardInfo, TopicInfo, TopicState, check_topic_name};
+use quorate_protocol::topics::{ShardInfo, TopicInfo, TopicState};
 use std::collections::BTreeSet;
 
 /// The maximum number of streams in the list of all topics, and of pages that are searched for them.
@@ -32,22 +34,24 @@ pub(super) async fn describe(
     let controller = brokers.for_log(0, leader).filter(|_| is_isolated || !is_main_lost);
     let names: BTreeSet<String> = match names {
         Some(names) => names.into_iter().collect(),
-        None => known.clone()?.into_iter().map(|topic| topic.name).chain(streams(caller, &client).await?).collect(),
+        None => {
+            let topics = known.clone()?.into_iter().map(|topic| topic.alias.unwrap_or(topic.name));
+            topics.chain(streams(caller, &client).await?).chain(remembered(caller, &client).await?).collect()
+        }
     };
     // Only the leader can confirm that a name is not that of a topic.
-    let is_known = |name: &str| known.as_ref().is_ok_and(|known| known.iter().any(|topic| topic.name == name));
+    let is_known = |name: &str| known.as_ref().is_ok_and(|known| known.iter().any(|it| it.kafka_name() == name));
     let mut confirmed = Ok(Vec::new());
-    if names.iter().any(|name| check_topic_name(name).is_ok() && !is_known(name)) {
+    if names.iter().any(|name| check_name(caller, name).is_ok() && !is_known(name)) {
         confirmed = confirmed_topics(caller).await.map_err(lookup_failed);
     }
     let leaders = |name: &str| {
         check_name(caller, name)?;
         let topics = match &known {
-            _ if check_topic_name(name).is_err() => &[][..],
             Ok(known) if is_known(name) => known,
             _ => confirmed.as_ref().map_err(Error::clone)?,
         };
-        let leaders = match topics.iter().find(|topic| topic.name == name) {
+        let leaders = match topics.iter().find(|topic| topic.kafka_name() == name) {
             Some(topic) => leaders_of(topic, &brokers, is_isolated),
             None => Some(vec![controller]),
         };
@@ -65,6 +69,17 @@ fn leaders_of(topic: &TopicInfo, brokers: &Brokers, is_isolated: bool) -> Option
     let may_serve = |it: &ShardInfo| is_isolated || it.leader.is_some() || 2 * it.working() > it.voters.len();
     let broker = |it: &ShardInfo| brokers.for_log(it.shard, it.leader.as_deref()).filter(|_| may_serve(it));
     Some(topic.shards.iter().map(broker).collect())
+}
+
+/// Returns the first streams that were created as topics. Only admins create them, so a team has none.
+async fn remembered(caller: &Caller, client: &Client) -> Result<Vec<String>, ClientError> {
+    if !scoped(caller, "").is_empty() {
+        return Ok(Vec::new());
+    }
+    let (kv, prefix) = (client.kv(STORE).with_read_level(ReadLevel::Committed), created_key(""));
+    let page = kv.list_builder(&prefix).limit(STREAMS_MAX as u32).keys_only().page().await?;
+    let names = page.keys.iter().filter_map(|found| found.key.strip_prefix(&prefix));
+    Ok(names.filter(|name| check_name(caller, name).is_ok()).map(str::to_owned).collect())
 }
 
 /// Returns the first streams whose names are valid in Kafka.

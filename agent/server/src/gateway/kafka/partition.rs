@@ -1,14 +1,15 @@
 //! Maps Kafka's topics and partitions to logs and streams.
 //!
-//! The name of a topic has a partition for each shard. Any other name is a stream of the main log, with one partition.
+//! A topic's Kafka name has a partition for each shard. Any other name is a stream of the main log, with one partition.
 
 use super::codec::request::ByTopic;
 use super::error::{Error, ErrorCode};
 use crate::gateway::caller::Caller;
 use futures_util::{StreamExt, stream};
 use quorate_client::client::{Client, ClientError, Topic};
+use quorate_protocol::kafka_names::{self, STORE, created_key};
 use quorate_protocol::limits::{STREAM_BYTES_MAX, STREAM_DEFAULT, shown};
-use quorate_protocol::topics::{TOPIC_SHARDS_MAX, TopicFilter, TopicInfo, check_topic_name};
+use quorate_protocol::topics::{TOPIC_SHARDS_MAX, TopicFilter, TopicInfo};
 use std::time::Duration;
 
 /// The timeout of each lookup and read. Kafka's clients retry, and may then choose another broker.
@@ -35,9 +36,8 @@ pub(super) fn scoped(caller: &Caller, name: &str) -> String {
 
 /// Validates the name of a Kafka topic.
 pub(super) fn check_name(caller: &Caller, name: &str) -> Result<(), Error> {
-    let (is_legal, max) =
-        (|b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b), STREAM_BYTES_MAX - scoped(caller, "").len());
-    if !matches!(name, "" | "." | "..") && name.len() <= max && name.bytes().all(is_legal) {
+    let max = STREAM_BYTES_MAX - scoped(caller, "").len();
+    if kafka_names::is_valid(name) && name.len() <= max {
         return Ok(());
     }
     let why =
@@ -50,6 +50,12 @@ pub(super) fn lookup_failed(error: ClientError) -> Error {
     Error::of_client(&error, ErrorCode::TopicAuthorizationFailed, ErrorCode::LeaderNotAvailable)
 }
 
+/// Converts the error of a creation or deletion.
+pub(super) fn change_failed(error: ClientError) -> Error {
+    let code = if error.is_temporary() { ErrorCode::RequestTimedOut } else { ErrorCode::PolicyViolation };
+    Error::of_client(&error, ErrorCode::TopicAuthorizationFailed, code)
+}
+
 /// Returns all topics as the main log's leader knows them.
 pub(super) async fn confirmed_topics(caller: &Caller) -> Result<Vec<TopicInfo>, ClientError> {
     let main = caller.client.with_timeout(READ_TIMEOUT);
@@ -60,11 +66,31 @@ pub(super) async fn confirmed_topics(caller: &Caller) -> Result<Vec<TopicInfo>, 
 /// Returns the topic `name`, or `None` if the name means a stream.
 async fn find_topic(caller: &Caller, name: &str) -> Result<Option<Topic>, Error> {
     check_name(caller, name)?;
-    if check_topic_name(name).is_err() {
-        return Ok(None);
-    }
     let main = caller.client.with_timeout(READ_TIMEOUT);
     caller.topics.find(&main, name, confirmed_topics(caller)).await.map_err(lookup_failed)
+}
+
+/// What an admin's name for a Kafka topic refers to.
+pub(super) struct Existing {
+    pub(super) topic: Option<TopicInfo>,
+    /// Whether the stream of that name has ever had a record.
+    pub(super) has_records: bool,
+    /// Whether the stream was created as a topic with one partition.
+    pub(super) is_remembered: bool,
+}
+
+impl Existing {
+    /// Asks the leader, because the caller's cache may still have a topic that was just deleted.
+    pub(super) async fn find(caller: &Caller, name: &str) -> Result<Self, Error> {
+        check_name(caller, name)?;
+        let main = caller.client.with_timeout(READ_TIMEOUT).read_your_writes();
+        let topics = confirmed_topics(caller).await.map_err(lookup_failed)?;
+        Ok(Self {
+            topic: topics.into_iter().find(|topic| topic.kafka_name() == name),
+            has_records: main.stream_info(name).await.map_err(lookup_failed)?.is_some(),
+            is_remembered: main.kv(STORE).get(created_key(name)).await.map_err(lookup_failed)?.is_some(),
+        })
+    }
 }
 
 impl Partition {

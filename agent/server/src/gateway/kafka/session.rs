@@ -1,25 +1,26 @@
 //! Passes each request of an authenticated connection to the part that serves it.
 
-use super::codec::request::{ByTopic, NewTopic, Request, Sender};
+use super::admin::delete_topics;
+use super::codec::request::{ByTopic, Request, Sender};
 use super::codec::response::Response;
 use super::error::{Error, ErrorCode};
 use super::fetch::Followers;
 use super::group::Group;
-use super::partition::{Partition, serve_partitions};
+use super::partition::{Partition, change_failed, serve_partitions};
 use super::port::Port;
 use super::{create_topics, metadata};
 use crate::gateway::caller::Caller;
 use crate::gateway::quota::Permit;
-use quorate_client::client::{ClientError, new_nonce};
+use quorate_client::client::{Client, ClientError, new_nonce};
 use quorate_protocol::api::RequestKind;
 use quorate_protocol::topics::{TopicOptions, TopicRequest};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The bounds of the timeout for creating a topic, in milliseconds.
-const CREATE_TIMEOUT_MS_MIN: i32 = 5_000;
-const CREATE_TIMEOUT_MS_MAX: i32 = 60_000;
+/// The bounds of the timeout for creating or deleting a topic, in milliseconds.
+const ADMIN_TIMEOUT_MS_MIN: i32 = 5_000;
+const ADMIN_TIMEOUT_MS_MAX: i32 = 60_000;
 /// Producer ids have this many bits, so that JavaScript can hold them in a number.
 const PRODUCER_ID_BITS: u32 = 53;
 
@@ -81,12 +82,21 @@ impl Session<'_> {
             Request::CreateTopics { topics, timeout_ms, validate_only } => {
                 let mut results = Vec::new();
                 for topic in topics {
-                    let result = self.create_topic(&topic, timeout_ms, validate_only).await;
+                    let result =
+                        async { create_topics::create(caller, &self.admin(timeout_ms)?, &topic, validate_only).await }
+                            .await;
                     results.push((topic.name, result));
                 }
                 Response::CreateTopics(results)
             }
-            Request::DeleteTopics { .. } => Response::DeleteTopics(Vec::new()),
+            Request::DeleteTopics { topics, timeout_ms } => {
+                let mut results = Vec::new();
+                for name in topics {
+                    let result = async { delete_topics::delete(caller, &self.admin(timeout_ms)?, &name).await }.await;
+                    results.push((name, result));
+                }
+                Response::DeleteTopics(results)
+            }
             Request::FindCoordinator { is_transactional: true, .. } => {
                 Response::FindCoordinator(Err(no_transactions()))
             }
@@ -123,26 +133,15 @@ impl Session<'_> {
         Group::commit(group.await, sender, requests).await
     }
 
-    /// Checks the caller's role first, because a topic with one partition needs no request to the cluster.
-    async fn create_topic(&self, topic: &NewTopic, timeout_ms: i32, validate_only: bool) -> Result<(), Error> {
-        let admin = match self.port.backend.anonymous_admin().filter(|_| !self.has_token) {
-            Some(admin) => admin,
-            None => {
-                let request =
-                    TopicRequest::Create { name: topic.name.clone(), options: TopicOptions::new(1), nonce: [0; 16] };
-                self.port.backend.authorize(self.caller, RequestKind::Topics { request, timeout_ms: 0 }).map_err(
-                    |failure| {
-                        Error::of_client(
-                            &ClientError::Failed(failure),
-                            ErrorCode::TopicAuthorizationFailed,
-                            ErrorCode::RequestTimedOut,
-                        )
-                    },
-                )?;
-                self.caller.client.clone()
-            }
-        };
-        let timeout = Duration::from_millis(timeout_ms.clamp(CREATE_TIMEOUT_MS_MIN, CREATE_TIMEOUT_MS_MAX) as u64);
-        create_topics::create(self.caller, &admin.with_timeout(timeout), topic, validate_only).await
+    /// Returns the client that creates and deletes topics. It checks the role, which the key of a stream would not need.
+    fn admin(&self, timeout_ms: i32) -> Result<Client, Error> {
+        let timeout = Duration::from_millis(timeout_ms.clamp(ADMIN_TIMEOUT_MS_MIN, ADMIN_TIMEOUT_MS_MAX) as u64);
+        if let Some(admin) = self.port.backend.anonymous_admin().filter(|_| !self.has_token) {
+            return Ok(admin.with_timeout(timeout));
+        }
+        let request = TopicRequest::Create { name: String::new(), options: TopicOptions::new(1), nonce: [0; 16] };
+        let authorized = self.port.backend.authorize(self.caller, RequestKind::Topics { request, timeout_ms: 0 });
+        authorized.map_err(|failure| change_failed(ClientError::Failed(failure)))?;
+        Ok(self.caller.client.with_timeout(timeout))
     }
 }

@@ -4,10 +4,13 @@ use super::{level, released_level, replace};
 use crate::harness::cluster::{Cluster, wait_until};
 use crate::museum::kafka::{KAFKA, KafkaClient, Partition};
 use crate::museum::programs::{current_build, released};
+use kafka_protocol::ResponseError::InvalidTopicException;
 use quorate::node::level::FEATURE_LEVEL;
 
 /// A stream of the main log, and a shard of a topic.
 const PARTITIONS: [Partition; 2] = [("clicks", 0), ("visits", 1)];
+/// A Kafka name that is not valid as the native name of a topic.
+const ALIAS: &str = "shop.public.Orders";
 
 /// Produces and commits through the agent `name`. Another agent must recognise the batch, and return the record and the
 /// offset.
@@ -48,21 +51,35 @@ fn kafka_producers_and_groups_continue_throughout_upgrade_from_level_10() {
     old.run(&cluster, "n1", &["topic", "create", "visits", "--shards", "2", "--timeout", "60s"]).ok();
     let token = old.run(&cluster, "n1", &["token", "create", "api", "app", "--role", "append", "--timeout", "60s"]);
     let token = token.ok();
+    let admin = old.run(&cluster, "n1", &["token", "create", "api", "root", "--role", "admin", "--timeout", "60s"]);
     let producer = KafkaClient::connect(&cluster, "n1", token).new_producer();
 
     round(&cluster, token, "n1", (producer, 0));
     // After the first restart an upgraded agent writes, and after the second a released one.
     for (sequence, (name, writer)) in (1..).zip(names.into_iter().zip(["n1", "n3", "n2"])) {
+        // A released agent would take the alias for a stream, and remembers no names.
+        let mut kafka = KafkaClient::connect(&cluster, "n1", admin.ok());
+        assert_eq!(
+            (kafka.create_topic(ALIAS, 6), kafka.create_topic("empty", 1)),
+            (Err(InvalidTopicException), Ok(()))
+        );
         replace(&mut cluster, name, &new, &KAFKA);
         round(&cluster, token, writer, (producer, sequence));
     }
     wait_until("the level is raised", || (level(&cluster) == u64::from(FEATURE_LEVEL)).then_some(()));
     round(&cluster, token, "n3", (producer, 4));
+    KafkaClient::connect(&cluster, "n3", admin.ok()).create_topic(ALIAS, 6).unwrap();
+    KafkaClient::connect(&cluster, "n1", token).produce((ALIAS, 5), (producer, 0), "an order").unwrap();
 
     // The released commands read the records and the state of the new level.
     let run_old = |args: &[&str]| old.run(&cluster, "n1", &[args, &["--timeout", "60s"]].concat()).ok().to_owned();
     assert_eq!(run_old(&["tail", "--stream", "clicks", "--read", "linear", "--format", "json"]).lines().count(), 5);
     assert!(run_old(&["consumer", "list"]).contains("billing:clicks"));
+    let native = wait_until("the topic is listed", || {
+        let listed = run_old(&["topic", "list"]);
+        listed.split_whitespace().find(|name| name.starts_with("shop-public-orders-")).map(str::to_owned)
+    });
+    assert!(run_old(&["tail", "--topic", &native, "--read", "linear"]).contains("an order"));
     let [backup, restored] = ["backup", "restored"].map(|name| cluster.path(name).to_str().unwrap().to_owned());
     run_old(&["backup", &backup, "--all"]);
     let restored = cluster.run(&["restore", &backup, "--data", &restored, "--format", "json"]).json();

@@ -9,6 +9,7 @@ use crate::node::placement::{self, Candidate};
 use crate::node::queue::Verdict;
 use crate::node::report;
 use quorate_protocol::api::Code;
+use quorate_protocol::kafka_names;
 use quorate_protocol::limits::printable;
 use quorate_protocol::topics::{CLUSTER_SHARDS_MAX, HOLDERS_MAX, TopicFilter, TopicOptions, TopicResponse, TopicState};
 use quorate_raft::{Mono, mutant};
@@ -37,8 +38,12 @@ pub(in super::super) fn create(
     since: Mono,
 ) -> Verdict {
     let catalog = group.state.catalog.content();
-    if let Some(topic) = catalog.topics.get(name) {
-        return existing(group, name, topic, options, nonce);
+    if let Some((native, topic)) = catalog.topics.get_key_value(&*kafka_names::native(name)) {
+        if topic.alias.as_ref().unwrap_or(native) != name {
+            let what = format!("the name {native} is taken by a topic with another Kafka name");
+            return Verdict::refused(what, "choose another name");
+        }
+        return existing(group, native, topic, options, nonce);
     }
     if !group.state.catalog.is_enabled() {
         return write(CatalogCommand::Enable, "enabling topics".into());

@@ -1,1 +1,3 @@
 //! The requests of Kafka's administration tools.
+
+pub(super) mod delete_topics;

@@ -106,7 +106,8 @@ async fn candidates(caller: &Caller, group: &str) -> Result<ByTopic<()>, Error> 
     let streams = consumers.iter().filter_map(|consumer| consumer.name.strip_prefix(&prefix));
     let mut sizes: BTreeMap<_, _> =
         streams.filter(|name| check_name(caller, name).is_ok()).map(|name| (name.to_owned(), 1)).collect();
-    sizes.extend(main.topics().await.map_err(failed)?.into_iter().map(|topic| (topic.name, topic.shards.len() as i32)));
+    sizes
+        .extend(main.topics().await.map_err(failed)?.iter().map(|it| (it.kafka_name().into(), it.shards.len() as i32)));
     Ok(sizes.into_iter().map(|(name, size)| (name, (0..size).map(|index| (index, ())).collect())).collect())
 }
 

@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use quorate_client::client::{Class, Client, ClientError, Code, Lock};
+pub(super) use quorate_protocol::kafka_names::STORE;
 use quorate_protocol::kv::{Compare, binary};
 use quorate_protocol::limits::shown;
 use quorate_protocol::{codec, log};
@@ -12,8 +13,6 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// The store of the groups' locks and keys.
-pub(super) const STORE: &str = "kafka";
 /// The version of [`Value`]. An optional field needs no new one.
 const VERSION: u32 = 1;
 /// How long members are stored without a coordinator. A coordinator writes them again after half of it.
